@@ -182,7 +182,7 @@ verify: ## read-only checks: format, lints, types and licenses
 fix: ## format the sources and regenerate the generated files
 	@$(SETUP)
 	@cargo fmt --all
-	@$(VENV)/bin/ruff check -q --fix $(PYTHON_SOURCES)
+	@$(VENV)/bin/ruff check -q --fix-only $(PYTHON_SOURCES)
 	@$(VENV)/bin/ruff format -q $(PYTHON_SOURCES)
 	@UPDATE_GENERATED=1 cargo test -q --tests -- generated:: admin::tests::the_guide
 

@@ -109,7 +109,7 @@ SUITES = {
     },
     "membership": {
         "all": Benchmark(
-            "unit-tests", ("--quiet", "--ignored", "--nocapture", "membership::tests::figures::")
+            "unit-tests", ("--quiet", "--ignored", "--nocapture", "membership::tests::benchmark::")
         ),
     },
     "catalog": {

@@ -13,20 +13,20 @@ real_time=(
 )
 sweeps=(
   consensus::tests::installing fuzz:: ledger::cost_test
-  ledger::model_check orchestrator::fault_injection sim::envelope sim::runs sim::shards
+  ledger::model_check orchestrator::fault_injection sim::liveness sim::runs sim::shards
   # The slowest tests of modules that are otherwise fast.
-  a_follower_that_is_far_behind_gets_a_snapshot
-  a_million_missed_ticks_are_one_line_and_the_next_ones_run
-  a_month_of_minutes_has_the_same_journal_everywhere
-  a_tick_of_each_node_halts_after_so_many_failures_and_the_next_one_begins_anew
-  an_old_copy_is_refused_by_a_leader_that_has_just_started
-  members_with_slow_disks_elect_a_leader_that_stays
+  lagging_follower_receives_a_snapshot
+  million_missed_ticks_produce_one_history_entry
+  minutely_schedule_matches_the_golden_journal
+  halt_after_failures_applies_per_tick
+  restored_disk_is_rejected_after_a_full_cluster_restart
+  members_with_slow_disks_elect_a_stable_leader
 )
 # `make test` leaves these to `make test-slow`.
 slow=(
   sim::runs::three_members
-  a_million_missed_ticks_are_one_line_and_the_next_ones_run
-  a_month_of_minutes_has_the_same_journal_everywhere
+  million_missed_ticks_produce_one_history_entry
+  minutely_schedule_matches_the_golden_journal
   consensus::tests::installing
 )
 

@@ -16,12 +16,13 @@ use crate::base::{Error, Status};
 use crate::client;
 use crate::consensus;
 use crate::ledger::{
-    ENTRY_MAX, FIELDS, Ledger, LogEntry, LogId, Params, Request, Restore, Stamp, asked, preparation,
+    ENTRY_MAX, FIELDS, Ledger, LogEntry, LogId, Params, Request, Restore, Stamp, session_request,
+    setup_requests,
 };
 use crate::membership;
 use crate::net::{
-    ConnectionClass, ConnectionRefusal, DatagramSealer, Hello, Method, Party, PartyRole,
-    RefusalReason, frame,
+    ConnectionClass, ConnectionRejection, ConnectionRejectionReason, DatagramSealer, Hello, Method,
+    Party, PartyRole, frame,
 };
 
 /// A persisted or wire format under test.
@@ -47,7 +48,7 @@ const KINDS: &[RecordedKind] = &[
         samples: consensus::sample_messages,
         reads: consensus::is_message,
     },
-    RecordedKind { name: "client", samples: client::samples, reads: client::is_message },
+    RecordedKind { name: "client", samples: client::samples, reads: client::round_trips },
     RecordedKind { name: "datagram", samples: datagrams, reads: is_datagram },
 ];
 
@@ -57,8 +58,8 @@ fn entry(request: Request) -> LogEntry {
 
 /// Returns setup requests, followed by every operation that has a variable-length field.
 fn requests() -> Vec<Request> {
-    let fields = FIELDS.iter().map(|field| asked((field.op)(1)));
-    preparation().into_iter().chain(fields).collect()
+    let fields = FIELDS.iter().map(|field| session_request((field.op)(1)));
+    setup_requests().into_iter().chain(fields).collect()
 }
 
 fn entries() -> Vec<Vec<u8>> {
@@ -98,11 +99,11 @@ fn hellos() -> Vec<Vec<u8>> {
         protocol: 1,
         protocol_min: 1,
         cluster: "c".into(),
-        lineage: 3,
+        incarnation: 3,
         party: Party::Node("a".into()),
         role: PartyRole::Member,
         disk_id: 1,
-        instance: 2,
+        instance_id: 2,
         class: ConnectionClass::Bulk,
         to: Some("b".into()),
         address: "127.0.0.1:1".into(),
@@ -114,15 +115,15 @@ fn hellos() -> Vec<Vec<u8>> {
         hello.encode(EnvelopeKind::NetHello).unwrap(),
         client.encode(EnvelopeKind::NetHello).unwrap(),
         hello.encode(EnvelopeKind::NetWelcome).unwrap(),
-        ConnectionRefusal::new(RefusalReason::Version, "why").encode(),
+        ConnectionRejection::new(ConnectionRejectionReason::Version, "why").encode(),
     ]
 }
 
 fn is_hello(bytes: &[u8]) -> bool {
     let mut kinds = [EnvelopeKind::NetHello, EnvelopeKind::NetWelcome].into_iter();
-    let is_known = |hello: Hello| hello.check_against(&hello).is_ok();
+    let is_known = |hello: Hello| hello.check_compatible(&hello).is_ok();
     kinds.any(|kind| Hello::decode(kind, bytes).is_ok_and(is_known))
-        || ConnectionRefusal::decode(bytes).reason == RefusalReason::Version
+        || ConnectionRejection::decode(bytes).reason == ConnectionRejectionReason::Version
 }
 
 fn frames() -> Vec<Vec<u8>> {

@@ -17,7 +17,7 @@ use crate::ledger::{
     Ledger, LockMode, LogEntry, LogId, Op, Params, RenewalMode, Request, Restore, Spec, Stamp,
 };
 use crate::membership;
-use crate::net::{ConnectionRefusal, DatagramSealer, Hello, frame};
+use crate::net::{ConnectionRejection, DatagramSealer, Hello, frame};
 use crate::store::crash_disk::CrashDisk;
 use crate::store::disk::Disk;
 use crate::store::{LogStore, Wal};
@@ -47,7 +47,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "config", run: config, seeds: config_seeds },
     FuzzTarget {
         name: "conversation",
-        run: crate::engine::conversation::converse,
+        run: crate::engine::conversation::fuzz_conversation,
         seeds: crate::engine::conversation::seeds,
     },
 ];
@@ -72,11 +72,11 @@ fn frame(data: &[u8]) {
         EnvelopeKind::NetCancel,
         EnvelopeKind::NetEvent,
     ];
-    let good = sealed(
+    let enveloped = sealed(
         kinds[usize::from(data.first().copied().unwrap_or(0)) % kinds.len()],
         data.get(1..).unwrap_or(&[]),
     );
-    for bytes in [data, &good] {
+    for bytes in [data, &enveloped] {
         let mut input = BytesMut::new();
         for part in [&bytes[..bytes.len() / 2], &bytes[bytes.len() / 2..]] {
             input.extend_from_slice(part);
@@ -89,14 +89,14 @@ fn frame(data: &[u8]) {
 }
 
 fn frame_seeds() -> Vec<Vec<u8>> {
-    let mut whole = Vec::new();
-    frame::encode_into(EnvelopeKind::NetRequest, 7, frame::Method(1), b"payload", &mut whole)
+    let mut encoded = Vec::new();
+    frame::encode_into(EnvelopeKind::NetRequest, 7, frame::Method(1), b"payload", &mut encoded)
         .unwrap();
     let error = frame::encode_error(&crate::base::Status::Unavailable.into());
     let mut prelude = vec![1];
     prelude.extend_from_slice(&[0; frame::PRELUDE]);
     prelude.extend_from_slice(&error);
-    vec![whole, prelude]
+    vec![encoded, prelude]
 }
 
 /// Decodes the [`Hello`] handshake and the connection rejection message.
@@ -111,9 +111,9 @@ fn hello(data: &[u8]) {
                 .unwrap(),
                 hello
             );
-            let _ = hello.check_against(&hello);
+            let _ = hello.check_compatible(&hello);
         }
-        let _ = ConnectionRefusal::decode(bytes).error();
+        let _ = ConnectionRejection::decode(bytes).error();
     }
 }
 
@@ -122,11 +122,11 @@ fn hello_seeds() -> Vec<Vec<u8>> {
         protocol: crate::net::PROTOCOL,
         protocol_min: crate::net::PROTOCOL_MIN,
         cluster: "c".into(),
-        lineage: 3,
+        incarnation: 3,
         party: crate::net::Party::Node("a".into()),
         role: crate::net::PartyRole::Member,
         disk_id: 1,
-        instance: 2,
+        instance_id: 2,
         class: crate::net::ConnectionClass::Bulk,
         to: None,
         address: "127.0.0.1:1".into(),
@@ -136,12 +136,12 @@ fn hello_seeds() -> Vec<Vec<u8>> {
 
 /// Decodes messages between Raft members.
 fn message(data: &[u8]) {
-    crate::consensus::survive_message(Bytes::copy_from_slice(data));
+    crate::consensus::fuzz_message(Bytes::copy_from_slice(data));
     let head = sealed(EnvelopeKind::Consensus, data);
-    let mut whole = (head.len() as u32).to_le_bytes().to_vec();
-    whole.extend_from_slice(&head);
-    whole.extend_from_slice(&[3, 0, 0, 0, 1, 2, 3]);
-    crate::consensus::survive_message(Bytes::from(whole));
+    let mut encoded = (head.len() as u32).to_le_bytes().to_vec();
+    encoded.extend_from_slice(&head);
+    encoded.extend_from_slice(&[3, 0, 0, 0, 1, 2, 3]);
+    crate::consensus::fuzz_message(Bytes::from(encoded));
 }
 
 fn message_seeds() -> Vec<Vec<u8>> {
@@ -156,15 +156,15 @@ fn key(n: u8) -> Key {
 }
 
 fn apply(ledgers: &mut [Ledger], index: u64, entry: &LogEntry) {
-    let mut before: Option<(Vec<_>, Vec<_>)> = None;
+    let mut first_result: Option<(Vec<_>, Vec<_>)> = None;
     for ledger in ledgers {
         let tokens = ledger.counts().last_token;
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
         ledger.apply(LogId { term: 1, index }, entry, &mut outcomes, &mut events);
         assert_eq!(outcomes.len(), entry.ops.len(), "each operation must have one outcome");
         assert!(ledger.counts().last_token >= tokens, "I-05: the last token regressed");
-        match &before {
-            None => before = Some((outcomes, events)),
+        match &first_result {
+            None => first_result = Some((outcomes, events)),
             Some(first) => assert_eq!(
                 first,
                 &(outcomes, events),
@@ -176,11 +176,11 @@ fn apply(ledgers: &mut [Ledger], index: u64, entry: &LogEntry) {
 
 /// Checks I-13 and I-14: the same entries produce the same state for any number of lock-table
 /// stripes, and a snapshot restores exactly that state.
-fn judge(ledgers: &[Ledger]) {
+fn check_determinism(ledgers: &[Ledger]) {
     let hash = ledgers[0].state_hash().unwrap();
-    for (shards, ledger) in [1, 8].into_iter().zip(ledgers) {
+    for (stripes, ledger) in [1, 8].into_iter().zip(ledgers) {
         assert_eq!(ledger.state_hash().unwrap(), hash);
-        let mut restore = Restore::with_stripes(shards);
+        let mut restore = Restore::with_stripes(stripes);
         ledger.snapshot(&mut |part| restore.push(part)).unwrap();
         assert_eq!(
             restore.finish().unwrap().state_hash().unwrap(),
@@ -190,21 +190,21 @@ fn judge(ledgers: &[Ledger]) {
     }
 }
 
-fn small() -> Params {
+fn small_params() -> Params {
     Params {
         max_locks: 24,
         max_sessions: 6,
         max_waiters_per_key: 4,
-        window: 4,
-        slice: 3,
+        dedup_window: 4,
+        expiry_batch_size: 3,
         ..Params::default()
     }
 }
 
 /// Decodes messages between clients and members.
 fn client(data: &[u8]) {
-    crate::client::survive(data);
-    crate::client::survive(&sealed(EnvelopeKind::Client, data));
+    crate::client::fuzz_decoders(data);
+    crate::client::fuzz_decoders(&sealed(EnvelopeKind::Client, data));
 }
 
 fn client_seeds() -> Vec<Vec<u8>> {
@@ -213,8 +213,8 @@ fn client_seeds() -> Vec<Vec<u8>> {
 
 /// Returns a pair of datagram sealers that share a key.
 fn sealers() -> [DatagramSealer; 2] {
-    [("a", 1), ("b", 2)].map(|(own, boot)| {
-        let mut sealer = DatagramSealer::new("c", own, boot);
+    [("a", 1), ("b", 2)].map(|(node_name, instance_id)| {
+        let mut sealer = DatagramSealer::new("c", node_name, instance_id);
         sealer.set_keys(&[(1, [7; 32])], 1);
         sealer
     })
@@ -224,13 +224,13 @@ fn sealers() -> [DatagramSealer; 2] {
 fn datagram(data: &[u8]) {
     let [mut sender, mut receiver] = sealers();
     if let Ok(message) = receiver.open(&mut data.to_vec()) {
-        membership::survive_message(message);
+        membership::fuzz_message(message);
     }
     let [_, mut receiver] = sealers();
     if let Some(mut sealed) = sender.seal("b", data) {
         let message = receiver.open(&mut sealed).unwrap();
         assert_eq!(message, data);
-        membership::survive_message(message);
+        membership::fuzz_message(message);
     }
 }
 
@@ -260,11 +260,12 @@ fn entry(data: &[u8]) {
     else {
         return;
     };
-    let mut ledgers = [Ledger::with_stripes(small(), 1), Ledger::with_stripes(small(), 8)];
+    let mut ledgers =
+        [Ledger::with_stripes(small_params(), 1), Ledger::with_stripes(small_params(), 8)];
     let open = |nonce| Request {
         session: SessionId(0),
         seq: 0,
-        op: Op::OpenSession { nonce, name: "s".into(), ttl_ms: 500 },
+        op: Op::OpenSession { secret: nonce, name: "s".into(), ttl_ms: 500 },
     };
     apply(
         &mut ledgers,
@@ -276,7 +277,7 @@ fn entry(data: &[u8]) {
     );
     apply(&mut ledgers, 2, &entry);
     apply(&mut ledgers, 3, &entry);
-    judge(&ledgers);
+    check_determinism(&ledgers);
 }
 
 fn entry_seeds() -> Vec<Vec<u8>> {
@@ -295,7 +296,7 @@ fn operation(b: &[u8]) -> Request {
     let session = SessionId(u64::from(b[1] % 7));
     let mode = match b[3] % 5 {
         0 => LockMode::Shared,
-        1 => LockMode::Permits { count: u32::from(b[4] % 3), limit: 2 },
+        1 => LockMode::Semaphore { units: u32::from(b[4] % 3), limit: 2 },
         _ => LockMode::Exclusive,
     };
     let renew = if b[3].is_multiple_of(7) { RenewalMode::Manual } else { RenewalMode::Session };
@@ -306,7 +307,7 @@ fn operation(b: &[u8]) -> Request {
     let (req, token) = (u64::from(b[4] % 8), Token(u64::from(b[4])));
     let op = match b[0] % 13 {
         0 => Op::OpenSession {
-            nonce: u128::from(b[4] % 8),
+            secret: u128::from(b[4] % 8),
             name: "s".repeat(usize::from(b[3] % 70)),
             ttl_ms,
         },
@@ -336,14 +337,15 @@ fn operation(b: &[u8]) -> Request {
 /// Applies a sequence of requests, each built from six bytes. The sixth byte sets the delay before
 /// the request.
 fn program(data: &[u8]) {
-    let mut ledgers = [Ledger::with_stripes(small(), 1), Ledger::with_stripes(small(), 8)];
+    let mut ledgers =
+        [Ledger::with_stripes(small_params(), 1), Ledger::with_stripes(small_params(), 8)];
     let mut ticks_ms = 0;
     for (index, step) in data.chunks_exact(6).take(400).enumerate() {
         ticks_ms += u64::from(step[5]) * 3;
         let stamp = Stamp { term: 1, instance: 1, ticks_ms };
         apply(&mut ledgers, index as u64 + 1, &LogEntry { stamp, ops: vec![operation(step)] });
     }
-    judge(&ledgers);
+    check_determinism(&ledgers);
 }
 
 fn program_seeds() -> Vec<Vec<u8>> {
@@ -379,7 +381,7 @@ fn snapshot(data: &[u8]) {
 }
 
 fn snapshot_seeds() -> Vec<Vec<u8>> {
-    let mut ledger = Ledger::new(small());
+    let mut ledger = Ledger::new(small_params());
     for (index, step) in program_seeds()[0].chunks_exact(6).enumerate() {
         let stamp = Stamp { term: 1, instance: 1, ticks_ms: index as u64 };
         ledger.apply(
@@ -405,12 +407,12 @@ fn snapshot_seeds() -> Vec<Vec<u8>> {
     vec![seed]
 }
 
-const SEGMENT: u64 = 16 << 10;
+const SEGMENT_SIZE: u64 = 16 << 10;
 
 fn log(records: u8) -> CrashDisk {
     let disk = CrashDisk::new(1);
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let mut log = Wal::create(shared, 9, SEGMENT, Box::new(SeededRng::new(2))).unwrap();
+    let mut log = Wal::create(shared, 9, SEGMENT_SIZE, Box::new(SeededRng::new(2))).unwrap();
     for n in 0..records {
         log.append(u64::from(n) + 1, &[&[n; 40]]).unwrap();
         log.sync().unwrap();
@@ -421,22 +423,18 @@ fn log(records: u8) -> CrashDisk {
 /// Opens a WAL with a partly overwritten segment. The input is a `u16` offset followed by the bytes
 /// to write there.
 fn segment(data: &[u8]) {
-    let Some((at, bytes)) = data.split_first_chunk::<2>() else { return };
+    let Some((offset, bytes)) = data.split_first_chunk::<2>() else { return };
     let disk = log(20);
     let name = disk.list().unwrap().into_iter().find(|n| n.starts_with("wal")).unwrap();
     let mut content = disk.content(&name);
-    let at = usize::from(u16::from_le_bytes(*at)) % content.len();
-    let end = (at + bytes.len()).min(content.len());
-    content[at..end].copy_from_slice(&bytes[..end - at]);
+    let offset = usize::from(u16::from_le_bytes(*offset)) % content.len();
+    let end = (offset + bytes.len()).min(content.len());
+    content[offset..end].copy_from_slice(&bytes[..end - offset]);
     disk.put(&name, &content);
     let shared: Arc<dyn Disk> = Arc::new(disk);
-    if let Ok((log, _)) = Wal::open(shared, 9, SEGMENT, Box::new(SeededRng::new(3))) {
+    if let Ok((log, _)) = Wal::open(shared, 9, SEGMENT_SIZE, Box::new(SeededRng::new(3))) {
         log.read(log.first_index()..=log.last_index(), &mut |index, record| {
-            assert_eq!(
-                record,
-                [index as u8 - 1; 40],
-                "a corrupted record was accepted"
-            );
+            assert_eq!(record, [index as u8 - 1; 40], "a corrupted record was accepted");
             Ok(())
         })
         .unwrap();
@@ -473,22 +471,24 @@ mod tests {
     /// from `other`, and truncation.
     fn mutate(bytes: &mut Vec<u8>, other: &[u8], rng: &mut SeededRng) {
         for _ in 0..=rng.below(4) {
-            let at = rng.below(bytes.len() as u64 + 1) as usize;
-            let len = rng.below((bytes.len() - at) as u64 + 1).min(32) as usize;
+            let offset = rng.below(bytes.len() as u64 + 1) as usize;
+            let len = rng.below((bytes.len() - offset) as u64 + 1).min(32) as usize;
             match rng.below(6) {
-                0 if at < bytes.len() => bytes[at] ^= 1 << rng.below(8),
-                1 if at < bytes.len() => {
-                    bytes[at] =
+                0 if offset < bytes.len() => bytes[offset] ^= 1 << rng.below(8),
+                1 if offset < bytes.len() => {
+                    bytes[offset] =
                         [0, 1, 0x7f, 0x80, 0xfa, 0xfb, 0xfc, 0xfd, 0xff][rng.below(9) as usize]
                 }
-                2 => drop(bytes.drain(at..at + len)),
-                3 => bytes.splice(at..at, bytes[at..at + len].to_vec()).for_each(drop),
+                2 => drop(bytes.drain(offset..offset + len)),
+                3 => bytes
+                    .splice(offset..offset, bytes[offset..offset + len].to_vec())
+                    .for_each(drop),
                 4 => {
                     let from = rng.below(other.len() as u64 + 1) as usize;
                     let piece = other[from..].iter().take(32).copied().collect::<Vec<_>>();
-                    bytes.splice(at..at, piece).for_each(drop);
+                    bytes.splice(offset..offset, piece).for_each(drop);
                 }
-                _ => bytes.truncate(at.max(1)),
+                _ => bytes.truncate(offset.max(1)),
             }
         }
         bytes.truncate(1 << 14);
@@ -505,7 +505,7 @@ mod tests {
 
     // I-13, I-30, F40.
     #[test]
-    fn every_target_survives_its_corpus_and_a_short_run() {
+    fn targets_pass_their_corpus_and_random_mutations() {
         let seed = std::env::var("TENURE_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or(1);
         println!("TENURE_SEED={seed}");
         let mut rng = SeededRng::new(seed);
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn the_seeds_reach_behind_the_checksums() {
+    fn seeds_pass_initial_validation() {
         for seed in entry_seeds() {
             assert!(
                 codec::decode::<LogEntry>(

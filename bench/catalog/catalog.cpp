@@ -37,7 +37,7 @@ class Host final : public tenure::CatalogHost {
 void leases(int rounds) {
   constexpr int kLeasesPerRound = 1'000;
   Host host;
-  const tenure::Node node = tenure::Node::open(tenure::Config::create().value()).value();
+  const tenure::Node node = tenure::Node::open().value();
   tenure::Catalog catalog = tenure::Catalog::open(node, host, "collection").value();
   tenure::Catalog::Change change = catalog.change().value();
   change.create("collection", "orders", "id int").value();
@@ -65,7 +65,7 @@ void leases(int rounds) {
 
 const std::array<std::string, 3> kNames = {"a", "b", "c"};
 
-tenure::Node member(size_t at, const std::string &directory) {
+tenure::Node member(size_t index, const std::string &directory) {
   const std::string port = std::to_string(10'000 + getpgrp() % 5'000 * 4);
   std::string peers;
   std::vector<std::string> addresses;
@@ -74,16 +74,15 @@ tenure::Node member(size_t at, const std::string &directory) {
     peers += (i > 0 ? "," : "") + kNames[i] + "=" + addresses[i];
   }
   // Long timeouts keep a loaded machine from triggering elections.
-  const tenure::Config config = tenure::Config::of({{"heartbeat_ms", "200"},
-                                                    {"election_min_ms", "3000"},
-                                                    {"election_max_ms", "5000"},
-                                                    {"session_ttl_ms", "60000"},
-                                                    {"request_timeout_ms", "30000"},
-                                                    {"node_id", kNames[at]},
-                                                    {"data_dir", directory + "/" + kNames[at]},
-                                                    {"listen", addresses[at]},
-                                                    {"peers", peers}})
-                                    .value();
+  const tenure::Settings config = {{"heartbeat_ms", "200"},
+                                   {"election_min_ms", "3000"},
+                                   {"election_max_ms", "5000"},
+                                   {"session_ttl_ms", "60000"},
+                                   {"request_timeout_ms", "30000"},
+                                   {"node_id", kNames[index]},
+                                   {"data_dir", directory + "/" + kNames[index]},
+                                   {"listen", addresses[index]},
+                                   {"peers", peers}};
   tenure::Node node = tenure::Node::open(config).value();
   node.wait_ready(milliseconds(60'000)).value();
   return node;
@@ -93,12 +92,12 @@ tenure::Node member(size_t at, const std::string &directory) {
 // as the reference. Every member is a catalog host, and this process is the Raft leader.
 void commits(int rounds, const std::string &directory) {
   std::vector<pid_t> children;
-  for (size_t at : {size_t{1}, size_t{2}}) {
+  for (size_t index : {size_t{1}, size_t{2}}) {
     const pid_t child = fork();
     if (child == 0) {
       prctl(PR_SET_PDEATHSIG, SIGKILL);
       Host host;
-      const tenure::Node node = member(at, directory);
+      const tenure::Node node = member(index, directory);
       const tenure::Catalog catalog = tenure::Catalog::open(node, host, "collection").value();
       for (;;) pause();
     }
@@ -111,11 +110,11 @@ void commits(int rounds, const std::string &directory) {
     tenure::Session session = node.session().value();
     // Wait until the other members have registered as hosts.
     const auto hosts_registered = [&node] {
-      const tenure::Result<std::string> hosts = node.execute("SHOW HOSTS");
+      const tenure::Result<std::string> hosts = tenure::Admin(node).execute("SHOW HOSTS");
       return hosts && hosts->find("\"b\"") != std::string::npos &&
              hosts->find("\"c\"") != std::string::npos;
     };
-    while (!hosts_registered() || !node.transfer_leader("a"))
+    while (!hosts_registered() || !tenure::Admin(node).transfer_leader("a"))
       std::this_thread::sleep_for(milliseconds(100));
     // The first requests to a new leader may fail.
     while (!session.acquire("ready")) std::this_thread::sleep_for(milliseconds(100));
@@ -123,7 +122,7 @@ void commits(int rounds, const std::string &directory) {
     std::vector<double> locks;
     for (int round = 0; round < rounds; ++round) {
       Clock::time_point start = Clock::now();
-      tenure::Grant grant = session.acquire("office").value();
+      tenure::Grant grant = session.acquire("reference").value();
       locks.push_back(ns_since(start) / 1e6);
       grant.release().value();
       tenure::Catalog::Change change = catalog.change().value();
@@ -160,7 +159,7 @@ void objects() {
   constexpr int kBatch = 400;
   Host host;
   const double before = resident_mb();
-  const tenure::Config config = tenure::Config::of({{"request_timeout_ms", "60000"}}).value();
+  const tenure::Settings config = {{"request_timeout_ms", "60000"}};
   const tenure::Node node = tenure::Node::open(config).value();
   {
     tenure::Catalog catalog = tenure::Catalog::open(node, host, "collection").value();

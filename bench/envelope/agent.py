@@ -50,7 +50,7 @@ class TenureAgent:
 
     def __init__(self, **settings: Any) -> None:
         self._node = tenure.Node(insecure=True, **settings)
-        self._kept: list[Any] = []
+        self._handles: list[Any] = []
         self._gates: list[tenure.Gate] = []
         self._has_closed = False
         self._stall = 0.0
@@ -69,10 +69,10 @@ class TenureAgent:
     def hold_locks(self, count: int) -> None:
         for start in range(0, count, 100):
             names = [f"lease-{number}" for number in range(start, start + 100)]
-            self._kept.append(self._node.acquire_all(names))
+            self._handles.append(self._node.acquire_all(names))
 
     def release_first(self) -> None:
-        self._kept[0][0].release()
+        self._handles[0][0].release()
 
     def applied(self) -> int:
         """Returns the index of the last log entry that this member has applied."""
@@ -96,7 +96,7 @@ class TenureAgent:
     def open_sessions(self, count: int, within: float) -> None:
         """Opens sessions at even intervals, so that their renewals do not coincide."""
         for number in range(count):
-            self._kept.append(self._node.session(f"idle-{number}"))
+            self._handles.append(self._node.session(f"idle-{number}"))
             time.sleep(within / count)
 
     def campaign(self, count: int, ttl: float) -> None:

@@ -62,8 +62,8 @@ class Calls:
     def next(self, schedule: str, count: int) -> float:
         """Returns the seconds needed to compute one tick, excluding the datetime conversion."""
         start = time.perf_counter()
-        found = len(self.orch._core.next_fires(schedule, None, count))
-        return (time.perf_counter() - start) / found
+        ticks = len(self.orch._core.next_fires(schedule, None, count))
+        return (time.perf_counter() - start) / ticks
 
     def status(self) -> dict[str, Any]:
         return self.orch.status()

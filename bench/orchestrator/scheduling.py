@@ -99,10 +99,10 @@ def lag(members: list[Member]) -> None:
             for i in range(SCHEDULES)
         ],
     )
-    before = [m.call("status")["figures"]["started"] for m in members]
+    before = [m.call("status")["metrics"]["started"] for m in members]
     time.sleep(SECONDS_EACH)
     status = [m.call("status") for m in members]
-    started = sum(s["figures"]["started"] for s in status) - sum(before)
+    started = sum(s["metrics"]["started"] for s in status) - sum(before)
     p99 = max(s["start_lag_p99_ms"] for s in status)
     report("orchestrator.start_lag_p99", "ms", p99, "target", 50, n=started)
     call_all(members, "remove", [f"s{i}" for i in range(SCHEDULES)])

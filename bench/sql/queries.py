@@ -21,8 +21,8 @@ STARTS = 31
 LOCKS = 1_000
 MEMBER = """
 import sys, tenure
-address, where = sys.argv[1:]
-with tenure.Node(node_id="a", listen=address, peers={"a": address}, data_dir=where) as node:
+address, data_dir = sys.argv[1:]
+with tenure.Node(node_id="a", listen=address, peers={"a": address}, data_dir=data_dir) as node:
     node.wait_ready(timeout=60)
     print("ready", flush=True)
     sys.stdin.read()

@@ -11,7 +11,7 @@ use tenure::node::{LockOptions, Node, Session};
 use tenure_bench::report::{median, report};
 
 /// Lock pairs, and bare syncs, per round.
-const SLICE: usize = 40;
+const SAMPLES_PER_ROUND: usize = 40;
 const CLIENTS: usize = 64;
 const WINDOW: Duration = Duration::from_millis(300);
 
@@ -26,7 +26,7 @@ fn lock_and_unlock(session: &Session, n: usize) {
 }
 
 /// Creates a file whose blocks are preallocated and written, like a log segment.
-fn floor_file(path: &Path) -> File {
+fn baseline_file(path: &Path) -> File {
     let file = OpenOptions::new().create(true).truncate(true).write(true).open(path).unwrap();
     file.write_all_at(&vec![0; 16 << 20], 0).unwrap();
     file.sync_all().unwrap();
@@ -38,27 +38,27 @@ fn quantile(v: &mut [f64], q: f64) -> f64 {
     v[((v.len() - 1) as f64 * q) as usize]
 }
 
-fn timed(into: &mut Vec<f64>, work: impl FnOnce()) {
+fn timed(samples: &mut Vec<f64>, work: impl FnOnce()) {
     let start = Instant::now();
     work();
-    into.push(start.elapsed().as_secs_f64() * 1e6);
+    samples.push(start.elapsed().as_secs_f64() * 1e6);
 }
 
 /// Compares one client's latency with that of a bare sync.
 fn one_client(dir: &Path, session: &Session, rounds: usize) {
-    let file = floor_file(&dir.join("baseline"));
+    let file = baseline_file(&dir.join("baseline"));
     let (mut bare, mut pairs) = (Vec::new(), Vec::new());
-    let mut at = 0;
+    let mut offset = 0;
     for round in 0..rounds {
-        for _ in 0..SLICE {
+        for _ in 0..SAMPLES_PER_ROUND {
             timed(&mut bare, || {
-                file.write_all_at(&[7; 128], at).unwrap();
+                file.write_all_at(&[7; 128], offset).unwrap();
                 file.sync_data().unwrap();
             });
-            at = (at + 128) % (16 << 20);
+            offset = (offset + 128) % (16 << 20);
         }
-        for n in 0..SLICE {
-            timed(&mut pairs, || lock_and_unlock(session, round % 100 * SLICE + n));
+        for n in 0..SAMPLES_PER_ROUND {
+            timed(&mut pairs, || lock_and_unlock(session, round % 100 * SAMPLES_PER_ROUND + n));
         }
     }
     let reference = "one write of 128 bytes and fdatasync, preallocated file, same directory";

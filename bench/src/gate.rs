@@ -15,9 +15,9 @@ const TTL_NS: u64 = 60_000_000_000;
 type Shared = Arc<Mutex<Publisher>>;
 
 static GATES: Mutex<Vec<Shared>> = Mutex::new(Vec::new());
-static KEEPER: OnceLock<()> = OnceLock::new();
+static RENEWER: OnceLock<()> = OnceLock::new();
 
-fn keep() {
+fn renew_forever() {
     loop {
         let gates = GATES.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for gate in gates {
@@ -34,14 +34,14 @@ fn keep() {
 fn open(mode: &str, clock: &str) -> Result<Shared, Error> {
     let mut config = Config::new();
     config.set("gate.mode", mode)?.set("gate.clock", clock)?;
-    let trusted =
+    let clocksource =
         std::fs::read_to_string("/sys/devices/system/clocksource/clocksource0/current_clocksource");
     let setup = GateSetup {
         name: format!("{mode}-{clock}"),
         options: GateOptions::from_config(&config)?,
         epochs: Arc::new(MemoryEpochs::default()),
         injected: None,
-        kernel_uses_tsc: trusted.is_ok_and(|source| source.trim() == "tsc"),
+        kernel_uses_tsc: clocksource.is_ok_and(|source| source.trim() == "tsc"),
     };
     let mut events: Vec<GateEvent> = Vec::new();
     let core = Publisher::new(setup, &ClockReading::now(&SystemClock, true), &mut events)?;
@@ -59,16 +59,14 @@ pub extern "C" fn bench_gate_open(clock: u32, mode: u32) -> *const GateCell {
         return std::ptr::null();
     };
     let cell = gate.lock().unwrap_or_else(PoisonError::into_inner).cell();
-    let watched = Arc::clone(&gate);
+    let handle = Arc::clone(&gate);
     GATES.lock().unwrap_or_else(PoisonError::into_inner).push(gate);
-    KEEPER.get_or_init(|| {
-        std::thread::spawn(keep);
+    RENEWER.get_or_init(|| {
+        std::thread::spawn(renew_forever);
     });
     for _ in 0..1_000 {
-        let status = watched
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .status(Moment::now(&SystemClock));
+        let status =
+            handle.lock().unwrap_or_else(PoisonError::into_inner).status(Moment::now(&SystemClock));
         if status.clock == clock && status.epoch != 0 {
             return cell.as_ptr();
         }

@@ -8,8 +8,8 @@ mod plan;
 use std::path::Path;
 use std::process::ExitCode;
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
-type Res<T> = Result<T, Failure>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+type BenchResult<T> = Result<T, BoxError>;
 
 const USAGE: &str = "usage:
   tenure-bench lock all|1k|1m|scale ROUNDS
@@ -19,7 +19,7 @@ const USAGE: &str = "usage:
   tenure-bench plan
 DIRECTORY must be an empty directory on the disk to be measured.";
 
-fn run(args: &[&str]) -> Res<()> {
+fn run(args: &[&str]) -> BenchResult<()> {
     match *args {
         ["lock", mode, rounds] => lock::run(mode, rounds.parse()?)?,
         ["durable", dir, rounds] => durable::run(Path::new(dir), rounds.parse()?),

@@ -5,14 +5,14 @@ use std::time::Instant;
 
 use tenure::base::{SessionId, Token};
 use tenure::ledger::routes::{
-    GroupMember, GroupRow, NodeRow, RouteRow, RouteSettings, RouteTable, ShardRun,
+    GroupReplica, GroupRow, NodeRow, RouteRow, RouteSettings, RouteTable, ShardRange,
 };
-use tenure::shards::{Balancer, GroupLeader, LoadReport, ShardLoad, ShardOptions};
+use tenure::shards::{Balancer, GroupPrimary, LoadReport, ShardLoad, ShardOptions};
 use tenure_bench::report::{median, report, target};
 
 const SHARDS: u32 = 10_000;
 const NODES: u32 = 100;
-const MEMBERS: u32 = 3;
+const REPLICAS: u32 = 3;
 const ROUNDS: u64 = 101;
 
 pub fn run() {
@@ -31,11 +31,11 @@ pub fn run() {
             ..NodeRow::default()
         }));
     }
-    let (mut leaders, mut loads) = (BTreeMap::new(), BTreeMap::new());
+    let (mut primaries, mut loads) = (BTreeMap::new(), BTreeMap::new());
     for group in 0..NODES {
-        let member = |place| {
-            let node = (group + place) % NODES;
-            GroupMember {
+        let replica = |offset| {
+            let node = (group + offset) % NODES;
+            GroupReplica {
                 node: format!("n{node}"),
                 session: SessionId(u64::from(node) + 1),
                 in_sync: true,
@@ -44,17 +44,20 @@ pub fn run() {
         table.put(RouteRow::Group(GroupRow {
             number: group + 1,
             name: format!("g{group}"),
-            members: (0..MEMBERS).map(member).collect(),
-            size: MEMBERS,
+            replicas: (0..REPLICAS).map(replica).collect(),
+            size: REPLICAS,
             min_in_sync: 2,
             ..GroupRow::default()
         }));
-        let each = SHARDS / NODES;
-        let range = ShardRun { first: group * each, last: (group + 1) * each - 1 };
+        let shards_per_group = SHARDS / NODES;
+        let range = ShardRange {
+            first: group * shards_per_group,
+            last: (group + 1) * shards_per_group - 1,
+        };
         table.set_owner(range, group + 1);
-        leaders.insert(
+        primaries.insert(
             format!("g{group}"),
-            GroupLeader { node: format!("n{group}"), epoch: Token(1) },
+            GroupPrimary { node: format!("n{group}"), epoch: Token(1) },
         );
         // Load increases with the node number.
         let load = |shard| ShardLoad {
@@ -66,17 +69,17 @@ pub fn run() {
         loads.insert(format!("n{group}"), LoadReport { hottest, ..LoadReport::default() });
     }
     let mut balancer = Balancer::new(ShardOptions::default());
-    let mut orders = 0;
+    let mut commands = 0;
     let mut times: Vec<f64> = (0..ROUNDS)
         .map(|round| {
-            let begin = Instant::now();
-            let plan = balancer.plan(&table, &leaders, &loads, round * 30_000);
-            let took = begin.elapsed();
-            orders += plan.orders.len();
-            took.as_secs_f64() * 1e3
+            let start = Instant::now();
+            let plan = balancer.plan(&table, &primaries, &loads, round * 30_000);
+            let elapsed = start.elapsed();
+            commands += plan.commands.len();
+            elapsed.as_secs_f64() * 1e3
         })
         .collect();
-    assert!(orders > 0, "the balancer planned no migrations");
+    assert!(commands > 0, "the balancer planned no migrations");
     let name = format!("balancer plan for {SHARDS} shards on {NODES} nodes");
     report(&name, "ms", median(&mut times), target(5.0), times.len());
 }

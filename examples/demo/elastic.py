@@ -86,7 +86,7 @@ class ElasticCluster:
     def add_group(self, name: str, members: Sequence[str], slots: str = "") -> None:
         """Starts the servers of a new group. Returns once it has a leader."""
         self.start(*members)
-        order: dict[str, Any] = {"group": name, "members": list(members), "min_in_sync": 1}
+        order: dict[str, Any] = {"group": name, "replicas": list(members), "min_in_sync": 1}
         self.shards.execute(**order, **({"shards": slots} if slots else {}))
         self.wait_leader(name)
 
@@ -97,7 +97,7 @@ class ElasticCluster:
         """Waits until a server leads a group and serves. Returns the server."""
 
         def serving() -> Server | None:
-            name = self.group(group)["leader"]
+            name = self.group(group)["primary"]
             # The office of a server that was killed lasts for a while.
             found = self.servers.get(name)
             if found is None or name == other_than:
@@ -111,17 +111,17 @@ class ElasticCluster:
 
     def members(self, group: str, other_than: str = "") -> list[Server]:
         """Returns the servers of a group."""
-        names = [member["node"] for member in self.group(group)["members"]]
+        names = [member["node"] for member in self.group(group)["replicas"]]
         return [self.servers[name] for name in names if name != other_than]
 
     def in_sync(self, group: str) -> set[str]:
         """Returns the members of a group that have every acknowledged write."""
-        return {member["node"] for member in self.group(group)["members"] if member["in_sync"]}
+        return {member["node"] for member in self.group(group)["replicas"] if member["in_sync"]}
 
     def wait_in_sync(self, group: str) -> None:
         """Waits until all members of a group are in sync."""
         wait_until(
-            lambda: len(self.in_sync(group)) == len(self.group(group)["members"]),
+            lambda: len(self.in_sync(group)) == len(self.group(group)["replicas"]),
             120,
             f"{group} to be in sync",
         )
@@ -129,7 +129,7 @@ class ElasticCluster:
     def recover(self) -> None:
         """Brings members of groups back that were killed or drained. Waits until all is well."""
         for node in self.shards.nodes():
-            if node["state"] == "draining":
+            if node["state"] == "evacuating":
                 self.shards.restore(node["name"])
         groups = [group["name"] for group in self.shards.groups()]
         for server in [server for group in groups for server in self.members(group)]:
@@ -157,7 +157,7 @@ class ElasticCluster:
 
     def move(self, slots: str, to: str, **how: Any) -> int:
         """Orders a move of slots. Returns its number."""
-        number = int(self.shards.execute(move=slots, to=to, **how))
+        number = int(self.shards.execute(migrate=slots, to=to, **how))
         wait_until(lambda: self._moves(number), 120, f"move {number}")
         return number
 
@@ -186,7 +186,7 @@ class ElasticCluster:
         A stalled log holds it there: that of the target's leader, and in the last step that of the
         source's leader. A counter in the first slot is written, so that something is left to copy.
         """
-        if step == "clean":
+        if step == "cleanup":
             with contextlib.ExitStack() as stalls:
                 with self.held_in("fence", slots) as move:
                     giver = self.wait_leader(self.row(move)["from"])

@@ -39,7 +39,7 @@ class Trio:
                 f"listen=127.0.0.1:{listen[name]}",
                 f"peers={peers}",
                 "session_ttl_ms=" + str(ttl_ms),
-                "gate.leash_ms=10000",
+                "gate.refresh_window_ms=10000",
             ]
             server = Server(
                 directory / name,

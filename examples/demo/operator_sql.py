@@ -26,7 +26,7 @@ WORKERS = 12
 STUCK = "orders/rebuild"
 QUESTIONS = [
     ("Who leads, and who answers?", "SELECT name, state, leader, behind FROM tenure.members"),
-    ("What needs somebody?", "SELECT level, id, title FROM tenure.attention"),
+    ("What needs somebody?", "SELECT level, id, title FROM tenure.alerts"),
     (
         "How many locks are held, and by how many sessions?",
         "SELECT count(*) AS locks, count(DISTINCT session) AS sessions FROM tenure.locks",

@@ -27,7 +27,7 @@ from tell import Claims, say
 
 GROUPS = {"g1": ["a", "b"], "g2": ["c", "d"], "g3": ["e", "f"]}
 SETTINGS = {
-    "shards_options": '{"office_ttl_ms":3000}',
+    "shards_options": '{"lease_ttl_ms":3000}',
     "replica_ack_timeout_ms": "6000",
     "shards_wait_ms": "30000",
 }
@@ -166,7 +166,7 @@ class Story:
         gone = self.cluster.wait_leader("g1").name
         self.cluster.start("spare")
         self.cluster.shards.decommission(gone, timeout=60)
-        members = " and ".join(m["node"] for m in self.cluster.group("g1")["members"])
+        members = " and ".join(m["node"] for m in self.cluster.group("g1")["replicas"])
         say(f"    {gone} can be switched off. g1 consists of {members}.")
         self.claims.expect(gone not in members.split(), f"nothing depends on {gone}")
 

@@ -85,9 +85,9 @@
 #define TENURE_IS_FATAL 4
 
 /**
- * Result of a call. Bands: 0 success, 1-99 expected outcomes, 100-199 the caller's mistake,
- * 200-299 the environment, 900-999 a defect in the library. A caller that meets an unknown code
- * (from a newer library) acts on its band and on `tenure_status_is()`.
+ * Result of a call. Ranges: 0 success, 1-99 expected outcomes, 100-199 usage errors, 200-299
+ * environment errors, 900-999 library bugs. Handle an unknown code (from a newer library) by its
+ * range and by `tenure_status_is()`.
  */
 enum tenure_status
 #if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
@@ -95,92 +95,91 @@ enum tenure_status
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
   /**
-   * The call did what it was asked to do.
+   * The call succeeded.
    */
   TENURE_OK = 0,
   /**
-   * Somebody else holds the lock.
+   * The lock is held by another owner, or a conflicting operation is in progress.
    */
   TENURE_ERR_BUSY = 1,
   /**
-   * The time given for waiting ran out. If the call asked for a lock, the lock is not held.
+   * The operation timed out. If it was a lock request, the lock is not held.
    */
   TENURE_ERR_TIMEOUT = 2,
   /**
-   * The token is not that of the current grant: never granted, released already, or given to
-   * another since.
+   * The token does not identify a current grant: the lock was never granted, was already
+   * released, or was lost.
    */
   TENURE_ERR_NOT_HOLDER = 3,
   /**
-   * The session or the grant ran out of time.
+   * The session or the lease has expired.
    */
   TENURE_ERR_EXPIRED = 4,
   /**
-   * A larger fencing token or a higher epoch has been seen; this one is refused.
+   * The fencing token or epoch is stale: a higher one has been seen.
    */
   TENURE_ERR_FENCED = 5,
   /**
-   * The operation was cancelled before it had an effect.
+   * The operation was cancelled before it took effect.
    */
   TENURE_ERR_CANCELLED = 6,
   /**
-   * The gate is closed for this write. The reason is in the message and in the gate's status.
+   * The gate rejected the write. The message and the gate's status give the reason.
    */
   TENURE_ERR_DENIED = 7,
   /**
-   * The write ran past its lease or its epoch: it may have taken effect and must not be
+   * The write outlasted its lease or epoch. It may have taken effect and must not be
    * acknowledged.
    */
   TENURE_ERR_UNCERTAIN = 8,
   /**
-   * The lock cannot be taken yet: its last holder lost it, and the lock-delay is not over.
+   * The previous holder lost the lock, and its lock-delay has not elapsed.
    */
   TENURE_ERR_LOCK_DELAY = 9,
   /**
-   * A former holder of the office may still act. The error says for how long at most.
+   * The previous holder's lease may still be valid. The error gives the maximum time to wait.
    */
   TENURE_ERR_TOO_EARLY = 10,
   /**
-   * The state has changed since the caller read it. Read again, and decide anew.
+   * The state was modified after the caller read it. Read it again before retrying.
    */
   TENURE_ERR_CONFLICT = 11,
   /**
-   * The change would leave too few copies of some data, nobody to serve it, or writes that
-   * overlook it. The message names what depends on it.
+   * The change would leave data with too few replicas or without a primary, or concurrent writes
+   * could miss it. The message names what is affected.
    */
   TENURE_ERR_UNSAFE = 12,
   /**
-   * An object of this name exists.
+   * An object with this name already exists.
    */
   TENURE_ERR_EXISTS = 13,
   /**
-   * There is no object of this name.
+   * No object with this name exists.
    */
   TENURE_ERR_NOT_FOUND = 14,
   /**
-   * The last change of the object has not reached every host, or some still use the version
-   * before it. The message names them.
+   * The previous change to the object has not reached every host, or some hosts still use the
+   * older version. The message names the hosts.
    */
   TENURE_ERR_NOT_CONVERGED = 15,
   /**
-   * The object has changed since the transaction began. Begin it anew.
+   * The object was modified after the transaction started. Restart the transaction.
    */
   TENURE_ERR_REPLACED = 16,
   /**
-   * An argument is out of range, of the wrong form, or NULL where it may not be. The message
-   * names it.
+   * An argument is out of range, malformed or unexpectedly NULL. The message names the argument.
    */
   TENURE_ERR_INVALID_ARGUMENT = 100,
   /**
-   * The call is not allowed in this state. The message says which state.
+   * The call is not allowed in the current state. The message names the state.
    */
   TENURE_ERR_MISUSE = 101,
   /**
-   * The call would wait for itself, for example a blocking call inside a callback.
+   * The call would deadlock, for example because it blocks inside a callback.
    */
   TENURE_ERR_WOULD_DEADLOCK = 102,
   /**
-   * The process forked after the object was opened; the child owns nothing.
+   * The object was opened before a fork and cannot be used in the child process.
    */
   TENURE_ERR_FORKED = 103,
   /**
@@ -188,81 +187,82 @@ enum tenure_status
    */
   TENURE_ERR_CLOSED = 104,
   /**
-   * The header and the library are of different ABI versions.
+   * The header and the library have different ABI versions.
    */
   TENURE_ERR_ABI_MISMATCH = 106,
   /**
-   * The handle is not valid: it was never issued, was freed, or is of another type.
+   * The handle is invalid: it was never issued, has been freed, or has the wrong type.
    */
   TENURE_ERR_BAD_HANDLE = 107,
   /**
-   * No setting has this name. The message names it.
+   * The setting does not exist. The message names it.
    */
   TENURE_ERR_UNKNOWN_OPTION = 108,
   /**
-   * The node cannot offer the call or the option, for example because the host's lock service
-   * does not have it. The message names it.
+   * The node does not support the operation or option, for example because the host's lock
+   * service lacks it. The message names the feature.
    */
   TENURE_ERR_UNSUPPORTED = 109,
   /**
-   * This client has no right to do it in the cluster. The message names the right.
+   * The cluster's ACL does not allow this client to perform the operation. The message names the
+   * missing permission.
    */
   TENURE_ERR_FORBIDDEN = 110,
   /**
-   * The operating system refused an input/output operation. `os_errno` says why.
+   * An I/O operation failed. `os_errno` gives the cause.
    */
   TENURE_ERR_IO = 200,
   /**
-   * A data directory lacks what it must hold. Nothing is created in its place. The message names
-   * the file.
+   * Required data is missing from the data directory and is not recreated. The message names the
+   * file.
    */
   TENURE_ERR_DATA_LOST = 201,
   /**
-   * Stored data fails its checksum or its form. The message names the file.
+   * Stored data is malformed or fails its checksum. The message names the file.
    */
   TENURE_ERR_DATA_CORRUPT = 202,
   /**
-   * The data directory belongs to another node or another cluster. The message names the file.
+   * The data directory belongs to another node or cluster. The message names the file.
    */
   TENURE_ERR_DATA_FOREIGN = 203,
   /**
-   * Another process, or another node of this process, has the data directory open.
+   * The data directory is in use by another process, or by another node in this process.
    */
   TENURE_ERR_DATA_LOCKED = 204,
   /**
-   * The data was written by a version that this library cannot read.
+   * The data was written in a format version that this library cannot read.
    */
   TENURE_ERR_DATA_VERSION = 205,
   /**
-   * A limit is reached. The message names the limit and its value.
+   * A limit was reached. The message names the limit and its value.
    */
   TENURE_ERR_LIMIT = 206,
   /**
-   * No answer is available now; the same call may succeed later.
+   * The service is temporarily unavailable, for example without a quorum. A retry may succeed.
    */
   TENURE_ERR_UNAVAILABLE = 207,
   /**
-   * Two processes refuse to talk to each other. Reasons are another cluster, an unknown or
-   * removed node, a changed disk, a second copy of a node, a certificate for another name, or
-   * an incompatible version. The message names what was wrong.
+   * The connection was rejected because of a cluster mismatch, an unknown or removed node, a
+   * replaced disk, a duplicate node, a certificate for another name, or an incompatible version.
+   * The message gives the cause.
    */
   TENURE_ERR_REFUSED = 208,
   /**
-   * The host's lock service failed: it threw or panicked, gave an invalid answer, or broke a
-   * promise. The message says which.
+   * The host's lock service threw an exception, panicked, returned an invalid response or
+   * violated its contract. The message gives the cause.
    */
   TENURE_ERR_SERVICE_FAILED = 209,
   /**
-   * A panic was caught inside the library. The object is poisoned from then on.
+   * A panic was caught inside the library. The object is now poisoned.
    */
   TENURE_ERR_PANIC = 900,
   /**
-   * The library found a contradiction in its own state. Please report it.
+   * An internal invariant was violated. Please report this as a bug.
    */
   TENURE_ERR_INTERNAL = 901,
   /**
-   * An earlier failure has ended this object: it denies and refuses everything but status and
-   * close.
+   * An earlier failure has disabled the object. It rejects all writes and all calls except
+   * status and close.
    */
   TENURE_ERR_POISONED = 902,
 };

@@ -92,7 +92,7 @@ class Gate(Bound):
         return self._sync.next_nonce()
 
     def ping_watchdog(self) -> None:
-        """Reports that the host is alive, for the setting ``beat_timeout_ms``.
+        """Reports that the host is alive, for the setting ``watchdog_timeout_ms``.
 
         See :meth:`tenure.Gate.ping_watchdog`.
         """

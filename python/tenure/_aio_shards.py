@@ -122,7 +122,7 @@ class Shards(Bound):
         return await to_thread(self._sync.closed_time, group)
 
     async def execute(self, **command: Any) -> int:
-        """Carries out an order: ``await shards.execute(move="0-4095", to="g4")``.
+        """Carries out an order: ``await shards.execute(migrate="0-4095", to="g4")``.
 
         See :meth:`tenure.shards.Shards.execute`.
         """
@@ -187,7 +187,7 @@ class Shards(Bound):
         return await to_thread(self._sync.migrations)
 
     async def explain(self, name: str = "", migration: int = 0) -> list[dict[str, Any]]:
-        """Returns the reasons why something does not go on, each with what it is ``about``.
+        """Returns the reasons why something does not go on, each with what it is ``subject``.
 
         See :meth:`tenure.shards.Shards.explain`.
         """

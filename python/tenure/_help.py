@@ -33,7 +33,7 @@ SHARD_OPTIONS = """\
 - ``room``: maximum number of groups on this node. 0 means no limit.
 - ``groups``: groups for which the host already has data. The data is deleted if the node is
   no longer a replica.
-- ``office_ttl``: TTL of a primary's lease. Default 2 s.
+- ``lease_ttl``: TTL of a primary's lease. Default 2 s.
 - ``copies``: maximum concurrent copies, as source and as target.
 - ``lag_bytes``: maximum lag of a copy when writes to its shards are paused.
 - ``pause``: maximum write pause of the first handover attempt.
@@ -46,11 +46,11 @@ SHARD_OPTIONS = """\
 - ``balance``: interval of load measurement and rebalancing. Default 30 s.
 - ``balance_weights``: weights of the components of a shard's load: ``bytes``, ``requests``,
   ``cpu`` and ``count``.
-- ``balance_begin``: load spread (highest minus lowest, as a fraction of the mean) above
+- ``balance_start``: load spread (highest minus lowest, as a fraction of the mean) above
   which rebalancing starts. Default 0.2.
-- ``balance_end``: load spread at which rebalancing stops. Default 0.1.
-- ``balance_moves``: maximum concurrent migrations from a node, and to a node.
-- ``balance_rest``: cooldown, in intervals, after a shard, replica or primary has moved.
+- ``balance_stop``: load spread at which rebalancing stops. Default 0.1.
+- ``balance_max_migrations``: maximum concurrent migrations from a node, and to a node.
+- ``balance_cooldown``: cooldown, in intervals, after a shard, replica or primary has moved.
 - ``balance_cpu``: CPU utilization, 0 to 1, above which a node receives no more load.
   Default 0.8.
 """

@@ -16,321 +16,332 @@ Addresses = Union[str, Iterable[str], Mapping[str, str]]
 class NodeOptions(TypedDict, total=False):
     """Settings of a node: ``tenure.Node(data_dir="/var/lib/db")``."""
 
+    acl_file: Path | None
+    """File that contains this member's ACL for clients. It applies only while the cluster has no
+    ACL of its own (`tenure acl`).
+    """
     advertise: str | None
-    """Address at which the other members reach this one. Without it: its own in `peers`, or
-    where it listens.
+    """Address that other members use to reach this member. Defaults to this node's entry in
+    `peers`, or to the `listen` address.
     """
     advertise_clients: str | None
-    """Address at which clients reach this member, with `listen_clients`. Without it: where it
-    listens for them.
+    """Address that clients use to reach this member when `listen_clients` is set. Defaults to
+    the `listen_clients` address.
     """
     boot_id_path: Path | None
-    """File that names this boot of the machine. When it changes under a running node, the node
-    was moved to another machine: its gates close.
+    """File that contains the kernel's boot ID. If the ID changes while the node is running, the
+    process has been moved to another machine, and its gates close.
     """
     breaker_cooldown: Duration | None
-    """How long nothing is sent to a member that does not answer, a quarter more or less. Then
-    one request tries it; each failure doubles the time, up to ten times.
+    """How long an open circuit breaker blocks requests to a member before it allows one trial
+    request, with 25% jitter. Each failed trial doubles the cooldown, up to ten times this
+    value.
     """
     breaker_cooldown_ms: int | None
     breaker_failures: int | None
-    """After so many requests or connections in a row that end without any answer, a connected
-    member gets no more requests until it answers. Elections and the log go on. The status
-    lists such members under `net`, as `silent`.
+    """Number of consecutive requests or connection attempts without a response that opens a
+    member's circuit breaker. The member then receives no requests until it responds again.
+    Raft elections and replication bypass the breaker. The status lists these members in
+    `net.unreachable`.
     """
+    breaker_probe_interval: Duration | None
+    """Interval between pings to members whose circuit breaker is open, so that requests resume
+    soon after they recover.
+    """
+    breaker_probe_interval_ms: int | None
+    breaker_probe_peers: int | None
+    """Maximum number of members pinged per `breaker_probe_interval_ms`, in round-robin order."""
     cluster_id: str | None
-    """Name of the cluster. A data directory of another cluster is refused."""
+    """Name of the cluster. A data directory that belongs to another cluster is rejected."""
     connect: Addresses | None
-    """Addresses of members of a cluster that this process uses without being one of them. It
-    keeps nothing on disk.
+    """Member addresses of the cluster to connect to as a client. A client is not a Raft member
+    and stores nothing on disk.
     """
     data_dir: Path | None
-    """Directory for durable state. Without it the node lives in memory and forgets everything
-    when it closes.
+    """Directory for durable state. If unset, the node runs in memory and loses all state when it
+    closes.
     """
     data_dir_create: bool | None
-    """Whether a data directory that does not exist, or is empty and unmarked, may be
-    initialised. A directory that has lost its files is refused either way.
+    """Whether the node may initialize a data directory that is missing, or is empty and
+    unmarked. A directory that has lost its files is always rejected.
     """
     delivery: Literal["thread", "fd"] | None
-    """Where completions and events are called: on the library's own thread, or by the host's
-    call of dispatch when the event file descriptor is readable.
+    """Where completion and event callbacks run: on the library's thread (`thread`), or inside
+    the host's dispatch call once the event file descriptor is readable (`fd`).
     """
     election_max: Duration | None
-    """A member that has not heard of its leader for this long, and then for a random time
-    between `election_min_ms` and this, stands for election. Measured round-trip times are
-    added. On a LAN, a silent leader is replaced after 1.5 to 2 times this. At least three
-    times `heartbeat_ms`.
+    """Maximum election timeout. A member starts an election when it has had no leader contact
+    for this long, plus a random time between `election_min_ms` and this value, plus the
+    measured round-trip times. On a LAN, an unreachable leader is replaced after 1.5 to 2
+    times this value. Must be at least three times `heartbeat_ms`.
     """
     election_max_ms: int | None
     election_min: Duration | None
-    """See `election_max_ms`. Longer than `heartbeat_ms`."""
+    """Minimum election timeout; see `election_max_ms`. Must be greater than `heartbeat_ms`."""
     election_min_ms: int | None
     etcd: Addresses | None
-    """Addresses of an etcd cluster, in which the node then keeps its locks; with https:// the
-    files are tls_ca, tls_cert and tls_key. Unsupported in a build without the cargo feature
-    `etcd`.
+    """Endpoints of an etcd cluster that stores this node's locks. https:// endpoints use
+    `tls_ca`, `tls_cert` and `tls_key`. Requires the cargo feature `etcd`.
     """
     etcd_prefix: str | None
-    """How the names of the keys in etcd begin."""
+    """Prefix of the lock keys in etcd."""
     first_token: int | None
-    """The last known fencing token of a cluster whose data directories are all lost. The cluster
-    that this node founds begins 4294967296 above it, so that resources which remember tokens
-    go on. 0: there was none. The same on all founders.
+    """For disaster recovery: the last known fencing token of a cluster that has lost all its
+    data directories. The newly bootstrapped cluster issues tokens from this value plus
+    4294967296, so fenced resources accept them. 0 means there was no previous cluster. Must
+    be the same on all initial members.
     """
-    gate_beat_timeout: Duration | None
-    """How long the host may go without a call of beat: then the gate closes and its lease is not
-    renewed. 0: the host need not call it.
-    """
-    gate_beat_timeout_ms: int | None
     gate_clock: Literal["boottime", "tsc"] | None
-    """Clock of the hot path. tsc is the named weaker mode: it needs an invariant TSC, does not
-    count a suspend by itself, and falls back to boottime when it disagrees.
+    """Clock source for deadline checks on the write path. `tsc` is an unsafe option: it requires
+    an invariant TSC, does not itself count time spent suspended, and falls back to `boottime`
+    if the two clocks disagree.
     """
     gate_drain_budget: Duration | None
-    """How long before the hard deadline new writes are refused, so that those in flight can
-    finish. 0: a tenth of the lease.
+    """How long before lease expiry the gate starts to reject new writes, so that in-flight
+    writes can finish. 0 means a tenth of the lease TTL.
     """
     gate_drain_budget_ms: int | None
     gate_epoch_jump_max: int | None
-    """The largest step by which a heartbeat may raise the epoch. A larger one is refused with an
-    error. `tenure recover` raises epochs by up to 549755813888.
+    """Maximum epoch increase in one heartbeat. A larger increase is rejected with an error.
+    `tenure recover` raises epochs by up to 549755813888.
     """
-    gate_leash: Duration | None
-    """The longest time for which a published deadline may be used without being looked at again
-    by the library's thread.
-    """
-    gate_leash_ms: int | None
     gate_mode: Literal["disabled", "log-only", "block-write"] | None
-    """What a closed gate does. disabled and log-only are the named weaker modes: they let every
-    write pass.
+    """How a closed gate treats writes. `block-write` rejects them. `disabled` and `log-only` are
+    unsafe options that admit every write.
     """
     gate_on_expiry: Literal["none", "abort", "abort-always"] | None
-    """What happens when a lease ends without a hand-over: abort ends the process by SIGABRT if
-    writes are in flight, abort-always in any case.
+    """Action when a lease expires without a switchover. `abort` terminates the process with
+    SIGABRT if writes are in flight; `abort-always` does so unconditionally.
     """
+    gate_refresh_window: Duration | None
+    """The gate closes if the background thread does not refresh its deadline within this time."""
+    gate_refresh_window_ms: int | None
     gate_start_open: bool | None
-    """Named weaker mode: the gate is open from its creation until the first grant."""
+    """Unsafe option: the gate admits writes from its creation until its first lease grant."""
     gate_trust_receipt: bool | None
-    """Named weaker mode: a heartbeat without a nonce is counted from its receipt, so one that
-    waited in a socket renews too much.
+    """Unsafe option: accept heartbeats without a nonce, and count their TTL from receipt. A
+    delayed heartbeat then extends the lease too far.
     """
     gate_ttl_max: Duration | None
     """Longest lease that a heartbeat may give; a longer one is rejected."""
     gate_ttl_max_ms: int | None
     gate_ttl_min: Duration | None
-    """Shortest lease that a heartbeat may give; a shorter one is refused."""
+    """Minimum lease TTL in a heartbeat. A heartbeat with a shorter TTL is rejected."""
     gate_ttl_min_ms: int | None
-    gate_watchdog: Path | None
-    """Watchdog device, such as /dev/watchdog, fed by the library's thread while the gate is
-    open, and disarmed when no write is in flight after that. Empty: none.
+    gate_watchdog_device: Path | None
+    """Hardware watchdog device, such as /dev/watchdog. The background thread feeds it while the
+    gate is open, and disarms it once the gate is closed and no write is in flight. Empty
+    disables it.
     """
+    gate_watchdog_timeout: Duration | None
+    """Maximum interval between the host's watchdog pings (`ping_watchdog`). If it is exceeded,
+    the gate closes and its lease is not renewed. 0 disables the check.
+    """
+    gate_watchdog_timeout_ms: int | None
     gossip_advertise: str | None
-    """Address at which the datagrams of other processes reach this one. Without it: where it
-    listens.
+    """UDP address that other processes use to reach this process. Defaults to the
+    `gossip_listen` address.
     """
     gossip_direct: Duration | None
-    """How long a process has to answer a probe before others are asked to probe it. With
-    `gossip_indirect_ms` less than `gossip_interval_ms`.
+    """Timeout of a direct probe, after which indirect probes start. The sum of this and
+    `gossip_indirect_ms` must be less than `gossip_interval_ms`.
     """
     gossip_direct_ms: int | None
-    gossip_helpers: int | None
-    """How many others are asked to probe a process that has not answered."""
     gossip_indirect: Duration | None
-    """How long these others have, before the process is suspected."""
+    """Timeout of the indirect probes, after which the process is suspected."""
     gossip_indirect_ms: int | None
+    gossip_indirect_probes: int | None
+    """Number of peers that probe a process indirectly after a direct probe times out."""
     gossip_interval: Duration | None
-    """How often a process probes one of the others."""
+    """Interval between probes. Each process probes one peer per interval."""
     gossip_interval_ms: int | None
     gossip_listen: str | None
-    """Where this process takes part in gossip, by UDP: the processes of a cluster probe each
-    other, and tell who answers. Only a hint, see `docs/membership.md`. It needs `listen` or
-    `connect`. Without it gossip is off.
+    """UDP address for gossip failure detection. Gossip results are only hints; see
+    `docs/membership.md`. Requires `listen` or `connect`. If unset, gossip is disabled.
     """
     gossip_suspicion: int | None
-    """How many intervals a suspected process has to contradict before it counts as dead; more in
-    a cluster of more than 10 processes.
+    """Suspicion timeout, in probe intervals. A suspected process that does not refute the
+    suspicion in time is declared dead. The timeout is scaled up in clusters of more than 10
+    processes.
     """
     gossip_suspicion_min: Duration | None
-    """The shortest such time. At least `gossip_direct_ms` and `gossip_indirect_ms` together."""
+    """Minimum suspicion timeout. Must be at least the sum of `gossip_direct_ms` and
+    `gossip_indirect_ms`.
+    """
     gossip_suspicion_min_ms: int | None
     granter_trust_receipt: bool | None
-    """Named weaker mode: a granter may send leases without a nonce, whose holders count from
-    receipt. Such a lease can outlive what was promised by as long as it was under way.
+    """Unsafe option: a granter may issue leases without a nonce, whose TTL the holder counts
+    from receipt. The holder's lease can then outlast the granter's record of it by the
+    message delay.
     """
     heartbeat: Duration | None
-    """How often a leader that has nothing to say says so."""
+    """Raft heartbeat interval."""
     heartbeat_ms: int | None
     insecure: bool | None
-    """Named weaker mode: members talk in plain text, to other machines too. Whoever reaches the
-    port can do everything.
+    """Unsafe option: allow unencrypted connections, including to other machines. Anyone who can
+    reach the port has full access.
     """
     join_token: str | None
-    """What a node that joins by `seeds` shows, once, to be let in. It never appears in a log or
-    a status.
+    """One-time token that a node presents when it joins through `seeds`. It never appears in
+    logs or status output.
     """
     join_tokens: Literal["auto", "off", "required"] | None
-    """Whether the cluster that this node founds lets a new node in only by a one-time token;
-    kept by the cluster from then on. auto: required unless its members talk in plain text on
-    loopback. off is the named weaker mode elsewhere.
+    """Whether new members need a one-time join token. Takes effect at bootstrap and is then
+    stored in the cluster. `auto` requires a token unless the members communicate unencrypted
+    over loopback. Outside that case, `off` is an unsafe option.
     """
     listen: str | None
-    """Where this node listens for other members and clients. Without it there is no network. It
-    needs `peers` or `seeds`, which make the node a member of a cluster.
+    """Address on which this node accepts connections from members and clients. Requires `peers`
+    or `seeds`, which make the node a cluster member. If unset, the node does not listen.
     """
     listen_clients: str | None
-    """Address at which a member serves clients. `listen` then takes members only. Without it
-    clients come in by `listen` too.
+    """Separate address for client connections. If set, `listen` accepts only members; otherwise
+    it accepts clients too.
     """
     max_connections: int | None
     """Maximum number of connections to one member. Set the file descriptor limit (`ulimit -n`)
     to at least this value plus 192.
     """
     max_locks: int | None
-    """Most lock names in use at once."""
+    """Maximum number of lock keys in use at one time."""
     max_sessions: int | None
-    """Most sessions at once."""
+    """Maximum number of concurrent sessions."""
     max_waiters_per_key: int | None
-    """Most waiters in the queue of one lock."""
-    memory_shards: int | None
-    """Parts into which an in-memory node divides its lock table, rounded up to a power of two;
-    more let more threads work at once and take more of the cache. 0: 512 for each processor.
+    """Maximum length of one lock's wait queue."""
+    memory_stripes: int | None
+    """Number of stripes in an in-memory node's lock table, rounded up to a power of two. More
+    stripes reduce contention between threads but use more CPU cache. 0 means 512 per CPU.
     """
     net_bytes: int | None
-    """Bytes that a member holds for all clients together: requests, answers and events that were
-    not taken yet. Beyond it the client that holds most loses its connection.
+    """Maximum number of bytes that a member buffers for all clients together: requests,
+    responses and undelivered events. Above the limit, the client with the most buffered data
+    is disconnected.
     """
     node_id: str | None
-    """This node's name, unique in the cluster. Without it: a random one, kept in the data
-    directory where there is one.
+    """Name of this node, unique in the cluster. Defaults to a random name, which is stored in
+    the data directory if there is one.
     """
     ops_listen: str | None
-    """Where this process answers HTTP requests of probes, load balancers and monitoring, see
-    `docs/probes.md`. If the address is taken, the node runs without, logs a warning and tries
-    again every second. `tenure node` listens at 127.0.0.1:7080 unless told otherwise.
+    """HTTP address for health probes, load balancers and monitoring; see `docs/probes.md`. If
+    the address is in use, the node starts anyway, logs a warning and retries every second.
+    For `tenure node`, the default is 127.0.0.1:7080.
     """
     ops_token_file: Path | None
-    """File with a token of 16 bytes or more, mode 0600: what such a request has to show to drain
-    the node, and from other machines to see more than its health and metrics. Read at each
-    such request.
+    """File that contains the bearer token for `ops_listen`: at least 16 bytes, mode 0600. The
+    token is required for /health/drain, and for remote access to anything but health checks
+    and metrics. The file is read on each such request.
     """
     peers: Addresses | None
-    """The members that found the cluster together, this node included; the same list on all of
+    """Initial members of the cluster, including this node. The list must be the same on all of
     them.
     """
-    reach_interval: Duration | None
-    """How often members that do not answer are pinged, so that they get requests again soon
-    after they answer.
-    """
-    reach_interval_ms: int | None
-    reach_peers: int | None
-    """Most members that are pinged in one `reach_interval_ms`, in turn."""
     request_timeout: Duration | None
-    """Within this a member answers an operation, with Unavailable when no majority could be
-    asked. Waiting for a lock is not counted. Over a lock service of the host's: a call that
-    takes longer is given up.
+    """Request timeout, excluding time spent waiting for a lock. A request that cannot reach a
+    quorum in this time fails with Unavailable. With an external lock service, a call that
+    takes longer is abandoned.
     """
     request_timeout_ms: int | None
-    rights: Path | None
-    """File that says what each client may do, for a member: it counts while the cluster has no
-    rights of its own (`tenure rights`).
-    """
     secret_file: Path | None
-    """File with a secret of 16 bytes or more, mode 0600, the same for all members and clients.
-    Without TLS it keeps the machine's other users out.
+    """File that contains a secret shared by all members and clients: at least 16 bytes, mode
+    0600. Without TLS, it prevents other users on the machine from connecting.
     """
     seeds: Addresses | None
-    """Members to ask to be let in; nodes that start at once with the same seeds, their own
-    addresses among them, form one cluster.
+    """Addresses of members to join through. Nodes that start at the same time with the same
+    seeds, including their own addresses, form one cluster.
     """
     service_poll: Duration | None
-    """For a node over a lock service of the host's: how long a waiter leaves between two
-    attempts, a quarter more or less, where the service cannot wait by itself.
+    """Interval between acquisition attempts, with 25% jitter, for an external lock service that
+    cannot block until a lock is free.
     """
     service_poll_ms: int | None
     service_unfenced_gates: bool | None
-    """Named weaker mode: gates may hold office over a lock service that gives no fencing tokens.
-    Their epochs are then this process's own count, and fence nobody.
+    """Unsafe option: gates may hold leases from a lock service that has no fencing tokens. Their
+    epochs then come from a counter in this process and provide no fencing.
     """
     session_ttl: Duration | None
-    """How long the node's own session lives without a renewal. It is renewed every third of it."""
+    """TTL of the node's own session. The session is renewed every third of its TTL."""
     session_ttl_ms: int | None
     snapshot_bytes: int | None
-    """Log size after which a durable node writes a snapshot and recycles the log."""
+    """Log growth, in bytes, after which a durable node writes a snapshot and truncates its log.
+    If the previous snapshot is larger than this value, its size is the threshold instead. A
+    node that is low on disk space writes a snapshot earlier.
+    """
     take_over: Literal["off", "release", "keep"] | None
-    """What a node with a data directory does with the session that its process before has left
-    by a crash, given that it ran with this setting too. `off`: it runs out. `release`: its
-    locks are lost at once, and free when their lock-delays are over. `keep`: its locks become
-    this process's, each under a new fencing token, once they are asked for. After a reboot,
-    or in a copy of the directory, the old process cannot be proven dead, so its gate leases
-    stay unavailable for one TTL.
+    """What a durable node does with the session left by its crashed predecessor, provided that
+    the predecessor also ran with this setting. `off`: the session expires normally.
+    `release`: its locks are lost immediately, and become available after their lock delays.
+    `keep`: this process takes over each lock when it requests it, with a new fencing token.
+    After a reboot, or in a copy of the directory, the old process cannot be proven dead, so
+    its gate leases stay unavailable for one TTL.
     """
     tls_ca: Path | None
-    """PEM file: who may sign certificates of this cluster. With `tls_cert` and `tls_key` members
-    talk TLS 1.3 and check each other.
+    """PEM file with the cluster's CA certificates. Together with `tls_cert` and `tls_key`, it
+    enables mutual TLS 1.3.
     """
     tls_cert: Path | None
-    """PEM file: this node's certificate, whose only URI name is `tenure://cluster_id/node_id`.
-    Replaced files are taken over while running.
+    """PEM file with this node's certificate, whose only URI SAN must be
+    `tenure://cluster_id/node_id`. Changed files are reloaded without a restart.
     """
     tls_key: Path | None
-    """PEM file: its private key, readable by owner and group at most."""
+    """PEM file with the private key for `tls_cert`. It must be readable only by its owner and
+    group.
+    """
     tls_revoked: Path | None
-    """File with the SHA-256 fingerprints of certificates that count no more, one a line. Read
-    again when it changes.
+    """File with the SHA-256 fingerprints of revoked certificates, one per line. It is reloaded
+    when it changes.
     """
     vmgenid_path: Path | None
-    """File with the virtual machine's generation id, where the hypervisor gives one. When it
-    changes the machine was restored or cloned: gates close, and only a higher epoch opens
+    """File that contains the VM generation ID, if the hypervisor provides one. A change means
+    that the machine was restored or cloned: gates close, and only a higher epoch reopens
     them.
     """
     wal_segment_bytes: int | None
-    """Size of one preallocated segment of the log."""
+    """Size of each preallocated write-ahead log segment, in bytes."""
 
 
 class GateOptions(TypedDict, total=False):
-    """Settings of a gate: ``node.gate("writes", leash=0.5)``."""
+    """Settings of a gate: ``node.gate("writes", refresh_window=0.5)``."""
 
-    beat_timeout: Duration | None
-    """How long the host may go without a call of beat: then the gate closes and its lease is not
-    renewed. 0: the host need not call it.
-    """
-    beat_timeout_ms: int | None
     clock: Literal["boottime", "tsc"] | None
-    """Clock of the hot path. tsc is the named weaker mode: it needs an invariant TSC, does not
-    count a suspend by itself, and falls back to boottime when it disagrees.
+    """Clock source for deadline checks on the write path. `tsc` is an unsafe option: it requires
+    an invariant TSC, does not itself count time spent suspended, and falls back to `boottime`
+    if the two clocks disagree.
     """
     drain_budget: Duration | None
-    """How long before the hard deadline new writes are refused, so that those in flight can
-    finish. 0: a tenth of the lease.
+    """How long before lease expiry the gate starts to reject new writes, so that in-flight
+    writes can finish. 0 means a tenth of the lease TTL.
     """
     drain_budget_ms: int | None
     epoch_jump_max: int | None
-    """The largest step by which a heartbeat may raise the epoch. A larger one is refused with an
-    error. `tenure recover` raises epochs by up to 549755813888.
+    """Maximum epoch increase in one heartbeat. A larger increase is rejected with an error.
+    `tenure recover` raises epochs by up to 549755813888.
     """
-    leash: Duration | None
-    """The longest time for which a published deadline may be used without being looked at again
-    by the library's thread.
-    """
-    leash_ms: int | None
     on_expiry: Literal["none", "abort", "abort-always"] | None
-    """What happens when a lease ends without a hand-over: abort ends the process by SIGABRT if
-    writes are in flight, abort-always in any case.
+    """Action when a lease expires without a switchover. `abort` terminates the process with
+    SIGABRT if writes are in flight; `abort-always` does so unconditionally.
     """
+    refresh_window: Duration | None
+    """The gate closes if the background thread does not refresh its deadline within this time."""
+    refresh_window_ms: int | None
     start_open: bool | None
-    """Named weaker mode: the gate is open from its creation until the first grant."""
+    """Unsafe option: the gate admits writes from its creation until its first lease grant."""
     trust_receipt: bool | None
-    """Named weaker mode: a heartbeat without a nonce is counted from its receipt, so one that
-    waited in a socket renews too much.
+    """Unsafe option: accept heartbeats without a nonce, and count their TTL from receipt. A
+    delayed heartbeat then extends the lease too far.
     """
     ttl_max: Duration | None
     """Longest lease that a heartbeat may give; a longer one is rejected."""
     ttl_max_ms: int | None
     ttl_min: Duration | None
-    """Shortest lease that a heartbeat may give; a shorter one is refused."""
+    """Minimum lease TTL in a heartbeat. A heartbeat with a shorter TTL is rejected."""
     ttl_min_ms: int | None
-    watchdog: Path | None
-    """Watchdog device, such as /dev/watchdog, fed by the library's thread while the gate is
-    open, and disarmed when no write is in flight after that. Empty: none.
+    watchdog_device: Path | None
+    """Hardware watchdog device, such as /dev/watchdog. The background thread feeds it while the
+    gate is open, and disarms it once the gate is closed and no write is in flight. Empty
+    disables it.
     """
+    watchdog_timeout: Duration | None
+    """Maximum interval between the host's watchdog pings (`ping_watchdog`). If it is exceeded,
+    the gate closes and its lease is not renewed. 0 disables the check.
+    """
+    watchdog_timeout_ms: int | None

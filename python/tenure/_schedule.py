@@ -36,14 +36,14 @@ class ScheduleFields(TypedDict, total=False):
     fold: Literal["auto", "first", "last", "both"] | None
     windows: Iterable[Window] | None
     blackouts: Iterable[Window] | None
-    on_close: Literal["cancel", "finish", "checkpoint"] | None
+    on_window_close: Literal["cancel", "finish", "checkpoint"] | None
     misfire: Literal["skip", "run_once"] | Mapping[str, int] | None
     start_deadline: Duration | None
     overlap: Literal["skip", "cancel_other"] | Mapping[str, int] | None
     jitter: Duration | None
     budgets: Mapping[str, int] | None
     priority: int | None
-    width: int | None
+    max_parallel_tasks: int | None
     halt_on_failure: bool | None
     lease: Duration | None
     grace: Duration | None
@@ -53,7 +53,7 @@ class ScheduleFields(TypedDict, total=False):
     min_version: int | None
     placement: Literal["rendezvous", "least_loaded"] | None
     throttle: Mapping[str, int] | None
-    throttle_at: Sequence[Mapping[str, Any]] | None
+    throttle_windows: Sequence[Mapping[str, Any]] | None
     enabled: bool | None
     params: Any
     attributes: Mapping[str, str] | None

@@ -67,7 +67,7 @@ class Admin(Bound):
         Nothing was done after ``InvalidArgumentError`` (no gate holds such an office, or ``to``
         does not wait for it), ``UnsafeError`` (nobody waits for it), ``BusyError`` (another order
         is under way), ``MisuseError`` (the office of a group of shards) and ``ForbiddenError`` (a
-        client that may not ``operate``). ``CancelledError`` has the reason for which the holder
+        client that may not ``admin``). ``CancelledError`` has the reason for which the holder
         kept the office, and ``OperationTimeout`` means that the holder has not answered.
         """
         key, holder, epoch, downtime = self._node._open.switchover(gate, to, timeout)
@@ -92,17 +92,17 @@ class Admin(Bound):
         """Returns the rights and shares of the cluster's clients as ``set_acl`` has set them.
 
         The text is empty while none are set. Raises ``ForbiddenError`` for a client that may
-        neither ``read`` all names nor ``operate``.
+        neither ``read`` all names nor ``admin``.
         """
         return self._node._open.acl()
 
     def set_acl(self, text: str) -> None:
         """Replaces the rights of the cluster's clients and their shares of its limits.
 
-        Each line is ``CLIENT NAMES VERB...`` or ``CLIENT share PERCENT%``, see
+        Each line is ``CLIENT PREFIX PERMISSION...`` or ``CLIENT quota PERCENT%``, see
         ``docs/security.md``. An empty text removes all rights and shares. Raises
-        ``InvalidArgumentError`` naming the line at fault, or if a client would take ``operate``
-        from itself, and ``ForbiddenError`` for a client that may not ``operate``.
+        ``InvalidArgumentError`` naming the line at fault, or if a client would take ``admin``
+        from itself, and ``ForbiddenError`` for a client that may not ``admin``.
         """
         self._node._open.set_acl(text)
 
@@ -123,7 +123,7 @@ class Admin(Bound):
 
         Raises ``InvalidArgumentError`` if there is no such key, ``UnsafeError`` if the key to
         remove is in use, ``LimitError`` if there are 4 already, and ``ForbiddenError`` for a
-        client that may not ``operate``.
+        client that may not ``admin``.
         """
         return self._node._open.gossip_key(action, key)
 

@@ -390,7 +390,7 @@ def a_gate_holds_office(p: Parties, key: str) -> None:
     The lock is free after it resigns.
     """
     # The longest leash keeps the gate open while a busy machine runs no thread of this process.
-    gate = p.a._node.gate(f"conformance-{secrets.token_hex(4)}", leash=10.0)
+    gate = p.a._node.gate(f"conformance-{secrets.token_hex(4)}", refresh_window=10.0)
     try:
         _expect(not gate.check(), "a gate without an office is open")
         gate.hold(key)

@@ -136,7 +136,7 @@ class DenialReason(_StrEnum):
     CLOCK = "clock"
     SUSPENDED = "suspended"
     RESTORED = "restored"
-    WATCHDOG_EXPIRED = "host_silent"
+    WATCHDOG_EXPIRED = "watchdog_expired"
     POISONED = "poisoned"
     FORKED = "forked"
     CLOSED = "closed"
@@ -159,7 +159,7 @@ class HeartbeatRejection(_StrEnum):
     UNKNOWN_NONCE = "unknown_nonce"
     EXPIRED = "expired"
     DRAINING = "draining"
-    WATCHDOG_EXPIRED = "host_silent"
+    WATCHDOG_EXPIRED = "watchdog_expired"
 
 
 class EventKind(_StrEnum):
@@ -194,7 +194,7 @@ class EventKind(_StrEnum):
     GATE_DRAINED = "gate_drained"
     GATE_OVERRUN = "gate_overrun"
     GATE_CLOCK_FALLBACK = "gate_clock_fallback"
-    GATE_REJECTED = "gate_refused"
+    GATE_REJECTED = "gate_rejected"
     SHARD_MIGRATION_RESUMED = "shard_migration_resumed"
     SHARD_MIGRATION_CLEANED_UP = "shard_migration_cleaned_up"
     SHARD_MIGRATION_ABORTED = "shard_migration_aborted"

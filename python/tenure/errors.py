@@ -340,16 +340,6 @@ class ClosedError(UsageError):
     fatal = True
 
 
-class BufferTooSmallError(UsageError):
-    """The caller's buffer is too small. The output parameter contains the required size."""
-
-    code = 105
-    status = "BUFFER_TOO_SMALL"
-    retriable = False
-    maybe_applied = False
-    fatal = False
-
-
 class AbiMismatchError(UsageError):
     """The header and the library have different ABI versions."""
 
@@ -565,7 +555,6 @@ BY_CODE: dict[int, type[Error]] = {
     102: WouldDeadlockError,
     103: ForkedError,
     104: ClosedError,
-    105: BufferTooSmallError,
     106: AbiMismatchError,
     107: BadHandleError,
     108: UnknownOptionError,
@@ -589,7 +578,6 @@ BY_CODE: dict[int, type[Error]] = {
 __all__ = [
     "AbiMismatchError",
     "BadHandleError",
-    "BufferTooSmallError",
     "BusyError",
     "CancelledError",
     "ClosedError",

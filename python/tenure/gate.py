@@ -103,7 +103,7 @@ class Gate(Bound):
         return self._core.next_nonce()
 
     def ping_watchdog(self) -> None:
-        """Reports that the host is alive, for the setting ``beat_timeout_ms``.
+        """Reports that the host is alive, for the setting ``watchdog_timeout_ms``.
 
         Call it from code that stops when the host hangs, such as its main loop.
         """

@@ -368,7 +368,7 @@ class Node(LocksAndElections, BaseNode):
         mode: GateMode | str | None = None,
         **options: Unpack[GateOptions],
     ) -> Gate:
-        """Opens a write gate: ``node.gate("writes", leash=0.5)``.
+        """Opens a write gate: ``node.gate("writes", refresh_window=0.5)``.
 
         ``options`` are the ``gate.*`` settings without the prefix. Raises ``MisuseError`` if a
         gate of this name is open.

@@ -164,9 +164,7 @@ class Runner(CallRunner):
         except OSError as error:
             plug.failed(number, UnavailableError.code, f"{verb}: {error!r}")
         except NotImplementedError:
-            plug.failed(
-                number, UnsupportedError.code, f"{verb}: the lock service does not offer it"
-            )
+            plug.failed(number, UnsupportedError.code, f"{verb}: not supported by the lock service")
         except BaseException as error:
             # Even a sys.exit() in the service must not end this thread, which serves other calls
             # too.

@@ -29,7 +29,7 @@ class Survivor(TypedDict):
     """Term of the last entry of the log."""
     log_end: int
     """Index after the last entry of the log."""
-    applied_end: int
+    committed_end: int
     """Index after the last entry that the member knew to be committed."""
     last_token: int
     """Largest fencing token that was granted."""
@@ -39,7 +39,7 @@ class Survivor(TypedDict):
     """Those of them that vote."""
     addresses: dict[str, str]
     """Addresses of the members, by name."""
-    lineage: str
+    incarnation: str
     """Number that distinguishes the cluster from others of the same name."""
     recoveries: int
     """Number of recoveries so far."""

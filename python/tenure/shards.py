@@ -57,7 +57,7 @@ _DURATIONS = frozenset(
         "balance",
         "lag",
         "lead",
-        "office_ttl",
+        "lease_ttl",
         "pause",
         "pause_max",
         "replace_after",
@@ -73,9 +73,9 @@ class ShardOptions(TypedDict, total=False):
     address: str
     labels: Mapping[str, str]
     weight: int
-    room: int
+    max_groups: int
     groups: list[str]
-    office_ttl: Duration
+    lease_ttl: Duration
     copies: int
     lag_bytes: int
     pause: Duration
@@ -87,10 +87,10 @@ class ShardOptions(TypedDict, total=False):
     replace_after: Duration
     balance: Duration
     balance_weights: Mapping[str, float]
-    balance_begin: float
-    balance_end: float
-    balance_moves: int
-    balance_rest: int
+    balance_start: float
+    balance_stop: float
+    balance_max_migrations: int
+    balance_cooldown: int
     balance_cpu: float
 
 
@@ -459,7 +459,7 @@ class Shards(Bound):
         return EPOCH + timedelta(milliseconds=closed_ms) if closed_ms else None
 
     def execute(self, **command: Any) -> int:
-        """Carries out an order: ``shards.execute(move="0-4095", to="g4")``.
+        """Carries out an order: ``shards.execute(migrate="0-4095", to="g4")``.
 
         ``docs/shards.md`` lists the orders. Returns the number of the move that has begun, for
         :meth:`wait`; 0 if there is nothing to wait for.
@@ -471,7 +471,7 @@ class Shards(Bound):
         return self._core.order(_plain(command, frozenset(("pause",))))
 
     def plan(self, **command: Any) -> dict[str, list[Any]]:
-        """Tries an order without carrying it out: ``shards.plan(leave=["n1"])["forbidden"]``.
+        """Tries an order without carrying it out: ``shards.plan(decommission=["n1"])["rejections"]``.
 
         The answer has all that forbids the order (``forbidden``), the orders that the rebalancer
         would give after it (``orders``), and explanations (``notes``). Without an order it has what
@@ -499,12 +499,12 @@ class Shards(Bound):
         The node stays a member of its groups. Raises ``OperationTimeout`` with the groups that are
         left and the reasons; the node goes on draining then.
         """
-        self.execute(drain=node)
+        self.execute(evacuate=node)
         self.wait_node(node, timeout=timeout)
 
     def restore(self, node: str) -> None:
         """Takes a node back into service after :meth:`evacuate`."""
-        self.execute(undrain=node)
+        self.execute(restore=node)
 
     def decommission(self, nodes: str | Iterable[str], *, timeout: Duration | None = None) -> None:
         """Takes nodes out for good, and waits until their memberships have moved to others.
@@ -514,7 +514,7 @@ class Shards(Bound):
         go on leaving then.
         """
         names = [nodes] if isinstance(nodes, str) else list(nodes)
-        self.execute(leave=names)
+        self.execute(decommission=names)
         end = None if timeout is None else now() + milliseconds("timeout", timeout) / 1e3
         for name in names:
             self.wait_node(name, timeout=None if end is None else max(0.0, end - now()))
@@ -540,15 +540,15 @@ class Shards(Bound):
 
     def migrations(self) -> dict[str, list[dict[str, Any]]]:
         """Returns the moves that are ``open``, and the latest ones that have ``ended``."""
-        found: dict[str, list[dict[str, Any]]] = json.loads(self._core.ask("moves", "", 0))
+        found: dict[str, list[dict[str, Any]]] = json.loads(self._core.ask("migrations", "", 0))
         return found
 
     def explain(self, name: str = "", migration: int = 0) -> list[dict[str, Any]]:
-        """Returns the reasons why something does not go on, each with what it is ``about``.
+        """Returns the reasons why something does not go on, each with what it is ``subject``.
 
         ``name`` is a group or a node. Without arguments all reasons are returned.
         """
-        return self._ask("why", name, migration)
+        return self._ask("explain", name, migration)
 
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Closes the gates of all groups, and gives their offices back after the last write.

@@ -137,7 +137,7 @@ class NodeStatus(_OptionalNodeStatus):
     level: int
     """Feature level of this release."""
     node_id: str
-    form: Literal["memory", "durable", "raft", "client", "plugged"]
+    form: Literal["memory", "durable", "raft", "client", "lock_service"]
     state: NodeState
     poisoned: str
     """The failure that disabled the node, or an empty string."""

@@ -279,7 +279,7 @@ class Event:
     took: float | None = None
     """Duration of a drain in seconds."""
     refused: dict[str, int] | None = None
-    """Numbers of refused writes since the last ``gate_refused`` event, by reason.
+    """Numbers of refused writes since the last ``gate_rejected`` event, by reason.
 
     Also the numbers of writes that ``passed`` and of writes that were ``uncertain``.
     """

@@ -10,18 +10,18 @@ use crate::base::{Error, Result, Status};
 use crate::ledger::schedules::Schedule;
 use crate::node::Node;
 use crate::node::catalog::{CatalogChange, CatalogStep, CommittedChange, ObjectEdit, ObjectName};
-use crate::orchestrator::read;
+use crate::orchestrator::parse;
 
 /// Reserved kind that refers to a schedule instead of a catalog object.
 const SCHEDULE: &str = "schedule";
 /// Error message for statements issued while the outcome of `COMMIT` is unknown.
 pub(super) const IN_DOUBT: &str = "outcome of COMMIT unknown; run COMMIT again to resolve it";
 /// Maximum number of savepoints per transaction block.
-const SAVEPOINTS: usize = 100;
+const MAX_SAVEPOINTS: usize = 100;
 
 /// Status of a transaction block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BlockStage {
+pub enum TransactionState {
     /// The transaction accepts statements.
     Open,
     /// A statement failed, so the transaction is aborted and cannot commit.
@@ -38,31 +38,38 @@ struct Savepoint {
 }
 
 /// A transaction block, from `BEGIN` to `COMMIT`.
-pub(super) struct StatementBlock {
+pub(super) struct TransactionBlock {
     /// The DDL statements buffered so far.
     pub change: CatalogChange,
-    pub stage: BlockStage,
+    pub state: TransactionState,
     /// Parameter values at `BEGIN`, restored by `ROLLBACK`.
     pub parameters: ParameterValues,
     savepoints: Vec<Savepoint>,
 }
 
-impl StatementBlock {
-    pub fn new(change: CatalogChange, parameters: ParameterValues) -> StatementBlock {
-        StatementBlock { change, stage: BlockStage::Open, parameters, savepoints: Vec::new() }
+impl TransactionBlock {
+    pub fn new(change: CatalogChange, parameters: ParameterValues) -> TransactionBlock {
+        TransactionBlock {
+            change,
+            state: TransactionState::Open,
+            parameters,
+            savepoints: Vec::new(),
+        }
     }
 
     /// Creates a savepoint.
     ///
     /// # Errors
     /// [`SqlState::ProgramLimitExceeded`] if the block has too many savepoints.
-    pub fn save(
+    pub fn savepoint(
         &mut self,
         name: &str,
         parameters: &ParameterValues,
     ) -> std::result::Result<(), StatementError> {
-        if self.savepoints.len() >= SAVEPOINTS {
-            let text = format!("cannot create savepoint: the limit is {SAVEPOINTS} per transaction; RELEASE one");
+        if self.savepoints.len() >= MAX_SAVEPOINTS {
+            let text = format!(
+                "cannot create savepoint: the limit is {MAX_SAVEPOINTS} per transaction; RELEASE one"
+            );
             return Err(StatementError::new(SqlState::ProgramLimitExceeded, text));
         }
         let (name, steps) = (name.to_owned(), self.change.len());
@@ -83,25 +90,26 @@ impl StatementBlock {
     /// Rolls back to a savepoint and clears the aborted status. Returns the saved parameters.
     ///
     /// # Errors
-    /// [`SqlState::InvalidSavepoint`] if the savepoint does not exist; [`SqlState::InFailedBlock`]
+    /// [`SqlState::InvalidSavepoint`] if the savepoint does not exist; [`SqlState::InFailedTransaction`]
     /// if a `COMMIT` is in doubt, because that cannot be undone.
-    pub fn return_to(
+    pub fn rollback_to(
         &mut self,
         name: &str,
     ) -> std::result::Result<ParameterValues, StatementError> {
-        if self.stage == BlockStage::InDoubt {
-            return Err(StatementError::new(SqlState::InFailedBlock, IN_DOUBT));
+        if self.state == TransactionState::InDoubt {
+            return Err(StatementError::new(SqlState::InFailedTransaction, IN_DOUBT));
         }
         let at = self.find(name)?;
         self.savepoints.truncate(at + 1);
         let Savepoint { steps, parameters, .. } = &self.savepoints[at];
         self.change.truncate(*steps);
-        self.stage = BlockStage::Open;
+        self.state = TransactionState::Open;
         Ok(parameters.clone())
     }
 
     fn find(&self, name: &str) -> std::result::Result<usize, StatementError> {
-        let at = self.savepoints.iter().rposition(|known| known.name.eq_ignore_ascii_case(name));
+        let at =
+            self.savepoints.iter().rposition(|savepoint| savepoint.name.eq_ignore_ascii_case(name));
         at.ok_or_else(|| {
             let text = format!("savepoint {name:?} does not exist");
             StatementError::new(SqlState::InvalidSavepoint, text)
@@ -160,7 +168,7 @@ fn schedule_step(node: &Node, id: &str, action: &DefinitionAction) -> Result<Cat
 
 /// Parses a schedule from JSON and sets its ID to the name in the statement.
 fn schedule(id: &str, payload: &[u8]) -> Result<Schedule> {
-    let schedule = read::schedule(payload)?;
+    let schedule = parse::schedule(payload)?;
     if !schedule.id.is_empty() && schedule.id != id {
         let cause =
             format_args!("{:?} differs from the name in the statement; omit it", schedule.id);
@@ -186,26 +194,28 @@ pub(super) fn commit(
     let creates = change.creates_objects();
     // A change submitted without a quorum could still commit later. Probe with a read first, so
     // that the caller gets a definite failure instead of an unknown outcome.
-    if !change.may_have_happened()
+    if !change.may_have_committed()
         && let Err(error) = node.catalog_changes(0)
         && error.status() == Status::Unavailable
     {
         return Err(error.into());
     }
     let committed = change.commit(wait);
-    let CommittedChange { settled, waits_for, .. } =
-        committed.map_err(|error| match change.may_have_happened() {
+    let CommittedChange { converged: settled, waits_for, .. } =
+        committed.map_err(|error| match change.may_have_committed() {
             true => StatementError { sqlstate: SqlState::StatementCompletionUnknown, error },
             false => error.into(),
         })?;
     if settled {
-        let unseen = creates && node.catalog_hosts().is_ok_and(|hosts| hosts.is_empty());
+        let unvalidated = creates && node.catalog_hosts().is_ok_and(|hosts| hosts.is_empty());
         let text = "committed, but no host is running to validate this object kind";
-        return Ok(unseen.then(|| text.to_owned()));
+        return Ok(unvalidated.then(|| text.to_owned()));
     }
-    let late = match waits_for.is_empty() {
+    let lagging = match waits_for.is_empty() {
         true => "some hosts".to_owned(),
-        false => node.describe_late_hosts(&waits_for),
+        false => node.describe_lagging_hosts(&waits_for),
     };
-    Ok(Some(format!("committed, but older definitions are still in use by {late}; see SHOW HOSTS")))
+    Ok(Some(format!(
+        "committed, but older definitions are still in use by {lagging}; see SHOW HOSTS"
+    )))
 }

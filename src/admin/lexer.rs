@@ -13,13 +13,13 @@ pub(super) enum Lexeme {
     /// `'text'`, `"text"`, `$$text$$` or `x'68657861'`.
     Text(Vec<u8>),
     /// Any other character.
-    Sign(char),
+    Symbol(char),
 }
 
 /// A token and its byte offset in the statement.
-pub(super) type PlacedLexeme = (usize, Lexeme);
+pub(super) type SpannedLexeme = (usize, Lexeme);
 
-fn wrong(at: usize, text: &str) -> StatementError {
+fn syntax_error(at: usize, text: &str) -> StatementError {
     StatementError::new(SqlState::SyntaxError, format!("{text}, at byte {at}"))
 }
 
@@ -28,61 +28,62 @@ fn is_word(c: char) -> bool {
 }
 
 /// Tokenizes a statement, skipping comments and whitespace.
-pub(super) fn lexemes(text: &str) -> Result<Vec<PlacedLexeme>, StatementError> {
+pub(super) fn tokenize(text: &str) -> Result<Vec<SpannedLexeme>, StatementError> {
     if text.len() > STATEMENT_MAX {
         return Err(StatementError::new(
             SqlState::ProgramLimitExceeded,
             format!("the statement is {} bytes long; the limit is {STATEMENT_MAX}", text.len()),
         ));
     }
-    let (mut found, mut at) = (Vec::new(), 0);
+    let (mut tokens, mut at) = (Vec::new(), 0);
     while let Some(c) = text[at..].chars().next() {
         let rest = &text[at..];
         if c.is_whitespace() {
             at += c.len_utf8();
         } else if rest.starts_with("--") {
             at += rest.find('\n').unwrap_or(rest.len());
-        } else if let Some(inside) = rest.strip_prefix("/*") {
-            let end = inside.find("*/").ok_or_else(|| wrong(at, "unterminated comment"))?;
+        } else if let Some(content) = rest.strip_prefix("/*") {
+            let end = content.find("*/").ok_or_else(|| syntax_error(at, "unterminated comment"))?;
             at += end + 4;
-        } else if let Some(inside) = rest.strip_prefix("$$") {
-            let end = inside.find("$$").ok_or_else(|| wrong(at, "unterminated string"))?;
-            found.push((at, Lexeme::Text(inside[..end].into())));
+        } else if let Some(content) = rest.strip_prefix("$$") {
+            let end = content.find("$$").ok_or_else(|| syntax_error(at, "unterminated string"))?;
+            tokens.push((at, Lexeme::Text(content[..end].into())));
             at += end + 4;
         } else if c == '\'' || c == '"' {
-            let (inside, length) = quoted(rest, c).ok_or_else(|| wrong(at, "unterminated string"))?;
-            found.push((at, Lexeme::Text(inside.into_bytes())));
+            let (content, length) =
+                quoted(rest, c).ok_or_else(|| syntax_error(at, "unterminated string"))?;
+            tokens.push((at, Lexeme::Text(content.into_bytes())));
             at += length;
         } else if let Some(digits) = rest.strip_prefix(['x', 'X']).filter(|r| r.starts_with('\'')) {
-            let bytes = quoted(digits, '\'').and_then(|(inside, n)| Some((hex(&inside)?, n)));
-            let (bytes, length) =
-                bytes.ok_or_else(|| wrong(at, "x'..' requires an even number of hex digits"))?;
-            found.push((at, Lexeme::Text(bytes)));
+            let bytes = quoted(digits, '\'').and_then(|(content, n)| Some((hex(&content)?, n)));
+            let (bytes, length) = bytes
+                .ok_or_else(|| syntax_error(at, "x'..' requires an even number of hex digits"))?;
+            tokens.push((at, Lexeme::Text(bytes)));
             at += 1 + length;
         } else if is_word(c) {
             let length = rest.find(|c| !is_word(c)).unwrap_or(rest.len());
-            found.push((at, Lexeme::Word(rest[..length].to_owned())));
+            tokens.push((at, Lexeme::Word(rest[..length].to_owned())));
             at += length;
         } else {
-            found.push((at, Lexeme::Sign(c)));
+            tokens.push((at, Lexeme::Symbol(c)));
             at += c.len_utf8();
         }
     }
-    Ok(found)
+    Ok(tokens)
 }
 
 /// Parses the quoted string at the start of `text`, where a doubled quote is an escaped quote.
 /// Returns the contents and the number of bytes consumed, or `None` if the string is unterminated.
 fn quoted(text: &str, quote: char) -> Option<(String, usize)> {
-    let (mut inside, mut at) = (String::new(), 1);
+    let (mut content, mut at) = (String::new(), 1);
     loop {
         let end = at + text[at..].find(quote)?;
-        inside.push_str(&text[at..end]);
+        content.push_str(&text[at..end]);
         at = end + 1;
         if !text[at..].starts_with(quote) {
-            return Some((inside, at));
+            return Some((content, at));
         }
-        inside.push(quote);
+        content.push(quote);
         at += 1;
     }
 }

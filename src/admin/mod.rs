@@ -15,9 +15,9 @@
 //! | `sqlstate` | errors and their SQLSTATE codes |
 #![deny(clippy::wildcard_enum_match_arm)]
 
+mod commands;
 mod definitions;
 mod lexer;
-mod orders;
 mod parameters;
 mod parser;
 mod rows;
@@ -25,7 +25,7 @@ mod sqlstate;
 mod statement;
 mod table;
 
-pub use definitions::BlockStage;
+pub use definitions::TransactionState;
 pub use parameters::SessionParameter;
 pub use sqlstate::{SqlState, StatementError};
 pub use statement::{
@@ -39,8 +39,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use self::definitions::StatementBlock;
-use self::parameters::{ParameterValues, READ_ONLY_BLOCK, READ_ONLY_BLOCKS};
+use self::definitions::TransactionBlock;
+use self::parameters::{DEFAULT_READ_ONLY, ParameterValues, TRANSACTION_READ_ONLY};
 use crate::base::sync::lock;
 use crate::base::{Error, Status};
 use crate::node::{LevelReader, Node, WeakNode};
@@ -77,18 +77,18 @@ struct StatementState {
     parameters: ParameterValues,
     /// Staleness of the oldest read in the last query.
     read_age: Duration,
-    block: Option<StatementBlock>,
+    block: Option<TransactionBlock>,
 }
 
 impl StatementState {
     /// Closes the transaction block and clears its read-only mode.
-    fn take_block(&mut self) -> Option<StatementBlock> {
-        self.parameters.switch(READ_ONLY_BLOCK, false);
+    fn take_block(&mut self) -> Option<TransactionBlock> {
+        self.parameters.set_flag(TRANSACTION_READ_ONLY, false);
         self.block.take()
     }
 
     /// Discards the transaction block and restores the parameters to their values at `BEGIN`.
-    fn roll_back(&mut self) -> Option<StatementBlock> {
+    fn roll_back(&mut self) -> Option<TransactionBlock> {
         let block = self.take_block();
         if let Some(block) = &block {
             self.parameters = block.parameters.clone();
@@ -99,8 +99,8 @@ impl StatementState {
     /// Returns whether write statements are rejected.
     fn is_read_only(&self) -> bool {
         match self.block {
-            Some(_) => self.parameters.is_on(READ_ONLY_BLOCK),
-            None => self.parameters.is_on(READ_ONLY_BLOCKS),
+            Some(_) => self.parameters.is_on(TRANSACTION_READ_ONLY),
+            None => self.parameters.is_on(DEFAULT_READ_ONLY),
         }
     }
 }
@@ -122,18 +122,18 @@ impl Statements {
     /// Creates a session with owner privileges on a cluster member, client or standalone node. The
     /// session does not keep the node open.
     pub fn new(node: &Node) -> Statements {
-        Statements::of_class(node, UserClass::Owner)
+        Statements::with_class(node, UserClass::Owner)
     }
 
     /// As [`Statements::new`], but limited to the privileges of `class`.
-    pub fn of_class(node: &Node, class: UserClass) -> Statements {
+    pub fn with_class(node: &Node, class: UserClass) -> Statements {
         Statements { node: node.downgrade(), class, state: Mutex::default() }
     }
 
     /// Calls [`Node::poison`] on the underlying node.
-    pub fn poison_node(&self, why: &str) {
+    pub fn poison_node(&self, reason: &str) {
         if let Some(node) = self.node.upgrade() {
-            node.poison(why);
+            node.poison(reason);
         }
     }
 
@@ -147,7 +147,7 @@ impl Statements {
         let node = self.node.upgrade().ok_or_else(|| Error::from(Status::Closed))?;
         let result = parser::parse(text).and_then(|statement| {
             self.check(&statement)?;
-            self.carry_out(&node, &statement)
+            self.execute_parsed(&node, &statement)
         });
         // Parse errors also abort the transaction, or it could commit with a statement missing.
         if result.is_err() {
@@ -167,15 +167,15 @@ impl Statements {
     /// Marks the open transaction block as aborted, as if a statement had failed.
     pub fn fail_block(&self) {
         if let Some(block) = &mut lock(&self.state).block
-            && block.stage == BlockStage::Open
+            && block.state == TransactionState::Open
         {
-            block.stage = BlockStage::Failed;
+            block.state = TransactionState::Failed;
         }
     }
 
     /// Returns the transaction status; `None` outside a transaction block.
-    pub fn block(&self) -> Option<BlockStage> {
-        lock(&self.state).block.as_ref().map(|block| block.stage)
+    pub fn block(&self) -> Option<TransactionState> {
+        lock(&self.state).block.as_ref().map(|block| block.state)
     }
 
     /// Returns a parameter's value as `SHOW` would display it. The name is case-insensitive.
@@ -184,7 +184,7 @@ impl Statements {
         Some(match self.parameter_value(parameter) {
             SqlValue::Text(value) => value,
             SqlValue::Integer(value) => value.to_string(),
-            SqlValue::Null | SqlValue::Boolean(_) | SqlValue::Real(_) | SqlValue::Instant(_) => {
+            SqlValue::Null | SqlValue::Boolean(_) | SqlValue::Real(_) | SqlValue::Timestamp(_) => {
                 String::new()
             }
         })
@@ -193,7 +193,7 @@ impl Statements {
     /// Starts a query that an external SQL engine executes through [`Statements::rows`].
     ///
     /// # Errors
-    /// [`SqlState::InFailedBlock`] if the transaction is aborted or in doubt.
+    /// [`SqlState::InFailedTransaction`] if the transaction is aborted or in doubt.
     pub fn begin_query(&self) -> Result<(), StatementError> {
         let mut state = lock(&self.state);
         check_block(state.block.as_ref())?;
@@ -223,28 +223,28 @@ impl Statements {
     ) -> Result<T, StatementError> {
         let level = lock(&self.state).parameters.read_level;
         let reader = node.reader(level);
-        let answer = read(&reader).map_err(|failed| match (failed.sqlstate, level) {
+        let result = read(&reader).map_err(|error| match (error.sqlstate, level) {
             (SqlState::CannotConnectNow, ReadLevel::Strong) => {
                 let hint = "to read possibly stale rows without a quorum, SET \
                      tenure.read_consistency = 'eventual'";
-                let text = format!("{}; {hint}", failed.error.message());
-                StatementError { error: Error::new(failed.error.status(), text), ..failed }
+                let text = format!("{}; {hint}", error.error.message());
+                StatementError { error: Error::new(error.error.status(), text), ..error }
             }
-            _ => failed,
+            _ => error,
         })?;
         let mut state = lock(&self.state);
         state.read_age = state.read_age.max(reader.age());
-        Ok(answer)
+        Ok(result)
     }
 
     /// Checks privileges, transaction status and read-only mode.
     fn check(&self, statement: &Statement) -> Result<(), StatementError> {
         let (tag, class) = (statement.tag(), statement.class());
         if class > self.class {
-            let (needed, own) = (class.as_str(), self.class.as_str());
+            let (required, actual) = (class.as_str(), self.class.as_str());
             let text = format!(
-                "permission denied: {tag} requires the user class {needed}, but this user has the \
-                 class {own}; classes are assigned in the --users file"
+                "permission denied: {tag} requires the user class {required}, but this user has the \
+                 class {actual}; classes are assigned in the --users file"
             );
             return Err(StatementError::new(SqlState::InsufficientPrivilege, text));
         }
@@ -255,7 +255,7 @@ impl Statements {
         }
         if class > UserClass::Viewer && state.is_read_only() {
             let text = format!("cannot execute {tag} in a read-only transaction");
-            return Err(StatementError::new(SqlState::ReadOnlyBlock, text));
+            return Err(StatementError::new(SqlState::ReadOnlyTransaction, text));
         }
         Ok(())
     }
@@ -271,28 +271,28 @@ impl Statements {
         }
     }
 
-    fn carry_out(
+    fn execute_parsed(
         &self,
         node: &Node,
         statement: &Statement,
     ) -> Result<StatementResult, StatementError> {
         let tag = statement.tag();
         let columns = statement.columns();
-        let answer = |rows| StatementResult { tag, columns, rows, notice: None };
-        let done = || answer(Vec::new());
+        let result = |rows| StatementResult { tag, columns, rows, notice: None };
+        let done = || result(Vec::new());
         Ok(match statement {
             Statement::Show { table, filter } => {
                 self.begin_query()?;
-                answer(self.rows(*table, filter)?)
+                result(self.rows(*table, filter)?)
             }
             Statement::ShowRouting(key) => {
                 self.begin_query()?;
                 let row = self.read(node, |reader| rows::routing(reader, key))?;
-                answer(vec![row])
+                result(vec![row])
             }
-            Statement::ShowSchemaVersion => answer(rows::schema_version(node)?),
+            Statement::ShowSchemaVersion => result(rows::schema_version(node)?),
             Statement::ShowParameter(parameter) => {
-                answer(vec![vec![self.parameter_value(*parameter)]])
+                result(vec![vec![self.parameter_value(*parameter)]])
             }
             Statement::SetReadConsistency(level) => {
                 lock(&self.state).parameters.read_level = *level;
@@ -306,10 +306,10 @@ impl Statements {
                 lock(&self.state).parameters.set_text(parameter, value.clone());
                 done()
             }
-            Statement::SetTransaction { of_session, read_only } => {
-                let name = if *of_session { READ_ONLY_BLOCKS } else { READ_ONLY_BLOCK };
+            Statement::SetTransaction { session_default, read_only } => {
+                let name = if *session_default { DEFAULT_READ_ONLY } else { TRANSACTION_READ_ONLY };
                 if let Some(read_only) = read_only {
-                    lock(&self.state).parameters.switch(name, *read_only);
+                    lock(&self.state).parameters.set_flag(name, *read_only);
                 }
                 done()
             }
@@ -319,15 +319,15 @@ impl Statements {
             }
             Statement::ResetParameters => {
                 let values = &mut lock(&self.state).parameters;
-                let is_read_only = values.is_on(READ_ONLY_BLOCK);
+                let is_read_only = values.is_on(TRANSACTION_READ_ONLY);
                 *values = ParameterValues::default();
-                values.switch(READ_ONLY_BLOCK, is_read_only);
+                values.set_flag(TRANSACTION_READ_ONLY, is_read_only);
                 done()
             }
             Statement::Discard => {
                 let mut state = lock(&self.state);
                 if state.block.is_some() {
-                    return Err(at_once(tag));
+                    return Err(not_allowed_in_block(tag));
                 }
                 *state = StatementState::default();
                 done()
@@ -352,39 +352,48 @@ impl Statements {
                     let notice = Some("there is already a transaction in progress".to_owned());
                     return Ok(StatementResult { notice, ..done() });
                 }
-                state.block = Some(StatementBlock::new(change, state.parameters.clone()));
-                let of_session = state.parameters.is_on(READ_ONLY_BLOCKS);
-                state.parameters.switch(READ_ONLY_BLOCK, read_only.unwrap_or(of_session));
+                state.block = Some(TransactionBlock::new(change, state.parameters.clone()));
+                let session_default = state.parameters.is_on(DEFAULT_READ_ONLY);
+                state
+                    .parameters
+                    .set_flag(TRANSACTION_READ_ONLY, read_only.unwrap_or(session_default));
                 done()
             }
             Statement::Commit => self.commit(node)?,
             Statement::Rollback => {
-                let notice = match lock(&self.state).roll_back().map(|block| block.stage) {
-                    Some(BlockStage::InDoubt) => "the transaction may have committed; check SHOW CHANGES",
+                let notice = match lock(&self.state).roll_back().map(|block| block.state) {
+                    Some(TransactionState::InDoubt) => {
+                        "the transaction may have committed; check SHOW CHANGES"
+                    }
                     None => "there is no transaction in progress",
-                    Some(BlockStage::Open | BlockStage::Failed) => return Ok(done()),
+                    Some(TransactionState::Open | TransactionState::Failed) => return Ok(done()),
                 };
                 StatementResult { notice: Some(notice.to_owned()), ..done() }
             }
             Statement::Savepoint(name) => {
                 let StatementState { block, parameters, .. } = &mut *lock(&self.state);
-                block.as_mut().ok_or_else(|| no_block(tag))?.save(name, parameters)?;
+                block.as_mut().ok_or_else(|| requires_block(tag))?.savepoint(name, parameters)?;
                 done()
             }
             Statement::ReleaseSavepoint(name) => {
-                lock(&self.state).block.as_mut().ok_or_else(|| no_block(tag))?.release(name)?;
+                lock(&self.state)
+                    .block
+                    .as_mut()
+                    .ok_or_else(|| requires_block(tag))?
+                    .release(name)?;
                 done()
             }
             Statement::RollbackTo(name) => {
                 let StatementState { block, parameters, .. } = &mut *lock(&self.state);
-                *parameters = block.as_mut().ok_or_else(|| no_block(tag))?.return_to(name)?;
+                *parameters =
+                    block.as_mut().ok_or_else(|| requires_block(tag))?.rollback_to(name)?;
                 done()
             }
             Statement::Admin(statement) => {
                 if lock(&self.state).block.is_some() {
-                    return Err(at_once(tag));
+                    return Err(not_allowed_in_block(tag));
                 }
-                answer(orders::carry_out(node, statement)?)
+                result(commands::execute_command(node, statement)?)
             }
         })
     }
@@ -392,18 +401,18 @@ impl Statements {
     /// Commits the transaction block. An aborted block is rolled back and returns the tag
     /// `ROLLBACK`, as in PostgreSQL.
     fn commit(&self, node: &Node) -> Result<StatementResult, StatementError> {
-        let answer = |tag, notice| StatementResult { tag, columns: &[], rows: Vec::new(), notice };
+        let result = |tag, notice| StatementResult { tag, columns: &[], rows: Vec::new(), notice };
         let (block, wait) = {
             let mut state = lock(&self.state);
-            let failed = state.block.as_ref().is_some_and(|b| b.stage == BlockStage::Failed);
+            let failed = state.block.as_ref().is_some_and(|b| b.state == TransactionState::Failed);
             let block = if failed { state.roll_back() } else { state.take_block() };
             (block, state.parameters.definition_wait)
         };
         let Some(mut block) = block else {
-            return Ok(answer("COMMIT", Some("there is no transaction in progress".to_owned())));
+            return Ok(result("COMMIT", Some("there is no transaction in progress".to_owned())));
         };
-        if block.stage == BlockStage::Failed {
-            return Ok(answer("ROLLBACK", None));
+        if block.state == TransactionState::Failed {
+            return Ok(result("ROLLBACK", None));
         }
         // The state mutex is not held here, because the commit blocks on the cluster.
         let committed = definitions::commit(node, &mut block.change, wait);
@@ -411,35 +420,38 @@ impl Statements {
             let mut state = lock(&self.state);
             if failed.sqlstate == SqlState::StatementCompletionUnknown {
                 // Keep the block: retrying COMMIT is idempotent and resolves the outcome.
-                block.stage = BlockStage::InDoubt;
+                block.state = TransactionState::InDoubt;
                 state.block = Some(block);
             } else {
                 state.parameters = block.parameters;
             }
         }
-        Ok(answer("COMMIT", committed?))
+        Ok(result("COMMIT", committed?))
     }
 }
 
 /// Rejects statements while the transaction is aborted or its `COMMIT` is in doubt.
-fn check_block(block: Option<&StatementBlock>) -> Result<(), StatementError> {
-    let text = match block.map(|block| block.stage) {
-        Some(BlockStage::Failed) => {
+fn check_block(block: Option<&TransactionBlock>) -> Result<(), StatementError> {
+    let text = match block.map(|block| block.state) {
+        Some(TransactionState::Failed) => {
             "current transaction is aborted; run ROLLBACK and retry it"
         }
-        Some(BlockStage::InDoubt) => definitions::IN_DOUBT,
-        Some(BlockStage::Open) | None => return Ok(()),
+        Some(TransactionState::InDoubt) => definitions::IN_DOUBT,
+        Some(TransactionState::Open) | None => return Ok(()),
     };
-    Err(StatementError::new(SqlState::InFailedBlock, text))
+    Err(StatementError::new(SqlState::InFailedTransaction, text))
 }
 
-fn at_once(tag: &str) -> StatementError {
+fn not_allowed_in_block(tag: &str) -> StatementError {
     let text = format!("{tag} cannot run inside a transaction block; COMMIT or ROLLBACK first");
-    StatementError::new(SqlState::ActiveBlock, text)
+    StatementError::new(SqlState::ActiveTransaction, text)
 }
 
-fn no_block(tag: &str) -> StatementError {
-    StatementError::new(SqlState::NoActiveBlock, format!("{tag} can only be used in a transaction block"))
+fn requires_block(tag: &str) -> StatementError {
+    StatementError::new(
+        SqlState::NoActiveTransaction,
+        format!("{tag} can only be used in a transaction block"),
+    )
 }
 
 #[cfg(test)]

@@ -13,9 +13,9 @@ use crate::shards::ReadLevel;
 const DEFINITION_WAIT: Duration = Duration::from_secs(10);
 
 /// Parameter that makes the current transaction read-only.
-pub(super) const READ_ONLY_BLOCK: &str = "transaction_read_only";
+pub(super) const TRANSACTION_READ_ONLY: &str = "transaction_read_only";
 /// Parameter that makes later transactions and autocommit statements read-only.
-pub(super) const READ_ONLY_BLOCKS: &str = "default_transaction_read_only";
+pub(super) const DEFAULT_READ_ONLY: &str = "default_transaction_read_only";
 
 /// The values that a parameter accepts.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ enum ValueRule {
     /// Any text.
     Any,
     /// `on` or `off`.
-    Switch,
+    Boolean,
     /// A duration: a number with the unit `ms` (the default), `s` or `min`.
     Time,
     /// Only the default value, or one of these lowercase aliases for it.
@@ -49,7 +49,7 @@ macro_rules! parameter {
     };
 }
 
-use ValueRule::{Any, Fixed, Switch, Time};
+use ValueRule::{Any, Boolean, Fixed, Time};
 
 /// All supported PostgreSQL parameters, ordered by name.
 pub(super) static SESSION_PARAMETERS: &[SessionParameter] = &[
@@ -58,20 +58,20 @@ pub(super) static SESSION_PARAMETERS: &[SessionParameter] = &[
     parameter!("client_encoding", "character encoding", "UTF8", Fixed(&["utf-8", "unicode"])),
     parameter!("client_min_messages", "minimum level of notices", "notice", Any),
     parameter!("DateStyle", "date format", "ISO, MDY", Fixed(&["iso", "iso,mdy", "iso, dmy"])),
-    parameter!("default_transaction_isolation", "default for new transactions", "read committed", Fixed(&[])),
-    parameter!("default_transaction_read_only", "default for new transactions", "off", Switch),
+    parameter!(
+        "default_transaction_isolation",
+        "default for new transactions",
+        "read committed",
+        Fixed(&[])
+    ),
+    parameter!("default_transaction_read_only", "default for new transactions", "off", Boolean),
     parameter!("extra_float_digits", "ignored; all digits are sent", "1", Any),
     parameter!("integer_datetimes", "timestamps are integers", "on", Fixed(&[])),
     parameter!("IntervalStyle", "interval format", "postgres", Fixed(&[])),
     parameter!("max_identifier_length", "maximum name length, in bytes", "63", Fixed(&[])),
     parameter!("search_path", "schemas for unqualified names", "tenure, public", Any),
     parameter!("server_encoding", "character encoding", "UTF8", Fixed(&[])),
-    parameter!(
-        "server_version",
-        "PostgreSQL version reported to clients",
-        VERSION,
-        Fixed(&[])
-    ),
+    parameter!("server_version", "PostgreSQL version reported to clients", VERSION, Fixed(&[])),
     parameter!(
         "standard_conforming_strings",
         "backslashes in strings are literal",
@@ -81,7 +81,7 @@ pub(super) static SESSION_PARAMETERS: &[SessionParameter] = &[
     parameter!("statement_timeout", "query timeout; 0 selects the default", "0", Time),
     parameter!("TimeZone", "time zone of timestamps", "UTC", Fixed(&["gmt", "etc/utc", "z", "0"])),
     parameter!("transaction_isolation", "isolation level", "read committed", Fixed(&[])),
-    parameter!("transaction_read_only", "whether the transaction is read-only", "off", Switch),
+    parameter!("transaction_read_only", "whether the transaction is read-only", "off", Boolean),
 ];
 
 /// Drivers parse the leading PostgreSQL version number. The rest is informational.
@@ -95,15 +95,15 @@ impl SessionParameter {
 
     /// Looks up a parameter by its case-insensitive name.
     pub fn find(name: &str) -> Option<&'static SessionParameter> {
-        SESSION_PARAMETERS.iter().find(|known| known.name().eq_ignore_ascii_case(name))
+        SESSION_PARAMETERS.iter().find(|parameter| parameter.name().eq_ignore_ascii_case(name))
     }
 
     /// Validates a value and returns its canonical form.
-    pub(super) fn accept(&self, value: String) -> Result<String, StatementError> {
+    pub(super) fn normalize(&self, value: String) -> Result<String, StatementError> {
         let lower = value.to_lowercase();
         let accepted = match self.rule {
             Any => return Ok(value),
-            Switch => match lower.as_str() {
+            Boolean => match lower.as_str() {
                 "on" | "true" | "yes" | "1" => Some("on".to_owned()),
                 "off" | "false" | "no" | "0" => Some("off".to_owned()),
                 _ => None,
@@ -115,12 +115,12 @@ impl SessionParameter {
             }
         };
         accepted.ok_or_else(|| {
-            let wanted = match self.rule {
-                Switch => "on or off",
+            let expected = match self.rule {
+                Boolean => "on or off",
                 Time => "a duration such as 5s",
                 Any | Fixed(_) => self.default,
             };
-            let text = format!("{}: {value:?} is not supported; expected {wanted}", self.name());
+            let text = format!("{}: {value:?} is not supported; expected {expected}", self.name());
             StatementError::new(SqlState::InvalidParameterValue, text)
         })
     }
@@ -161,7 +161,7 @@ impl ParameterValues {
         self.texts.get(parameter.name()).map_or(parameter.default, String::as_str)
     }
 
-    /// Stores a value that `SessionParameter::accept` has validated.
+    /// Stores a value that `SessionParameter::normalize` has validated.
     pub fn set_text(&mut self, parameter: &SessionParameter, value: String) {
         self.texts.insert(parameter.name(), value);
     }
@@ -182,7 +182,7 @@ impl ParameterValues {
     }
 
     /// Sets a Boolean parameter whose default is off.
-    pub fn switch(&mut self, name: &'static str, is_on: bool) {
+    pub fn set_flag(&mut self, name: &'static str, is_on: bool) {
         self.texts.remove(name);
         if is_on {
             self.texts.insert(name, "on".to_owned());

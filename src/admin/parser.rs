@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::lexer::{Lexeme, PlacedLexeme, lexemes};
+use super::lexer::{Lexeme, SpannedLexeme, tokenize};
 use super::parameters::SessionParameter;
 use super::sqlstate::{SqlState, StatementError};
 use super::statement::{
@@ -48,7 +48,7 @@ const DEFINITION_WAIT_MAX_S: u64 = 3_600;
 type Parsed<T> = Result<T, StatementError>;
 
 struct Parser {
-    lexemes: Vec<PlacedLexeme>,
+    lexemes: Vec<SpannedLexeme>,
     next: usize,
     /// Statement length, in bytes.
     length: usize,
@@ -61,14 +61,14 @@ struct Parser {
 /// [`SqlState::UndefinedObject`], [`SqlState::InvalidParameterValue`] and
 /// [`SqlState::FeatureNotSupported`].
 pub(super) fn parse(text: &str) -> Parsed<Statement> {
-    let mut parser = Parser { lexemes: lexemes(text)?, next: 0, length: text.len() };
+    let mut parser = Parser { lexemes: tokenize(text)?, next: 0, length: text.len() };
     let statement = parser.statement()?;
-    while parser.has_sign(';') {}
+    while parser.eat_symbol(';') {}
     match parser.peek() {
         None => Ok(statement),
         Some(_) => {
-            let (at, found) = parser.found();
-            let text = format!("unexpected {found:?} at byte {at}");
+            let (at, token) = parser.current();
+            let text = format!("unexpected {token:?} at byte {at}");
             Err(StatementError::new(SqlState::SyntaxError, text))
         }
     }
@@ -80,81 +80,84 @@ impl Parser {
     }
 
     /// Returns the offset and text of the next token. The text is empty at the end of input.
-    fn found(&self) -> (usize, String) {
+    fn current(&self) -> (usize, String) {
         let Some((at, lexeme)) = self.lexemes.get(self.next) else {
             return (self.length, String::new());
         };
         let text = match lexeme {
             Lexeme::Word(word) => word.clone(),
             Lexeme::Text(text) => format!("'{}'", text.escape_ascii()),
-            Lexeme::Sign(sign) => sign.to_string(),
+            Lexeme::Symbol(symbol) => symbol.to_string(),
         };
         (*at, text)
     }
 
-    fn unexpected(&self, wanted: &str) -> StatementError {
-        let text = match self.found() {
-            (at, found) if found.is_empty() => format!("expected {wanted} at end of input, byte {at}"),
-            (at, found) => format!("expected {wanted} before {found:?}, at byte {at}"),
+    fn unexpected(&self, expected: &str) -> StatementError {
+        let text = match self.current() {
+            (at, token) if token.is_empty() => {
+                format!("expected {expected} at end of input, byte {at}")
+            }
+            (at, token) => format!("expected {expected} before {token:?}, at byte {at}"),
         };
         StatementError::new(SqlState::SyntaxError, text)
     }
 
     /// Consumes the next token if it is this keyword, ignoring case.
-    fn has(&mut self, keyword: &str) -> bool {
-        let found = matches!(self.peek(), Some(Lexeme::Word(w)) if w.eq_ignore_ascii_case(keyword));
-        self.next += usize::from(found);
-        found
+    fn eat_keyword(&mut self, keyword: &str) -> bool {
+        let matched =
+            matches!(self.peek(), Some(Lexeme::Word(w)) if w.eq_ignore_ascii_case(keyword));
+        self.next += usize::from(matched);
+        matched
     }
 
-    fn has_sign(&mut self, wanted: char) -> bool {
-        let found = matches!(self.peek(), Some(Lexeme::Sign(sign)) if *sign == wanted);
-        self.next += usize::from(found);
-        found
+    fn eat_symbol(&mut self, expected: char) -> bool {
+        let matched = matches!(self.peek(), Some(Lexeme::Symbol(symbol)) if *symbol == expected);
+        self.next += usize::from(matched);
+        matched
     }
 
-    fn keyword(&mut self, keyword: &str) -> Parsed<()> {
-        if self.has(keyword) { Ok(()) } else { Err(self.unexpected(keyword)) }
+    fn expect_keyword(&mut self, keyword: &str) -> Parsed<()> {
+        if self.eat_keyword(keyword) { Ok(()) } else { Err(self.unexpected(keyword)) }
     }
 
     /// Consumes a word or a string literal, preserving case.
-    fn bytes(&mut self, wanted: &str) -> Parsed<Vec<u8>> {
+    fn bytes(&mut self, expected: &str) -> Parsed<Vec<u8>> {
         let bytes = match self.peek() {
             Some(Lexeme::Word(word)) => word.clone().into_bytes(),
             Some(Lexeme::Text(text)) => text.clone(),
-            Some(Lexeme::Sign(_)) | None => return Err(self.unexpected(wanted)),
+            Some(Lexeme::Symbol(_)) | None => return Err(self.unexpected(expected)),
         };
         self.next += 1;
         Ok(bytes)
     }
 
-    fn name(&mut self, wanted: &str) -> Parsed<String> {
+    fn name(&mut self, expected: &str) -> Parsed<String> {
         let at = self.lexemes.get(self.next).map_or(self.length, |(at, _)| *at);
-        String::from_utf8(self.bytes(wanted)?).map_err(|_| {
-            let text = format!("{wanted} must be valid UTF-8, at byte {at}");
+        String::from_utf8(self.bytes(expected)?).map_err(|_| {
+            let text = format!("{expected} must be valid UTF-8, at byte {at}");
             StatementError::new(SqlState::SyntaxError, text)
         })
     }
 
-    fn number(&mut self, wanted: &str) -> Parsed<u64> {
-        let found = self.next;
-        let number = self.name(wanted)?.parse();
+    fn number(&mut self, expected: &str) -> Parsed<u64> {
+        let start = self.next;
+        let number = self.name(expected)?.parse();
         number.map_err(|_| {
-            self.next = found;
-            self.unexpected(wanted)
+            self.next = start;
+            self.unexpected(expected)
         })
     }
 
     /// Consumes an optional `DRY RUN`.
     fn dry_run(&mut self) -> Parsed<bool> {
-        if !self.has("DRY") {
+        if !self.eat_keyword("DRY") {
             return Ok(false);
         }
-        self.keyword("RUN").map(|()| true)
+        self.expect_keyword("RUN").map(|()| true)
     }
 
     fn statement(&mut self) -> Parsed<Statement> {
-        let begin = self.next;
+        let start = self.next;
         let verb = self.name("a statement")?.to_ascii_uppercase();
         Ok(match verb.as_str() {
             "SHOW" => self.show()?,
@@ -165,7 +168,8 @@ impl Parser {
                 let kind = self.name("an object kind")?.to_ascii_lowercase();
                 let if_exists = self.if_exists()?;
                 let name = self.name("a name")?;
-                let action = DefinitionAction::Drop { cascade: self.has("CASCADE"), if_exists };
+                let action =
+                    DefinitionAction::Drop { cascade: self.eat_keyword("CASCADE"), if_exists };
                 Statement::Define(Definition { kind, name, action })
             }
             "BEGIN" => {
@@ -173,7 +177,7 @@ impl Parser {
                 Statement::Begin { read_only: self.transaction_modes()? }
             }
             "START" => {
-                self.keyword("TRANSACTION")?;
+                self.expect_keyword("TRANSACTION")?;
                 Statement::Begin { read_only: self.transaction_modes()? }
             }
             "COMMIT" | "END" => {
@@ -182,47 +186,49 @@ impl Parser {
             }
             "ROLLBACK" => {
                 self.optional_transaction();
-                match self.has("TO") {
+                match self.eat_keyword("TO") {
                     true => Statement::RollbackTo(self.savepoint()?),
                     false => Statement::Rollback,
                 }
             }
             "SAVEPOINT" => Statement::Savepoint(self.name("a savepoint name")?),
-            "RESET" if self.has("ALL") => Statement::ResetParameters,
+            "RESET" if self.eat_keyword("ALL") => Statement::ResetParameters,
             "RESET" => match self.parameter()? {
                 Parameter::ReadAge => return Err(read_only()),
                 parameter @ (Parameter::ReadConsistency
                 | Parameter::DefinitionWait
                 | Parameter::Session(_)) => Statement::ResetParameter(parameter),
             },
-            "DISCARD" => self.keyword("ALL").map(|()| Statement::Discard)?,
-            "RELEASE" if !self.has("LOCK") => Statement::ReleaseSavepoint(self.savepoint()?),
-            _ => Statement::Admin(self.admin_statement(&verb, begin)?),
+            "DISCARD" => self.expect_keyword("ALL").map(|()| Statement::Discard)?,
+            "RELEASE" if !self.eat_keyword("LOCK") => {
+                Statement::ReleaseSavepoint(self.savepoint()?)
+            }
+            _ => Statement::Admin(self.admin_statement(&verb, start)?),
         })
     }
 
-    /// Parses the rest of a statement whose first token, at index `begin`, is `verb`. For
+    /// Parses the rest of a statement whose first token, at index `start`, is `verb`. For
     /// `RELEASE`, the caller has also consumed `LOCK`.
-    fn admin_statement(&mut self, verb: &str, begin: usize) -> Parsed<AdminStatement> {
+    fn admin_statement(&mut self, verb: &str, start: usize) -> Parsed<AdminStatement> {
         Ok(match verb {
             "DRAIN" => AdminStatement::DrainNode(self.node()?),
             "UNDRAIN" => AdminStatement::UndrainNode(self.node()?),
             "TRANSFER" => {
-                self.keyword("LEADER")?;
-                let to = self.has("TO").then(|| self.name("a member")).transpose()?;
+                self.expect_keyword("LEADER")?;
+                let to = self.eat_keyword("TO").then(|| self.name("a member")).transpose()?;
                 AdminStatement::TransferLeader(to)
             }
             "REBALANCE" => AdminStatement::Rebalance { dry_run: self.dry_run()? },
             "MOVE" => {
-                if !self.has("SHARDS") {
-                    self.keyword("SHARD")?;
+                if !self.eat_keyword("SHARDS") {
+                    self.expect_keyword("SHARD")?;
                 }
                 let shards = self.name("a shard")?;
-                self.keyword("TO")?;
+                self.expect_keyword("TO")?;
                 AdminStatement::MoveShards { shards, to: self.name("a group")? }
             }
             "ABORT" => {
-                self.keyword("MIGRATION")?;
+                self.expect_keyword("MIGRATION")?;
                 AdminStatement::AbortMigration(self.number("a migration ID")?)
             }
             "DECOMMISSION" => {
@@ -231,7 +237,7 @@ impl Parser {
             }
             "RELEASE" => AdminStatement::ReleaseLock(self.lock()?),
             "REVOKE" => {
-                self.keyword("LOCK")?;
+                self.expect_keyword("LOCK")?;
                 AdminStatement::RevokeLock(self.lock()?)
             }
             "PAUSE" => AdminStatement::PauseSchedule(self.schedule()?),
@@ -243,13 +249,13 @@ impl Parser {
                 return Err(StatementError::new(SqlState::FeatureNotSupported, text));
             }
             _ => {
-                self.next = begin;
-                let (at, found) = self.found();
+                self.next = start;
+                let (at, token) = self.current();
                 let hint = match did_you_mean(verb, VERBS.iter().copied()) {
                     none if none.is_empty() => "; see docs/statements.md".to_owned(),
                     hint => hint,
                 };
-                let text = format!("unknown statement {found:?}, at byte {at}{hint}");
+                let text = format!("unknown statement {token:?}, at byte {at}{hint}");
                 return Err(StatementError::new(SqlState::SyntaxError, text));
             }
         })
@@ -257,22 +263,22 @@ impl Parser {
 
     /// Consumes an optional `IF EXISTS`.
     fn if_exists(&mut self) -> Parsed<bool> {
-        if !self.has("IF") {
+        if !self.eat_keyword("IF") {
             return Ok(false);
         }
-        self.keyword("EXISTS").map(|()| true)
+        self.expect_keyword("EXISTS").map(|()| true)
     }
 
     fn create(&mut self) -> Parsed<Statement> {
         let kind = self.name("an object kind")?.to_ascii_lowercase();
-        let if_not_exists = self.has("IF");
+        let if_not_exists = self.eat_keyword("IF");
         if if_not_exists {
-            self.keyword("NOT")?;
-            self.keyword("EXISTS")?;
+            self.expect_keyword("NOT")?;
+            self.expect_keyword("EXISTS")?;
         }
         let name = self.name("a name")?;
-        let parent = self.has("ON").then(|| self.name("a parent name")).transpose()?;
-        self.keyword("AS")?;
+        let parent = self.eat_keyword("ON").then(|| self.name("a parent name")).transpose()?;
+        self.expect_keyword("AS")?;
         let payload = self.bytes("a definition")?;
         let action = DefinitionAction::Create { parent, payload, if_not_exists };
         Ok(Statement::Define(Definition { kind, name, action }))
@@ -281,16 +287,16 @@ impl Parser {
     fn alter(&mut self) -> Parsed<Statement> {
         let kind = self.name("an object kind")?.to_ascii_lowercase();
         let (if_exists, name) = (self.if_exists()?, self.name("a name")?);
-        let mut action = if self.has("RENAME") {
-            self.keyword("TO")?;
+        let mut action = if self.eat_keyword("RENAME") {
+            self.expect_keyword("TO")?;
             DefinitionAction::Rename { to: self.name("a new name")?, expected: None, if_exists }
         } else {
-            self.keyword("AS")?;
+            self.expect_keyword("AS")?;
             let payload = self.bytes("a definition")?;
             DefinitionAction::Replace { payload, expected: None, if_exists }
         };
-        if self.has("EXPECT") {
-            self.keyword("VERSION")?;
+        if self.eat_keyword("EXPECT") {
+            self.expect_keyword("VERSION")?;
             let version = self.number("a version")?;
             if let DefinitionAction::Replace { expected, .. }
             | DefinitionAction::Rename { expected, .. } = &mut action
@@ -302,7 +308,7 @@ impl Parser {
     }
 
     fn node(&mut self) -> Parsed<String> {
-        self.keyword("NODE")?;
+        self.expect_keyword("NODE")?;
         self.name("a node")
     }
 
@@ -313,29 +319,29 @@ impl Parser {
     }
 
     fn schedule(&mut self) -> Parsed<String> {
-        self.keyword("SCHEDULE")?;
+        self.expect_keyword("SCHEDULE")?;
         self.name("a schedule ID")
     }
 
     fn show(&mut self) -> Parsed<Statement> {
-        if self.has("ROUTING") {
+        if self.eat_keyword("ROUTING") {
             return Ok(Statement::ShowRouting(match self.peek() {
                 Some(Lexeme::Text(_)) => RoutingKey::Key(self.bytes("a key")?),
-                Some(Lexeme::Word(_) | Lexeme::Sign(_)) | None => {
-                    let wanted = "a quoted key or a shard number";
-                    let found = self.next;
-                    let shard = u32::try_from(self.number(wanted)?);
+                Some(Lexeme::Word(_) | Lexeme::Symbol(_)) | None => {
+                    let expected = "a quoted key or a shard number";
+                    let start = self.next;
+                    let shard = u32::try_from(self.number(expected)?);
                     RoutingKey::Shard(shard.map_err(|_| {
-                        self.next = found;
-                        self.unexpected(wanted)
+                        self.next = start;
+                        self.unexpected(expected)
                     })?)
                 }
             }));
         }
-        if self.has("SCHEMA") {
-            return self.keyword("VERSION").map(|()| Statement::ShowSchemaVersion);
+        if self.eat_keyword("SCHEMA") {
+            return self.expect_keyword("VERSION").map(|()| Statement::ShowSchemaVersion);
         }
-        if let Some(parameter) = self.spelled_out()? {
+        if let Some(parameter) = self.multi_word_parameter()? {
             return Ok(Statement::ShowParameter(parameter));
         }
         let name = self.name("a table")?.to_ascii_lowercase();
@@ -347,7 +353,8 @@ impl Parser {
             let hint = did_you_mean(plain, Table::ALL.iter().map(|table| table.name()));
             let tables =
                 || Table::ALL.iter().map(|table| table.name()).collect::<Vec<_>>().join(", ");
-            let hint = if hint.is_empty() { format!("; the tables are {}", tables()) } else { hint };
+            let hint =
+                if hint.is_empty() { format!("; the tables are {}", tables()) } else { hint };
             let text = format!("table {name:?} does not exist{hint}");
             return Err(StatementError::new(SqlState::UndefinedTable, text));
         };
@@ -356,7 +363,7 @@ impl Parser {
 
     fn filter(&mut self) -> Parsed<RowFilter> {
         let mut filter = RowFilter { prefix: Vec::new(), limit: None };
-        if self.has("LIKE") {
+        if self.eat_keyword("LIKE") {
             let pattern = self.bytes("a pattern such as 'orders/%'")?;
             let prefix = pattern.strip_suffix(b"%").filter(|prefix| !prefix.contains(&b'%'));
             filter.prefix = prefix.map(<[u8]>::to_vec).ok_or_else(|| {
@@ -364,20 +371,20 @@ impl Parser {
                 StatementError::new(SqlState::FeatureNotSupported, text)
             })?;
         }
-        if self.has("LIMIT") {
+        if self.eat_keyword("LIMIT") {
             filter.limit = Some(self.number("a number of rows")? as usize);
         }
         Ok(filter)
     }
 
     /// Consumes an optional multi-word parameter name, such as `TIME ZONE`.
-    fn spelled_out(&mut self) -> Parsed<Option<Parameter>> {
-        let name = if self.has("TRANSACTION") {
-            self.keyword("ISOLATION")?;
-            self.keyword("LEVEL")?;
+    fn multi_word_parameter(&mut self) -> Parsed<Option<Parameter>> {
+        let name = if self.eat_keyword("TRANSACTION") {
+            self.expect_keyword("ISOLATION")?;
+            self.expect_keyword("LEVEL")?;
             "transaction_isolation"
-        } else if self.has("TIME") {
-            self.keyword("ZONE")?;
+        } else if self.eat_keyword("TIME") {
+            self.expect_keyword("ZONE")?;
             "timezone"
         } else {
             return Ok(None);
@@ -395,12 +402,12 @@ impl Parser {
 
     /// Consumes the optional noise word `WORK` or `TRANSACTION`.
     fn optional_transaction(&mut self) {
-        let _ = self.has("WORK") || self.has("TRANSACTION");
+        let _ = self.eat_keyword("WORK") || self.eat_keyword("TRANSACTION");
     }
 
     /// Parses `[SAVEPOINT] name`.
     fn savepoint(&mut self) -> Parsed<String> {
-        self.has("SAVEPOINT");
+        self.eat_keyword("SAVEPOINT");
         self.name("a savepoint name")
     }
 
@@ -409,67 +416,67 @@ impl Parser {
     fn transaction_modes(&mut self) -> Parsed<Option<bool>> {
         let mut read_only = None;
         loop {
-            if self.has("ISOLATION") {
-                self.keyword("LEVEL")?;
-                if self.has("READ") {
-                    if !self.has("UNCOMMITTED") {
-                        self.keyword("COMMITTED")?;
+            if self.eat_keyword("ISOLATION") {
+                self.expect_keyword("LEVEL")?;
+                if self.eat_keyword("READ") {
+                    if !self.eat_keyword("UNCOMMITTED") {
+                        self.expect_keyword("COMMITTED")?;
                     }
-                } else if self.has("SERIALIZABLE") || self.has("REPEATABLE") {
+                } else if self.eat_keyword("SERIALIZABLE") || self.eat_keyword("REPEATABLE") {
                     let text = "the only supported isolation level is READ COMMITTED";
                     return Err(StatementError::new(SqlState::FeatureNotSupported, text));
                 } else {
                     return Err(self.unexpected("READ COMMITTED"));
                 }
-            } else if self.has("READ") {
-                read_only = Some(self.has("ONLY"));
+            } else if self.eat_keyword("READ") {
+                read_only = Some(self.eat_keyword("ONLY"));
                 if read_only == Some(false) {
-                    self.keyword("WRITE")?;
+                    self.expect_keyword("WRITE")?;
                 }
-            } else if self.has("NOT") {
-                self.keyword("DEFERRABLE")?;
-            } else if !self.has("DEFERRABLE") {
+            } else if self.eat_keyword("NOT") {
+                self.expect_keyword("DEFERRABLE")?;
+            } else if !self.eat_keyword("DEFERRABLE") {
                 return Ok(read_only);
             }
-            self.has_sign(',');
+            self.eat_symbol(',');
         }
     }
 
     fn set(&mut self) -> Parsed<Statement> {
-        if self.has("LOCAL") {
+        if self.eat_keyword("LOCAL") {
             let text = "SET LOCAL is not supported; use SET, which ROLLBACK undoes";
             return Err(StatementError::new(SqlState::FeatureNotSupported, text));
         }
-        if self.has("SESSION") && self.has("CHARACTERISTICS") {
-            self.keyword("AS")?;
-            self.keyword("TRANSACTION")?;
+        if self.eat_keyword("SESSION") && self.eat_keyword("CHARACTERISTICS") {
+            self.expect_keyword("AS")?;
+            self.expect_keyword("TRANSACTION")?;
             let read_only = self.transaction_modes()?;
-            return Ok(Statement::SetTransaction { of_session: true, read_only });
+            return Ok(Statement::SetTransaction { session_default: true, read_only });
         }
-        if self.has("TRANSACTION") {
+        if self.eat_keyword("TRANSACTION") {
             let read_only = self.transaction_modes()?;
-            return Ok(Statement::SetTransaction { of_session: false, read_only });
+            return Ok(Statement::SetTransaction { session_default: false, read_only });
         }
-        let parameter = match self.spelled_out()? {
+        let parameter = match self.multi_word_parameter()? {
             Some(parameter) => parameter,
             None => {
                 let parameter = self.parameter()?;
-                if !self.has_sign('=') {
-                    self.keyword("TO")?;
+                if !self.eat_symbol('=') {
+                    self.expect_keyword("TO")?;
                 }
                 parameter
             }
         };
-        if self.has("DEFAULT") && parameter != Parameter::ReadAge {
+        if self.eat_keyword("DEFAULT") && parameter != Parameter::ReadAge {
             return Ok(Statement::ResetParameter(parameter));
         }
         let mut value = self.name("a value")?;
-        while matches!(parameter, Parameter::Session(_)) && self.has_sign(',') {
+        while matches!(parameter, Parameter::Session(_)) && self.eat_symbol(',') {
             value = format!("{value}, {}", self.name("a value")?);
         }
         match parameter {
             Parameter::Session(parameter) => {
-                let value = parameter.accept(value)?;
+                let value = parameter.normalize(value)?;
                 Ok(Statement::SetSessionParameter { parameter, value })
             }
             Parameter::ReadConsistency => {
@@ -479,7 +486,9 @@ impl Parser {
                 let seconds =
                     value.parse().ok().filter(|seconds| *seconds <= DEFINITION_WAIT_MAX_S);
                 let seconds = seconds.ok_or_else(|| {
-                    let text = format!("ddl_wait: expected 0 to {DEFINITION_WAIT_MAX_S} seconds, got {value:?}");
+                    let text = format!(
+                        "ddl_wait: expected 0 to {DEFINITION_WAIT_MAX_S} seconds, got {value:?}"
+                    );
                     StatementError::new(SqlState::InvalidParameterValue, text)
                 })?;
                 Ok(Statement::SetDefinitionWait(Duration::from_secs(seconds)))

@@ -14,9 +14,9 @@ use crate::node::{LevelReader, Node, PeerState, RangeOverview, next_ticks};
 use crate::ops;
 
 /// Page size range for lock scans. A lock may yield no rows, hence the minimum.
-const LOCKS: std::ops::RangeInclusive<usize> = 64..=1_024;
+const LOCK_PAGE_SIZE: std::ops::RangeInclusive<usize> = 64..=1_024;
 /// Page size for schedule scans.
-const PAGE: u32 = 200;
+const SCHEDULE_PAGE_SIZE: u32 = 200;
 /// Number of hash slots in Redis Cluster.
 const REDIS_SLOTS: u32 = 16_384;
 
@@ -37,13 +37,13 @@ pub(super) fn rows(
     let limit = filter.limit.unwrap_or(ROWS_MAX + 1).min(ROWS_MAX + 1);
     let prefix = &filter.prefix;
     let mut rows = match table {
-        Table::Attention => attention(node),
+        Table::Alerts => alerts(node),
         Table::Changes => changes(node)?,
         Table::Hosts => hosts(node)?,
         Table::Objects => objects(node)?,
         Table::Gates => gates(node),
         Table::Leases => leases(reader, prefix, limit)?,
-        Table::Locks => of_locks(reader, prefix, limit, held)?,
+        Table::Locks => scan_locks(reader, prefix, limit, holder_rows)?,
         Table::Members => members(node),
         Table::Migrations => migrations(reader)?,
         Table::Peers => peers(node)?,
@@ -51,21 +51,22 @@ pub(super) fn rows(
         Table::Runs => runs(reader)?,
         Table::Schedules => schedules(node, reader)?,
         Table::Sessions => sessions(reader)?,
-        Table::Waiters => of_locks(reader, prefix, limit, waiting)?,
+        Table::Waiters => scan_locks(reader, prefix, limit, waiter_rows)?,
     };
     if !prefix.is_empty()
         && let Some(at) = table.columns().iter().position(|c| c.name == table.name_column())
     {
-        let begins = |row: &Row| {
+        let has_prefix = |row: &Row| {
             let name = row.get(at);
             matches!(name, Some(SqlValue::Text(name)) if name.as_bytes().starts_with(prefix))
         };
         // The ledger has already filtered lock keys, which may be binary and hex-encoded here.
-        rows.retain(|row| matches!(table, Table::Locks | Table::Waiters) || begins(row));
+        rows.retain(|row| matches!(table, Table::Locks | Table::Waiters) || has_prefix(row));
     }
     rows.truncate(limit);
     if rows.len() > ROWS_MAX {
-        let text = format!("the result has more than {ROWS_MAX} rows; add LIKE 'prefix%' or LIMIT n");
+        let text =
+            format!("the result has more than {ROWS_MAX} rows; add LIKE 'prefix%' or LIMIT n");
         return Err(StatementError::new(SqlState::ProgramLimitExceeded, text));
     }
     Ok(rows)
@@ -95,15 +96,17 @@ pub(super) fn routing(
     let range = ranges.first().ok_or_else(|| {
         let text = match shards {
             0 => "no shards are defined; see docs/shards.md".to_owned(),
-            _ => format!("shard {shard} does not exist: there are {shards} shards, numbered from 0"),
+            _ => {
+                format!("shard {shard} does not exist: there are {shards} shards, numbered from 0")
+            }
         };
         StatementError::new(SqlState::UndefinedObject, text)
     })?;
-    let (leader, token) = leader(range);
+    let (primary, token) = primary_columns(range);
     Ok(vec![
         SqlValue::integer(shard),
         SqlValue::text(&range.group),
-        leader,
+        primary,
         SqlValue::text(&range.address),
         token,
     ])
@@ -133,7 +136,7 @@ fn changes(node: &Node) -> Result<Vec<Row>> {
             SqlValue::text(change.by),
             SqlValue::integer(change.age_ms),
             SqlValue::integer(change.steps),
-            SqlValue::Boolean(change.settled),
+            SqlValue::Boolean(change.converged),
             SqlValue::text(change.waits_for.join(" ")),
         ]
     });
@@ -177,23 +180,23 @@ fn objects(node: &Node) -> Result<Vec<Row>> {
 /// Any error from the cluster.
 pub(super) fn schema_version(node: &Node) -> Result<Vec<Row>> {
     let (position, hosts) = (node.catalog_position()?, node.catalog_hosts()?);
-    let least = hosts.iter().map(|host| host.applied).min().unwrap_or(position.version);
+    let min_applied = hosts.iter().map(|host| host.applied).min().unwrap_or(position.version);
     let rows = hosts.into_iter().map(|host| {
-        let versions = [host.applied, least, position.version].map(SqlValue::integer);
+        let versions = [host.applied, min_applied, position.version].map(SqlValue::integer);
         [SqlValue::text(host.node)].into_iter().chain(versions).collect()
     });
     Ok(rows.collect())
 }
 
-fn attention(node: &Node) -> Vec<Row> {
-    let items = &ops::status::view(node, true).attention;
-    let row = |item: &ops::attention::AttentionItem| {
+fn alerts(node: &Node) -> Vec<Row> {
+    let items = &ops::status::view(node, true).alerts;
+    let row = |item: &ops::alerts::Alert| {
         vec![
             SqlValue::text(item.id),
             SqlValue::text(item.level.as_str()),
             SqlValue::text(&item.title),
             SqlValue::text(&item.text),
-            item.since.map_or(SqlValue::Null, |since| SqlValue::Instant(since as i64)),
+            item.since.map_or(SqlValue::Null, |since| SqlValue::Timestamp(since as i64)),
             SqlValue::text(&item.fix),
         ]
     };
@@ -208,7 +211,7 @@ fn gates(node: &Node) -> Vec<Row> {
             SqlValue::text(&gate.phase),
             SqlValue::integer(gate.epoch),
             SqlValue::integer(gate.remaining_ms),
-            gate.refused_1h.map_or(SqlValue::Null, SqlValue::integer),
+            gate.rejected_1h.map_or(SqlValue::Null, SqlValue::integer),
             SqlValue::text(gate.reason.as_deref().unwrap_or_default()),
         ]
     };
@@ -237,7 +240,7 @@ fn peers(node: &Node) -> Result<Vec<Row>> {
         Err(error) if error.status() == Status::Misuse => Vec::new(),
         known => known?,
     };
-    let (own, silent) = (node.id().as_str(), node.silent_members());
+    let (own, unreachable) = (node.id().as_str(), node.unreachable_members());
     let optional = |number: Option<u64>| number.map_or(SqlValue::Null, SqlValue::integer);
     let member_row = |member: &ops::view::MemberRow| {
         let state = match member.state.as_str() {
@@ -249,8 +252,8 @@ fn peers(node: &Node) -> Result<Vec<Row>> {
             SqlValue::text(own),
             SqlValue::text(&member.name),
             SqlValue::text(state),
-            SqlValue::text(if silent.contains(&member.name) { "open" } else { "closed" }),
-            optional(member.silent_ms),
+            SqlValue::text(if unreachable.contains(&member.name) { "open" } else { "closed" }),
+            optional(member.unreachable_ms),
             SqlValue::text(&member.address),
             optional(member.rtt_us.map(|us| us.div_ceil(1_000))),
         ];
@@ -276,9 +279,9 @@ fn peers(node: &Node) -> Result<Vec<Row>> {
 }
 
 fn leases(reader: &LevelReader<'_>, prefix: &[u8], limit: usize) -> Result<Vec<Row>> {
-    let leases = reader.promises(prefix, limit)?.into_iter().map(|lease| {
+    let leases = reader.issued_leases(prefix, limit)?.into_iter().map(|lease| {
         vec![
-            SqlValue::bytes(lease.office.as_bytes()),
+            SqlValue::bytes(lease.lease_key.as_bytes()),
             SqlValue::text(lease.holder),
             SqlValue::integer(lease.epoch),
             SqlValue::integer(lease.remaining_ms),
@@ -299,27 +302,27 @@ fn sessions(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
     Ok(sessions.collect())
 }
 
-/// Scans the locks whose keys start with `prefix` and converts them to rows with `each`. Stops
+/// Scans the locks whose keys start with `prefix` and converts them to rows with `append_rows`. Stops
 /// after the page that reaches `limit` rows, so the result may exceed `limit`.
-fn of_locks(
+fn scan_locks(
     reader: &LevelReader<'_>,
     prefix: &[u8],
     limit: usize,
-    each: fn(&LockView, &mut Vec<Row>),
+    append_rows: fn(&LockView, &mut Vec<Row>),
 ) -> Result<Vec<Row>> {
     let (mut rows, mut after): (Vec<Row>, Option<Key>) = (Vec::new(), None);
-    let at_once = limit.clamp(*LOCKS.start(), *LOCKS.end());
+    let page_size = limit.clamp(*LOCK_PAGE_SIZE.start(), *LOCK_PAGE_SIZE.end());
     loop {
-        let page = reader.locks(prefix, after.as_ref(), at_once)?;
-        page.iter().for_each(|lock| each(lock, &mut rows));
-        if page.len() < at_once || rows.len() >= limit {
+        let page = reader.locks(prefix, after.as_ref(), page_size)?;
+        page.iter().for_each(|lock| append_rows(lock, &mut rows));
+        if page.len() < page_size || rows.len() >= limit {
             return Ok(rows);
         }
         after = page.last().map(|lock| lock.key.clone());
     }
 }
 
-fn held(lock: &LockView, rows: &mut Vec<Row>) {
+fn holder_rows(lock: &LockView, rows: &mut Vec<Row>) {
     rows.extend(lock.holders.iter().map(|holder| {
         vec![
             SqlValue::integer(holder.token.0),
@@ -329,7 +332,7 @@ fn held(lock: &LockView, rows: &mut Vec<Row>) {
             SqlValue::Text(match holder.mode {
                 LockMode::Exclusive => "exclusive".to_owned(),
                 LockMode::Shared => "shared".to_owned(),
-                LockMode::Permits { count, limit } => format!("{count} of {limit}"),
+                LockMode::Semaphore { units: count, limit } => format!("{count} of {limit}"),
             }),
             SqlValue::integer(holder.held_ms),
             SqlValue::integer(holder.remaining_ms),
@@ -339,54 +342,54 @@ fn held(lock: &LockView, rows: &mut Vec<Row>) {
     }));
 }
 
-fn waiting(lock: &LockView, rows: &mut Vec<Row>) {
-    rows.extend(lock.waiters.iter().zip(1_i64..).map(|(waiter, place)| {
+fn waiter_rows(lock: &LockView, rows: &mut Vec<Row>) {
+    rows.extend(lock.waiters.iter().zip(1_i64..).map(|(waiter, position)| {
         vec![
             SqlValue::integer(waiter.req),
             SqlValue::bytes(lock.key.as_bytes()),
-            SqlValue::Integer(place),
+            SqlValue::Integer(position),
             SqlValue::text(&waiter.name),
             SqlValue::integer(waiter.waited_ms),
         ]
     }));
 }
 
-fn leader(range: &RangeOverview) -> (SqlValue, SqlValue) {
-    match &range.leader {
+fn primary_columns(range: &RangeOverview) -> (SqlValue, SqlValue) {
+    match &range.primary {
         Some((name, token)) => (SqlValue::text(name), SqlValue::integer(token.0)),
         None => (SqlValue::Null, SqlValue::Null),
     }
 }
 
 fn range(range: &RangeOverview) -> Row {
-    let (leader, token) = leader(range);
+    let (primary, token) = primary_columns(range);
     vec![
         SqlValue::integer(range.first),
         SqlValue::integer(range.last),
         SqlValue::text(&range.group),
-        leader,
+        primary,
         SqlValue::text(&range.address),
         token,
-        SqlValue::text(range.members.join(" ")),
+        SqlValue::text(range.replicas.join(" ")),
     ]
 }
 
 fn migrations(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
-    let row = |moved: crate::node::MoveOverview| {
+    let row = |migration: crate::node::MigrationOverview| {
         vec![
-            SqlValue::integer(moved.id),
-            SqlValue::text(moved.shards),
-            SqlValue::text(moved.from),
-            SqlValue::text(moved.to),
-            SqlValue::text(moved.step),
-            SqlValue::integer(moved.bytes.0),
-            SqlValue::integer(moved.bytes.1),
-            SqlValue::milliseconds(moved.age),
-            SqlValue::milliseconds(moved.idle),
-            SqlValue::text(moved.note),
+            SqlValue::integer(migration.id),
+            SqlValue::text(migration.shards),
+            SqlValue::text(migration.from),
+            SqlValue::text(migration.to),
+            SqlValue::text(migration.step),
+            SqlValue::integer(migration.bytes.0),
+            SqlValue::integer(migration.bytes.1),
+            SqlValue::milliseconds(migration.age),
+            SqlValue::milliseconds(migration.idle),
+            SqlValue::text(migration.note),
         ]
     };
-    Ok(reader.moves()?.into_iter().map(row).collect())
+    Ok(reader.migrations()?.into_iter().map(row).collect())
 }
 
 fn runs(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
@@ -396,7 +399,7 @@ fn runs(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
             if run.token.0 == 0 { SqlValue::Null } else { SqlValue::integer(run.token.0) },
             SqlValue::text(run.schedule),
             SqlValue::text(run.target),
-            SqlValue::Instant(run.tick_ms),
+            SqlValue::Timestamp(run.tick_ms),
             SqlValue::integer(run.attempt),
             SqlValue::text(run.node),
             SqlValue::text(run.state.as_str()),
@@ -409,7 +412,7 @@ fn runs(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
 
 fn schedules(node: &Node, reader: &LevelReader<'_>) -> Result<Vec<Row>> {
     let now_ms = (node.clock().realtime_ns() / NS_PER_MS) as i64;
-    let (mut rows, mut page) = (Vec::new(), reader.list_schedules("", PAGE)?);
+    let (mut rows, mut page) = (Vec::new(), reader.list_schedules("", SCHEDULE_PAGE_SIZE)?);
     while let Some(end) = page.last() {
         rows.extend(page.iter().map(|schedule| {
             let (definition, last) = (&schedule.definition, schedule.last.as_ref());
@@ -418,12 +421,12 @@ fn schedules(node: &Node, reader: &LevelReader<'_>) -> Result<Vec<Row>> {
                 SqlValue::text(&definition.id),
                 SqlValue::Boolean(definition.enabled),
                 SqlValue::Boolean(schedule.paused.is_some()),
-                next.first().map_or(SqlValue::Null, |tick| SqlValue::Instant(*tick)),
-                last.map_or(SqlValue::Null, |record| SqlValue::Instant(record.tick_ms)),
+                next.first().map_or(SqlValue::Null, |tick| SqlValue::Timestamp(*tick)),
+                last.map_or(SqlValue::Null, |record| SqlValue::Timestamp(record.tick_ms)),
                 SqlValue::text(last.map_or("", |record| record.state.as_str())),
             ]
         }));
-        page = reader.list_schedules(&end.definition.id, PAGE)?;
+        page = reader.list_schedules(&end.definition.id, SCHEDULE_PAGE_SIZE)?;
     }
     Ok(rows)
 }

@@ -24,13 +24,13 @@ pub enum SqlState {
     /// The object is in use by an operation in progress.
     ObjectInUse,
     /// The transaction is aborted and must be rolled back, or its `COMMIT` is in doubt.
-    InFailedBlock,
+    InFailedTransaction,
     /// The statement cannot run inside a transaction block.
-    ActiveBlock,
+    ActiveTransaction,
     /// The statement can run only inside a transaction block.
-    NoActiveBlock,
+    NoActiveTransaction,
     /// The transaction is read-only.
-    ReadOnlyBlock,
+    ReadOnlyTransaction,
     /// The savepoint does not exist.
     InvalidSavepoint,
     /// The statement conflicts with a concurrent change.
@@ -58,10 +58,10 @@ impl SqlState {
             SqlState::InsufficientPrivilege => "42501",
             SqlState::DependentObjectsStillExist => "2BP01",
             SqlState::ObjectInUse => "55006",
-            SqlState::InFailedBlock => "25P02",
-            SqlState::ActiveBlock => "25001",
-            SqlState::NoActiveBlock => "25P01",
-            SqlState::ReadOnlyBlock => "25006",
+            SqlState::InFailedTransaction => "25P02",
+            SqlState::ActiveTransaction => "25001",
+            SqlState::NoActiveTransaction => "25P01",
+            SqlState::ReadOnlyTransaction => "25006",
             SqlState::InvalidSavepoint => "3B001",
             SqlState::SerializationFailure => "40001",
             SqlState::ProgramLimitExceeded => "54000",
@@ -134,8 +134,8 @@ impl From<Error> for StatementError {
 
 /// Converts to a library error and appends the code to its message: `... (SQLSTATE 42601)`.
 impl From<StatementError> for Error {
-    fn from(failed: StatementError) -> Error {
-        let (error, code) = (failed.error, failed.sqlstate.code());
+    fn from(source: StatementError) -> Error {
+        let (error, code) = (source.error, source.sqlstate.code());
         Error::new(error.status(), format!("{} (SQLSTATE {code})", error.message()))
             .with_errno(error.os_errno())
     }

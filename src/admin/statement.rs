@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::parameters::SessionParameter;
 use super::table::{
-    Column, DECOMMISSION, DEFINITION_WAIT, LOCK_HOLDER, MIGRATION_ORDER, NODE_STATE, READ_AGE,
+    Column, DECOMMISSION, DEFINITION_WAIT, LOCK_HOLDER, MIGRATION_COMMAND, NODE_STATE, READ_AGE,
     READ_CONSISTENCY, ROUTING, SCHEDULE_RUN, SCHEMA_VERSION, Table,
 };
 use crate::shards::ReadLevel;
@@ -168,7 +168,7 @@ pub enum Statement {
     /// `SET TRANSACTION READ ONLY`, and `SET SESSION CHARACTERISTICS AS TRANSACTION READ ONLY`.
     SetTransaction {
         /// Sets the session default instead of the current transaction's mode.
-        of_session: bool,
+        session_default: bool,
         /// The access mode; `None` leaves it unchanged.
         read_only: Option<bool>,
     },
@@ -332,7 +332,7 @@ impl AdminStatement {
             | AdminStatement::TransferLeader(_) => NODE_STATE,
             AdminStatement::Rebalance { .. }
             | AdminStatement::MoveShards { .. }
-            | AdminStatement::AbortMigration(_) => MIGRATION_ORDER,
+            | AdminStatement::AbortMigration(_) => MIGRATION_COMMAND,
             AdminStatement::DecommissionNode { .. } => DECOMMISSION,
             AdminStatement::ReleaseLock(_) | AdminStatement::RevokeLock(_) => LOCK_HOLDER,
             AdminStatement::PauseSchedule(_)

@@ -17,7 +17,7 @@ pub enum ColumnType {
     /// `text`.
     Text,
     /// `timestamptz`.
-    Instant,
+    Timestamp,
 }
 
 impl ColumnType {
@@ -28,7 +28,7 @@ impl ColumnType {
             ColumnType::Integer => "bigint",
             ColumnType::Real => "double precision",
             ColumnType::Text => "text",
-            ColumnType::Instant => "timestamptz",
+            ColumnType::Timestamp => "timestamptz",
         }
     }
 }
@@ -47,8 +47,8 @@ pub enum SqlValue {
     Real(f64),
     /// A [`ColumnType::Text`] value.
     Text(String),
-    /// A [`ColumnType::Instant`] value, in Unix ms.
-    Instant(i64),
+    /// A [`ColumnType::Timestamp`] value, in Unix ms.
+    Timestamp(i64),
 }
 
 impl SqlValue {
@@ -93,34 +93,34 @@ pub struct Column {
     /// Type of its values.
     pub column_type: ColumnType,
     /// Short description.
-    pub text: &'static str,
+    pub description: &'static str,
 }
 
 const fn boolean(name: &'static str, text: &'static str) -> Column {
-    Column { name, column_type: ColumnType::Boolean, text }
+    Column { name, column_type: ColumnType::Boolean, description: text }
 }
 
 const fn integer(name: &'static str, text: &'static str) -> Column {
-    Column { name, column_type: ColumnType::Integer, text }
+    Column { name, column_type: ColumnType::Integer, description: text }
 }
 
 const fn real(name: &'static str, text: &'static str) -> Column {
-    Column { name, column_type: ColumnType::Real, text }
+    Column { name, column_type: ColumnType::Real, description: text }
 }
 
 pub(super) const fn text(name: &'static str, text: &'static str) -> Column {
-    Column { name, column_type: ColumnType::Text, text }
+    Column { name, column_type: ColumnType::Text, description: text }
 }
 
-const fn instant(name: &'static str, text: &'static str) -> Column {
-    Column { name, column_type: ColumnType::Instant, text }
+const fn timestamp(name: &'static str, text: &'static str) -> Column {
+    Column { name, column_type: ColumnType::Timestamp, description: text }
 }
 
 /// A system table that `SHOW` can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Table {
     /// Alerts that need operator action.
-    Attention,
+    Alerts,
     /// Recent catalog changes.
     Changes,
     /// Write gates of all reachable processes.
@@ -154,7 +154,7 @@ pub enum Table {
 impl Table {
     /// All tables, ordered by name.
     pub const ALL: &'static [Table] = &[
-        Table::Attention,
+        Table::Alerts,
         Table::Changes,
         Table::Gates,
         Table::Hosts,
@@ -174,7 +174,7 @@ impl Table {
     /// Returns the lowercase table name.
     pub fn name(self) -> &'static str {
         match self {
-            Table::Attention => "alerts",
+            Table::Alerts => "alerts",
             Table::Changes => "changes",
             Table::Hosts => "hosts",
             Table::Objects => "objects",
@@ -193,12 +193,12 @@ impl Table {
     }
 
     /// Returns a short description of the table.
-    pub fn text(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             Table::Changes => "Recent catalog changes, newest first",
             Table::Hosts => "Hosts that use the catalog",
             Table::Objects => "Catalog objects",
-            Table::Attention => "Active alerts, most severe first",
+            Table::Alerts => "Active alerts, most severe first",
             Table::Gates => "Gates of all reachable processes",
             Table::Leases => "Leases issued by granters",
             Table::Locks => "Held locks, one row per holder",
@@ -216,7 +216,7 @@ impl Table {
     /// Returns the name of the column that `LIKE` filters on.
     pub fn name_column(self) -> &'static str {
         match self {
-            Table::Attention | Table::Schedules => "id",
+            Table::Alerts | Table::Schedules => "id",
             Table::Gates | Table::Members | Table::Objects | Table::Sessions => "name",
             Table::Hosts => "node",
             Table::Changes => "by",
@@ -232,7 +232,7 @@ impl Table {
     /// Returns the table's columns. Future versions may append columns.
     pub fn columns(self) -> &'static [Column] {
         match self {
-            Table::Attention => ATTENTION,
+            Table::Alerts => ALERTS,
             Table::Gates => GATES,
             Table::Leases => LEASES,
             Table::Locks => LOCKS,
@@ -251,12 +251,12 @@ impl Table {
     }
 }
 
-const ATTENTION: &[Column] = &[
+const ALERTS: &[Column] = &[
     text("id", "alert ID; see docs/operations.md"),
     text("level", "`critical`, `warning` or `info`"),
     text("title", "summary"),
     text("text", "explanation and remedy"),
-    instant("since", "when the queried process first saw the alert"),
+    timestamp("since", "when the queried process first saw the alert"),
     text("command", "suggested command"),
 ];
 
@@ -355,7 +355,7 @@ const RUNS: &[Column] = &[
     integer("token", "fencing token of the attempt; null before it starts"),
     text("schedule", "schedule ID"),
     text("target", "node or shard; null for a singleton"),
-    instant("tick", "scheduled time"),
+    timestamp("tick", "scheduled time"),
     integer("attempt", "attempt number"),
     text("node", "assigned node"),
     text("state", "run state"),
@@ -367,8 +367,8 @@ const SCHEDULES: &[Column] = &[
     text("id", "schedule ID"),
     boolean("enabled", "whether the schedule is enabled"),
     boolean("paused", "whether the schedule is paused"),
-    instant("next_fire", "next tick"),
-    instant("last_tick", "scheduled time of the last finished run"),
+    timestamp("next_fire", "next tick"),
+    timestamp("last_tick", "scheduled time of the last finished run"),
     text("last_state", "final state of the last finished run"),
 ];
 
@@ -439,7 +439,7 @@ pub(super) const SCHEDULE_RUN: &[Column] = &[
     integer("run", "run ID; null for PAUSE and RESUME"),
     text("state", "state after the command"),
 ];
-pub(super) const MIGRATION_ORDER: &[Column] = &[
+pub(super) const MIGRATION_COMMAND: &[Column] = &[
     integer("id", "migration ID; null if the migration has not started"),
     text("shard", "migrating shards; null for a replica migration"),
     text("source", "source group or node"),

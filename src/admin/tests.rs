@@ -1,6 +1,6 @@
 //! End-to-end statement tests, from text to result rows.
 
-use super::lexer::lexemes;
+use super::lexer::tokenize;
 use super::*;
 use crate::base::{Config, Error};
 
@@ -55,10 +55,10 @@ fn code(text: &str) -> &'static str {
 }
 
 #[test]
-fn every_prefix_of_a_statement_is_42601() {
+fn truncated_statement_is_a_syntax_error() {
     for text in STATEMENTS {
         parser::parse(text).unwrap();
-        let parts = lexemes(text).unwrap();
+        let parts = tokenize(text).unwrap();
         for (end, _) in &parts {
             let prefix = &text[..*end];
             if let Err(failed) = parser::parse(prefix) {
@@ -72,7 +72,7 @@ fn every_prefix_of_a_statement_is_42601() {
 }
 
 #[test]
-fn texts_are_read_in_all_their_forms() {
+fn all_string_literal_forms_are_parsed() {
     let key = |text: &str| match parser::parse(&format!("RELEASE LOCK {text}")).unwrap() {
         Statement::Admin(AdminStatement::ReleaseLock(lock)) => lock.key,
         other => panic!("{other:?}"),
@@ -89,14 +89,14 @@ fn texts_are_read_in_all_their_forms() {
 
 #[test]
 fn comment_delimiters_do_not_overlap() {
-    assert!(lexemes("/*/").is_err());
+    assert!(tokenize("/*/").is_err());
     for comment in ["/**/", "/*/ a */"] {
-        assert!(lexemes(comment).unwrap().is_empty(), "{comment}");
+        assert!(tokenize(comment).unwrap().is_empty(), "{comment}");
     }
 }
 
 #[test]
-fn errors_name_the_place_and_a_remedy() {
+fn errors_include_offset_and_hint() {
     let error = |text: &str| {
         let failed = parser::parse(text).unwrap_err();
         (failed.sqlstate.code(), Error::from(failed).message().to_owned())
@@ -111,10 +111,7 @@ fn errors_name_the_place_and_a_remedy() {
     assert_eq!(state, "42601");
     assert!(text.contains("byte 0") && text.contains("\"DRAIN\""), "{text}");
     let (_, text) = error("HELP");
-    assert!(
-        text.starts_with("unknown statement \"HELP\"") && text.contains("docs/"),
-        "{text}"
-    );
+    assert!(text.starts_with("unknown statement \"HELP\"") && text.contains("docs/"), "{text}");
     let (_, text) = error("SHOW LOCKS WHERE key = 1");
     assert!(text.contains("unexpected \"WHERE\" at byte 11"), "{text}");
     assert!(error("MOVE SHARD 4 g2").1.contains("expected TO before \"g2\", at byte 13"));
@@ -128,7 +125,7 @@ fn errors_name_the_place_and_a_remedy() {
 }
 
 #[test]
-fn every_table_has_rows_with_a_value_of_its_type_for_each_column() {
+fn rows_match_their_table_schema() {
     let node = Node::open(&Config::new()).unwrap();
     let session = node.session();
     let _held = session.try_acquire(b"held", &crate::node::LockOptions::default()).unwrap();
@@ -146,7 +143,7 @@ fn every_table_has_rows_with_a_value_of_its_type_for_each_column() {
                     SqlValue::Integer(_) => column.column_type == ColumnType::Integer,
                     SqlValue::Real(_) => column.column_type == ColumnType::Real,
                     SqlValue::Text(_) => column.column_type == ColumnType::Text,
-                    SqlValue::Instant(_) => column.column_type == ColumnType::Instant,
+                    SqlValue::Timestamp(_) => column.column_type == ColumnType::Timestamp,
                 };
                 assert!(fits, "{table:?}.{}: {value:?}", column.name);
             }
@@ -163,7 +160,7 @@ fn every_table_has_rows_with_a_value_of_its_type_for_each_column() {
 }
 
 #[test]
-fn a_lock_is_released_by_a_statement() {
+fn release_lock_frees_the_lock() {
     let node = Node::open(&Config::new()).unwrap();
     let session = node.session();
     let grant = session.try_acquire(b"held", &crate::node::LockOptions::default()).unwrap();
@@ -181,7 +178,7 @@ fn a_lock_is_released_by_a_statement() {
 }
 
 #[test]
-fn what_was_set_lasts_until_it_is_reset() {
+fn parameter_persists_until_reset() {
     let node = Node::open(&Config::new()).unwrap();
     let statements = Statements::new(&node);
     let level = || match &statements.execute("SHOW tenure.read_consistency").unwrap().rows[0][0] {
@@ -202,23 +199,23 @@ fn the_guide_has_every_table_and_column() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/statements.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (begin, _) = page.split_once("\n### ").unwrap_or((&page, ""));
-    let mut wanted = begin.trim_end().to_owned() + "\n";
+    let mut expected = begin.trim_end().to_owned() + "\n";
     for table in Table::ALL {
         let name = table.name();
-        wanted += &format!("\n### {name}\n\n{}.\n\n", table.text());
-        wanted += "| column | type | meaning |\n|---|---|---|\n";
-        for Column { name, column_type, text } in table.columns() {
-            wanted += &format!("| `{name}` | {} | {text} |\n", column_type.as_str());
+        expected += &format!("\n### {name}\n\n{}.\n\n", table.description());
+        expected += "| column | type | meaning |\n|---|---|---|\n";
+        for Column { name, column_type, description: text } in table.columns() {
+            expected += &format!("| `{name}` | {} | {text} |\n", column_type.as_str());
         }
     }
     if std::env::var_os("UPDATE_GENERATED").is_some() {
-        std::fs::write(path, &wanted).unwrap();
+        return std::fs::write(path, &expected).unwrap();
     }
-    assert!(page == wanted, "docs/statements.md is out of date: run make fix");
+    assert!(page == expected, "docs/statements.md is out of date: run make fix");
 }
 
 #[test]
-fn a_block_of_definitions_happens_whole_or_not_at_all() {
+fn ddl_transaction_is_atomic() {
     let node = Node::open(&Config::new()).unwrap();
     let statements = Statements::new(&node);
     let run = |text: &str| statements.execute(text);
@@ -231,8 +228,8 @@ fn a_block_of_definitions_happens_whole_or_not_at_all() {
     run("CREATE INDEX by_day ON orders AS 'b'").unwrap();
     run(CREATE_SCHEDULE).unwrap();
     assert!(names().is_empty(), "uncommitted objects are invisible");
-    assert_eq!(run("DRAIN NODE a").unwrap_err().sqlstate, SqlState::ActiveBlock);
-    assert_eq!(run("SHOW LOCKS").unwrap_err().sqlstate, SqlState::InFailedBlock);
+    assert_eq!(run("DRAIN NODE a").unwrap_err().sqlstate, SqlState::ActiveTransaction);
+    assert_eq!(run("SHOW LOCKS").unwrap_err().sqlstate, SqlState::InFailedTransaction);
     assert_eq!(run("COMMIT").unwrap().tag, "ROLLBACK");
     assert!(names().is_empty());
 
@@ -248,13 +245,13 @@ fn a_block_of_definitions_happens_whole_or_not_at_all() {
     let dependants = run("DROP COLLECTION orders").unwrap_err();
     assert_eq!(dependants.sqlstate, SqlState::DependentObjectsStillExist);
     let text = dependants.error.message();
-    assert!(text.contains("CASCADE drops too: index \"by_day\""), "{text}");
+    assert!(text.contains("it has children: index \"by_day\""), "{text}");
     run("DROP COLLECTION orders CASCADE").unwrap();
     assert!(names().is_empty());
 }
 
 #[test]
-fn bytes_that_no_text_has_are_shown_in_hexadecimal() {
+fn binary_values_are_hex_encoded() {
     for (bytes, text) in [(&b"a b"[..], "a b"), (b"\x01\0", "\\x0100"), (b"\xff", "\\xff")] {
         assert_eq!(SqlValue::bytes(bytes), SqlValue::Text(text.into()));
     }
@@ -262,7 +259,7 @@ fn bytes_that_no_text_has_are_shown_in_hexadecimal() {
 }
 
 #[test]
-fn a_misspelt_statement_fails_its_block_and_one_in_doubt_is_only_ended() {
+fn failed_and_in_doubt_transactions_reject_statements() {
     let node = Node::open(&Config::new()).unwrap();
     let statements = Statements::new(&node);
     let run = |text: &str| statements.execute(text);
@@ -273,23 +270,23 @@ fn a_misspelt_statement_fails_its_block_and_one_in_doubt_is_only_ended() {
     assert!(run("SHOW OBJECTS").unwrap().rows.is_empty());
 
     let sent = node.catalog_change().unwrap();
-    let mut block = StatementBlock::new(sent, ParameterValues::default());
-    block.save("a", &ParameterValues::default()).unwrap();
-    block.stage = BlockStage::InDoubt;
+    let mut block = TransactionBlock::new(sent, ParameterValues::default());
+    block.savepoint("a", &ParameterValues::default()).unwrap();
+    block.state = TransactionState::InDoubt;
     lock(&statements.state).block = Some(block);
-    assert_eq!(run("ROLLBACK TO a").unwrap_err().sqlstate, SqlState::InFailedBlock);
-    let refused = run("CREATE COLLECTION orders AS 'a'").unwrap_err();
-    assert!(refused.error.message().contains("run COMMIT again"), "{refused:?}");
+    assert_eq!(run("ROLLBACK TO a").unwrap_err().sqlstate, SqlState::InFailedTransaction);
+    let error = run("CREATE COLLECTION orders AS 'a'").unwrap_err();
+    assert!(error.error.message().contains("run COMMIT again"), "{error:?}");
     assert!(run("ROLLBACK").unwrap().notice.is_some(), "the outcome is unknown");
     assert!(run("ROLLBACK").unwrap().notice.is_some(), "no transaction is in progress");
 }
 
 #[test]
-fn routing_is_the_range_of_a_key_or_shard() {
+fn show_routing_resolves_keys_and_shards() {
     for shards in [16_384, 16] {
         let node = Node::open(&Config::new()).unwrap();
         let without_host = node.shards(None, &Default::default()).unwrap();
-        let define = crate::ledger::routes::RouteOrder::Define(shards as u32);
+        let define = crate::ledger::routes::RouteCommand::DefineShards(shards as u32);
         without_host.execute(define.into()).unwrap();
         let statements = Statements::new(&node);
         let run = |text: &str| statements.execute(text);
@@ -298,7 +295,7 @@ fn routing_is_the_range_of_a_key_or_shard() {
         assert_eq!(run("SHOW ROUTING 7").unwrap().rows[0][0], SqlValue::Integer(7));
         assert_eq!(run("SHOW ROUTING 20000").unwrap_err().sqlstate, SqlState::UndefinedObject);
         match run("SHOW ROUTING '123456789'") {
-            Ok(found) => assert_eq!(found.rows[0][0], SqlValue::Integer(0x31c3)),
+            Ok(result) => assert_eq!(result.rows[0][0], SqlValue::Integer(0x31c3)),
             Err(failed) => {
                 assert_eq!((shards, failed.sqlstate), (16, SqlState::FeatureNotSupported));
             }
@@ -308,7 +305,7 @@ fn routing_is_the_range_of_a_key_or_shard() {
 }
 
 #[test]
-fn a_schedule_lives_and_dies_by_statements() {
+fn schedule_lifecycle_statements() {
     let node = Node::open(&Config::new()).unwrap();
     let statements = Statements::new(&node);
     let run = |text: &str| statements.execute(text);
@@ -327,7 +324,7 @@ fn a_schedule_lives_and_dies_by_statements() {
 }
 
 #[test]
-fn a_savepoint_brings_back_definitions_and_parameters() {
+fn savepoint_restores_ddl_and_parameters() {
     let node = Node::open(&Config::new()).unwrap();
     let statements = Statements::new(&node);
     let run = |text: &str| statements.execute(text);
@@ -343,7 +340,7 @@ fn a_savepoint_brings_back_definitions_and_parameters() {
     assert_eq!(code("SHOW LOCKS"), "25P02");
     assert_eq!(code("ROLLBACK TO b"), "3B001");
     run("ROLLBACK TO A").unwrap();
-    assert_eq!(statements.block(), Some(BlockStage::Open));
+    assert_eq!(statements.block(), Some(TransactionState::Open));
     assert_eq!(statements.parameter("APPLICATION_NAME").unwrap(), "first");
     run("RELEASE a").unwrap();
     run("COMMIT").unwrap();
@@ -351,7 +348,7 @@ fn a_savepoint_brings_back_definitions_and_parameters() {
 }
 
 #[test]
-fn parameters_of_postgresql_have_what_clients_expect() {
+fn postgresql_parameters_match_driver_expectations() {
     let node = Node::open(&Config::new()).unwrap();
     let statements = Statements::new(&node);
     let run = |text: &str| statements.execute(text);
@@ -364,15 +361,15 @@ fn parameters_of_postgresql_have_what_clients_expect() {
     assert_eq!(statements.parameter("statement_timeout").unwrap(), "5000");
     run("RESET statement_timeout").unwrap();
     assert_eq!(statements.parameter("statement_timeout").unwrap(), "0");
-    for refused in ["TimeZone = 'Europe/Berlin'", "client_encoding = latin1", "server_version = 3"]
+    for rejected in ["TimeZone = 'Europe/Berlin'", "client_encoding = latin1", "server_version = 3"]
     {
-        let failed = run(&format!("SET {refused}")).unwrap_err();
-        assert_eq!(failed.sqlstate.code(), "22023", "{refused}");
+        let failed = run(&format!("SET {rejected}")).unwrap_err();
+        assert_eq!(failed.sqlstate.code(), "22023", "{rejected}");
     }
     run("SET application_name = a").unwrap();
     run("BEGIN").unwrap();
     run("SET application_name = b").unwrap();
-    assert_eq!(run("DISCARD ALL").unwrap_err().sqlstate, SqlState::ActiveBlock);
+    assert_eq!(run("DISCARD ALL").unwrap_err().sqlstate, SqlState::ActiveTransaction);
     run("ROLLBACK").unwrap();
     assert_eq!(show("SHOW application_name"), SqlValue::Text("a".into()));
     run("DISCARD ALL").unwrap();
@@ -380,10 +377,10 @@ fn parameters_of_postgresql_have_what_clients_expect() {
 }
 
 #[test]
-fn a_class_and_a_mode_keep_a_user_from_changes() {
+fn user_class_and_read_only_mode_reject_writes() {
     let node = Node::open(&Config::new()).unwrap();
     let code = |class: UserClass, texts: &[&str]| {
-        let statements = Statements::of_class(&node, class);
+        let statements = Statements::with_class(&node, class);
         texts.iter().find_map(|text| statements.execute(text).err()).map(|e| e.sqlstate.code())
     };
     let (release, create) = ("RELEASE LOCK a", "CREATE COLLECTION orders AS 'a'");

@@ -35,10 +35,10 @@ pub trait FeedItem: Sized {
 pub struct ChangeQueue<T: FeedItem, S> {
     items: VecDeque<T>,
     /// Total changes dequeued. An item's sequence number is this plus its index in `items`.
-    taken: u64,
+    dequeued: u64,
     /// Sequence number of each subject's newest queued item.
     newest: HashMap<T::Subject, u64>,
-    ended: Option<Error>,
+    error: Option<Error>,
     ready: Option<FeedReadyCallback>,
     /// Producer state, protected by the queue's lock.
     pub state: S,
@@ -47,31 +47,31 @@ pub struct ChangeQueue<T: FeedItem, S> {
 impl<T: FeedItem, S> ChangeQueue<T, S> {
     /// Enqueues a change, or coalesces it if the queue has reached [`PENDING_MAX`].
     pub fn push(&mut self, item: T) {
-        let number = self.taken + self.items.len() as u64;
+        let seq = self.dequeued + self.items.len() as u64;
         if self.items.len() >= PENDING_MAX
-            && let Some(at) = self.newest.get(item.subject())
-            && let Some(older) = self.items.get_mut((at - self.taken) as usize)
+            && let Some(newest_seq) = self.newest.get(item.subject())
+            && let Some(older) = self.items.get_mut((newest_seq - self.dequeued) as usize)
         {
             older.merge(item);
             return;
         }
-        self.newest.insert(item.subject().clone(), number);
+        self.newest.insert(item.subject().clone(), seq);
         self.items.push_back(item);
     }
 
     /// Closes the feed with an error, which readers receive after the queued changes.
-    pub fn end(&mut self, error: Error) {
-        self.ended = Some(error);
+    pub fn close(&mut self, error: Error) {
+        self.error = Some(error);
     }
 
-    fn take(&mut self) -> Result<Option<T>> {
+    fn pop(&mut self) -> Result<Option<T>> {
         let Some(item) = self.items.pop_front() else {
-            return self.ended.clone().map_or(Ok(None), Err);
+            return self.error.clone().map_or(Ok(None), Err);
         };
-        if self.newest.get(item.subject()) == Some(&self.taken) {
+        if self.newest.get(item.subject()) == Some(&self.dequeued) {
             self.newest.remove(item.subject());
         }
-        self.taken += 1;
+        self.dequeued += 1;
         Ok(Some(item))
     }
 }
@@ -79,40 +79,40 @@ impl<T: FeedItem, S> ChangeQueue<T, S> {
 /// A thread-safe, coalescing queue of change notifications.
 pub struct ChangeFeed<T: FeedItem, S = ()> {
     queue: Mutex<ChangeQueue<T, S>>,
-    filled: Condvar,
+    available: Condvar,
 }
 
 impl<T: FeedItem, S: Default> Default for ChangeFeed<T, S> {
     fn default() -> ChangeFeed<T, S> {
         let queue = ChangeQueue {
             items: VecDeque::new(),
-            taken: 0,
+            dequeued: 0,
             newest: HashMap::new(),
-            ended: None,
+            error: None,
             ready: None,
             state: S::default(),
         };
-        ChangeFeed { queue: Mutex::new(queue), filled: Condvar::new() }
+        ChangeFeed { queue: Mutex::new(queue), available: Condvar::new() }
     }
 }
 
 impl<T: FeedItem, S> ChangeFeed<T, S> {
-    /// Runs `put` under the queue's lock, then wakes readers. Does nothing if the feed is closed.
-    pub fn change(&self, put: impl FnOnce(&mut ChangeQueue<T, S>)) {
+    /// Runs `mutate` under the queue's lock, then wakes readers. Does nothing if the feed is closed.
+    pub fn update(&self, mutate: impl FnOnce(&mut ChangeQueue<T, S>)) {
         let mut queue = lock(&self.queue);
-        if queue.ended.is_some() {
+        if queue.error.is_some() {
             return;
         }
         let empty = queue.items.is_empty();
-        put(&mut queue);
-        let ready = if empty && (!queue.items.is_empty() || queue.ended.is_some()) {
+        mutate(&mut queue);
+        let ready = if empty && (!queue.items.is_empty() || queue.error.is_some()) {
             queue.ready.clone()
         } else {
             None
         };
         // Unlock before the callback, so that it can read from the feed.
         drop(queue);
-        self.filled.notify_all();
+        self.available.notify_all();
         if let Some(ready) = ready {
             ready();
         }
@@ -123,7 +123,7 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
     /// # Errors
     /// The error that closed the feed, once the queue is empty.
     pub fn try_next(&self) -> Result<Option<T>> {
-        lock(&self.queue).take()
+        lock(&self.queue).pop()
     }
 
     /// Waits for the next change. Returns `None` on timeout; without a `timeout`, waits
@@ -133,17 +133,19 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
     /// Same as [`ChangeFeed::try_next`].
     pub fn next(&self, timeout: Option<Duration>) -> Result<Option<T>> {
         let queue = lock(&self.queue);
-        let quiet = |q: &mut ChangeQueue<T, S>| q.items.is_empty() && q.ended.is_none();
+        let is_idle = |q: &mut ChangeQueue<T, S>| q.items.is_empty() && q.error.is_none();
         let mut queue = match timeout {
-            None => self.filled.wait_while(queue, quiet).unwrap_or_else(PoisonError::into_inner),
+            None => {
+                self.available.wait_while(queue, is_idle).unwrap_or_else(PoisonError::into_inner)
+            }
             Some(t) => {
-                self.filled
-                    .wait_timeout_while(queue, t, quiet)
+                self.available
+                    .wait_timeout_while(queue, t, is_idle)
                     .unwrap_or_else(PoisonError::into_inner)
                     .0
             }
         };
-        queue.take()
+        queue.pop()
     }
 
     /// Registers `ready` to be called whenever an empty queue receives a change or is closed. Calls
@@ -151,9 +153,9 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
     pub fn on_ready(&self, ready: FeedReadyCallback) {
         let mut queue = lock(&self.queue);
         queue.ready = Some(ready.clone());
-        let now = !queue.items.is_empty() || queue.ended.is_some();
+        let is_pending = !queue.items.is_empty() || queue.error.is_some();
         drop(queue);
-        if now {
+        if is_pending {
             ready();
         }
     }
@@ -161,10 +163,10 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
     /// Closes the feed and discards undelivered changes. Readers receive [`Status::Closed`].
     pub fn close(&self) {
         // This wakes readers, but has no effect on a feed that has already ended with an error.
-        self.change(|queue| queue.end(Status::Closed.into()));
+        self.update(|queue| queue.close(Status::Closed.into()));
         let mut queue = lock(&self.queue);
         queue.items.clear();
-        queue.end(Status::Closed.into());
+        queue.close(Status::Closed.into());
         queue.ready = None;
     }
 }

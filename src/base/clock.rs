@@ -22,7 +22,7 @@ pub trait Clock: Send + Sync + fmt::Debug {
     fn realtime_ns(&self) -> u64;
     /// Identifies the clocks' origin, which changes on reboot. Readings from two processes are
     /// comparable only if their IDs match. 0 means unknown.
-    fn run_id(&self) -> u64 {
+    fn origin_id(&self) -> u64 {
         0
     }
     /// Returns whether these are the system clocks, which the gate's write path may read directly.
@@ -97,7 +97,7 @@ fn digest(bytes: &[u8]) -> u64 {
 
 /// Derives the clocks' origin ID from the kernel's boot ID and this process's time namespace
 /// offsets. The offsets are included because each time namespace has its own CLOCK_MONOTONIC.
-fn run_of_the_clocks() -> Option<u64> {
+fn read_origin_id() -> Option<u64> {
     let namespace = |which: &str| std::fs::read_link(format!("/proc/self/ns/{which}")).ok();
     if namespace("time") != namespace("time_for_children") {
         // `timens_offsets` describes the namespace of future children, which differs from ours.
@@ -126,9 +126,9 @@ impl Clock for SystemClock {
     fn realtime_ns(&self) -> u64 {
         read(libc::CLOCK_REALTIME)
     }
-    fn run_id(&self) -> u64 {
-        static RUN: OnceLock<u64> = OnceLock::new();
-        *RUN.get_or_init(|| run_of_the_clocks().unwrap_or(0))
+    fn origin_id(&self) -> u64 {
+        static ORIGIN_ID: OnceLock<u64> = OnceLock::new();
+        *ORIGIN_ID.get_or_init(|| read_origin_id().unwrap_or(0))
     }
     fn is_system(&self) -> bool {
         true
@@ -145,7 +145,7 @@ struct VirtualClockState {
     raw: AtomicU64,
     monotonic: AtomicU64,
     realtime: AtomicU64,
-    run: AtomicU64,
+    origin_id: AtomicU64,
 }
 
 impl VirtualClock {
@@ -154,15 +154,15 @@ impl VirtualClock {
     pub fn new(ns: u64) -> VirtualClock {
         let clock = VirtualClock::default();
         clock.advance(ns);
-        clock.restart();
+        clock.reboot();
         clock
     }
 
     /// Simulates a reboot by changing the clocks' origin ID, so earlier and later readings are not
     /// comparable.
-    pub fn restart(&self) {
-        static RUNS: AtomicU64 = AtomicU64::new(1);
-        self.0.run.store(RUNS.fetch_add(1, SeqCst), SeqCst);
+    pub fn reboot(&self) {
+        static NEXT_ORIGIN_ID: AtomicU64 = AtomicU64::new(1);
+        self.0.origin_id.store(NEXT_ORIGIN_ID.fetch_add(1, SeqCst), SeqCst);
     }
 
     /// Advances every clock by `ns`.
@@ -207,8 +207,8 @@ impl Clock for VirtualClock {
     fn realtime_ns(&self) -> u64 {
         self.0.realtime.load(SeqCst)
     }
-    fn run_id(&self) -> u64 {
-        self.0.run.load(SeqCst)
+    fn origin_id(&self) -> u64 {
+        self.0.origin_id.load(SeqCst)
     }
 }
 
@@ -217,14 +217,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suspend_moves_boottime_and_not_monotonic() {
+    fn suspend_advances_only_boottime() {
         let c = VirtualClock::new(5);
         c.suspend(10);
         assert_eq!((c.boottime_ns(), c.raw_ns(), c.monotonic_ns()), (15, 5, 5));
     }
 
     #[test]
-    fn a_holder_counts_the_longer_time() {
+    fn elapsed_time_uses_the_faster_clock() {
         let c = VirtualClock::new(100);
         let start = Moment::now(&c);
         c.suspend(1_000);
@@ -236,13 +236,13 @@ mod tests {
 
     // G1.
     #[test]
-    fn a_wall_clock_before_1970_is_not_in_the_far_future() {
+    fn negative_wall_clock_is_clamped() {
         assert_eq!(nanoseconds(&libc::timespec { tv_sec: -86_400, tv_nsec: 5 }), 5);
         assert_eq!(nanoseconds(&libc::timespec { tv_sec: 3, tv_nsec: 5 }), 3_000_000_005);
     }
 
     #[test]
-    fn system_clocks_run() {
+    fn system_clocks_advance() {
         let c = SystemClock;
         let (b, r, m) = (c.boottime_ns(), c.raw_ns(), c.monotonic_ns());
         while c.raw_ns() == r {}

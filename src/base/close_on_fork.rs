@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::*};
 use super::descriptor::identity;
 
 /// Only descriptors below this limit are tracked. Higher ones stay open in children.
-const DESCRIPTORS: usize = 1 << 16;
+const MAX_DESCRIPTORS: usize = 1 << 16;
 
 /// Device and inode of a registered descriptor. Used to detect that the host has closed the
 /// descriptor and reused its number.
@@ -21,8 +21,9 @@ struct RegisteredFile {
 }
 
 /// Registrations, indexed by descriptor. Untouched pages use no memory.
-static FILES: [RegisteredFile; DESCRIPTORS] =
-    [const { RegisteredFile { device: AtomicU64::new(0), inode: AtomicU64::new(0) } }; DESCRIPTORS];
+static FILES: [RegisteredFile; MAX_DESCRIPTORS] =
+    [const { RegisteredFile { device: AtomicU64::new(0), inode: AtomicU64::new(0) } };
+        MAX_DESCRIPTORS];
 /// One past the highest descriptor ever registered.
 static END: AtomicUsize = AtomicUsize::new(0);
 
@@ -69,8 +70,8 @@ pub(super) fn close_in_child() {
     let mut null = None;
     for (fd, file) in (0..).zip(&FILES[..END.load(Acquire)]) {
         let inode = file.inode.load(Acquire);
-        let ours = (file.device.load(Relaxed), inode);
-        if inode == 0 || identity(fd).ok() != Some(ours) {
+        let expected = (file.device.load(Relaxed), inode);
+        if inode == 0 || identity(fd).ok() != Some(expected) {
             continue;
         }
         // SAFETY: the calls are async-signal-safe, the descriptor is an inherited copy of ours, and
@@ -98,28 +99,37 @@ mod tests {
 
     /// Returns whether `file` is still open in a forked child.
     fn is_inherited(file: &std::fs::File) -> bool {
-        let (fd, was) = (file.as_raw_fd(), identity(file.as_raw_fd()).unwrap());
+        let (fd, original) = (file.as_raw_fd(), identity(file.as_raw_fd()).unwrap());
         // SAFETY: the child makes two system calls and exits without running exit handlers.
         let child = unsafe { libc::fork() };
         if child == 0 {
-            let kept = identity(fd).ok();
+            let current = identity(fd).ok();
             // SAFETY: see above.
-            unsafe { libc::_exit(if kept.is_none() { 2 } else { i32::from(kept == Some(was)) }) };
+            unsafe {
+                libc::_exit(if current.is_none() {
+                    2
+                } else {
+                    i32::from(current == Some(original))
+                })
+            };
         }
         let mut code = -1;
         // SAFETY: `child` was just forked, and `code` is writable.
         unsafe { libc::waitpid(child, &mut code, 0) };
-        assert!(libc::WIFEXITED(code) && libc::WEXITSTATUS(code) < 2, "the descriptor must stay open");
+        assert!(
+            libc::WIFEXITED(code) && libc::WEXITSTATUS(code) < 2,
+            "the descriptor must stay open"
+        );
         libc::WEXITSTATUS(code) == 1
     }
 
     #[test]
-    fn a_child_has_nothing_open_that_was_kept_from_it() {
+    fn registered_descriptors_are_closed_in_child() {
         let [file, second, other] = [(); 3].map(|()| tempfile::tempfile().unwrap());
         assert!(is_inherited(&file));
-        let kept = [CloseOnFork::new(&file), CloseOnFork::new(&second)];
+        let guards = [CloseOnFork::new(&file), CloseOnFork::new(&second)];
         assert!(!is_inherited(&file) && !is_inherited(&second) && is_inherited(&other));
-        drop(kept);
+        drop(guards);
         assert!(is_inherited(&file));
     }
 }

@@ -59,7 +59,7 @@ pub enum EnvelopeKind {
     /// Handshake response that accepts the connection.
     NetWelcome = 33,
     /// Handshake response that rejects the connection, with the reason.
-    NetRefusal = 34,
+    NetRejection = 34,
     /// A request.
     NetRequest = 35,
     /// A successful response.
@@ -132,7 +132,9 @@ pub fn encode_into<T: Encode>(kind: EnvelopeKind, value: &T, out: &mut Vec<u8>) 
     let written = bincode::encode_into_std_write(value, out, config());
     let length = out.len() - start - HEADER;
     let failed = match written {
-        Err(cause) => Some(Error::new(Status::Internal, format!("cannot encode {kind:?}: {cause}"))),
+        Err(cause) => {
+            Some(Error::new(Status::Internal, format!("cannot encode {kind:?}: {cause}")))
+        }
         Ok(_) if length > DECODE_LIMIT => Some(Error::new(
             Status::Limit,
             format!("cannot encode {kind:?}: {length} bytes exceeds the limit of {DECODE_LIMIT}"),
@@ -214,39 +216,43 @@ impl EnvelopeHeader {
 
 /// Validates that `bytes` is exactly one envelope, and returns its body.
 fn open(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<&[u8]> {
-    let bad = |what: &str| Err(Error::new(Status::DataCorrupt, format!("{kind:?}: {what}")));
+    let corrupt =
+        |reason: &str| Err(Error::new(Status::DataCorrupt, format!("{kind:?}: {reason}")));
     if bytes.len() < HEADER {
-        return bad("truncated header");
+        return corrupt("truncated header");
     }
     let (head, body) = bytes.split_at(HEADER);
     if head[..2] != MAGIC.to_le_bytes() {
-        return bad("bad magic number");
+        return corrupt("bad magic number");
     }
     let length = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
     if length > cap {
-        return bad("length exceeds the limit");
+        return corrupt("length exceeds the limit");
     }
     if length != body.len() {
-        return bad("length does not match the header");
+        return corrupt("length does not match the header");
     }
     if checksum(&head[2..8], body).to_le_bytes() != head[8..12] {
-        return bad("checksum mismatch");
+        return corrupt("checksum mismatch");
     }
     // Checked after the checksum, so that a corrupted version byte is reported as corruption.
     if head[2] > VERSION {
         return Err(Error::new(
             Status::DataVersion,
-            format!("{kind:?}: format version {} is newer than the supported version {VERSION}", head[2]),
+            format!(
+                "{kind:?}: format version {} is newer than the supported version {VERSION}",
+                head[2]
+            ),
         ));
     }
     if head[3] != kind as u8 {
-        return bad("unexpected envelope kind");
+        return corrupt("unexpected envelope kind");
     }
     Ok(body)
 }
 
 /// Maps decoding errors, and rejects trailing bytes.
-fn whole<T>(
+fn finish_decode<T>(
     kind: EnvelopeKind,
     body: &[u8],
     decoded: std::result::Result<(T, usize), DecodeError>,
@@ -257,9 +263,7 @@ fn whole<T>(
         // Variants are only ever added, so an unknown one comes from a newer version.
         Err(DecodeError::UnexpectedVariant { type_name, found, .. }) => Err(Error::new(
             Status::DataVersion,
-            format!(
-                "{kind:?}: unknown variant {found} of {type_name}, written by a newer release"
-            ),
+            format!("{kind:?}: unknown variant {found} of {type_name}, written by a newer release"),
         )),
         Err(cause) => Err(Error::new(Status::DataCorrupt, format!("{kind:?}: {cause}"))),
     }
@@ -272,7 +276,7 @@ fn whole<T>(
 /// message describes the problem; the caller should add the file or peer name.
 pub fn decode<T: Decode<()>>(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<T> {
     let body = open(kind, bytes, cap)?;
-    whole(kind, body, bincode::decode_from_slice(body, config()))
+    finish_decode(kind, body, bincode::decode_from_slice(body, config()))
 }
 
 /// Like [`decode`], but ignores trailing bytes so that later releases can append fields.
@@ -282,7 +286,7 @@ pub fn decode<T: Decode<()>>(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Re
 pub fn decode_extensible<T: Decode<()>>(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<T> {
     let body = open(kind, bytes, cap)?;
     let decoded = bincode::decode_from_slice(body, config());
-    whole(kind, body, decoded.map(|(value, _)| (value, body.len())))
+    finish_decode(kind, body, decoded.map(|(value, _)| (value, body.len())))
 }
 
 /// Like [`decode`], with a higher allocation limit for multi-megabyte bodies.
@@ -291,7 +295,7 @@ pub fn decode_extensible<T: Decode<()>>(kind: EnvelopeKind, bytes: &[u8], cap: u
 /// Same as [`decode`].
 pub fn decode_large<T: Decode<()>>(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<T> {
     let body = open(kind, bytes, cap)?;
-    whole(
+    finish_decode(
         kind,
         body,
         bincode::decode_from_slice(body, bincode::config::standard().with_limit::<LARGE_LIMIT>()),
@@ -309,8 +313,8 @@ pub fn decode_logged<T: Decode<()>>(
     bytes: &[u8],
     cap: usize,
 ) -> Result<Option<T>> {
-    let cut = || Error::new(Status::DataCorrupt, format!("{kind:?}: truncated header"));
-    let (head, body) = bytes.split_first_chunk::<HEADER>().ok_or_else(cut)?;
+    let truncated = || Error::new(Status::DataCorrupt, format!("{kind:?}: truncated header"));
+    let (head, body) = bytes.split_first_chunk::<HEADER>().ok_or_else(truncated)?;
     let head = EnvelopeHeader::parse(head)?;
     if head.kind != kind as u8 || !head.matches(body) {
         return Err(Error::new(
@@ -357,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_length_allocates_nothing() {
+    fn oversized_length_prefix_does_not_allocate() {
         // A 9-byte length prefix declares 2^60 items. Without a limit, bincode would allocate them.
         let mut body = vec![253];
         body.extend_from_slice(&(1u64 << 60).to_le_bytes());
@@ -373,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ours_is_refused() {
+    fn invalid_envelopes_are_rejected() {
         let good = encode(EnvelopeKind::Meta, &5u64).unwrap();
         assert_eq!(decode::<u64>(EnvelopeKind::Meta, &good, 100).unwrap(), 5);
         assert_eq!(
@@ -399,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn sealed_parts_are_an_envelope() {
+    fn seal_into_matches_encode() {
         let mut out = vec![9];
         seal_into(EnvelopeKind::NetPing, &[b"ab", b"", b"c"], &mut out).unwrap();
         assert_eq!(out[..9], [9, 0x54, 0x4e, 1, 44, 3, 0, 0, 0]);
@@ -422,7 +426,7 @@ mod tests {
         }
 
         #[test]
-        fn a_flipped_bit_is_seen(count: u64, bit in 0usize..160) {
+        fn bit_flip_is_detected(count: u64, bit in 0usize..160) {
             let value = Sample { name: b"name".to_vec(), count, next: None };
             let mut bytes = encode(EnvelopeKind::Meta, &value).unwrap();
             let bit = bit % (bytes.len() * 8);
@@ -431,7 +435,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_survived(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             let _ = decode::<Sample>(EnvelopeKind::Meta, &bytes, 1 << 20);
         }
     }

@@ -31,11 +31,11 @@ pub struct Setting {
     /// its gates.
     pub name: &'static str,
     /// The value's type.
-    pub form: SettingType,
+    pub value_type: SettingType,
     /// The default value.
     pub default: &'static str,
     /// Description for the generated documentation.
-    pub text: &'static str,
+    pub description: &'static str,
 }
 
 const BOOL: SettingType = SettingType::Choice(&["false", "true"]);
@@ -44,102 +44,102 @@ const BOOL: SettingType = SettingType::Choice(&["false", "true"]);
 pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "acl_file",
-        form: SettingType::Text("path"),
+        value_type: SettingType::Text("path"),
         default: "",
-        text: "File that contains this member's ACL for clients. It applies only while the \
+        description: "File that contains this member's ACL for clients. It applies only while the \
                cluster has no ACL of its own (`tenure acl`).",
     },
     Setting {
         name: "advertise",
-        form: SettingType::Text("host:port"),
+        value_type: SettingType::Text("host:port"),
         default: "",
-        text: "Address that other members use to reach this member. Defaults to this node's entry \
+        description: "Address that other members use to reach this member. Defaults to this node's entry \
                in `peers`, or to the `listen` address.",
     },
     Setting {
         name: "advertise_clients",
-        form: SettingType::Text("host:port"),
+        value_type: SettingType::Text("host:port"),
         default: "",
-        text: "Address that clients use to reach this member when `listen_clients` is set. \
+        description: "Address that clients use to reach this member when `listen_clients` is set. \
                Defaults to the `listen_clients` address.",
     },
     Setting {
         name: "boot_id_path",
-        form: SettingType::Text("path"),
+        value_type: SettingType::Text("path"),
         default: "/proc/sys/kernel/random/boot_id",
-        text: "File that contains the kernel's boot ID. If the ID changes while the node is \
+        description: "File that contains the kernel's boot ID. If the ID changes while the node is \
                running, the process has been moved to another machine, and its gates close.",
     },
     Setting {
         name: "breaker_cooldown_ms",
-        form: SettingType::Number(10, 60_000),
+        value_type: SettingType::Number(10, 60_000),
         default: "1000",
-        text: "How long an open circuit breaker blocks requests to a member before it allows one \
+        description: "How long an open circuit breaker blocks requests to a member before it allows one \
                trial request, with 25% jitter. Each failed trial doubles the cooldown, up to ten \
                times this value.",
     },
     Setting {
         name: "breaker_failures",
-        form: SettingType::Number(1, 100),
+        value_type: SettingType::Number(1, 100),
         default: "5",
-        text: "Number of consecutive requests or connection attempts without a response that \
+        description: "Number of consecutive requests or connection attempts without a response that \
                opens a member's circuit breaker. The member then receives no requests until it \
                responds again. Raft elections and replication bypass the breaker. The status \
                lists these members in `net.unreachable`.",
     },
     Setting {
         name: "breaker_probe_interval_ms",
-        form: SettingType::Number(10, 60_000),
+        value_type: SettingType::Number(10, 60_000),
         default: "1000",
-        text: "Interval between pings to members whose circuit breaker is open, so that requests \
+        description: "Interval between pings to members whose circuit breaker is open, so that requests \
                resume soon after they recover.",
     },
     Setting {
         name: "breaker_probe_peers",
-        form: SettingType::Number(1, 1_024),
+        value_type: SettingType::Number(1, 1_024),
         default: "16",
-        text: "Maximum number of members pinged per `breaker_probe_interval_ms`, in round-robin \
+        description: "Maximum number of members pinged per `breaker_probe_interval_ms`, in round-robin \
                order.",
     },
     Setting {
         name: "cluster_id",
-        form: SettingType::Text("name"),
+        value_type: SettingType::Text("name"),
         default: "tenure",
-        text: "Name of the cluster. A data directory that belongs to another cluster is rejected.",
+        description: "Name of the cluster. A data directory that belongs to another cluster is rejected.",
     },
     Setting {
         name: "connect",
-        form: SettingType::Text("host:port,..."),
+        value_type: SettingType::Text("host:port,..."),
         default: "",
-        text: "Member addresses of the cluster to connect to as a client. A client is not a Raft \
+        description: "Member addresses of the cluster to connect to as a client. A client is not a Raft \
                member and stores nothing on disk.",
     },
     Setting {
         name: "data_dir",
-        form: SettingType::Text("path"),
+        value_type: SettingType::Text("path"),
         default: "",
-        text: "Directory for durable state. If unset, the node runs in memory and loses all state \
+        description: "Directory for durable state. If unset, the node runs in memory and loses all state \
                when it closes.",
     },
     Setting {
         name: "data_dir_create",
-        form: BOOL,
+        value_type: BOOL,
         default: "true",
-        text: "Whether the node may initialize a data directory that is missing, or is empty and \
+        description: "Whether the node may initialize a data directory that is missing, or is empty and \
                unmarked. A directory that has lost its files is always rejected.",
     },
     Setting {
         name: "delivery",
-        form: SettingType::Choice(&["thread", "fd"]),
+        value_type: SettingType::Choice(&["thread", "fd"]),
         default: "thread",
-        text: "Where completion and event callbacks run: on the library's thread (`thread`), or \
+        description: "Where completion and event callbacks run: on the library's thread (`thread`), or \
                inside the host's dispatch call once the event file descriptor is readable (`fd`).",
     },
     Setting {
         name: "election_max_ms",
-        form: SettingType::Number(50, 60_000),
+        value_type: SettingType::Number(50, 60_000),
         default: "260",
-        text: "Maximum election timeout. A member starts an election when it has had no leader \
+        description: "Maximum election timeout. A member starts an election when it has had no leader \
                contact for this long, plus a random time between `election_min_ms` and this \
                value, plus the measured round-trip times. On a LAN, an unreachable leader is \
                replaced after 1.5 to 2 times this value. Must be at least three times \
@@ -147,351 +147,351 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "election_min_ms",
-        form: SettingType::Number(30, 60_000),
+        value_type: SettingType::Number(30, 60_000),
         default: "120",
-        text: "Minimum election timeout; see `election_max_ms`. Must be greater than \
+        description: "Minimum election timeout; see `election_max_ms`. Must be greater than \
                `heartbeat_ms`.",
     },
     Setting {
         name: "etcd",
-        form: SettingType::Text("http://host:port,..."),
+        value_type: SettingType::Text("http://host:port,..."),
         default: "",
-        text: "Endpoints of an etcd cluster that stores this node's locks. https:// endpoints use \
+        description: "Endpoints of an etcd cluster that stores this node's locks. https:// endpoints use \
                `tls_ca`, `tls_cert` and `tls_key`. Requires the cargo feature `etcd`.",
     },
     Setting {
         name: "etcd_prefix",
-        form: SettingType::Text("text"),
+        value_type: SettingType::Text("text"),
         default: "tenure/locks/",
-        text: "Prefix of the lock keys in etcd.",
+        description: "Prefix of the lock keys in etcd.",
     },
     Setting {
         name: "first_token",
-        form: SettingType::Number(0, 1 << 62),
+        value_type: SettingType::Number(0, 1 << 62),
         default: "0",
-        text: "For disaster recovery: the last known fencing token of a cluster that has lost all \
+        description: "For disaster recovery: the last known fencing token of a cluster that has lost all \
                its data directories. The newly bootstrapped cluster issues tokens from this value \
                plus 4294967296, so fenced resources accept them. 0 means there was no previous \
                cluster. Must be the same on all initial members.",
     },
     Setting {
         name: "gate.clock",
-        form: SettingType::Choice(&["boottime", "tsc"]),
+        value_type: SettingType::Choice(&["boottime", "tsc"]),
         default: "boottime",
-        text: "Clock source for deadline checks on the write path. `tsc` is an unsafe option: it \
+        description: "Clock source for deadline checks on the write path. `tsc` is an unsafe option: it \
                requires an invariant TSC, does not itself count time spent suspended, and falls \
                back to `boottime` if the two clocks disagree.",
     },
     Setting {
         name: "gate.drain_budget_ms",
-        form: SettingType::Number(0, 60_000),
+        value_type: SettingType::Number(0, 60_000),
         default: "0",
-        text: "How long before lease expiry the gate starts to reject new writes, so that \
+        description: "How long before lease expiry the gate starts to reject new writes, so that \
                in-flight writes can finish. 0 means a tenth of the lease TTL.",
     },
     Setting {
         name: "gate.epoch_jump_max",
-        form: SettingType::Number(1, 1 << 62),
+        value_type: SettingType::Number(1, 1 << 62),
         default: "1099511627776",
-        text: "Maximum epoch increase in one heartbeat. A larger increase is rejected with an \
+        description: "Maximum epoch increase in one heartbeat. A larger increase is rejected with an \
                error. `tenure recover` raises epochs by up to 549755813888.",
     },
     Setting {
         name: "gate.mode",
-        form: SettingType::Choice(&["disabled", "log-only", "block-write"]),
+        value_type: SettingType::Choice(&["disabled", "log-only", "block-write"]),
         default: "block-write",
-        text: "How a closed gate treats writes. `block-write` rejects them. `disabled` and \
+        description: "How a closed gate treats writes. `block-write` rejects them. `disabled` and \
                `log-only` are unsafe options that admit every write.",
     },
     Setting {
         name: "gate.on_expiry",
-        form: SettingType::Choice(&["none", "abort", "abort-always"]),
+        value_type: SettingType::Choice(&["none", "abort", "abort-always"]),
         default: "none",
-        text: "Action when a lease expires without a switchover. `abort` terminates the process \
+        description: "Action when a lease expires without a switchover. `abort` terminates the process \
                with SIGABRT if writes are in flight; `abort-always` does so unconditionally.",
     },
     Setting {
         name: "gate.refresh_window_ms",
-        form: SettingType::Number(20, 10_000),
+        value_type: SettingType::Number(20, 10_000),
         default: "1000",
-        text: "The gate closes if the background thread does not refresh its deadline within this \
+        description: "The gate closes if the background thread does not refresh its deadline within this \
                time.",
     },
     Setting {
         name: "gate.start_open",
-        form: BOOL,
+        value_type: BOOL,
         default: "false",
-        text: "Unsafe option: the gate admits writes from its creation until its first lease \
+        description: "Unsafe option: the gate admits writes from its creation until its first lease \
                grant.",
     },
     Setting {
         name: "gate.trust_receipt",
-        form: BOOL,
+        value_type: BOOL,
         default: "false",
-        text: "Unsafe option: accept heartbeats without a nonce, and count their TTL from \
+        description: "Unsafe option: accept heartbeats without a nonce, and count their TTL from \
                receipt. A delayed heartbeat then extends the lease too far.",
     },
     Setting {
         name: "gate.ttl_max_ms",
-        form: SettingType::Number(100, 86_400_000),
+        value_type: SettingType::Number(100, 86_400_000),
         default: "300000",
-        text: "Longest lease that a heartbeat may give; a longer one is rejected.",
+        description: "Longest lease that a heartbeat may give; a longer one is rejected.",
     },
     Setting {
         name: "gate.ttl_min_ms",
-        form: SettingType::Number(20, 86_400_000),
+        value_type: SettingType::Number(20, 86_400_000),
         default: "100",
-        text: "Minimum lease TTL in a heartbeat. A heartbeat with a shorter TTL is rejected.",
+        description: "Minimum lease TTL in a heartbeat. A heartbeat with a shorter TTL is rejected.",
     },
     Setting {
         name: "gate.watchdog_device",
-        form: SettingType::Text("path"),
+        value_type: SettingType::Text("path"),
         default: "",
-        text: "Hardware watchdog device, such as /dev/watchdog. The background thread feeds it \
+        description: "Hardware watchdog device, such as /dev/watchdog. The background thread feeds it \
                while the gate is open, and disarms it once the gate is closed and no write is in \
                flight. Empty disables it.",
     },
     Setting {
         name: "gate.watchdog_timeout_ms",
-        form: SettingType::Number(0, 3_600_000),
+        value_type: SettingType::Number(0, 3_600_000),
         default: "0",
-        text: "Maximum interval between the host's watchdog pings (`ping_watchdog`). If it is \
+        description: "Maximum interval between the host's watchdog pings (`ping_watchdog`). If it is \
                exceeded, the gate closes and its lease is not renewed. 0 disables the check.",
     },
     Setting {
         name: "gossip_advertise",
-        form: SettingType::Text("host:port"),
+        value_type: SettingType::Text("host:port"),
         default: "",
-        text: "UDP address that other processes use to reach this process. Defaults to the \
+        description: "UDP address that other processes use to reach this process. Defaults to the \
                `gossip_listen` address.",
     },
     Setting {
         name: "gossip_direct_ms",
-        form: SettingType::Number(5, 60_000),
+        value_type: SettingType::Number(5, 60_000),
         default: "300",
-        text: "Timeout of a direct probe, after which indirect probes start. The sum of this and \
+        description: "Timeout of a direct probe, after which indirect probes start. The sum of this and \
                `gossip_indirect_ms` must be less than `gossip_interval_ms`.",
     },
     Setting {
         name: "gossip_indirect_ms",
-        form: SettingType::Number(5, 60_000),
+        value_type: SettingType::Number(5, 60_000),
         default: "300",
-        text: "Timeout of the indirect probes, after which the process is suspected.",
+        description: "Timeout of the indirect probes, after which the process is suspected.",
     },
     Setting {
         name: "gossip_indirect_probes",
-        form: SettingType::Number(0, 8),
+        value_type: SettingType::Number(0, 8),
         default: "3",
-        text: "Number of peers that probe a process indirectly after a direct probe times out.",
+        description: "Number of peers that probe a process indirectly after a direct probe times out.",
     },
     Setting {
         name: "gossip_interval_ms",
-        form: SettingType::Number(50, 60_000),
+        value_type: SettingType::Number(50, 60_000),
         default: "1000",
-        text: "Interval between probes. Each process probes one peer per interval.",
+        description: "Interval between probes. Each process probes one peer per interval.",
     },
     Setting {
         name: "gossip_listen",
-        form: SettingType::Text("host:port"),
+        value_type: SettingType::Text("host:port"),
         default: "",
-        text: "UDP address for gossip failure detection. Gossip results are only hints; see \
+        description: "UDP address for gossip failure detection. Gossip results are only hints; see \
                `docs/membership.md`. Requires `listen` or `connect`. If unset, gossip is \
                disabled.",
     },
     Setting {
         name: "gossip_suspicion",
-        form: SettingType::Number(1, 20),
+        value_type: SettingType::Number(1, 20),
         default: "4",
-        text: "Suspicion timeout, in probe intervals. A suspected process that does not refute \
+        description: "Suspicion timeout, in probe intervals. A suspected process that does not refute \
                the suspicion in time is declared dead. The timeout is scaled up in clusters of \
                more than 10 processes.",
     },
     Setting {
         name: "gossip_suspicion_min_ms",
-        form: SettingType::Number(10, 600_000),
+        value_type: SettingType::Number(10, 600_000),
         default: "2000",
-        text: "Minimum suspicion timeout. Must be at least the sum of `gossip_direct_ms` and \
+        description: "Minimum suspicion timeout. Must be at least the sum of `gossip_direct_ms` and \
                `gossip_indirect_ms`.",
     },
     Setting {
         name: "granter_trust_receipt",
-        form: BOOL,
+        value_type: BOOL,
         default: "false",
-        text: "Unsafe option: a granter may issue leases without a nonce, whose TTL the holder \
+        description: "Unsafe option: a granter may issue leases without a nonce, whose TTL the holder \
                counts from receipt. The holder's lease can then outlast the granter's record of \
                it by the message delay.",
     },
     Setting {
         name: "heartbeat_ms",
-        form: SettingType::Number(5, 10_000),
+        value_type: SettingType::Number(5, 10_000),
         default: "80",
-        text: "Raft heartbeat interval.",
+        description: "Raft heartbeat interval.",
     },
     Setting {
         name: "insecure",
-        form: BOOL,
+        value_type: BOOL,
         default: "false",
-        text: "Unsafe option: allow unencrypted connections, including to other machines. Anyone \
+        description: "Unsafe option: allow unencrypted connections, including to other machines. Anyone \
                who can reach the port has full access.",
     },
     Setting {
         name: "join_token",
-        form: SettingType::Text("token"),
+        value_type: SettingType::Text("token"),
         default: "",
-        text: "One-time token that a node presents when it joins through `seeds`. It never \
+        description: "One-time token that a node presents when it joins through `seeds`. It never \
                appears in logs or status output.",
     },
     Setting {
         name: "join_tokens",
-        form: SettingType::Choice(&["auto", "off", "required"]),
+        value_type: SettingType::Choice(&["auto", "off", "required"]),
         default: "auto",
-        text: "Whether new members need a one-time join token. Takes effect at bootstrap and is \
+        description: "Whether new members need a one-time join token. Takes effect at bootstrap and is \
                then stored in the cluster. `auto` requires a token unless the members communicate \
                unencrypted over loopback. Outside that case, `off` is an unsafe option.",
     },
     Setting {
         name: "listen",
-        form: SettingType::Text("host:port"),
+        value_type: SettingType::Text("host:port"),
         default: "",
-        text: "Address on which this node accepts connections from members and clients. Requires \
+        description: "Address on which this node accepts connections from members and clients. Requires \
                `peers` or `seeds`, which make the node a cluster member. If unset, the node does \
                not listen.",
     },
     Setting {
         name: "listen_clients",
-        form: SettingType::Text("host:port"),
+        value_type: SettingType::Text("host:port"),
         default: "",
-        text: "Separate address for client connections. If set, `listen` accepts only members; \
+        description: "Separate address for client connections. If set, `listen` accepts only members; \
                otherwise it accepts clients too.",
     },
     Setting {
         name: "max_connections",
-        form: SettingType::Number(16, 1 << 20),
+        value_type: SettingType::Number(16, 1 << 20),
         default: "20480",
-        text: "Maximum number of connections to one member. Set the file descriptor limit \
+        description: "Maximum number of connections to one member. Set the file descriptor limit \
                (`ulimit -n`) to at least this value plus 192.",
     },
     Setting {
         name: "max_locks",
-        form: SettingType::Number(1, 1 << 32),
+        value_type: SettingType::Number(1, 1 << 32),
         default: "16777216",
-        text: "Maximum number of lock keys in use at one time.",
+        description: "Maximum number of lock keys in use at one time.",
     },
     Setting {
         name: "max_sessions",
-        form: SettingType::Number(1, 1 << 24),
+        value_type: SettingType::Number(1, 1 << 24),
         default: "65536",
-        text: "Maximum number of concurrent sessions.",
+        description: "Maximum number of concurrent sessions.",
     },
     Setting {
         name: "max_waiters_per_key",
-        form: SettingType::Number(1, 1 << 20),
+        value_type: SettingType::Number(1, 1 << 20),
         default: "1024",
-        text: "Maximum length of one lock's wait queue.",
+        description: "Maximum length of one lock's wait queue.",
     },
     Setting {
         name: "memory_stripes",
-        form: SettingType::Number(0, 65_536),
+        value_type: SettingType::Number(0, 65_536),
         default: "0",
-        text: "Number of stripes in an in-memory node's lock table, rounded up to a power of two. \
+        description: "Number of stripes in an in-memory node's lock table, rounded up to a power of two. \
                More stripes reduce contention between threads but use more CPU cache. 0 means 512 \
                per CPU.",
     },
     Setting {
         name: "net_bytes",
-        form: SettingType::Number(1 << 20, 1 << 40),
+        value_type: SettingType::Number(1 << 20, 1 << 40),
         default: "67108864",
-        text: "Maximum number of bytes that a member buffers for all clients together: requests, \
+        description: "Maximum number of bytes that a member buffers for all clients together: requests, \
                responses and undelivered events. Above the limit, the client with the most \
                buffered data is disconnected.",
     },
     Setting {
         name: "node_id",
-        form: SettingType::NodeId,
+        value_type: SettingType::NodeId,
         default: "",
-        text: "Name of this node, unique in the cluster. Defaults to a random name, which is \
+        description: "Name of this node, unique in the cluster. Defaults to a random name, which is \
                stored in the data directory if there is one.",
     },
     Setting {
         name: "ops_listen",
-        form: SettingType::Text("host:port or off"),
+        value_type: SettingType::Text("host:port or off"),
         default: "off",
-        text: "HTTP address for health probes, load balancers and monitoring; see \
+        description: "HTTP address for health probes, load balancers and monitoring; see \
                `docs/probes.md`. If the address is in use, the node starts anyway, logs a warning \
                and retries every second. For `tenure node`, the default is 127.0.0.1:7080.",
     },
     Setting {
         name: "ops_token_file",
-        form: SettingType::Text("path"),
+        value_type: SettingType::Text("path"),
         default: "",
-        text: "File that contains the bearer token for `ops_listen`: at least 16 bytes, mode \
+        description: "File that contains the bearer token for `ops_listen`: at least 16 bytes, mode \
                0600. The token is required for /health/drain, and for remote access to anything \
                but health checks and metrics. The file is read on each such request.",
     },
     Setting {
         name: "peers",
-        form: SettingType::Text("name=host:port,..."),
+        value_type: SettingType::Text("name=host:port,..."),
         default: "",
-        text: "Initial members of the cluster, including this node. The list must be the same on \
+        description: "Initial members of the cluster, including this node. The list must be the same on \
                all of them.",
     },
     Setting {
         name: "request_timeout_ms",
-        form: SettingType::Number(100, 600_000),
+        value_type: SettingType::Number(100, 600_000),
         default: "3000",
-        text: "Request timeout, excluding time spent waiting for a lock. A request that cannot \
+        description: "Request timeout, excluding time spent waiting for a lock. A request that cannot \
                reach a quorum in this time fails with Unavailable. With an external lock service, \
                a call that takes longer is abandoned.",
     },
     Setting {
         name: "secret_file",
-        form: SettingType::Text("path"),
+        value_type: SettingType::Text("path"),
         default: "",
-        text: "File that contains a secret shared by all members and clients: at least 16 bytes, \
+        description: "File that contains a secret shared by all members and clients: at least 16 bytes, \
                mode 0600. Without TLS, it prevents other users on the machine from connecting.",
     },
     Setting {
         name: "seeds",
-        form: SettingType::Text("host:port,..."),
+        value_type: SettingType::Text("host:port,..."),
         default: "",
-        text: "Addresses of members to join through. Nodes that start at the same time with the \
+        description: "Addresses of members to join through. Nodes that start at the same time with the \
                same seeds, including their own addresses, form one cluster.",
     },
     Setting {
         name: "service_poll_ms",
-        form: SettingType::Number(1, 60_000),
+        value_type: SettingType::Number(1, 60_000),
         default: "100",
-        text: "Interval between acquisition attempts, with 25% jitter, for an external lock \
+        description: "Interval between acquisition attempts, with 25% jitter, for an external lock \
                service that cannot block until a lock is free.",
     },
     Setting {
         name: "service_unfenced_gates",
-        form: BOOL,
+        value_type: BOOL,
         default: "false",
-        text: "Unsafe option: gates may hold leases from a lock service that has no fencing \
+        description: "Unsafe option: gates may hold leases from a lock service that has no fencing \
                tokens. Their epochs then come from a counter in this process and provide no \
                fencing.",
     },
     Setting {
         name: "session_ttl_ms",
-        form: SettingType::Number(100, 86_400_000),
+        value_type: SettingType::Number(100, 86_400_000),
         default: "10000",
-        text: "TTL of the node's own session. The session is renewed every third of its TTL.",
+        description: "TTL of the node's own session. The session is renewed every third of its TTL.",
     },
     Setting {
         name: "snapshot_bytes",
         // Must fit the journal's 12 MiB cache, so that a snapshot need not read the log from disk.
-        form: SettingType::Number(1 << 16, 8 << 20),
+        value_type: SettingType::Number(1 << 16, 8 << 20),
         default: "8388608",
-        text: "Log growth, in bytes, after which a durable node writes a snapshot and truncates \
+        description: "Log growth, in bytes, after which a durable node writes a snapshot and truncates \
                its log. If the previous snapshot is larger than this value, its size is the \
                threshold instead. A node that is low on disk space writes a snapshot earlier.",
     },
     Setting {
         name: "take_over",
-        form: SettingType::Choice(&["off", "release", "keep"]),
+        value_type: SettingType::Choice(&["off", "release", "keep"]),
         default: "off",
-        text: "What a durable node does with the session left by its crashed predecessor, \
+        description: "What a durable node does with the session left by its crashed predecessor, \
                provided that the predecessor also ran with this setting. `off`: the session \
                expires normally. `release`: its locks are lost immediately, and become available \
                after their lock delays. `keep`: this process takes over each lock when it \
@@ -501,45 +501,45 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "tls_ca",
-        form: SettingType::Text("path"),
+        value_type: SettingType::Text("path"),
         default: "",
-        text: "PEM file with the cluster's CA certificates. Together with `tls_cert` and \
+        description: "PEM file with the cluster's CA certificates. Together with `tls_cert` and \
                `tls_key`, it enables mutual TLS 1.3.",
     },
     Setting {
         name: "tls_cert",
-        form: SettingType::Text("path"),
+        value_type: SettingType::Text("path"),
         default: "",
-        text: "PEM file with this node's certificate, whose only URI SAN must be \
+        description: "PEM file with this node's certificate, whose only URI SAN must be \
                `tenure://cluster_id/node_id`. Changed files are reloaded without a restart.",
     },
     Setting {
         name: "tls_key",
-        form: SettingType::Text("path"),
+        value_type: SettingType::Text("path"),
         default: "",
-        text: "PEM file with the private key for `tls_cert`. It must be readable only by its \
+        description: "PEM file with the private key for `tls_cert`. It must be readable only by its \
                owner and group.",
     },
     Setting {
         name: "tls_revoked",
-        form: SettingType::Text("path"),
+        value_type: SettingType::Text("path"),
         default: "",
-        text: "File with the SHA-256 fingerprints of revoked certificates, one per line. It is \
+        description: "File with the SHA-256 fingerprints of revoked certificates, one per line. It is \
                reloaded when it changes.",
     },
     Setting {
         name: "vmgenid_path",
-        form: SettingType::Text("path"),
+        value_type: SettingType::Text("path"),
         default: "/sys/firmware/qemu_fw_cfg/by_name/etc/vmgenid_guid/raw",
-        text: "File that contains the VM generation ID, if the hypervisor provides one. A change \
+        description: "File that contains the VM generation ID, if the hypervisor provides one. A change \
                means that the machine was restored or cloned: gates close, and only a higher \
                epoch reopens them.",
     },
     Setting {
         name: "wal_segment_bytes",
-        form: SettingType::Number(1 << 16, 1 << 30),
+        value_type: SettingType::Number(1 << 16, 1 << 30),
         default: "2097152",
-        text: "Size of each preallocated write-ahead log segment, in bytes.",
+        description: "Size of each preallocated write-ahead log segment, in bytes.",
     },
 ];
 
@@ -588,22 +588,22 @@ impl Config {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let at =
+            let with_line =
                 |e: Error| Error::new(e.status(), format!("line {}: {}", number + 1, e.message()));
             let Some((name, value)) = line.split_once('=') else {
-                return Err(at(Error::invalid("configuration", "expected key = value")));
+                return Err(with_line(Error::invalid("configuration", "expected key = value")));
             };
-            next.set(name.trim(), value.trim()).map_err(at)?;
+            next.set(name.trim(), value.trim()).map_err(with_line)?;
         }
         *self = next;
         Ok(())
     }
 
-    /// Returns a copy with the values set in `over` applied on top. Used to override a node's
+    /// Returns a copy with the values set in `overrides` applied on top. Used to override a node's
     /// settings for one gate.
-    pub fn overlaid(&self, over: &Config) -> Config {
+    pub fn with_overrides(&self, overrides: &Config) -> Config {
         let mut merged = self.clone();
-        merged.values.extend(over.values.iter().map(|(k, v)| (*k, v.clone())));
+        merged.values.extend(overrides.values.iter().map(|(k, v)| (*k, v.clone())));
         merged
     }
 
@@ -613,8 +613,9 @@ impl Config {
     /// [`Status::UnknownOption`], or [`Status::InvalidArgument`] if the value is not a number.
     pub fn number(&self, name: &str) -> Result<u64> {
         let text = self.get(name)?;
-        text.parse()
-            .map_err(|_| Error::invalid(name, format_args!("{text:?} is not a non-negative integer")))
+        text.parse().map_err(|_| {
+            Error::invalid(name, format_args!("{text:?} is not a non-negative integer"))
+        })
     }
 
     /// Returns the value of a boolean setting.
@@ -638,7 +639,7 @@ fn find(name: &str) -> Result<&'static Setting> {
 }
 
 fn check(setting: &Setting, value: &str) -> Result<()> {
-    match setting.form {
+    match setting.value_type {
         SettingType::Text(_) if value.contains('\0') => {
             Err(Error::invalid(setting.name, "must not contain a NUL byte"))
         }
@@ -649,23 +650,28 @@ fn check(setting: &Setting, value: &str) -> Result<()> {
                 && setting.default.is_empty()
                 && !setting.name.starts_with("gate.") =>
         {
-            Err(Error::invalid(setting.name, "must not be empty; omit the setting to use its default"))
+            Err(Error::invalid(
+                setting.name,
+                "must not be empty; omit the setting to use its default",
+            ))
         }
         SettingType::Text(_) => Ok(()),
         SettingType::NodeId => NodeId::new(value).map(|_| ()),
         SettingType::Number(low, high) => match value.parse::<u64>() {
             Ok(n) if (low..=high).contains(&n) => Ok(()),
-            Ok(n) => {
-                Err(Error::invalid(setting.name, format_args!("{n} is out of range ({low} to {high})")))
-            }
-            Err(_) => {
-                Err(Error::invalid(setting.name, format_args!("{value:?} is not a non-negative integer")))
-            }
+            Ok(n) => Err(Error::invalid(
+                setting.name,
+                format_args!("{n} is out of range ({low} to {high})"),
+            )),
+            Err(_) => Err(Error::invalid(
+                setting.name,
+                format_args!("{value:?} is not a non-negative integer"),
+            )),
         },
-        SettingType::Choice(words) if words.contains(&value) => Ok(()),
-        SettingType::Choice(words) => Err(Error::invalid(
+        SettingType::Choice(choices) if choices.contains(&value) => Ok(()),
+        SettingType::Choice(choices) => Err(Error::invalid(
             setting.name,
-            format_args!("{value:?} is not one of {}", words.join(", ")),
+            format_args!("{value:?} is not one of {}", choices.join(", ")),
         )),
     }
 }
@@ -676,7 +682,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_sorted_and_its_defaults_are_accepted() {
+    fn settings_are_sorted_and_defaults_are_valid() {
         assert!(SETTINGS.is_sorted_by(|a, b| a.name < b.name));
         for s in SETTINGS {
             assert!(s.default.is_empty() || check(s, s.default).is_ok(), "{}", s.name);
@@ -684,7 +690,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_value_leaves_the_old_one() {
+    fn invalid_value_keeps_the_previous_one() {
         let mut c = Config::new();
         c.set("session_ttl_ms", "500").unwrap();
         for bad in
@@ -698,7 +704,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_left_out_and_not_set_to_nothing() {
+    fn empty_string_is_rejected() {
         let mut c = Config::new();
         for name in ["data_dir", "connect", "peers", "tls_ca", "node_id"] {
             assert_eq!(c.set(name, "").unwrap_err().status(), Status::InvalidArgument, "{name}");
@@ -708,7 +714,7 @@ mod tests {
     }
 
     #[test]
-    fn load_is_all_or_nothing_and_names_the_line() {
+    fn load_is_atomic_and_reports_the_line() {
         let mut c = Config::new();
         c.load("# a node\nnode_id = a1\n\n gate.mode=log-only ").unwrap();
         assert_eq!((c.get("node_id").unwrap(), c.get("gate.mode").unwrap()), ("a1", "log-only"));

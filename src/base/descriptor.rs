@@ -19,19 +19,19 @@ pub struct Descriptor {
     /// Device and inode.
     identity: (u64, u64),
     /// Whether the link count was nonzero at open. Some file systems always report 0.
-    has_name: bool,
+    was_linked: bool,
 }
 
 /// Returns the device and inode of an open file. Async-signal-safe.
 pub(super) fn identity(fd: RawFd) -> io::Result<(u64, u64)> {
-    let mut found = MaybeUninit::<libc::stat>::uninit();
-    // SAFETY: `found` is writable, and read only after success.
+    let mut stat = MaybeUninit::<libc::stat>::uninit();
+    // SAFETY: `stat` is writable, and read only after success.
     unsafe {
-        if libc::fstat(fd, found.as_mut_ptr()) != 0 {
+        if libc::fstat(fd, stat.as_mut_ptr()) != 0 {
             return Err(io::Error::last_os_error());
         }
-        let found = found.assume_init();
-        Ok((found.st_dev, found.st_ino))
+        let stat = stat.assume_init();
+        Ok((stat.st_dev, stat.st_ino))
     }
 }
 
@@ -41,9 +41,9 @@ impl Descriptor {
     /// # Errors
     /// Any error from fstat(2).
     pub fn new(file: File) -> io::Result<Descriptor> {
-        let has_name = file.metadata()?.nlink() > 0;
+        let was_linked = file.metadata()?.nlink() > 0;
         let identity = identity(file.as_raw_fd())?;
-        Ok(Descriptor { identity, has_name, file: ManuallyDrop::new(file) })
+        Ok(Descriptor { identity, was_linked, file: ManuallyDrop::new(file) })
     }
 
     /// Returns the file after checking that the descriptor still refers to it.
@@ -63,9 +63,9 @@ impl Descriptor {
     ///
     /// # Errors
     /// Same as [`Descriptor::get`]; [`io::ErrorKind::NotFound`] if the file was unlinked.
-    pub fn get_named(&self) -> io::Result<&File> {
+    pub fn get_linked(&self) -> io::Result<&File> {
         let file = self.get()?;
-        if self.has_name && file.metadata()?.nlink() == 0 {
+        if self.was_linked && file.metadata()?.nlink() == 0 {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
                 "the file was deleted while in use",
@@ -97,30 +97,30 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn a_deleted_file_is_no_place_for_data() {
+    fn unlinked_file_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a");
-        let held = Descriptor::new(File::create(&path).unwrap()).unwrap();
-        assert!(held.get_named().is_ok());
+        let descriptor = Descriptor::new(File::create(&path).unwrap()).unwrap();
+        assert!(descriptor.get_linked().is_ok());
         std::fs::remove_file(&path).unwrap();
-        assert_eq!(held.get_named().unwrap_err().kind(), io::ErrorKind::NotFound);
-        assert!(held.get().is_ok());
+        assert_eq!(descriptor.get_linked().unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert!(descriptor.get().is_ok());
     }
 
     #[test]
-    fn a_number_that_was_given_away_is_not_used() {
+    fn reused_descriptor_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let (ours, theirs) = (dir.path().join("ours"), dir.path().join("theirs"));
-        let held = Descriptor::new(File::create(&ours).unwrap()).unwrap();
-        held.get().unwrap().write_all(b"x").unwrap();
+        let descriptor = Descriptor::new(File::create(&ours).unwrap()).unwrap();
+        descriptor.get().unwrap().write_all(b"x").unwrap();
         let mut host = File::create(&theirs).unwrap();
         // SAFETY: both descriptors are open. dup2 simulates a close and reopen atomically, so a
         // concurrent test cannot take the number in between.
-        assert_eq!(unsafe { libc::dup2(host.as_raw_fd(), held.raw()) }, held.raw());
-        let refused = held.get().unwrap_err();
-        assert!(refused.to_string().contains("closed a descriptor"), "{refused}");
-        let number = held.raw();
-        drop(held);
+        assert_eq!(unsafe { libc::dup2(host.as_raw_fd(), descriptor.raw()) }, descriptor.raw());
+        let error = descriptor.get().unwrap_err();
+        assert!(error.to_string().contains("closed a descriptor"), "{error}");
+        let number = descriptor.raw();
+        drop(descriptor);
         // The drop must not have closed the host's file.
         assert!(identity(number).is_ok());
         // SAFETY: this closes the duplicate created above.

@@ -25,8 +25,8 @@ impl Error {
     }
 
     /// Creates a [`Status::InvalidArgument`] error that names the argument and the reason.
-    pub fn invalid(argument: &str, why: impl fmt::Display) -> Error {
-        Error::new(Status::InvalidArgument, format!("{argument}: {why}"))
+    pub fn invalid(argument: &str, reason: impl fmt::Display) -> Error {
+        Error::new(Status::InvalidArgument, format!("{argument}: {reason}"))
     }
 
     /// Returns the [`Status::Unsupported`] error for an `action` that needs the full library.
@@ -36,11 +36,11 @@ impl Error {
         Error::new(Status::Unsupported, text)
     }
 
-    /// Creates a [`Status::Io`] error that preserves `errno`. `what` names the operation and path.
-    pub fn io(what: impl fmt::Display, cause: &std::io::Error) -> Error {
+    /// Creates a [`Status::Io`] error that preserves `errno`. `context` names the operation and path.
+    pub fn io(context: impl fmt::Display, cause: &std::io::Error) -> Error {
         Error {
             os_errno: cause.raw_os_error().unwrap_or(0),
-            ..Error::new(Status::Io, format!("{what}: {cause}"))
+            ..Error::new(Status::Io, format!("{context}: {cause}"))
         }
     }
 

@@ -11,22 +11,22 @@ const BOUNDS_US: [u64; 16] = [
 /// A histogram of durations with fixed buckets.
 #[derive(Debug, Default)]
 pub struct TimeHistogram {
-    classes: [AtomicU64; BOUNDS_US.len() + 1],
+    buckets: [AtomicU64; BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
 }
 
 impl TimeHistogram {
     /// Records a duration in microseconds.
-    pub fn add(&self, us: u64) {
-        let class = BOUNDS_US.partition_point(|bound| *bound < us);
-        self.classes[class].fetch_add(1, Relaxed);
+    pub fn record(&self, us: u64) {
+        let bucket = BOUNDS_US.partition_point(|bound| *bound < us);
+        self.buckets[bucket].fetch_add(1, Relaxed);
         self.sum_us.fetch_add(us, Relaxed);
     }
 
     /// Returns a snapshot.
     pub fn summary(&self) -> DurationSummary {
         let bounds = BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
-        let counts = self.classes.iter().map(|count| count.load(Relaxed));
+        let counts = self.buckets.iter().map(|count| count.load(Relaxed));
         DurationSummary {
             buckets: bounds.zip(counts).collect(),
             sum_s: self.sum_us.load(Relaxed) as f64 / 1e6,
@@ -46,10 +46,10 @@ pub struct DurationSummary {
 impl DurationSummary {
     /// Returns the samples recorded since `earlier`, a previous snapshot of the same histogram.
     pub fn since(&self, earlier: &DurationSummary) -> DurationSummary {
-        let before = |class: usize| earlier.buckets.get(class).map_or(0, |(_, count)| *count);
+        let before = |bucket: usize| earlier.buckets.get(bucket).map_or(0, |(_, count)| *count);
         let added = self.buckets.iter().enumerate();
         DurationSummary {
-            buckets: added.map(|(class, (bound, n))| (*bound, n - before(class))).collect(),
+            buckets: added.map(|(bucket, (bound, n))| (*bound, n - before(bucket))).collect(),
             sum_s: self.sum_s - earlier.sum_s,
         }
     }
@@ -86,14 +86,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_bounds_of_classes() {
+    fn quantiles_are_bucket_bounds() {
         let times = TimeHistogram::default();
         assert_eq!(times.summary().quantile_s(0.99), None);
-        (0..99).for_each(|_| times.add(900));
-        times.add(100_000_000);
+        (0..99).for_each(|_| times.record(900));
+        times.record(100_000_000);
         let first = times.summary();
         assert_eq!((first.quantile_s(0.99), first.quantile_s(1.0)), (Some(0.001), Some(60.0)));
-        times.add(100);
+        times.record(100);
         let added = times.summary().since(&first);
         assert_eq!(added.quantile_s(0.99), Some(0.0001));
         assert_eq!(added.buckets.iter().map(|(_, count)| count).sum::<u64>(), 1);

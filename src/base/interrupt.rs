@@ -17,65 +17,65 @@ const INTERVAL: Duration = Duration::from_millis(50);
 
 /// Result of the interrupt poll callback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CallerAnswer {
+pub enum InterruptPoll {
     /// Continue the call and keep polling.
-    GoOn,
+    Continue,
     /// Interrupt the call.
     Stop,
     /// Continue the call and stop polling, because this thread cannot be interrupted. This avoids
     /// wakeups that would slow down other threads.
-    NeverStops,
+    Uninterruptible,
 }
 
 #[derive(Clone, Copy)]
-enum Caller {
+enum InterruptState {
     /// Not interruptible.
-    Patient,
+    Disabled,
     /// Interruptible: the poll callback, and when it was last called.
-    Asked(fn() -> CallerAnswer, Option<Instant>),
+    Polling(fn() -> InterruptPoll, Option<Instant>),
     Interrupted,
 }
 
 thread_local! {
-    static CALLER: Cell<Caller> = const { Cell::new(Caller::Patient) };
+    static STATE: Cell<InterruptState> = const { Cell::new(InterruptState::Disabled) };
 }
 
-/// Runs `call`, interrupting its waits once `poll` returns [`CallerAnswer::Stop`].
-pub fn interruptible<T>(ask: fn() -> CallerAnswer, call: impl FnOnce() -> T) -> T {
-    with(Caller::Asked(ask, None), call)
+/// Runs `call`, interrupting its waits once `poll` returns [`InterruptPoll::Stop`].
+pub fn interruptible<T>(poll: fn() -> InterruptPoll, call: impl FnOnce() -> T) -> T {
+    with_state(InterruptState::Polling(poll, None), call)
 }
 
 /// Runs `call` with interruption disabled.
-pub fn patiently<T>(call: impl FnOnce() -> T) -> T {
-    with(Caller::Patient, call)
+pub fn uninterruptible<T>(call: impl FnOnce() -> T) -> T {
+    with_state(InterruptState::Disabled, call)
 }
 
-fn with<T>(caller: Caller, call: impl FnOnce() -> T) -> T {
-    struct Former(Caller);
-    impl Drop for Former {
+fn with_state<T>(state: InterruptState, call: impl FnOnce() -> T) -> T {
+    struct RestoreState(InterruptState);
+    impl Drop for RestoreState {
         fn drop(&mut self) {
-            CALLER.set(self.0);
+            STATE.set(self.0);
         }
     }
-    let _former = Former(CALLER.replace(caller));
+    let _restore = RestoreState(STATE.replace(state));
     call()
 }
 
 /// Returns whether the current call has been interrupted. Polls the callback at most 20 times a
 /// second, so it is cheap.
 pub fn is_interrupted() -> bool {
-    match CALLER.get() {
-        Caller::Patient => false,
-        Caller::Interrupted => true,
-        Caller::Asked(_, Some(at)) if at.elapsed() < INTERVAL => false,
-        Caller::Asked(ask, _) => {
-            let answer = ask();
-            CALLER.set(match answer {
-                CallerAnswer::GoOn => Caller::Asked(ask, Some(Instant::now())),
-                CallerAnswer::Stop => Caller::Interrupted,
-                CallerAnswer::NeverStops => Caller::Patient,
+    match STATE.get() {
+        InterruptState::Disabled => false,
+        InterruptState::Interrupted => true,
+        InterruptState::Polling(_, Some(at)) if at.elapsed() < INTERVAL => false,
+        InterruptState::Polling(poll, _) => {
+            let result = poll();
+            STATE.set(match result {
+                InterruptPoll::Continue => InterruptState::Polling(poll, Some(Instant::now())),
+                InterruptPoll::Stop => InterruptState::Interrupted,
+                InterruptPoll::Uninterruptible => InterruptState::Disabled,
             });
-            answer == CallerAnswer::Stop
+            result == InterruptPoll::Stop
         }
     }
 }
@@ -91,31 +91,37 @@ pub fn check() -> Result<()> {
     Err(Error::new(Status::Unavailable, "outcome unknown: interrupted before the response arrived"))
 }
 
-/// Returns how long to block before the next [`check`], given the remaining timeout `left`.
-pub fn slice(left: Duration) -> Duration {
-    if matches!(CALLER.get(), Caller::Patient) { left } else { left.min(INTERVAL) }
+/// Returns how long to block before the next [`check`], given the remaining timeout `remaining`.
+pub fn slice(remaining: Duration) -> Duration {
+    if matches!(STATE.get(), InterruptState::Disabled) {
+        remaining
+    } else {
+        remaining.min(INTERVAL)
+    }
 }
 
 /// Blocks until a value is received.
 ///
 /// # Errors
 /// [`Status::Closed`] if all senders were dropped; any error from [`check`].
-pub fn receive<T>(told: &Receiver<T>) -> Result<T> {
-    receive_within(told, Duration::MAX)
+pub fn receive<T>(receiver: &Receiver<T>) -> Result<T> {
+    receive_within(receiver, Duration::MAX)
 }
 
 /// Like [`receive`], with a timeout.
 ///
 /// # Errors
 /// Same as [`receive`]; [`Status::Timeout`].
-pub fn receive_within<T>(told: &Receiver<T>, timeout: Duration) -> Result<T> {
+pub fn receive_within<T>(receiver: &Receiver<T>, timeout: Duration) -> Result<T> {
     let start = Instant::now();
     loop {
-        let left = timeout.saturating_sub(start.elapsed());
-        match told.recv_timeout(slice(left)) {
-            Ok(answer) => return Ok(answer),
+        let remaining = timeout.saturating_sub(start.elapsed());
+        match receiver.recv_timeout(slice(remaining)) {
+            Ok(result) => return Ok(result),
             Err(RecvTimeoutError::Disconnected) => return Err(Status::Closed.into()),
-            Err(RecvTimeoutError::Timeout) if left.is_zero() => return Err(Status::Timeout.into()),
+            Err(RecvTimeoutError::Timeout) if remaining.is_zero() => {
+                return Err(Status::Timeout.into());
+            }
             Err(RecvTimeoutError::Timeout) => check()?,
         }
     }
@@ -129,11 +135,11 @@ pub fn sleep(time: Duration) -> Result<()> {
     let start = Instant::now();
     loop {
         check()?;
-        let left = time.saturating_sub(start.elapsed());
-        if left.is_zero() {
+        let remaining = time.saturating_sub(start.elapsed());
+        if remaining.is_zero() {
             return Ok(());
         }
-        std::thread::sleep(slice(left));
+        std::thread::sleep(slice(remaining));
     }
 }
 
@@ -147,31 +153,34 @@ mod tests {
     const LONG: Duration = Duration::from_secs(600);
 
     #[test]
-    fn every_wait_of_an_interrupted_call_ends_and_later_calls_wait() {
-        let (tell, told) = sync_channel(1);
+    fn interrupt_affects_only_the_current_call() {
+        let (sender, receiver) = sync_channel(1);
         interruptible(
-            || CallerAnswer::Stop,
+            || InterruptPoll::Stop,
             || {
-                assert_eq!(receive(&told).unwrap_err().status(), Status::Unavailable);
-                assert_eq!(receive_within(&told, LONG).unwrap_err().status(), Status::Unavailable);
+                assert_eq!(receive(&receiver).unwrap_err().status(), Status::Unavailable);
+                assert_eq!(
+                    receive_within(&receiver, LONG).unwrap_err().status(),
+                    Status::Unavailable
+                );
                 assert_eq!(sleep(LONG).unwrap_err().status(), Status::Unavailable);
-                assert!(interruptible(|| CallerAnswer::GoOn, || check().is_ok()));
+                assert!(interruptible(|| InterruptPoll::Continue, || check().is_ok()));
                 assert!(check().is_err());
             },
         );
         assert!(check().is_ok());
-        let late = receive_within(&told, Duration::from_millis(1)).unwrap_err();
+        let late = receive_within(&receiver, Duration::from_millis(1)).unwrap_err();
         assert_eq!(late.status(), Status::Timeout);
-        tell.send(7).unwrap();
-        assert_eq!(interruptible(|| CallerAnswer::Stop, || receive(&told)).unwrap(), 7);
-        drop(tell);
-        assert_eq!(receive(&told).unwrap_err().status(), Status::Closed);
+        sender.send(7).unwrap();
+        assert_eq!(interruptible(|| InterruptPoll::Stop, || receive(&receiver)).unwrap(), 7);
+        drop(sender);
+        assert_eq!(receive(&receiver).unwrap_err().status(), Status::Closed);
     }
 
     #[test]
-    fn a_caller_that_nothing_can_stop_is_asked_once() {
+    fn uninterruptible_caller_is_polled_once() {
         let slices = interruptible(
-            || CallerAnswer::NeverStops,
+            || InterruptPoll::Uninterruptible,
             || (slice(LONG), check().is_ok(), slice(LONG)),
         );
         assert_eq!(slices, (INTERVAL, true, LONG));

@@ -61,8 +61,8 @@ impl Key {
     /// # Errors
     /// Same as [`Key::new`]; [`crate::base::Status::InvalidArgument`] if the name starts with
     /// [`RESERVED`].
-    pub fn of_host(name: &[u8]) -> Result<Key> {
-        KeyRef::of_host(name).map(KeyRef::to_key)
+    pub fn for_host(name: &[u8]) -> Result<Key> {
+        KeyRef::for_host(name).map(KeyRef::to_key)
     }
 
     /// Borrows the key.
@@ -81,10 +81,7 @@ impl Key {
     pub fn reserved(name: &[u8]) -> Error {
         let name =
             String::from_utf8_lossy(name.get(..64).unwrap_or(name)).escape_debug().to_string();
-        Error::invalid(
-            "key",
-            format_args!("{name} starts with the reserved prefix tenure/"),
-        )
+        Error::invalid("key", format_args!("{name} starts with the reserved prefix tenure/"))
     }
 
     /// Validates `name` without creating a key.
@@ -141,9 +138,9 @@ impl<'k> KeyRef<'k> {
     /// Validates the name of a lock requested by the host.
     ///
     /// # Errors
-    /// Same as [`Key::of_host`].
+    /// Same as [`Key::for_host`].
     #[inline]
-    pub fn of_host(name: &'k [u8]) -> Result<KeyRef<'k>> {
+    pub fn for_host(name: &'k [u8]) -> Result<KeyRef<'k>> {
         if is_reserved(name) {
             return Err(Key::reserved(name));
         }
@@ -248,7 +245,7 @@ impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = self.as_bytes().escape_ascii().to_string();
         match text.get(..256) {
-            Some(cut) if text.len() > 256 => write!(f, "{cut}..."),
+            Some(prefix) if text.len() > 256 => write!(f, "{prefix}..."),
             _ => f.write_str(&text),
         }
     }
@@ -311,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_stored_as_slices() {
+    fn encoding_matches_byte_slice() {
         for len in [1, INLINE, INLINE + 1, 250, 251, KEY_MAX] {
             let name = vec![b'x'; len];
             let bytes = encoded(Key::new(&name).unwrap());
@@ -322,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_length_is_refused_unread() {
+    fn invalid_length_is_rejected_before_reading() {
         for len in [0, KEY_MAX as u64 + 1] {
             let error = decoded::<Key>(&encoded(len)).unwrap_err().to_string();
             assert!(error.contains(&format!("key: length {len} is not in 1..=1024")), "{error}");
@@ -333,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn names_count_towards_the_limit() {
+    fn keys_count_towards_the_decode_limit() {
         let all = |n: usize| encoded(vec![Key::new(&[b'x'; KEY_MAX / 2]).unwrap(); n]);
         assert!(decoded::<Vec<Key>>(&all(2)).is_ok());
         assert!(matches!(decoded::<Vec<Key>>(&all(4)), Err(DecodeError::LimitExceeded)));
@@ -341,7 +338,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_the_name_that_a_vector_gives(bytes: Vec<u8>) {
+        fn decoding_matches_byte_vector(bytes: Vec<u8>) {
             let name = decoded::<Vec<u8>>(&bytes).ok();
             let key = name.and_then(|(name, read)| Some((Key::new(&name).ok()?, read)));
             prop_assert_eq!(decoded::<Key>(&bytes).ok(), key);
@@ -349,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn short_and_long_names_behave_alike() {
+    fn inline_and_heap_keys_behave_alike() {
         for len in [1, INLINE, INLINE + 1, KEY_MAX] {
             let name = vec![b'x'; len];
             assert_eq!(Key::new(&name).unwrap().as_bytes(), name);
@@ -360,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_the_name() {
+    fn packed_words_round_trip() {
         let names: [&[u8]; 6] =
             [b"a", b"a\0", b"\0", b"0123456789abcdef", b"0123456789abcdef0", &[0xff; INLINE]];
         for (i, name) in names.iter().enumerate() {
@@ -376,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_escaped_for_people() {
+    fn display_escapes_non_printable_bytes() {
         assert_eq!(Key::new(b"a\r\n\x1b[31m\xff").unwrap().to_string(), "a\\r\\n\\x1b[31m\\xff");
     }
 }

@@ -9,7 +9,7 @@ use super::error::Error;
 use super::status::Status;
 
 /// The first release of each level. A release that extends a format appends an entry here, which
-/// raises [`FeatureLevel::OWN`].
+/// raises [`FeatureLevel::CURRENT`].
 const RELEASES: &[&str] = &[
     "0.1.0",
     // A test-only level, so that unit tests can treat the first release as an older one.
@@ -25,7 +25,7 @@ impl FeatureLevel {
     /// Level of the first release.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// Level of this build.
-    pub const OWN: FeatureLevel = FeatureLevel(RELEASES.len() as u16);
+    pub const CURRENT: FeatureLevel = FeatureLevel(RELEASES.len() as u16);
 
     /// Returns the first release that supports this level.
     pub fn release(self) -> &'static str {
@@ -34,7 +34,7 @@ impl FeatureLevel {
     }
 
     /// Returns the error to report when `member` does not support this level.
-    pub fn missing_on(self, member: &str) -> Error {
+    pub fn unsupported_error(self, member: &str) -> Error {
         let release = self.release();
         Error::new(
             Status::Unsupported,
@@ -51,9 +51,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_names_its_first_release() {
+    fn level_maps_to_its_first_release() {
         assert_eq!(FeatureLevel::FIRST.release(), "0.1.0");
-        assert!(FeatureLevel::OWN > FeatureLevel::FIRST, "tests add a feature level");
+        assert!(FeatureLevel::CURRENT > FeatureLevel::FIRST, "tests add a feature level");
         assert_eq!(FeatureLevel(99).release(), "(unknown)");
         assert_eq!(FeatureLevel(0).release(), "(unknown)");
     }

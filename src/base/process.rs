@@ -56,7 +56,7 @@ pub fn is_generation(opened: u64) -> bool {
 
 /// Returns freed memory to the OS after a large operation. Otherwise glibc keeps it in the arena of
 /// the thread that did the work.
-pub fn give_back_memory() {
+pub fn release_memory() {
     #[cfg(target_env = "gnu")]
     // SAFETY: callable from any thread at any time.
     unsafe {
@@ -77,15 +77,15 @@ pub fn spawn(name: &'static str, body: impl FnOnce() + Send + 'static) -> Result
 }
 
 /// Maximum stack usage of one library call in an unoptimised build, in bytes.
-const ROOM: usize = 512 << 10;
+const MIN_STACK: usize = 512 << 10;
 
 /// Runs a stack-intensive `body` on the caller's thread, or on a temporary thread if less than
-/// [`ROOM`] bytes of stack remain.
+/// [`MIN_STACK`] bytes of stack remain.
 ///
 /// # Errors
 /// [`Status::Io`] if the thread cannot be created.
 pub fn with_enough_stack<R: Send>(body: impl FnOnce() -> R + Send) -> Result<R> {
-    if stack_left() >= ROOM {
+    if remaining_stack() >= MIN_STACK {
         return Ok(body());
     }
     std::thread::scope(|scope| {
@@ -95,21 +95,21 @@ pub fn with_enough_stack<R: Send>(body: impl FnOnce() -> R + Send) -> Result<R> 
 }
 
 /// Returns the remaining stack in bytes, or 0 on a foreign stack such as a coroutine's.
-fn stack_left() -> usize {
+fn remaining_stack() -> usize {
     thread_local! {
         /// The lowest address of the stack, and its size.
         static STACK: Cell<Option<(usize, usize)>> = const { Cell::new(None) };
     }
     let (lowest, size) = STACK.get().unwrap_or_else(|| {
-        let found = own_stack().unwrap_or_default();
-        STACK.set(Some(found));
-        found
+        let bounds = stack_bounds().unwrap_or_default();
+        STACK.set(Some(bounds));
+        bounds
     });
     let here = (&raw const size).addr();
-    here.checked_sub(lowest).filter(|left| *left < size).unwrap_or(0)
+    here.checked_sub(lowest).filter(|remaining| *remaining < size).unwrap_or(0)
 }
 
-fn own_stack() -> Option<(usize, usize)> {
+fn stack_bounds() -> Option<(usize, usize)> {
     let mut attributes = MaybeUninit::<libc::pthread_attr_t>::uninit();
     let (mut lowest, mut size) = (std::ptr::null_mut(), 0);
     // SAFETY: `attributes` is read and destroyed only after it is initialised. The output pointers
@@ -118,9 +118,9 @@ fn own_stack() -> Option<(usize, usize)> {
         if libc::pthread_getattr_np(libc::pthread_self(), attributes.as_mut_ptr()) != 0 {
             return None;
         }
-        let answer = libc::pthread_attr_getstack(attributes.as_ptr(), &mut lowest, &mut size);
+        let result = libc::pthread_attr_getstack(attributes.as_ptr(), &mut lowest, &mut size);
         libc::pthread_attr_destroy(attributes.as_mut_ptr());
-        (answer == 0).then_some((lowest.addr(), size))
+        (result == 0).then_some((lowest.addr(), size))
     }
 }
 
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_of_ours_takes_no_signals() {
+    fn spawned_thread_blocks_signals() {
         let blocked = std::sync::Arc::new(AtomicU64::new(0));
         let seen = blocked.clone();
         spawn("test", move || {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_is_of_another_generation() {
+    fn fork_increments_the_generation() {
         watch_forks();
         let before = generation();
         // SAFETY: the child only reads an atomic and exits.

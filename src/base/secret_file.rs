@@ -16,19 +16,20 @@ const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
 /// [`Status::Io`]; [`Status::Refused`] if the file has group or world permissions, or if the secret
 /// is not 16 to 4096 bytes long.
 pub fn read(path: &Path) -> Result<Vec<u8>> {
-    let failed = |e: std::io::Error| Error::io(path.display(), &e);
-    let refused = |why: &str| Error::new(Status::Refused, format!("{}: {why}", path.display()));
-    let file = File::open(path).map_err(failed)?;
-    if file.metadata().map_err(failed)?.permissions().mode() & 0o077 != 0 {
-        return Err(refused("the secret file is accessible to other users; run chmod 600"));
+    let io_error = |e: std::io::Error| Error::io(path.display(), &e);
+    let rejected =
+        |reason: &str| Error::new(Status::Refused, format!("{}: {reason}", path.display()));
+    let file = File::open(path).map_err(io_error)?;
+    if file.metadata().map_err(io_error)?.permissions().mode() & 0o077 != 0 {
+        return Err(rejected("the secret file is accessible to other users; run chmod 600"));
     }
     let mut bytes = Vec::new();
-    file.take(*LENGTHS.end() as u64 + 1).read_to_end(&mut bytes).map_err(failed)?;
+    file.take(*LENGTHS.end() as u64 + 1).read_to_end(&mut bytes).map_err(io_error)?;
     while bytes.last().is_some_and(|b| matches!(b, b'\n' | b'\r')) {
         bytes.pop();
     }
     if !LENGTHS.contains(&bytes.len()) {
-        return Err(refused("the secret must be 16 to 4096 bytes long"));
+        return Err(rejected("the secret must be 16 to 4096 bytes long"));
     }
     Ok(bytes)
 }
@@ -41,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_others_may_use_is_refused() {
+    fn insecure_or_short_secret_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret");
         fs::write(&path, "0123456789abcdef\n").unwrap();

@@ -17,16 +17,16 @@ fn distance(a: &str, b: &str) -> usize {
     row.last().copied().unwrap_or(0)
 }
 
-/// Returns `; did you mean "word"?` if one of `words` is similar to `written`, or an empty string
+/// Returns `; did you mean "word"?` if one of `words` is similar to `input`, or an empty string
 /// otherwise. A one-letter word matches only if it differs in case alone.
-pub fn did_you_mean<'a>(written: &str, words: impl IntoIterator<Item = &'a str>) -> String {
+pub fn did_you_mean<'a>(input: &str, words: impl IntoIterator<Item = &'a str>) -> String {
     let near = |word: &'a str| {
-        let (short, long) = (word.len().min(written.len()), word.len().max(written.len()));
-        let most = (1 + short / 4).min(short.saturating_sub(1));
-        if long > WORD_MAX || long - short > most || word == written {
+        let (short, long) = (word.len().min(input.len()), word.len().max(input.len()));
+        let max_distance = (1 + short / 4).min(short.saturating_sub(1));
+        if long > WORD_MAX || long - short > max_distance || word == input {
             return None;
         }
-        Some((distance(written, word), word)).filter(|(distance, _)| *distance <= most)
+        Some((distance(input, word), word)).filter(|(distance, _)| *distance <= max_distance)
     };
     let nearest = words.into_iter().filter_map(near).min();
     nearest.map_or_else(String::new, |(_, word)| format!("; did you mean {word:?}?"))
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn near_words_are_offered_and_others_are_not() {
+    fn only_similar_words_are_suggested() {
         let words = ["vacuum", "compaction", "t"];
         assert_eq!(did_you_mean("vacuumm", words), "; did you mean \"vacuum\"?");
         assert_eq!(did_you_mean("Compction", words), "; did you mean \"compaction\"?");

@@ -7,27 +7,27 @@
 use std::cell::Cell;
 
 thread_local! {
-    static KEEPS_TIME: Cell<bool> = const { Cell::new(false) };
+    static TIMING_CRITICAL: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Marks the current thread as timing-critical until dropped.
 #[must_use]
-pub(crate) struct Timekeeping(());
+pub(crate) struct TimingCriticalGuard(());
 
-impl Timekeeping {
-    pub(crate) fn enter() -> Timekeeping {
-        KEEPS_TIME.set(true);
-        Timekeeping(())
+impl TimingCriticalGuard {
+    pub(crate) fn enter() -> TimingCriticalGuard {
+        TIMING_CRITICAL.set(true);
+        TimingCriticalGuard(())
     }
 }
 
-impl Drop for Timekeeping {
+impl Drop for TimingCriticalGuard {
     fn drop(&mut self) {
-        KEEPS_TIME.set(false);
+        TIMING_CRITICAL.set(false);
     }
 }
 
 /// Asserts in debug builds that the current thread is allowed to block on disk I/O.
 pub(crate) fn assert_may_sync() {
-    debug_assert!(!KEEPS_TIME.get(), "a timing-critical thread must not call fsync");
+    debug_assert!(!TIMING_CRITICAL.get(), "a timing-critical thread must not call fsync");
 }

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_travel() {
+    fn error_round_trips() {
         let error = Error::new(Status::Fenced, "é".repeat(2000)).with_token(77);
         let back = Error::from(WireError::from(&error));
         assert_eq!((back.status(), back.token()), (Status::Fenced, 77));
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_of_a_newer_version_promises_the_least() {
+    fn unknown_status_maps_to_unavailable() {
         let newer = WireError { status: 299, token: 5, message: "m".into() };
         let error = Error::from(newer);
         assert_eq!(

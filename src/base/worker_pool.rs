@@ -28,7 +28,7 @@ struct PoolQueue {
 /// A FIFO thread pool. Threads start on demand and exit after being idle for [`IDLE`].
 pub struct WorkerPool {
     name: &'static str,
-    most: usize,
+    max_threads: usize,
     /// A forked child has none of the threads, and may find the mutex locked forever.
     generation: u64,
     queue: Mutex<PoolQueue>,
@@ -36,11 +36,11 @@ pub struct WorkerPool {
 }
 
 impl WorkerPool {
-    /// Creates a pool of at most `most` threads, each named `name`.
-    pub fn new(name: &'static str, most: usize) -> Arc<WorkerPool> {
+    /// Creates a pool of at most `max_threads` threads, each named `name`.
+    pub fn new(name: &'static str, max_threads: usize) -> Arc<WorkerPool> {
         let (generation, queue, changed) =
             (process::generation(), Mutex::default(), Condvar::new());
-        Arc::new(WorkerPool { name, most, generation, queue, changed })
+        Arc::new(WorkerPool { name, max_threads, generation, queue, changed })
     }
 
     /// Creates a pool in which no job waits for another, so a job may block indefinitely. The
@@ -67,12 +67,12 @@ impl WorkerPool {
             return Ok(());
         }
         queue.jobs.push_back(job);
-        if queue.jobs.len() > queue.idle && queue.threads < self.most {
-            let lane = self.clone();
-            match process::spawn(self.name, move || lane.run()) {
+        if queue.jobs.len() > queue.idle && queue.threads < self.max_threads {
+            let pool = self.clone();
+            match process::spawn(self.name, move || pool.run()) {
                 Ok(_) => queue.threads += 1,
                 // The existing threads will run the job.
-                Err(error) if queue.threads > 0 && self.most != usize::MAX => {
+                Err(error) if queue.threads > 0 && self.max_threads != usize::MAX => {
                     tracing::warn!(pool = self.name, %error, "cannot start another pool thread")
                 }
                 Err(error) => {
@@ -103,10 +103,10 @@ impl WorkerPool {
                 break;
             }
             queue.idle += 1;
-            let nothing = |q: &mut PoolQueue| q.jobs.is_empty() && !q.stopped && !q.retired;
+            let is_idle = |q: &mut PoolQueue| q.jobs.is_empty() && !q.stopped && !q.retired;
             let (woken, slept) = self
                 .changed
-                .wait_timeout_while(queue, IDLE, nothing)
+                .wait_timeout_while(queue, IDLE, is_idle)
                 .unwrap_or_else(PoisonError::into_inner);
             queue = woken;
             queue.idle -= 1;
@@ -128,12 +128,12 @@ impl WorkerPool {
 
     /// Stops accepting jobs and discards those that have not started.
     pub fn stop(&self) {
-        let forgotten = {
+        let discarded = {
             let mut queue = self.lock();
             queue.stopped = true;
             std::mem::take(&mut queue.jobs)
         };
-        drop(forgotten);
+        drop(discarded);
         self.changed.notify_all();
     }
 
@@ -144,20 +144,20 @@ impl WorkerPool {
         self.wait(timeout);
     }
 
-    /// Waits up to `most` for all threads to exit. Hung threads are abandoned.
-    pub fn wait(&self, most: Duration) {
+    /// Waits up to `timeout` for all threads to exit. Hung threads are abandoned.
+    pub fn wait(&self, timeout: Duration) {
         let running = |q: &mut PoolQueue| q.threads > 0;
         drop(
             self.changed
-                .wait_timeout_while(self.lock(), most, running)
+                .wait_timeout_while(self.lock(), timeout, running)
                 .unwrap_or_else(PoisonError::into_inner),
         );
     }
 
     /// Returns whether a new job could start without waiting.
-    pub fn has_free(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         let queue = self.lock();
-        queue.jobs.len() < queue.idle + (self.most - queue.threads)
+        queue.jobs.len() < queue.idle + (self.max_threads - queue.threads)
     }
 }
 
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
     use crate::waiting::{LIMIT, wait_until};
 
-    fn runs_a_job(pool: &Arc<WorkerPool>) {
+    fn assert_runs_job(pool: &Arc<WorkerPool>) {
         let (sender, receiver) = mpsc::channel();
         pool.submit(Box::new(move || sender.send(()).unwrap())).unwrap();
         receiver.recv_timeout(*LIMIT).unwrap();
@@ -184,22 +184,22 @@ mod tests {
             release
         };
         let _blocked: Vec<_> = (0..20).map(block).collect();
-        runs_a_job(&pool);
+        assert_runs_job(&pool);
     }
 
     #[test]
     fn pool_survives_a_panicking_job() {
         let pool = WorkerPool::new("test", 1);
         pool.submit(Box::new(|| std::panic::resume_unwind(Box::new(())))).unwrap();
-        runs_a_job(&pool);
+        assert_runs_job(&pool);
     }
 
     #[test]
     fn retired_pool_runs_jobs_but_keeps_no_threads() {
         let pool = WorkerPool::unbounded("test");
-        runs_a_job(&pool);
+        assert_runs_job(&pool);
         pool.retire();
-        runs_a_job(&pool);
+        assert_runs_job(&pool);
         wait_until("no threads", || pool.lock().threads == 0);
     }
 

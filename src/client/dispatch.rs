@@ -35,13 +35,13 @@ use super::wire::{
 };
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status};
-use crate::ledger::{Op, Outcome, Refusal, Request};
+use crate::ledger::{Op, Outcome, Rejection, Request};
 use crate::net::{self, Connection, ConnectionClass, Net, Party};
 
 /// Approximate maximum size of a batch, in bytes.
 const BATCH_BYTES: usize = 256 << 10;
 /// Normal limit on in-flight batches. At the limit, operations accumulate into the next batch.
-pub(super) const UNDER_WAY: usize = 4;
+pub(super) const BATCHES_IN_FLIGHT: usize = 4;
 /// Minimum interval between extra batches, which are sent when all slots are busy. Waiting for a
 /// free slot would add up to a round trip to each operation.
 const BATCH_INTERVAL: Duration = Duration::from_millis(3);
@@ -49,9 +49,9 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(3);
 /// attempt continues in the background.
 const CONNECT_WAIT: Duration = Duration::from_millis(100);
 /// Maximum number of sessions per `Attach` request.
-const SHOWN_AT_ONCE: usize = 16_384;
+const SESSIONS_PER_ATTACH: usize = 16_384;
 /// Delay between retries.
-pub(super) const PAUSE: Duration = Duration::from_millis(20);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Minimum delay before a request is hedged to another member.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(200);
 
@@ -65,7 +65,7 @@ pub trait SessionListener: Send + Sync + 'static {
     /// Returns this process's sessions, each with the secret that it was opened with.
     fn sessions(&self) -> Vec<(SessionId, u128)>;
     /// Handles session and watch events.
-    fn news(&self, news: Vec<SessionEvent>);
+    fn events(&self, events: Vec<SessionEvent>);
     /// Called when a connection to `member` closes.
     fn disconnected(&self, member: &str) {
         let _ = member;
@@ -82,7 +82,7 @@ pub(super) struct PendingOperation {
 }
 
 impl PendingOperation {
-    fn tell(self, result: Result<Outcome>) {
+    fn complete(self, result: Result<Outcome>) {
         (self.done)(self.request, result);
     }
 }
@@ -90,18 +90,18 @@ impl PendingOperation {
 #[derive(Default)]
 pub(super) struct OperationQueue {
     pub waiting: VecDeque<PendingOperation>,
-    pub under_way: usize,
+    pub in_flight: usize,
     /// Last sequence number assigned in each session.
-    pub numbers: HashMap<SessionId, u64>,
-    pub ended: Option<Error>,
+    pub last_seq: HashMap<SessionId, u64>,
+    pub close_error: Option<Error>,
 }
 
 impl OperationQueue {
     /// Assigns a sequence number to a non-idempotent session operation, so that the ledger can
     /// deduplicate retries. Numbers must be assigned in send order.
-    pub fn number(&mut self, request: &mut Request) {
-        if request.session.0 != 0 && !request.may_repeat() {
-            let last = self.numbers.entry(request.session).or_default();
+    pub fn assign_seq(&mut self, request: &mut Request) {
+        if request.session.0 != 0 && !request.is_idempotent() {
+            let last = self.last_seq.entry(request.session).or_default();
             *last += 1;
             request.seq = *last;
         }
@@ -113,7 +113,7 @@ pub(super) struct RequestDispatcher {
     pub timeout: Duration,
     pub listener: Arc<dyn SessionListener>,
     pub queue: Mutex<OperationQueue>,
-    pub stirred: Notify,
+    pub submitted: Notify,
     pub targets: Mutex<MemberTargets>,
     pub net: OnceLock<Net>,
     /// ID of the connection whose events are accepted, or 0 for none.
@@ -156,11 +156,11 @@ pub(super) fn now() -> Instant {
     Instant::now()
 }
 
-pub(super) fn unavailable(why: impl Into<std::borrow::Cow<'static, str>>) -> Error {
-    Error::new(Status::Unavailable, why)
+pub(super) fn unavailable(reason: impl Into<std::borrow::Cow<'static, str>>) -> Error {
+    Error::new(Status::Unavailable, reason)
 }
 
-pub(super) fn name_of(connection: &Connection) -> String {
+pub(super) fn peer_name(connection: &Connection) -> String {
     match &connection.remote().hello.party {
         Party::Node(name) | Party::Client(name) => name.clone(),
     }
@@ -184,17 +184,17 @@ impl RequestDispatcher {
         lock(&self.targets)
     }
 
-    fn take(&self) -> Vec<PendingOperation> {
+    fn take_batch(&self) -> Vec<PendingOperation> {
         let mut queue = self.queue();
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while let Some(next) = queue.waiting.front() {
-            bytes += next.request.weight();
+            bytes += next.request.encoded_len();
             if !batch.is_empty() && (batch.len() >= wire::OPERATIONS_MAX || bytes > BATCH_BYTES) {
                 break;
             }
             batch.extend(queue.waiting.pop_front());
         }
-        queue.under_way += batch.len();
+        queue.in_flight += batch.len();
         batch
     }
 
@@ -221,7 +221,7 @@ impl RequestDispatcher {
             return Err(ConnectError { target: Some(target), cause: None });
         };
         let connection = connected.map_err(|error| ConnectError::at(target, error))?;
-        if self.ready.load(SeqCst) != connection.number() {
+        if self.ready.load(SeqCst) != connection.id() {
             // Attach in a separate task. The caller drops this future if an earlier attempt
             // succeeds, and a half-finished attach would lose the events of both connections.
             let (shared, connection) = (self.clone(), connection.clone());
@@ -241,12 +241,12 @@ impl RequestDispatcher {
         drop(tokio::spawn(async move {
             let is_detached =
                 || shared.attached.load(SeqCst) == 0 || shared.ready.load(SeqCst) == 0;
-            while shared.queue().ended.is_none() && is_detached() {
+            while shared.queue().close_error.is_none() && is_detached() {
                 if let Err(failed) = shared.connection().await {
-                    failed.target.into_iter().for_each(|target| shared.targets().leave(target));
+                    failed.target.into_iter().for_each(|target| shared.targets().fail_over(target));
                 }
                 if is_detached() {
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
             shared.is_reconnecting.store(false, SeqCst);
@@ -259,11 +259,11 @@ impl RequestDispatcher {
         target: TargetId,
         connection: &Connection,
     ) -> std::result::Result<(), ConnectError> {
-        let limit = self.hedge_delay();
-        let Ok(_one) = tokio::time::timeout(limit, self.attaching.lock()).await else {
+        let timeout = self.hedge_delay();
+        let Ok(_guard) = tokio::time::timeout(timeout, self.attaching.lock()).await else {
             return Err(ConnectError::transient("another call is still attaching the sessions"));
         };
-        if self.ready.load(SeqCst) == connection.number() {
+        if self.ready.load(SeqCst) == connection.id() {
             return Ok(());
         }
         if self.targets().current_id() != target {
@@ -274,38 +274,40 @@ impl RequestDispatcher {
         // require attaching the sessions again.
         self.ready.store(0, SeqCst);
         // Set before sending the request, so that no event that follows the response is missed.
-        self.attached.store(connection.number(), SeqCst);
+        self.attached.store(connection.id(), SeqCst);
         loop {
-            let elsewhere = self.opened_elsewhere.load(SeqCst);
-            if let Err(error) = self.show(connection, self.listener.sessions(), limit).await {
+            let opened_before = self.opened_elsewhere.load(SeqCst);
+            if let Err(error) =
+                self.send_attach(connection, self.listener.sessions(), timeout).await
+            {
                 self.attached.store(0, SeqCst);
                 // Fail over before releasing the mutex, so that the next caller skips this member.
-                self.targets().leave(target);
+                self.targets().fail_over(target);
                 self.reconnect();
                 return Err(ConnectError::at(target, error));
             }
             // Repeat if a session was opened on another connection meanwhile: it may have been
             // missing from the list just sent.
-            if self.opened_elsewhere.load(SeqCst) == elsewhere {
+            if self.opened_elsewhere.load(SeqCst) == opened_before {
                 break;
             }
         }
-        self.ready.store(connection.number(), SeqCst);
+        self.ready.store(connection.id(), SeqCst);
         self.listener.reconnected();
-        self.learn(connection.clone());
+        self.refresh_members(connection.clone());
         Ok(())
     }
 
     /// Sends `Attach` requests for `sessions`, in chunks.
-    async fn show(
+    async fn send_attach(
         &self,
         connection: &Connection,
         mut sessions: Vec<(SessionId, u128)>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<()> {
         loop {
-            let rest = sessions.split_off(sessions.len().min(SHOWN_AT_ONCE));
-            self.ask(connection, &ClientRequest::Attach { sessions }, limit).await?;
+            let rest = sessions.split_off(sessions.len().min(SESSIONS_PER_ATTACH));
+            self.send(connection, &ClientRequest::Attach { sessions }, timeout).await?;
             if rest.is_empty() {
                 return Ok(());
             }
@@ -314,16 +316,16 @@ impl RequestDispatcher {
     }
 
     /// Refreshes the cached term and member list in the background.
-    fn learn(self: &Arc<RequestDispatcher>, connection: Connection) {
+    fn refresh_members(self: &Arc<RequestDispatcher>, connection: Connection) {
         let shared = self.clone();
         drop(tokio::spawn(async move {
-            let answer = shared
-                .ask(&connection, &ClientRequest::Query(ClientQuery::Members), shared.timeout)
+            let response = shared
+                .send(&connection, &ClientRequest::Query(ClientQuery::Members), shared.timeout)
                 .await;
             if let Ok(ClientResponse {
                 query_result: Some(ClientQueryResult::Members(term, members)),
                 ..
-            }) = answer
+            }) = response
             {
                 if !members.is_empty() {
                     shared
@@ -337,37 +339,38 @@ impl RequestDispatcher {
 
     /// Sends a request and returns the response. If a query's response exceeds the message size
     /// limit, the query is retried once as a `LongQuery`, whose response is chunked.
-    pub async fn ask(
+    pub async fn send(
         &self,
         connection: &Connection,
-        ask: &ClientRequest,
-        limit: Duration,
+        request: &ClientRequest,
+        timeout: Duration,
     ) -> Result<ClientResponse> {
-        let options = net::CallOptions::new(CALL, limit);
-        let answer = match (connection.call(options, &wire::encode_request(ask)?).await, ask) {
-            (Err(error), ClientRequest::Query(query)) if error.status() == Status::Limit => {
-                let long = wire::encode_request(&ClientRequest::LongQuery(query.clone()))?;
-                let options =
-                    net::CallOptions { answer_cap: Some(wire::LONG_ANSWER_MAX), ..options };
-                connection.call(options, &long).await
-            }
-            (answer, _) => answer,
-        };
-        wire::decode_response(&answer?)
+        let options = net::CallOptions::new(CALL, timeout);
+        let response =
+            match (connection.call(options, &wire::encode_request(request)?).await, request) {
+                (Err(error), ClientRequest::Query(query)) if error.status() == Status::Limit => {
+                    let long = wire::encode_request(&ClientRequest::LongQuery(query.clone()))?;
+                    let options =
+                        net::CallOptions { response_cap: Some(wire::LONG_RESPONSE_MAX), ..options };
+                    connection.call(options, &long).await
+                }
+                (response, _) => response,
+            };
+        wire::decode_response(&response?)
     }
 
     /// Switches to the leader if it is already connected, and otherwise starts connecting to it.
     /// `leader` is the leader address reported by the member on `from`.
-    fn prefer(self: &Arc<RequestDispatcher>, leader: Option<String>, from: &Connection) {
+    fn prefer_leader(self: &Arc<RequestDispatcher>, leader: Option<String>, from: &Connection) {
         let Some(net) = self.net.get() else { return };
-        let name = name_of(from);
+        let name = peer_name(from);
         let members = lock(&self.members);
-        let known = members.1.iter().any(|m| {
+        let is_cached = members.1.iter().any(|m| {
             m.leader && leader.as_ref().map_or(m.name == name, |address| m.address == *address)
         });
         drop(members);
-        if !known {
-            self.learn(from.clone());
+        if !is_cached {
+            self.refresh_members(from.clone());
         }
         if let Some(leader) = leader {
             self.targets().prefer(net, leader);
@@ -375,7 +378,7 @@ impl RequestDispatcher {
     }
 
     /// Sends and retries a batch until every operation has completed or reached its deadline.
-    pub async fn deliver(self: Arc<RequestDispatcher>, batch: Vec<PendingOperation>) {
+    pub async fn send_batch(self: Arc<RequestDispatcher>, batch: Vec<PendingOperation>) {
         // Each attempt is tagged with its operations' positions. Completed operations become
         // `None`.
         let mut batch: Vec<Option<PendingOperation>> = batch.into_iter().map(Some).collect();
@@ -384,28 +387,29 @@ impl RequestDispatcher {
         while let Some(deadline) = batch.iter().flatten().map(|p| p.deadline).min() {
             match call.next(deadline).await {
                 Progress::Deadline => {
-                    let error = call.timed_out("; outcome unknown");
+                    let error = call.timeout_error("; outcome unknown");
                     let now = now();
                     self.fail_where(&mut batch, &error, |p| p.deadline <= now);
                 }
                 Progress::Connected(connection) => {
-                    self.refuse_unreadable(&mut batch, &connection);
+                    self.reject_unsupported(&mut batch, &connection);
                     // Never resend an operation that is unsafe to retry. It waits for its first
                     // attempt.
                     let selected = batch.iter().enumerate().filter_map(|(position, pending)| {
                         let pending =
-                            pending.as_ref().filter(|p| !was_sent || p.request.may_repeat())?;
+                            pending.as_ref().filter(|p| !was_sent || p.request.is_idempotent())?;
                         Some((position, pending.request.clone()))
                     });
                     let (positions, ops): (Vec<_>, Vec<_>) = selected.unzip();
-                    let last = batch.iter().flatten().map(|p| p.deadline).max();
-                    if let Some(last) = last.filter(|_| !ops.is_empty()) {
-                        let timeout_ms = last.saturating_duration_since(now()).as_millis() as u64;
+                    let latest_deadline = batch.iter().flatten().map(|p| p.deadline).max();
+                    if let Some(latest_deadline) = latest_deadline.filter(|_| !ops.is_empty()) {
+                        let timeout_ms =
+                            latest_deadline.saturating_duration_since(now()).as_millis() as u64;
                         call.send(
                             positions,
                             connection,
                             ClientRequest::Run { ops, timeout_ms },
-                            last,
+                            latest_deadline,
                         );
                         was_sent = true;
                     }
@@ -421,60 +425,61 @@ impl RequestDispatcher {
                         ))
                     });
                     let retry = match response {
-                        Ok(response) => self.settle(&mut batch, &positions, response, &connection),
+                        Ok(response) => {
+                            self.apply_response(&mut batch, &positions, response, &connection)
+                        }
                         Err(error) => {
                             // The member may still have executed the operations.
-                            let text =
-                                format!("{}; outcome unknown", error.message());
+                            let text = format!("{}; outcome unknown", error.message());
                             for &position in &positions {
-                                let one = &mut batch[position..=position];
+                                let slot = &mut batch[position..=position];
                                 let unknown = unavailable(text.clone());
-                                self.fail_where(one, &unknown, |p| !p.request.may_repeat());
+                                self.fail_where(slot, &unknown, |p| !p.request.is_idempotent());
                             }
                             Some(error)
                         }
                     };
-                    retry.into_iter().for_each(|error| call.failed(error));
+                    retry.into_iter().for_each(|error| call.record_error(error));
                 }
             }
         }
     }
 
     /// Completes the operations resolved by one attempt. Returns an error if any must be retried.
-    fn settle(
+    fn apply_response(
         self: &Arc<RequestDispatcher>,
         batch: &mut [Option<PendingOperation>],
         positions: &[usize],
         response: ClientResponse,
         from: &Connection,
     ) -> Option<Error> {
-        let (mut retry, mut answered) = (None, Vec::with_capacity(positions.len()));
+        let (mut retry, mut completed) = (None, Vec::with_capacity(positions.len()));
         for (&position, result) in positions.iter().zip(response.results) {
             // A concurrent attempt may already have completed this operation.
             let Some(PendingOperation { request, .. }) = &batch[position] else { continue };
             let result = match result.map_err(Error::from) {
-                // For a queued acquire or a release, pass `Forgotten` through: the session recovers
+                // For a queued acquire or a release, pass `OutcomeEvicted` through: the session recovers
                 // by cancelling the wait or repeating the release.
-                Ok(Outcome::Refused(Refusal::Forgotten))
+                Ok(Outcome::Rejected(Rejection::OutcomeEvicted))
                     if !may_wait(request) && !matches!(request.op, Op::Release { .. }) =>
                 {
-                    Err(Refusal::Forgotten.into())
+                    Err(Rejection::OutcomeEvicted.into())
                 }
-                Err(error) if error.status() == Status::Unavailable && request.may_repeat() => {
+                Err(error) if error.status() == Status::Unavailable && request.is_idempotent() => {
                     retry = Some(error);
                     continue;
                 }
                 result => result,
             };
-            answered.extend(batch[position].take().map(|pending| (pending, result)));
+            completed.extend(batch[position].take().map(|pending| (pending, result)));
         }
-        self.queue().under_way -= answered.len();
-        let opens = |outcome: &Outcome| {
+        self.queue().in_flight -= completed.len();
+        let opens_session = |outcome: &Outcome| {
             matches!(outcome, Outcome::Session { .. } | Outcome::TakenOver { .. })
         };
-        let opened = answered.iter().any(|(_, result)| result.as_ref().is_ok_and(opens));
-        answered.into_iter().for_each(|(pending, result)| pending.tell(result));
-        if opened && self.ready.load(SeqCst) != from.number() {
+        let opened = completed.iter().any(|(_, result)| result.as_ref().is_ok_and(opens_session));
+        completed.into_iter().for_each(|(pending, result)| pending.complete(result));
+        if opened && self.ready.load(SeqCst) != from.id() {
             // The link has switched connections, and the new session is not attached to the current
             // one.
             self.opened_elsewhere.fetch_add(1, SeqCst);
@@ -482,19 +487,19 @@ impl RequestDispatcher {
             self.reconnect();
         }
         if retry.is_none() {
-            self.prefer(response.leader, from);
+            self.prefer_leader(response.leader, from);
         }
         retry
     }
 
     /// Fails operations that are too new for the member's feature level. A single undecodable
     /// operation would make the member reject the whole batch.
-    fn refuse_unreadable(&self, batch: &mut [Option<PendingOperation>], to: &Connection) {
+    fn reject_unsupported(&self, batch: &mut [Option<PendingOperation>], to: &Connection) {
         let level = to.remote().hello.level();
-        let newest = batch.iter().flatten().map(|p| p.request.op.since()).max();
+        let newest = batch.iter().flatten().map(|p| p.request.op.feature_level()).max();
         if let Some(newest) = newest.filter(|newest| *newest > level) {
-            self.fail_where(batch, &newest.missing_on(&name_of(to)), |p| {
-                p.request.op.since() > level
+            self.fail_where(batch, &newest.unsupported_error(&peer_name(to)), |p| {
+                p.request.op.feature_level() > level
             });
         }
     }
@@ -506,13 +511,13 @@ impl RequestDispatcher {
         has_failed: impl Fn(&PendingOperation) -> bool,
     ) {
         for pending in batch.iter_mut().filter_map(|slot| slot.take_if(|p| has_failed(p))) {
-            self.queue().under_way -= 1;
-            pending.tell(Err(error.clone()));
+            self.queue().in_flight -= 1;
+            pending.complete(Err(error.clone()));
         }
     }
 
     /// Retries an idempotent request until a member responds or the request timeout expires.
-    pub async fn ask_any(
+    pub async fn send_with_retries(
         self: Arc<RequestDispatcher>,
         request: ClientRequest,
     ) -> Result<ClientResponse> {
@@ -520,12 +525,12 @@ impl RequestDispatcher {
         let mut call = HedgedCall::new(self);
         loop {
             match call.next(deadline).await {
-                Progress::Deadline => return Err(call.timed_out("")),
+                Progress::Deadline => return Err(call.timeout_error("")),
                 Progress::Connected(connection) => {
                     call.send((), connection, request.clone(), deadline)
                 }
                 Progress::Finished((), _, Err(error)) if error.status() == Status::Unavailable => {
-                    call.failed(error);
+                    call.record_error(error);
                 }
                 Progress::Finished((), _, response) => return response,
             }
@@ -536,22 +541,26 @@ impl RequestDispatcher {
         self: Arc<RequestDispatcher>,
         query: ClientQuery,
     ) -> Result<ClientQueryResult> {
-        let nothing = || Error::new(Status::Internal, "the member's response has no query result");
-        self.ask_any(ClientRequest::Query(query)).await?.query_result.ok_or_else(nothing)
+        let missing_result =
+            || Error::new(Status::Internal, "the member's response has no query result");
+        self.send_with_retries(ClientRequest::Query(query))
+            .await?
+            .query_result
+            .ok_or_else(missing_result)
     }
 
-    pub async fn pump(self: Arc<RequestDispatcher>) {
+    pub async fn run(self: Arc<RequestDispatcher>) {
         loop {
             while !self.queue().waiting.is_empty() {
                 let slot = self.next_slot().await;
-                let batch = self.take();
+                let batch = self.take_batch();
                 let shared = self.clone();
                 drop(tokio::spawn(async move {
-                    shared.deliver(batch).await;
+                    shared.send_batch(batch).await;
                     drop(slot);
                 }));
             }
-            self.stirred.notified().await;
+            self.submitted.notified().await;
         }
     }
 
@@ -562,17 +571,17 @@ impl RequestDispatcher {
             let interval = BATCH_INTERVAL.max(*lock(&self.latency) / 16);
             match tokio::time::timeout(interval, self.slots.clone().acquire_owned()).await {
                 Ok(slot) => return slot.ok(),
-                Err(_) if self.queue().under_way < wire::OPERATIONS_MAX => return None,
+                Err(_) if self.queue().in_flight < wire::OPERATIONS_MAX => return None,
                 Err(_) => {}
             }
         }
     }
 
-    pub fn end(&self, why: &Error) {
+    pub fn close(&self, reason: &Error) {
         let mut queue = self.queue();
-        queue.ended.get_or_insert_with(|| why.clone());
+        queue.close_error.get_or_insert_with(|| reason.clone());
         let waiting = std::mem::take(&mut queue.waiting);
         drop(queue);
-        waiting.into_iter().for_each(|p| p.tell(Err(why.clone())));
+        waiting.into_iter().for_each(|p| p.complete(Err(reason.clone())));
     }
 }

@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep_until};
 
-use super::dispatch::{ConnectError, PAUSE, RequestDispatcher, now, unavailable};
+use super::dispatch::{ConnectError, RETRY_DELAY, RequestDispatcher, now, unavailable};
 use super::targets::TargetId;
 use super::wire::{ClientRequest, ClientResponse};
 use crate::base::{Error, Result, Status};
@@ -35,7 +35,7 @@ enum Step<T> {
         tag: T,
         target: TargetId,
         connection: Connection,
-        sent: Instant,
+        sent_at: Instant,
         response: Result<ClientResponse>,
     },
 }
@@ -70,7 +70,7 @@ impl<T: Send + 'static> HedgedCall<T> {
     fn connect(&mut self) {
         let dispatcher = self.dispatcher.clone();
         if let Some(previous) = self.target.take() {
-            dispatcher.targets().leave(previous);
+            dispatcher.targets().fail_over(previous);
         }
         self.next_attempt = None;
         self.steps.push(async move { Step::Connected(dispatcher.connection().await) }.boxed());
@@ -85,23 +85,23 @@ impl<T: Send + 'static> HedgedCall<T> {
         deadline: Instant,
     ) {
         let (dispatcher, Some(target)) = (self.dispatcher.clone(), self.target) else { return };
-        let sent = now();
-        let timeout = deadline.saturating_duration_since(sent).max(Duration::from_millis(1));
-        self.busy.push(connection.number());
+        let sent_at = now();
+        let timeout = deadline.saturating_duration_since(sent_at).max(Duration::from_millis(1));
+        self.busy.push(connection.id());
         let attempt = async move {
-            let response = dispatcher.ask(&connection, &request, timeout).await;
-            Step::Finished { tag, target, connection, sent, response }
+            let response = dispatcher.send(&connection, &request, timeout).await;
+            Step::Finished { tag, target, connection, sent_at, response }
         };
         self.steps.push(attempt.boxed());
     }
 
     /// Records the error of an inconclusive attempt, for use in the timeout message.
-    pub fn failed(&mut self, error: Error) {
+    pub fn record_error(&mut self, error: Error) {
         self.last_error = Some(error);
     }
 
     /// Builds the timeout error, with `outcome` appended to its message.
-    pub fn timed_out(&self, outcome: &str) -> Error {
+    pub fn timeout_error(&self, outcome: &str) -> Error {
         let cause = match &self.last_error {
             Some(error) => error.message(),
             None if self.busy.is_empty() => "no member is reachable",
@@ -132,24 +132,24 @@ impl<T: Send + 'static> HedgedCall<T> {
             };
             match step {
                 Step::Connected(Err(ConnectError { target, cause })) => {
-                    (self.target, self.next_attempt) = (target, Some(now() + PAUSE));
+                    (self.target, self.next_attempt) = (target, Some(now() + RETRY_DELAY));
                     self.last_error = cause.or(self.last_error.take());
                 }
                 Step::Connected(Ok((target, connection))) => {
                     self.target = Some(target);
                     self.next_attempt = Some(now() + self.dispatcher.hedge_delay());
                     // Do not duplicate an attempt that is still in flight on this connection.
-                    if !self.busy.contains(&connection.number()) {
+                    if !self.busy.contains(&connection.id()) {
                         return Progress::Connected(connection);
                     }
                 }
-                Step::Finished { tag, target, connection, sent, response } => {
-                    self.busy.retain(|number| *number != connection.number());
+                Step::Finished { tag, target, connection, sent_at, response } => {
+                    self.busy.retain(|id| *id != connection.id());
                     if self.target == Some(target) {
-                        self.next_attempt = Some(now() + PAUSE);
+                        self.next_attempt = Some(now() + RETRY_DELAY);
                     }
                     if !response.as_ref().is_err_and(|e| e.status() == Status::Unavailable) {
-                        self.dispatcher.record_latency(sent.elapsed());
+                        self.dispatcher.record_latency(sent_at.elapsed());
                     }
                     return Progress::Finished(tag, connection, response);
                 }

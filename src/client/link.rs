@@ -11,24 +11,24 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 use super::dispatch::{
-    PendingOperation, RequestCallback, RequestDispatcher, SessionListener, UNDER_WAY, name_of, now,
-    unavailable,
+    BATCHES_IN_FLIGHT, PendingOperation, RequestCallback, RequestDispatcher, SessionListener, now,
+    peer_name, unavailable,
 };
 use super::survey::MemberReport;
 use super::targets::MemberTargets;
-use super::wire::{self, ClientQuery, ClientQueryResult, ClientRequest, Member, NEWS};
+use super::wire::{self, ClientQuery, ClientQueryResult, ClientRequest, EVENTS, Member};
 use crate::base::interrupt::receive;
 use crate::base::sync::lock;
-use crate::base::timekeeping::Timekeeping;
+use crate::base::timekeeping::TimingCriticalGuard;
 use crate::base::{Error, Result, Rng, SessionId, Status, process};
 use crate::ledger::{Op, Request};
 use crate::net::{
-    self, Admission, Connection, ConnectionClass, ConnectionHandler, ConnectionRefusal, Hello,
+    self, Admission, Connection, ConnectionClass, ConnectionHandler, ConnectionRejection, Hello,
     Method, Net, NetStatus, Party, PartyRole, ResponseFuture, Secret, Transport, TransportSecurity,
 };
 
 /// Send queue limit, in operations. Session renewals are exempt.
-const WAITING_MAX: usize = 65_536;
+const QUEUED_MAX: usize = 65_536;
 
 /// Options for [`ClusterLink::open`].
 pub struct ClusterLinkOptions {
@@ -37,7 +37,7 @@ pub struct ClusterLinkOptions {
     /// Client name of this process.
     pub name: String,
     /// Random instance ID of this link.
-    pub boot: u128,
+    pub instance_id: u128,
     /// Initial member addresses. Must not be empty.
     pub addresses: Vec<String>,
     /// Transport for the connections.
@@ -64,7 +64,7 @@ pub struct ClusterLinkStatus {
     /// Number of operations in the send queue.
     pub waiting: usize,
     /// Number of in-flight operations.
-    pub under_way: usize,
+    pub in_flight: usize,
     /// Network status.
     pub net: NetStatus,
 }
@@ -75,24 +75,26 @@ struct EventHandler(Weak<RequestDispatcher>);
 
 impl ConnectionHandler for EventHandler {
     fn handle(&self, _from: Connection, _request: net::IncomingRequest) -> ResponseFuture {
-        Box::pin(async { Err(Error::new(Status::InvalidArgument, "clients do not serve requests")) })
+        Box::pin(async {
+            Err(Error::new(Status::InvalidArgument, "clients do not serve requests"))
+        })
     }
 
     fn event(&self, from: &Connection, method: Method, body: Bytes) {
         let Some(shared) = self.0.upgrade() else { return };
-        if method != NEWS || from.number() != shared.attached.load(SeqCst) {
+        if method != EVENTS || from.id() != shared.attached.load(SeqCst) {
             return;
         }
         match wire::decode_events(&body) {
-            Ok(news) => shared.listener.news(news),
+            Ok(events) => shared.listener.events(events),
             Err(error) => from.close(error),
         }
     }
 
-    fn closed(&self, connection: &Connection, _why: &Error) {
+    fn closed(&self, connection: &Connection, _reason: &Error) {
         let Some(shared) = self.0.upgrade() else { return };
-        shared.listener.disconnected(&name_of(connection));
-        if shared.attached.compare_exchange(connection.number(), 0, SeqCst, SeqCst).is_ok() {
+        shared.listener.disconnected(&peer_name(connection));
+        if shared.attached.compare_exchange(connection.id(), 0, SeqCst, SeqCst).is_ok() {
             shared.reconnect();
         }
     }
@@ -101,11 +103,11 @@ impl ConnectionHandler for EventHandler {
 struct MemberAdmission;
 
 impl Admission for MemberAdmission {
-    fn admit(&self, hello: &Hello) -> std::result::Result<(), ConnectionRefusal> {
+    fn admit(&self, hello: &Hello) -> std::result::Result<(), ConnectionRejection> {
         match &hello.party {
             Party::Node(_) => Ok(()),
-            Party::Client(_) => Err(ConnectionRefusal::new(
-                net::RefusalReason::NotAllowed,
+            Party::Client(_) => Err(ConnectionRejection::new(
+                net::ConnectionRejectionReason::NotAllowed,
                 format!("{} is not a member", hello.party),
             )),
         }
@@ -117,11 +119,11 @@ fn open_net(options: ClusterLinkOptions, shared: &Arc<RequestDispatcher>) -> Res
         protocol: net::PROTOCOL,
         protocol_min: net::PROTOCOL_MIN,
         cluster: options.cluster,
-        lineage: 0,
+        incarnation: 0,
         party: Party::Client(options.name),
         role: PartyRole::Client,
         disk_id: 0,
-        instance: options.boot,
+        instance_id: options.instance_id,
         class: ConnectionClass::Client,
         to: None,
         address: String::new(),
@@ -177,7 +179,7 @@ impl ClusterLink {
             timeout: options.timeout,
             listener,
             queue: Mutex::default(),
-            stirred: Notify::new(),
+            submitted: Notify::new(),
             targets: Mutex::new(MemberTargets::new(options.addresses.clone())),
             net: OnceLock::new(),
             attached: AtomicU64::new(0),
@@ -185,13 +187,13 @@ impl ClusterLink {
             opened_elsewhere: AtomicU64::new(0),
             attaching: tokio::sync::Mutex::new(()),
             is_reconnecting: AtomicBool::new(false),
-            slots: Arc::new(Semaphore::new(UNDER_WAY)),
+            slots: Arc::new(Semaphore::new(BATCHES_IN_FLIGHT)),
             latency: Mutex::default(),
             members: Mutex::default(),
         });
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let (stop, stopped) = oneshot::channel();
-        let inside = shared.clone();
+        let dispatcher = shared.clone();
         let thread = process::spawn("tenure-client", move || {
             let runtime = match tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -199,26 +201,30 @@ impl ClusterLink {
                 .build()
             {
                 Ok(runtime) => runtime,
-                Err(e) => return drop(tell.send(Err(Error::io("cannot start the client runtime", &e)))),
+                Err(e) => {
+                    return drop(
+                        sender.send(Err(Error::io("cannot start the client runtime", &e))),
+                    );
+                }
             };
             runtime.block_on(async {
-                match open_net(options, &inside) {
-                    Err(error) => drop(tell.send(Err(error))),
+                match open_net(options, &dispatcher) {
+                    Err(error) => drop(sender.send(Err(error))),
                     Ok(net) => {
-                        drop(inside.net.set(net.clone()));
-                        drop(tokio::spawn(inside.clone().pump()));
-                        drop(tell.send(Ok(Handle::current())));
-                        let _timekeeping = Timekeeping::enter();
+                        drop(dispatcher.net.set(net.clone()));
+                        drop(tokio::spawn(dispatcher.clone().run()));
+                        drop(sender.send(Ok(Handle::current())));
+                        let _timekeeping = TimingCriticalGuard::enter();
                         // Wait until `ClusterLink::close` is called or the sender is dropped.
                         drop(stopped.await);
-                        inside.end(&Status::Closed.into());
+                        dispatcher.close(&Status::Closed.into());
                         net.close().await;
                     }
                 }
             });
             runtime.shutdown_background();
         })?;
-        let runtime = told
+        let runtime = receiver
             .recv()
             .unwrap_or_else(|_| Err(Error::new(Status::Panic, "the client thread panicked")))?;
         Ok(ClusterLink {
@@ -240,17 +246,19 @@ impl ClusterLink {
             return done(request, Err(error));
         }
         let mut queue = self.shared.queue();
-        let refused = match &queue.ended {
+        let rejection = match &queue.close_error {
             Some(error) => error.clone(),
-            None if queue.waiting.len() >= WAITING_MAX && request.op != Op::RenewSession => {
+            None if queue.waiting.len() >= QUEUED_MAX && request.op != Op::RenewSession => {
                 Error::new(
                     Status::Limit,
-                    format!("cannot queue the operation: the send queue is full \
-                         ({WAITING_MAX} operations)"),
+                    format!(
+                        "cannot queue the operation: the send queue is full \
+                         ({QUEUED_MAX} operations)"
+                    ),
                 )
             }
             None => {
-                queue.number(&mut request);
+                queue.assign_seq(&mut request);
                 let is_renewal = request.op == Op::RenewSession;
                 let deadline = now() + self.shared.timeout;
                 let pending = PendingOperation { request, deadline, done };
@@ -261,16 +269,16 @@ impl ClusterLink {
                     queue.waiting.push_back(pending);
                 }
                 drop(queue);
-                return self.shared.stirred.notify_one();
+                return self.shared.submitted.notify_one();
             }
         };
         drop(queue);
-        done(request, Err(refused));
+        done(request, Err(rejection));
     }
 
     /// Discards the sequence counter of a session that has closed or expired.
-    pub fn forget(&self, session: SessionId) {
-        self.shared.queue().numbers.remove(&session);
+    pub fn forget_session(&self, session: SessionId) {
+        self.shared.queue().last_seq.remove(&session);
     }
 
     /// Runs a query and blocks for the result. A [`ClientQuery::Ledger`] result is at least as
@@ -279,15 +287,15 @@ impl ClusterLink {
     /// # Errors
     /// [`Status::Unavailable`], [`Status::Closed`].
     pub fn query(&self, query: ClientQuery) -> Result<ClientQueryResult> {
-        let (tell, told) = mpsc::sync_channel(1);
-        self.query_later(query, move |view| drop(tell.send(view)));
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.query_async(query, move |result| drop(sender.send(result)));
         // Runtime shutdown drops the task and its sender, so this cannot block forever.
-        receive(&told)?
+        receive(&receiver)?
     }
 
     /// Non-blocking version of [`ClusterLink::query`]. Calls `done` on the link's thread, unless
     /// the link closes first.
-    pub fn query_later(
+    pub fn query_async(
         &self,
         query: ClientQuery,
         done: impl FnOnce(Result<ClientQueryResult>) + Send + 'static,
@@ -296,7 +304,7 @@ impl ClusterLink {
         drop(self.runtime.spawn(async move { done(shared.query(query).await) }));
     }
 
-    /// Queries every member individually, with a timeout of `limit` each, and returns the reports
+    /// Queries every member individually, with a timeout of `timeout` each, and returns the reports
     /// by address. Members discovered in the responses are queried too. Each member also receives
     /// `payload` as a [`ClientQuery::Call`]. Blocks.
     ///
@@ -305,14 +313,15 @@ impl ClusterLink {
     pub fn survey(
         &self,
         payload: Vec<u8>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<(String, Result<MemberReport>)>> {
-        let (tell, told) = mpsc::sync_channel(1);
+        let (sender, receiver) = mpsc::sync_channel(1);
         let shared = self.shared.clone();
         drop(
-            self.runtime.spawn(async move { drop(tell.send(shared.survey(payload, limit).await)) }),
+            self.runtime
+                .spawn(async move { drop(sender.send(shared.survey(payload, timeout).await)) }),
         );
-        receive(&told)
+        receive(&receiver)
     }
 
     /// Like [`ClusterLink::query`], but also returns the query's duration, which bounds the
@@ -321,9 +330,9 @@ impl ClusterLink {
     /// # Errors
     /// Same as [`ClusterLink::query`].
     pub fn query_timed(&self, query: ClientQuery) -> Result<(ClientQueryResult, Duration)> {
-        let from = now();
-        let view = self.query(query)?;
-        Ok((view, now().saturating_duration_since(from)))
+        let started = now();
+        let result = self.query(query)?;
+        Ok((result, now().saturating_duration_since(started)))
     }
 
     /// Sends a request that returns no data, and blocks until it has been executed. The request may
@@ -332,24 +341,31 @@ impl ClusterLink {
     /// # Errors
     /// [`Status::Unavailable`], [`Status::Closed`], or the error with which the cluster rejects the
     /// request.
-    pub fn ask(&self, ask: ClientRequest) -> Result<()> {
-        let (tell, told) = mpsc::sync_channel(1);
-        self.ask_later(ask, move |answer| drop(tell.send(answer)));
-        receive(&told)?
+    pub fn send(&self, request: ClientRequest) -> Result<()> {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.send_async(request, move |result| drop(sender.send(result)));
+        receive(&receiver)?
     }
 
-    /// Non-blocking version of [`ClusterLink::ask`]. Calls `done` on the link's thread, unless the
+    /// Non-blocking version of [`ClusterLink::send`]. Calls `done` on the link's thread, unless the
     /// link closes first.
-    pub fn ask_later(&self, ask: ClientRequest, done: impl FnOnce(Result<()>) + Send + 'static) {
+    pub fn send_async(
+        &self,
+        request: ClientRequest,
+        done: impl FnOnce(Result<()>) + Send + 'static,
+    ) {
         let shared = self.shared.clone();
-        drop(self.runtime.spawn(async move { done(shared.ask_any(ask).await.map(drop)) }));
+        drop(
+            self.runtime
+                .spawn(async move { done(shared.send_with_retries(request).await.map(drop)) }),
+        );
     }
 
-    /// Runs `body` on the link's thread after the delay `time`, unless the link closes first.
-    pub fn after(&self, time: Duration, body: impl FnOnce() + Send + 'static) {
+    /// Runs `callback` on the link's thread after the delay `delay`, unless the link closes first.
+    pub fn after(&self, delay: Duration, callback: impl FnOnce() + Send + 'static) {
         drop(self.runtime.spawn(async move {
-            tokio::time::sleep(time).await;
-            body();
+            tokio::time::sleep(delay).await;
+            callback();
         }));
     }
 
@@ -366,21 +382,21 @@ impl ClusterLink {
     /// Returns the connection to which the sessions are attached.
     fn attached(&self) -> Option<Connection> {
         let attached = self.shared.attached.load(SeqCst);
-        self.shared.net.get()?.connections().into_iter().find(|c| c.number() == attached)
+        self.shared.net.get()?.connections().into_iter().find(|c| c.id() == attached)
     }
 
     /// Returns the name of the current member, or `None` if disconnected.
     pub fn member(&self) -> Option<String> {
-        self.attached().map(|connection| name_of(&connection))
+        self.attached().map(|connection| peer_name(&connection))
     }
 
     /// Fails over if the current member is `name`, which the caller suspects is unreachable.
     /// In-flight requests are retried as they would be after a broken connection.
-    pub fn leave_member(&self, name: &str) {
+    pub fn fail_over_from(&self, name: &str) {
         if let Some(net) = self.shared.net.get()
-            && let Some(connection) = self.attached().filter(|c| name_of(c) == name)
+            && let Some(connection) = self.attached().filter(|c| peer_name(c) == name)
         {
-            self.shared.targets().leave_connection(net, &connection);
+            self.shared.targets().fail_over_from_connection(net, &connection);
             connection.close(unavailable(format!("other members report {name} as unreachable")));
         }
     }
@@ -388,15 +404,15 @@ impl ClusterLink {
     /// Returns the link's status.
     pub fn status(&self) -> Option<ClusterLinkStatus> {
         let net = self.shared.net.get()?;
-        let member = self.attached().map(|c| (name_of(&c), c.remote().address.clone()));
+        let member = self.attached().map(|c| (peer_name(&c), c.remote().address.clone()));
         let queue = self.shared.queue();
-        let (waiting, under_way) = (queue.waiting.len(), queue.under_way);
+        let (waiting, in_flight) = (queue.waiting.len(), queue.in_flight);
         drop(queue);
         Some(ClusterLinkStatus {
             member,
             addresses: self.shared.targets().addresses(),
             waiting,
-            under_way,
+            in_flight,
             net: net.status(),
         })
     }
@@ -413,7 +429,7 @@ impl ClusterLink {
         if self.closed.swap(true, SeqCst) {
             return;
         }
-        self.shared.end(&Status::Closed.into());
+        self.shared.close(&Status::Closed.into());
         if let Some(stop) = lock(&self.stop).take() {
             // This fails only if the thread has already exited.
             let _ = stop.send(());

@@ -9,14 +9,14 @@ use tokio::sync::watch;
 use super::dispatch::SessionListener;
 use super::link::{ClusterLink, ClusterLinkOptions};
 use super::wire::{
-    ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, NEWS, SessionEvent,
+    ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, SessionEvent,
     decode_request, encode_events, encode_response,
 };
 use crate::base::{Error, FeatureLevel, Key, Result, SessionId, Status, SystemRng, Token};
-use crate::ledger::{LATEST, Op, OpResult, Outcome, Request};
+use crate::ledger::{LATEST_LEVEL_MARKER, Op, OpResult, Outcome, Request};
 use crate::net::{
     self, Admission, AllowedParties, Connection, ConnectionClass, ConnectionHandler,
-    ConnectionRefusal, Hello, Net, NetSettings, Party, PartyRole, ResponseFuture, Tcp,
+    ConnectionRejection, Hello, Net, NetSettings, Party, PartyRole, ResponseFuture, Tcp,
     TransportSecurity,
 };
 use crate::waiting::{LIMIT, wait_until};
@@ -29,38 +29,38 @@ struct ScriptedMember {
     /// The leader address that the member reports.
     leader: Mutex<Option<String>>,
     /// While set, the member closes any connection that sends `Attach`.
-    breaks: AtomicBool,
+    closes_on_attach: AtomicBool,
     /// `OpenSession` requests block until this is set.
-    opens: watch::Sender<bool>,
+    may_open: watch::Sender<bool>,
     /// Number of `OpenSession` requests received.
-    openings: AtomicU32,
+    open_requests: AtomicU32,
     /// Number of `Attach` requests received.
-    attached: AtomicU32,
+    attach_requests: AtomicU32,
     /// Sessions attached to each connection.
     owned: Mutex<HashMap<u64, HashSet<SessionId>>>,
-    last: Mutex<Option<Connection>>,
+    last_connection: Mutex<Option<Connection>>,
 }
 
 impl ScriptedMember {
-    fn own(&self, connection: &Connection, sessions: impl IntoIterator<Item = SessionId>) {
-        self.owned.lock().unwrap().entry(connection.number()).or_default().extend(sessions);
-        *self.last.lock().unwrap() = Some(connection.clone());
+    fn attach(&self, connection: &Connection, sessions: impl IntoIterator<Item = SessionId>) {
+        self.owned.lock().unwrap().entry(connection.id()).or_default().extend(sessions);
+        *self.last_connection.lock().unwrap() = Some(connection.clone());
     }
 
     fn owns(&self, connection: &Connection, session: SessionId) -> bool {
         self.owned
             .lock()
             .unwrap()
-            .get(&connection.number())
+            .get(&connection.id())
             .is_some_and(|owned| owned.contains(&session))
     }
 
     async fn run(&self, from: &Connection, request: &Request) -> OpResult {
         match request.op {
             Op::OpenSession { .. } => {
-                self.openings.fetch_add(1, SeqCst);
-                drop(self.opens.subscribe().wait_for(|opens| *opens).await);
-                self.own(from, [SESSION]);
+                self.open_requests.fetch_add(1, SeqCst);
+                drop(self.may_open.subscribe().wait_for(|may_open| *may_open).await);
+                self.attach(from, [SESSION]);
                 Ok(Outcome::Session { id: SESSION, remaining_ms: 1000 })
             }
             Op::Tick => Ok(Outcome::Ticked),
@@ -71,31 +71,27 @@ impl ScriptedMember {
         }
     }
 
-    async fn answer(&self, from: Connection, ask: ClientRequest) -> Result<ClientResponse> {
-        let (mut told, mut view) = (Vec::new(), None);
-        match ask {
+    async fn respond(&self, from: Connection, message: ClientRequest) -> Result<ClientResponse> {
+        let (mut results, mut query_result) = (Vec::new(), None);
+        match message {
             ClientRequest::Run { ops, .. } => {
                 for request in &ops {
-                    told.push(self.run(&from, request).await);
+                    results.push(self.run(&from, request).await);
                 }
             }
             ClientRequest::Attach { sessions } => {
-                self.attached.fetch_add(1, SeqCst);
-                if self.breaks.load(SeqCst) {
+                self.attach_requests.fetch_add(1, SeqCst);
+                if self.closes_on_attach.load(SeqCst) {
                     from.close(Status::Unavailable.into());
                 }
-                self.own(&from, sessions.into_iter().map(|(session, _)| session));
+                self.attach(&from, sessions.into_iter().map(|(session, _)| session));
             }
             ClientRequest::Query(ClientQuery::Members) => {
-                view = Some(ClientQueryResult::Members(1, Vec::new()))
+                query_result = Some(ClientQueryResult::Members(1, Vec::new()))
             }
             _ => {}
         }
-        Ok(ClientResponse {
-            leader: self.leader.lock().unwrap().clone(),
-            results: told,
-            query_result: view,
-        })
+        Ok(ClientResponse { leader: self.leader.lock().unwrap().clone(), results, query_result })
     }
 }
 
@@ -103,35 +99,40 @@ struct ScriptedService(Arc<ScriptedMember>);
 
 impl ConnectionHandler for ScriptedService {
     fn handle(&self, from: Connection, request: net::IncomingRequest) -> ResponseFuture {
-        let (script, ask) = (self.0.clone(), decode_request(&request.body));
-        Box::pin(async move { encode_response(&script.answer(from, ask?).await?).map(Into::into) })
+        let (script, decoded) = (self.0.clone(), decode_request(&request.body));
+        Box::pin(
+            async move { encode_response(&script.respond(from, decoded?).await?).map(Into::into) },
+        )
     }
 }
 
 struct OpenAdmission;
 
 impl Admission for OpenAdmission {
-    fn admit(&self, _: &Hello) -> std::result::Result<(), ConnectionRefusal> {
+    fn admit(&self, _: &Hello) -> std::result::Result<(), ConnectionRejection> {
         Ok(())
     }
 }
 
 /// Starts a scripted member. The last element of the result is its listen address.
-async fn member(name: &str) -> (Net, Arc<ScriptedMember>, String) {
-    member_of(name, FeatureLevel::OWN).await
+async fn start_member(name: &str) -> (Net, Arc<ScriptedMember>, String) {
+    start_member_at_level(name, FeatureLevel::CURRENT).await
 }
 
-async fn member_of(name: &str, level: FeatureLevel) -> (Net, Arc<ScriptedMember>, String) {
+async fn start_member_at_level(
+    name: &str,
+    level: FeatureLevel,
+) -> (Net, Arc<ScriptedMember>, String) {
     let script = Arc::new(ScriptedMember::default());
     let hello = Hello {
         protocol: level.0,
         protocol_min: net::PROTOCOL_MIN,
         cluster: "c".into(),
-        lineage: 0,
+        incarnation: 0,
         party: Party::Node(name.into()),
         role: PartyRole::Member,
         disk_id: 1,
-        instance: 1,
+        instance_id: 1,
         class: ConnectionClass::Client,
         to: None,
         address: String::new(),
@@ -146,14 +147,14 @@ async fn member_of(name: &str, level: FeatureLevel) -> (Net, Arc<ScriptedMember>
         rng: Box::new(SystemRng::new().unwrap()),
     });
     let net = net.unwrap();
-    let address = net.listen("127.0.0.1:0", AllowedParties::Everybody).await.unwrap();
+    let address = net.listen("127.0.0.1:0", AllowedParties::All).await.unwrap();
     (net, script, address)
 }
 
 #[derive(Default)]
 struct ClientProcess {
     sessions: Mutex<Vec<(SessionId, u128)>>,
-    heard: AtomicU32,
+    events_received: AtomicU32,
 }
 
 struct ScriptedListener(Arc<ClientProcess>);
@@ -162,8 +163,8 @@ impl SessionListener for ScriptedListener {
     fn sessions(&self) -> Vec<(SessionId, u128)> {
         self.0.sessions.lock().unwrap().clone()
     }
-    fn news(&self, news: Vec<SessionEvent>) {
-        self.0.heard.fetch_add(news.len() as u32, SeqCst);
+    fn events(&self, events: Vec<SessionEvent>) {
+        self.0.events_received.fetch_add(events.len() as u32, SeqCst);
     }
     fn reconnected(&self) {}
 }
@@ -175,7 +176,7 @@ fn link(address: &str) -> (&'static ClusterLink, Arc<ClientProcess>) {
     let options = ClusterLinkOptions {
         cluster: "c".into(),
         name: "client".into(),
-        boot: 1,
+        instance_id: 1,
         addresses: vec![address.to_owned()],
         transport: Arc::new(Tcp::default()),
         security: TransportSecurity::Loopback,
@@ -198,37 +199,37 @@ fn submit(
     session: SessionId,
     op: Op,
 ) -> mpsc::Receiver<Result<Outcome>> {
-    let ((tell, told), process) = (mpsc::channel(), process.clone());
-    let done = move |_, answer: Result<Outcome>| {
-        if let Ok(Outcome::Session { id, .. }) = answer {
+    let ((sender, receiver), process) = (mpsc::channel(), process.clone());
+    let done = move |_, result: Result<Outcome>| {
+        if let Ok(Outcome::Session { id, .. }) = result {
             process.sessions.lock().unwrap().push((id, 1));
         }
-        drop(tell.send(answer));
+        drop(sender.send(result));
     };
     link.submit(Request { session, seq: 0, op }, Box::new(done));
-    told
+    receiver
 }
 
 #[test]
-fn a_session_that_was_opened_over_the_last_connection_goes_on_over_the_next() {
+fn session_opened_on_previous_connection_is_reattached() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let ((_a, first, address), (_b, second, next)) =
-        runtime.block_on(async { (member("a").await, member("b").await) });
+        runtime.block_on(async { (start_member("a").await, start_member("b").await) });
     let (link, process) = link(&address);
     let opened = submit(
         link,
         &process,
         SessionId(0),
-        Op::OpenSession { nonce: 1, name: "s".into(), ttl_ms: 1000 },
+        Op::OpenSession { secret: 1, name: "s".into(), ttl_ms: 1000 },
     );
-    wait_until("the OpenSession request arrives", || first.openings.load(SeqCst) > 0);
+    wait_until("the OpenSession request arrives", || first.open_requests.load(SeqCst) > 0);
     *first.leader.lock().unwrap() = Some(next);
     wait_until("the client attaches to the second member", || {
         submit(link, &process, SessionId(0), Op::Tick).recv_timeout(*LIMIT).unwrap().unwrap();
-        second.attached.load(SeqCst) > 0
+        second.attach_requests.load(SeqCst) > 0
     });
-    first.opens.send_replace(true);
+    first.may_open.send_replace(true);
     let Outcome::Session { id, .. } = opened.recv_timeout(*LIMIT).unwrap().unwrap() else {
         panic!("no session")
     };
@@ -238,63 +239,63 @@ fn a_session_that_was_opened_over_the_last_connection_goes_on_over_the_next() {
 }
 
 #[test]
-fn a_member_that_may_not_answer_is_left() {
+fn link_fails_over_from_suspected_member() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let ((_a, first, address), (_b, second, next)) =
-        runtime.block_on(async { (member("a").await, member("b").await) });
+        runtime.block_on(async { (start_member("a").await, start_member("b").await) });
     let (link, process) = link(&address);
     *first.leader.lock().unwrap() = Some(next);
     wait_until("the leader is used", || {
         submit(link, &process, SessionId(0), Op::Tick).recv_timeout(*LIMIT).unwrap().unwrap();
-        second.attached.load(SeqCst) > 0
+        second.attach_requests.load(SeqCst) > 0
     });
     wait_until("the connection", || link.member().as_deref() == Some("b"));
     *first.leader.lock().unwrap() = None;
-    link.leave_member("a");
+    link.fail_over_from("a");
     assert_eq!(link.member().as_deref(), Some("b"), "the current member is not the suspected one");
-    link.leave_member("b");
+    link.fail_over_from("b");
     wait_until("the other member is used", || link.member().as_deref() == Some("a"));
     link.close();
 }
 
 #[test]
-fn an_operation_that_the_member_cannot_read_is_not_sent() {
+fn operation_unsupported_by_member_is_not_sent() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let (_a, _, address) = runtime.block_on(member_of("a", FeatureLevel::FIRST));
+    let (_a, _, address) = runtime.block_on(start_member_at_level("a", FeatureLevel::FIRST));
     let (link, process) = link(&address);
     let key = Key::new(b"k").unwrap();
-    let newer = Op::Annotate { key, token: Token(1), metadata: LATEST.to_vec() };
-    let refused = submit(link, &process, SessionId(0), newer);
-    let readable = submit(link, &process, SessionId(0), Op::Tick);
-    let refused = refused.recv_timeout(*LIMIT).unwrap().unwrap_err();
-    assert_eq!(refused.status(), Status::Unsupported, "{refused}");
-    assert!(refused.message().ends_with("upgrade a first"), "{refused}");
-    assert_eq!(readable.recv_timeout(*LIMIT).unwrap().unwrap(), Outcome::Ticked);
+    let newer = Op::Annotate { key, token: Token(1), metadata: LATEST_LEVEL_MARKER.to_vec() };
+    let rejected = submit(link, &process, SessionId(0), newer);
+    let supported = submit(link, &process, SessionId(0), Op::Tick);
+    let rejected = rejected.recv_timeout(*LIMIT).unwrap().unwrap_err();
+    assert_eq!(rejected.status(), Status::Unsupported, "{rejected}");
+    assert!(rejected.message().ends_with("upgrade a first"), "{rejected}");
+    assert_eq!(supported.recv_timeout(*LIMIT).unwrap().unwrap(), Outcome::Ticked);
     link.close();
 }
 
 #[test]
-fn a_member_that_breaks_off_leaves_the_link_with_the_one_before() {
+fn failed_attach_falls_back_to_previous_member() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let ((_a, first, address), (_b, second, next)) =
-        runtime.block_on(async { (member("a").await, member("b").await) });
-    second.breaks.store(true, SeqCst);
+        runtime.block_on(async { (start_member("a").await, start_member("b").await) });
+    second.closes_on_attach.store(true, SeqCst);
     let (link, process) = link(&address);
     *first.leader.lock().unwrap() = Some(next);
     wait_until("the client attaches to the second member", || {
         submit(link, &process, SessionId(0), Op::Tick).recv_timeout(*LIMIT).unwrap().unwrap();
-        second.attached.load(SeqCst) > 0
+        second.attach_requests.load(SeqCst) > 0
     });
     *first.leader.lock().unwrap() = None;
-    let news = encode_events(&[SessionEvent::Granted(SESSION, 1, Token(1), 1000)]).unwrap();
+    let events = encode_events(&[SessionEvent::Granted(SESSION, 1, Token(1), 1000)]).unwrap();
     wait_until("events are received again", || {
         submit(link, &process, SessionId(0), Op::Tick).recv_timeout(*LIMIT).unwrap().unwrap();
-        let asked = first.last.lock().unwrap().clone().unwrap();
-        drop(asked.send_event(NEWS, &news));
-        process.heard.load(SeqCst) > 0
+        let connection = first.last_connection.lock().unwrap().clone().unwrap();
+        drop(connection.send_event(EVENTS, &events));
+        process.events_received.load(SeqCst) > 0
     });
     link.close();
 }

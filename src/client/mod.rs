@@ -18,11 +18,11 @@ pub use dispatch::SessionListener;
 pub use link::{ClusterLink, ClusterLinkOptions, ClusterLinkStatus};
 pub use survey::MemberReport;
 #[cfg(test)]
-pub(crate) use wire::is_message;
+pub(crate) use wire::round_trips;
 pub use wire::{
-    CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, Member, NEWS,
+    CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, Member,
     OPERATIONS_MAX, SessionEvent, decode_request, encode_events, encode_long_response,
-    encode_response, event_messages,
+    encode_response, event_batches,
 };
 #[cfg(any(test, tenure_fuzz))]
-pub(crate) use wire::{attach, failure, run, samples, survive, token};
+pub(crate) use wire::{encode_attach, encode_run, first_error, fuzz_decoders, samples, token};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::dispatch::{RequestDispatcher, name_of, now};
+use super::dispatch::{RequestDispatcher, now, peer_name};
 use super::wire::{ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, Member};
 use crate::base::{Error, Result, Status};
 use crate::ledger::{LedgerCounts, Query, QueryResult};
@@ -30,15 +30,15 @@ pub struct MemberReport {
 }
 
 /// Queries a member for the Raft term and the member list.
-async fn members(
+async fn list(
     shared: &RequestDispatcher,
     connection: &Connection,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(u64, Vec<Member>)> {
-    match shared.ask(connection, &ClientRequest::Query(ClientQuery::Members), limit).await? {
-        ClientResponse {
-            query_result: Some(ClientQueryResult::Members(term, members)), ..
-        } => Ok((term, members)),
+    match shared.send(connection, &ClientRequest::Query(ClientQuery::Members), timeout).await? {
+        ClientResponse { query_result: Some(ClientQueryResult::Members(term, list)), .. } => {
+            Ok((term, list))
+        }
         _ => Err(Error::new(Status::Internal, "the member's response has no member list")),
     }
 }
@@ -47,10 +47,10 @@ async fn call(
     shared: &RequestDispatcher,
     connection: &Connection,
     payload: Vec<u8>,
-    limit: Duration,
+    timeout: Duration,
 ) -> Option<Vec<u8>> {
     let request = ClientRequest::Query(ClientQuery::Call(payload));
-    match shared.ask(connection, &request, limit).await.ok()?.query_result {
+    match shared.send(connection, &request, timeout).await.ok()?.query_result {
         Some(ClientQueryResult::Call(response)) => Some(response),
         _ => None,
     }
@@ -58,22 +58,22 @@ async fn call(
 
 /// Surveys one member. Each query has its own timeout, taken from the remaining time, so a member
 /// without a quorum is still reported as reachable.
-async fn see(
+async fn survey_member(
     shared: Arc<RequestDispatcher>,
     peer: Peer,
     payload: Vec<u8>,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<MemberReport> {
-    let deadline = now() + limit;
-    let left = || deadline.saturating_duration_since(now()).max(Duration::from_millis(1));
-    let connection = peer.connection(ConnectionClass::Client, limit).await?;
+    let deadline = now() + timeout;
+    let remaining = || deadline.saturating_duration_since(now()).max(Duration::from_millis(1));
+    let connection = peer.connection(ConnectionClass::Client, timeout).await?;
     let start = now();
-    let mut seen = members(&shared, &connection, left()).await?;
+    let mut membership = list(&shared, &connection, remaining()).await?;
     let round_trip = start.elapsed();
     // Make the call first: without a quorum, the counts query uses up all the remaining time.
-    let report = call(&shared, &connection, payload, left() / 2).await;
+    let report = call(&shared, &connection, payload, remaining() / 2).await;
     let counts = match shared
-        .ask(&connection, &ClientRequest::Query(ClientQuery::Ledger(Query::Counts)), left())
+        .send(&connection, &ClientRequest::Query(ClientQuery::Ledger(Query::Counts)), remaining())
         .await
     {
         Ok(ClientResponse {
@@ -85,42 +85,44 @@ async fn see(
     };
     // A leader may have been elected since the first response.
     if counts.is_ok()
-        && !seen.1.iter().any(|member| member.leader)
-        && let Ok(latest) = members(&shared, &connection, left()).await
+        && !membership.1.iter().any(|member| member.leader)
+        && let Ok(latest) = list(&shared, &connection, remaining()).await
     {
-        seen = latest;
+        membership = latest;
     }
-    let (name, (term, members)) = (name_of(&connection), seen);
+    let (name, (term, members)) = (peer_name(&connection), membership);
     Ok(MemberReport { name, term, members, counts, round_trip, report })
 }
 
 impl RequestDispatcher {
     /// Surveys every known address, and any address discovered in the responses, with a timeout of
-    /// `limit` each. Returns the reports by address.
+    /// `timeout` each. Returns the reports by address.
     pub async fn survey(
         self: Arc<RequestDispatcher>,
         payload: Vec<u8>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Vec<(String, Result<MemberReport>)> {
         let Some(net) = self.net.get() else { return Vec::new() };
-        let (mut asked, mut under_way, mut told) = (HashSet::new(), JoinSet::new(), Vec::new());
+        let (mut queried, mut in_flight, mut reports) =
+            (HashSet::new(), JoinSet::new(), Vec::new());
         loop {
             let addresses = self.targets().addresses();
             for address in addresses {
-                if asked.insert(address.clone()) {
+                if queried.insert(address.clone()) {
                     let peer = self.targets().peer(net, &address);
-                    let seen = see(self.clone(), peer, payload.clone(), limit);
-                    under_way.spawn(async move { (address, seen.await) });
+                    let report = survey_member(self.clone(), peer, payload.clone(), timeout);
+                    in_flight.spawn(async move { (address, report.await) });
                 }
             }
-            match under_way.join_next().await {
-                None => return told,
+            match in_flight.join_next().await {
+                None => return reports,
                 Some(Err(_)) => {}
-                Some(Ok((address, seen))) => {
-                    if let Ok(sight) = &seen {
-                        self.targets().learn(sight.members.iter().map(|m| m.address.clone()));
+                Some(Ok((address, report))) => {
+                    if let Ok(member_report) = &report {
+                        self.targets()
+                            .add_all(member_report.members.iter().map(|m| m.address.clone()));
                     }
-                    told.push((address, seen));
+                    reports.push((address, report));
                 }
             }
         }

@@ -35,7 +35,7 @@ pub(super) struct MemberTargets {
 impl MemberTargets {
     pub fn new(addresses: Vec<String>) -> MemberTargets {
         let mut targets = MemberTargets { all: Vec::new(), current: 0, last_id: 0 };
-        targets.learn(addresses.into_iter());
+        targets.add_all(addresses.into_iter());
         targets.all.iter_mut().for_each(|target| target.is_configured = true);
         targets
     }
@@ -61,30 +61,30 @@ impl MemberTargets {
 
     /// Returns the peer for `address`, adding the address if it is new.
     pub fn peer(&mut self, net: &Net, address: &str) -> Peer {
-        let at = self.add(address.to_owned());
-        self.all[at].peer(net)
+        let index = self.add(address.to_owned());
+        self.all[index].peer(net)
     }
 
     /// Fails over to the next address if `target` is still current. Concurrent failures of one
     /// target therefore advance only once.
-    pub fn leave(&mut self, target: TargetId) {
+    pub fn fail_over(&mut self, target: TargetId) {
         if self.current_id() == target {
             self.current = (self.current + 1) % self.all.len();
         }
     }
 
     /// Fails over to the next address if `connection` belongs to the current target.
-    pub fn leave_connection(&mut self, net: &Net, connection: &Connection) {
+    pub fn fail_over_from_connection(&mut self, net: &Net, connection: &Connection) {
         let (target, peer) = self.current(net);
         if let LinkState::Up(current) = peer.state(ConnectionClass::Client)
-            && current.number() == connection.number()
+            && current.id() == connection.id()
         {
-            self.leave(target);
+            self.fail_over(target);
         }
     }
 
     /// Adds addresses, up to the limit.
-    pub fn learn(&mut self, addresses: impl Iterator<Item = String>) {
+    pub fn add_all(&mut self, addresses: impl Iterator<Item = String>) {
         for address in addresses {
             if self.all.len() < TARGETS_MAX && !address.is_empty() {
                 self.add(address);
@@ -98,7 +98,7 @@ impl MemberTargets {
         let in_use = self.current_id();
         self.all.retain(|t| t.is_configured || t.id == in_use || addresses.contains(&t.address));
         self.current = self.all.iter().position(|t| t.id == in_use).unwrap_or(0);
-        self.learn(addresses.into_iter());
+        self.add_all(addresses.into_iter());
     }
 
     /// Switches to `address` if it is connected. Otherwise starts connecting to it.
@@ -109,11 +109,11 @@ impl MemberTargets {
         {
             return;
         }
-        let at = self.add(address);
-        if let LinkState::Up(connection) = self.all[at].peer(net).state(ConnectionClass::Client)
+        let index = self.add(address);
+        if let LinkState::Up(connection) = self.all[index].peer(net).state(ConnectionClass::Client)
             && connection.is_open()
         {
-            self.current = at;
+            self.current = index;
         }
     }
 

@@ -4,23 +4,23 @@ use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::{Error, Key, Result, SessionId, Status, Token};
 use crate::ledger::{
     Event, HolderChange, KeyPattern, LockView, OpResult, Query, QueryResult, Request,
-    TerminationReason, WaitEnd,
+    TerminationReason, WaitAbortReason,
 };
 use crate::net::{AdminCommand, Method};
 
 /// RPC method that takes a [`ClientRequest`] and returns a [`ClientResponse`].
 pub const CALL: Method = Method(16);
 /// Method for events that a member pushes to a client. The payload is a list of [`SessionEvent`]s.
-pub const NEWS: Method = Method(17);
+pub const EVENTS: Method = Method(17);
 
 /// Maximum number of operations in a [`ClientRequest::Run`].
 pub const OPERATIONS_MAX: usize = 1024;
 
 /// Maximum message size in either direction, in bytes. Only the response to a
 /// [`ClientRequest::LongQuery`] may be larger.
-const CAP: usize = 1 << 20;
+const MESSAGE_MAX: usize = 1 << 20;
 /// Maximum size of the response to a [`ClientRequest::LongQuery`], in bytes.
-pub const LONG_ANSWER_MAX: usize = 16 << 20;
+pub const LONG_RESPONSE_MAX: usize = 16 << 20;
 /// Approximate size at which a batch of events is split into another message, in bytes.
 const EVENTS_BYTES: usize = 256 << 10;
 
@@ -118,7 +118,7 @@ pub enum SessionEvent {
     /// See [`Event::Granted`].
     Granted(SessionId, u64, Token, u64),
     /// See [`Event::WaitEnded`].
-    WaitEnded(SessionId, u64, WaitEnd),
+    WaitEnded(SessionId, u64, WaitAbortReason),
     /// See [`Event::Lost`].
     Lost(SessionId, Key, Token, TerminationReason),
     /// See [`Event::SessionEnded`].
@@ -128,41 +128,43 @@ pub enum SessionEvent {
     RevokeRequested(SessionId, Key, Token, String, String, Option<u64>),
     /// One chunk of a watch's initial state. The flag is `true` for the last chunk. The revisions
     /// in these entries are not meaningful.
-    WatchBegins(KeyPattern, Vec<HolderChange>, bool),
+    WatchInitialState(KeyPattern, Vec<HolderChange>, bool),
     /// Changes to the watched keys after the initial state.
-    WatchTells(KeyPattern, Vec<HolderChange>),
+    WatchChanges(KeyPattern, Vec<HolderChange>),
 }
 
 impl SessionEvent {
     /// Converts a ledger event, and returns it with its target session. Returns `None` for events
     /// that are not forwarded to client sessions.
-    pub fn of(event: &Event) -> Option<(SessionId, SessionEvent)> {
+    pub fn from_event(event: &Event) -> Option<(SessionId, SessionEvent)> {
         Some(match event {
             Event::Granted { session, req, token, remaining_ms } => {
                 (*session, SessionEvent::Granted(*session, *req, *token, *remaining_ms))
             }
-            Event::WaitEnded { session, req, why } => {
-                (*session, SessionEvent::WaitEnded(*session, *req, *why))
+            Event::WaitEnded { session, req, reason } => {
+                (*session, SessionEvent::WaitEnded(*session, *req, *reason))
             }
-            Event::Lost { session, key, token, why } => {
-                (*session, SessionEvent::Lost(*session, key.clone(), *token, *why))
+            Event::Lost { session, key, token, reason } => {
+                (*session, SessionEvent::Lost(*session, key.clone(), *token, *reason))
             }
-            Event::SessionEnded { session, why } => {
-                (*session, SessionEvent::SessionEnded(*session, *why))
+            Event::SessionEnded { session, reason } => {
+                (*session, SessionEvent::SessionEnded(*session, *reason))
             }
-            Event::RevokeRequested { session, key, token, by, why, force_after_ms } => (
+            Event::RevokeRequested { session, key, token, by, reason, force_after_ms } => (
                 *session,
                 SessionEvent::RevokeRequested(
                     *session,
                     key.clone(),
                     *token,
                     by.clone(),
-                    why.clone(),
+                    reason.clone(),
                     *force_after_ms,
                 ),
             ),
             // Clients learn about switchover commands through a watch.
-            Event::Changed(_) | Event::Wake { .. } | Event::OfficeOrdered { .. } => return None,
+            Event::Changed(_) | Event::Wake { .. } | Event::SwitchoverRequested { .. } => {
+                return None;
+            }
         })
     }
 
@@ -172,15 +174,17 @@ impl SessionEvent {
             SessionEvent::Granted(session, req, token, remaining_ms) => {
                 Event::Granted { session, req, token, remaining_ms }
             }
-            SessionEvent::WaitEnded(session, req, why) => Event::WaitEnded { session, req, why },
-            SessionEvent::Lost(session, key, token, why) => {
-                Event::Lost { session, key, token, why }
+            SessionEvent::WaitEnded(session, req, reason) => {
+                Event::WaitEnded { session, req, reason }
             }
-            SessionEvent::SessionEnded(session, why) => Event::SessionEnded { session, why },
-            SessionEvent::RevokeRequested(session, key, token, by, why, force_after_ms) => {
-                Event::RevokeRequested { session, key, token, by, why, force_after_ms }
+            SessionEvent::Lost(session, key, token, reason) => {
+                Event::Lost { session, key, token, reason }
             }
-            SessionEvent::WatchBegins(..) | SessionEvent::WatchTells(..) => return None,
+            SessionEvent::SessionEnded(session, reason) => Event::SessionEnded { session, reason },
+            SessionEvent::RevokeRequested(session, key, token, by, reason, force_after_ms) => {
+                Event::RevokeRequested { session, key, token, by, reason, force_after_ms }
+            }
+            SessionEvent::WatchInitialState(..) | SessionEvent::WatchChanges(..) => return None,
         })
     }
 }
@@ -189,8 +193,8 @@ impl SessionEvent {
 ///
 /// # Errors
 /// [`Status::Limit`] if the request is too large.
-pub(super) fn encode_request(ask: &ClientRequest) -> Result<Vec<u8>> {
-    codec::encode(EnvelopeKind::Client, ask)
+pub(super) fn encode_request(request: &ClientRequest) -> Result<Vec<u8>> {
+    codec::encode(EnvelopeKind::Client, request)
 }
 
 /// Decodes a request.
@@ -198,32 +202,32 @@ pub(super) fn encode_request(ask: &ClientRequest) -> Result<Vec<u8>> {
 /// # Errors
 /// [`Status::DataCorrupt`] if `bytes` is not a valid request.
 pub fn decode_request(bytes: &[u8]) -> Result<ClientRequest> {
-    codec::decode(EnvelopeKind::Client, bytes, CAP)
+    codec::decode(EnvelopeKind::Client, bytes, MESSAGE_MAX)
 }
 
 /// Encodes a response.
 ///
 /// # Errors
 /// [`Status::Limit`] if the response is too large.
-pub fn encode_response(answer: &ClientResponse) -> Result<Vec<u8>> {
-    encode_within(answer, CAP)
+pub fn encode_response(response: &ClientResponse) -> Result<Vec<u8>> {
+    encode_within(response, MESSAGE_MAX)
 }
 
 /// Encodes the response to a [`ClientRequest::LongQuery`].
 ///
 /// # Errors
 /// [`Status::Limit`] if the response is too large.
-pub fn encode_long_response(answer: &ClientResponse) -> Result<Vec<u8>> {
-    encode_within(answer, LONG_ANSWER_MAX)
+pub fn encode_long_response(response: &ClientResponse) -> Result<Vec<u8>> {
+    encode_within(response, LONG_RESPONSE_MAX)
 }
 
-fn encode_within(answer: &ClientResponse, max: usize) -> Result<Vec<u8>> {
-    let bytes = codec::encode(EnvelopeKind::Client, answer)?;
+fn encode_within(response: &ClientResponse, max: usize) -> Result<Vec<u8>> {
+    let bytes = codec::encode(EnvelopeKind::Client, response)?;
     if bytes.len() <= max {
         return Ok(bytes);
     }
     let length = bytes.len();
-    let text = match answer.query_result.as_ref().and_then(only_lock) {
+    let text = match response.query_result.as_ref().and_then(single_lock) {
         Some(lock) => format!(
             "cannot return lock {}: with {} holders and {} waiters, the response is {length} \
              bytes (limit {max})",
@@ -231,14 +235,16 @@ fn encode_within(answer: &ClientResponse, max: usize) -> Result<Vec<u8>> {
             lock.holders.len(),
             lock.waiters.len()
         ),
-        None => format!("cannot send the response: it is {length} bytes (limit {max}); \
-             request fewer entries"),
+        None => format!(
+            "cannot send the response: it is {length} bytes (limit {max}); \
+             request fewer entries"
+        ),
     };
     Err(Error::new(Status::Limit, text))
 }
 
 /// Returns the lock in `result`, if the result consists of exactly one lock.
-fn only_lock(result: &ClientQueryResult) -> Option<&LockView> {
+fn single_lock(result: &ClientQueryResult) -> Option<&LockView> {
     match result {
         ClientQueryResult::Local(lock, ..)
         | ClientQueryResult::Ledger(QueryResult::Lock(lock))
@@ -256,16 +262,16 @@ fn only_lock(result: &ClientQueryResult) -> Option<&LockView> {
 /// # Errors
 /// [`Status::DataCorrupt`] if `bytes` is not a valid response.
 pub(super) fn decode_response(bytes: &[u8]) -> Result<ClientResponse> {
-    if bytes.len() <= CAP {
-        return codec::decode(EnvelopeKind::Client, bytes, CAP);
+    if bytes.len() <= MESSAGE_MAX {
+        return codec::decode(EnvelopeKind::Client, bytes, MESSAGE_MAX);
     }
-    codec::decode_large(EnvelopeKind::Client, bytes, LONG_ANSWER_MAX)
+    codec::decode_large(EnvelopeKind::Client, bytes, LONG_RESPONSE_MAX)
 }
 
 /// Splits events into batches that each fit in one frame.
-pub fn event_messages(news: &[SessionEvent]) -> impl Iterator<Item = &[SessionEvent]> {
+pub fn event_batches(events: &[SessionEvent]) -> impl Iterator<Item = &[SessionEvent]> {
     let mut bytes = 0;
-    news.chunk_by(move |_, next| {
+    events.chunk_by(move |_, next| {
         bytes += codec::length(next);
         let fits = bytes <= EVENTS_BYTES;
         if !fits {
@@ -279,8 +285,8 @@ pub fn event_messages(news: &[SessionEvent]) -> impl Iterator<Item = &[SessionEv
 ///
 /// # Errors
 /// [`Status::Limit`] if the batch is too large.
-pub fn encode_events(news: &[SessionEvent]) -> Result<Vec<u8>> {
-    codec::encode(EnvelopeKind::Client, &news.to_vec())
+pub fn encode_events(events: &[SessionEvent]) -> Result<Vec<u8>> {
+    codec::encode(EnvelopeKind::Client, &events.to_vec())
 }
 
 /// Decodes a batch of events.
@@ -288,20 +294,20 @@ pub fn encode_events(news: &[SessionEvent]) -> Result<Vec<u8>> {
 /// # Errors
 /// [`Status::DataCorrupt`] if `bytes` is not a valid batch.
 pub fn decode_events(bytes: &[u8]) -> Result<Vec<SessionEvent>> {
-    codec::decode(EnvelopeKind::Client, bytes, CAP)
+    codec::decode(EnvelopeKind::Client, bytes, MESSAGE_MAX)
 }
 
 /// Encodes a request to execute one operation.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
-pub(crate) fn run(request: Request) -> Vec<u8> {
+pub(crate) fn encode_run(request: Request) -> Vec<u8> {
     encode_request(&ClientRequest::Run { ops: vec![request], timeout_ms: 5_000 }).unwrap()
 }
 
 /// Encodes a request to attach a session.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
-pub(crate) fn attach(session: SessionId, secret: u128) -> Vec<u8> {
+pub(crate) fn encode_attach(session: SessionId, secret: u128) -> Vec<u8> {
     encode_request(&ClientRequest::Attach { sessions: vec![(session, secret)] }).unwrap()
 }
 
@@ -320,8 +326,8 @@ pub(crate) fn token(node: String) -> Vec<u8> {
 /// Returns the error of the first operation in a response, if that operation failed.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
-pub(crate) fn failure(answer: &[u8]) -> Option<Error> {
-    match decode_response(answer).unwrap().results.into_iter().next() {
+pub(crate) fn first_error(response: &[u8]) -> Option<Error> {
+    match decode_response(response).unwrap().results.into_iter().next() {
         Some(Err(error)) => Some(error.into()),
         _ => None,
     }
@@ -329,19 +335,19 @@ pub(crate) fn failure(answer: &[u8]) -> Option<Error> {
 
 /// Fuzzing entry point: feeds `bytes` to every decoder, none of which may panic.
 #[cfg(any(test, tenure_fuzz))]
-pub(crate) fn survive(bytes: &[u8]) {
+pub(crate) fn fuzz_decoders(bytes: &[u8]) {
     let _ = (decode_request(bytes), decode_response(bytes), decode_events(bytes));
 }
 
 /// Returns whether `bytes` decodes as a message and re-encodes to the same bytes.
 #[cfg(test)]
-pub(crate) fn is_message(bytes: &[u8]) -> bool {
-    let again = [
-        decode_request(bytes).and_then(|ask| encode_request(&ask)),
-        decode_response(bytes).and_then(|answer| encode_response(&answer)),
+pub(crate) fn round_trips(bytes: &[u8]) -> bool {
+    let reencoded = [
+        decode_request(bytes).and_then(|request| encode_request(&request)),
+        decode_response(bytes).and_then(|response| encode_response(&response)),
         decode_events(bytes).and_then(|events| encode_events(&events)),
     ];
-    again.iter().any(|again| again.as_deref().is_ok_and(|again| again == bytes))
+    reencoded.iter().any(|reencoded| reencoded.as_deref().is_ok_and(|reencoded| reencoded == bytes))
 }
 
 /// Returns sample encodings of valid messages.
@@ -351,22 +357,22 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
     use crate::ledger::Outcome;
     let ops = vec![Request { session: SessionId(3), seq: 7, op: crate::ledger::Op::RenewSession }];
     let failed = Err((&Error::new(Status::Unavailable, "no leader")).into());
-    let answer = ClientResponse {
+    let response = ClientResponse {
         leader: Some("h:1".into()),
         results: vec![Ok(Outcome::Ticked), failed],
         query_result: None,
     };
-    let news = [
+    let events = [
         SessionEvent::Granted(SessionId(1), 2, Token(3), 4),
         SessionEvent::SessionEnded(SessionId(1), TerminationReason::Closed),
     ];
-    let asks = [
+    let requests = [
         ClientRequest::Run { ops, timeout_ms: 500 },
         ClientRequest::Watch(KeyPattern::Prefix(b"p".to_vec())),
         ClientRequest::Admin(AdminCommand::RemoveMember("n".into())),
     ];
-    let asked = asks.iter().map(|ask| encode_request(ask).unwrap());
-    asked.chain([encode_response(&answer).unwrap(), encode_events(&news).unwrap()]).collect()
+    let encoded = requests.iter().map(|request| encode_request(request).unwrap());
+    encoded.chain([encode_response(&response).unwrap(), encode_events(&events).unwrap()]).collect()
 }
 
 #[cfg(test)]
@@ -377,27 +383,27 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn messages_come_back_as_they_were() {
+    fn messages_round_trip() {
         let ops =
             vec![Request { session: SessionId(3), seq: 7, op: crate::ledger::Op::RenewSession }];
-        let ask = ClientRequest::Run { ops, timeout_ms: 500 };
-        assert_eq!(decode_request(&encode_request(&ask).unwrap()).unwrap(), ask);
+        let request = ClientRequest::Run { ops, timeout_ms: 500 };
+        assert_eq!(decode_request(&encode_request(&request).unwrap()).unwrap(), request);
         let failed = Err((&Error::new(Status::Unavailable, "no leader")).into());
-        let answer = ClientResponse {
+        let response = ClientResponse {
             leader: Some("h:1".into()),
             results: vec![Ok(Outcome::Ticked), failed],
             query_result: None,
         };
-        assert_eq!(decode_response(&encode_response(&answer).unwrap()).unwrap(), answer);
-        let news = vec![
+        assert_eq!(decode_response(&encode_response(&response).unwrap()).unwrap(), response);
+        let events = vec![
             SessionEvent::Granted(SessionId(1), 2, Token(3), 4),
             SessionEvent::SessionEnded(SessionId(1), TerminationReason::Closed),
         ];
-        assert_eq!(decode_events(&encode_events(&news).unwrap()).unwrap(), news);
+        assert_eq!(decode_events(&encode_events(&events).unwrap()).unwrap(), events);
     }
 
     #[test]
-    fn a_lock_that_no_answer_holds_is_named() {
+    fn oversized_response_error_names_the_lock() {
         let waiter = |req| WaiterView {
             session: SessionId(1),
             name: "w".into(),
@@ -412,48 +418,55 @@ mod tests {
             waiters: (0..waiters).map(waiter).collect(),
             delay_ms: 0,
         };
-        let answer = |locks| ClientResponse {
+        let response = |locks| ClientResponse {
             leader: None,
             results: Vec::new(),
             query_result: Some(ClientQueryResult::Ledger(QueryResult::Locks(locks))),
         };
-        let long = answer(vec![lock(2_000)]);
+        let long = response(vec![lock(2_000)]);
         assert_eq!(encode_response(&long).unwrap_err().status(), Status::Limit);
         assert_eq!(decode_response(&encode_long_response(&long).unwrap()).unwrap(), long);
-        let error = encode_long_response(&answer(vec![lock(20_000)])).unwrap_err();
+        let error = encode_long_response(&response(vec![lock(20_000)])).unwrap_err();
         assert_eq!(error.status(), Status::Limit);
-        assert!(error.message().starts_with("cannot return lock busy: with 0 holders and 20000 waiters"));
-        let error = encode_long_response(&answer(vec![lock(10_000); 2])).unwrap_err();
+        assert!(
+            error
+                .message()
+                .starts_with("cannot return lock busy: with 0 holders and 20000 waiters")
+        );
+        let error = encode_long_response(&response(vec![lock(10_000); 2])).unwrap_err();
         assert!(error.message().ends_with("request fewer entries"), "{error}");
     }
 
     #[test]
-    fn many_losses_are_told_in_messages_of_one_frame() {
+    fn event_batches_each_fit_in_one_frame() {
         let lost = |n: u64| {
             let key = Key::new(format!("{n:01024}").as_bytes()).unwrap();
             SessionEvent::Lost(SessionId(1), key, Token(n), TerminationReason::Forced)
         };
-        let news: Vec<SessionEvent> = (0..3_000).map(lost).collect();
-        let messages: Vec<&[SessionEvent]> = event_messages(&news).collect();
-        assert_eq!(messages.concat(), news);
-        assert!(messages.iter().all(|message| encode_events(message).unwrap().len() <= CAP));
+        let events: Vec<SessionEvent> = (0..3_000).map(lost).collect();
+        let messages: Vec<&[SessionEvent]> = event_batches(&events).collect();
+        assert_eq!(messages.concat(), events);
+        assert!(
+            messages.iter().all(|message| encode_events(message).unwrap().len() <= MESSAGE_MAX)
+        );
         assert!(messages.len() < 20, "{} messages", messages.len());
     }
 
     #[test]
-    fn an_event_is_the_news_that_it_makes() {
-        let event = Event::WaitEnded { session: SessionId(1), req: 2, why: WaitEnd::Timeout };
-        let (session, news) = SessionEvent::of(&event).unwrap();
-        assert_eq!((session, news.into_event()), (SessionId(1), Some(event)));
+    fn ledger_event_round_trips_through_session_event() {
+        let event =
+            Event::WaitEnded { session: SessionId(1), req: 2, reason: WaitAbortReason::Timeout };
+        let (session, converted) = SessionEvent::from_event(&event).unwrap();
+        assert_eq!((session, converted.into_event()), (SessionId(1), Some(event)));
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_survived(bytes: Vec<u8>) {
+        fn decoders_never_panic(bytes: Vec<u8>) {
             let mut sealed = Vec::new();
             codec::seal_into(EnvelopeKind::Client, &[&bytes], &mut sealed).unwrap();
-            survive(&bytes);
-            survive(&sealed);
+            fuzz_decoders(&bytes);
+            fuzz_decoders(&sealed);
         }
     }
 }

@@ -29,10 +29,10 @@ use super::encoding::StoredVote;
 use super::errors::unavailable;
 use super::options::ConsensusOptions;
 use super::relay;
-use super::roster::{KNOWN_MAX, NodeRefusal, RosterChange};
+use super::roster::{NODES_MAX, NodeRejection, RosterChange};
 use super::runtime::{now, spawn};
 use super::types::MemberIdentity;
-use super::wire::{self, MessageLane, PeerRequest, PeerResponse, SenderIdentity, number_of};
+use super::wire::{self, MessageLane, PeerRequest, PeerResponse, SenderIdentity, raft_id_of};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
@@ -41,110 +41,111 @@ use crate::base::{Error, Result, Status};
 /// indicates a faulty sender, which could exhaust the term space.
 const TERM_STEP_MAX: u64 = 1 << 24;
 /// How long a member's confirmation of an unknown node is cached.
-const VOUCHED_FOR: Duration = Duration::from_secs(60);
+const VOUCH_TTL: Duration = Duration::from_secs(60);
 /// Delay before a failed membership query for the same node is retried.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const VOUCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Timeout of one membership query.
 const VOUCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of unknown nodes tracked at once. Others are rejected until a slot is free.
-const STRANGERS_MAX: usize = 16;
+const UNKNOWN_NODES_MAX: usize = 16;
 
 impl MemberCore {
     /// Sends a request to a member, and verifies that the responder has that member's disk ID.
-    pub async fn ask(
+    pub async fn send_request(
         self: &Arc<MemberCore>,
         to: &MemberIdentity,
         lane: MessageLane,
-        ask: &PeerRequest,
+        request: &PeerRequest,
         records: &[Bytes],
         timeout: Duration,
     ) -> Result<PeerResponse> {
-        let (sender, answer) = self.ask_anybody(to, lane, ask, records, timeout).await?;
+        let (sender, response) =
+            self.send_request_unverified(to, lane, request, records, timeout).await?;
         // Disk ID 0 denotes a seed or an initial member whose disk ID is not known yet.
-        let expected = to.disk == 0 || sender.sighting.disk == to.disk;
+        let expected = to.disk_id == 0 || sender.instance.disk_id == to.disk_id;
         if !expected && !mutant!("any-voter-counts") {
-            return Err(NodeRefusal::OtherDisk.error(&sender.name));
+            return Err(NodeRejection::DiskMismatch.error(&sender.name));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Sends a request to the address of `to` without verifying the responder's disk ID. Returns
     /// the responder's identity and the response.
-    pub async fn ask_anybody(
+    pub async fn send_request_unverified(
         self: &Arc<MemberCore>,
         to: &MemberIdentity,
         lane: MessageLane,
-        ask: &PeerRequest,
+        request: &PeerRequest,
         records: &[Bytes],
         timeout: Duration,
     ) -> Result<(SenderIdentity, PeerResponse)> {
         // openraft keeps running briefly after the member stops, and must not campaign meanwhile.
         self.check_running()?;
-        let body = wire::encode_request(&self.me, ask, records)?;
-        let sent = now();
+        let body = wire::encode_request(&self.me, request, records)?;
+        let sent_at = now();
         let bytes = relay::call(self, to, lane, body, timeout).await?;
-        match ask {
-            _ if to.disk == 0 => {}
+        match request {
+            _ if to.disk_id == 0 => {}
             PeerRequest::Append { .. } if lane == MessageLane::Bulk => {
-                self.links.record_append(number_of(to.disk), sent.elapsed());
+                self.links.record_append(raft_id_of(to.disk_id), sent_at.elapsed());
             }
             // These responses do not wait for a disk sync, so they measure the network round trip.
             PeerRequest::Append { .. }
             | PeerRequest::Keepalive { .. }
             | PeerRequest::Vote { pre: true, .. } => {
-                self.links.record_round_trip(number_of(to.disk), sent.elapsed());
+                self.links.record_round_trip(raft_id_of(to.disk_id), sent_at.elapsed());
             }
             _ => {}
         }
-        let (sender, answer) = wire::decode_response(bytes)?;
-        if !self.is_noted(&sender) {
-            self.admit_opening(&sender, true)?;
+        let (sender, response) = wire::decode_response(bytes)?;
+        if !self.is_recorded(&sender) {
+            self.admit_instance(&sender, true)?;
         }
-        check_answer(self, &sender, &answer)?;
-        if let PeerResponse::Removed(failure) = answer {
+        check_response(self, &sender, &response)?;
+        if let PeerResponse::Removed(failure) = response {
             // One member's report suffices, because a removal is committed and irreversible.
             // Waiting for more is unsafe: after a forced recovery the remaining peers may all be
             // former members, which would keep running as a separate cluster.
             let error = Error::from(failure);
             self.shared.observer.removed(&error);
-            self.end(&error);
+            self.stop(&error);
             return Err(error);
         }
-        let PeerResponse::Failed(failure) = answer else {
-            self.refusals().remove(&sender.name);
-            return Ok((sender, answer));
+        let PeerResponse::Failed(failure) = response else {
+            self.rejections().remove(&sender.name);
+            return Ok((sender, response));
         };
         let error = Error::from(failure);
         if matches!(error.status(), Status::DataForeign | Status::DataLost | Status::DataLocked) {
-            self.refused_by(&sender, &error);
+            self.record_rejection(&sender, &error);
         }
         Err(error)
     }
 
     /// Records that a peer rejected this node. A single peer may have stale state, so this node
     /// stops only when the leader or a majority of the other members reject it.
-    pub fn refused_by(self: &Arc<MemberCore>, by: &SenderIdentity, why: &Error) {
-        let mut refusals = self.refusals();
-        refusals.insert(by.name.clone(), why.clone());
-        let refusing = refusals.len();
-        drop(refusals);
-        let leader = self.role() == RaftRole::Follower { leader: number_of(by.sighting.disk) };
-        if leader || refusing * 2 > self.others() {
-            self.end(why);
+    pub fn record_rejection(self: &Arc<MemberCore>, by: &SenderIdentity, reason: &Error) {
+        let mut rejections = self.rejections();
+        rejections.insert(by.name.clone(), reason.clone());
+        let rejecting = rejections.len();
+        drop(rejections);
+        let leader = self.role() == RaftRole::Follower { leader: raft_id_of(by.instance.disk_id) };
+        if leader || rejecting * 2 > self.peer_count() {
+            self.stop(reason);
         }
     }
 
     /// Returns the number of peers whose rejections count: the other voters or, while the
     /// membership is unknown, the other initial members or the seeds.
-    fn others(&self) -> usize {
+    fn peer_count(&self) -> usize {
         let members = self.raft().map_or(0, |raft| {
             let metrics = raft.server_metrics();
             let metrics = metrics.borrow_watched();
             metrics.membership_config.membership().voter_ids().count()
         });
-        match (members, self.options.founders.len()) {
+        match (members, self.options.initial_members.len()) {
             (0, 0) => self.options.seeds.len(),
-            (0, founders) => founders - 1,
+            (0, initial_members) => initial_members - 1,
             (members, _) => members - 1,
         }
     }
@@ -152,18 +153,18 @@ impl MemberCore {
     /// Checks the sender against the roster.
     ///
     /// # Errors
-    /// See [`NodeRefusal::error`].
+    /// See [`NodeRejection::error`].
     pub fn admit(self: &Arc<MemberCore>, sender: &SenderIdentity) -> Result<()> {
-        if self.is_noted(sender) {
+        if self.is_recorded(sender) {
             return Ok(());
         }
-        self.admit_opening(sender, self.is_member(&sender.name, sender.sighting.disk))
+        self.admit_instance(sender, self.is_member(&sender.name, sender.instance.disk_id))
     }
 
     /// Returns whether the roster already records this instance of the sender. This is the fast
     /// path for nearly all messages.
-    pub fn is_noted(&self, sender: &SenderIdentity) -> bool {
-        self.shared.live().state.roster.is_known(&sender.name, &sender.sighting)
+    pub fn is_recorded(&self, sender: &SenderIdentity) -> bool {
+        self.shared.live().state.roster.is_latest_instance(&sender.name, &sender.instance)
     }
 
     /// Slow path of [`MemberCore::admit`], for a node instance that is not the latest one in the
@@ -171,7 +172,7 @@ impl MemberCore {
     ///
     /// `remember` adds the instance to `admitted`. It is false for requests from non-members, so
     /// that they cannot grow that set.
-    fn admit_opening(
+    fn admit_instance(
         self: &Arc<MemberCore>,
         sender: &SenderIdentity,
         remember: bool,
@@ -181,64 +182,70 @@ impl MemberCore {
             RaftRole::Leader { term } => Some(term),
             _ => None,
         };
-        let opening = (number_of(sender.sighting.disk), sender.sighting.boot);
+        let instance_key = (raft_id_of(sender.instance.disk_id), sender.instance.instance_id);
         // No message counts before it passes this check. So on an instance's first message, the
         // match index covers only entries acknowledged before the restart. The sender's log must
         // have contained all of them at startup.
         let acknowledged = match term {
-            Some(term) if !self.admitted().contains(&opening) => {
-                self.acknowledged(term).get(&opening.0).copied().unwrap_or(0)
+            Some(term) if !self.admitted().contains(&instance_key) => {
+                self.acknowledged(term).get(&instance_key.0).copied().unwrap_or(0)
             }
             _ => 0,
         };
         let live = self.shared.live();
         let roster = &live.state.roster;
-        let checked = roster.check(&sender.name, &sender.sighting, acknowledged);
-        let (noted, full) =
-            (roster.has(&sender.name, &sender.sighting), roster.has_no_room_for(&sender.name));
+        let checked = roster.check(&sender.name, &sender.instance, acknowledged);
+        let (recorded, full) = (
+            roster.has_instance_or_later(&sender.name, &sender.instance),
+            roster.is_full_for(&sender.name),
+        );
         drop(live);
-        if let Err(refused) = checked {
+        if let Err(rejection) = checked {
             // The sender may have rejoined with a new disk while this member was offline, which
             // makes the local roster stale. Query the other members before rejecting it.
-            let replaced =
-                refused == NodeRefusal::OtherDisk && term.is_none() && is_vouched_for(self, sender);
+            let replaced = rejection == NodeRejection::DiskMismatch
+                && term.is_none()
+                && is_vouched_for(self, sender);
             if !replaced {
-                return Err(refused.error(&sender.name));
+                return Err(rejection.error(&sender.name));
             }
         }
-        let note = term.is_some() && !noted && self.is_member(&sender.name, sender.sighting.disk);
-        if note && full {
+        let should_record =
+            term.is_some() && !recorded && self.is_member(&sender.name, sender.instance.disk_id);
+        if should_record && full {
             return Err(Error::new(
                 Status::Limit,
                 format!(
-                    "cannot admit node {}: the limit of {KNOWN_MAX} known nodes is reached",
+                    "cannot admit node {}: the limit of {NODES_MAX} known nodes is reached",
                     sender.name
                 ),
             ));
         }
         if remember {
-            self.admitted().insert(opening);
+            self.admitted().insert(instance_key);
         }
-        if note {
-            note_sighting(self, sender);
+        if should_record {
+            record_instance(self, sender);
         }
         Ok(())
     }
 }
 
 /// Proposes a node instance for the roster, unless a proposal for it is already in flight.
-fn note_sighting(core: &Arc<MemberCore>, sender: &SenderIdentity) {
-    let key = (sender.name.clone(), sender.sighting.boot);
-    if !lock(&core.starts_being_written).insert(key.clone()) {
+fn record_instance(core: &Arc<MemberCore>, sender: &SenderIdentity) {
+    let key = (sender.name.clone(), sender.instance.instance_id);
+    if !lock(&core.pending_instances).insert(key.clone()) {
         return;
     }
-    let (core, note) =
-        (core.clone(), RosterChange::Seen { name: sender.name.clone(), sighting: sender.sighting });
+    let (core, change) = (
+        core.clone(),
+        RosterChange::Started { name: sender.name.clone(), instance: sender.instance },
+    );
     drop(spawn(async move {
-        if let Err(error) = core.write_roster_change(&note).await {
+        if let Err(error) = core.write_roster_change(&change).await {
             tracing::debug!(%error, "cannot record the node instance; will retry");
         }
-        lock(&core.starts_being_written).remove(&key);
+        lock(&core.pending_instances).remove(&key);
     }));
 }
 
@@ -250,29 +257,29 @@ fn note_sighting(core: &Arc<MemberCore>, sender: &SenderIdentity) {
 pub(super) fn check(
     core: &Arc<MemberCore>,
     sender: &SenderIdentity,
-    ask: &PeerRequest,
+    request: &PeerRequest,
 ) -> Result<()> {
-    let open = matches!(ask, PeerRequest::Probe | PeerRequest::Join { .. });
-    if !open
-        && !core.is_member(&sender.name, sender.sighting.disk)
-        && !mutant!("any-node-is-obeyed")
+    let is_public = matches!(request, PeerRequest::Probe | PeerRequest::Join { .. });
+    if !is_public
+        && !core.is_member(&sender.name, sender.instance.disk_id)
+        && !mutant!("non-member-accepted")
     {
-        match ask {
+        match request {
             PeerRequest::Append { .. }
             | PeerRequest::Keepalive { .. }
             | PeerRequest::Vote { .. }
-            | PeerRequest::TakeOver { .. } => check_stranger(core, sender)?,
+            | PeerRequest::TransferLeader { .. } => check_unknown_node(core, sender)?,
             PeerRequest::SnapshotBegin { .. }
             | PeerRequest::SnapshotPart { .. }
-            | PeerRequest::SnapshotEnd { .. } => check_stranger(core, sender)?,
-            _ => return Err(refuse(core, sender)),
+            | PeerRequest::SnapshotEnd { .. } => check_unknown_node(core, sender)?,
+            _ => return Err(reject_non_member(core, sender)),
         }
     }
-    match ask {
+    match request {
         PeerRequest::Append { ballot, .. } | PeerRequest::Vote { ballot, .. } => {
             check_term(core, sender, ballot)
         }
-        PeerRequest::TakeOver { ballot, .. } | PeerRequest::SnapshotEnd { ballot, .. } => {
+        PeerRequest::TransferLeader { ballot, .. } | PeerRequest::SnapshotEnd { ballot, .. } => {
             check_term(core, sender, ballot)
         }
         _ => Ok(()),
@@ -283,8 +290,12 @@ pub(super) fn check(
 ///
 /// # Errors
 /// [`Status::Refused`] if the term is too far ahead.
-fn check_answer(core: &MemberCore, sender: &SenderIdentity, answer: &PeerResponse) -> Result<()> {
-    match answer {
+fn check_response(
+    core: &MemberCore,
+    sender: &SenderIdentity,
+    response: &PeerResponse,
+) -> Result<()> {
+    match response {
         PeerResponse::HigherVote(ballot) | PeerResponse::Installed(ballot) => {
             check_term(core, sender, ballot)
         }
@@ -293,39 +304,38 @@ fn check_answer(core: &MemberCore, sender: &SenderIdentity, answer: &PeerRespons
     }
 }
 
-fn refuse(core: &MemberCore, sender: &SenderIdentity) -> Error {
+fn reject_non_member(core: &MemberCore, sender: &SenderIdentity) -> Error {
     core.admission.not_member.fetch_add(1, Relaxed);
     let SenderIdentity { name, .. } = sender;
     Error::new(
         Status::Refused,
-        format!(
-            "node {name} with this data directory is not a member; it must join first"
-        ),
+        format!("node {name} with this data directory is not a member; it must join first"),
     )
 }
 
 fn check_term(core: &MemberCore, sender: &SenderIdentity, ballot: &StoredVote) -> Result<()> {
     // A joining node starts at term 0, so it has to accept any term.
     let step = ballot.term.saturating_sub(core.term());
-    if step <= TERM_STEP_MAX || !core.knows_members() {
+    if step <= TERM_STEP_MAX || !core.has_membership() {
         return Ok(());
     }
     core.admission.term.fetch_add(1, Relaxed);
-    let why = format!(
+    let reason = format!(
         "cannot accept a message from node {}: it is {step} terms ahead, and the limit is \
          {TERM_STEP_MAX}",
         sender.name
     );
-    Err(Error::new(Status::Refused, why))
+    Err(Error::new(Status::Refused, reason))
 }
 
 /// Checks a Raft message from a leader or candidate that is not in the local membership.
-fn check_stranger(core: &Arc<MemberCore>, sender: &SenderIdentity) -> Result<()> {
-    let founders = &core.options.founders;
+fn check_unknown_node(core: &Arc<MemberCore>, sender: &SenderIdentity) -> Result<()> {
+    let initial_members = &core.options.initial_members;
     // A node without a membership is joining or bootstrapping. It can learn the membership only
     // by accepting the leader's messages.
-    let expected = founders.is_empty() || founders.iter().any(|(name, _)| *name == sender.name);
-    if (expected && !core.knows_members()) || is_vouched_for(core, sender) {
+    let expected =
+        initial_members.is_empty() || initial_members.iter().any(|(name, _)| *name == sender.name);
+    if (expected && !core.has_membership()) || is_vouched_for(core, sender) {
         return Ok(());
     }
     core.admission.not_member.fetch_add(1, Relaxed);
@@ -338,24 +348,24 @@ fn check_stranger(core: &Arc<MemberCore>, sender: &SenderIdentity) -> Result<()>
 /// Returns whether a member has recently confirmed the sender's membership. If not, starts a
 /// background query; the sender's retry picks up the result.
 fn is_vouched_for(core: &Arc<MemberCore>, sender: &SenderIdentity) -> bool {
-    let key = (sender.name.clone(), sender.sighting.disk);
-    let mut strangers = core.admission.strangers();
-    match strangers.get(&key) {
-        Some(VouchState::Vouched(at)) if at.elapsed() < VOUCHED_FOR => return true,
-        Some(VouchState::Asked) => return false,
+    let key = (sender.name.clone(), sender.instance.disk_id);
+    let mut unknown_nodes = core.admission.unknown_nodes();
+    match unknown_nodes.get(&key) {
+        Some(VouchState::Vouched(at)) if at.elapsed() < VOUCH_TTL => return true,
+        Some(VouchState::Pending) => return false,
         _ => {}
     }
-    strangers.retain(|_, s| !matches!(s, VouchState::Vouched(at) if at.elapsed() >= VOUCHED_FOR));
-    if strangers.len() < STRANGERS_MAX {
-        strangers.insert(key.clone(), VouchState::Asked);
+    unknown_nodes.retain(|_, s| !matches!(s, VouchState::Vouched(at) if at.elapsed() >= VOUCH_TTL));
+    if unknown_nodes.len() < UNKNOWN_NODES_MAX {
+        unknown_nodes.insert(key.clone(), VouchState::Pending);
         let core = core.clone();
         drop(spawn(async move {
-            if ask_about(&core, &key).await {
-                core.admission.strangers().insert(key, VouchState::Vouched(now()));
+            if query_membership(&core, &key).await {
+                core.admission.unknown_nodes().insert(key, VouchState::Vouched(now()));
                 return;
             }
-            tokio::time::sleep(ASK_AGAIN).await;
-            core.admission.strangers().remove(&key);
+            tokio::time::sleep(VOUCH_RETRY_DELAY).await;
+            core.admission.unknown_nodes().remove(&key);
         }));
     }
     false
@@ -363,26 +373,30 @@ fn is_vouched_for(core: &Arc<MemberCore>, sender: &SenderIdentity) -> bool {
 
 /// Queries the known members for a node's membership. If none responds, they may all have been
 /// replaced, so the query falls back to the configured initial members and seeds.
-async fn ask_about(core: &Arc<MemberCore>, (name, disk): &(String, u128)) -> bool {
-    let ConsensusOptions { founders, seeds, name: me, address, .. } = &core.options;
-    let founders = founders.iter().filter(|(founder, _)| founder != name).cloned();
+async fn query_membership(core: &Arc<MemberCore>, (name, disk_id): &(String, u128)) -> bool {
+    let ConsensusOptions { initial_members, seeds, name: me, address, .. } = &core.options;
+    let initial_members =
+        initial_members.iter().filter(|(initial_member, _)| initial_member != name).cloned();
     let seeds =
         seeds.iter().filter(|seed| *seed != address).map(|seed| (String::new(), seed.clone()));
-    let configured = founders
+    let configured = initial_members
         .chain(seeds)
-        .map(|(name, address)| MemberIdentity { name, address, disk: 0 })
+        .map(|(name, address)| MemberIdentity { name, address, disk_id: 0 })
         .collect();
-    let ask = PeerRequest::Vouch { name: name.clone(), disk: *disk };
-    for asked in [core.members(), configured] {
-        let mut answered = false;
-        for member in asked.into_iter().filter(|m| m.name != *me) {
-            match core.ask(&member, MessageLane::Control, &ask, &[], VOUCH_TIMEOUT).await {
+    let request = PeerRequest::Vouch { name: name.clone(), disk_id: *disk_id };
+    for candidates in [core.members(), configured] {
+        let mut responded = false;
+        for member in candidates.into_iter().filter(|m| m.name != *me) {
+            match core
+                .send_request(&member, MessageLane::Control, &request, &[], VOUCH_TIMEOUT)
+                .await
+            {
                 Ok(PeerResponse::Vouched(true)) => return true,
-                Ok(_) => answered = true,
+                Ok(_) => responded = true,
                 Err(_) => {}
             }
         }
-        if answered {
+        if responded {
             break;
         }
     }

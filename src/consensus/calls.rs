@@ -43,7 +43,7 @@ async fn call(
     timeout: Duration,
 ) -> MemberResponse {
     let start = now();
-    let response = core.ask(&member, MessageLane::Client, request, &[], timeout);
+    let response = core.send_request(&member, MessageLane::Client, request, &[], timeout);
     let result = match tokio::time::timeout(timeout, response).await {
         Ok(Ok(PeerResponse::Call(response))) => Ok((response, start.elapsed())),
         Ok(Ok(_)) => Err(unavailable("the member sent an unexpected response")),

@@ -12,11 +12,11 @@ use crate::ledger::{self, Event, Ledger, Outcome, Params};
 /// Maximum encoded sizes of a ledger entry and of a roster change, in bytes. Every member skips
 /// larger commands. These limits must never change: members with different limits would diverge.
 const ENTRY_CAP: usize = 8 << 20;
-const NOTE_CAP: usize = 64 << 10;
+const ROSTER_CHANGE_CAP: usize = 64 << 10;
 /// Tag byte of a command that contains a ledger entry.
 const OPERATIONS: u8 = 0;
 /// Tag byte of a command that contains a [`RosterChange`].
-const NOTE: u8 = 1;
+const ROSTER_CHANGE: u8 = 1;
 
 /// A validated command that every member can decode. This node proposes only such commands.
 #[derive(Debug)]
@@ -26,11 +26,11 @@ impl RaftProposal {
     /// Encodes a ledger entry.
     ///
     /// # Errors
-    /// See [`ledger::LogEntry::log_into`].
+    /// See [`ledger::LogEntry::encode_into`].
     pub fn operations(entry: &ledger::LogEntry) -> Result<RaftProposal> {
         let mut out = Vec::with_capacity(256);
         out.push(OPERATIONS);
-        entry.log_into(&mut out)?;
+        entry.encode_into(&mut out)?;
         Ok(RaftProposal(out.into()))
     }
 
@@ -39,17 +39,20 @@ impl RaftProposal {
     /// # Errors
     /// [`Status::InvalidArgument`] for an invalid node name, [`Status::Limit`] if the change is
     /// too large.
-    pub fn roster_change(note: &RosterChange) -> Result<RaftProposal> {
-        note.check()?;
+    pub fn roster_change(change: &RosterChange) -> Result<RaftProposal> {
+        change.check()?;
         let mut out = Vec::with_capacity(256);
-        out.push(NOTE);
-        codec::encode_into(EnvelopeKind::Meta, note, &mut out)?;
+        out.push(ROSTER_CHANGE);
+        codec::encode_into(EnvelopeKind::Meta, change, &mut out)?;
         // Decode under the limit that applies on replicas, which would otherwise skip the command.
-        match codec::decode::<RosterChange>(EnvelopeKind::Meta, &out[1..], NOTE_CAP) {
-            Ok(again) if again == *note => Ok(RaftProposal(out.into())),
+        match codec::decode::<RosterChange>(EnvelopeKind::Meta, &out[1..], ROSTER_CHANGE_CAP) {
+            Ok(decoded) if decoded == *change => Ok(RaftProposal(out.into())),
             _ => Err(Error::new(
                 Status::Limit,
-                format!("roster change of {} bytes exceeds the limit of {NOTE_CAP}", out.len()),
+                format!(
+                    "roster change of {} bytes exceeds the limit of {ROSTER_CHANGE_CAP}",
+                    out.len()
+                ),
             )),
         }
     }
@@ -88,7 +91,7 @@ impl ReplicatedState {
         outcomes: &mut Vec<Outcome>,
         events: &mut Vec<Event>,
     ) -> Result<bool> {
-        let read = match command.split_first() {
+        let decoded = match command.split_first() {
             Some((&OPERATIONS, body)) => {
                 codec::decode_logged::<ledger::LogEntry>(EnvelopeKind::Entry, body, ENTRY_CAP)?.map(
                     |entry| {
@@ -101,36 +104,41 @@ impl ReplicatedState {
                     },
                 )
             }
-            Some((&NOTE, body)) => codec::decode_logged(EnvelopeKind::Meta, body, NOTE_CAP)?
-                .map(|note| self.apply_roster_change(note)),
+            Some((&ROSTER_CHANGE, body)) => {
+                codec::decode_logged(EnvelopeKind::Meta, body, ROSTER_CHANGE_CAP)?
+                    .map(|change| self.apply_roster_change(change))
+            }
             _ => {
                 return Err(Error::new(
                     Status::DataVersion,
-                    format!("cannot apply entry {}: unknown command format; upgrade this node", at.index),
+                    format!(
+                        "cannot apply entry {}: unknown command format; upgrade this node",
+                        at.index
+                    ),
                 ));
             }
         };
         self.applied = Some(at);
-        Ok(read.is_some())
+        Ok(decoded.is_some())
     }
 
-    fn apply_roster_change(&mut self, note: RosterChange) {
+    fn apply_roster_change(&mut self, change: RosterChange) {
         // The bootstrap command's parameters override the local configuration, so that all members
         // start from the same state.
-        if let RosterChange::Founded { params, .. } = &note
-            && self.roster.lineage() == 0
+        if let RosterChange::Bootstrap { params, .. } = &change
+            && self.roster.incarnation() == 0
             && self.ledger.applied() == ledger::LogId::default()
         {
             let before = std::mem::replace(&mut self.ledger, Ledger::new(*params));
-            self.ledger.watch_as(&before);
-            self.ledger.begin_after(before.last_token());
+            self.ledger.inherit_watches(&before);
+            self.ledger.advance_tokens_past(before.last_token());
         }
-        if let RosterChange::Succeeds { last_token } = &note
-            && self.roster.lineage() == 0
+        if let RosterChange::PredecessorToken { last_token } = &change
+            && self.roster.incarnation() == 0
         {
-            self.ledger.succeed(*last_token);
+            self.ledger.skip_lost_tokens(*last_token);
         }
-        self.roster.apply(note, self.ledger.clock_ms());
+        self.roster.apply(change, self.ledger.clock_ms());
     }
 }
 
@@ -140,15 +148,16 @@ impl ReplicatedState {
 pub(crate) fn sample_commands() -> Vec<Vec<u8>> {
     use super::roster::NodeInstance;
     let (name, hash) = ("a".to_owned(), [7; 32]);
-    let sighting = NodeInstance { disk: 9, opens: 1, boot: 5, log_end: 3, committed_end: 2 };
+    let instance =
+        NodeInstance { disk_id: 9, open_count: 1, instance_id: 5, log_end: 3, committed_end: 2 };
     let changes = [
-        RosterChange::Succeeds { last_token: 300 },
-        RosterChange::Founded { lineage: 8, params: Params::default(), tokens: true },
-        RosterChange::Seen { name: name.clone(), sighting },
-        RosterChange::Marked { ends: vec![(name.clone(), 9, 7)] },
-        RosterChange::TokenMade { hash, node: name.clone(), ttl_ms: 60_000 },
-        RosterChange::TokenShown { hash, node: name.clone(), disk: 9 },
-        RosterChange::Retired { name, disk: 9 },
+        RosterChange::PredecessorToken { last_token: 300 },
+        RosterChange::Bootstrap { incarnation: 8, params: Params::default(), tokens: true },
+        RosterChange::Started { name: name.clone(), instance },
+        RosterChange::Progress { ends: vec![(name.clone(), 9, 7)] },
+        RosterChange::TokenCreated { hash, node: name.clone(), ttl_ms: 60_000 },
+        RosterChange::TokenPresented { hash, node: name.clone(), disk_id: 9 },
+        RosterChange::Retired { name, disk_id: 9 },
         RosterChange::RequireTokens,
     ];
     let command = |change| RaftProposal::roster_change(change).unwrap().command().bytes.to_vec();
@@ -160,5 +169,5 @@ pub(crate) fn sample_commands() -> Vec<Vec<u8>> {
 pub(crate) fn is_command(bytes: &[u8]) -> bool {
     let mut state = ReplicatedState::new(Params::default());
     let at = LogPosition { term: 1, leader: 1, index: 1 };
-    state.apply(at, bytes, &mut Vec::new(), &mut Vec::new()).is_ok_and(|read| read)
+    state.apply(at, bytes, &mut Vec::new(), &mut Vec::new()).is_ok_and(|decoded| decoded)
 }

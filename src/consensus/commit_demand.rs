@@ -2,7 +2,7 @@
 //!
 //! A separate message for every commit is wasted on a follower where no caller is waiting, because
 //! the next append carries the commit index anyway. Each follower reports in its append responses
-//! whether it can wait. If so, [`MergedCommits`] defers its updates until the next append or
+//! whether it can wait. If so, [`CoalescedCommits`] defers its updates until the next append or
 //! heartbeat. This only delays when the follower applies entries, so it does not affect safety.
 
 use std::collections::BTreeMap;
@@ -22,13 +22,13 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 
 /// How long a follower needs immediate commit updates after it forwards a caller's request.
-const IN_USE: Duration = Duration::from_secs(2);
+const DEMAND_WINDOW: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct FollowerDemand {
     can_wait: bool,
     /// When the follower last forwarded a caller's request.
-    asked_at: Option<Instant>,
+    requested_at: Option<Instant>,
 }
 
 /// This member's own demand as a follower, and its followers' demand as the leader.
@@ -40,32 +40,32 @@ pub(super) struct CommitDemand {
 
 impl CommitDemand {
     /// On a follower: records that a caller's request is being forwarded to the leader.
-    pub fn note_use(&self) {
+    pub fn record_use(&self) {
         *lock(&self.used_at) = Some(now());
     }
 
     /// On a follower: returns whether a caller has used this member recently.
     pub fn is_in_use(&self) -> bool {
-        lock(&self.used_at).is_some_and(|at| at.elapsed() < IN_USE)
+        lock(&self.used_at).is_some_and(|at| at.elapsed() < DEMAND_WINDOW)
     }
 
     /// On the leader: records that a follower has forwarded a caller's request.
-    pub fn note_request(&self, follower: u64) {
-        let demand = FollowerDemand { can_wait: false, asked_at: Some(now()) };
+    pub fn record_request(&self, follower: u64) {
+        let demand = FollowerDemand { can_wait: false, requested_at: Some(now()) };
         lock(&self.followers).insert(follower, demand);
     }
 
-    /// On the leader: records a follower's response to an append sent at `sent`. `can_wait` is
+    /// On the leader: records a follower's response to an append sent at `sent_at`. `can_wait` is
     /// stale, and treated as false, if the append predates the follower's last forwarded request.
-    pub fn note_answer(&self, follower: u64, sent: Instant, can_wait: bool) {
+    pub fn record_response(&self, follower: u64, sent_at: Instant, can_wait: bool) {
         let mut followers = lock(&self.followers);
         let demand = followers.entry(follower).or_default();
-        demand.can_wait = can_wait && demand.asked_at.is_none_or(|at| at < sent);
+        demand.can_wait = can_wait && demand.requested_at.is_none_or(|at| at < sent_at);
     }
 
     /// On the leader: returns whether commit updates to this follower may be deferred.
     pub fn can_wait(&self, follower: u64) -> bool {
-        mutant!("commit-held-back")
+        mutant!("commit-update-deferred")
             || lock(&self.followers).get(&follower).is_some_and(|demand| demand.can_wait)
     }
 }
@@ -78,23 +78,23 @@ impl CommitDemand {
 /// A deferred request that is not superseded must eventually be sent. The responses maintain the
 /// leader lease while the follower is busy, and openraft backs off if a stream closes with
 /// unacknowledged requests.
-pub(super) struct MergedCommits<S> {
+pub(super) struct CoalescedCommits<S> {
     input: Fuse<S>,
     core: Arc<MemberCore>,
     follower: u64,
-    held: Option<AppendEntriesRequest<TypeConfig>>,
+    deferred: Option<AppendEntriesRequest<TypeConfig>>,
     /// Fires at the next heartbeat. Stays armed when an append supersedes the deferred request, so
     /// that a busy stream rarely creates a timer.
-    limit: Option<Pin<Box<Sleep>>>,
+    flush_timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S: Stream> MergedCommits<S> {
+impl<S: Stream> CoalescedCommits<S> {
     pub fn new(input: S, core: Arc<MemberCore>, follower: u64) -> Self {
-        MergedCommits { input: input.fuse(), core, follower, held: None, limit: None }
+        CoalescedCommits { input: input.fuse(), core, follower, deferred: None, flush_timer: None }
     }
 }
 
-impl<S> Stream for MergedCommits<S>
+impl<S> Stream for CoalescedCommits<S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
@@ -108,21 +108,21 @@ where
                     if request.entries.is_empty()
                         && this.core.commit_demand.can_wait(this.follower) =>
                 {
-                    this.held = Some(request);
+                    this.deferred = Some(request);
                 }
                 Some(request) => {
-                    this.held = None;
+                    this.deferred = None;
                     return Poll::Ready(Some(request));
                 }
-                None => return Poll::Ready(this.held.take()),
+                None => return Poll::Ready(this.deferred.take()),
             }
         }
-        if this.held.is_some() {
+        if this.deferred.is_some() {
             let due = || Box::pin(sleep_until(this.core.next_heartbeat()));
-            let limit = this.limit.get_or_insert_with(due);
-            ready!(limit.as_mut().poll(context));
-            this.limit = None;
-            return Poll::Ready(this.held.take());
+            let flush_timer = this.flush_timer.get_or_insert_with(due);
+            ready!(flush_timer.as_mut().poll(context));
+            this.flush_timer = None;
+            return Poll::Ready(this.deferred.take());
         }
         Poll::Pending
     }

@@ -27,7 +27,7 @@ use super::snapshot::IncomingSnapshot;
 use super::stamper::Stamper;
 use super::state_machine::{Raft, StateMachineContext};
 use super::types::{MemberIdentity, ProposalResponder, TypeConfig};
-use super::wire::{SenderIdentity, number_of};
+use super::wire::{SenderIdentity, raft_id_of};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::ledger::{Op, Outcome, Request};
@@ -49,7 +49,7 @@ pub(super) enum RaftRole {
 #[derive(Clone, Copy)]
 pub(super) enum VouchState {
     /// A membership query is in progress.
-    Asked,
+    Pending,
     /// A member confirmed the node's membership at this time.
     Vouched(Instant),
 }
@@ -57,28 +57,32 @@ pub(super) enum VouchState {
 /// Verification state of unknown nodes, and counters of rejected messages.
 #[derive(Default)]
 pub(super) struct AdmissionState {
-    strangers: Mutex<BTreeMap<(String, u128), VouchState>>,
+    unknown_nodes: Mutex<BTreeMap<(String, u128), VouchState>>,
     pub not_member: AtomicU64,
     pub term: AtomicU64,
 }
 
 impl AdmissionState {
-    pub fn strangers(&self) -> MutexGuard<'_, BTreeMap<(String, u128), VouchState>> {
+    pub fn unknown_nodes(&self) -> MutexGuard<'_, BTreeMap<(String, u128), VouchState>> {
         // Mutex poisoning is harmless: no update under this lock can leave the map inconsistent.
-        lock(&self.strangers)
+        lock(&self.unknown_nodes)
     }
 
     /// Returns the number of rejected peer messages, by reason.
-    pub fn turned_away(&self) -> BTreeMap<&'static str, u64> {
+    pub fn rejected_messages(&self) -> BTreeMap<&'static str, u64> {
         let counts = [("not_member", &self.not_member), ("term", &self.term)];
-        counts.into_iter().map(|(why, n)| (why, n.load(Relaxed))).filter(|(_, n)| *n > 0).collect()
+        counts
+            .into_iter()
+            .map(|(reason, n)| (reason, n.load(Relaxed)))
+            .filter(|(_, n)| *n > 0)
+            .collect()
     }
 }
 
 pub(super) struct MemberCore {
     pub options: ConsensusOptions,
     pub me: SenderIdentity,
-    pub number: u64,
+    pub raft_id: u64,
     pub shared: StateMachineContext,
     pub queue: ProposalQueue,
     pub early_releases: Arc<EarlyReleases>,
@@ -99,15 +103,15 @@ pub(super) struct MemberCore {
     /// must not be compared with the log end that the instance reported at startup.
     admitted: Mutex<BTreeSet<(u64, u64)>>,
     /// Errors with which peers currently reject this node, by peer name.
-    refusals: Mutex<BTreeMap<String, Error>>,
+    rejections: Mutex<BTreeMap<String, Error>>,
     /// Set once the bootstrap command is known to be applied.
-    founded: AtomicBool,
+    bootstrapped: AtomicBool,
     /// Set while the bootstrap command is being proposed.
-    pub declaring: AtomicBool,
+    pub proposing_bootstrap: AtomicBool,
     /// Name and instance ID of each node instance whose roster change is being proposed.
-    pub starts_being_written: Mutex<BTreeSet<(String, u64)>>,
+    pub pending_instances: Mutex<BTreeSet<(String, u64)>>,
     /// Why this member stopped; `None` while it is running.
-    ended: watch::Sender<Option<Error>>,
+    stopped: watch::Sender<Option<Error>>,
     pub incoming: tokio::sync::Mutex<Option<IncomingSnapshot>>,
     /// Admission state for nodes outside the local membership.
     pub admission: AdmissionState,
@@ -120,7 +124,7 @@ pub(super) struct MemberCore {
 impl MemberCore {
     pub fn new(
         options: ConsensusOptions,
-        sighting: NodeInstance,
+        instance: NodeInstance,
         shared: StateMachineContext,
         transport: Arc<dyn PeerTransport>,
         stamper: Stamper,
@@ -128,10 +132,10 @@ impl MemberCore {
         let me = SenderIdentity {
             name: options.name.clone(),
             address: options.address.clone(),
-            sighting,
+            instance,
         };
         MemberCore {
-            number: number_of(options.disk),
+            raft_id: raft_id_of(options.disk_id),
             queue: ProposalQueue::new(options.bounds),
             early_releases: Arc::default(),
             commit_demand: CommitDemand::default(),
@@ -147,12 +151,15 @@ impl MemberCore {
             acknowledged: Mutex::default(),
             // Admit this instance up front: entries that it appends from now on must not be
             // compared with its log end at startup.
-            admitted: Mutex::new(BTreeSet::from([(number_of(options.disk), sighting.boot)])),
-            refusals: Mutex::default(),
-            founded: AtomicBool::new(false),
-            declaring: AtomicBool::new(false),
-            starts_being_written: Mutex::default(),
-            ended: watch::Sender::new(None),
+            admitted: Mutex::new(BTreeSet::from([(
+                raft_id_of(options.disk_id),
+                instance.instance_id,
+            )])),
+            rejections: Mutex::default(),
+            bootstrapped: AtomicBool::new(false),
+            proposing_bootstrap: AtomicBool::new(false),
+            pending_instances: Mutex::default(),
+            stopped: watch::Sender::new(None),
             incoming: tokio::sync::Mutex::default(),
             admission: AdmissionState::default(),
             transfers: AtomicU64::new(1),
@@ -163,7 +170,7 @@ impl MemberCore {
 
     /// Fails with the stop reason if this member has stopped.
     pub fn check_running(&self) -> Result<()> {
-        self.ended.borrow().as_ref().map_or(Ok(()), |why| Err(why.clone()))
+        self.stopped.borrow().as_ref().map_or(Ok(()), |reason| Err(reason.clone()))
     }
 
     pub fn raft(&self) -> Result<&Raft> {
@@ -176,10 +183,10 @@ impl MemberCore {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
         match (metrics.state, metrics.current_leader) {
-            (ServerState::Leader, Some(leader)) if leader == self.number => {
+            (ServerState::Leader, Some(leader)) if leader == self.raft_id => {
                 RaftRole::Leader { term: metrics.vote.leader_id.term }
             }
-            (_, Some(leader)) if leader != self.number => RaftRole::Follower { leader },
+            (_, Some(leader)) if leader != self.raft_id => RaftRole::Follower { leader },
             _ => RaftRole::Leaderless,
         }
     }
@@ -188,7 +195,7 @@ impl MemberCore {
     ///
     /// An openraft leader does not step down when it loses its quorum. It accepts no more
     /// proposals, and may already have been replaced.
-    pub fn leads_majority(&self) -> bool {
+    pub fn is_leader_with_quorum(&self) -> bool {
         let timing = self.options.timing;
         let limit = timing.election_max + timing.heartbeat + self.links.longest_round_trip() * 2;
         self.quorum_silence().is_some_and(|silence| silence < limit)
@@ -202,7 +209,7 @@ impl MemberCore {
         if !metrics.state.is_leader() {
             return None;
         }
-        if metrics.membership_config.membership().voter_ids().eq([self.number]) {
+        if metrics.membership_config.membership().voter_ids().eq([self.raft_id]) {
             return Some(Duration::ZERO);
         }
         metrics.last_quorum_acked.map(|at| at.elapsed())
@@ -231,22 +238,22 @@ impl MemberCore {
     /// Registers a release that qualifies for early acknowledgement. Returns `None` otherwise.
     fn begin_release(&self, request: &Request) -> Option<EarlyRelease> {
         let Op::Release { key, token } = &request.op else { return None };
-        if !self.leads_majority() {
+        if !self.is_leader_with_quorum() {
             return None;
         }
         // Register before reading the ledger. A release is unregistered only after it is applied,
         // so a duplicate is detected either here or by the ledger check below.
-        let release = self.early_releases.begin(*token)?;
+        let release = self.early_releases.register(*token)?;
         let live = self.shared.live();
         let ledger = &live.state.ledger;
         // A request that repeats a sequence number is not applied, so it frees nothing.
         let frees = ledger.frees(key, request.session, *token)
-            && !ledger.was_asked(request.session, request.seq);
+            && !ledger.has_seen_seq(request.session, request.seq);
         frees.then_some(release)
     }
 
     /// On the leader: records that a heartbeat was sent, and returns when the next one is due.
-    pub fn note_heartbeat(&self) -> Instant {
+    pub fn record_heartbeat(&self) -> Instant {
         *lock(&self.heartbeat_due).insert(now() + self.options.timing.heartbeat)
     }
 
@@ -257,19 +264,19 @@ impl MemberCore {
 
     /// Returns whether the bootstrap command is applied locally. No operation is proposed before
     /// then. The first call that returns true notifies the transport and the observer.
-    pub fn is_founded(&self) -> bool {
-        if !self.founded.load(Relaxed) {
-            let (lineage, former) = {
+    pub fn is_bootstrapped(&self) -> bool {
+        if !self.bootstrapped.load(Relaxed) {
+            let (incarnation, retired) = {
                 let live = self.shared.live();
                 let roster = &live.state.roster;
-                if roster.lineage() == 0 {
+                if roster.incarnation() == 0 {
                     return false;
                 }
-                (roster.lineage(), roster.retired().clone())
+                (roster.incarnation(), roster.retired().clone())
             };
-            self.founded.store(true, Relaxed);
-            self.transport.founded(lineage, &former);
-            self.shared.observer.founded(lineage);
+            self.bootstrapped.store(true, Relaxed);
+            self.transport.bootstrapped(incarnation, &retired);
+            self.shared.observer.bootstrapped(incarnation);
         }
         true
     }
@@ -280,15 +287,15 @@ impl MemberCore {
     }
 
     /// Looks up a member by Raft ID.
-    pub fn member(&self, number: u64) -> Option<MemberIdentity> {
+    pub fn member(&self, raft_id: u64) -> Option<MemberIdentity> {
         let metrics = self.raft().ok()?.server_metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.get_node(&number).cloned()
+        metrics.membership_config.get_node(&raft_id).cloned()
     }
 
     /// Returns whether a node with this name and disk ID is a member.
-    pub fn is_member(&self, name: &str, disk: u128) -> bool {
-        self.member(number_of(disk)).is_some_and(|member| member.name == name)
+    pub fn is_member(&self, name: &str, disk_id: u128) -> bool {
+        self.member(raft_id_of(disk_id)).is_some_and(|member| member.name == name)
     }
 
     /// Returns the latest locally known membership, which may be uncommitted.
@@ -306,36 +313,39 @@ impl MemberCore {
 
     /// Returns whether a member is a voter in the last membership known to be committed. A later,
     /// uncommitted membership could still be rolled back.
-    pub fn is_voter(&self, number: u64) -> bool {
+    pub fn is_voter(&self, raft_id: u64) -> bool {
         let Ok(raft) = self.raft() else { return false };
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        metrics.committed_membership_config.membership().voter_ids().any(|voter| voter == number)
+        metrics.committed_membership_config.membership().voter_ids().any(|voter| voter == raft_id)
     }
 
     /// Returns whether this node is the sole voter, in which case no other node appends entries.
-    pub fn is_alone(&self) -> bool {
+    pub fn is_sole_voter(&self) -> bool {
         let Ok(raft) = self.raft() else { return false };
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().voter_ids().eq([self.number])
+        metrics.membership_config.membership().voter_ids().eq([self.raft_id])
     }
 
     /// Returns whether this node has a membership yet.
-    pub fn knows_members(&self) -> bool {
+    pub fn has_membership(&self) -> bool {
         self.raft().is_ok_and(|raft| {
             raft.server_metrics().borrow_watched().membership_config.nodes().next().is_some()
         })
     }
 
     /// Returns the errors with which peers reject this node, by peer name.
-    pub fn refusals(&self) -> MutexGuard<'_, BTreeMap<String, Error>> {
-        lock(&self.refusals)
+    pub fn rejections(&self) -> MutexGuard<'_, BTreeMap<String, Error>> {
+        lock(&self.rejections)
     }
 
-    /// Returns the messages of [`MemberCore::refusals`].
-    pub fn refusal_texts(&self) -> BTreeMap<String, String> {
-        self.refusals().iter().map(|(name, why)| (name.clone(), why.message().to_owned())).collect()
+    /// Returns the messages of [`MemberCore::rejections`].
+    pub fn rejection_messages(&self) -> BTreeMap<String, String> {
+        self.rejections()
+            .iter()
+            .map(|(name, reason)| (name.clone(), reason.message().to_owned()))
+            .collect()
     }
 
     pub fn admitted(&self) -> MutexGuard<'_, BTreeSet<(u64, u64)>> {
@@ -345,31 +355,31 @@ impl MemberCore {
     /// Returns, for each follower, the index after the last entry that it acknowledged to this
     /// leader in `term`.
     pub fn acknowledged(&self, term: u64) -> BTreeMap<u64, u64> {
-        let mut kept = lock(&self.acknowledged);
-        if kept.0 != term {
-            *kept = (term, BTreeMap::new());
+        let mut cache = lock(&self.acknowledged);
+        if cache.0 != term {
+            *cache = (term, BTreeMap::new());
         }
         if let Ok(raft) = self.raft() {
             let metrics = raft.data_metrics();
             let metrics = metrics.borrow_watched();
-            for (number, matched) in metrics.replication.iter().flatten() {
+            for (raft_id, matched) in metrics.replication.iter().flatten() {
                 let end = matched.map_or(0, |m| m.index + 1);
-                let known = kept.1.entry(*number).or_default();
+                let known = cache.1.entry(*raft_id).or_default();
                 *known = (*known).max(end);
             }
         }
-        kept.1.clone()
+        cache.1.clone()
     }
 
     /// On the leader: proposes a roster change, and waits until it is applied locally.
-    pub async fn write_roster_change(&self, note: &RosterChange) -> Result<()> {
-        let command = RaftProposal::roster_change(note)?.command();
-        let (tell, told) = tokio::sync::oneshot::channel();
+    pub async fn write_roster_change(&self, change: &RosterChange) -> Result<()> {
+        let command = RaftProposal::roster_change(change)?.command();
+        let (tx, rx) = tokio::sync::oneshot::channel();
         let reply = ProposalResponder::new(move |result: ClientWriteResult<TypeConfig>| {
-            drop(tell.send(result.map(drop)))
+            drop(tx.send(result.map(drop)))
         });
         self.raft()?.client_write_ff(command, Some(reply)).await.map_err(fatal)?;
-        match told.await {
+        match rx.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(unavailable(error.to_string())),
             Err(_) => Err(unavailable("the proposal was dropped")),
@@ -378,32 +388,32 @@ impl MemberCore {
 
     /// Stops this member's participation in the cluster until it is reopened. The first reason
     /// wins.
-    pub fn end(&self, why: &Error) {
+    pub fn stop(&self, reason: &Error) {
         // Report a log failure directly: openraft wraps it in a long message, and C callers see
         // only the first 256 bytes.
         let failure =
-            (why.status() == Status::Poisoned).then(|| self.shared.log.failure()).flatten();
+            (reason.status() == Status::Poisoned).then(|| self.shared.log.failure()).flatten();
         let failure = failure.map(|cause| {
             Error::new(Status::Poisoned, cause.message().to_owned()).with_errno(cause.os_errno())
         });
-        let why = failure.as_ref().unwrap_or(why);
-        let first = self.ended.send_if_modified(|ended| {
-            let first = ended.is_none();
-            ended.get_or_insert_with(|| why.clone());
+        let reason = failure.as_ref().unwrap_or(reason);
+        let first = self.stopped.send_if_modified(|stopped| {
+            let first = stopped.is_none();
+            stopped.get_or_insert_with(|| reason.clone());
             first
         });
         if first {
-            if why.status() != Status::Closed {
-                tracing::error!(node = %self.me.name, error = %why, "member stopped");
+            if reason.status() != Status::Closed {
+                tracing::error!(node = %self.me.name, error = %reason, "member stopped");
             }
             // First, so that the node's gates are closed before any caller sees the error.
-            self.shared.observer.ended(why);
-            self.queue.end(why);
-            self.shared.room.stop();
+            self.shared.observer.stopped(reason);
+            self.queue.close(reason);
+            self.shared.disk_space.stop();
         }
     }
 
-    pub fn ended(&self) -> watch::Receiver<Option<Error>> {
-        self.ended.subscribe()
+    pub fn stopped(&self) -> watch::Receiver<Option<Error>> {
+        self.stopped.subscribe()
     }
 }

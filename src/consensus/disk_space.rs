@@ -17,22 +17,22 @@ use crate::store::disk::Disk;
 use crate::store::{SpaceReserve, is_shortage};
 
 /// Delay before retrying a write that failed for lack of resources.
-const AGAIN: Duration = Duration::from_millis(100);
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Minimum interval between leadership transfers caused by a full disk. The other members' disks
 /// may be full too.
-const HAND_OVER_AGAIN: Duration = Duration::from_secs(30);
+const TRANSFER_COOLDOWN: Duration = Duration::from_secs(30);
 /// How long a leader with a full disk keeps accepting new work after it starts a transfer.
-const HAND_OVER: Duration = Duration::from_secs(1);
+const TRANSFER_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Delay before retrying a log segment preallocation that failed for lack of space.
-const PREPARE_AGAIN: Duration = Duration::from_millis(500);
+const PREALLOCATION_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 struct DiskSpaceState {
-    began: Instant,
+    created_at: Instant,
     reserve: Mutex<SpaceReserve>,
     /// When segment preallocation last failed for lack of space. Cleared by a successful one.
-    short: Mutex<Option<Instant>>,
+    preallocation_failed_at: Mutex<Option<Instant>>,
     /// When this member last started a leadership transfer because its disk was full.
-    handed_over: Mutex<Option<Instant>>,
+    last_transfer_at: Mutex<Option<Instant>>,
     stopped: Mutex<bool>,
     stop: Condvar,
     segment_bytes: u64,
@@ -45,23 +45,23 @@ struct DiskSpaceState {
 pub struct DiskSpace(Option<Arc<DiskSpaceState>>);
 
 /// Returns whether an operation failed to start for lack of space, file descriptors or memory.
-pub(super) fn lacks_room(error: &Error) -> bool {
+pub(super) fn is_resource_shortage(error: &Error) -> bool {
     error.status() == Status::Limit && is_shortage(error.os_errno())
 }
 
-/// What a leader does while its disk is full; see [`DiskSpace::as_leader`].
+/// What a leader does while its disk is full; see [`DiskSpace::leader_action`].
 pub(super) enum FullDiskAction {
     /// Start a leadership transfer.
-    HandsOver,
+    TransferLeadership,
     /// Keep accepting work while the transfer is in progress.
-    GoesOn,
+    Accept,
     /// Reject new sessions and locks, because no other member has taken over.
-    Refuses,
+    Reject,
 }
 
 impl DiskSpaceState {
     fn now_ns(&self) -> u64 {
-        now().saturating_duration_since(self.began).as_nanos() as u64
+        now().saturating_duration_since(self.created_at).as_nanos() as u64
     }
 }
 
@@ -69,12 +69,12 @@ impl DiskSpace {
     /// Monitors the data directory `disk`. `segment_bytes` is the size of a log segment.
     pub fn new(disk: Arc<dyn Disk>, segment_bytes: u64) -> DiskSpace {
         let reserve = SpaceReserve::new(disk, segment_bytes).into();
-        let (short, handed_over, stopped, stop) = Default::default();
+        let (preallocation_failed_at, last_transfer_at, stopped, stop) = Default::default();
         DiskSpace(Some(Arc::new(DiskSpaceState {
-            began: now(),
+            created_at: now(),
             reserve,
-            short,
-            handed_over,
+            preallocation_failed_at,
+            last_transfer_at,
             stopped,
             stop,
             segment_bytes,
@@ -82,11 +82,11 @@ impl DiskSpace {
     }
 
     /// Returns the error with which to reject new sessions and locks, if free space is too low.
-    pub(super) fn refusal(&self, snapshot_bytes: u64) -> Option<Error> {
+    pub(super) fn rejection(&self, snapshot_bytes: u64) -> Option<Error> {
         let inner = self.0.as_ref()?;
         let mut reserve = lock(&inner.reserve);
         reserve.snapshot_bytes = snapshot_bytes;
-        reserve.check_space(inner.now_ns()).then(|| reserve.refusal())
+        reserve.check_space(inner.now_ns()).then(|| reserve.rejection())
     }
 
     /// Returns whether free space is too low for new sessions and locks.
@@ -96,15 +96,15 @@ impl DiskSpace {
 
     /// Decides what a leader with a full disk does now. It first tries to transfer leadership,
     /// because another member may have space.
-    pub(super) fn as_leader(&self) -> FullDiskAction {
-        let Some(inner) = &self.0 else { return FullDiskAction::Refuses };
-        let mut last = lock(&inner.handed_over);
+    pub(super) fn leader_action(&self) -> FullDiskAction {
+        let Some(inner) = &self.0 else { return FullDiskAction::Reject };
+        let mut last = lock(&inner.last_transfer_at);
         match last.map(|at| now().saturating_duration_since(at)) {
-            Some(since) if since < HAND_OVER => FullDiskAction::GoesOn,
-            Some(since) if since < HAND_OVER_AGAIN => FullDiskAction::Refuses,
+            Some(since) if since < TRANSFER_GRACE_PERIOD => FullDiskAction::Accept,
+            Some(since) if since < TRANSFER_COOLDOWN => FullDiskAction::Reject,
             _ => {
                 *last = Some(now());
-                FullDiskAction::HandsOver
+                FullDiskAction::TransferLeadership
             }
         }
     }
@@ -113,15 +113,18 @@ impl DiskSpace {
     /// not be called on the consensus thread.
     pub(super) fn retry_while_full<T>(&self, mut body: impl FnMut() -> Result<T>) -> Result<T> {
         loop {
-            let lack = match (body(), &self.0) {
-                (Err(error), Some(inner)) if lacks_room(&error) => (error, inner),
-                (done, _) => return done,
+            let shortage = match (body(), &self.0) {
+                (Err(error), Some(inner)) if is_resource_shortage(&error) => (error, inner),
+                (result, _) => return result,
             };
-            let (error, inner) = lack;
+            let (error, inner) = shortage;
             // If deleting the ballast file freed space, retry immediately.
             if !lock(&inner.reserve).release_ballast(&error, inner.now_ns())? {
-                let waited =
-                    inner.stop.wait_timeout_while(lock(&inner.stopped), AGAIN, |stopped| !*stopped);
+                let waited = inner.stop.wait_timeout_while(
+                    lock(&inner.stopped),
+                    WRITE_RETRY_DELAY,
+                    |stopped| !*stopped,
+                );
                 if *waited.unwrap_or_else(PoisonError::into_inner).0 {
                     return Err(error);
                 }
@@ -138,22 +141,23 @@ impl DiskSpace {
     }
 
     /// Returns whether the next log segment may be preallocated now.
-    pub(super) fn may_prepare(&self) -> bool {
+    pub(super) fn may_preallocate(&self) -> bool {
         self.0.as_ref().is_none_or(|inner| {
-            lock(&inner.short).is_none_or(|at| now().saturating_duration_since(at) >= PREPARE_AGAIN)
+            lock(&inner.preallocation_failed_at)
+                .is_none_or(|at| now().saturating_duration_since(at) >= PREALLOCATION_RETRY_DELAY)
         })
     }
 
     /// Records the result of preallocating the next log segment.
-    pub(super) fn prepared(&self, done: &Result<()>) {
+    pub(super) fn record_preallocation(&self, result: &Result<()>) {
         let Some(inner) = &self.0 else { return };
-        let lack = done.as_ref().err().filter(|error| lacks_room(error));
-        *lock(&inner.short) = lack.map(|_| now());
+        let shortage = result.as_ref().err().filter(|error| is_resource_shortage(error));
+        *lock(&inner.preallocation_failed_at) = shortage.map(|_| now());
         let mut reserve = lock(&inner.reserve);
-        match lack {
+        match shortage {
             Some(error) => reserve.report_shortage(error, inner.now_ns()),
             None => {
-                if let Err(error) = reserve.keep_ballast() {
+                if let Err(error) = reserve.ensure_ballast() {
                     tracing::warn!(%error, "cannot create the ballast file");
                 }
             }
@@ -162,13 +166,13 @@ impl DiskSpace {
 
     /// Returns whether the last segment preallocation failed for lack of space. This triggers an
     /// early snapshot, so that the log can recycle an old segment.
-    pub(super) fn is_short(&self) -> bool {
-        self.0.as_ref().is_some_and(|inner| lock(&inner.short).is_some())
+    pub(super) fn preallocation_failed(&self) -> bool {
+        self.0.as_ref().is_some_and(|inner| lock(&inner.preallocation_failed_at).is_some())
     }
 
     /// Returns the log growth since the last snapshot, in bytes, that makes an early snapshot
     /// worthwhile.
-    pub(super) fn helps_after(&self) -> u64 {
+    pub(super) fn early_snapshot_threshold(&self) -> u64 {
         self.0.as_ref().map_or(u64::MAX, |inner| inner.segment_bytes / 4)
     }
 }

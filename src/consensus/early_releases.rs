@@ -25,7 +25,7 @@ use crate::base::sync::lock;
 #[derive(Default)]
 pub(super) struct EarlyReleases {
     tokens: Mutex<BTreeSet<Token>>,
-    settled: Notify,
+    completed: Notify,
 }
 
 /// Guard for one pending release. Dropped when the release is applied or lost.
@@ -37,26 +37,26 @@ pub(super) struct EarlyRelease {
 impl EarlyReleases {
     /// Registers the release of a grant. Returns `None` if one is already pending: the duplicate
     /// must go through the log to report that the session no longer holds the lock.
-    pub fn begin(self: &Arc<EarlyReleases>, token: Token) -> Option<EarlyRelease> {
-        let is_new = lock(&self.tokens).insert(token) || mutant!("second-release-answered");
+    pub fn register(self: &Arc<EarlyReleases>, token: Token) -> Option<EarlyRelease> {
+        let is_new = lock(&self.tokens).insert(token) || mutant!("duplicate-release-acknowledged");
         is_new.then(|| EarlyRelease { releases: self.clone(), token })
     }
 
     /// Returns the tokens of the pending releases.
-    pub fn unsettled(&self) -> Vec<Token> {
+    pub fn pending(&self) -> Vec<Token> {
         lock(&self.tokens).iter().copied().collect()
     }
 
     /// Waits until these releases are applied or lost.
     pub async fn wait_for(&self, releases: &[Token]) {
         loop {
-            let mut settled = std::pin::pin!(self.settled.notified());
+            let mut completed = std::pin::pin!(self.completed.notified());
             // Register before checking, so that no notification is missed.
-            settled.as_mut().enable();
+            completed.as_mut().enable();
             if releases.iter().all(|token| !lock(&self.tokens).contains(token)) {
                 return;
             }
-            settled.await;
+            completed.await;
         }
     }
 }
@@ -64,6 +64,6 @@ impl EarlyReleases {
 impl Drop for EarlyRelease {
     fn drop(&mut self) {
         lock(&self.releases.tokens).remove(&self.token);
-        self.releases.settled.notify_waiters();
+        self.releases.completed.notify_waiters();
     }
 }

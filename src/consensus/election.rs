@@ -24,12 +24,12 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
-use super::ballot_runtime::BALLOT_LIMIT;
 use super::core::{MemberCore, RaftRole};
 use super::encoding::{LogPosition, StoredVote};
 use super::options::ElectionTiming;
 use super::runtime::{now, spawn};
-use super::wire::{MessageLane, PeerRequest, PeerResponse, number_of};
+use super::vote_timeout::VOTE_TIMEOUT;
+use super::wire::{MessageLane, PeerRequest, PeerResponse, raft_id_of};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Rng, SeededRng};
@@ -41,7 +41,7 @@ const LEADER_LEASE: Duration = Duration::from_millis(1_200);
 /// keepalive that carried it.
 const REPORT_VALIDITY: Duration = Duration::from_secs(2);
 /// Maximum number of times that the election backoff doubles.
-const DOUBLINGS: u32 = 5;
+const MAX_BACKOFF_DOUBLINGS: u32 = 5;
 
 /// Returns the leader lease that openraft is configured with.
 pub(super) fn leader_lease(timing: ElectionTiming) -> Duration {
@@ -52,7 +52,7 @@ pub(super) fn leader_lease(timing: ElectionTiming) -> Duration {
 #[derive(Default)]
 pub(super) struct ElectionState {
     /// When the last message from the leader was accepted.
-    led_at: Option<Instant>,
+    last_leader_message_at: Option<Instant>,
     /// The last round-trip time that the leader reported, and when.
     reported: Option<(Duration, Instant)>,
     /// Term from which this member last started an election, and when. The next term becomes
@@ -68,12 +68,14 @@ pub(super) struct ElectionState {
 
 impl ElectionState {
     fn leader_round_trip(&self) -> Duration {
-        let is_current = |at: Instant| self.led_at.is_none_or(|led| led < at + REPORT_VALIDITY);
+        let is_current = |at: Instant| {
+            self.last_leader_message_at.is_none_or(|received_at| received_at < at + REPORT_VALIDITY)
+        };
         self.reported.filter(|(_, at)| is_current(*at)).map_or(Duration::ZERO, |(time, _)| time)
     }
 
     fn is_voting(&self, term: u64) -> bool {
-        let is_starting = |(from, at): (u64, Instant)| from == term && at.elapsed() < BALLOT_LIMIT;
+        let is_starting = |(from, at): (u64, Instant)| from == term && at.elapsed() < VOTE_TIMEOUT;
         self.votes_in_progress > 0 || self.started.is_some_and(is_starting)
     }
 }
@@ -91,15 +93,15 @@ impl Drop for VoteInProgress<'_> {
 
 impl MemberCore {
     /// Records that a message from the leader was accepted.
-    pub fn note_leader(&self) {
-        lock(&self.election).led_at = Some(now());
+    pub fn record_leader_message(&self) {
+        lock(&self.election).last_leader_message_at = Some(now());
     }
 
     /// Handles a keepalive. Ignores it unless `ballot` matches this member's current vote.
-    pub fn note_keepalive(&self, ballot: StoredVote, round_trip: Duration) {
+    pub fn record_keepalive(&self, ballot: StoredVote, round_trip: Duration) {
         if self.ballot() == Some(ballot) {
             let mut state = lock(&self.election);
-            state.led_at = Some(now());
+            state.last_leader_message_at = Some(now());
             state.reported = Some((round_trip.min(LEADER_LEASE), now()));
         }
     }
@@ -107,13 +109,17 @@ impl MemberCore {
     /// Returns when this member will suspect the leader; `None` before the first leader message.
     pub fn suspects_leader_at(&self) -> Option<Instant> {
         let state = lock(&self.election);
-        Some(state.led_at? + self.options.timing.election_max + state.leader_round_trip() * 3)
+        Some(
+            state.last_leader_message_at?
+                + self.options.timing.election_max
+                + state.leader_round_trip() * 3,
+        )
     }
 
     /// Returns whether this member knows of a working leader, which may be itself.
     pub fn has_live_leader(&self) -> bool {
         match self.role() {
-            RaftRole::Leader { .. } => self.leads_majority(),
+            RaftRole::Leader { .. } => self.is_leader_with_quorum(),
             RaftRole::Follower { .. } => self.suspects_leader_at().is_some_and(|at| at > now()),
             RaftRole::Leaderless => false,
         }
@@ -160,7 +166,7 @@ struct ElectionTimer {
     /// case voting takes longer than measured.
     failed_terms: u32,
     /// End of the backoff that gives a candidate or a new leader time to finish.
-    pause_end: Instant,
+    backoff_end: Instant,
     last_attempt: Instant,
     /// Random part of the election timeout, which keeps members from splitting the vote.
     jitter: Duration,
@@ -169,12 +175,12 @@ struct ElectionTimer {
 impl ElectionTimer {
     fn new(core: &MemberCore) -> ElectionTimer {
         let mut timer = ElectionTimer {
-            rng: SeededRng::new(core.options.boot),
+            rng: SeededRng::new(core.options.instance_id),
             term: core.term(),
             role: RaftRole::Leaderless,
             since: now(),
             failed_terms: 0,
-            pause_end: now(),
+            backoff_end: now(),
             last_attempt: now(),
             jitter: Duration::ZERO,
         };
@@ -196,7 +202,7 @@ impl ElectionTimer {
     fn observe(&mut self, core: &MemberCore, role: RaftRole) {
         let term = core.term();
         if (term, role) == (self.term, self.role) {
-            if role != RaftRole::Leaderless && now() >= self.pause_end && self.failed_terms != 0 {
+            if role != RaftRole::Leaderless && now() >= self.backoff_end && self.failed_terms != 0 {
                 self.failed_terms = 0;
                 lock(&core.election).vote_latency = Duration::ZERO;
             }
@@ -211,20 +217,20 @@ impl ElectionTimer {
         drop(state);
         (self.term, self.role, self.since) = (term, role, now());
         self.restart(core);
-        if self.failed_terms != 0 && !mutant!("elections-without-pause") {
-            let backoff =
-                core.options.timing.election_min * (1 << (self.failed_terms - 1).min(DOUBLINGS));
+        if self.failed_terms != 0 && !mutant!("elections-without-backoff") {
+            let backoff = core.options.timing.election_min
+                * (1 << (self.failed_terms - 1).min(MAX_BACKOFF_DOUBLINGS));
             // An election takes a sync on the voters, another on the winner, and one more on each
             // follower before it accepts the first heartbeat.
-            let measured = (vote_latency * 3 + core.round_trip() * 2).min(BALLOT_LIMIT);
-            self.pause_end = now() + backoff + self.random_below(backoff) + measured;
+            let measured = (vote_latency * 3 + core.round_trip() * 2).min(VOTE_TIMEOUT);
+            self.backoff_end = now() + backoff + self.random_below(backoff) + measured;
         }
     }
 
     fn next_attempt(&self, core: &MemberCore) -> Instant {
         let suspected = core.suspects_leader_at().filter(|_| self.role != RaftRole::Leaderless);
         let from = suspected.map_or(self.last_attempt, |at| at.max(self.last_attempt));
-        self.pause_end.max(from + self.jitter)
+        self.backoff_end.max(from + self.jitter)
     }
 }
 
@@ -233,9 +239,9 @@ impl ElectionTimer {
 pub(super) async fn run(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
     let mut roles = raft.server_metrics();
-    let mut ended = core.ended();
+    let mut stopped = core.stopped();
     let mut timer = ElectionTimer::new(&core);
-    while ended.borrow_and_update().is_none() {
+    while stopped.borrow_and_update().is_none() {
         let role = core.role();
         timer.observe(&core, role);
         let is_leader = matches!(role, RaftRole::Leader { .. });
@@ -250,21 +256,21 @@ pub(super) async fn run(core: Arc<MemberCore>) {
             }
             // The proposer sends non-urgent ledger clock ticks with a heartbeat, so followers wake
             // only once.
-            core.queue.stirred.notify_one();
-            core.note_heartbeat()
+            core.queue.wakeup.notify_one();
+            core.record_heartbeat()
         } else {
             // A sole voter campaigns immediately.
-            let is_first = core.is_alone() && timer.failed_terms == 0;
+            let is_first = core.is_sole_voter() && timer.failed_terms == 0;
             if is_first || now() >= timer.next_attempt(&core) {
                 timer.restart(&core);
                 drop(spawn(campaign(core.clone())));
             }
             timer.next_attempt(&core)
         };
-        core.shared.upkeep.notify_one();
+        core.shared.maintenance.notify_one();
         tokio::select! {
             biased;
-            _ = ended.changed() => {}
+            _ = stopped.changed() => {}
             _ = roles.changed() => {}
             () = tokio::time::sleep_until(wake.max(now() + Duration::from_millis(1))) => {}
         }
@@ -288,14 +294,17 @@ fn send_keepalives(core: &Arc<MemberCore>) {
     let Some(ballot) = core.ballot() else { return };
     let threshold = core.options.timing.heartbeat / 2;
     for member in core.members() {
-        let number = number_of(member.disk);
-        let round_trip = core.links.round_trip(number);
-        if round_trip.max(core.links.silence(number)) > threshold {
+        let raft_id = raft_id_of(member.disk_id);
+        let round_trip = core.links.round_trip(raft_id);
+        if round_trip.max(core.links.silence(raft_id)) > threshold {
             let core = core.clone();
             let round_trip_ms = round_trip.as_millis() as u64;
             drop(spawn(async move {
                 let request = PeerRequest::Keepalive { ballot, round_trip_ms };
-                drop(core.ask(&member, MessageLane::Control, &request, &[], LEADER_LEASE).await);
+                drop(
+                    core.send_request(&member, MessageLane::Control, &request, &[], LEADER_LEASE)
+                        .await,
+                );
             }));
         }
     }
@@ -311,23 +320,24 @@ async fn campaign(core: Arc<MemberCore>) {
         metrics.membership_config.membership().get_joint_config().clone()
     };
     let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
-    if !(voters.contains(&core.number) || core.is_voter(core.number)) || !core.may_elect() {
+    if !(voters.contains(&core.raft_id) || core.is_voter(core.raft_id)) || !core.may_elect() {
         return;
     }
     let request =
         PeerRequest::Vote { ballot, last: core.shared.log.ends().0, transfer: false, pre: true };
-    let others = voters.iter().filter(|voter| **voter != core.number);
+    let others = voters.iter().filter(|voter| **voter != core.raft_id);
     let mut responses: FuturesUnordered<_> = others
         .filter_map(|voter| core.member(*voter))
         .map(|voter| {
             let (core, request) = (&core, &request);
             async move {
-                let response = core.ask(&voter, MessageLane::Control, request, &[], BALLOT_LIMIT);
-                (number_of(voter.disk), response.await)
+                let response =
+                    core.send_request(&voter, MessageLane::Control, request, &[], VOTE_TIMEOUT);
+                (raft_id_of(voter.disk_id), response.await)
             }
         })
         .collect();
-    let mut granted = BTreeSet::from([core.number]);
+    let mut granted = BTreeSet::from([core.raft_id]);
     while !voter_sets.iter().all(|set| set.intersection(&granted).count() > set.len() / 2) {
         match responses.next().await {
             Some((voter, Ok(PeerResponse::Voted { granted: true, .. }))) => {

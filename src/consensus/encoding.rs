@@ -38,24 +38,24 @@ impl From<LogPosition> for RaftEntryId {
     }
 }
 
-/// A Raft vote for `node` in `term`. `won` is set once that node has been elected.
+/// A Raft vote for `node` in `term`. `elected` is set once that node has been elected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct StoredVote {
     pub term: u64,
     pub node: u64,
-    pub won: bool,
+    pub elected: bool,
 }
 
 impl From<&Vote> for StoredVote {
     fn from(v: &Vote) -> StoredVote {
         let id = v.leader_id();
-        StoredVote { term: id.term, node: id.node_id, won: v.is_committed() }
+        StoredVote { term: id.term, node: id.node_id, elected: v.is_committed() }
     }
 }
 
 impl From<StoredVote> for Vote {
     fn from(b: StoredVote) -> Vote {
-        Vote::from_leader_id(LeaderId { term: b.term, node_id: b.node }, b.won)
+        Vote::from_leader_id(LeaderId { term: b.term, node_id: b.node }, b.elected)
     }
 }
 
@@ -107,7 +107,7 @@ impl TryFrom<LoggedMembership> for StoredMembership {
 }
 
 /// Size of a record header (kind, index, term and leader), in bytes.
-pub(super) const RECORD_HEAD: usize = 25;
+pub(super) const RECORD_HEADER: usize = 25;
 // Record kinds, stored in the first byte.
 const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
@@ -125,7 +125,7 @@ pub(super) fn encode_entry(entry: &Entry) -> Result<Bytes> {
         }
     };
     let at = LogPosition::from(entry.log_id);
-    let mut out = BytesMut::with_capacity(RECORD_HEAD + body.len());
+    let mut out = BytesMut::with_capacity(RECORD_HEADER + body.len());
     out.put_u8(kind);
     out.put_u64_le(at.index);
     out.put_u64_le(at.term);
@@ -149,7 +149,7 @@ pub(super) fn decode_position(record: &[u8]) -> Result<LogPosition> {
 /// Decodes an entry record. A command's payload shares the record's buffer.
 pub(super) fn decode_entry(record: &Bytes) -> Result<Entry> {
     let at = decode_position(record)?;
-    let body = record.slice(RECORD_HEAD..);
+    let body = record.slice(RECORD_HEADER..);
     let payload = match record[0] {
         COMMAND => EntryPayload::Normal(RaftCommand::new(body)),
         MEMBERSHIP => EntryPayload::Membership(
@@ -164,7 +164,7 @@ pub(super) fn decode_entry(record: &Bytes) -> Result<Entry> {
 /// Returns the voter sets of a membership record (two during joint consensus); `None` otherwise.
 #[cfg(test)]
 pub(super) fn decode_voters(record: &[u8]) -> Option<Vec<BTreeSet<u64>>> {
-    let body = record.get(RECORD_HEAD..).filter(|_| record[0] == MEMBERSHIP)?;
+    let body = record.get(RECORD_HEADER..).filter(|_| record[0] == MEMBERSHIP)?;
     codec::decode::<EncodedMembership>(EnvelopeKind::Meta, body, MEMBERSHIP_CAP)
         .ok()
         .map(|members| members.configs)
@@ -176,8 +176,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_come_back_as_they_were() {
-        let member = MemberIdentity { name: "a".into(), address: "127.0.0.1:1".into(), disk: 7 };
+    fn entries_round_trip() {
+        let member = MemberIdentity { name: "a".into(), address: "127.0.0.1:1".into(), disk_id: 7 };
         let members = Membership::new(
             vec![BTreeSet::from([5, 6])],
             BTreeMap::from([(5, member.clone()), (6, member)]),

@@ -33,10 +33,10 @@ pub(crate) fn undecodable(error: Error) -> Error {
 
 /// Translates the error of a request to the leader for callers. Between members, [`Status::Io`]
 /// means that the request was never sent. Callers get [`Status::Unavailable`] instead.
-pub(super) fn unreached(error: Error) -> Error {
+pub(super) fn error_for_callers(error: Error) -> Error {
     if error.status() == Status::Io { unavailable(error.message().to_owned()) } else { error }
 }
 
-pub(super) fn unavailable(why: impl Into<std::borrow::Cow<'static, str>>) -> Error {
-    Error::new(Status::Unavailable, why)
+pub(super) fn unavailable(reason: impl Into<std::borrow::Cow<'static, str>>) -> Error {
+    Error::new(Status::Unavailable, reason)
 }

@@ -18,7 +18,7 @@ use crate::store::LogStore;
 /// Maximum size of an encoded state record, in bytes.
 const STATE_CAP: usize = 512;
 /// Capacity of the cache of recent entries, which serves replication and snapshots, in bytes.
-const CACHE: usize = 12 << 20;
+const CACHE_BYTES: usize = 12 << 20;
 
 /// Content of a state record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -46,7 +46,7 @@ struct IndexedEntry {
 #[derive(Debug)]
 pub(super) struct JournalIndex {
     /// Content of the next state record. `end` is filled in when the record is encoded.
-    pub marks: StoredRaftState,
+    pub raft_state: StoredRaftState,
     slots: VecDeque<IndexedEntry>,
     /// Log index of the first slot.
     first: u64,
@@ -69,7 +69,7 @@ impl JournalIndex {
     /// Rebuilds the index from a journal, which must contain every record since the last purge.
     pub fn load(store: &dyn LogStore) -> Result<JournalIndex> {
         let mut index = JournalIndex {
-            marks: StoredRaftState::default(),
+            raft_state: StoredRaftState::default(),
             slots: VecDeque::new(),
             first: 0,
             next_record: store.last_index() + 1,
@@ -81,38 +81,41 @@ impl JournalIndex {
         }
         store.read(store.first_index()..=store.last_index(), &mut |number, bytes| {
             if bytes.first() == Some(&STATE) {
-                let marks: StoredRaftState =
+                let raft_state: StoredRaftState =
                     codec::decode(EnvelopeKind::Meta, &bytes[1..], STATE_CAP)?;
-                index.set(marks);
+                index.replay_state(raft_state);
                 return Ok(());
             }
-            let place = encoding::decode_position(bytes)?;
+            let position = encoding::decode_position(bytes)?;
             // Purged entries stay in the journal until their segment is deleted, so the first
             // entry may have any index.
             let expected = index.end();
             if index.slots.is_empty()
-                && index.marks.purged.is_none()
-                && index.marks.vote.is_none()
+                && index.raft_state.purged.is_none()
+                && index.raft_state.vote.is_none()
                 && expected == 0
             {
-                index.first = place.index;
-            } else if place.index != expected {
+                index.first = position.index;
+            } else if position.index != expected {
                 return Err(Error::new(
                     Status::DataCorrupt,
-                    format!("the log has entry {} where entry {expected} was expected", place.index),
+                    format!(
+                        "the log has entry {} where entry {expected} was expected",
+                        position.index
+                    ),
                 ));
             }
             index.slots.push_back(IndexedEntry {
                 number,
-                term: place.term,
-                leader: place.leader,
+                term: position.term,
+                leader: position.leader,
                 record: None,
             });
             index.first_cached = index.slots.len();
             Ok(())
         })?;
         if index.slots.front().is_some()
-            && index.first != index.marks.purged.map_or(0, |p| p.index + 1)
+            && index.first != index.raft_state.purged.map_or(0, |p| p.index + 1)
         {
             return Err(Error::new(
                 Status::DataCorrupt,
@@ -126,10 +129,10 @@ impl JournalIndex {
     }
 
     /// Replays a state record, dropping the entries outside its bounds.
-    fn set(&mut self, marks: StoredRaftState) {
-        self.marks = marks;
-        self.drop_after(marks.end);
-        self.drop_before(marks.purged.map_or(0, |p| p.index + 1));
+    fn replay_state(&mut self, raft_state: StoredRaftState) {
+        self.raft_state = raft_state;
+        self.drop_after(raft_state.end);
+        self.drop_before(raft_state.purged.map_or(0, |p| p.index + 1));
     }
 
     /// Index after the last entry.
@@ -143,30 +146,30 @@ impl JournalIndex {
             Some(slot) => {
                 Some(LogPosition { term: slot.term, leader: slot.leader, index: self.end() - 1 })
             }
-            None => self.marks.purged,
+            None => self.raft_state.purged,
         }
     }
 
     /// Appends an entry, which must directly follow the last one.
-    pub fn push(&mut self, place: LogPosition, record: Bytes) -> Result<()> {
-        if self.slots.is_empty() && self.marks.purged.is_none() {
-            self.first = place.index;
+    pub fn push(&mut self, position: LogPosition, record: Bytes) -> Result<()> {
+        if self.slots.is_empty() && self.raft_state.purged.is_none() {
+            self.first = position.index;
         }
-        if place.index != self.end() {
+        if position.index != self.end() {
             return Err(Error::new(
                 Status::Internal,
-                format!("cannot append entry {}: the log ends at {}", place.index, self.end()),
+                format!("cannot append entry {}: the log ends at {}", position.index, self.end()),
             ));
         }
         self.cached += record.len();
         self.slots.push_back(IndexedEntry {
             number: self.next_record,
-            term: place.term,
-            leader: place.leader,
+            term: position.term,
+            leader: position.leader,
             record: Some(record),
         });
         self.next_record += 1;
-        while self.cached > CACHE && self.first_cached + 1 < self.slots.len() {
+        while self.cached > CACHE_BYTES && self.first_cached + 1 < self.slots.len() {
             self.cached -= self.slots[self.first_cached].record.take().map_or(0, |r| r.len());
             self.first_cached += 1;
         }
@@ -198,7 +201,7 @@ impl JournalIndex {
     /// Drops the entries from `end` on.
     pub fn truncate(&mut self, end: u64) {
         debug_assert!(
-            self.marks.committed.is_none_or(|committed| committed.index < end),
+            self.raft_state.committed.is_none_or(|committed| committed.index < end),
             "committed entries are never truncated"
         );
         self.drop_after(end);
@@ -206,8 +209,8 @@ impl JournalIndex {
 
     /// Drops the entries up to and including `upto`, which may be past the end of the log.
     pub fn purge(&mut self, upto: LogPosition) {
-        if self.marks.purged.is_none_or(|p| p.index < upto.index) {
-            self.marks.purged = Some(upto);
+        if self.raft_state.purged.is_none_or(|p| p.index < upto.index) {
+            self.raft_state.purged = Some(upto);
         }
         self.drop_before(upto.index + 1);
         debug_assert!(!self.slots.is_empty() || self.cached == 0, "the cache is accounted for");
@@ -216,10 +219,10 @@ impl JournalIndex {
     /// Encodes the next state record. Also returns the highest record number that may be deleted
     /// once the new record is written.
     pub fn state_record(&mut self) -> Result<(Bytes, u64)> {
-        self.marks.end = self.end();
+        self.raft_state.end = self.end();
         let mut out = BytesMut::with_capacity(64);
         out.put_u8(STATE);
-        out.put_slice(&codec::encode(EnvelopeKind::Meta, &self.marks)?);
+        out.put_slice(&codec::encode(EnvelopeKind::Meta, &self.raft_state)?);
         let number = self.next_record;
         self.next_record += 1;
         let needed = self.slots.front().map_or(number, |s| s.number);
@@ -229,7 +232,7 @@ impl JournalIndex {
     /// Locates the existing entries in `start..end`. Stops after about `budget` bytes, but returns
     /// at least one entry if there is any.
     pub fn find(&self, start: u64, end: u64, budget: usize) -> Vec<RecordLocation> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let (mut locations, mut bytes) = (Vec::new(), 0);
         for at in start.max(self.first)..end.min(self.end()) {
             if bytes > budget {
                 break;
@@ -237,13 +240,13 @@ impl JournalIndex {
             let slot = &self.slots[(at - self.first) as usize];
             // The index does not store the size of an uncached record, so assume a typical one.
             bytes += slot.record.as_ref().map_or(4096, Bytes::len);
-            found.push(
+            locations.push(
                 slot.record
                     .clone()
                     .map_or(RecordLocation::Stored(slot.number), RecordLocation::Cached),
             );
         }
-        found
+        locations
     }
 
     #[cfg(test)]
@@ -256,7 +259,7 @@ impl JournalIndex {
 #[cfg(test)]
 impl JournalIndex {
     /// Returns the position of the entry at `index`, if the log contains it.
-    pub fn place(&self, index: u64) -> Option<LogPosition> {
+    pub fn position(&self, index: u64) -> Option<LogPosition> {
         let slot = self.slots.get(index.checked_sub(self.first)? as usize)?;
         Some(LogPosition { term: slot.term, leader: slot.leader, index })
     }
@@ -282,85 +285,88 @@ mod tests {
     use openraft::EntryPayload;
 
     fn entry(index: u64) -> (LogPosition, Bytes) {
-        let place = LogPosition { term: 1, leader: 2, index };
+        let position = LogPosition { term: 1, leader: 2, index };
         let payload =
             EntryPayload::Normal(RaftCommand::new(Bytes::from(index.to_le_bytes().to_vec())));
-        (place, encoding::encode_entry(&Entry { log_id: place.into(), payload }).unwrap())
+        (position, encoding::encode_entry(&Entry { log_id: position.into(), payload }).unwrap())
     }
 
     fn write(log: &mut MemoryLog, index: &mut JournalIndex, entries: std::ops::Range<u64>) {
         for i in entries {
-            let (place, record) = entry(i);
+            let (position, record) = entry(i);
             log.append(index.next_record, &[&record]).unwrap();
-            index.push(place, record).unwrap();
+            index.push(position, record).unwrap();
         }
     }
 
-    fn mark(log: &mut MemoryLog, index: &mut JournalIndex) -> u64 {
+    fn write_state(log: &mut MemoryLog, index: &mut JournalIndex) -> u64 {
         let number = index.next_record;
-        let (record, unneeded) = index.state_record().unwrap();
+        let (record, obsolete_upto) = index.state_record().unwrap();
         log.append(number, &[&record]).unwrap();
-        unneeded
+        obsolete_upto
     }
 
     // I-15.
     #[test]
-    fn a_journal_is_read_back_after_truncation_and_purge() {
+    fn journal_reloads_after_truncation_and_purge() {
         let mut log = MemoryLog::default();
         let mut index = JournalIndex::load(&log).unwrap();
         write(&mut log, &mut index, 0..10);
-        index.marks.vote = Some(StoredVote { term: 4, node: 2, won: true });
+        index.raft_state.vote = Some(StoredVote { term: 4, node: 2, elected: true });
         index.truncate(7);
-        mark(&mut log, &mut index);
+        write_state(&mut log, &mut index);
         write(&mut log, &mut index, 7..9);
         index.purge(entry(3).0);
-        let unneeded = mark(&mut log, &mut index);
+        let obsolete_upto = write_state(&mut log, &mut index);
         let before = JournalIndex::load(&log).unwrap();
-        log.purge_upto(unneeded).unwrap();
-        for back in [before, JournalIndex::load(&log).unwrap()] {
-            assert_eq!((back.first, back.end(), back.marks), (4, 9, index.marks));
-            assert_eq!(back.last(), index.last());
-            assert_eq!(back.find(0, 100, usize::MAX).len(), 5);
+        log.purge_upto(obsolete_upto).unwrap();
+        for reloaded in [before, JournalIndex::load(&log).unwrap()] {
+            assert_eq!(
+                (reloaded.first, reloaded.end(), reloaded.raft_state),
+                (4, 9, index.raft_state)
+            );
+            assert_eq!(reloaded.last(), index.last());
+            assert_eq!(reloaded.find(0, 100, usize::MAX).len(), 5);
         }
     }
 
     // I-15, I-20.
     #[test]
-    fn a_vote_after_a_restart_keeps_the_entries() {
+    fn vote_after_restart_preserves_entries() {
         let mut log = MemoryLog::default();
         let mut index = JournalIndex::load(&log).unwrap();
-        mark(&mut log, &mut index);
+        write_state(&mut log, &mut index);
         write(&mut log, &mut index, 0..9);
-        let mut again = JournalIndex::load(&log).unwrap();
-        again.marks.vote = Some(StoredVote { term: 2, node: 1, won: false });
-        mark(&mut log, &mut again);
-        write(&mut log, &mut again, 9..11);
+        let mut reloaded = JournalIndex::load(&log).unwrap();
+        reloaded.raft_state.vote = Some(StoredVote { term: 2, node: 1, elected: false });
+        write_state(&mut log, &mut reloaded);
+        write(&mut log, &mut reloaded, 9..11);
         assert_eq!(JournalIndex::load(&log).unwrap().end(), 11);
     }
 
     // F25.
     #[test]
-    fn a_snapshot_ahead_of_the_log_empties_it() {
+    fn snapshot_ahead_of_the_log_empties_the_log() {
         let mut log = MemoryLog::default();
         let mut index = JournalIndex::load(&log).unwrap();
         write(&mut log, &mut index, 0..3);
         index.purge(entry(20).0);
-        let unneeded = mark(&mut log, &mut index);
-        log.purge_upto(unneeded).unwrap();
+        let obsolete_upto = write_state(&mut log, &mut index);
+        log.purge_upto(obsolete_upto).unwrap();
         write(&mut log, &mut index, 21..23);
-        let back = JournalIndex::load(&log).unwrap();
-        assert_eq!((back.first, back.end(), back.last().unwrap().index), (21, 23, 22));
+        let reloaded = JournalIndex::load(&log).unwrap();
+        assert_eq!((reloaded.first, reloaded.end(), reloaded.last().unwrap().index), (21, 23, 22));
         assert!(index.push(entry(30).0, entry(30).1).is_err(), "gaps are rejected");
     }
 
     #[test]
-    fn old_entries_leave_the_cache_and_stay_in_the_log() {
+    fn evicted_entries_remain_in_the_log() {
         let mut index = JournalIndex::load(&MemoryLog::default()).unwrap();
         for i in 0..5 {
-            let place = LogPosition { term: 1, leader: 2, index: i };
-            index.push(place, Bytes::from(vec![0; CACHE / 2])).unwrap();
+            let position = LogPosition { term: 1, leader: 2, index: i };
+            index.push(position, Bytes::from(vec![0; CACHE_BYTES / 2])).unwrap();
         }
-        assert!(index.cached() <= CACHE);
+        assert!(index.cached() <= CACHE_BYTES);
         assert!(matches!(index.find(0, 1, 1)[..], [RecordLocation::Stored(1)]));
         assert!(matches!(index.find(4, 5, 1)[..], [RecordLocation::Cached(_)]));
         assert_eq!(index.find(0, 5, 1).len(), 1, "returns one entry even if it exceeds the budget");

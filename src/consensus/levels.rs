@@ -20,7 +20,7 @@ use crate::base::{Error, FeatureLevel, Result, Status};
 /// [`Status::Refused`] if the node's release is too old.
 pub(super) fn check_node(core: &MemberCore, name: &str, level: FeatureLevel) -> Result<()> {
     let needed = core.shared.live().state.ledger.level();
-    if level >= needed || mutant!("older-node-let-in") {
+    if level >= needed || mutant!("older-node-admitted") {
         return Ok(());
     }
     let release = needed.release();
@@ -35,25 +35,25 @@ pub(super) fn check_node(core: &MemberCore, name: &str, level: FeatureLevel) -> 
 
 /// Rejects the operations in `batch` that would raise the ledger's feature level, unless all
 /// `readers` are connected and support the new level.
-pub(super) fn refuse_unreadable(
+pub(super) fn reject_unsupported(
     core: &MemberCore,
     batch: &mut OperationBatch,
     readers: impl FnOnce() -> Vec<MemberIdentity>,
 ) {
-    let newest = batch.requests.iter().map(|request| request.op.since()).max();
+    let newest = batch.requests.iter().map(|request| request.op.feature_level()).max();
     if newest.is_none_or(|newest| newest == FeatureLevel::FIRST) || mutant!("unreadable-entry") {
         return;
     }
     let in_use = core.shared.live().state.ledger.level();
     let (readers, levels) = (readers(), core.transport.levels());
     let others = || readers.iter().map(|m| m.name.as_str()).filter(|name| *name != core.me.name);
-    batch.refuse(|request| {
-        let needed = request.op.since();
+    batch.reject(|request| {
+        let needed = request.op.feature_level();
         if needed <= in_use {
             return None;
         }
         let older = others().find(|name| levels.get(*name).is_some_and(|level| *level < needed));
-        let away = || {
+        let offline = || {
             let name = others().find(|name| !levels.contains_key(*name))?;
             Some(unavailable(format!(
                 "the operation requires release {} on all members, but {name} is offline; \
@@ -61,6 +61,6 @@ pub(super) fn refuse_unreadable(
                 needed.release()
             )))
         };
-        older.map(|name| needed.missing_on(name)).or_else(away)
+        older.map(|name| needed.unsupported_error(name)).or_else(offline)
     });
 }

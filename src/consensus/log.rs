@@ -39,9 +39,9 @@ const READ_BUDGET: usize = 1 << 20;
 /// Approximate size limit of one read during replay, in bytes.
 const REPLAY_BUDGET: usize = 8 << 20;
 /// Number of appended entries between the state records that persist the commit position.
-const MARK_EVERY: u64 = 64;
+const STATE_RECORD_INTERVAL: u64 = 64;
 /// Maximum number of jobs in one group commit.
-const GROUP: usize = 4096;
+const GROUP_COMMIT_MAX: usize = 4096;
 /// Upper bound on the store's framing overhead per record, in bytes.
 const RECORD_OVERHEAD: usize = 64;
 
@@ -49,18 +49,18 @@ type WriteCallback = Box<dyn FnOnce(&Result<()>) + Send>;
 type ReadCallback = Box<dyn FnOnce(Result<Vec<Bytes>>) + Send>;
 
 enum LogJob {
-    /// Writes and syncs `records`, then deletes the records up to number `give_up`.
+    /// Writes and syncs `records`, then deletes the records up to number `purge`.
     Write {
         records: Vec<Bytes>,
-        give_up: Option<u64>,
-        tell: WriteCallback,
+        purge: Option<u64>,
+        callback: WriteCallback,
     },
     Read {
         numbers: Vec<u64>,
-        tell: ReadCallback,
+        callback: ReadCallback,
     },
     Close {
-        tell: WriteCallback,
+        callback: WriteCallback,
     },
 }
 
@@ -77,7 +77,7 @@ struct RaftLogState {
     /// First I/O error of the writer.
     failure: Arc<OnceLock<Error>>,
     /// Number of entries appended since `append` last wrote a state record.
-    unmarked: u64,
+    entries_since_state_record: u64,
     #[cfg(test)]
     sync_time: Duration,
 }
@@ -100,37 +100,40 @@ fn to_io(e: &Error) -> io::Error {
 }
 
 impl RaftLog {
-    /// Loads the log and starts its writer thread, which blocks while `room` reports a full disk.
+    /// Loads the log and starts its writer thread, which blocks while `disk_space` reports a full disk.
     /// With `inline`, jobs run on the calling thread instead.
     pub fn open(
         store: Box<dyn LogStore>,
-        room: DiskSpace,
+        disk_space: DiskSpace,
         inline: bool,
     ) -> Result<(RaftLog, Option<JoinHandle<()>>)> {
         let index = JournalIndex::load(store.as_ref())?;
-        let writing = LogWriterState {
+        let writer_state = LogWriterState {
             #[cfg(test)]
             synced: inspection::SyncedState::read(&index, store.as_ref()),
             store,
-            room,
-            dead: Arc::default(),
-            preparing: WorkerPool::new("tenure-log-prep", 1),
+            disk_space,
+            failure: Arc::default(),
+            preallocator: WorkerPool::new("tenure-log-prep", 1),
         };
-        let failure = writing.dead.clone();
+        let failure = writer_state.failure.clone();
         if inline {
-            return Ok((RaftLog::of(index, LogWriter::Inline(Box::new(writing)), failure), None));
+            return Ok((
+                RaftLog::new(index, LogWriter::Inline(Box::new(writer_state)), failure),
+                None,
+            ));
         }
         let (jobs, queue) = channel();
-        let thread = process::spawn("tenure-log", move || run(writing, &queue))?;
-        Ok((RaftLog::of(index, LogWriter::Thread(jobs), failure), Some(thread)))
+        let thread = process::spawn("tenure-log", move || run(writer_state, &queue))?;
+        Ok((RaftLog::new(index, LogWriter::Thread(jobs), failure), Some(thread)))
     }
 
-    fn of(index: JournalIndex, writer: LogWriter, failure: Arc<OnceLock<Error>>) -> RaftLog {
+    fn new(index: JournalIndex, writer: LogWriter, failure: Arc<OnceLock<Error>>) -> RaftLog {
         RaftLog(Arc::new(Mutex::new(RaftLogState {
             index,
             writer,
             failure,
-            unmarked: 0,
+            entries_since_state_record: 0,
             #[cfg(test)]
             sync_time: Duration::ZERO,
         })))
@@ -143,12 +146,12 @@ impl RaftLog {
     /// Returns the positions of the last entry and of the last entry known to be committed.
     pub fn ends(&self) -> (Option<LogPosition>, Option<LogPosition>) {
         let inner = self.lock();
-        (inner.index.last(), inner.index.marks.committed)
+        (inner.index.last(), inner.index.raft_state.committed)
     }
 
     /// Returns the position of the last purged entry.
     pub fn purged(&self) -> Option<LogPosition> {
-        self.lock().index.marks.purged
+        self.lock().index.raft_state.purged
     }
 
     /// Returns the I/O error that poisoned the log, if any.
@@ -158,15 +161,15 @@ impl RaftLog {
 
     /// Returns the stored vote.
     pub fn vote(&self) -> Option<StoredVote> {
-        self.lock().index.marks.vote
+        self.lock().index.raft_state.vote
     }
 
-    /// Calls `tell` with the records of the existing entries in `start..end`. Reads at most about
+    /// Calls `callback` with the records of the existing entries in `start..end`. Reads at most about
     /// `budget` bytes, but at least one record if there is any.
-    fn fetch(&self, start: u64, end: u64, budget: usize, tell: ReadCallback) {
+    fn fetch(&self, start: u64, end: u64, budget: usize, callback: ReadCallback) {
         let mut inner = self.lock();
-        let found = inner.index.find(start, end, budget);
-        let numbers: Vec<u64> = found
+        let locations = inner.index.find(start, end, budget);
+        let numbers: Vec<u64> = locations
             .iter()
             .filter_map(|f| if let RecordLocation::Stored(n) = f { Some(*n) } else { None })
             .collect();
@@ -177,16 +180,17 @@ impl RaftLog {
                     RecordLocation::Cached(bytes) => Some(bytes),
                     RecordLocation::Stored(_) => stored.next(),
                 };
-                found.into_iter().filter_map(take).collect()
+                locations.into_iter().filter_map(take).collect()
             })
         };
         if numbers.is_empty() {
             drop(inner);
-            tell(merge(Ok(Vec::new())));
+            callback(merge(Ok(Vec::new())));
         } else {
-            inner
-                .writer
-                .give(LogJob::Read { numbers, tell: Box::new(move |stored| tell(merge(stored))) });
+            inner.writer.submit(LogJob::Read {
+                numbers,
+                callback: Box::new(move |stored| callback(merge(stored))),
+            });
         }
     }
 
@@ -194,55 +198,57 @@ impl RaftLog {
     /// bytes, but at least one record if there is any. Blocks, so it must not be called on the
     /// consensus thread.
     pub fn read_blocking(&self, start: u64, end: u64) -> Result<Vec<Bytes>> {
-        let (tell, told) = channel();
-        self.fetch(start, end, REPLAY_BUDGET, Box::new(move |records| drop(tell.send(records))));
-        told.recv()
-            .unwrap_or_else(|_| Err(Error::new(Status::Poisoned, "the log writer thread has exited")))
+        let (tx, rx) = channel();
+        self.fetch(start, end, REPLAY_BUDGET, Box::new(move |records| drop(tx.send(records))));
+        rx.recv().unwrap_or_else(|_| {
+            Err(Error::new(Status::Poisoned, "the log writer thread has exited"))
+        })
     }
 
     async fn read(&self, start: u64, end: u64, budget: usize) -> io::Result<Vec<Entry>> {
-        let (tell, told) = oneshot::channel();
-        self.fetch(start, end, budget, Box::new(move |records| drop(tell.send(records))));
-        let records = told.await.map_err(io::Error::other)?.map_err(|e| to_io(&e))?;
+        let (tx, rx) = oneshot::channel();
+        self.fetch(start, end, budget, Box::new(move |records| drop(tx.send(records))));
+        let records = rx.await.map_err(io::Error::other)?.map_err(|e| to_io(&e))?;
         records.iter().map(|r| encoding::decode_entry(r).map_err(|e| to_io(&e))).collect()
     }
 
-    /// Applies `change` to the index, writes a state record, and calls `tell` once it is durable.
-    /// With `give_up`, also deletes the obsolete records.
-    fn mark(
+    /// Applies `change` to the index, writes a state record, and calls `callback` once it is durable.
+    /// With `purge`, also deletes the obsolete records.
+    fn write_state(
         &self,
-        give_up: bool,
+        purge: bool,
         change: impl FnOnce(&mut JournalIndex),
-        tell: WriteCallback,
+        callback: WriteCallback,
     ) -> io::Result<()> {
         let mut inner = self.lock();
         change(&mut inner.index);
-        let (record, unneeded) = inner.index.state_record().map_err(|e| to_io(&e))?;
+        let (record, obsolete_upto) = inner.index.state_record().map_err(|e| to_io(&e))?;
         #[cfg(test)]
-        let tell = inspection::tell_after(inner.sync_time, tell);
-        inner.writer.give(LogJob::Write {
+        let callback = inspection::delay_callback(inner.sync_time, callback);
+        inner.writer.submit(LogJob::Write {
             records: vec![record],
-            give_up: give_up.then_some(unneeded),
-            tell,
+            purge: purge.then_some(obsolete_upto),
+            callback,
         });
         Ok(())
     }
 
-    /// Like [`RaftLog::mark`], but waits until the change is durable.
-    async fn mark_durably(&self, change: impl FnOnce(&mut JournalIndex)) -> io::Result<()> {
-        let (tell, told) = oneshot::channel();
-        self.mark(false, change, Box::new(move |done| drop(tell.send(done.clone()))))?;
-        told.await.map_err(io::Error::other)?.map_err(|e| to_io(&e))
+    /// Like [`RaftLog::write_state`], but waits until the change is durable.
+    async fn write_state_durably(&self, change: impl FnOnce(&mut JournalIndex)) -> io::Result<()> {
+        let (tx, rx) = oneshot::channel();
+        self.write_state(false, change, Box::new(move |result| drop(tx.send(result.clone()))))?;
+        rx.await.map_err(io::Error::other)?.map_err(|e| to_io(&e))
     }
 
     /// Completes the queued jobs, closes the log and stops the writer thread.
     pub fn close(&self) -> Result<()> {
-        let (tell, told) = channel();
-        self.lock()
-            .writer
-            .give(LogJob::Close { tell: Box::new(move |done| drop(tell.send(done.clone()))) });
-        told.recv()
-            .unwrap_or_else(|_| Err(Error::new(Status::Poisoned, "the log writer thread has exited")))
+        let (tx, rx) = channel();
+        self.lock().writer.submit(LogJob::Close {
+            callback: Box::new(move |result| drop(tx.send(result.clone()))),
+        });
+        rx.recv().unwrap_or_else(|_| {
+            Err(Error::new(Status::Poisoned, "the log writer thread has exited"))
+        })
     }
 }
 
@@ -279,7 +285,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let inner = self.lock();
         Ok(LogState {
-            last_purged_log_id: inner.index.marks.purged.map(RaftEntryId::from),
+            last_purged_log_id: inner.index.raft_state.purged.map(RaftEntryId::from),
             last_log_id: inner.index.last().map(RaftEntryId::from),
         })
     }
@@ -296,7 +302,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             self.vote().is_none_or(|stored| stored.term <= StoredVote::from(vote).term),
             "the term never decreases"
         );
-        self.mark_durably(|index| index.marks.vote = Some(vote.into())).await
+        self.write_state_durably(|index| index.raft_state.vote = Some(vote.into())).await
     }
 
     async fn save_committed(&mut self, committed: Option<RaftEntryId>) -> io::Result<()> {
@@ -304,14 +310,14 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             committed.map(|at| at.index) >= self.ends().1.map(|at| at.index),
             "the commit index never decreases"
         );
-        // Persisted lazily, with the next state record (see `MARK_EVERY`). After a restart the
+        // Persisted lazily, with the next state record (see `STATE_RECORD_INTERVAL`). After a restart the
         // member learns the current commit index from the leader.
-        self.lock().index.marks.committed = committed.map(LogPosition::from);
+        self.lock().index.raft_state.committed = committed.map(LogPosition::from);
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<RaftEntryId>> {
-        Ok(self.lock().index.marks.committed.map(RaftEntryId::from))
+        Ok(self.lock().index.raft_state.committed.map(RaftEntryId::from))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -326,46 +332,46 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             inner.index.push(entry.log_id.into(), record.clone()).map_err(|e| to_io(&e))?;
             records.push(record);
         }
-        inner.unmarked += records.len() as u64;
-        if inner.unmarked >= MARK_EVERY {
-            inner.unmarked = 0;
+        inner.entries_since_state_record += records.len() as u64;
+        if inner.entries_since_state_record >= STATE_RECORD_INTERVAL {
+            inner.entries_since_state_record = 0;
             records.push(inner.index.state_record().map_err(|e| to_io(&e))?.0);
         }
-        let tell: WriteCallback =
-            Box::new(move |done| callback.io_completed(done.clone().map_err(|e| to_io(&e))));
+        let on_written: WriteCallback =
+            Box::new(move |result| callback.io_completed(result.clone().map_err(|e| to_io(&e))));
         #[cfg(test)]
-        let tell = inspection::tell_after(inner.sync_time, tell);
-        inner.writer.give(LogJob::Write { records, give_up: None, tell });
+        let on_written = inspection::delay_callback(inner.sync_time, on_written);
+        inner.writer.submit(LogJob::Write { records, purge: None, callback: on_written });
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<RaftEntryId>) -> io::Result<()> {
-        self.mark_durably(|index| index.truncate(last.map_or(0, |l| l.index + 1))).await
+        self.write_state_durably(|index| index.truncate(last.map_or(0, |l| l.index + 1))).await
     }
 
     /// Does not wait for the disk, because openraft sends no heartbeats during this call. That is
     /// safe: the snapshot that covers the entries is already durable, and a failed write poisons
     /// the log.
     async fn purge(&mut self, upto: RaftEntryId) -> io::Result<()> {
-        self.mark(true, |index| index.purge(upto.into()), Box::new(|_| ()))
+        self.write_state(true, |index| index.purge(upto.into()), Box::new(|_| ()))
     }
 }
 
 struct LogWriterState {
     store: Box<dyn LogStore>,
-    room: DiskSpace,
-    dead: Arc<OnceLock<Error>>,
+    disk_space: DiskSpace,
+    failure: Arc<OnceLock<Error>>,
     /// Preallocates the next segment. It writes to the data directory, so it must finish before
     /// the log is closed.
-    preparing: Arc<WorkerPool>,
+    preallocator: Arc<WorkerPool>,
     #[cfg(test)]
     synced: inspection::SyncedState,
 }
 
 impl LogWriter {
-    fn give(&mut self, job: LogJob) {
+    fn submit(&mut self, job: LogJob) {
         match self {
-            LogWriter::Inline(writing) => writing.work(vec![job]),
+            LogWriter::Inline(writer_state) => writer_state.execute(vec![job]),
             // If the thread has exited, the job is dropped with its callback, and the waiting
             // caller gets an error.
             LogWriter::Thread(jobs) => drop(jobs.send(job)),
@@ -374,83 +380,83 @@ impl LogWriter {
 }
 
 /// Preallocates the next log segment in the background while the current one fills up.
-fn prepare(writing: &mut LogWriterState) {
-    if writing.room.may_prepare()
-        && let Some(upkeep) = writing.store.upkeep()
+fn preallocate_segment(writer_state: &mut LogWriterState) {
+    if writer_state.disk_space.may_preallocate()
+        && let Some(task) = writer_state.store.preallocation_task()
     {
-        let room = writing.room.clone();
+        let disk_space = writer_state.disk_space.clone();
         // If the job cannot start, the store creates the segment on demand.
-        let _ = writing.preparing.submit(Box::new(move || {
-            let done = upkeep.run();
-            room.prepared(&done);
-            if let Err(error) = done {
+        let _ = writer_state.preallocator.submit(Box::new(move || {
+            let result = task.run();
+            disk_space.record_preallocation(&result);
+            if let Err(error) = result {
                 tracing::warn!(%error, "cannot preallocate a log segment");
             }
         }));
     }
 }
 
-fn run(mut writing: LogWriterState, queue: &Receiver<LogJob>) {
+fn run(mut writer_state: LogWriterState, queue: &Receiver<LogJob>) {
     let mut closed = false;
     while !closed {
         let Ok(first) = queue.recv() else { return };
         let mut jobs = vec![first];
-        while jobs.len() < GROUP
+        while jobs.len() < GROUP_COMMIT_MAX
             && let Ok(job) = queue.try_recv()
         {
             jobs.push(job);
         }
         closed = jobs.iter().any(|j| matches!(j, LogJob::Close { .. }));
-        writing.work(jobs);
+        writer_state.execute(jobs);
         if !closed {
-            prepare(&mut writing);
+            preallocate_segment(&mut writer_state);
         }
     }
 }
 
 impl LogWriterState {
-    fn work(&mut self, jobs: Vec<LogJob>) {
-        let (mut records, mut tells, mut give_up) = (Vec::new(), Vec::new(), None);
+    fn execute(&mut self, jobs: Vec<LogJob>) {
+        let (mut records, mut callbacks, mut purge) = (Vec::new(), Vec::new(), None);
         for job in jobs {
             match job {
-                LogJob::Write { records: more, give_up: upto, tell } => {
+                LogJob::Write { records: more, purge: upto, callback } => {
                     records.extend(more);
-                    tells.push(tell);
-                    give_up = give_up.max(upto);
+                    callbacks.push(callback);
+                    purge = purge.max(upto);
                 }
-                LogJob::Read { numbers, tell } => {
+                LogJob::Read { numbers, callback } => {
                     // The read may refer to records that are still in this batch.
-                    self.flush(&mut records, &mut tells, &mut give_up);
-                    tell(self.read(&numbers));
+                    self.flush(&mut records, &mut callbacks, &mut purge);
+                    callback(self.read(&numbers));
                 }
-                LogJob::Close { tell } => {
-                    self.flush(&mut records, &mut tells, &mut give_up);
-                    self.preparing.finish(Duration::MAX);
-                    let done = match self.dead.get() {
+                LogJob::Close { callback } => {
+                    self.flush(&mut records, &mut callbacks, &mut purge);
+                    self.preallocator.finish(Duration::MAX);
+                    let result = match self.failure.get() {
                         None => self.store.close(),
                         Some(e) => Err(e.clone()),
                     };
-                    tell(&done);
+                    callback(&result);
                 }
             }
         }
-        self.flush(&mut records, &mut tells, &mut give_up);
+        self.flush(&mut records, &mut callbacks, &mut purge);
     }
 
     fn flush(
         &mut self,
         records: &mut Vec<Bytes>,
-        tells: &mut Vec<WriteCallback>,
-        give_up: &mut Option<u64>,
+        callbacks: &mut Vec<WriteCallback>,
+        purge: &mut Option<u64>,
     ) {
-        if tells.is_empty() {
+        if callbacks.is_empty() {
             return;
         }
-        let room = self.room.clone();
-        let done = self.write(&std::mem::take(records), give_up.take(), &room);
-        self.note(&done);
-        for tell in tells.drain(..) {
-            tell(&done);
+        let disk_space = self.disk_space.clone();
+        let result = self.write(&std::mem::take(records), purge.take(), &disk_space);
+        self.record_result(&result);
+        for callback in callbacks.drain(..) {
+            callback(&result);
         }
         self.finish_sync();
     }
@@ -458,16 +464,16 @@ impl LogWriterState {
     /// Performs the write that [`LogStore::sync_data`] deferred. Runs after the callbacks, so that
     /// it adds no commit latency.
     fn finish_sync(&mut self) {
-        if self.dead.get().is_none() && !mutant!("replica-acknowledges-before-sync") {
-            let done = self.store.sync();
-            self.note(&done);
+        if self.failure.get().is_none() && !mutant!("replica-acknowledges-before-sync") {
+            let result = self.store.sync();
+            self.record_result(&result);
         }
     }
 
     /// Records the result of a write. The first failure poisons the log.
-    fn note(&mut self, done: &Result<()>) {
-        if let Err(error) = done
-            && self.dead.set(error.clone()).is_ok()
+    fn record_result(&mut self, result: &Result<()>) {
+        if let Err(error) = result
+            && self.failure.set(error.clone()).is_ok()
         {
             tracing::error!(
                 %error,
@@ -476,8 +482,13 @@ impl LogWriterState {
         }
     }
 
-    fn write(&mut self, records: &[Bytes], give_up: Option<u64>, room: &DiskSpace) -> Result<()> {
-        if let Some(error) = self.dead.get() {
+    fn write(
+        &mut self,
+        records: &[Bytes],
+        purge: Option<u64>,
+        disk_space: &DiskSpace,
+    ) -> Result<()> {
+        if let Some(error) = self.failure.get() {
             return Err(error.clone());
         }
         let mut left: Vec<&[u8]> = records.iter().map(|r| &r[..]).collect();
@@ -489,7 +500,8 @@ impl LogWriterState {
             };
             let count = left.iter().take_while(fits).count().max(1);
             let later = left.split_off(count);
-            room.retry_while_full(|| self.store.append(self.store.last_index() + 1, &left))?;
+            disk_space
+                .retry_while_full(|| self.store.append(self.store.last_index() + 1, &left))?;
             left = later;
         }
         if !records.is_empty() && !mutant!("replica-acknowledges-before-sync") {
@@ -498,9 +510,9 @@ impl LogWriterState {
             self.synced
                 .add(self.store.last_index(), &records.iter().map(|r| &r[..]).collect::<Vec<_>>());
         }
-        match give_up {
+        match purge {
             Some(upto) if upto >= self.store.first_index() => {
-                room.retry_while_full(|| self.store.purge_upto(upto))
+                disk_space.retry_while_full(|| self.store.purge_upto(upto))
             }
             _ => Ok(()),
         }

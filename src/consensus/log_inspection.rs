@@ -22,23 +22,23 @@ use crate::store::{LogStore, StateStore};
 pub(super) struct SyncedState {
     /// Number of the last synced record.
     number: u64,
-    marks: StoredRaftState,
+    raft_state: StoredRaftState,
 }
 
 impl SyncedState {
     /// Returns the state of a freshly opened log. Opening syncs the log, so all of it is durable.
     pub fn read(index: &JournalIndex, store: &dyn LogStore) -> SyncedState {
-        SyncedState { number: store.last_index(), marks: index.marks }
+        SyncedState { number: store.last_index(), raft_state: index.raft_state }
     }
 
     /// Marks `records` as synced. `number` is the last one's record number.
     pub fn add(&mut self, number: u64, records: &[&[u8]]) {
         self.number = number;
         let state = records.iter().rev().find(|record| record.first() == Some(&STATE));
-        if let Some(marks) = state.and_then(|record| {
+        if let Some(raft_state) = state.and_then(|record| {
             codec::decode::<StoredRaftState>(EnvelopeKind::Meta, &record[1..], usize::MAX).ok()
         }) {
-            self.marks = marks;
+            self.raft_state = raft_state;
         }
     }
 }
@@ -50,16 +50,16 @@ impl RaftLog {
     }
 }
 
-/// Wraps `tell` so that it runs after the delay `time`.
-pub(super) fn tell_after(time: Duration, tell: WriteCallback) -> WriteCallback {
+/// Wraps `callback` so that it runs after the delay `time`.
+pub(super) fn delay_callback(time: Duration, callback: WriteCallback) -> WriteCallback {
     if time.is_zero() {
-        return tell;
+        return callback;
     }
-    Box::new(move |done| {
-        let done = done.clone();
+    Box::new(move |result| {
+        let result = result.clone();
         drop(spawn(async move {
             tokio::time::sleep(time).await;
-            tell(&done);
+            callback(&result);
         }));
     })
 }
@@ -104,22 +104,22 @@ impl ObservedEntry {
 pub(crate) struct ObservedVote {
     pub term: u64,
     pub node: u64,
-    pub won: bool,
+    pub elected: bool,
 }
 
 impl ObservedVote {
     fn of(b: encoding::StoredVote) -> ObservedVote {
-        ObservedVote { term: b.term, node: b.node, won: b.won }
+        ObservedVote { term: b.term, node: b.node, elected: b.elected }
     }
 }
 
 /// A member's self-reported state. Log positions are exclusive end indexes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ObservedMember {
-    pub number: u64,
-    pub leads: bool,
+    pub raft_id: u64,
+    pub is_leader: bool,
     /// The member is a voter, and no membership change is in progress.
-    pub seated: bool,
+    pub is_stable_voter: bool,
     pub term: u64,
     /// The vote that the member believes it has persisted.
     pub vote: ObservedVote,
@@ -151,21 +151,21 @@ impl LogView {
 
     /// Opens the log on a disk. Also returns the index after the snapshot's last entry, or 0 if
     /// there is no snapshot.
-    pub fn of_disk(log: Box<dyn LogStore>, state: &dyn StateStore) -> Result<(LogView, u64)> {
+    pub fn from_disk(log: Box<dyn LogStore>, state: &dyn StateStore) -> Result<(LogView, u64)> {
         let (log, _) = RaftLog::open(log, super::DiskSpace::default(), true)?;
-        let snapshot = snapshot::stored_about(state)?.map_or(0, |about| about.last.index + 1);
+        let snapshot = snapshot::stored_header(state)?.map_or(0, |header| header.last.index + 1);
         Ok((LogView(log), snapshot))
     }
 
-    pub fn held(&self) -> ObservedDisk {
+    pub fn durable_state(&self) -> ObservedDisk {
         let inner = self.0.lock();
         let synced = match &inner.writer {
-            LogWriter::Inline(writing) => writing.synced,
+            LogWriter::Inline(writer_state) => writer_state.synced,
             LogWriter::Thread(_) => unreachable!("only an inline log can be observed"),
         };
         ObservedDisk {
-            vote: ObservedVote::of(synced.marks.vote.unwrap_or_default()),
-            purged: synced.marks.purged.map_or(0, |p| p.index + 1),
+            vote: ObservedVote::of(synced.raft_state.vote.unwrap_or_default()),
+            purged: synced.raft_state.purged.map_or(0, |p| p.index + 1),
             end: inner.index.end_upto(synced.number),
         }
     }
@@ -188,8 +188,8 @@ impl LogView {
     }
 
     /// Returns the position of the entry at `index`, synced or not, if the log contains it.
-    pub fn place(&self, index: u64) -> Option<ObservedPosition> {
-        self.0.lock().index.place(index).map(ObservedPosition::of)
+    pub fn position(&self, index: u64) -> Option<ObservedPosition> {
+        self.0.lock().index.position(index).map(ObservedPosition::of)
     }
 
     /// Index of the first entry.
@@ -199,14 +199,14 @@ impl LogView {
 }
 
 impl MemberCore {
-    fn is_seated(&self) -> bool {
+    fn is_stable_voter(&self) -> bool {
         let Ok(raft) = self.raft() else { return false };
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         metrics.membership_config == metrics.committed_membership_config
             && members.get_joint_config().len() == 1
-            && members.voter_ids().any(|voter| voter == self.number)
+            && members.voter_ids().any(|voter| voter == self.raft_id)
     }
 }
 
@@ -223,7 +223,7 @@ impl ConsensusHandle {
     }
 
     /// Triggers a snapshot.
-    pub(crate) async fn make_snapshot(&self) {
+    pub(crate) async fn trigger_snapshot(&self) {
         if let Ok(core) = self.core()
             && let Ok(raft) = core.raft()
         {
@@ -233,7 +233,7 @@ impl ConsensusHandle {
     }
 
     /// Returns the member's state, or `None` if it has not started or has been dropped.
-    pub(crate) fn sight(&self) -> Option<ObservedMember> {
+    pub(crate) fn observe(&self) -> Option<ObservedMember> {
         let core = self.core().ok()?;
         let metrics = core.raft.get()?.metrics();
         let metrics = metrics.borrow_watched();
@@ -241,9 +241,9 @@ impl ConsensusHandle {
             at.as_ref().map_or(0, |id| id.index + 1)
         };
         Some(ObservedMember {
-            number: core.number,
-            leads: metrics.state.is_leader(),
-            seated: core.is_seated(),
+            raft_id: core.raft_id,
+            is_leader: metrics.state.is_leader(),
+            is_stable_voter: core.is_stable_voter(),
             term: metrics.current_term,
             vote: ObservedVote::of((&metrics.vote).into()),
             purged: end(&metrics.purged),

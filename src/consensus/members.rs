@@ -5,7 +5,7 @@
 //! Nodes start in any order, and a node with a wiped disk must not create a second cluster. So
 //! only the lowest-sorting initial member initializes Raft, and only after all the others have
 //! responded that they have no log. If any of them is unreachable or has a log, it does not
-//! proceed. The first leader then commits the bootstrap command, [`RosterChange::Founded`], which
+//! proceed. The first leader then commits the bootstrap command, [`RosterChange::Bootstrap`], which
 //! fixes the cluster incarnation and the ledger parameters before any operation is proposed.
 //!
 //! # Membership changes
@@ -30,11 +30,11 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, Instant as _};
 
 use super::core::{MemberCore, RaftRole};
-use super::errors::{fatal, unavailable, unreached};
-use super::roster::{self, NodeRefusal, RosterChange};
+use super::errors::{error_for_callers, fatal, unavailable};
+use super::roster::{self, NodeRejection, RosterChange};
 use super::runtime::{now, spawn};
 use super::types::{MemberIdentity, RaftEntryId, check_members};
-use super::wire::{MessageLane, PeerRequest, PeerResponse, SenderIdentity, number_of};
+use super::wire::{MessageLane, PeerRequest, PeerResponse, SenderIdentity, raft_id_of};
 use crate::base::mutant::mutant;
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};
@@ -42,75 +42,75 @@ use crate::net::AdminCommand;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay between attempts to bootstrap, to join, or to reach the leader.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout of a join request, which includes sending a snapshot to the new node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which the leader checks whether to record replication progress in the roster.
-const MARK_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A member's progress is recorded once it has advanced by more than this many entries.
-const MARK_AFTER: u64 = 64;
+const PROGRESS_THRESHOLD: u64 = 64;
 /// A voter counts as unreachable after this many times `election_max` without a response.
-const SILENT_AFTER: u32 = 8;
+const UNREACHABLE_FACTOR: u32 = 8;
 /// Interval at which the leader checks for a stalled membership change.
-const CHANGE_LOOK: Duration = Duration::from_secs(1);
+const JOINT_CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// On the leader: proposes the bootstrap command, [`RosterChange::Founded`], unless a proposal is
+/// On the leader: proposes the bootstrap command, [`RosterChange::Bootstrap`], unless a proposal is
 /// already in flight.
-pub(super) fn declare(core: &Arc<MemberCore>) {
-    if core.declaring.swap(true, Relaxed) {
+pub(super) fn propose_bootstrap(core: &Arc<MemberCore>) {
+    if core.proposing_bootstrap.swap(true, Relaxed) {
         return;
     }
     // The first leader chooses the cluster incarnation from its random disk and instance IDs. 0 is
     // reserved for "not bootstrapped".
-    let lineage = (core.options.disk ^ (u128::from(core.options.boot) << 64)).max(1);
-    let note = RosterChange::Founded {
-        lineage,
+    let incarnation = (core.options.disk_id ^ (u128::from(core.options.instance_id) << 64)).max(1);
+    let change = RosterChange::Bootstrap {
+        incarnation,
         params: core.options.params,
         tokens: core.options.tokens_required,
     };
     let core = core.clone();
     drop(spawn(async move {
         let last_token = core.options.first_token;
-        let begun = match last_token {
+        let token_written = match last_token {
             0 => Ok(()),
-            _ => core.write_roster_change(&RosterChange::Succeeds { last_token }).await,
+            _ => core.write_roster_change(&RosterChange::PredecessorToken { last_token }).await,
         };
-        let declared = match begun {
-            Ok(()) => core.write_roster_change(&note).await,
+        let result = match token_written {
+            Ok(()) => core.write_roster_change(&change).await,
             failed => failed,
         };
-        if let Err(error) = declared {
+        if let Err(error) = result {
             tracing::debug!(%error, "cannot commit the bootstrap command; retrying");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        core.declaring.store(false, Relaxed);
-        core.queue.stirred.notify_one();
+        core.proposing_bootstrap.store(false, Relaxed);
+        core.queue.wakeup.notify_one();
     }));
 }
 
 /// On the leader: periodically records each member's replication progress in the roster, so that
 /// any later leader can detect a member that restarts with a shorter log.
-pub(super) async fn mark(core: Arc<MemberCore>) {
-    let mut ended = core.ended();
-    while ended.borrow_and_update().is_none() {
+pub(super) async fn record_progress(core: Arc<MemberCore>) {
+    let mut stopped = core.stopped();
+    while stopped.borrow_and_update().is_none() {
         tokio::select! {
             biased;
-            _ = ended.changed() => {}
-            () = tokio::time::sleep(MARK_EVERY) => {}
+            _ = stopped.changed() => {}
+            () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
         }
         let RaftRole::Leader { term } = core.role() else { continue };
         let Ok((members, _)) = members(&core) else { continue };
         let acknowledged = core.acknowledged(term);
-        let ends = to_mark(&core, &members, &acknowledged);
+        let ends = progress_to_record(&core, &members, &acknowledged);
         if !ends.is_empty()
-            && let Err(error) = core.write_roster_change(&RosterChange::Marked { ends }).await
+            && let Err(error) = core.write_roster_change(&RosterChange::Progress { ends }).await
         {
             tracing::debug!(%error, "cannot record replication progress; will retry");
         }
     }
 }
 
-fn to_mark(
+fn progress_to_record(
     core: &MemberCore,
     members: &BTreeMap<u64, MemberIdentity>,
     acknowledged: &BTreeMap<u64, u64>,
@@ -118,16 +118,16 @@ fn to_mark(
     let live = core.shared.live();
     let committed = live.state.applied.map_or(0, |at| at.index + 1);
     let mut ends = Vec::new();
-    for (number, member) in members.iter().filter(|(number, _)| **number != core.number) {
+    for (raft_id, member) in members.iter().filter(|(raft_id, _)| **raft_id != core.raft_id) {
         // Cap at the applied index, because uncommitted entries may legitimately be truncated.
-        let end = acknowledged.get(number).copied().unwrap_or(0).min(committed);
+        let end = acknowledged.get(raft_id).copied().unwrap_or(0).min(committed);
         if live
             .state
             .roster
-            .settled(&member.name, member.disk)
-            .is_some_and(|settled| end > settled + MARK_AFTER)
+            .progress_of(&member.name, member.disk_id)
+            .is_some_and(|recorded| end > recorded + PROGRESS_THRESHOLD)
         {
-            ends.push((member.name.clone(), member.disk, end));
+            ends.push((member.name.clone(), member.disk_id, end));
         }
     }
     ends
@@ -136,33 +136,33 @@ fn to_mark(
 /// On the leader: completes a membership change that is stuck in joint consensus, because the
 /// previous leader or the caller failed after the first step. Until the second step commits, the
 /// cluster needs a majority of both the old and the new voters.
-pub(super) async fn finish_changes(core: Arc<MemberCore>) {
-    let mut ended = core.ended();
-    let mut before = None;
-    while ended.borrow_and_update().is_none() {
+pub(super) async fn finish_membership_changes(core: Arc<MemberCore>) {
+    let mut stopped = core.stopped();
+    let mut previous = None;
+    while stopped.borrow_and_update().is_none() {
         tokio::select! {
             biased;
-            _ = ended.changed() => {}
-            () = tokio::time::sleep(CHANGE_LOOK) => {}
+            _ = stopped.changed() => {}
+            () = tokio::time::sleep(JOINT_CONFIG_CHECK_INTERVAL) => {}
         }
-        let begun = begun_change(&core);
+        let joint = joint_config_id(&core);
         // Intervene only if the same joint configuration has lasted a whole interval. An empty
         // change makes openraft leave joint consensus.
-        if begun.is_some()
-            && begun == before
-            && !mutant!("half-changed-voters")
+        if joint.is_some()
+            && joint == previous
+            && !mutant!("joint-config-not-finished")
             && let Ok(raft) = core.raft()
             && let Err(error) =
                 raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await
         {
             tracing::debug!(%error, "cannot complete the membership change; will retry");
         }
-        before = begun;
+        previous = joint;
     }
 }
 
 /// On the leader: returns the log ID of the current membership if it is a joint configuration.
-fn begun_change(core: &MemberCore) -> Option<RaftEntryId> {
+fn joint_config_id(core: &MemberCore) -> Option<RaftEntryId> {
     let RaftRole::Leader { .. } = core.role() else { return None };
     let metrics = core.raft().ok()?.server_metrics();
     let metrics = metrics.borrow_watched();
@@ -174,65 +174,67 @@ fn begun_change(core: &MemberCore) -> Option<RaftEntryId> {
 /// the lowest address. See the module documentation.
 ///
 /// The other initial members only check for an existing cluster that does not include them.
-pub(super) async fn found(core: Arc<MemberCore>) {
+pub(super) async fn bootstrap(core: Arc<MemberCore>) {
     let options = &core.options;
-    let mut founders = options.founders.clone();
-    if founders.is_empty() && options.seeds.contains(&options.address) {
-        founders = options.seeds.iter().map(|address| (String::new(), address.clone())).collect();
+    let mut initial_members = options.initial_members.clone();
+    if initial_members.is_empty() && options.seeds.contains(&options.address) {
+        initial_members =
+            options.seeds.iter().map(|address| (String::new(), address.clone())).collect();
     }
-    founders.sort();
-    let mut ended = core.ended();
-    let mut strange = BTreeSet::new();
-    while !founders.is_empty() && ended.borrow_and_update().is_none() {
-        match try_to_found(&core, &founders, &mut strange).await {
+    initial_members.sort();
+    let mut stopped = core.stopped();
+    let mut foreign = BTreeSet::new();
+    while !initial_members.is_empty() && stopped.borrow_and_update().is_none() {
+        match try_bootstrap(&core, &initial_members, &mut foreign).await {
             Ok(true) => return,
             Ok(false) => {}
-            Err(error) => core.end(&error),
+            Err(error) => core.stop(&error),
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-/// Makes one bootstrap attempt. Returns true if no further attempt is needed. `strange` collects
+/// Makes one bootstrap attempt. Returns true if no further attempt is needed. `foreign` collects
 /// the initial members known to belong to a cluster that excludes this node.
-async fn try_to_found(
+async fn try_bootstrap(
     core: &Arc<MemberCore>,
-    founders: &[(String, String)],
-    strange: &mut BTreeSet<String>,
+    initial_members: &[(String, String)],
+    foreign: &mut BTreeSet<String>,
 ) -> Result<bool> {
     let raft = core.raft()?;
-    let named = !core.options.founders.is_empty();
-    let me = |name: &str, address: &str| {
+    let named = !core.options.initial_members.is_empty();
+    let is_self = |name: &str, address: &str| {
         if named { name == core.options.name } else { address == core.options.address }
     };
-    let mut members = BTreeMap::from([(core.number, core.me.member())]);
-    let mut missing = false;
-    for (name, address) in founders.iter().filter(|(name, address)| !me(name, address)) {
+    let mut members = BTreeMap::from([(core.raft_id, core.me.member())]);
+    let mut blocked = false;
+    for (name, address) in initial_members.iter().filter(|(name, address)| !is_self(name, address))
+    {
         // Require membership, not just a log: a node with a wiped disk may receive messages meant
         // for its previous disk before it learns that it is rejected.
-        if core.member(core.number).is_some() {
+        if core.member(core.raft_id).is_some() {
             return Ok(true);
         }
-        let to = MemberIdentity { name: name.clone(), address: address.clone(), disk: 0 };
+        let to = MemberIdentity { name: name.clone(), address: address.clone(), disk_id: 0 };
         match probe(core, &to).await {
-            Ok((sender, PeerResponse::Probed { founded: true, member: false })) => {
-                missing = true;
+            Ok((sender, PeerResponse::Probed { has_log: true, member: false })) => {
+                blocked = true;
                 if named {
                     let own_name = &core.options.name;
-                    let why = format!(
+                    let reason = format!(
                         "node {own_name}: {name} belongs to a cluster that excludes this data \
                          directory, after a replacement or recovery; set `seeds` instead of \
                          `peers` to join"
                     );
-                    if strange.insert(name.clone()) {
-                        tracing::warn!("cannot bootstrap the cluster: {why}");
+                    if foreign.insert(name.clone()) {
+                        tracing::warn!("cannot bootstrap the cluster: {reason}");
                     }
-                    core.refused_by(&sender, &Error::new(Status::DataForeign, why));
+                    core.record_rejection(&sender, &Error::new(Status::DataForeign, reason));
                 }
             }
-            Ok((_, PeerResponse::Probed { founded: true, .. })) => missing = true,
+            Ok((_, PeerResponse::Probed { has_log: true, .. })) => blocked = true,
             Ok((sender, _)) => {
-                drop(members.insert(number_of(sender.sighting.disk), sender.member()))
+                drop(members.insert(raft_id_of(sender.instance.disk_id), sender.member()))
             }
             Err(error) => {
                 tracing::debug!(
@@ -240,14 +242,14 @@ async fn try_to_found(
                     member = %address,
                     "cannot reach an initial member; retrying"
                 );
-                missing = true;
+                blocked = true;
             }
         }
     }
-    if missing || founders.first().is_none_or(|(name, address)| !me(name, address)) {
+    if blocked || initial_members.first().is_none_or(|(name, address)| !is_self(name, address)) {
         return Ok(false);
     }
-    if members.len() != founders.len() {
+    if members.len() != initial_members.len() {
         return Err(Error::new(
             Status::DataForeign,
             "cannot bootstrap the cluster: two initial members share a data directory, or one \
@@ -270,8 +272,10 @@ pub(super) async fn publish_address(core: Arc<MemberCore>) {
     while core.check_running().is_ok() && !core.options.address.is_empty() {
         match &core.members()[..] {
             [] => {}
-            [sole] if sole.disk == core.options.disk && sole.address != core.options.address => {
-                if core.is_founded()
+            [sole]
+                if sole.disk_id == core.options.disk_id && sole.address != core.options.address =>
+            {
+                if core.is_bootstrapped()
                     && let Err(error) = try_to_publish_address(&core, sole).await
                 {
                     tracing::debug!(%error, "cannot record this member's address; retrying");
@@ -279,7 +283,7 @@ pub(super) async fn publish_address(core: Arc<MemberCore>) {
             }
             _ => return,
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -288,7 +292,7 @@ async fn try_to_publish_address(core: &MemberCore, recorded: &MemberIdentity) ->
     if recorded.address.is_empty() && core.options.tokens_required {
         core.write_roster_change(&RosterChange::RequireTokens).await?;
     }
-    let change = ChangeMembers::SetNodes(BTreeMap::from([(core.number, core.me.member())]));
+    let change = ChangeMembers::SetNodes(BTreeMap::from([(core.raft_id, core.me.member())]));
     let changed = core.raft()?.change_membership(change, true).await;
     changed.map(drop).map_err(|e| unavailable(e.to_string()))
 }
@@ -298,11 +302,12 @@ async fn probe(
     core: &Arc<MemberCore>,
     to: &MemberIdentity,
 ) -> Result<(SenderIdentity, PeerResponse)> {
-    let (sender, answer) =
-        core.ask_anybody(to, MessageLane::Control, &PeerRequest::Probe, &[], PROBE_TIMEOUT).await?;
-    match answer {
+    let (sender, response) = core
+        .send_request_unverified(to, MessageLane::Control, &PeerRequest::Probe, &[], PROBE_TIMEOUT)
+        .await?;
+    match response {
         PeerResponse::Probed { .. } if to.name.is_empty() || sender.name == to.name => {
-            Ok((SenderIdentity { address: to.address.clone(), ..sender }, answer))
+            Ok((SenderIdentity { address: to.address.clone(), ..sender }, response))
         }
         _ => Err(Error::new(
             Status::Unavailable,
@@ -316,15 +321,15 @@ async fn probe(
 pub(super) async fn join(core: Arc<MemberCore>) {
     let mut seeds = core.options.seeds.clone();
     seeds.retain(|seed| *seed != core.options.address);
-    let mut ended = core.ended();
-    for turn in 0.. {
-        if ended.borrow_and_update().is_some() || seeds.is_empty() {
+    let mut stopped = core.stopped();
+    for attempt in 0.. {
+        if stopped.borrow_and_update().is_some() || seeds.is_empty() {
             return;
         }
-        let address = seeds[turn % seeds.len()].clone();
-        let to = MemberIdentity { name: String::new(), address, disk: 0 };
-        let ask = PeerRequest::Join { token: core.options.join_token };
-        match core.ask(&to, MessageLane::Client, &ask, &[], JOIN_TIMEOUT).await {
+        let address = seeds[attempt % seeds.len()].clone();
+        let to = MemberIdentity { name: String::new(), address, disk_id: 0 };
+        let request = PeerRequest::Join { token: core.options.join_token };
+        match core.send_request(&to, MessageLane::Client, &request, &[], JOIN_TIMEOUT).await {
             Ok(PeerResponse::Done) => return,
             Ok(PeerResponse::NotLeader(Some(leader)))
                 if leader != core.options.address && !seeds.contains(&leader) =>
@@ -333,33 +338,39 @@ pub(super) async fn join(core: Arc<MemberCore>) {
             }
             Ok(_) => {}
             // Only the leader checks tokens, so this rejection is final.
-            Err(error) if error.status() == Status::Refused => core.end(&error),
+            Err(error) if error.status() == Status::Refused => core.stop(&error),
             Err(error) => {
                 tracing::debug!(%error, seed = %to.address, "cannot join the cluster; retrying")
             }
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Probes the leader until the roster records this node instance, so that even an idle node learns
 /// if it is rejected. A successful response is not enough, because a leader that has not applied
 /// its whole log may have a stale roster.
-pub(super) async fn introduce(core: Arc<MemberCore>) {
+pub(super) async fn announce_instance(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
     let mut roles = raft.server_metrics();
-    let mut ended = core.ended();
-    while ended.borrow_and_update().is_none() && !core.is_noted(&core.me) {
+    let mut stopped = core.stopped();
+    while stopped.borrow_and_update().is_none() && !core.is_recorded(&core.me) {
         match core.role() {
             RaftRole::Leader { .. } => {
-                if let Err(refused) = core.admit(&core.me) {
-                    return core.end(&refused);
+                if let Err(rejection) = core.admit(&core.me) {
+                    return core.stop(&rejection);
                 }
             }
             RaftRole::Follower { leader } => {
                 if let Some(member) = core.member(leader)
                     && let Err(error) = core
-                        .ask(&member, MessageLane::Control, &PeerRequest::Probe, &[], PROBE_TIMEOUT)
+                        .send_request(
+                            &member,
+                            MessageLane::Control,
+                            &PeerRequest::Probe,
+                            &[],
+                            PROBE_TIMEOUT,
+                        )
                         .await
                 {
                     tracing::debug!(
@@ -372,8 +383,8 @@ pub(super) async fn introduce(core: Arc<MemberCore>) {
         }
         tokio::select! {
             biased;
-            _ = roles.changed() => tokio::time::sleep(RETRY).await,
-            _ = ended.changed() => {}
+            _ = roles.changed() => tokio::time::sleep(RETRY_DELAY).await,
+            _ = stopped.changed() => {}
             () = tokio::time::sleep(PROBE_TIMEOUT) => {}
         }
     }
@@ -399,30 +410,32 @@ pub(super) async fn admit_member(
     if known.len() == 1 && known.values().any(|sole| sole.address != core.options.address) {
         return Err(unavailable("the leader has not recorded its address yet"));
     }
-    let number = number_of(member.disk);
-    if let Some(other) = known.values().find(|m| m.name == member.name && m.disk != member.disk) {
-        return Err(NodeRefusal::OtherDisk.error(&other.name));
+    let raft_id = raft_id_of(member.disk_id);
+    if let Some(other) =
+        known.values().find(|m| m.name == member.name && m.disk_id != member.disk_id)
+    {
+        return Err(NodeRejection::DiskMismatch.error(&other.name));
     }
-    if core.shared.live().state.roster.is_retired(member.disk) {
-        return Err(NodeRefusal::Removed.error(&member.name));
+    if core.shared.live().state.roster.is_retired(member.disk_id) {
+        return Err(NodeRejection::Removed.error(&member.name));
     }
-    if core.is_voter(number) {
+    if core.is_voter(raft_id) {
         return Ok(());
     }
     let raft = core.raft()?;
-    let (disk, removed) = (member.disk, NodeRefusal::Removed.error(&member.name));
-    if !known.contains_key(&number) {
+    let (disk_id, removed) = (member.disk_id, NodeRejection::Removed.error(&member.name));
+    if !known.contains_key(&raft_id) {
         check_members(known.values().chain([&member]))?;
         check_token(core, &member, token).await?;
     }
     // Wait for catch-up even if the node is already a learner: its previous leader may have failed
     // midway, and promoting a voter without the log could cost the cluster its quorum.
-    raft.add_learner(number, member, true).await.map_err(|e| unavailable(e.to_string()))?;
+    raft.add_learner(raft_id, member, true).await.map_err(|e| unavailable(e.to_string()))?;
     // The node may have been removed while it was catching up.
-    if core.shared.live().state.roster.is_retired(disk) {
+    if core.shared.live().state.roster.is_retired(disk_id) {
         return Err(removed);
     }
-    raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([number])), true)
+    raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([raft_id])), true)
         .await
         .map_err(|e| unavailable(e.to_string()))?;
     Ok(())
@@ -434,86 +447,91 @@ async fn check_token(
     member: &MemberIdentity,
     token: Option<[u8; 32]>,
 ) -> Result<()> {
-    let refused = |what: &str| {
+    let reject = |what: &str| {
         Err(Error::new(Status::Refused, format!("cannot admit node {}: {what}", member.name)))
     };
     if !core.shared.live().state.roster.tokens_required() {
         return Ok(());
     }
     let Some(hash) = token else {
-        return refused("this cluster requires a join token");
+        return reject("this cluster requires a join token");
     };
     // An unknown token writes nothing, so that guessing cannot fill the log.
     super::node::linearize(core).await?;
     let is_known = core.shared.live().state.roster.has_token(&hash);
-    if is_known && !core.shared.live().state.roster.was_let_in(&hash, member.disk) {
-        core.write_roster_change(&RosterChange::TokenShown {
+    if is_known && !core.shared.live().state.roster.has_redeemed(&hash, member.disk_id) {
+        core.write_roster_change(&RosterChange::TokenPresented {
             hash,
             node: member.name.clone(),
-            disk: member.disk,
+            disk_id: member.disk_id,
         })
         .await?;
     }
-    if core.shared.live().state.roster.was_let_in(&hash, member.disk) {
+    if core.shared.live().state.roster.has_redeemed(&hash, member.disk_id) {
         return Ok(());
     }
-    refused("its join token is unknown, expired, already used, or issued for another node")
+    reject("its join token is unknown, expired, already used, or issued for another node")
 }
 
 /// On the leader: executes an admin command.
-pub(super) async fn carry_out(core: &Arc<MemberCore>, command: AdminCommand) -> Result<()> {
+pub(super) async fn execute_admin(core: &Arc<MemberCore>, command: AdminCommand) -> Result<()> {
     let (known, voters) = members(core)?;
-    let named = |name: &str| {
-        let found = known.iter().find(|(_, m)| m.name == name);
-        found.map(|(number, m)| (*number, m.clone())).ok_or_else(|| {
+    let find_member = |name: &str| {
+        let member_entry = known.iter().find(|(_, m)| m.name == name);
+        member_entry.map(|(raft_id, m)| (*raft_id, m.clone())).ok_or_else(|| {
             let hint = did_you_mean(name, known.values().map(|member| member.name.as_str()));
             Error::invalid("name", format_args!("{name} is not a member{hint}"))
         })
     };
     match command {
         AdminCommand::RemoveMember(name) => {
-            if core.shared.live().state.roster.is_full_of_retired() {
-                let most = roster::RETIRED_MAX;
+            if core.shared.live().state.roster.is_retired_list_full() {
+                let max_retired = roster::RETIRED_MAX;
                 return Err(Error::new(
                     Status::Limit,
-                    format!("cannot remove the member: the limit of {most} removed members is reached"),
+                    format!(
+                        "cannot remove the member: the limit of {max_retired} removed members is reached"
+                    ),
                 ));
             }
-            let (number, member) = match named(&name) {
-                Ok(found) => found,
+            let (raft_id, member) = match find_member(&name) {
+                Ok(member_entry) => member_entry,
                 Err(unknown) => {
-                    let left = core.shared.live().state.roster.disk_of(&name);
-                    return match left {
-                        Some(disk) => {
-                            core.write_roster_change(&RosterChange::Retired { name, disk }).await
+                    let recorded_disk_id = core.shared.live().state.roster.disk_of(&name);
+                    return match recorded_disk_id {
+                        Some(disk_id) => {
+                            core.write_roster_change(&RosterChange::Retired { name, disk_id }).await
                         }
                         None => Err(unknown),
                     };
                 }
             };
-            if voters.len() == 1 && voters.contains(&number) {
+            if voters.len() == 1 && voters.contains(&raft_id) {
                 return Err(Error::new(Status::Misuse, "cannot remove the last voter"));
             }
-            if number == core.number {
-                hand_over(core, None, &voters).await?;
+            if raft_id == core.raft_id {
+                transfer_leadership(core, None, &voters).await?;
                 return Err(unavailable(
                     "cannot remove the leader: it has transferred leadership; retry",
                 ));
             }
-            remove(core, number, &member, &voters).await
+            remove(core, raft_id, &member, &voters).await
         }
         AdminCommand::TransferLeader(to) => {
-            let to = to.map(|name| named(&name)).transpose()?.map(|(number, _)| number);
-            hand_over(core, to, &voters).await
+            let to = to.map(|name| find_member(&name)).transpose()?.map(|(raft_id, _)| raft_id);
+            transfer_leadership(core, to, &voters).await
         }
         AdminCommand::CreateJoinToken { hash, node, ttl_ms } => {
-            core.write_roster_change(&RosterChange::TokenMade { hash, node, ttl_ms }).await?;
+            core.write_roster_change(&RosterChange::TokenCreated { hash, node, ttl_ms }).await?;
             if core.shared.live().state.roster.has_token(&hash) {
                 return Ok(());
             }
             Err(Error::new(
                 Status::Limit,
-                format!("cannot create a join token: the limit of {} unexpired tokens is reached", roster::TOKENS_MAX),
+                format!(
+                    "cannot create a join token: the limit of {} unexpired tokens is reached",
+                    roster::TOKENS_MAX
+                ),
             ))
         }
     }
@@ -521,82 +539,90 @@ pub(super) async fn carry_out(core: &Arc<MemberCore>, command: AdminCommand) -> 
 
 /// On the leader: returns the `voters` that have responded recently. The leader itself always
 /// qualifies.
-fn answering(core: &MemberCore, voters: &BTreeSet<u64>) -> Result<BTreeSet<u64>> {
+fn healthy_voters(core: &MemberCore, voters: &BTreeSet<u64>) -> Result<BTreeSet<u64>> {
     let metrics = core.raft()?.data_metrics();
     let metrics = metrics.borrow_watched();
     let limit =
-        core.options.timing.election_max * SILENT_AFTER + core.links.longest_round_trip() * 2;
-    let has_answered = |number: &u64| {
-        let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(number));
-        heard.is_some_and(|at| at.as_ref().is_some_and(|at| at.elapsed() < limit))
+        core.options.timing.election_max * UNREACHABLE_FACTOR + core.links.longest_round_trip() * 2;
+    let has_responded = |raft_id: &u64| {
+        let acked = metrics.heartbeat.as_ref().and_then(|acked| acked.get(raft_id));
+        acked.is_some_and(|at| at.as_ref().is_some_and(|at| at.elapsed() < limit))
     };
-    let answers = voters.iter().filter(|number| **number == core.number || has_answered(number));
-    Ok(answers.copied().collect())
+    let healthy =
+        voters.iter().filter(|raft_id| **raft_id == core.raft_id || has_responded(raft_id));
+    Ok(healthy.copied().collect())
 }
 
 async fn remove(
     core: &Arc<MemberCore>,
-    number: u64,
+    raft_id: u64,
     member: &MemberIdentity,
     voters: &BTreeSet<u64>,
 ) -> Result<()> {
     let raft = core.raft()?;
-    let gone = BTreeSet::from([number]);
-    if voters.contains(&number) {
-        let left = voters - &gone;
-        let answers = answering(core, &left)?.len();
-        if answers <= left.len() / 2 {
+    let removed = BTreeSet::from([raft_id]);
+    if voters.contains(&raft_id) {
+        let remaining = voters - &removed;
+        let healthy = healthy_voters(core, &remaining)?.len();
+        if healthy <= remaining.len() / 2 {
             return Err(unavailable(format!(
-                "cannot remove {}: only {answers} of the other {} voters are healthy, which \
+                "cannot remove {}: only {healthy} of the other {} voters are healthy, which \
                  is not a quorum; start the unreachable members first",
                 member.name,
-                left.len()
+                remaining.len()
             )));
         }
-        raft.change_membership(ChangeMembers::RemoveVoters(gone.clone()), true)
+        raft.change_membership(ChangeMembers::RemoveVoters(removed.clone()), true)
             .await
             .map_err(|e| unavailable(e.to_string()))?;
     }
-    raft.change_membership(ChangeMembers::RemoveNodes(gone), false)
+    raft.change_membership(ChangeMembers::RemoveNodes(removed), false)
         .await
         .map_err(|e| unavailable(e.to_string()))?;
     // Retire the disk last, because the steps above may need this member's acknowledgements. If
     // the write fails, repeating the command completes it.
     core.write_roster_change(&RosterChange::Retired {
         name: member.name.clone(),
-        disk: member.disk,
+        disk_id: member.disk_id,
     })
     .await
 }
 
 /// On the leader: transfers leadership to voter `to`, or to the most up-to-date healthy voter if
 /// `to` is `None`. Waits until this node has stepped down.
-async fn hand_over(core: &Arc<MemberCore>, to: Option<u64>, voters: &BTreeSet<u64>) -> Result<()> {
+async fn transfer_leadership(
+    core: &Arc<MemberCore>,
+    to: Option<u64>,
+    voters: &BTreeSet<u64>,
+) -> Result<()> {
     let raft = core.raft()?;
-    let answering = answering(core, voters)?;
-    let furthest = || {
+    let healthy = healthy_voters(core, voters)?;
+    let most_up_to_date = || {
         let metrics = raft.data_metrics();
         let metrics = metrics.borrow_watched();
         let matched = metrics.replication.iter().flatten();
         let others =
-            matched.filter(|(n, at)| answering.contains(n) && **n != core.number && at.is_some());
+            matched.filter(|(n, at)| healthy.contains(n) && **n != core.raft_id && at.is_some());
         others.max_by_key(|(_, at)| at.map(|a| a.index)).map(|(n, _)| *n)
     };
     let to = match to {
         // Already the leader; confirm that with a quorum.
-        Some(to) if to == core.number => return super::serve::read_index(core).await.map(drop),
+        Some(to) if to == core.raft_id => return super::serve::read_index(core).await.map(drop),
         Some(to) => to,
         None if voters.len() == 1 => {
-            return Err(Error::new(Status::Misuse, "cannot transfer leadership: there is no other voter"));
+            return Err(Error::new(
+                Status::Misuse,
+                "cannot transfer leadership: there is no other voter",
+            ));
         }
-        None => {
-            furthest().ok_or_else(|| unavailable("cannot transfer leadership: no other voter is reachable"))?
-        }
+        None => most_up_to_date().ok_or_else(|| {
+            unavailable("cannot transfer leadership: no other voter is reachable")
+        })?,
     };
     if !voters.contains(&to) {
         return Err(Error::invalid("name", "is not a voter"));
     }
-    if !answering.contains(&to) {
+    if !healthy.contains(&to) {
         return Err(unavailable("cannot transfer leadership: the target member is unreachable"));
     }
     raft.trigger().transfer_leader(to).await.map_err(fatal)?;
@@ -618,11 +644,11 @@ pub(super) async fn admin(core: Arc<MemberCore>, command: AdminCommand) -> Resul
     let deadline = now() + core.options.timeout;
     loop {
         let result = match core.role() {
-            RaftRole::Leader { .. } => carry_out(&core, command.clone()).await,
+            RaftRole::Leader { .. } => execute_admin(&core, command.clone()).await,
             RaftRole::Follower { leader } => match core.member(leader) {
                 Some(member) => {
                     match core
-                        .ask(
+                        .send_request(
                             &member,
                             MessageLane::Client,
                             &PeerRequest::Admin(command.clone()),
@@ -633,7 +659,7 @@ pub(super) async fn admin(core: Arc<MemberCore>, command: AdminCommand) -> Resul
                     {
                         Ok(PeerResponse::Done) => Ok(()),
                         Ok(_) => Err(unavailable("the leader has changed")),
-                        Err(error) => Err(unreached(error)),
+                        Err(error) => Err(error_for_callers(error)),
                     }
                 }
                 None => Err(unavailable("the leader is unknown")),
@@ -642,7 +668,7 @@ pub(super) async fn admin(core: Arc<MemberCore>, command: AdminCommand) -> Resul
         };
         match result {
             Err(error) if error.status() == Status::Unavailable && now() < deadline => {
-                tokio::time::sleep(RETRY).await
+                tokio::time::sleep(RETRY_DELAY).await
             }
             other => return other,
         }

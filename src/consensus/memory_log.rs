@@ -20,13 +20,13 @@ struct Records {
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoryLog {
     records: Arc<Mutex<Records>>,
-    broken: Arc<AtomicBool>,
+    failed: Arc<AtomicBool>,
 }
 
 impl MemoryLog {
     /// Makes all further writes and syncs fail.
-    pub fn break_it(&self) {
-        self.broken.store(true, SeqCst);
+    pub fn inject_failure(&self) {
+        self.failed.store(true, SeqCst);
     }
 
     /// Simulates a crash that loses the unsynced records. Returns the log for the next start.
@@ -35,7 +35,7 @@ impl MemoryLog {
         let synced = records.synced;
         records.all.truncate(synced);
         drop(records);
-        MemoryLog { records: self.records.clone(), broken: Arc::default() }
+        MemoryLog { records: self.records.clone(), failed: Arc::default() }
     }
 
     /// Returns an independent copy of the synced records, like a backup.
@@ -46,11 +46,11 @@ impl MemoryLog {
             all: records.all[..records.synced].to_vec(),
             synced: records.synced,
         };
-        MemoryLog { records: Arc::new(Mutex::new(copy)), broken: Arc::default() }
+        MemoryLog { records: Arc::new(Mutex::new(copy)), failed: Arc::default() }
     }
 
-    fn works(&self) -> Result<()> {
-        if self.broken.load(SeqCst) {
+    fn check_healthy(&self) -> Result<()> {
+        if self.failed.load(SeqCst) {
             Err(Error::new(Status::Io, "simulated disk failure").with_errno(libc::EIO))
         } else {
             Ok(())
@@ -64,14 +64,14 @@ impl MemoryLog {
 
 impl LogStore for MemoryLog {
     fn append(&mut self, first_index: u64, records: &[&[u8]]) -> Result<()> {
-        self.works()?;
+        self.check_healthy()?;
         assert_eq!(first_index, self.last_index() + 1);
         self.with(|r| r.all.extend(records.iter().map(|b| b.to_vec())));
         Ok(())
     }
 
     fn sync(&mut self) -> Result<()> {
-        self.works()?;
+        self.check_healthy()?;
         self.with(|r| r.synced = r.all.len());
         Ok(())
     }
@@ -79,9 +79,9 @@ impl LogStore for MemoryLog {
     fn purge_upto(&mut self, index: u64) -> Result<()> {
         self.sync()?;
         self.with(|r| {
-            let gone = (index.saturating_sub(r.first) as usize).min(r.all.len());
-            r.all.drain(..gone);
-            r.first += gone as u64;
+            let count = (index.saturating_sub(r.first) as usize).min(r.all.len());
+            r.all.drain(..count);
+            r.first += count as u64;
             r.synced = r.all.len();
         });
         Ok(())
@@ -90,11 +90,11 @@ impl LogStore for MemoryLog {
     fn read(
         &self,
         range: RangeInclusive<u64>,
-        each: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
+        visit: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
     ) -> Result<()> {
         for index in range {
             let bytes = self.with(|r| r.all.get((index - r.first - 1) as usize).cloned());
-            each(index, &bytes.ok_or_else(|| Error::from(Status::Internal))?)?;
+            visit(index, &bytes.ok_or_else(|| Error::from(Status::Internal))?)?;
         }
         Ok(())
     }
@@ -111,7 +111,7 @@ impl LogStore for MemoryLog {
         usize::MAX
     }
 
-    fn upkeep(&mut self) -> Option<SegmentPreparation> {
+    fn preallocation_task(&mut self) -> Option<SegmentPreparation> {
         None
     }
 

@@ -8,10 +8,9 @@
 //! file format or network message.
 
 mod admission;
-mod ballot_runtime;
 mod calls;
 mod change;
-mod chronicle;
+mod change_tracker;
 mod commit_demand;
 mod core;
 mod disk_space;
@@ -19,6 +18,7 @@ mod early_releases;
 mod election;
 mod encoding;
 mod errors;
+mod fast_failover;
 mod journal;
 mod levels;
 mod links;
@@ -46,14 +46,14 @@ mod simulated_watch;
 mod snapshot;
 mod stamper;
 mod state_machine;
-mod succession;
 #[cfg(test)]
 mod tests;
 mod types;
+mod vote_timeout;
 mod wire;
 
 #[cfg(any(test, tenure_fuzz))]
-pub(crate) use wire::{failure, sample_messages, survive_message, wish_to_join};
+pub(crate) use wire::{encode_join_request, failure, fuzz_message, sample_messages};
 
 #[cfg(test)]
 pub(crate) use change::{is_command, sample_commands};
@@ -62,7 +62,7 @@ pub(crate) use log::inspection::{
     LogView, ObservedDisk, ObservedEntry, ObservedMember, ObservedPosition, ObservedVote,
 };
 #[cfg(test)]
-pub(crate) use simulated::{SimulatedMachine, Witness};
+pub(crate) use simulated::{MachineObserver, SimulatedMachine};
 #[cfg(test)]
 pub(crate) use tests::recovery::survivor_of_three;
 
@@ -75,7 +75,7 @@ pub use options::{ConsensusOptions, ElectionTiming};
 pub(crate) use peer_network::MESSAGE;
 pub use peer_network::{LocalIdentity, NodeAddresses, PeerNetwork};
 #[cfg(test)]
-pub(crate) use peer_transport::{GoneFuture, PeerResponseFuture};
+pub(crate) use peer_transport::{ExitProbeFuture, PeerResponseFuture};
 pub(crate) use peer_transport::{PeerTransport, Unconnected};
 pub use queue::QueueBounds;
 pub use recovery::{Survivor, SurvivorStatus};

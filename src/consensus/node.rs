@@ -11,12 +11,12 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::calls::{MemberResponse, call_members};
-use super::chronicle::ClusterChronicle;
+use super::change_tracker::ClusterChangeTracker;
 use super::core::{MemberCore, RaftRole};
 use super::disk_space::DiskSpace;
 use super::election;
 use super::encoding::LogPosition;
-use super::errors::{fatal, unavailable, unreached};
+use super::errors::{error_for_callers, fatal, unavailable};
 use super::log::RaftLog;
 use super::members;
 use super::options::ConsensusOptions;
@@ -36,14 +36,14 @@ use super::wire::{MessageLane, PeerRequest, PeerResponse};
 use crate::base::interrupt::receive;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
-use crate::base::timekeeping::Timekeeping;
+use crate::base::timekeeping::TimingCriticalGuard;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Error, Result, Status as Code, process};
 use crate::ledger::{Ledger, Request};
 use crate::net::AdminCommand;
 use crate::store::{ClockMarkFile, LogStore, StateStore};
 
-const READ_PAUSE: Duration = Duration::from_millis(5);
+const READ_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Status of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,9 +64,9 @@ pub struct ConsensusStatus {
     /// Node ID of the leader, if known.
     pub leader: Option<String>,
     /// True if this member is the leader and a quorum has responded recently.
-    pub leads: bool,
-    /// True if `leads` is set, or this member has recently received a message from the leader.
-    pub is_led: bool,
+    pub is_leader: bool,
+    /// True if `is_leader` is set, or this member has recently received a message from the leader.
+    pub has_leader: bool,
     /// The current term.
     pub term: u64,
     /// Index after the last log entry.
@@ -80,15 +80,15 @@ pub struct ConsensusStatus {
     /// All members, including learners.
     pub members: Vec<MemberStatus>,
     /// Reasons why peers reject this member, by peer name.
-    pub refused: BTreeMap<String, String>,
+    pub rejections: BTreeMap<String, String>,
     /// Number of peer messages that this member has rejected, by reason.
-    pub turned_away: BTreeMap<&'static str, u64>,
+    pub rejected_messages: BTreeMap<&'static str, u64>,
     /// For each node, the index after the last entry that the roster records as persisted there.
-    pub marked: BTreeMap<String, u64>,
+    pub recorded_progress: BTreeMap<String, u64>,
     /// Number of leaders that this member has seen since startup.
     pub leader_changes: u64,
     /// Why this member stopped; `None` while it is running.
-    pub ended: Option<Error>,
+    pub stop_reason: Option<Error>,
 }
 
 /// One member of a Raft cluster. Its methods may be called from any thread except the consensus
@@ -115,9 +115,9 @@ pub struct ConsensusParts {
     /// Clock for entry timestamps.
     pub clock: Arc<dyn Clock>,
     /// The previous process's clock readings, if the data directory has them.
-    pub marks: Option<ClockMarkFile>,
+    pub clock_marks: Option<ClockMarkFile>,
     /// Free-space monitor of the data directory.
-    pub room: DiskSpace,
+    pub disk_space: DiskSpace,
     /// Transport for requests to other members.
     pub transport: Arc<dyn PeerTransport>,
     /// Receiver of the member's events.
@@ -135,20 +135,21 @@ pub(super) struct RunningMember {
 impl RunningMember {
     /// Starts a member. Must be called inside a current-thread runtime.
     pub async fn start(options: ConsensusOptions, parts: ConsensusParts) -> Result<RunningMember> {
-        let (log, log_thread) = RaftLog::open(parts.log, parts.room.clone(), options.inline)?;
+        let (log, log_thread) = RaftLog::open(parts.log, parts.disk_space.clone(), options.inline)?;
         let workers = (!options.inline).then(|| WorkerPool::unbounded("tenure-snapshot"));
         let base = parts.state.clone();
-        let live =
-            match snapshot::run_on_thread(&workers, move || snapshot::load(base.as_ref())).await? {
-                Some((about, state)) => {
-                    AppliedState { state, seated: about.seated.try_into()?, applied_at: now() }
-                }
-                None => AppliedState {
-                    state: super::change::ReplicatedState::new(options.params),
-                    seated: StoredMembership::default(),
-                    applied_at: now(),
-                },
-            };
+        let live = match snapshot::run_on_thread(&workers, move || snapshot::load(base.as_ref()))
+            .await?
+        {
+            Some((header, state)) => {
+                AppliedState { state, membership: header.membership.try_into()?, applied_at: now() }
+            }
+            None => AppliedState {
+                state: super::change::ReplicatedState::new(options.params),
+                membership: StoredMembership::default(),
+                applied_at: now(),
+            },
+        };
         let end = |last: Option<LogPosition>| last.map_or(0, |last| last.index + 1);
         let (state_end, log_start) = (end(live.state.applied), end(log.purged()));
         if state_end < log_start {
@@ -161,31 +162,31 @@ impl RunningMember {
                 ),
             ));
         }
-        let (last, settled) = log.ends();
+        let (last, committed) = log.ends();
         let last = end(last).max(state_end);
-        let settled = end(settled).min(last);
-        let sighting = NodeInstance {
-            disk: options.disk,
-            opens: options.opens,
-            boot: options.boot,
+        let committed = end(committed).min(last);
+        let instance = NodeInstance {
+            disk_id: options.disk_id,
+            open_count: options.open_count,
+            instance_id: options.instance_id,
             log_end: last,
-            committed_end: settled,
+            committed_end: committed,
         };
-        let stamper = Stamper::new(parts.clock, options.boot, parts.marks);
+        let stamper = Stamper::new(parts.clock, options.instance_id, parts.clock_marks);
         let shared = StateMachineContext::new(
             live,
             parts.state,
             parts.observer,
             log.clone(),
-            parts.room,
+            parts.disk_space,
             workers,
         );
         let core =
-            Arc::new(MemberCore::new(options, sighting, shared.clone(), parts.transport, stamper));
+            Arc::new(MemberCore::new(options, instance, shared.clone(), parts.transport, stamper));
         core.me.member().check()?;
         let config = config(&core.options)?;
         let raft = Raft::new(
-            core.number,
+            core.raft_id,
             config,
             PeerClientFactory(core.clone()),
             log,
@@ -195,27 +196,27 @@ impl RunningMember {
         let raft = raft.map_err(fatal)?;
         drop(core.raft.set(raft));
         parts.server.bind(&core);
-        drop(spawn(watch(core.clone())));
+        drop(spawn(monitor(core.clone())));
         drop(spawn(super::proposer::run(core.clone())));
         drop(spawn(election::run(core.clone())));
-        drop(spawn(super::succession::run(core.clone())));
-        drop(spawn(members::introduce(core.clone())));
-        drop(spawn(members::found(core.clone())));
+        drop(spawn(super::fast_failover::run(core.clone())));
+        drop(spawn(members::announce_instance(core.clone())));
+        drop(spawn(members::bootstrap(core.clone())));
         drop(spawn(members::publish_address(core.clone())));
-        drop(spawn(members::mark(core.clone())));
-        drop(spawn(members::finish_changes(core.clone())));
-        let knows_members = core.raft()?.is_initialized().await.map_err(fatal)?;
+        drop(spawn(members::record_progress(core.clone())));
+        drop(spawn(members::finish_membership_changes(core.clone())));
+        let has_membership = core.raft()?.is_initialized().await.map_err(fatal)?;
         // A learner repeats its join request, because the leader that added it may have failed
         // before promoting it.
-        if !knows_members || !(core.is_voter(core.number) || mutant!("learner-for-ever")) {
+        if !has_membership || !(core.is_voter(core.raft_id) || mutant!("learner-never-promoted")) {
             drop(spawn(members::join(core.clone())));
         }
         Ok(RunningMember { core, log_thread })
     }
 
     /// Stops the member, shuts down openraft and closes the log.
-    pub async fn stop(self, why: &Error) {
-        self.core.end(why);
+    pub async fn stop(self, reason: &Error) {
+        self.core.stop(reason);
         if let Some(raft) = self.core.raft.get()
             && let Err(error) = raft.shutdown().await
         {
@@ -245,8 +246,8 @@ fn config(options: &ConsensusOptions) -> Result<Arc<openraft::Config>> {
         election_timeout_min: lease - 1,
         election_timeout_max: lease,
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: options.keep,
-        purge_batch_size: (options.keep / 2).max(1),
+        max_in_snapshot_log_to_keep: options.retained_entries,
+        purge_batch_size: (options.retained_entries / 2).max(1),
         install_snapshot_timeout: 10_000,
         allow_log_reversion: Some(false),
         // A restarted leader must win a new election.
@@ -259,14 +260,14 @@ fn config(options: &ConsensusOptions) -> Result<Arc<openraft::Config>> {
 
 /// Reports cluster changes, and stops the member if openraft exits. Triggers a snapshot when the
 /// log has grown enough or disk space is low.
-async fn watch(core: Arc<MemberCore>) {
+async fn monitor(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
     // Watch only the server metrics: the others change several times per entry.
     let mut metrics = raft.server_metrics();
-    let mut ended = core.ended();
-    let (mut last_leader, mut chronicle) = (None, ClusterChronicle::default());
+    let mut stopped = core.stopped();
+    let (mut last_leader, mut tracker) = (None, ClusterChangeTracker::default());
     loop {
-        core.is_founded();
+        core.is_bootstrapped();
         let changes = {
             let metrics = metrics.borrow_watched();
             if let Some(leader) = metrics.current_leader
@@ -274,35 +275,36 @@ async fn watch(core: Arc<MemberCore>) {
             {
                 core.leader_changes.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             }
-            let seated = &metrics.membership_config;
+            let membership = &metrics.membership_config;
             let term = metrics.vote.leader_id().term;
-            core.links.retain(|member| seated.get_node(&member).is_some());
-            chronicle.changes(metrics.current_leader, term, seated)
+            core.links.retain(|member| membership.get_node(&member).is_some());
+            tracker.changes(metrics.current_leader, term, membership)
         };
         changes.iter().for_each(|change| core.shared.observer.cluster_changed(change));
-        if ended.borrow_and_update().is_some() {
+        if stopped.borrow_and_update().is_some() {
             return;
         }
-        let grown = core.shared.since_snapshot.load(std::sync::atomic::Ordering::Relaxed);
-        let enough = core
+        let log_growth = core.shared.since_snapshot.load(std::sync::atomic::Ordering::Relaxed);
+        let threshold = core
             .options
-            .snapshot_after
+            .snapshot_threshold_bytes
             .max(core.shared.snapshot_bytes.load(std::sync::atomic::Ordering::Relaxed));
-        let helps = core.shared.room.is_short() && grown >= core.shared.room.helps_after();
-        if (grown >= enough || helps)
+        let frees_space = core.shared.disk_space.preallocation_failed()
+            && log_growth >= core.shared.disk_space.early_snapshot_threshold();
+        if (log_growth >= threshold || frees_space)
             && let Err(error) = raft.trigger().snapshot().await
         {
-            core.end(&fatal(error));
+            core.stop(&fatal(error));
         }
         tokio::select! {
             biased;
             changed = metrics.changed() => if changed.is_err() {
-                let why = raft.metrics().borrow_watched().running_state.clone().err();
+                let reason = raft.metrics().borrow_watched().running_state.clone().err();
                 let unknown = || Error::new(Code::Poisoned, "consensus stopped");
-                core.end(&why.map_or_else(unknown, fatal));
+                core.stop(&reason.map_or_else(unknown, fatal));
             },
-            _ = ended.changed() => {}
-            () = core.shared.upkeep.notified() => {}
+            _ = stopped.changed() => {}
+            () = core.shared.maintenance.notified() => {}
         }
     }
 }
@@ -323,7 +325,7 @@ impl Consensus {
     where
         F: Future<Output = Result<(ConsensusOptions, ConsensusParts)>>,
     {
-        let (tell, told) = mpsc::channel();
+        let (tx, rx) = mpsc::channel();
         let (stop, stopped) = oneshot::channel();
         let thread = process::spawn("tenure-raft", move || {
             let mut builder = tokio::runtime::Builder::new_current_thread();
@@ -333,7 +335,7 @@ impl Consensus {
             }
             let runtime = match builder.enable_time().thread_name("tenure-block").build() {
                 Ok(runtime) => runtime,
-                Err(e) => return drop(tell.send(Err(Error::io("cannot start the runtime", &e)))),
+                Err(e) => return drop(tx.send(Err(Error::io("cannot start the runtime", &e)))),
             };
             runtime.block_on(async {
                 let started = match prepare().await {
@@ -341,11 +343,11 @@ impl Consensus {
                     Err(error) => Err(error),
                 };
                 match started {
-                    Err(error) => drop(tell.send(Err(error))),
+                    Err(error) => drop(tx.send(Err(error))),
                     Ok(running) => {
-                        drop(tell.send(Ok((running.core.clone(), Handle::current()))));
+                        drop(tx.send(Ok((running.core.clone(), Handle::current()))));
                         // Waits for `Consensus::close`, or until the sender is dropped.
-                        let timekeeping = Timekeeping::enter();
+                        let timekeeping = TimingCriticalGuard::enter();
                         drop(stopped.await);
                         drop(timekeeping);
                         running.stop(&Code::Closed.into()).await;
@@ -355,7 +357,7 @@ impl Consensus {
             // Drops any remaining tasks without waiting for them.
             runtime.shutdown_background();
         })?;
-        let (core, runtime) = told
+        let (core, runtime) = rx
             .recv()
             .unwrap_or_else(|_| Err(Error::new(Code::Panic, "the consensus thread panicked")))?;
         Ok(Consensus {
@@ -368,7 +370,7 @@ impl Consensus {
 
     /// Wraps a member that runs in the current runtime and stops with it.
     #[cfg(test)]
-    pub(super) fn inside(core: Arc<MemberCore>) -> Consensus {
+    pub(super) fn from_running(core: Arc<MemberCore>) -> Consensus {
         Consensus {
             core,
             runtime: Handle::current(),
@@ -398,7 +400,7 @@ impl Consensus {
     }
 
     /// Runs `body` on the consensus thread after the delay `time`, unless the member closes first.
-    pub fn after(&self, time: Duration, body: impl FnOnce() + Send + 'static) {
+    pub fn run_after(&self, time: Duration, body: impl FnOnce() + Send + 'static) {
         drop(spawn_on(&self.runtime, async move {
             tokio::time::sleep(time).await;
             body();
@@ -464,7 +466,7 @@ impl Consensus {
     }
 
     /// Returns a handle for tasks inside the member's runtime.
-    pub fn access(&self) -> ConsensusHandle {
+    pub fn handle(&self) -> ConsensusHandle {
         ConsensusHandle(Arc::downgrade(&self.core))
     }
 
@@ -475,7 +477,7 @@ impl Consensus {
 
     /// Returns whether free disk space is too low for new sessions and locks.
     pub fn is_disk_full(&self) -> bool {
-        self.core.shared.room.is_full()
+        self.core.shared.disk_space.is_full()
     }
 
     /// Returns the member's status.
@@ -487,10 +489,10 @@ impl Consensus {
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
-        let (tell, told) = mpsc::sync_channel(1);
-        drop(spawn_on(&self.runtime, async move { drop(tell.send(work.await)) }));
+        let (tx, rx) = mpsc::sync_channel(1);
+        drop(spawn_on(&self.runtime, async move { drop(tx.send(work.await)) }));
         // If the runtime shuts down, it drops the task and its sender, which ends this wait.
-        receive(&told)?
+        receive(&rx)?
     }
 
     /// Returns the member's single-threaded runtime, which shuts down when the member closes. Tasks
@@ -533,9 +535,9 @@ impl ConsensusHandle {
 
     /// Stops the member as if it had failed.
     #[cfg(test)]
-    pub(crate) fn end(&self, why: &Error) {
+    pub(crate) fn stop(&self, reason: &Error) {
         if let Ok(core) = self.core() {
-            core.end(why);
+            core.stop(reason);
         }
     }
 
@@ -634,13 +636,13 @@ pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
         return Ok(());
     }
     let deadline = now() + core.options.timeout;
-    core.commit_demand.note_use();
+    core.commit_demand.record_use();
     loop {
         let raft = core.raft()?;
         let term = raft.metrics().borrow_watched().current_term;
-        let from = read_index(core).await;
-        let left = deadline.saturating_duration_since(now());
-        match from {
+        let index_result = read_index(core).await;
+        let remaining = deadline.saturating_duration_since(now());
+        match index_result {
             Ok(index) => {
                 let is_applied =
                     || core.shared.live().state.applied.is_some_and(|a| a.index >= index);
@@ -649,7 +651,7 @@ pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
                 }
                 // Retry on a term change: the read index may cover uncommitted entries that the
                 // next leader lacks, and its log may never grow to that index.
-                raft.wait(Some(left))
+                raft.wait(Some(remaining))
                     .metrics(|now| now.current_term != term || is_applied(), "read")
                     .await
                     .map_err(|e| unavailable(e.to_string()))?;
@@ -657,8 +659,8 @@ pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
                     return Ok(());
                 }
             }
-            Err(error) if left.is_zero() => return Err(unreached(error)),
-            Err(_) => tokio::time::sleep(READ_PAUSE.min(left)).await,
+            Err(error) if remaining.is_zero() => return Err(error_for_callers(error)),
+            Err(_) => tokio::time::sleep(READ_RETRY_DELAY.min(remaining)).await,
         }
     }
 }
@@ -672,41 +674,44 @@ async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
     };
     let leader = leader.ok_or_else(|| unavailable("the leader is unknown"))?;
     let timeout = core.options.timeout;
-    match core.ask(&leader, MessageLane::Client, &PeerRequest::ReadIndex, &[], timeout).await? {
-        PeerResponse::ReadFrom(index) => Ok(index),
+    match core
+        .send_request(&leader, MessageLane::Client, &PeerRequest::ReadIndex, &[], timeout)
+        .await?
+    {
+        PeerResponse::ReadIndex(index) => Ok(index),
         _ => Err(unavailable("the leader has changed")),
     }
 }
 
 pub(super) fn status(core: &MemberCore) -> ConsensusStatus {
     let pending = core.queue.counts();
-    let ended = core.ended().borrow().clone();
+    let stop_reason = core.stopped().borrow().clone();
     let live = core.shared.live();
-    let (applied_end, marked) =
-        (live.state.applied.map_or(0, |p| p.index + 1), live.state.roster.marks());
+    let (applied_end, recorded_progress) =
+        (live.state.applied.map_or(0, |p| p.index + 1), live.state.roster.progress());
     drop(live);
     let mut status = ConsensusStatus {
         applied_end,
         pending,
-        refused: core.refusal_texts(),
-        turned_away: core.admission.turned_away(),
-        marked,
+        rejections: core.rejection_messages(),
+        rejected_messages: core.admission.rejected_messages(),
+        recorded_progress,
         leader_changes: core.leader_changes.load(std::sync::atomic::Ordering::Relaxed),
-        ended,
+        stop_reason,
         ..ConsensusStatus::default()
     };
-    let leads = core.leads_majority();
+    let is_leader = core.is_leader_with_quorum();
     let Some(raft) = core.raft.get() else { return status };
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
     let voters: Vec<u64> = membership.voter_ids().collect();
-    status.leads = leads;
-    let heard =
+    status.is_leader = is_leader;
+    let has_recent_message =
         core.suspects_leader_at().is_some_and(|at| at + core.options.timing.heartbeat > now());
-    status.is_led = status.leads || (!metrics.state.is_leader() && heard);
+    status.has_leader = status.is_leader || (!metrics.state.is_leader() && has_recent_message);
     // openraft still reports the last leader on a partitioned member, so filter it out.
-    let leader = metrics.current_leader.filter(|_| status.is_led);
+    let leader = metrics.current_leader.filter(|_| status.has_leader);
     status.leader = leader.and_then(|n| membership.get_node(&n)).map(|m| m.name.clone());
     status.term = metrics.current_term;
     status.log_end = metrics.last_log_index.map_or(0, |i| i + 1);
@@ -714,11 +719,11 @@ pub(super) fn status(core: &MemberCore) -> ConsensusStatus {
     let matched = metrics.replication.as_ref();
     status.members = membership
         .nodes()
-        .map(|(number, m)| MemberStatus {
+        .map(|(raft_id, m)| MemberStatus {
             name: m.name.clone(),
             address: m.address.clone(),
-            voter: voters.contains(number),
-            log_end: matched.and_then(|r| r.get(number).copied().flatten()).map(|p| p.index + 1),
+            voter: voters.contains(raft_id),
+            log_end: matched.and_then(|r| r.get(raft_id).copied().flatten()).map(|p| p.index + 1),
         })
         .collect();
     status

@@ -35,13 +35,13 @@ pub struct ConsensusOptions {
     /// This node's advertised peer address.
     pub address: String,
     /// Disk ID: the random identifier of this node's data directory.
-    pub disk: u128,
+    pub disk_id: u128,
     /// Number of times that the data directory has been opened, including this time.
-    pub opens: u64,
+    pub open_count: u64,
     /// Instance ID: a random, nonzero identifier of this start of the node.
-    pub boot: u64,
+    pub instance_id: u64,
     /// Names and addresses of the initial members, including this node. Empty if `seeds` is used.
-    pub founders: Vec<(String, String)>,
+    pub initial_members: Vec<(String, String)>,
     /// Addresses to which a new node sends join requests. If no cluster exists yet, the nodes at
     /// these addresses bootstrap one together.
     pub seeds: Vec<String>,
@@ -61,9 +61,9 @@ pub struct ConsensusOptions {
     pub bounds: QueueBounds,
     /// Log growth that triggers a snapshot, in bytes. The size of the last snapshot is used instead
     /// if it is larger.
-    pub snapshot_after: u64,
+    pub snapshot_threshold_bytes: u64,
     /// Number of log entries retained behind a snapshot, for slightly lagging followers.
-    pub keep: u64,
+    pub retained_entries: u64,
     /// Runs everything on the calling thread. For simulations.
     pub inline: bool,
 }

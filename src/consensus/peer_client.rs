@@ -15,22 +15,22 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
-use super::ballot_runtime::BALLOT_LIMIT;
-use super::commit_demand::MergedCommits;
+use super::commit_demand::CoalescedCommits;
 use super::core::MemberCore;
 use super::encoding::{self, LogPosition, StoredVote};
 use super::runtime::now;
 use super::snapshot::{RaftSnapshot, SnapshotContent, parts};
 use super::types::{MemberIdentity, RaftEntryId, TypeConfig, Vote};
-use super::wire::{MessageLane, PeerRequest, PeerResponse, number_of};
+use super::vote_timeout::VOTE_TIMEOUT;
+use super::wire::{MessageLane, PeerRequest, PeerResponse, raft_id_of};
 use crate::base::{Error, Result, Status};
 
 /// Maximum number of append requests in flight to one follower.
-const PIPELINE: usize = 64;
+const APPENDS_IN_FLIGHT: usize = 64;
 /// Minimum timeout of an append request.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum snapshot chunk size, in bytes.
-const CHUNK: usize = 512 << 10;
+const CHUNK_BYTES: usize = 512 << 10;
 /// Maximum number of snapshot chunks in flight. One at a time would cost a round trip each.
 const CHUNKS_IN_FLIGHT: usize = 16;
 
@@ -63,7 +63,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
     }
 }
 
-fn failed(error: &Error) -> RPCError<TypeConfig> {
+fn rpc_error(error: &Error) -> RPCError<TypeConfig> {
     match error.status() {
         // `Unreachable` makes openraft back off before it retries.
         Status::Io | Status::DataForeign | Status::DataLost | Status::DataLocked => {
@@ -73,19 +73,19 @@ fn failed(error: &Error) -> RPCError<TypeConfig> {
     }
 }
 
-fn unexpected(answer: &PeerResponse) -> Error {
-    Error::new(Status::Internal, format!("unexpected response: {answer:?}"))
+fn unexpected(response: &PeerResponse) -> Error {
+    Error::new(Status::Internal, format!("unexpected response: {response:?}"))
 }
 
 impl PeerClient {
-    async fn ask(
+    async fn send_request(
         &self,
         lane: MessageLane,
-        ask: &PeerRequest,
+        request: &PeerRequest,
         records: &[bytes::Bytes],
         timeout: Duration,
     ) -> Result<PeerResponse> {
-        self.core.ask(&self.to, lane, ask, records, timeout).await
+        self.core.send_request(&self.to, lane, request, records, timeout).await
     }
 
     async fn append(
@@ -97,55 +97,62 @@ impl PeerClient {
             .iter()
             .map(encoding::encode_entry)
             .collect::<Result<Vec<_>>>()
-            .map_err(|e| failed(&e))?;
-        let ask = PeerRequest::Append {
+            .map_err(|e| rpc_error(&e))?;
+        let request = PeerRequest::Append {
             ballot: (&rpc.vote).into(),
             prev: rpc.prev_log_id.map(LogPosition::from),
             commit: rpc.leader_commit.map(LogPosition::from),
         };
-        let (links, number) = (&self.core.links, number_of(self.to.disk));
+        let (links, raft_id) = (&self.core.links, raft_id_of(self.to.disk_id));
         let timeout = match self.lane {
-            MessageLane::Bulk => APPEND_TIMEOUT.max(links.append_latency(number) * 3),
-            _ => self.core.options.timing.election_min + links.round_trip(number) * 3,
+            MessageLane::Bulk => APPEND_TIMEOUT.max(links.append_latency(raft_id) * 3),
+            _ => self.core.options.timing.election_min + links.round_trip(raft_id) * 3,
         };
-        let sent = now();
-        let note = |can_wait| {
-            self.core.commit_demand.note_answer(number, sent, can_wait);
+        let sent_at = now();
+        let record = |can_wait| {
+            self.core.commit_demand.record_response(raft_id, sent_at, can_wait);
         };
-        match self.ask(self.lane, &ask, &records, timeout).await.map_err(|e| failed(&e))? {
+        match self
+            .send_request(self.lane, &request, &records, timeout)
+            .await
+            .map_err(|e| rpc_error(&e))?
+        {
             PeerResponse::Appended => {
-                note(false);
+                record(false);
                 Ok(AppendEntriesResponse::Success)
             }
-            PeerResponse::AppendedUpTo(place) => {
-                note(true);
-                Ok(AppendEntriesResponse::PartialSuccess(place.map(RaftEntryId::from)))
+            PeerResponse::AppendedUpTo(position) => {
+                record(true);
+                Ok(AppendEntriesResponse::PartialSuccess(position.map(RaftEntryId::from)))
             }
             PeerResponse::Conflict => Ok(AppendEntriesResponse::Conflict),
             PeerResponse::HigherVote(ballot) => {
                 Ok(AppendEntriesResponse::HigherVote(ballot.into()))
             }
-            other => Err(failed(&unexpected(&other))),
+            other => Err(rpc_error(&unexpected(&other))),
         }
     }
 
-    async fn ballot(&self, rpc: VoteRequest<TypeConfig>) -> RpcResult<VoteResponse<TypeConfig>> {
+    async fn request_vote(
+        &self,
+        rpc: VoteRequest<TypeConfig>,
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
         let last = rpc.last_log_id.map(LogPosition::from);
-        let ask = PeerRequest::Vote {
+        let request = PeerRequest::Vote {
             ballot: (&rpc.vote).into(),
             last,
             transfer: rpc.leadership_transfer,
             pre: false,
         };
         match self
-            .ask(MessageLane::Control, &ask, &[], BALLOT_LIMIT)
+            .send_request(MessageLane::Control, &request, &[], VOTE_TIMEOUT)
             .await
-            .map_err(|e| failed(&e))?
+            .map_err(|e| rpc_error(&e))?
         {
             PeerResponse::Voted { ballot, last, granted } => {
                 Ok(VoteResponse::new(Vote::from(ballot), last.map(RaftEntryId::from), granted))
             }
-            other => Err(failed(&unexpected(&other))),
+            other => Err(rpc_error(&unexpected(&other))),
         }
     }
 
@@ -156,20 +163,17 @@ impl PeerClient {
         timeout: Duration,
     ) -> Result<StoredVote> {
         let SnapshotContent::Stored(store) = snapshot.snapshot else {
-            return Err(Error::new(
-                Status::Internal,
-                "cannot send a snapshot that is not stored",
-            ));
+            return Err(Error::new(Status::Internal, "cannot send a snapshot that is not stored"));
         };
-        let id = self.core.options.boot ^ (self.core.transfers.fetch_add(1, Relaxed) << 32);
+        let id = self.core.options.instance_id ^ (self.core.transfers.fetch_add(1, Relaxed) << 32);
         let mut stored = parts(store, &self.core.shared.workers)?;
-        let gone = || Error::new(Status::Internal, "the stored snapshot is truncated");
-        let about = stored.recv().await.ok_or_else(gone)??;
-        self.expect_done(&PeerRequest::SnapshotBegin { id, about }, timeout).await?;
+        let truncated = || Error::new(Status::Internal, "the stored snapshot is truncated");
+        let header = stored.recv().await.ok_or_else(truncated)??;
+        self.expect_done(&PeerRequest::SnapshotBegin { id, header }, timeout).await?;
         let mut number = 0;
         let mut in_flight = FuturesOrdered::new();
         while let Some(part) = stored.recv().await {
-            for chunk in part?.chunks(CHUNK) {
+            for chunk in part?.chunks(CHUNK_BYTES) {
                 let request = PeerRequest::SnapshotPart { id, number, bytes: chunk.to_vec() };
                 // A chunk queues behind the others on the same connection.
                 let timeout = timeout * (in_flight.len() as u32 + 1);
@@ -183,7 +187,7 @@ impl PeerClient {
         while in_flight.next().await.transpose()?.is_some() {}
         // Installing a large snapshot takes longer than receiving a part of it.
         match self
-            .ask(
+            .send_request(
                 MessageLane::Snapshot,
                 &PeerRequest::SnapshotEnd { id, parts: number, ballot },
                 &[],
@@ -196,8 +200,8 @@ impl PeerClient {
         }
     }
 
-    async fn expect_done(&self, ask: &PeerRequest, timeout: Duration) -> Result<()> {
-        match self.ask(MessageLane::Snapshot, ask, &[], timeout).await? {
+    async fn expect_done(&self, request: &PeerRequest, timeout: Duration) -> Result<()> {
+        match self.send_request(MessageLane::Snapshot, request, &[], timeout).await? {
             PeerResponse::Done => Ok(()),
             other => Err(unexpected(&other)),
         }
@@ -223,20 +227,21 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let link = self.clone();
-        let answers = MergedCommits::new(input, self.core.clone(), number_of(self.to.disk))
-            .map(move |rpc| {
-                let link = link.clone();
-                let prev = rpc.prev_log_id;
-                let last = rpc.entries.last().map_or(prev, |e| Some(e.log_id));
-                async move { (prev, last, link.append(rpc).await) }
-            })
-            .buffered(PIPELINE);
+        let client = self.clone();
+        let responses =
+            CoalescedCommits::new(input, self.core.clone(), raft_id_of(self.to.disk_id))
+                .map(move |rpc| {
+                    let client = client.clone();
+                    let prev = rpc.prev_log_id;
+                    let last = rpc.entries.last().map_or(prev, |e| Some(e.log_id));
+                    async move { (prev, last, client.append(rpc).await) }
+                })
+                .buffered(APPENDS_IN_FLIGHT);
         // Close the stream at the first response that invalidates the pipelined requests after it.
-        let results = stream::unfold(Some((Box::pin(answers), None)), |going_on| async move {
-            let (mut answers, had): (_, Option<RaftEntryId>) = going_on?;
-            let (prev, last, answer) = answers.next().await?;
-            let (result, goes_on) = match answer {
+        let results = stream::unfold(Some((Box::pin(responses), None)), |state| async move {
+            let (mut responses, acknowledged): (_, Option<RaftEntryId>) = state?;
+            let (prev, last, response) = responses.next().await?;
+            let (result, continues) = match response {
                 Ok(AppendEntriesResponse::Success) => (Ok(Ok(last)), true),
                 Ok(AppendEntriesResponse::PartialSuccess(upto)) => (Ok(Ok(upto)), upto == last),
                 Ok(AppendEntriesResponse::HigherVote(vote)) => {
@@ -244,8 +249,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 }
                 // Two appends were reordered in transit. If this were reported as a conflict,
                 // openraft would conclude that the follower has lost acknowledged entries.
-                Ok(AppendEntriesResponse::Conflict) if prev.is_some() && prev <= had => (
-                    Err(failed(&Error::new(
+                Ok(AppendEntriesResponse::Conflict) if prev.is_some() && prev <= acknowledged => (
+                    Err(rpc_error(&Error::new(
                         Status::Unavailable,
                         "append requests were reordered",
                     ))),
@@ -254,7 +259,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 Ok(AppendEntriesResponse::Conflict) => match prev {
                     Some(prev) => (Ok(Err(StreamAppendError::Conflict(prev))), false),
                     None => (
-                        Err(failed(&Error::new(
+                        Err(rpc_error(&Error::new(
                             Status::Internal,
                             "the follower rejected the first log entry",
                         ))),
@@ -263,7 +268,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 },
                 Err(error) => (Err(error), false),
             };
-            Some((result, goes_on.then_some((answers, last.max(had)))))
+            Some((result, continues.then_some((responses, last.max(acknowledged)))))
         });
         let results: BoxStream<'s, _> = Box::pin(results);
         Box::pin(async move { Ok(results) })
@@ -274,7 +279,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.ballot(rpc).await
+        self.request_vote(rpc).await
     }
 
     async fn full_snapshot(
@@ -288,9 +293,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = self.send_snapshot((&vote).into(), snapshot, timeout) => match sent {
+            result = self.send_snapshot((&vote).into(), snapshot, timeout) => match result {
                 Ok(ballot) => Ok(SnapshotResponse::new(ballot.into())),
-                Err(error) => Err(failed(&error).into()),
+                Err(error) => Err(rpc_error(&error).into()),
             },
         }
     }
@@ -300,17 +305,17 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
-        let ask = PeerRequest::TakeOver {
+        let request = PeerRequest::TransferLeader {
             ballot: rpc.from_leader().into(),
             to: *rpc.to_node_id(),
             last: rpc.last_log_id().map(|l| LogPosition::from(*l)),
         };
         match self
-            .ask(MessageLane::Control, &ask, &[], option.hard_ttl())
+            .send_request(MessageLane::Control, &request, &[], option.hard_ttl())
             .await
-            .map_err(|e| failed(&e))?
+            .map_err(|e| rpc_error(&e))?
         {
-            PeerResponse::TakenOver => Ok(Ok(())),
+            PeerResponse::LeaderTransferred => Ok(Ok(())),
             PeerResponse::VoteChanged { expected, actual } => {
                 Ok(Err(TransferLeaderError::VoteChanged {
                     expected: expected.into(),
@@ -323,7 +328,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                     actual: actual.map(RaftEntryId::from),
                 }))
             }
-            other => Err(failed(&unexpected(&other))),
+            other => Err(rpc_error(&unexpected(&other))),
         }
     }
 }

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::peer_transport::{GoneFuture, PeerResponseFuture, PeerTransport};
+use super::peer_transport::{ExitProbeFuture, PeerResponseFuture, PeerTransport};
 use super::runtime::now;
 use super::serve::PeerServer;
 use super::wire::MessageLane;
 use crate::base::sync::lock;
 use crate::base::{Error, FeatureLevel, NodeId, Result, Rng, Status};
 use crate::net::{
-    self, Admission, AllowedParties, Connection, ConnectionClass, ConnectionRefusal, Hello,
+    self, Admission, AllowedParties, Connection, ConnectionClass, ConnectionRejection, Hello,
     IncomingRequest, Method, Net, Party, PartyRole, Peer, ResponseFuture, TransportSecurity,
 };
 
@@ -32,23 +32,23 @@ fn class(lane: MessageLane) -> ConnectionClass {
 struct NodeAdmission(PeerServer);
 
 impl Admission for NodeAdmission {
-    fn admit(&self, hello: &Hello) -> std::result::Result<(), ConnectionRefusal> {
+    fn admit(&self, hello: &Hello) -> std::result::Result<(), ConnectionRejection> {
         match &hello.party {
             Party::Client(_) if hello.class != ConnectionClass::Client => {
-                Err(ConnectionRefusal::new(
-                    net::RefusalReason::NotAllowed,
+                Err(ConnectionRejection::new(
+                    net::ConnectionRejectionReason::NotAllowed,
                     format!("{} is not a node", hello.party),
                 ))
             }
             Party::Client(_) => Ok(()),
             Party::Node(name) => self.0.check_level(name, hello.level()).map_err(|error| {
-                ConnectionRefusal::new(net::RefusalReason::Version, error.message())
+                ConnectionRejection::new(net::ConnectionRejectionReason::Version, error.message())
             }),
         }
     }
 
-    fn is_known(&self, hello: &Hello) -> bool {
-        matches!(&hello.party, Party::Node(name) if self.0.knows(name, hello.disk_id))
+    fn is_member(&self, hello: &Hello) -> bool {
+        matches!(&hello.party, Party::Node(name) if self.0.is_known_node(name, hello.disk_id))
     }
 }
 
@@ -71,7 +71,7 @@ impl net::ConnectionHandler for InboundRouter {
         }
     }
 
-    fn admit_client(&self, client: &str) -> std::result::Result<(), ConnectionRefusal> {
+    fn admit_client(&self, client: &str) -> std::result::Result<(), ConnectionRejection> {
         self.clients.admit_client(client)
     }
 
@@ -79,11 +79,11 @@ impl net::ConnectionHandler for InboundRouter {
         self.clients.opened(connection);
     }
 
-    fn closed(&self, connection: &Connection, why: &Error) {
+    fn closed(&self, connection: &Connection, reason: &Error) {
         if matches!(connection.remote().hello.party, Party::Node(_)) {
             self.server.connection_lost();
         }
-        self.clients.closed(connection, why);
+        self.clients.closed(connection, reason);
     }
 }
 
@@ -95,11 +95,11 @@ pub struct LocalIdentity {
     /// The node's name.
     pub name: NodeId,
     /// Disk ID: the random identifier of the node's data directory.
-    pub disk: u128,
+    pub disk_id: u128,
     /// Instance ID: the random identifier of this start of the node.
-    pub boot: u128,
+    pub instance_id: u128,
     /// Cluster incarnation, which distinguishes clusters of the same name; 0 while unknown.
-    pub lineage: u128,
+    pub incarnation: u128,
 }
 
 /// This node's listen and advertise addresses.
@@ -120,15 +120,15 @@ pub struct PeerNetwork {
 }
 
 impl PeerNetwork {
-    /// Listens on the addresses in `doors`. `server` handles peer requests, and `clients` handles
+    /// Listens on the addresses in `addresses`. `server` handles peer requests, and `clients` handles
     /// client requests. Also returns the bound peer address, including the port. Must be called
     /// inside the member's runtime.
     ///
     /// # Errors
     /// See [`Net::new`] and [`Net::listen`].
     pub async fn open(
-        who: LocalIdentity,
-        doors: &NodeAddresses,
+        identity: LocalIdentity,
+        addresses: &NodeAddresses,
         transport: Arc<dyn net::Transport>,
         (security, settings): (TransportSecurity, net::NetSettings),
         rng: Box<dyn Rng>,
@@ -138,12 +138,12 @@ impl PeerNetwork {
         let hello = Hello {
             protocol: net::PROTOCOL,
             protocol_min: net::PROTOCOL_MIN,
-            cluster: who.cluster,
-            lineage: who.lineage,
-            party: Party::node(&who.name),
+            cluster: identity.cluster,
+            incarnation: identity.incarnation,
+            party: Party::node(&identity.name),
             role: PartyRole::Member,
-            disk_id: who.disk,
-            instance: who.boot,
+            disk_id: identity.disk_id,
+            instance_id: identity.instance_id,
             class: ConnectionClass::Control,
             to: None,
             address: String::new(),
@@ -164,17 +164,17 @@ impl PeerNetwork {
             admission,
             rng,
         })?;
-        let mut door = AllowedParties::Everybody;
-        if !doors.listen_clients.is_empty() {
-            let bound = net.listen(&doors.listen_clients, AllowedParties::Clients).await?;
-            net.set_address(if doors.advertise_clients.is_empty() {
+        let mut allowed = AllowedParties::All;
+        if !addresses.listen_clients.is_empty() {
+            let bound = net.listen(&addresses.listen_clients, AllowedParties::Clients).await?;
+            net.set_address(if addresses.advertise_clients.is_empty() {
                 &bound
             } else {
-                &doors.advertise_clients
+                &addresses.advertise_clients
             });
-            door = AllowedParties::Nodes;
+            allowed = AllowedParties::Nodes;
         }
-        let address = net.listen(&doors.listen, door).await?;
+        let address = net.listen(&addresses.listen, allowed).await?;
         Ok((PeerNetwork { net, peers: Mutex::default() }, address))
     }
 
@@ -186,12 +186,12 @@ impl PeerNetwork {
     /// Returns each unreachable peer, formatted as `b at 10.0.0.2:7000`, with its error.
     pub fn failures(&self) -> Vec<(String, Error)> {
         let peers = lock(&self.peers);
-        let who = |name: &str, address: &str| {
+        let describe = |name: &str, address: &str| {
             if name.is_empty() { address.to_owned() } else { format!("{name} at {address}") }
         };
         peers
             .iter()
-            .filter_map(|((name, address), peer)| Some((who(name, address), peer.failure()?)))
+            .filter_map(|((name, address), peer)| Some((describe(name, address), peer.failure()?)))
             .collect()
     }
 
@@ -208,8 +208,8 @@ impl PeerNetwork {
 }
 
 impl PeerTransport for PeerNetwork {
-    fn founded(&self, lineage: u128, former: &BTreeSet<u128>) {
-        self.net.set_lineage(lineage, former.clone());
+    fn bootstrapped(&self, incarnation: u128, retired: &BTreeSet<u128>) {
+        self.net.set_incarnation(incarnation, retired.clone());
     }
 
     fn client_address(&self, name: &str) -> Option<String> {
@@ -220,9 +220,9 @@ impl PeerTransport for PeerNetwork {
         self.net.levels()
     }
 
-    fn is_gone(&self, name: &str, address: &str) -> GoneFuture {
+    fn has_exited(&self, name: &str, address: &str) -> ExitProbeFuture {
         let (net, name, address) = (self.net.clone(), name.to_owned(), address.to_owned());
-        Box::pin(async move { !net.is_connected(&name) && net.is_refused(&address).await })
+        Box::pin(async move { !net.is_connected(&name) && net.is_port_closed(&address).await })
     }
 
     fn call(

@@ -13,7 +13,7 @@ use crate::base::{Error, FeatureLevel, Result, Status};
 pub type PeerResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes>> + Send>>;
 
 /// Resolves to whether a peer's process has exited.
-pub type GoneFuture = Pin<Box<dyn Future<Output = bool> + Send>>;
+pub type ExitProbeFuture = Pin<Box<dyn Future<Output = bool> + Send>>;
 
 /// Transport for requests to other nodes.
 pub trait PeerTransport: Send + Sync {
@@ -44,15 +44,15 @@ pub trait PeerTransport: Send + Sync {
 
     /// Returns whether the member's process appears to have exited: no connection to it is open,
     /// and new connections are refused.
-    fn is_gone(&self, name: &str, address: &str) -> GoneFuture {
+    fn has_exited(&self, name: &str, address: &str) -> ExitProbeFuture {
         let _ = (name, address);
         Box::pin(std::future::ready(false))
     }
 
     /// Called once the cluster incarnation is known. It distinguishes clusters of the same name.
-    /// `former` contains the incarnations that preceded forced recoveries, and retired disk IDs.
-    fn founded(&self, lineage: u128, former: &BTreeSet<u128>) {
-        let _ = (lineage, former);
+    /// `retired` contains the incarnations that preceded forced recoveries, and retired disk IDs.
+    fn bootstrapped(&self, incarnation: u128, retired: &BTreeSet<u128>) {
+        let _ = (incarnation, retired);
     }
 }
 

@@ -31,7 +31,7 @@ use crate::net::AdminCommand;
 /// Normal number of entries in flight. Further operations accumulate for the next entry.
 const DEPTH: usize = 2;
 /// Maximum number of times that the proposer yields to let a batch fill.
-const GATHER_TURNS: usize = 100;
+const MAX_BATCHING_YIELDS: usize = 100;
 /// Normal number of forwarded batches in flight.
 const FORWARD_DEPTH: usize = 4;
 /// Bounds on the ledger clock's tick interval, in ms. Within them, the interval is a quarter of the
@@ -43,7 +43,7 @@ const TICK_MS: std::ops::RangeInclusive<u64> = 50..=500;
 /// commit.
 const CATCH_UP_DEPTH: usize = 512;
 /// Poll interval while a sole voter replays its log.
-const REPLAY_LOOK: Duration = Duration::from_millis(1);
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Progress of clock catch-up, which advances the ledger clock by the downtime before this process
 /// started.
@@ -52,7 +52,7 @@ enum ClockCatchUp {
     /// The previous process's log is being applied.
     Replaying,
     /// The downtime is being added in steps; see [`super::stamper::Stamper::add_missed_time`].
-    Telling,
+    Advancing,
     Done,
 }
 
@@ -69,7 +69,7 @@ struct RenewalBatcher {
 }
 
 impl RenewalBatcher {
-    fn note_proposed(&mut self, requests: &[Request]) {
+    fn record_proposed(&mut self, requests: &[Request]) {
         self.last =
             requests.first().filter(|_| !is_for_callers(requests)).map(|r| (now(), r.session));
     }
@@ -96,19 +96,21 @@ fn tick() -> Request {
 pub(super) async fn run(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
     let mut roles = raft.server_metrics();
-    let mut ended = core.ended();
+    let mut stopped = core.stopped();
     let mut clock = ClockCatchUp::Replaying;
     let mut renewals = RenewalBatcher::default();
     loop {
-        if ended.borrow_and_update().is_some() {
+        if stopped.borrow_and_update().is_some() {
             return;
         }
-        let late = core.queue.sweep();
-        let (role, held) = (core.role(), core.queue.held());
-        let mut wake = late.unwrap_or_else(|| now() + Duration::from_secs(3600));
+        let next_deadline = core.queue.expire_overdue();
+        let (role, backoff_end) = (core.role(), core.queue.backoff_end());
+        let mut wake = next_deadline.unwrap_or_else(|| now() + Duration::from_secs(3600));
         match role {
-            RaftRole::Leader { .. } if !core.is_founded() => super::members::declare(&core),
-            _ if held.is_some() => wake = held.map_or(wake, |h| wake.min(h)),
+            RaftRole::Leader { .. } if !core.is_bootstrapped() => {
+                super::members::propose_bootstrap(&core)
+            }
+            _ if backoff_end.is_some() => wake = backoff_end.map_or(wake, |h| wake.min(h)),
             // Catch up before proposing any operation: downtime that preceded a grant must not
             // count against its TTL.
             RaftRole::Leader { term } if clock != ClockCatchUp::Done => {
@@ -117,23 +119,23 @@ pub(super) async fn run(core: Arc<MemberCore>) {
                         clock = next;
                         continue;
                     }
-                    None => wake = wake.min(now() + REPLAY_LOOK),
+                    None => wake = wake.min(now() + REPLAY_POLL_INTERVAL),
                 }
             }
             RaftRole::Leader { term } => {
                 if let Some(until) = renewals.hold_until(&core) {
                     wake = wake.min(until);
                 } else if may_start_batch(&core.queue, DEPTH, &mut wake) {
-                    gather(&core.queue).await;
+                    fill_batch(&core.queue).await;
                     if let Some(batch) = core.queue.take() {
-                        renewals.note_proposed(&batch.requests);
+                        renewals.record_proposed(&batch.requests);
                         propose(&core, batch, term).await;
                         continue;
                     }
                 }
                 if let Some(after) = tick_due(&core, term) {
-                    if after.is_zero() && core.queue.under_way() == 0 {
-                        propose(&core, OperationBatch::of(tick()), term).await;
+                    if after.is_zero() && core.queue.in_flight() == 0 {
+                        propose(&core, OperationBatch::single(tick()), term).await;
                         continue;
                     }
                     if !after.is_zero() {
@@ -145,15 +147,15 @@ pub(super) async fn run(core: Arc<MemberCore>) {
                 if may_start_batch(&core.queue, FORWARD_DEPTH, &mut wake)
                     && let Some(mut batch) = core.queue.take_to_forward()
                 {
-                    levels::refuse_unreadable(&core, &mut batch, || {
+                    levels::reject_unsupported(&core, &mut batch, || {
                         core.member(leader).into_iter().collect()
                     });
                     if batch.requests.is_empty() {
                         continue;
                     }
                     let (requests, early) = (batch.requests.clone(), batch.early());
-                    let number = core.queue.track_in_flight(batch);
-                    drop(spawn(forward(core.clone(), leader, number, requests, early)));
+                    let batch_id = core.queue.track_in_flight(batch);
+                    drop(spawn(forward(core.clone(), leader, batch_id, requests, early)));
                     continue;
                 }
             }
@@ -161,9 +163,9 @@ pub(super) async fn run(core: Arc<MemberCore>) {
         }
         tokio::select! {
             biased;
-            () = core.queue.stirred.notified() => {}
+            () = core.queue.wakeup.notified() => {}
             _ = roles.changed() => {}
-            _ = ended.changed() => {}
+            _ = stopped.changed() => {}
             () = tokio::time::sleep_until(wake) => {}
         }
     }
@@ -182,9 +184,9 @@ fn may_start_batch(queue: &ProposalQueue, depth: usize, wake: &mut Instant) -> b
 
 /// Yields while operations keep arriving, so that a burst becomes one entry. Callers acknowledged
 /// together submit again within about 0.1 ms, and an entry costs as much as dozens of operations.
-async fn gather(queue: &ProposalQueue) {
+async fn fill_batch(queue: &ProposalQueue) {
     let mut before = 0;
-    for _ in 0..GATHER_TURNS {
+    for _ in 0..MAX_BATCHING_YIELDS {
         let (waiting, _) = queue.counts();
         if waiting == before {
             return;
@@ -196,7 +198,7 @@ async fn gather(queue: &ProposalQueue) {
 
 /// Performs the next step of clock catch-up. Returns `None` if the leader has to wait.
 async fn catch_up(core: &Arc<MemberCore>, term: u64, clock: ClockCatchUp) -> Option<ClockCatchUp> {
-    if !core.is_alone() {
+    if !core.is_sole_voter() {
         // Other voters may have appended entries during the downtime, so the time since the last
         // stamp is unknown.
         return Some(ClockCatchUp::Done);
@@ -207,17 +209,17 @@ async fn catch_up(core: &Arc<MemberCore>, term: u64, clock: ClockCatchUp) -> Opt
         // Once an entry of the current term is applied, all earlier entries are too.
         live.state.applied.filter(|a| a.term == term)?;
         return Some(if stamper().recover_elapsed(&live.state.ledger) {
-            ClockCatchUp::Telling
+            ClockCatchUp::Advancing
         } else {
             ClockCatchUp::Done
         });
     }
-    if core.queue.under_way() >= CATCH_UP_DEPTH {
+    if core.queue.in_flight() >= CATCH_UP_DEPTH {
         return None;
     }
-    propose(core, OperationBatch::of(tick()), term).await;
+    propose(core, OperationBatch::single(tick()), term).await;
     Some(if stamper().add_missed_time(&core.shared.live().state.ledger) {
-        ClockCatchUp::Telling
+        ClockCatchUp::Advancing
     } else {
         ClockCatchUp::Done
     })
@@ -228,25 +230,25 @@ fn tick_due(core: &MemberCore, term: u64) -> Option<Duration> {
     let live = core.shared.live();
     let clock = live.state.ledger.clock_ms();
     let token = live.state.roster.next_deadline().filter(|at| *at > clock);
-    let left =
+    let remaining_ms =
         live.state.ledger.next_deadline().into_iter().chain(token).min()?.saturating_sub(clock);
     let anchor = live.state.ledger.anchor();
     drop(live);
-    if (anchor.term, anchor.instance) != (term, core.options.boot) {
+    if (anchor.term, anchor.instance) != (term, core.options.instance_id) {
         // The ledger clock does not advance until the first stamp of this term and process is
         // applied.
         return Some(Duration::ZERO);
     }
-    let passed = lock(&core.stamper).ticks_ms().saturating_sub(anchor.ticks_ms);
-    Some(until_tick(left, passed, core.options.timing.heartbeat))
+    let elapsed_ms = lock(&core.stamper).ticks_ms().saturating_sub(anchor.ticks_ms);
+    Some(until_tick(remaining_ms, elapsed_ms, core.options.timing.heartbeat))
 }
 
-/// Returns the delay until the next tick. `left_ms` is the time from the last tick to the next
-/// expiry, and `passed_ms` is the time since the last tick.
-fn until_tick(left_ms: u64, passed_ms: u64, heartbeat: Duration) -> Duration {
+/// Returns the delay until the next tick. `remaining_ms` is the time from the last tick to the next
+/// expiry, and `elapsed_ms` is the time since the last tick.
+fn until_tick(remaining_ms: u64, elapsed_ms: u64, heartbeat: Duration) -> Duration {
     let longest = *TICK_MS.end();
-    let step = left_ms.min((left_ms / 4).clamp(*TICK_MS.start(), longest));
-    let after = Duration::from_millis(step.saturating_sub(passed_ms));
+    let step = remaining_ms.min((remaining_ms / 4).clamp(*TICK_MS.start(), longest));
+    let after = Duration::from_millis(step.saturating_sub(elapsed_ms));
     // Every heartbeat wakes the proposer, so a non-urgent tick can wait and go out with one.
     let has_time = step == longest && !after.is_zero();
     if has_time { after + heartbeat.min(Duration::from_millis(longest)) } else { after }
@@ -254,23 +256,29 @@ fn until_tick(left_ms: u64, passed_ms: u64, heartbeat: Duration) -> Duration {
 
 /// Proposes a batch as one entry.
 async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
-    levels::refuse_unreadable(core, &mut batch, || core.members());
+    levels::reject_unsupported(core, &mut batch, || core.members());
     if batch.requests.is_empty() {
         return;
     }
-    if let Some(why) = core.shared.room.refusal(core.shared.snapshot_bytes.load(Relaxed)) {
-        match if core.is_alone() { FullDiskAction::Refuses } else { core.shared.room.as_leader() } {
-            FullDiskAction::HandsOver => {
+    if let Some(reason) = core.shared.disk_space.rejection(core.shared.snapshot_bytes.load(Relaxed))
+    {
+        match if core.is_sole_voter() {
+            FullDiskAction::Reject
+        } else {
+            core.shared.disk_space.leader_action()
+        } {
+            FullDiskAction::TransferLeadership => {
                 tracing::warn!(
                     node = %core.me.name,
-                    error = %why,
+                    error = %reason,
                     "disk is full; transferring leadership"
                 );
-                let order = super::members::admin(core.clone(), AdminCommand::TransferLeader(None));
-                drop(spawn(async move { drop(order.await) }));
+                let transfer =
+                    super::members::admin(core.clone(), AdminCommand::TransferLeader(None));
+                drop(spawn(async move { drop(transfer.await) }));
             }
-            FullDiskAction::GoesOn => {}
-            FullDiskAction::Refuses => batch.refuse_new_work(&why),
+            FullDiskAction::Accept => {}
+            FullDiskAction::Reject => batch.reject_new_work(&reason),
         }
         if batch.requests.is_empty() {
             return;
@@ -278,7 +286,7 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
     }
     let stamp = {
         let mut stamper = lock(&core.stamper);
-        if core.is_alone() { stamper.stamp_alone(term) } else { stamper.stamp(term) }
+        if core.is_sole_voter() { stamper.stamp_as_sole_voter(term) } else { stamper.stamp(term) }
     };
     let entry = LogEntry { stamp, ops: std::mem::take(&mut batch.requests) };
     let encoded = RaftProposal::operations(&entry);
@@ -289,19 +297,19 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
             return batch.fail(&error);
         }
     };
-    let number = core.queue.track_in_flight(batch);
+    let batch_id = core.queue.track_in_flight(batch);
     let command = proposal.command();
-    let told = core.clone();
+    let member = core.clone();
     let reply = ProposalResponder::new(move |result: ClientWriteResult<TypeConfig>| {
-        let Some(batch) = told.queue.take_in_flight(number) else { return };
+        let Some(batch) = member.queue.take_in_flight(batch_id) else { return };
         match result {
-            Ok(response) => batch.answer(response.data.into_iter().map(Ok)),
+            Ok(response) => batch.complete(response.data.into_iter().map(Ok)),
             // Nothing was appended, so every operation can be retried: this node has lost its
             // leadership or its quorum.
-            Err(ClientWriteError::ForwardToLeader(_)) => told.queue.put_back(batch, false),
+            Err(ClientWriteError::ForwardToLeader(_)) => member.queue.requeue(batch, false),
             // The entry was appended and then discarded locally, so its outcome is unknown.
             Err(ClientWriteError::LogEntryDiscarded(_)) => {
-                told.queue.put_back(batch, !mutant!("replaced-entry-repeated"))
+                member.queue.requeue(batch, !mutant!("replaced-entry-repeated"))
             }
             Err(other) => batch.fail(&unavailable(other.to_string())),
         }
@@ -311,31 +319,32 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
         Err(error) => Err(error),
     };
     if let Err(error) = sent {
-        core.end(&error);
+        core.stop(&error);
     }
 }
 
 async fn forward(
     core: Arc<MemberCore>,
     leader: u64,
-    number: u64,
+    batch_id: u64,
     requests: Vec<Request>,
     early: Vec<bool>,
 ) {
-    let answer = tokio::select! {
+    let response = tokio::select! {
         biased;
-        answer = send(&core, leader, requests, early) => answer,
+        response = send(&core, leader, requests, early) => response,
         // A paused or partitioned leader never responds, so give up once it has a successor.
-        () = succeeded(&core, leader) => Err(unavailable("another leader has been elected")),
+        () = leader_replaced(&core, leader) => Err(unavailable("another leader has been elected")),
     };
-    let Some(batch) = core.queue.take_in_flight(number) else { return };
-    match answer {
-        Ok(PeerResponse::Operations(told)) => {
-            batch.answer(told.into_iter().map(|result| result.map_err(Error::from)))
+    let Some(batch) = core.queue.take_in_flight(batch_id) else { return };
+    match response {
+        Ok(PeerResponse::Operations(results)) => {
+            batch.complete(results.into_iter().map(|result| result.map_err(Error::from)))
         }
-        Ok(PeerResponse::NotLeader(_)) => core.queue.put_back(batch, false),
-        Ok(other) => batch
-            .fail(&Error::new(Status::Internal, format!("unexpected response: {other:?}"))),
+        Ok(PeerResponse::NotLeader(_)) => core.queue.requeue(batch, false),
+        Ok(other) => {
+            batch.fail(&Error::new(Status::Internal, format!("unexpected response: {other:?}")))
+        }
         Err(error) => {
             tracing::debug!(
                 node = %core.me.name,
@@ -343,14 +352,14 @@ async fn forward(
                 "no response to operations forwarded to the leader"
             );
             // Only `Status::Io` guarantees that the request was not sent.
-            core.queue.put_back(batch, error.status() != Status::Io);
+            core.queue.requeue(batch, error.status() != Status::Io);
         }
     }
-    core.queue.stirred.notify_one();
+    core.queue.wakeup.notify_one();
 }
 
 /// Waits until this node learns of a leader other than `leader`.
-async fn succeeded(core: &MemberCore, leader: u64) {
+async fn leader_replaced(core: &MemberCore, leader: u64) {
     let Ok(raft) = core.raft() else { return };
     let mut roles = raft.server_metrics();
     loop {
@@ -379,10 +388,10 @@ async fn send(
 ) -> Result<PeerResponse> {
     let Some(member) = core.member(leader) else { return Ok(PeerResponse::NotLeader(None)) };
     if is_for_callers(&ops) {
-        core.commit_demand.note_use();
+        core.commit_demand.record_use();
     }
     let timeout = core.options.timeout;
-    core.ask(
+    core.send_request(
         &member,
         MessageLane::Client,
         &PeerRequest::Operations { ops, early, timeout_ms: timeout.as_millis() as u64 },
@@ -397,11 +406,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_tick_is_later_than_what_can_expire() {
+    fn tick_is_never_later_than_the_next_expiry() {
         for heartbeat in [5, 80, 1_000, 10_000].map(Duration::from_millis) {
-            for left_ms in (0..10_000).step_by(50) {
-                let pause = until_tick(left_ms, 0, heartbeat);
-                assert!(pause <= Duration::from_millis(left_ms), "{left_ms} {heartbeat:?}");
+            for remaining_ms in (0..10_000).step_by(50) {
+                let delay = until_tick(remaining_ms, 0, heartbeat);
+                assert!(
+                    delay <= Duration::from_millis(remaining_ms),
+                    "{remaining_ms} {heartbeat:?}"
+                );
             }
         }
     }

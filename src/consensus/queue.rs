@@ -28,7 +28,7 @@ const BATCH_BYTES: usize = 256 << 10;
 const BATCH_INTERVAL: Duration = Duration::from_millis(3);
 /// Backoff before requeued operations are proposed again. A leader without a quorum rejects
 /// proposals immediately, so the proposer would otherwise spin.
-const PAUSE: Duration = Duration::from_millis(3);
+const RETRY_BACKOFF: Duration = Duration::from_millis(3);
 
 /// How an operation is handled when this member is not the leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(super) enum Forwarding {
 pub(super) struct QueuedProposal {
     pub request: Request,
     pub bytes: usize,
-    pub waiting: ProposalWaiter,
+    pub waiter: ProposalWaiter,
 }
 
 /// Deadline and callback of an operation.
@@ -63,20 +63,20 @@ pub(super) struct ProposalWaiter {
 pub(super) struct OperationBatch {
     pub requests: Vec<Request>,
     /// Deadline and callback of each operation; `None` once the callback has run.
-    waiting: Vec<Option<ProposalWaiter>>,
+    waiters: Vec<Option<ProposalWaiter>>,
     created: Instant,
 }
 
 impl OperationBatch {
     /// Creates a batch of one operation without a callback.
-    pub fn of(request: Request) -> OperationBatch {
-        OperationBatch { requests: vec![request], waiting: vec![None], created: now() }
+    pub fn single(request: Request) -> OperationBatch {
+        OperationBatch { requests: vec![request], waiters: vec![None], created: now() }
     }
 
     /// Completes each operation with its result.
-    pub fn answer(self, results: impl IntoIterator<Item = Result<Outcome>>) {
+    pub fn complete(self, results: impl IntoIterator<Item = Result<Outcome>>) {
         let mut results = results.into_iter();
-        for waiting in self.waiting {
+        for waiting in self.waiters {
             let result = results.next();
             if let Some(ProposalWaiter { done, .. }) = waiting {
                 done(result.unwrap_or_else(|| {
@@ -87,25 +87,25 @@ impl OperationBatch {
     }
 
     pub fn fail(self, error: &Error) {
-        for waiting in self.waiting.into_iter().flatten() {
+        for waiting in self.waiters.into_iter().flatten() {
             (waiting.done)(Err(error.clone()));
         }
     }
 
     /// Fails and removes the operations that would grow the state.
-    pub fn refuse_new_work(&mut self, error: &Error) {
-        self.refuse(|request| request.op.is_new_work().then(|| error.clone()));
+    pub fn reject_new_work(&mut self, error: &Error) {
+        self.reject(|request| request.op.grows_state().then(|| error.clone()));
     }
 
-    /// Fails and removes the operations for which `why` returns an error.
-    pub fn refuse(&mut self, why: impl Fn(&Request) -> Option<Error>) {
+    /// Fails and removes the operations for which `rejection_for` returns an error.
+    pub fn reject(&mut self, rejection_for: impl Fn(&Request) -> Option<Error>) {
         let (requests, waiting) =
-            (std::mem::take(&mut self.requests), std::mem::take(&mut self.waiting));
+            (std::mem::take(&mut self.requests), std::mem::take(&mut self.waiters));
         for (request, waiting) in requests.into_iter().zip(waiting) {
-            match why(&request) {
+            match rejection_for(&request) {
                 None => {
                     self.requests.push(request);
-                    self.waiting.push(waiting);
+                    self.waiters.push(waiting);
                 }
                 Some(error) => {
                     if let Some(waiting) = waiting {
@@ -119,21 +119,21 @@ impl OperationBatch {
     /// Returns, for each operation, whether its caller allows early acknowledgement.
     pub fn early(&self) -> Vec<bool> {
         let early = |w: &ProposalWaiter| w.forwarding == Forwarding::EarlyRelease;
-        self.waiting.iter().map(|w| w.as_ref().is_some_and(early)).collect()
+        self.waiters.iter().map(|w| w.as_ref().is_some_and(early)).collect()
     }
 
     fn drop_forwarded(&mut self) {
         let (requests, waiting) =
-            (std::mem::take(&mut self.requests), std::mem::take(&mut self.waiting));
+            (std::mem::take(&mut self.requests), std::mem::take(&mut self.waiters));
         let stays = |waiter: &Option<ProposalWaiter>| {
             waiter.as_ref().is_none_or(|w| w.forwarding != Forwarding::Dropped)
         };
-        (self.requests, self.waiting) =
+        (self.requests, self.waiters) =
             requests.into_iter().zip(waiting).filter(|(_, waiter)| stays(waiter)).unzip();
     }
 
-    fn fail_late(&mut self, now: Instant, error: &Error) {
-        for waiting in &mut self.waiting {
+    fn fail_expired(&mut self, now: Instant, error: &Error) {
+        for waiting in &mut self.waiters {
             if waiting.as_ref().is_some_and(|w| w.deadline <= now)
                 && let Some(waiting) = waiting.take()
             {
@@ -143,12 +143,12 @@ impl OperationBatch {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.waiting.iter().flatten().map(|w| w.deadline).min()
+        self.waiters.iter().flatten().map(|w| w.deadline).min()
     }
 
     #[cfg(test)]
-    fn is_answered(&self) -> bool {
-        self.waiting.iter().all(Option::is_none)
+    fn is_complete(&self) -> bool {
+        self.waiters.iter().all(Option::is_none)
     }
 }
 
@@ -164,7 +164,7 @@ pub struct QueueBounds {
 impl QueueBounds {
     /// Returns the limits for `op`. Operations that renew or release sessions and grants get 25%
     /// headroom, so that one client's backlog cannot cost other clients their locks.
-    fn of(self, op: &Op) -> QueueBounds {
+    fn for_op(self, op: &Op) -> QueueBounds {
         match op {
             Op::RenewSession
             | Op::CloseSession
@@ -185,13 +185,13 @@ impl Default for QueueBounds {
 
 #[derive(Default)]
 struct ProposalQueueState {
-    waiting: VecDeque<QueuedProposal>,
+    queued: VecDeque<QueuedProposal>,
     bytes: usize,
-    under_way: BTreeMap<u64, OperationBatch>,
-    last: u64,
+    in_flight: BTreeMap<u64, OperationBatch>,
+    last_batch_id: u64,
     /// End of the retry backoff. Nothing is dequeued before this time.
-    held: Option<Instant>,
-    ended: Option<Error>,
+    backoff_end: Option<Instant>,
+    closed: Option<Error>,
 }
 
 /// One member's proposal queue.
@@ -199,12 +199,12 @@ pub(super) struct ProposalQueue {
     inner: Mutex<ProposalQueueState>,
     bounds: QueueBounds,
     /// Wakes the proposer when an operation arrives, a proposal finishes or the queue closes.
-    pub stirred: Notify,
+    pub wakeup: Notify,
 }
 
 impl ProposalQueue {
     pub fn new(bounds: QueueBounds) -> ProposalQueue {
-        ProposalQueue { inner: Mutex::default(), bounds, stirred: Notify::new() }
+        ProposalQueue { inner: Mutex::default(), bounds, wakeup: Notify::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, ProposalQueueState> {
@@ -225,11 +225,11 @@ impl ProposalQueue {
             Ok(bytes) => bytes,
             Err(error) => return done(Err(error)),
         };
-        let bounds = self.bounds.of(&request.op);
+        let bounds = self.bounds.for_op(&request.op);
         let mut inner = self.lock();
-        let refused = if let Some(error) = &inner.ended {
+        let rejection = if let Some(error) = &inner.closed {
             error.clone()
-        } else if inner.waiting.len() >= bounds.ops {
+        } else if inner.queued.len() >= bounds.ops {
             Error::new(
                 Status::Limit,
                 format!("the proposal queue is full: the limit is {} operations", bounds.ops),
@@ -237,39 +237,42 @@ impl ProposalQueue {
         } else if inner.bytes + bytes > bounds.bytes {
             Error::new(
                 Status::Limit,
-                format!("the proposal queue is full: {} of {} bytes are in use", inner.bytes, bounds.bytes),
+                format!(
+                    "the proposal queue is full: {} of {} bytes are in use",
+                    inner.bytes, bounds.bytes
+                ),
             )
         } else {
             // Wake the proposer if the queue was empty, or has only renewals, which it may be
             // delaying.
-            let first = inner.waiting.back().is_none_or(|last| last.request.op == Op::RenewSession);
+            let first = inner.queued.back().is_none_or(|last| last.request.op == Op::RenewSession);
             inner.bytes += bytes;
             // Renewals go first: a backlog of other work must not make leases expire.
             let position = match request.op {
-                Op::RenewSession => inner.waiting.partition_point(|p| p.request.op == request.op),
-                _ => inner.waiting.len(),
+                Op::RenewSession => inner.queued.partition_point(|p| p.request.op == request.op),
+                _ => inner.queued.len(),
             };
             let deadline = now() + timeout;
             let waiting = ProposalWaiter { deadline, forwarding, done, maybe_applied: false };
-            inner.waiting.insert(position, QueuedProposal { request, bytes, waiting });
+            inner.queued.insert(position, QueuedProposal { request, bytes, waiter: waiting });
             drop(inner);
             if first {
-                self.stirred.notify_one();
+                self.wakeup.notify_one();
             }
             return;
         };
         drop(inner);
-        done(Err(refused));
+        done(Err(rejection));
     }
 
     /// Returns the end of the retry backoff, if it is still in the future.
-    pub fn held(&self) -> Option<Instant> {
-        self.lock().held.filter(|h| *h > now())
+    pub fn backoff_end(&self) -> Option<Instant> {
+        self.lock().backoff_end.filter(|h| *h > now())
     }
 
     /// Returns the number of batches in flight.
-    pub fn under_way(&self) -> usize {
-        self.lock().under_way.len()
+    pub fn in_flight(&self) -> usize {
+        self.lock().in_flight.len()
     }
 
     /// Returns the sessions with queued renewals, if nothing else is queued and they fit one batch.
@@ -277,8 +280,8 @@ impl ProposalQueue {
         let inner = self.lock();
         let session =
             |p: &QueuedProposal| (p.request.op == Op::RenewSession).then_some(p.request.session);
-        let fits = (1..BATCH_OPS).contains(&inner.waiting.len());
-        fits.then(|| inner.waiting.iter().rev().map(session).collect())?
+        let fits = (1..BATCH_OPS).contains(&inner.queued.len());
+        fits.then(|| inner.queued.iter().rev().map(session).collect())?
     }
 
     /// Returns when the next batch may start; `None` if it must wait for another one to finish.
@@ -288,42 +291,42 @@ impl ProposalQueue {
     /// follow at short intervals, as long as they are small.
     pub fn next_batch_at(&self, depth: usize) -> Option<Instant> {
         let inner = self.lock();
-        if inner.under_way.len() < depth {
+        if inner.in_flight.len() < depth {
             return Some(now());
         }
-        let operations: usize = inner.under_way.values().map(|b| b.requests.len()).sum();
-        if inner.waiting.is_empty() || operations >= BATCH_OPS {
+        let operations: usize = inner.in_flight.values().map(|b| b.requests.len()).sum();
+        if inner.queued.is_empty() || operations >= BATCH_OPS {
             return None;
         }
-        let (oldest, newest) = (inner.under_way.values().next()?, inner.under_way.values().last()?);
+        let (oldest, newest) = (inner.in_flight.values().next()?, inner.in_flight.values().last()?);
         Some(newest.created + BATCH_INTERVAL.max((newest.created - oldest.created) / 16))
     }
 
     /// Returns the numbers of queued and of in-flight operations.
     pub fn counts(&self) -> (usize, usize) {
         let inner = self.lock();
-        (inner.waiting.len(), inner.under_way.values().map(|b| b.requests.len()).sum())
+        (inner.queued.len(), inner.in_flight.values().map(|b| b.requests.len()).sum())
     }
 
     /// Dequeues as many operations as fit into one entry.
     pub fn take(&self) -> Option<OperationBatch> {
         let mut inner = self.lock();
         let (mut batch, mut bytes) =
-            (OperationBatch { requests: Vec::new(), waiting: Vec::new(), created: now() }, 0);
-        while let Some(next) = inner.waiting.front() {
+            (OperationBatch { requests: Vec::new(), waiters: Vec::new(), created: now() }, 0);
+        while let Some(next) = inner.queued.front() {
             let full = batch.requests.len() >= BATCH_OPS || bytes + next.bytes > BATCH_BYTES;
             if full && !batch.requests.is_empty() {
                 break;
             }
-            if let Some(next) = inner.waiting.pop_front() {
+            if let Some(next) = inner.queued.pop_front() {
                 inner.bytes -= next.bytes;
                 bytes += next.bytes;
                 batch.requests.push(next.request);
-                batch.waiting.push(Some(next.waiting));
+                batch.waiters.push(Some(next.waiter));
             }
         }
         debug_assert!(
-            !inner.waiting.is_empty() || inner.bytes == 0,
+            !inner.queued.is_empty() || inner.bytes == 0,
             "queued bytes are accounted for"
         );
         (!batch.requests.is_empty()).then_some(batch)
@@ -342,121 +345,116 @@ impl ProposalQueue {
     /// Registers a batch as in flight. Returns its ID for [`ProposalQueue::take_in_flight`].
     pub fn track_in_flight(&self, batch: OperationBatch) -> u64 {
         let mut inner = self.lock();
-        inner.last += 1;
-        let number = inner.last;
-        inner.under_way.insert(number, batch);
-        number
+        inner.last_batch_id += 1;
+        let batch_id = inner.last_batch_id;
+        inner.in_flight.insert(batch_id, batch);
+        batch_id
     }
 
     /// Removes a batch whose proposal has finished. Returns `None` if the queue has closed.
-    pub fn take_in_flight(&self, number: u64) -> Option<OperationBatch> {
-        let batch = self.lock().under_way.remove(&number);
-        self.stirred.notify_one();
+    pub fn take_in_flight(&self, batch_id: u64) -> Option<OperationBatch> {
+        let batch = self.lock().in_flight.remove(&batch_id);
+        self.wakeup.notify_one();
         batch
     }
 
     /// Requeues a batch at the front, in order. With `maybe_applied`, operations that are unsafe to
     /// retry fail instead.
-    pub fn put_back(&self, batch: OperationBatch, maybe_applied: bool) {
+    pub fn requeue(&self, batch: OperationBatch, maybe_applied: bool) {
         let mut lost = Vec::new();
         let mut inner = self.lock();
-        inner.held = Some(now() + PAUSE);
-        let ended = inner.ended.clone();
+        inner.backoff_end = Some(now() + RETRY_BACKOFF);
+        let closed = inner.closed.clone();
         debug_assert!(
-            batch.requests.len() == batch.waiting.len(),
+            batch.requests.len() == batch.waiters.len(),
             "each request has one waiter slot"
         );
-        let pairs: Vec<_> = batch.requests.into_iter().zip(batch.waiting).collect();
+        let pairs: Vec<_> = batch.requests.into_iter().zip(batch.waiters).collect();
         for (request, waiting) in pairs.into_iter().rev() {
             let Some(mut waiting) = waiting else { continue };
             waiting.maybe_applied |= maybe_applied;
-            if ended.is_some() || (maybe_applied && !request.may_repeat()) {
+            if closed.is_some() || (maybe_applied && !request.is_idempotent()) {
                 lost.push(waiting.done);
                 continue;
             }
-            let bytes = request.weight();
+            let bytes = request.encoded_len();
             inner.bytes += bytes;
-            inner.waiting.push_front(QueuedProposal { request, bytes, waiting });
+            inner.queued.push_front(QueuedProposal { request, bytes, waiter: waiting });
         }
         drop(inner);
-        let error = ended.unwrap_or_else(|| {
-            unavailable("outcome unknown: the leader changed")
-        });
+        let error = closed.unwrap_or_else(|| unavailable("outcome unknown: the leader changed"));
         for done in lost.into_iter().rev() {
             done(Err(error.clone()));
         }
     }
 
     /// Fails every operation whose deadline has passed. Returns the next deadline.
-    pub fn sweep(&self) -> Option<Instant> {
+    pub fn expire_overdue(&self) -> Option<Instant> {
         let now = now();
-        let mut late = Vec::new();
+        let mut expired = Vec::new();
         let mut inner = self.lock();
         let mut nearest: Option<Instant> = None;
-        let mut near = |at: Instant| nearest = Some(nearest.map_or(at, |n| n.min(at)));
-        if inner.waiting.iter().any(|p| p.waiting.deadline <= now) {
-            let (gone, kept) = std::mem::take(&mut inner.waiting)
+        let mut track_deadline = |at: Instant| nearest = Some(nearest.map_or(at, |n| n.min(at)));
+        if inner.queued.iter().any(|p| p.waiter.deadline <= now) {
+            let (timed_out, kept) = std::mem::take(&mut inner.queued)
                 .into_iter()
-                .partition::<Vec<_>, _>(|p| p.waiting.deadline <= now);
-            inner.waiting = kept.into();
-            inner.bytes -= gone.iter().map(|p| p.bytes).sum::<usize>();
-            late = gone;
+                .partition::<Vec<_>, _>(|p| p.waiter.deadline <= now);
+            inner.queued = kept.into();
+            inner.bytes -= timed_out.iter().map(|p| p.bytes).sum::<usize>();
+            expired = timed_out;
         }
-        inner.waiting.iter().for_each(|p| near(p.waiting.deadline));
+        inner.queued.iter().for_each(|p| track_deadline(p.waiter.deadline));
         let overdue: Vec<u64> = inner
-            .under_way
+            .in_flight
             .iter()
             .filter(|(_, b)| b.deadline().is_some_and(|d| d <= now))
             .map(|(n, _)| *n)
             .collect();
         // Take overdue batches out temporarily, so that their callbacks run without the lock.
-        let mut partly: Vec<(u64, OperationBatch)> = overdue
+        let mut overdue_batches: Vec<(u64, OperationBatch)> = overdue
             .into_iter()
-            .filter_map(|n| inner.under_way.remove(&n).map(|b| (n, b)))
+            .filter_map(|n| inner.in_flight.remove(&n).map(|b| (n, b)))
             .collect();
-        inner.under_way.values().filter_map(OperationBatch::deadline).for_each(&mut near);
+        inner.in_flight.values().filter_map(OperationBatch::deadline).for_each(&mut track_deadline);
         drop(inner);
-        let unsent =
-            unavailable("timed out waiting for a leader; the operation was not applied");
-        let error = unavailable(
-            "outcome unknown: timed out waiting for a quorum",
-        );
-        for QueuedProposal { waiting, .. } in late {
+        let unsent = unavailable("timed out waiting for a leader; the operation was not applied");
+        let error = unavailable("outcome unknown: timed out waiting for a quorum");
+        for QueuedProposal { waiter: waiting, .. } in expired {
             (waiting.done)(Err(if waiting.maybe_applied { &error } else { &unsent }.clone()));
         }
-        for (_, batch) in &mut partly {
-            batch.fail_late(now, &error);
+        for (_, batch) in &mut overdue_batches {
+            batch.fail_expired(now, &error);
         }
         let mut inner = self.lock();
-        let ended = inner.ended.clone();
-        for (number, batch) in partly {
-            if let Some(error) = &ended {
+        let closed = inner.closed.clone();
+        for (batch_id, batch) in overdue_batches {
+            if let Some(error) = &closed {
                 batch.fail(error);
                 continue;
             }
-            batch.deadline().into_iter().for_each(&mut near);
+            batch.deadline().into_iter().for_each(&mut track_deadline);
             // The batch stays in flight until its proposal finishes, even if all its operations
             // have timed out.
-            inner.under_way.insert(number, batch);
+            inner.in_flight.insert(batch_id, batch);
         }
         nearest
     }
 
     /// Closes the queue. All pending and future operations fail with `error`.
-    pub fn end(&self, error: &Error) {
+    pub fn close(&self, error: &Error) {
         let mut inner = self.lock();
-        inner.ended.get_or_insert_with(|| error.clone());
-        let (waiting, under_way) =
-            (std::mem::take(&mut inner.waiting), std::mem::take(&mut inner.under_way));
+        inner.closed.get_or_insert_with(|| error.clone());
+        let (waiting, in_flight) =
+            (std::mem::take(&mut inner.queued), std::mem::take(&mut inner.in_flight));
         inner.bytes = 0;
         drop(inner);
-        for batch in under_way.into_values() {
+        for batch in in_flight.into_values() {
             batch.fail(error);
         }
         for pending in waiting {
-            (pending.waiting.done)(Err(error.clone()));
+            (pending.waiter.done)(Err(error.clone()));
         }
-        self.stirred.notify_one();
+        self.wakeup.notify_one();
     }
 }
 
@@ -476,18 +474,18 @@ mod tests {
         request: Request,
         timeout_ms: u64,
     ) -> Receiver<Result<Outcome>> {
-        let (tell, told) = channel();
+        let (tx, rx) = channel();
         queue.submit(
             request,
             Duration::from_millis(timeout_ms),
             Forwarding::Plain,
-            Box::new(move |r| tell.send(r).unwrap()),
+            Box::new(move |r| tx.send(r).unwrap()),
         );
-        told
+        rx
     }
 
     #[test]
-    fn a_full_queue_refuses() {
+    fn full_queue_rejects_operations() {
         let queue = ProposalQueue::new(QueueBounds { ops: 2, bytes: 1 << 20 });
         let _waiting = [
             submit(&queue, request(1, Op::Tick), 9_000),
@@ -500,26 +498,26 @@ mod tests {
     }
 
     #[test]
-    fn what_keeps_locks_has_room_in_a_queue_full_of_new_work() {
+    fn renewals_have_headroom_in_a_full_queue() {
         let queue = ProposalQueue::new(QueueBounds { ops: 4, bytes: 1 << 20 });
         let _waiting: Vec<_> =
             (0..4).map(|seq| submit(&queue, request(seq, Op::Tick), 9_000)).collect();
-        let refused = |op| submit(&queue, request(9, op), 9_000).try_recv().is_ok();
-        assert!(refused(Op::Tick));
-        assert!(!refused(Op::RenewSession));
-        assert!(refused(Op::RenewSession), "the headroom is bounded too");
+        let rejected = |op| submit(&queue, request(9, op), 9_000).try_recv().is_ok();
+        assert!(rejected(Op::Tick));
+        assert!(!rejected(Op::RenewSession));
+        assert!(rejected(Op::RenewSession), "the headroom is bounded too");
     }
 
     #[test]
-    fn what_is_uncertain_is_repeated_only_if_it_may_be() {
+    fn unknown_outcome_is_retried_only_if_idempotent() {
         let queue = ProposalQueue::new(QueueBounds::default());
         let once = submit(&queue, request(0, Op::ReleaseAll), 9_000);
         let twice = submit(&queue, request(7, Op::ReleaseAll), 9_000);
-        queue.put_back(queue.take().unwrap(), true);
+        queue.requeue(queue.take().unwrap(), true);
         assert_eq!(once.recv().unwrap().unwrap_err().status(), Status::Unavailable);
         let again = queue.take().unwrap();
         assert_eq!(again.requests.len(), 1);
-        again.answer([Ok(Outcome::Ticked)]);
+        again.complete([Ok(Outcome::Ticked)]);
         assert_eq!(twice.recv().unwrap().unwrap(), Outcome::Ticked);
     }
 
@@ -534,11 +532,11 @@ mod tests {
     }
 
     #[test]
-    fn order_survives_putting_back() {
+    fn requeue_preserves_order() {
         let queue = ProposalQueue::new(QueueBounds::default());
         let _waiting: Vec<_> =
             (1..=3).map(|seq| submit(&queue, request(seq, Op::Tick), 9_000)).collect();
-        queue.put_back(queue.take().unwrap(), false);
+        queue.requeue(queue.take().unwrap(), false);
         assert_eq!(
             queue.take().unwrap().requests.iter().map(|r| r.seq).collect::<Vec<_>>(),
             [1, 2, 3]
@@ -546,31 +544,31 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn deadlines_are_kept_before_and_after_proposing() {
+    async fn queued_and_in_flight_operations_time_out() {
         let queue = ProposalQueue::new(QueueBounds::default());
-        let under_way = submit(&queue, request(1, Op::Tick), 100);
-        let number = queue.track_in_flight(queue.take().unwrap());
+        let in_flight = submit(&queue, request(1, Op::Tick), 100);
+        let batch_id = queue.track_in_flight(queue.take().unwrap());
         let waiting = submit(&queue, request(2, Op::Tick), 50);
         tokio::time::advance(Duration::from_millis(60)).await;
-        assert_eq!(queue.sweep().unwrap(), Instant::now() + Duration::from_millis(40));
+        assert_eq!(queue.expire_overdue().unwrap(), Instant::now() + Duration::from_millis(40));
         assert_eq!(waiting.try_recv().unwrap().unwrap_err().status(), Status::Unavailable);
-        assert!(under_way.try_recv().is_err());
+        assert!(in_flight.try_recv().is_err());
         tokio::time::advance(Duration::from_millis(60)).await;
-        assert_eq!(queue.sweep(), None);
-        assert_eq!(under_way.try_recv().unwrap().unwrap_err().status(), Status::Unavailable);
-        assert!(queue.take_in_flight(number).unwrap().is_answered());
+        assert_eq!(queue.expire_overdue(), None);
+        assert_eq!(in_flight.try_recv().unwrap().unwrap_err().status(), Status::Unavailable);
+        assert!(queue.take_in_flight(batch_id).unwrap().is_complete());
     }
 
     #[tokio::test(start_paused = true)]
     async fn timeout_after_an_uncertain_proposal_reports_an_unknown_outcome() {
         let queue = ProposalQueue::new(QueueBounds::default());
         let uncertain = submit(&queue, request(1, Op::ReleaseAll), 50);
-        queue.put_back(queue.take().unwrap(), true);
+        queue.requeue(queue.take().unwrap(), true);
         let rejected = submit(&queue, request(2, Op::ReleaseAll), 50);
         // A later rejection says nothing about the first proposal.
-        queue.put_back(queue.take().unwrap(), false);
+        queue.requeue(queue.take().unwrap(), false);
         tokio::time::advance(Duration::from_millis(60)).await;
-        queue.sweep();
+        queue.expire_overdue();
         for (result, expected) in [(uncertain, "outcome unknown"), (rejected, "was not applied")] {
             let error = result.try_recv().unwrap().unwrap_err();
             assert!(error.message().contains(expected), "{error}");
@@ -578,14 +576,14 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_queue_answers_everybody() {
+    fn closed_queue_fails_all_operations() {
         let queue = ProposalQueue::new(QueueBounds::default());
-        let under_way = submit(&queue, request(1, Op::Tick), 9_000);
+        let in_flight = submit(&queue, request(1, Op::Tick), 9_000);
         queue.track_in_flight(queue.take().unwrap());
         let waiting = submit(&queue, request(2, Op::Tick), 9_000);
-        queue.end(&Status::Closed.into());
-        for told in [under_way, waiting, submit(&queue, request(3, Op::Tick), 9_000)] {
-            assert_eq!(told.recv().unwrap().unwrap_err().status(), Status::Closed);
+        queue.close(&Status::Closed.into());
+        for rx in [in_flight, waiting, submit(&queue, request(3, Op::Tick), 9_000)] {
+            assert_eq!(rx.recv().unwrap().unwrap_err().status(), Status::Closed);
         }
     }
 }

@@ -24,7 +24,7 @@ use super::encoding::{LogPosition, LoggedMembership};
 use super::log::RaftLog;
 use super::snapshot;
 use super::types::{MemberIdentity, Membership, RaftEntryId, StoredMembership};
-use super::wire::number_of;
+use super::wire::raft_id_of;
 use crate::base::{Error, Result, Status};
 use crate::ledger::Params;
 use crate::store::{LogStore, StateStore};
@@ -41,11 +41,11 @@ pub struct Survivor {
     log: RaftLog,
     state: ReplicatedState,
     /// The latest membership in the log, committed or not.
-    seated: StoredMembership,
+    membership: StoredMembership,
     last: LogPosition,
     /// Index after the last entry known to be committed.
     committed_end: u64,
-    disk: u128,
+    disk_id: u128,
 }
 
 /// Summary for choosing between survivors. The most up-to-date one has the highest `last_term`,
@@ -57,7 +57,7 @@ pub struct SurvivorStatus {
     /// Index after the last log entry.
     pub log_end: u64,
     /// Index after the last entry that the member knew to be committed.
-    pub applied_end: u64,
+    pub committed_end: u64,
     /// Highest fencing token granted.
     pub last_token: u64,
     /// Names of all members.
@@ -67,7 +67,7 @@ pub struct SurvivorStatus {
     /// Addresses of the members, by name.
     pub addresses: BTreeMap<String, String>,
     /// Cluster incarnation in hexadecimal. It distinguishes clusters of the same name.
-    pub lineage: String,
+    pub incarnation: String,
     /// Number of recoveries so far.
     pub recoveries: u64,
     /// Maximum time by which a lease can outlive its last renewal, in ms.
@@ -75,24 +75,24 @@ pub struct SurvivorStatus {
 }
 
 impl Survivor {
-    /// Loads a member's snapshot and replays its whole log. `disk` is the data directory's disk ID.
+    /// Loads a member's snapshot and replays its whole log. `disk_id` is the data directory's disk ID.
     ///
     /// # Errors
     /// [`Status::Misuse`] if the directory holds no cluster state, or any storage error.
-    pub fn read(log: Box<dyn LogStore>, store: &dyn StateStore, disk: u128) -> Result<Survivor> {
+    pub fn read(log: Box<dyn LogStore>, store: &dyn StateStore, disk_id: u128) -> Result<Survivor> {
         let (log, _) = RaftLog::open(log, DiskSpace::default(), true)?;
         let (last, committed) = log.ends();
-        let (mut state, mut seated) = match snapshot::load(store)? {
-            Some((about, state)) => (state, about.seated.try_into()?),
+        let (mut state, mut membership) = match snapshot::load(store)? {
+            Some((header, state)) => (state, header.membership.try_into()?),
             None => (ReplicatedState::new(Params::default()), StoredMembership::default()),
         };
         let end = |at: Option<LogPosition>| at.map_or(0, |at| at.index + 1);
         let committed_end = end(committed).max(end(state.applied));
         if let Some(last) = last {
-            snapshot::replay(&mut state, &log, last.index, &mut |members| seated = members)?;
+            snapshot::replay(&mut state, &log, last.index, &mut |members| membership = members)?;
         }
-        match state.applied.filter(|_| state.roster.lineage() != 0) {
-            Some(last) => Ok(Survivor { log, state, seated, last, committed_end, disk }),
+        match state.applied.filter(|_| state.roster.incarnation() != 0) {
+            Some(last) => Ok(Survivor { log, state, membership, last, committed_end, disk_id }),
             None => Err(Error::new(
                 Status::Misuse,
                 "cannot recover: the data directory contains no cluster state",
@@ -111,9 +111,9 @@ impl Survivor {
 
     /// Returns a summary of the member's state.
     pub fn status(&self) -> SurvivorStatus {
-        let members = self.seated.membership();
-        let names = |counts: &dyn Fn(u64) -> bool| -> Vec<String> {
-            let nodes = members.nodes().filter(|(number, _)| counts(**number));
+        let members = self.membership.membership();
+        let names = |include: &dyn Fn(u64) -> bool| -> Vec<String> {
+            let nodes = members.nodes().filter(|(raft_id, _)| include(**raft_id));
             let names: BTreeSet<String> = nodes.map(|(_, member)| member.name.clone()).collect();
             names.into_iter().collect()
         };
@@ -121,40 +121,40 @@ impl Survivor {
         SurvivorStatus {
             last_term: self.last.term,
             log_end: self.last.index + 1,
-            applied_end: self.committed_end,
+            committed_end: self.committed_end,
             last_token: self.state.ledger.last_token().0,
             members: names(&|_| true),
-            voters: names(&|number| voters.contains(&number)),
+            voters: names(&|raft_id| voters.contains(&raft_id)),
             addresses: members
                 .nodes()
                 .map(|(_, member)| (member.name.clone(), member.address.clone()))
                 .collect(),
-            lineage: format!("{:032x}", self.state.roster.lineage()),
+            incarnation: format!("{:032x}", self.state.roster.incarnation()),
             recoveries: self.state.ledger.generation(),
             longest_lease_ms: self.state.ledger.longest_lease_ms(),
         }
     }
 
-    /// Checks that recovery is possible and necessary, and returns this member's identity. `known`
+    /// Checks that recovery is possible and necessary, and returns this member's identity. `known_token`
     /// is the highest token known to have been granted.
     ///
     /// # Errors
     /// [`Status::Misuse`] if this node is not a member or is already the sole voter.
-    /// [`Status::InvalidArgument`] if `known` exceeds 2^62.
-    pub fn check(&self, known: u64) -> Result<MemberIdentity> {
-        if known > KNOWN_TOKEN_MAX {
+    /// [`Status::InvalidArgument`] if `known_token` exceeds 2^62.
+    pub fn check(&self, known_token: u64) -> Result<MemberIdentity> {
+        if known_token > KNOWN_TOKEN_MAX {
             return Err(Error::invalid(
                 "tokens_above",
-                format_args!("{known} exceeds the limit of {KNOWN_TOKEN_MAX}"),
+                format_args!("{known_token} exceeds the limit of {KNOWN_TOKEN_MAX}"),
             ));
         }
-        let (members, own) = (self.seated.membership(), number_of(self.disk));
-        let misuse = |why: &'static str| Error::new(Status::Misuse, why);
-        let found = members.nodes().find(|(number, _)| **number == own);
-        let (_, member) = found.ok_or_else(|| {
+        let (members, own_raft_id) = (self.membership.membership(), raft_id_of(self.disk_id));
+        let misuse = |reason: &'static str| Error::new(Status::Misuse, reason);
+        let entry = members.nodes().find(|(raft_id, _)| **raft_id == own_raft_id);
+        let (_, member) = entry.ok_or_else(|| {
             misuse("cannot recover: the node was removed from its cluster or never joined")
         })?;
-        if members.voter_ids().eq([own]) {
+        if members.voter_ids().eq([own_raft_id]) {
             return Err(misuse(
                 "the member is the only voter and needs no recovery; start it normally",
             ));
@@ -165,7 +165,7 @@ impl Survivor {
     /// Converts the state into a new single-member cluster, and commits it atomically with the
     /// metadata `values`. The new cluster rejects the other members' data directories.
     ///
-    /// `lineage` is a new random cluster incarnation. See [`crate::ledger::Ledger::recover`] for
+    /// `incarnation` is a new random cluster incarnation. See [`crate::ledger::Ledger::recover`] for
     /// the effect on sessions, locks and tokens.
     ///
     /// # Errors
@@ -173,22 +173,27 @@ impl Survivor {
     pub fn recover(
         &mut self,
         store: &dyn StateStore,
-        (lineage, known): (u128, u64),
+        (incarnation, known_token): (u128, u64),
         values: &[(&str, &[u8])],
     ) -> Result<()> {
-        let member = self.check(known)?;
-        let disks: Vec<u128> = self.seated.membership().nodes().map(|(_, m)| m.disk).collect();
-        self.state.ledger.recover(known, (lineage % RECOVERY_STEPS) as u64 + 1);
-        self.state.roster.recover(lineage, self.disk, disks);
+        let member = self.check(known_token)?;
+        let disks: Vec<u128> =
+            self.membership.membership().nodes().map(|(_, m)| m.disk_id).collect();
+        self.state.ledger.recover(known_token, (incarnation % RECOVERY_STEPS) as u64 + 1);
+        self.state.roster.recover(incarnation, self.disk_id, disks);
         // Place the snapshot one entry past the log, so that the next start discards the whole log.
         self.last.index += 1;
         self.committed_end = self.last.index + 1;
         self.state.applied = Some(self.last);
-        let own = number_of(self.disk);
-        let alone = Membership::new(vec![BTreeSet::from([own])], BTreeMap::from([(own, member)]))
-            .map_err(|e| Error::new(Status::Internal, format!("membership: {e}")))?;
-        self.seated = StoredMembership::new(Some(RaftEntryId::from(self.last)), alone);
-        let seated = LoggedMembership::from(&self.seated);
-        snapshot::store_with(store, &self.state, seated, values).map(drop)
+        let own_raft_id = raft_id_of(self.disk_id);
+        let sole_membership = Membership::new(
+            vec![BTreeSet::from([own_raft_id])],
+            BTreeMap::from([(own_raft_id, member)]),
+        )
+        .map_err(|e| Error::new(Status::Internal, format!("membership: {e}")))?;
+        self.membership =
+            StoredMembership::new(Some(RaftEntryId::from(self.last)), sole_membership);
+        let membership = LoggedMembership::from(&self.membership);
+        snapshot::store_with(store, &self.state, membership, values).map(drop)
     }
 }

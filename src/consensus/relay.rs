@@ -18,7 +18,7 @@ use super::core::MemberCore;
 use super::errors::unavailable;
 use super::runtime::{now, spawn};
 use super::types::MemberIdentity;
-use super::wire::{self, MessageLane, PeerRequest, PeerResponse, number_of};
+use super::wire::{self, MessageLane, PeerRequest, PeerResponse, raft_id_of};
 use crate::base::Result;
 use crate::base::mutant::mutant;
 
@@ -35,19 +35,19 @@ pub(super) async fn call(
     body: Vec<u8>,
     timeout: Duration,
 ) -> Result<Bytes> {
-    if to.disk == 0 {
+    if to.disk_id == 0 {
         // A seed or an initial member that is known only by its address.
         return core.transport.call(&to.name, &to.address, lane, body, timeout).await;
     }
-    let number = number_of(to.disk);
-    if core.links.silence(number) > probe_interval(core)
+    let raft_id = raft_id_of(to.disk_id);
+    if core.links.silence(raft_id) > probe_interval(core)
         && !mutant!("broken-link-not-relayed")
-        && !core.links.set_probing(number, true)
+        && !core.links.set_probing(raft_id, true)
     {
         drop(spawn(probe(core.clone(), to.clone())));
     }
-    match core.links.relay(number).and_then(|relay| core.member(relay)) {
-        Some(relay) => call_through(core, &relay, number, lane, body, timeout).await,
+    match core.links.relay(raft_id).and_then(|relay| core.member(relay)) {
+        Some(relay) => call_through(core, &relay, raft_id, lane, body, timeout).await,
         None => call_directly(core, to, lane, body, timeout).await,
     }
 }
@@ -65,9 +65,9 @@ async fn call_directly(
 ) -> Result<Bytes> {
     // A probe can outlive the member, which must send nothing after a storage failure.
     core.check_running()?;
-    core.links.record_request(number_of(to.disk));
+    core.links.record_request(raft_id_of(to.disk_id));
     let response = core.transport.call(&to.name, &to.address, lane, body, timeout).await?;
-    core.links.record_response(number_of(to.disk));
+    core.links.record_response(raft_id_of(to.disk_id));
     Ok(response)
 }
 
@@ -107,23 +107,23 @@ fn unwrap(response: Bytes) -> Result<Vec<u8>> {
 
 /// Looks for a working path to a member whose direct link is unresponsive.
 async fn probe(core: Arc<MemberCore>, to: MemberIdentity) {
-    let (number, timeout) = (number_of(to.disk), probe_interval(&core));
+    let (raft_id, timeout) = (raft_id_of(to.disk_id), probe_interval(&core));
     let next_probe = now() + timeout;
     if let Ok(body) = wire::encode_request(&core.me, &PeerRequest::Probe, &[])
         && call_directly(&core, &to, MessageLane::Control, body.clone(), timeout).await.is_err()
     {
-        let relay = find_relay(&core, number, &body, timeout).await;
-        if let Some(relay) = relay.as_ref().filter(|_| core.links.relay(number).is_none()) {
+        let relay = find_relay(&core, raft_id, &body, timeout).await;
+        if let Some(relay) = relay.as_ref().filter(|_| core.links.relay(raft_id).is_none()) {
             tracing::warn!(
                 member = to.name,
                 relay = relay.name,
                 "cannot reach the member directly; relaying requests through another member"
             );
         }
-        core.links.set_relay(number, relay.map(|relay| number_of(relay.disk)));
+        core.links.set_relay(raft_id, relay.map(|relay| raft_id_of(relay.disk_id)));
         tokio::time::sleep_until(next_probe).await;
     }
-    core.links.set_probing(number, false);
+    core.links.set_probing(raft_id, false);
 }
 
 async fn find_relay(
@@ -133,9 +133,9 @@ async fn find_relay(
     timeout: Duration,
 ) -> Option<MemberIdentity> {
     let mut candidates = core.members();
-    candidates.retain(|member| ![core.number, to].contains(&number_of(member.disk)));
+    candidates.retain(|member| ![core.raft_id, to].contains(&raft_id_of(member.disk_id)));
     // Prefer the current relay, because a change of path can reorder requests.
-    candidates.sort_by_key(|member| core.links.relay(to) != Some(number_of(member.disk)));
+    candidates.sort_by_key(|member| core.links.relay(to) != Some(raft_id_of(member.disk_id)));
     for relay in candidates {
         let lane = MessageLane::Control;
         if call_through(core, &relay, to, lane, probe.to_vec(), timeout * 2).await.is_ok() {

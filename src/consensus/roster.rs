@@ -7,13 +7,13 @@
 //! directory), open count, and instance ID (a random identifier of this start). A node is rejected
 //! if:
 //!
-//! - Its disk was removed from the cluster ([`NodeRefusal::Removed`]).
-//! - The roster has another disk ID for its name ([`NodeRefusal::OtherDisk`]). The disk was wiped
+//! - Its disk was removed from the cluster ([`NodeRejection::Removed`]).
+//! - The roster has another disk ID for its name ([`NodeRejection::DiskMismatch`]). The disk was wiped
 //!   or replaced, so its votes and entries are lost. The node may join as a new member once the old
 //!   member is removed.
 //! - Its open count is lower than recorded, or its log lacks an entry that it acknowledged
-//!   ([`NodeRefusal::Old`]). The disk was restored from a backup.
-//! - Its open count matches but its instance ID differs ([`NodeRefusal::Twin`]). One of two
+//!   ([`NodeRejection::Stale`]). The disk was restored from a backup.
+//! - Its open count matches but its instance ID differs ([`NodeRejection::Cloned`]). One of two
 //!   processes runs on a copy of the disk. The process recorded in the roster continues.
 //!
 //! Both sides of every exchange run this check, so neither the requests nor the responses of such a
@@ -29,11 +29,11 @@ use crate::ledger::Params;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct NodeInstance {
     /// Disk ID: the random identifier of the node's data directory.
-    pub disk: u128,
+    pub disk_id: u128,
     /// Number of times that the data directory has been opened, including this time.
-    pub opens: u64,
+    pub open_count: u64,
     /// Instance ID: the random identifier of this start.
-    pub boot: u64,
+    pub instance_id: u64,
     /// Index after the node's last log entry at startup.
     pub log_end: u64,
     /// Index after the last entry that the node knew to be committed at startup. Its log must never
@@ -43,42 +43,42 @@ pub(super) struct NodeInstance {
 
 /// Why a node is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NodeRefusal {
+pub(super) enum NodeRejection {
     Removed,
-    OtherDisk,
-    /// `has` is the node's open count or log end, and `at_least` is the required minimum.
-    Old {
-        has: u64,
-        at_least: u64,
+    DiskMismatch,
+    /// `actual` is the node's open count or log end, and `required` is the required minimum.
+    Stale {
+        actual: u64,
+        required: u64,
     },
-    Twin,
+    Cloned,
 }
 
-impl NodeRefusal {
+impl NodeRejection {
     pub fn error(self, name: &str) -> Error {
         match self {
-            NodeRefusal::Removed => Error::new(
+            NodeRejection::Removed => Error::new(
                 Status::DataForeign,
                 format!(
                     "node {name}: this data directory was removed from the cluster, or the \
                      cluster was recovered without it; rejoin with an empty directory"
                 ),
             ),
-            NodeRefusal::OtherDisk => Error::new(
+            NodeRejection::DiskMismatch => Error::new(
                 Status::DataForeign,
                 format!(
                     "node {name}: the cluster has it registered with another data directory; \
                      remove the member before it rejoins"
                 ),
             ),
-            NodeRefusal::Old { has, at_least } => Error::new(
+            NodeRejection::Stale { actual, required } => Error::new(
                 Status::DataLost,
                 format!(
                     "node {name}: its data directory is older than the cluster has recorded: \
-                     the open count or log end is {has}, expected at least {at_least}"
+                     the open count or log end is {actual}, expected at least {required}"
                 ),
             ),
-            NodeRefusal::Twin => Error::new(
+            NodeRejection::Cloned => Error::new(
                 Status::DataLocked,
                 format!(
                     "node {name}: its data directory is a copy or a restored backup; start \
@@ -91,7 +91,7 @@ impl NodeRefusal {
 }
 
 /// Maximum number of nodes in the roster, members or not.
-pub(super) const KNOWN_MAX: usize = 1024;
+pub(super) const NODES_MAX: usize = 1024;
 /// Maximum number of retired disk IDs. Together with the other limits, it ensures that a snapshot
 /// header fits into one message.
 pub(super) const RETIRED_MAX: usize = 32_768;
@@ -111,22 +111,22 @@ pub fn token_digest(token: &str) -> [u8; 32] {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) enum RosterChange {
     /// A node has started.
-    Seen { name: String, sighting: NodeInstance },
+    Started { name: String, instance: NodeInstance },
     /// An operator has permanently removed a node's disk from the cluster.
-    Retired { name: String, disk: u128 },
-    /// The bootstrap command. `lineage` is the cluster incarnation, which distinguishes clusters of
+    Retired { name: String, disk_id: u128 },
+    /// The bootstrap command. `incarnation` is the cluster incarnation, which distinguishes clusters of
     /// the same name. `params` are the ledger parameters for all members. With `tokens`, new nodes
     /// need a join token.
-    Founded { lineage: u128, params: Params, tokens: bool },
+    Bootstrap { incarnation: u128, params: Params, tokens: bool },
     /// Creates a single-use join token for `node`. It expires after `ttl_ms` on the ledger clock.
-    TokenMade { hash: [u8; 32], node: String, ttl_ms: u64 },
+    TokenCreated { hash: [u8; 32], node: String, ttl_ms: u64 },
     /// A node has presented a join token.
-    TokenShown { hash: [u8; 32], node: String, disk: u128 },
+    TokenPresented { hash: [u8; 32], node: String, disk_id: u128 },
     /// Replication progress. For each member: its name, its disk ID, and the index after the last
     /// committed entry that it has acknowledged.
-    Marked { ends: Vec<(String, u128, u64)> },
-    /// Last known fencing token of a lost cluster that this one replaces. Precedes `Founded`.
-    Succeeds { last_token: u64 },
+    Progress { ends: Vec<(String, u128, u64)> },
+    /// Last known fencing token of a lost cluster that this one replaces. Precedes `Bootstrap`.
+    PredecessorToken { last_token: u64 },
     /// A standalone node has become a cluster that requires join tokens.
     RequireTokens,
 }
@@ -136,14 +136,14 @@ impl RosterChange {
     pub fn check(&self) -> base::Result<()> {
         let name = |name: &str| NodeId::new(name).map(drop);
         match self {
-            RosterChange::Founded { .. }
-            | RosterChange::Succeeds { .. }
+            RosterChange::Bootstrap { .. }
+            | RosterChange::PredecessorToken { .. }
             | RosterChange::RequireTokens => Ok(()),
-            RosterChange::Marked { ends } => ends.iter().try_for_each(|(node, ..)| name(node)),
-            RosterChange::Seen { name: node, .. }
+            RosterChange::Progress { ends } => ends.iter().try_for_each(|(node, ..)| name(node)),
+            RosterChange::Started { name: node, .. }
             | RosterChange::Retired { name: node, .. }
-            | RosterChange::TokenMade { node, .. }
-            | RosterChange::TokenShown { node, .. } => name(node),
+            | RosterChange::TokenCreated { node, .. }
+            | RosterChange::TokenPresented { node, .. } => name(node),
         }
     }
 }
@@ -164,36 +164,41 @@ pub(super) struct Roster {
     known: BTreeMap<String, NodeInstance>,
     /// Permanently retired IDs: removed disks, and cluster incarnations from before a recovery.
     retired: BTreeSet<u128>,
-    lineage: u128,
+    incarnation: u128,
     tokens_required: bool,
     tokens: BTreeMap<[u8; 32], JoinToken>,
 }
 
 impl Roster {
     /// Applies a change at ledger time `clock_ms`.
-    pub fn apply(&mut self, note: RosterChange, clock_ms: u64) {
-        match note {
-            RosterChange::Seen { name, mut sighting } => {
+    pub fn apply(&mut self, change: RosterChange, clock_ms: u64) {
+        match change {
+            RosterChange::Started { name, mut instance } => {
                 let known = self.known.get(&name);
-                let newer =
-                    known.is_none_or(|k| k.disk == sighting.disk && k.opens < sighting.opens);
+                let newer = known.is_none_or(|k| {
+                    k.disk_id == instance.disk_id && k.open_count < instance.open_count
+                });
                 // Recheck the log end: a new leader may have proposed this before it applied all
-                // `Marked` changes.
-                let whole = known.is_none_or(|k| sighting.log_end >= k.committed_end);
-                let room = known.is_some() || self.known.len() < KNOWN_MAX;
-                if newer && whole && room && !self.retired.contains(&sighting.disk) {
-                    sighting.committed_end =
-                        sighting.committed_end.max(known.map_or(0, |k| k.committed_end));
-                    self.known.insert(name, sighting);
+                // `Progress` changes.
+                let log_is_complete = known.is_none_or(|k| instance.log_end >= k.committed_end);
+                let has_capacity = known.is_some() || self.known.len() < NODES_MAX;
+                if newer
+                    && log_is_complete
+                    && has_capacity
+                    && !self.retired.contains(&instance.disk_id)
+                {
+                    instance.committed_end =
+                        instance.committed_end.max(known.map_or(0, |k| k.committed_end));
+                    self.known.insert(name, instance);
                 }
             }
-            RosterChange::Founded { lineage, tokens, .. } if self.lineage == 0 => {
-                self.lineage = lineage;
+            RosterChange::Bootstrap { incarnation, tokens, .. } if self.incarnation == 0 => {
+                self.incarnation = incarnation;
                 self.tokens_required = tokens;
             }
-            RosterChange::Founded { .. } | RosterChange::Succeeds { .. } => {}
+            RosterChange::Bootstrap { .. } | RosterChange::PredecessorToken { .. } => {}
             RosterChange::RequireTokens => self.tokens_required = true,
-            RosterChange::TokenMade { hash, node, ttl_ms } => {
+            RosterChange::TokenCreated { hash, node, ttl_ms } => {
                 self.tokens.retain(|_, t| t.expires_ms > clock_ms);
                 if self.tokens.len() < TOKENS_MAX {
                     self.tokens.insert(
@@ -206,43 +211,47 @@ impl Roster {
                     );
                 }
             }
-            RosterChange::TokenShown { hash, node, disk } => {
+            RosterChange::TokenPresented { hash, node, disk_id } => {
                 if let Some(token) = self.tokens.get_mut(&hash)
                     && token.node == node
                     && token.used_by.is_none()
                     && token.expires_ms > clock_ms
                 {
-                    token.used_by = Some(disk);
+                    token.used_by = Some(disk_id);
                 }
             }
-            RosterChange::Marked { ends } => {
-                for (name, disk, end) in ends {
-                    if let Some(known) = self.known.get_mut(&name).filter(|k| k.disk == disk) {
+            RosterChange::Progress { ends } => {
+                for (name, disk_id, end) in ends {
+                    if let Some(known) = self.known.get_mut(&name).filter(|k| k.disk_id == disk_id)
+                    {
                         known.committed_end = known.committed_end.max(end);
                     }
                 }
             }
-            RosterChange::Retired { name, disk } => {
-                self.retired.insert(disk);
-                if self.known.get(&name).is_some_and(|k| k.disk == disk) {
+            RosterChange::Retired { name, disk_id } => {
+                self.retired.insert(disk_id);
+                if self.known.get(&name).is_some_and(|k| k.disk_id == disk_id) {
                     self.known.remove(&name);
                 }
             }
         }
     }
 
-    /// Starts a new cluster incarnation after quorum loss, with `disk` as the only member. Retires
+    /// Starts a new cluster incarnation after quorum loss, with `disk_id` as the only member. Retires
     /// all other known disks, and those in `disks`.
-    pub fn recover(&mut self, lineage: u128, disk: u128, disks: Vec<u128>) {
-        let known = self.known.values().map(|known| known.disk);
-        let mut gone: BTreeSet<u128> = known.chain(disks).filter(|gone| *gone != disk).collect();
-        gone.insert(std::mem::replace(&mut self.lineage, lineage));
+    pub fn recover(&mut self, incarnation: u128, disk_id: u128, disks: Vec<u128>) {
+        let known = self.known.values().map(|known| known.disk_id);
+        let mut to_retire: BTreeSet<u128> =
+            known.chain(disks).filter(|to_retire| *to_retire != disk_id).collect();
+        to_retire.insert(std::mem::replace(&mut self.incarnation, incarnation));
         // Evict earlier retired IDs to stay within the limit. The incarnation check alone rejects
         // most of those nodes.
-        while self.retired.len() + gone.len() > RETIRED_MAX && self.retired.pop_first().is_some() {}
-        self.retired.append(&mut gone);
-        self.retired.remove(&disk);
-        self.known.retain(|_, known| known.disk == disk);
+        while self.retired.len() + to_retire.len() > RETIRED_MAX
+            && self.retired.pop_first().is_some()
+        {}
+        self.retired.append(&mut to_retire);
+        self.retired.remove(&disk_id);
+        self.known.retain(|_, known| known.disk_id == disk_id);
         self.tokens.clear();
     }
 
@@ -258,52 +267,57 @@ impl Roster {
         name: &str,
         s: &NodeInstance,
         acknowledged: u64,
-    ) -> Result<(), NodeRefusal> {
-        if self.retired.contains(&s.disk) {
-            return Err(NodeRefusal::Removed);
+    ) -> Result<(), NodeRejection> {
+        if self.retired.contains(&s.disk_id) {
+            return Err(NodeRejection::Removed);
         }
         let Some(k) = self.known.get(name) else { return Ok(()) };
-        if k.disk != s.disk {
-            return Err(NodeRefusal::OtherDisk);
+        if k.disk_id != s.disk_id {
+            return Err(NodeRejection::DiskMismatch);
         }
-        if s.opens < k.opens {
-            return Err(NodeRefusal::Old { has: s.opens, at_least: k.opens });
+        if s.open_count < k.open_count {
+            return Err(NodeRejection::Stale { actual: s.open_count, required: k.open_count });
         }
-        if s.opens == k.opens {
-            return if s.boot == k.boot { Ok(()) } else { Err(NodeRefusal::Twin) };
+        if s.open_count == k.open_count {
+            return if s.instance_id == k.instance_id {
+                Ok(())
+            } else {
+                Err(NodeRejection::Cloned)
+            };
         }
-        let at_least = acknowledged.max(k.committed_end);
-        if s.log_end < at_least {
-            Err(NodeRefusal::Old { has: s.log_end, at_least })
+        let required = acknowledged.max(k.committed_end);
+        if s.log_end < required {
+            Err(NodeRejection::Stale { actual: s.log_end, required })
         } else {
             Ok(())
         }
     }
 
-    /// Returns whether adding this node would exceed [`KNOWN_MAX`].
-    pub fn has_no_room_for(&self, name: &str) -> bool {
-        self.known.len() >= KNOWN_MAX && !self.known.contains_key(name)
+    /// Returns whether adding this node would exceed [`NODES_MAX`].
+    pub fn is_full_for(&self, name: &str) -> bool {
+        self.known.len() >= NODES_MAX && !self.known.contains_key(name)
     }
 
     /// Returns whether the limit on retired disks has been reached.
-    pub fn is_full_of_retired(&self) -> bool {
+    pub fn is_retired_list_full(&self) -> bool {
         self.retired.len() >= RETIRED_MAX
     }
 
     /// Returns whether this is the node's latest recorded instance.
-    pub fn is_known(&self, name: &str, s: &NodeInstance) -> bool {
-        self.known.get(name).is_some_and(|k| (k.disk, k.opens, k.boot) == (s.disk, s.opens, s.boot))
-            && !self.retired.contains(&s.disk)
+    pub fn is_latest_instance(&self, name: &str, s: &NodeInstance) -> bool {
+        self.known.get(name).is_some_and(|k| {
+            (k.disk_id, k.open_count, k.instance_id) == (s.disk_id, s.open_count, s.instance_id)
+        }) && !self.retired.contains(&s.disk_id)
     }
 
     /// Returns whether the roster records this instance of the node or a later one.
-    pub fn has(&self, name: &str, s: &NodeInstance) -> bool {
-        self.known.get(name).is_some_and(|k| k.disk == s.disk && k.opens >= s.opens)
+    pub fn has_instance_or_later(&self, name: &str, s: &NodeInstance) -> bool {
+        self.known.get(name).is_some_and(|k| k.disk_id == s.disk_id && k.open_count >= s.open_count)
     }
 
     /// Returns the cluster incarnation; 0 before bootstrap.
-    pub fn lineage(&self) -> u128 {
-        self.lineage
+    pub fn incarnation(&self) -> u128 {
+        self.incarnation
     }
 
     /// Returns whether a new node needs a join token.
@@ -317,8 +331,8 @@ impl Roster {
     }
 
     /// Returns whether the node with this disk ID has redeemed the token.
-    pub fn was_let_in(&self, hash: &[u8; 32], disk: u128) -> bool {
-        self.tokens.get(hash).is_some_and(|t| t.used_by == Some(disk))
+    pub fn has_redeemed(&self, hash: &[u8; 32], disk_id: u128) -> bool {
+        self.tokens.get(hash).is_some_and(|t| t.used_by == Some(disk_id))
     }
 
     /// Returns the earliest expiry of an unused join token on the ledger clock, in ms.
@@ -327,24 +341,24 @@ impl Roster {
     }
 
     /// Returns, for each node, the index after the last entry recorded as persisted there.
-    pub fn marks(&self) -> BTreeMap<String, u64> {
+    pub fn progress(&self) -> BTreeMap<String, u64> {
         self.known.iter().map(|(name, k)| (name.clone(), k.committed_end)).collect()
     }
 
     /// Returns the recorded disk ID of a node, member or not.
     pub fn disk_of(&self, name: &str) -> Option<u128> {
-        self.known.get(name).map(|k| k.disk)
+        self.known.get(name).map(|k| k.disk_id)
     }
 
     /// Returns the index after the last entry recorded as persisted on this node. Returns `None` if
     /// the roster does not have the node with this disk ID.
-    pub fn settled(&self, name: &str, disk: u128) -> Option<u64> {
-        self.known.get(name).filter(|k| k.disk == disk).map(|k| k.committed_end)
+    pub fn progress_of(&self, name: &str, disk_id: u128) -> Option<u64> {
+        self.known.get(name).filter(|k| k.disk_id == disk_id).map(|k| k.committed_end)
     }
 
     /// Returns whether this disk was removed from the cluster.
-    pub fn is_retired(&self, disk: u128) -> bool {
-        self.retired.contains(&disk)
+    pub fn is_retired(&self, disk_id: u128) -> bool {
+        self.retired.contains(&disk_id)
     }
 }
 
@@ -353,100 +367,125 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rule() {
+    fn wiped_restored_cloned_and_removed_disks_are_rejected() {
         let mut roster = Roster::default();
-        let first = NodeInstance { disk: 1, opens: 3, boot: 100, log_end: 50, committed_end: 40 };
+        let first = NodeInstance {
+            disk_id: 1,
+            open_count: 3,
+            instance_id: 100,
+            log_end: 50,
+            committed_end: 40,
+        };
         assert_eq!(roster.check("a", &first, 0), Ok(()));
-        roster.apply(RosterChange::Seen { name: "a".into(), sighting: first }, 0);
+        roster.apply(RosterChange::Started { name: "a".into(), instance: first }, 0);
         let cases = [
             ("the same process", first, 90, Ok(())),
-            ("a restart", NodeInstance { opens: 4, boot: 101, log_end: 90, ..first }, 90, Ok(())),
+            (
+                "a restart",
+                NodeInstance { open_count: 4, instance_id: 101, log_end: 90, ..first },
+                90,
+                Ok(()),
+            ),
             (
                 "wiped",
-                NodeInstance { disk: 2, opens: 1, boot: 102, log_end: 0, committed_end: 0 },
+                NodeInstance {
+                    disk_id: 2,
+                    open_count: 1,
+                    instance_id: 102,
+                    log_end: 0,
+                    committed_end: 0,
+                },
                 0,
-                Err(NodeRefusal::OtherDisk),
+                Err(NodeRejection::DiskMismatch),
             ),
             (
                 "a backup with a lower open count",
-                NodeInstance { opens: 2, boot: 103, ..first },
+                NodeInstance { open_count: 2, instance_id: 103, ..first },
                 0,
-                Err(NodeRefusal::Old { has: 2, at_least: 3 }),
+                Err(NodeRejection::Stale { actual: 2, required: 3 }),
             ),
             (
                 "a clone with the same open count",
-                NodeInstance { boot: 104, ..first },
+                NodeInstance { instance_id: 104, ..first },
                 0,
-                Err(NodeRefusal::Twin),
+                Err(NodeRejection::Cloned),
             ),
             (
                 "a backup that lacks acknowledged entries",
-                NodeInstance { opens: 4, boot: 105, log_end: 80, ..first },
+                NodeInstance { open_count: 4, instance_id: 105, log_end: 80, ..first },
                 90,
-                Err(NodeRefusal::Old { has: 80, at_least: 90 }),
+                Err(NodeRejection::Stale { actual: 80, required: 90 }),
             ),
             (
                 "a log that lacks committed entries",
-                NodeInstance { opens: 4, boot: 106, log_end: 39, ..first },
+                NodeInstance { open_count: 4, instance_id: 106, log_end: 39, ..first },
                 0,
-                Err(NodeRefusal::Old { has: 39, at_least: 40 }),
+                Err(NodeRejection::Stale { actual: 39, required: 40 }),
             ),
             (
                 "a log whose uncommitted end was replaced",
-                NodeInstance { opens: 4, boot: 107, log_end: 45, ..first },
+                NodeInstance { open_count: 4, instance_id: 107, log_end: 45, ..first },
                 0,
                 Ok(()),
             ),
         ];
-        for (what, sighting, acknowledged, want) in cases {
-            assert_eq!(roster.check("a", &sighting, acknowledged), want, "{what}");
+        for (what, instance, acknowledged, expected) in cases {
+            assert_eq!(roster.check("a", &instance, acknowledged), expected, "{what}");
         }
-        roster.apply(RosterChange::Retired { name: "a".into(), disk: 1 }, 0);
-        assert_eq!(roster.check("a", &first, 0), Err(NodeRefusal::Removed));
+        roster.apply(RosterChange::Retired { name: "a".into(), disk_id: 1 }, 0);
+        assert_eq!(roster.check("a", &first, 0), Err(NodeRejection::Removed));
         assert_eq!(
-            roster.check("a", &NodeInstance { disk: 2, ..first }, 0),
+            roster.check("a", &NodeInstance { disk_id: 2, ..first }, 0),
             Ok(()),
             "the name may be used again"
         );
-        roster.apply(RosterChange::Seen { name: "a".into(), sighting: first }, 0);
+        roster.apply(RosterChange::Started { name: "a".into(), instance: first }, 0);
         assert_eq!(
             roster.check("b", &first, 0),
-            Err(NodeRefusal::Removed),
+            Err(NodeRejection::Removed),
             "a removed disk is rejected under any name"
         );
     }
 
     #[test]
-    fn what_stands_before_a_snapshot_fits_into_one_message() {
-        let (sighting, node) = (
+    fn largest_snapshot_header_fits_in_one_message() {
+        let (instance, node) = (
             NodeInstance {
-                disk: u128::MAX,
-                opens: u64::MAX,
-                boot: u64::MAX,
+                disk_id: u128::MAX,
+                open_count: u64::MAX,
+                instance_id: u64::MAX,
                 log_end: u64::MAX,
                 committed_end: u64::MAX,
             },
             "n".repeat(60),
         );
         let mut roster = Roster::default();
-        for n in 0..KNOWN_MAX + 5 {
-            roster.apply(RosterChange::Seen { name: format!("{node}{n:04}"), sighting }, 0);
+        for n in 0..NODES_MAX + 5 {
+            roster.apply(RosterChange::Started { name: format!("{node}{n:04}"), instance }, 0);
         }
-        assert!(roster.has_no_room_for("another") && roster.known.len() == KNOWN_MAX);
+        assert!(roster.is_full_for("another") && roster.known.len() == NODES_MAX);
         for n in 0..TOKENS_MAX + 5 {
             let mut hash = [0; 32];
             hash[..8].copy_from_slice(&n.to_le_bytes());
             roster.apply(
-                RosterChange::TokenMade { hash, node: format!("{node}{n:04}"), ttl_ms: u64::MAX },
+                RosterChange::TokenCreated {
+                    hash,
+                    node: format!("{node}{n:04}"),
+                    ttl_ms: u64::MAX,
+                },
                 1,
             );
             roster.apply(
-                RosterChange::TokenShown { hash, node: format!("{node}{n:04}"), disk: u128::MAX },
+                RosterChange::TokenPresented {
+                    hash,
+                    node: format!("{node}{n:04}"),
+                    disk_id: u128::MAX,
+                },
                 1,
             );
         }
         roster.retired = (0..RETIRED_MAX as u128).map(|n| u128::MAX / 2 + n).collect();
-        assert!(roster.is_full_of_retired());
+        assert!(roster.is_retired_list_full());
         let bytes = crate::base::codec::length(&roster) + crate::consensus::types::members_length();
         assert!(
             bytes + 4096 < crate::net::ConnectionClass::Snapshot.payload_cap(),
@@ -455,54 +494,85 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_leaves_one_disk_and_remembers_the_lineage() {
+    fn recovery_retires_other_disks_and_the_old_incarnation() {
         let mut roster = Roster::default();
         roster.apply(
-            RosterChange::Founded { lineage: 7, params: Params::default(), tokens: false },
+            RosterChange::Bootstrap { incarnation: 7, params: Params::default(), tokens: false },
             0,
         );
-        let seen =
-            |disk| NodeInstance { disk, opens: 3, boot: 100, log_end: 50, committed_end: 40 };
-        for (name, disk) in [("a", 1), ("b", 2)] {
-            roster.apply(RosterChange::Seen { name: name.into(), sighting: seen(disk) }, 0);
+        let instance_on = |disk_id| NodeInstance {
+            disk_id,
+            open_count: 3,
+            instance_id: 100,
+            log_end: 50,
+            committed_end: 40,
+        };
+        for (name, disk_id) in [("a", 1), ("b", 2)] {
+            roster.apply(
+                RosterChange::Started { name: name.into(), instance: instance_on(disk_id) },
+                0,
+            );
         }
         roster.retired = (100..100 + RETIRED_MAX as u128).collect();
         roster.recover(8, 1, vec![1, 2, 3]);
-        assert_eq!((roster.lineage(), roster.retired.len()), (8, RETIRED_MAX));
+        assert_eq!((roster.incarnation(), roster.retired.len()), (8, RETIRED_MAX));
         assert!(roster.is_retired(7) && roster.is_retired(3) && !roster.is_retired(1));
-        assert_eq!(roster.check("b", &seen(2), 0), Err(NodeRefusal::Removed));
-        assert_eq!(roster.check("b", &seen(4), 0), Ok(()), "the node may rejoin with a new disk");
-        let copy = NodeInstance { opens: 2, ..seen(1) };
-        assert_eq!(roster.check("a", &copy, 0), Err(NodeRefusal::Old { has: 2, at_least: 3 }));
+        assert_eq!(roster.check("b", &instance_on(2), 0), Err(NodeRejection::Removed));
+        assert_eq!(
+            roster.check("b", &instance_on(4), 0),
+            Ok(()),
+            "the node may rejoin with a new disk"
+        );
+        let copy = NodeInstance { open_count: 2, ..instance_on(1) };
+        assert_eq!(
+            roster.check("a", &copy, 0),
+            Err(NodeRejection::Stale { actual: 2, required: 3 })
+        );
     }
 
     #[test]
-    fn an_older_sighting_changes_nothing() {
+    fn older_instance_is_ignored() {
         let mut roster = Roster::default();
-        let new = NodeInstance { disk: 1, opens: 3, boot: 100, log_end: 50, committed_end: 40 };
-        roster.apply(RosterChange::Seen { name: "a".into(), sighting: new }, 0);
+        let new = NodeInstance {
+            disk_id: 1,
+            open_count: 3,
+            instance_id: 100,
+            log_end: 50,
+            committed_end: 40,
+        };
+        roster.apply(RosterChange::Started { name: "a".into(), instance: new }, 0);
         roster.apply(
-            RosterChange::Seen {
+            RosterChange::Started {
                 name: "a".into(),
-                sighting: NodeInstance { opens: 2, boot: 9, ..new },
+                instance: NodeInstance { open_count: 2, instance_id: 9, ..new },
             },
             0,
         );
-        assert!(roster.has("a", &new) && roster.check("a", &new, 0).is_ok());
+        assert!(roster.has_instance_or_later("a", &new) && roster.check("a", &new, 0).is_ok());
     }
 
     #[test]
-    fn an_opening_with_less_than_is_remembered_is_not_let_in_by_a_note() {
+    fn instance_with_a_truncated_log_is_not_recorded() {
         let mut roster = Roster::default();
-        let before = NodeInstance { disk: 1, opens: 3, boot: 100, log_end: 50, committed_end: 0 };
-        roster.apply(RosterChange::Seen { name: "a".into(), sighting: before }, 0);
-        roster.apply(RosterChange::Marked { ends: vec![("a".into(), 1, 200)] }, 0);
-        // Proposed by a leader that had not applied the `Marked` change when it admitted the node.
-        let old = NodeInstance { opens: 4, boot: 101, ..before };
-        roster.apply(RosterChange::Seen { name: "a".into(), sighting: old }, 0);
-        assert_eq!(roster.check("a", &old, 0), Err(NodeRefusal::Old { has: 50, at_least: 200 }));
-        let whole = NodeInstance { opens: 4, boot: 102, log_end: 200, ..before };
-        roster.apply(RosterChange::Seen { name: "a".into(), sighting: whole }, 0);
-        assert!(roster.check("a", &whole, 0).is_ok());
+        let before = NodeInstance {
+            disk_id: 1,
+            open_count: 3,
+            instance_id: 100,
+            log_end: 50,
+            committed_end: 0,
+        };
+        roster.apply(RosterChange::Started { name: "a".into(), instance: before }, 0);
+        roster.apply(RosterChange::Progress { ends: vec![("a".into(), 1, 200)] }, 0);
+        // Proposed by a leader that had not applied the `Progress` change when it admitted the node.
+        let old = NodeInstance { open_count: 4, instance_id: 101, ..before };
+        roster.apply(RosterChange::Started { name: "a".into(), instance: old }, 0);
+        assert_eq!(
+            roster.check("a", &old, 0),
+            Err(NodeRejection::Stale { actual: 50, required: 200 })
+        );
+        let log_is_complete =
+            NodeInstance { open_count: 4, instance_id: 102, log_end: 200, ..before };
+        roster.apply(RosterChange::Started { name: "a".into(), instance: log_is_complete }, 0);
+        assert!(roster.check("a", &log_is_complete, 0).is_ok());
     }
 }

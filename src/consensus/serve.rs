@@ -15,6 +15,7 @@ use super::admission;
 use super::core::{MemberCore, RaftRole};
 use super::encoding::{self, LogPosition};
 use super::errors::{error_for_peers, fatal, unavailable, undecodable};
+use super::fast_failover;
 use super::levels;
 use super::members;
 use super::peer_transport::PeerResponseFuture;
@@ -22,7 +23,6 @@ use super::proposer::is_for_callers;
 use super::queue::Forwarding;
 use super::relay;
 use super::snapshot::{ClusterSnapshotHeader, IncomingSnapshot, SnapshotContent};
-use super::succession;
 use super::types::{RaftEntryId, TypeConfig, Vote};
 use super::wire::{self, PeerRequest, PeerResponse, SenderIdentity};
 use crate::base::mutant::mutant;
@@ -51,9 +51,9 @@ impl PeerServer {
 
     /// Returns whether a node is in the local membership. While the membership is unknown, returns
     /// true for every node.
-    pub(super) fn knows(&self, name: &str, disk: u128) -> bool {
+    pub(super) fn is_known_node(&self, name: &str, disk_id: u128) -> bool {
         let core = self.0.get().and_then(Weak::upgrade);
-        core.is_none_or(|core| !core.knows_members() || core.is_member(name, disk))
+        core.is_none_or(|core| !core.has_membership() || core.is_member(name, disk_id))
     }
 
     /// Checks that a node at this feature level can read the locally applied ledger.
@@ -87,14 +87,14 @@ enum Origin {
 
 /// Handles one request. The future is boxed because relayed requests make this recursive.
 fn serve(core: Arc<MemberCore>, origin: Origin, body: Bytes) -> PeerResponseFuture {
-    Box::pin(check_and_answer(core, origin, body))
+    Box::pin(authorize_and_handle(core, origin, body))
 }
 
-async fn check_and_answer(core: Arc<MemberCore>, origin: Origin, body: Bytes) -> Result<Bytes> {
-    let (sender, ask, records) = wire::decode_request(body).map_err(undecodable)?;
+async fn authorize_and_handle(core: Arc<MemberCore>, origin: Origin, body: Bytes) -> Result<Bytes> {
+    let (sender, request, records) = wire::decode_request(body).map_err(undecodable)?;
     let is_relayed = matches!(origin, Origin::Relay);
-    if let Origin::Connection(Some((name, disk))) = origin
-        && (name.as_str(), disk) != (sender.name.as_str(), sender.sighting.disk)
+    if let Origin::Connection(Some((name, disk_id))) = origin
+        && (name.as_str(), disk_id) != (sender.name.as_str(), sender.instance.disk_id)
     {
         return Err(Error::new(
             Status::InvalidArgument,
@@ -103,27 +103,30 @@ async fn check_and_answer(core: Arc<MemberCore>, origin: Origin, body: Bytes) ->
     }
     // A stopped member must not validate other nodes, because its roster may be stale.
     core.check_running().map_err(error_for_peers)?;
-    let answer = match core.admit(&sender).and_then(|()| admission::check(&core, &sender, &ask)) {
-        Ok(()) => {
-            answer(&core, &sender, ask, records, is_relayed).await.map_err(error_for_peers)?
+    let response = match core
+        .admit(&sender)
+        .and_then(|()| admission::check(&core, &sender, &request))
+    {
+        Ok(()) => handle_request(&core, &sender, request, records, is_relayed)
+            .await
+            .map_err(error_for_peers)?,
+        Err(rejection) if core.shared.live().state.roster.is_retired(sender.instance.disk_id) => {
+            PeerResponse::Removed((&rejection).into())
         }
-        Err(refused) if core.shared.live().state.roster.is_retired(sender.sighting.disk) => {
-            PeerResponse::Removed((&refused).into())
-        }
-        Err(refused) => PeerResponse::Failed((&refused).into()),
+        Err(rejection) => PeerResponse::Failed((&rejection).into()),
     };
-    wire::encode_response(&core.me, &answer).map(Bytes::from)
+    wire::encode_response(&core.me, &response).map(Bytes::from)
 }
 
-async fn answer(
+async fn handle_request(
     core: &Arc<MemberCore>,
     sender: &SenderIdentity,
-    ask: PeerRequest,
+    request: PeerRequest,
     records: Vec<Bytes>,
     is_relayed: bool,
 ) -> Result<PeerResponse> {
     let raft = core.raft()?;
-    Ok(match ask {
+    Ok(match request {
         PeerRequest::Append { ballot, prev, commit } => {
             let entries = records.iter().map(encoding::decode_entry).collect::<Result<Vec<_>>>()?;
             let last = entries.last().map(|entry| LogPosition::from(entry.log_id)).or(prev);
@@ -135,7 +138,7 @@ async fn answer(
             };
             let appended = append(core, rpc).await?;
             if !matches!(appended, AppendEntriesResponse::HigherVote(_)) {
-                core.note_leader();
+                core.record_leader_message();
             }
             match appended {
                 AppendEntriesResponse::Success if core.needs_commits() => PeerResponse::Appended,
@@ -150,13 +153,13 @@ async fn answer(
         PeerRequest::Vote { ballot, last, transfer: true, pre: true } => PeerResponse::Voted {
             ballot,
             last,
-            granted: succession::agrees(core, ballot, last).await?,
+            granted: fast_failover::confirms_leader_exit(core, ballot, last).await?,
         },
         PeerRequest::Vote { ballot, last, transfer: false, pre: true } => {
             PeerResponse::Voted { ballot, last, granted: core.grants_pre_vote(last) }
         }
         PeerRequest::Keepalive { ballot, round_trip_ms } => {
-            core.note_keepalive(ballot, Duration::from_millis(round_trip_ms));
+            core.record_keepalive(ballot, Duration::from_millis(round_trip_ms));
             PeerResponse::Done
         }
         PeerRequest::Relay { .. } | PeerRequest::Relayed if is_relayed => {
@@ -167,8 +170,8 @@ async fn answer(
             PeerResponse::Relayed(relay::forward(core, to, lane, &records, timeout).await?)
         }
         PeerRequest::Relayed => {
-            let request = records.into_iter().next().unwrap_or_default();
-            PeerResponse::Relayed(serve(core.clone(), Origin::Relay, request).await?.into())
+            let inner = records.into_iter().next().unwrap_or_default();
+            PeerResponse::Relayed(serve(core.clone(), Origin::Relay, inner).await?.into())
         }
         PeerRequest::Vote { ballot, last, transfer, pre: false } => {
             let mut rpc = VoteRequest::new(Vote::from(ballot), last.map(RaftEntryId::from));
@@ -183,10 +186,10 @@ async fn answer(
                 granted,
             }
         }
-        PeerRequest::TakeOver { ballot, to, last } => {
+        PeerRequest::TransferLeader { ballot, to, last } => {
             let rpc = TransferLeaderRequest::new(ballot.into(), to, last.map(RaftEntryId::from));
             match raft.handle_transfer_leader(rpc).await.map_err(fatal)? {
-                Ok(()) => PeerResponse::TakenOver,
+                Ok(()) => PeerResponse::LeaderTransferred,
                 Err(TransferLeaderError::VoteChanged { expected, actual }) => {
                     PeerResponse::VoteChanged {
                         expected: (&expected).into(),
@@ -201,27 +204,27 @@ async fn answer(
                 }
             }
         }
-        PeerRequest::SnapshotBegin { id, about } => {
-            ClusterSnapshotHeader::from_part(&about)?;
-            let mut incoming = IncomingSnapshot::begin(id, &core.shared.workers)?;
-            incoming.push(about).await?;
+        PeerRequest::SnapshotBegin { id, header } => {
+            ClusterSnapshotHeader::from_part(&header)?;
+            let mut incoming = IncomingSnapshot::start(id, &core.shared.workers)?;
+            incoming.push(header).await?;
             // A new transfer supersedes any unfinished one.
             *core.incoming.lock().await = Some(incoming);
             PeerResponse::Done
         }
         PeerRequest::SnapshotPart { id, number, bytes } => {
             let mut slot = core.incoming.lock().await;
-            let taken = match slot.as_mut() {
+            let pushed = match slot.as_mut() {
                 // The header was part 0, so the sender's part `n` is part `n + 1` here.
                 Some(incoming) if incoming.id == id && incoming.next == number + 1 => {
                     incoming.push(bytes).await
                 }
                 _ => Err(unavailable("unknown snapshot transfer, or a part is missing")),
             };
-            if taken.is_err() {
+            if pushed.is_err() {
                 *slot = None;
             }
-            taken?;
+            pushed?;
             PeerResponse::Done
         }
         PeerRequest::SnapshotEnd { id, parts, ballot } => {
@@ -230,18 +233,18 @@ async fn answer(
             let Some(incoming) = incoming else {
                 return Err(unavailable("unknown snapshot transfer, or a part is missing"));
             };
-            let (about, state) = incoming.finish().await?;
+            let (header, state) = incoming.finish().await?;
             // openraft must not install a snapshot that ends inside the local log: it would lose
             // track of the later entries, and apply them only when another entry arrives. So probe
             // with an empty append, and install only on a conflict.
-            let last = Some(RaftEntryId::from(about.last));
-            let known = AppendEntriesRequest {
+            let last = Some(RaftEntryId::from(header.last));
+            let probe = AppendEntriesRequest {
                 vote: ballot.into(),
                 prev_log_id: last,
                 entries: Vec::new(),
                 leader_commit: last,
             };
-            match append(core, known).await? {
+            match append(core, probe).await? {
                 AppendEntriesResponse::Conflict => {}
                 AppendEntriesResponse::HigherVote(vote) => {
                     return Ok(PeerResponse::Installed((&vote).into()));
@@ -249,15 +252,16 @@ async fn answer(
                 _ => return Ok(PeerResponse::Installed(ballot)),
             }
             let snapshot = Snapshot {
-                meta: about.meta()?,
+                meta: header.meta()?,
                 snapshot: SnapshotContent::Received(Box::new(state)),
             };
-            let done = raft.install_full_snapshot(ballot.into(), snapshot).await.map_err(fatal)?;
-            PeerResponse::Installed((&done.vote).into())
+            let installed =
+                raft.install_full_snapshot(ballot.into(), snapshot).await.map_err(fatal)?;
+            PeerResponse::Installed((&installed.vote).into())
         }
         PeerRequest::Operations { ops, early, timeout_ms } => {
             if is_for_callers(&ops) {
-                core.commit_demand.note_request(wire::number_of(sender.sighting.disk));
+                core.commit_demand.record_request(wire::raft_id_of(sender.instance.disk_id));
             }
             operations(
                 core,
@@ -268,40 +272,40 @@ async fn answer(
             .await?
         }
         PeerRequest::ReadIndex => {
-            core.commit_demand.note_request(wire::number_of(sender.sighting.disk));
+            core.commit_demand.record_request(wire::raft_id_of(sender.instance.disk_id));
             match read_index(core).await {
-                Ok(index) => PeerResponse::ReadFrom(index),
+                Ok(index) => PeerResponse::ReadIndex(index),
                 Err(_) => PeerResponse::NotLeader(None),
             }
         }
         PeerRequest::Probe => {
-            let founded = raft.is_initialized().await.map_err(fatal)?;
-            if founded && !core.knows_members() {
+            let has_log = raft.is_initialized().await.map_err(fatal)?;
+            if has_log && !core.has_membership() {
                 // openraft's metrics lag the log slightly. Until they catch up, the sender would
                 // wrongly be reported as a non-member.
                 return Err(unavailable("the node is still loading the membership"));
             }
             PeerResponse::Probed {
-                founded,
-                member: core.member(wire::number_of(sender.sighting.disk)).is_some(),
+                has_log,
+                member: core.member(wire::raft_id_of(sender.instance.disk_id)).is_some(),
             }
         }
-        PeerRequest::Vouch { name, disk } => {
-            PeerResponse::Vouched(core.members().iter().any(|m| m.name == name && m.disk == disk))
-        }
+        PeerRequest::Vouch { name, disk_id } => PeerResponse::Vouched(
+            core.members().iter().any(|m| m.name == name && m.disk_id == disk_id),
+        ),
         PeerRequest::Call(payload) => {
             let observer = core.shared.observer.clone();
             let response = tokio::task::spawn_blocking(move || observer.handle_call(&payload));
             PeerResponse::Call(response.await.map_err(|e| unavailable(e.to_string()))??)
         }
         PeerRequest::Join { token } => match core.role() {
-            RaftRole::Leader { .. } if core.is_founded() => {
-                done(members::admit_member(core, sender.member(), token).await)
+            RaftRole::Leader { .. } if core.is_bootstrapped() => {
+                to_response(members::admit_member(core, sender.member(), token).await)
             }
             _ => not_leader(core),
         },
         PeerRequest::Admin(command) => match core.role() {
-            RaftRole::Leader { .. } => done(members::carry_out(core, command).await),
+            RaftRole::Leader { .. } => to_response(members::execute_admin(core, command).await),
             _ => not_leader(core),
         },
     })
@@ -317,11 +321,11 @@ async fn append(
     rpc: AppendEntriesRequest<TypeConfig>,
 ) -> Result<AppendEntriesResponse<TypeConfig>> {
     let raft = core.raft()?;
-    let (vote, named, is_empty) = (rpc.vote, rpc.prev_log_id, rpc.entries.is_empty());
+    let (vote, prev_log_id, is_empty) = (rpc.vote, rpc.prev_log_id, rpc.entries.is_empty());
     let accepted = async {
         tokio::time::sleep(core.options.timing.heartbeat / 4).await;
         let on_disk = raft.watch_log_progress().get();
-        on_disk.is_some_and(|disk| disk.vote == vote && disk.last_log_id >= named)
+        on_disk.is_some_and(|progress| progress.vote == vote && progress.last_log_id >= prev_log_id)
             && raft.with_raft_state(move |now| *now.vote_ref() == vote).await.unwrap_or(false)
     };
     tokio::select! {
@@ -332,7 +336,7 @@ async fn append(
     }
 }
 
-fn done(result: Result<()>) -> PeerResponse {
+fn to_response(result: Result<()>) -> PeerResponse {
     match result {
         Ok(()) => PeerResponse::Done,
         Err(error) => PeerResponse::Failed((&error).into()),
@@ -362,25 +366,25 @@ async fn operations(
         .into_iter()
         .enumerate()
         .map(|(i, request)| {
-            let (tell, told) = oneshot::channel();
-            let done = Box::new(move |result| drop(tell.send(result)));
+            let (tx, rx) = oneshot::channel();
+            let callback = Box::new(move |result| drop(tx.send(result)));
             if early.get(i).copied().unwrap_or(false) {
-                core.submit_early(request, timeout, Forwarding::Dropped, done);
+                core.submit_early(request, timeout, Forwarding::Dropped, callback);
             } else {
-                core.queue.submit(request, timeout, Forwarding::Dropped, done);
+                core.queue.submit(request, timeout, Forwarding::Dropped, callback);
             }
-            told
+            rx
         })
         .collect();
-    let mut answers = Vec::with_capacity(waiting.len());
-    for told in waiting {
-        answers.push(match told.await {
+    let mut results = Vec::with_capacity(waiting.len());
+    for rx in waiting {
+        results.push(match rx.await {
             Ok(result) => result.map_err(|error| (&error_for_peers(error)).into()),
             // The queue dropped the operation. The sender retries it with the next leader.
             Err(_) => return Err(unavailable("this member is no longer the leader")),
         });
     }
-    Ok(PeerResponse::Operations(answers))
+    Ok(PeerResponse::Operations(results))
 }
 
 /// On the leader: returns the index that a member must apply before a linearizable read. The read
@@ -390,7 +394,7 @@ pub(super) async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
         // Confirming the read would send heartbeats, and so prevent the election.
         return Err(unavailable("the leader has lost its quorum"));
     }
-    let releases = core.early_releases.unsettled();
+    let releases = core.early_releases.pending();
     let (last, _) = core.shared.log.ends();
     let (at, _) = core
         .raft()?

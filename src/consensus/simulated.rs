@@ -28,24 +28,24 @@ use crate::base::{Result, Rng, SeededRng};
 
 tokio::task_local! {
     /// Machine of the current task.
-    static HERE: SimulatedMachine;
+    static CURRENT_MACHINE: SimulatedMachine;
 }
 
 /// Observes the member on a machine. Each method is called before the step takes effect.
-pub(crate) trait Witness: Send + Sync {
+pub(crate) trait MachineObserver: Send + Sync {
     /// The member is about to apply an entry.
-    fn applies(&self, entry: &ObservedEntry);
+    fn on_apply(&self, entry: &ObservedEntry);
     /// The member has stored a snapshot from the leader.
-    fn installs(&self, at: ObservedPosition);
+    fn on_install(&self, at: ObservedPosition);
 }
 
 struct SimulatedMachineState {
     rng: SeededRng,
-    stopped: bool,
+    paused: bool,
     dead: bool,
     /// Wakers of the tasks that became runnable while the machine was paused.
     waiting: Vec<Waker>,
-    witness: Option<Arc<dyn Witness>>,
+    observer: Option<Arc<dyn MachineObserver>>,
 }
 
 /// A simulated machine that owns tasks. Clones refer to the same machine.
@@ -56,45 +56,45 @@ impl SimulatedMachine {
     pub fn new(seed: u64) -> SimulatedMachine {
         let state = SimulatedMachineState {
             rng: SeededRng::new(seed),
-            stopped: false,
+            paused: false,
             dead: false,
             waiting: Vec::new(),
-            witness: None,
+            observer: None,
         };
         SimulatedMachine(Arc::new(Mutex::new(state)))
     }
 
     /// Sets the observer of the machine's member.
-    pub fn watch(&self, witness: Arc<dyn Witness>) {
-        self.state().witness = Some(witness);
+    pub fn set_observer(&self, observer: Arc<dyn MachineObserver>) {
+        self.state().observer = Some(observer);
     }
 
     /// Returns the machine of the current task.
-    pub fn here() -> Option<SimulatedMachine> {
-        HERE.try_with(SimulatedMachine::clone).ok()
+    pub fn current() -> Option<SimulatedMachine> {
+        CURRENT_MACHINE.try_with(SimulatedMachine::clone).ok()
     }
 
     fn state(&self) -> MutexGuard<'_, SimulatedMachineState> {
         lock(&self.0)
     }
 
-    /// Pauses all tasks of the machine until [`SimulatedMachine::go_on`].
-    pub fn stop(&self) {
-        self.state().stopped = true;
+    /// Pauses all tasks of the machine until [`SimulatedMachine::resume`].
+    pub fn pause(&self) {
+        self.state().paused = true;
     }
 
     /// Resumes a paused machine.
-    pub fn go_on(&self) {
+    pub fn resume(&self) {
         let waiting = {
             let mut state = self.state();
-            state.stopped = false;
+            state.paused = false;
             std::mem::take(&mut state.waiting)
         };
         waiting.into_iter().for_each(Waker::wake);
     }
 
     /// Kills the machine: none of its tasks ever runs again.
-    pub fn die(&self) {
+    pub fn kill(&self) {
         let mut state = self.state();
         state.dead = true;
         state.waiting.clear();
@@ -104,14 +104,14 @@ impl SimulatedMachine {
         self.state().dead
     }
 
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         let state = self.state();
-        !state.dead && !state.stopped
+        !state.dead && !state.paused
     }
 
     /// Returns a future that runs `work` on this machine.
     pub fn run<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        HERE.scope(
+        CURRENT_MACHINE.scope(
             self.clone(),
             MachineFuture { machine: self.clone(), work: Some(Box::pin(work)) },
         )
@@ -119,27 +119,27 @@ impl SimulatedMachine {
 
     /// Calls `body` synchronously with this machine as the current one.
     pub fn enter<T>(&self, body: impl FnOnce() -> T) -> T {
-        HERE.sync_scope(self.clone(), body)
+        CURRENT_MACHINE.sync_scope(self.clone(), body)
     }
 }
 
-fn witness() -> Option<Arc<dyn Witness>> {
-    SimulatedMachine::here()?.state().witness.clone()
+fn observer() -> Option<Arc<dyn MachineObserver>> {
+    SimulatedMachine::current()?.state().observer.clone()
 }
 
 /// Notifies the machine's observer that the member is about to apply an entry.
-pub(super) fn applies(entry: &Entry) {
-    if let Some(witness) = witness()
+pub(super) fn on_apply(entry: &Entry) {
+    if let Some(observer) = observer()
         && let Ok(entry) = encoding::encode_entry(entry).and_then(|r| ObservedEntry::of(&r))
     {
-        witness.applies(&entry);
+        observer.on_apply(&entry);
     }
 }
 
 /// Notifies the machine's observer that the member has stored a snapshot from the leader.
-pub(super) fn installs(state: &change::ReplicatedState) {
-    if let (Some(witness), Some(at)) = (witness(), state.applied) {
-        witness.installs(ObservedPosition::of(at));
+pub(super) fn on_install(state: &change::ReplicatedState) {
+    if let (Some(observer), Some(at)) = (observer(), state.applied) {
+        observer.on_install(ObservedPosition::of(at));
     }
 }
 
@@ -161,7 +161,7 @@ impl<F: Future> Future for MachineFuture<F> {
                 this.work = None;
                 return Poll::Pending;
             }
-            if state.stopped {
+            if state.paused {
                 state.waiting.push(cx.waker().clone());
                 return Poll::Pending;
             }
@@ -188,7 +188,7 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    match SimulatedMachine::here() {
+    match SimulatedMachine::current() {
         Some(machine) => runtime.spawn(machine.run(work)),
         None => runtime.spawn(work),
     }
@@ -220,7 +220,7 @@ impl AsyncRuntime for SimulatedRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        match SimulatedMachine::here() {
+        match SimulatedMachine::current() {
             Some(machine) => TokioRuntime::spawn(machine.run(future)),
             None => TokioRuntime::spawn(future),
         }
@@ -253,16 +253,16 @@ impl AsyncRuntime for SimulatedRuntime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        let seed = match SimulatedMachine::here() {
+        let seed = match SimulatedMachine::current() {
             Some(machine) => machine.state().rng.next_u64(),
             None => std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0),
         };
         // `DeterministicRng` seeds a generator only inside a `scope` future. This future creates
         // the generator and completes on its first poll.
-        let mut asked = std::pin::pin!(SeededRuntime::scope(seed, async {
+        let mut future = std::pin::pin!(SeededRuntime::scope(seed, async {
             <SeededRuntime as AsyncRuntime>::thread_rng()
         }));
-        match asked.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(rng) => rng,
             Poll::Pending => unreachable!("the future never waits"),
         }
@@ -282,12 +282,12 @@ impl AsyncRuntime for SimulatedRuntime {
 
 impl Consensus {
     /// Opens a member without threads, in the runtime and on the machine of the calling task.
-    pub(crate) async fn open_here(
+    pub(crate) async fn open_inline(
         options: ConsensusOptions,
         parts: ConsensusParts,
     ) -> Result<Consensus> {
         let running =
             RunningMember::start(ConsensusOptions { inline: true, ..options }, parts).await?;
-        Ok(Consensus::inside(running.core))
+        Ok(Consensus::from_running(running.core))
     }
 }

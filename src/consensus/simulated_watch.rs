@@ -22,7 +22,7 @@ impl<T> WatchChannel<T> {
         self.value.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn has_changed(&self) {
+    fn notify_changed(&self) {
         self.version.fetch_add(1, SeqCst);
         self.changed.notify_waiters();
     }
@@ -90,7 +90,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for OrderedWat
             return Err(SendError(value));
         }
         *self.0.value.write().unwrap_or_else(PoisonError::into_inner) = value;
-        self.0.has_changed();
+        self.0.notify_changed();
         Ok(())
     }
 
@@ -100,7 +100,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for OrderedWat
     {
         let modified = modify(&mut self.0.value.write().unwrap_or_else(PoisonError::into_inner));
         if modified {
-            self.0.has_changed();
+            self.0.notify_changed();
         }
         modified
     }

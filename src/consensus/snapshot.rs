@@ -25,30 +25,30 @@ use crate::base::{Error, Result, Status, process};
 use crate::ledger::{Params, Restore};
 use crate::store::{SnapshotHead, StateStore};
 
-const ABOUT_CAP: usize = 16 << 20;
+const HEADER_CAP: usize = 16 << 20;
 /// Snapshot size, in bytes, from which the memory used to build it is returned to the OS.
-const LARGE: u64 = 16 << 20;
+const TRIM_THRESHOLD_BYTES: u64 = 16 << 20;
 /// Maximum number of snapshot parts buffered between two threads.
-const IN_FLIGHT: usize = 4;
+const BUFFERED_PARTS: usize = 4;
 
 /// First part of a snapshot. The ledger's parts follow.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) struct ClusterSnapshotHeader {
     pub last: LogPosition,
-    pub seated: LoggedMembership,
+    pub membership: LoggedMembership,
     pub roster: Roster,
 }
 
 impl ClusterSnapshotHeader {
     /// Decodes the first part of a snapshot.
     pub fn from_part(part: &[u8]) -> Result<ClusterSnapshotHeader> {
-        codec::decode(EnvelopeKind::Meta, part, ABOUT_CAP)
+        codec::decode(EnvelopeKind::Meta, part, HEADER_CAP)
     }
 
     pub fn meta(&self) -> Result<SnapshotMeta> {
         Ok(Meta {
             last_log_id: Some(RaftEntryId::from(self.last)),
-            last_membership: self.seated.clone().try_into()?,
+            last_membership: self.membership.clone().try_into()?,
         })
     }
 }
@@ -70,8 +70,8 @@ impl std::fmt::Debug for SnapshotContent {
 pub(super) type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotContent>;
 
 /// Retry interval and overall timeout for spawning a worker thread.
-const THREAD_AGAIN: Duration = Duration::from_millis(50);
-const THREAD_PATIENCE: Duration = Duration::from_secs(600);
+const SPAWN_RETRY_DELAY: Duration = Duration::from_millis(50);
+const SPAWN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The threads for snapshot work; `None` in simulations, which have only one thread. The pool is
 /// unbounded, because a transfer blocks for as long as its peer stalls.
@@ -84,56 +84,60 @@ pub(super) async fn run_on_thread<T: Send + 'static>(
     body: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let Some(workers) = workers else { return body() };
-    let (tell, told) = oneshot::channel();
-    let work = Arc::new(Mutex::new(Some(move || drop(tell.send(body())))));
-    let began = now();
+    let (tx, rx) = oneshot::channel();
+    let work = Arc::new(Mutex::new(Some(move || drop(tx.send(body())))));
+    let started_at = now();
     loop {
-        let taken = work.clone();
+        let shared_work = work.clone();
         let started = workers.submit(Box::new(move || {
-            let work = lock(&taken).take();
+            let work = lock(&shared_work).take();
             if let Some(work) = work {
                 work();
             }
         }));
         match started {
             Ok(()) => break,
-            Err(error) if began.elapsed() >= THREAD_PATIENCE => return Err(error),
-            Err(_) => tokio::time::sleep(THREAD_AGAIN).await,
+            Err(error) if started_at.elapsed() >= SPAWN_TIMEOUT => return Err(error),
+            Err(_) => tokio::time::sleep(SPAWN_RETRY_DELAY).await,
         }
     }
     // Leave the worker as the sole owner, so that a panic drops the sender and ends the wait below.
     drop(work);
-    told.await.unwrap_or_else(|_| Err(Error::new(Status::Panic, "a snapshot job panicked")))
+    rx.await.unwrap_or_else(|_| Err(Error::new(Status::Panic, "a snapshot job panicked")))
 }
 
 /// Rebuilds a state from snapshot parts, which must be pushed in order.
 pub(super) struct SnapshotAssembler {
-    about: Option<ClusterSnapshotHeader>,
+    header: Option<ClusterSnapshotHeader>,
     restore: Restore,
 }
 
 impl SnapshotAssembler {
     pub fn new() -> SnapshotAssembler {
-        SnapshotAssembler { about: None, restore: Restore::new() }
+        SnapshotAssembler { header: None, restore: Restore::new() }
     }
 
     pub fn push(&mut self, part: &[u8]) -> Result<()> {
-        if self.about.is_none() {
-            self.about = Some(ClusterSnapshotHeader::from_part(part)?);
+        if self.header.is_none() {
+            self.header = Some(ClusterSnapshotHeader::from_part(part)?);
             return Ok(());
         }
         self.restore.push(part)
     }
 
     pub fn finish(self) -> Result<(ClusterSnapshotHeader, ReplicatedState)> {
-        let about = self.about.ok_or_else(|| Error::new(Status::DataCorrupt, "the snapshot is empty"))?;
+        let header =
+            self.header.ok_or_else(|| Error::new(Status::DataCorrupt, "the snapshot is empty"))?;
         let ledger = self.restore.finish()?;
-        if ledger.applied().index > about.last.index {
-            return Err(Error::new(Status::DataCorrupt, "the snapshot's ledger is ahead of its header"));
+        if ledger.applied().index > header.last.index {
+            return Err(Error::new(
+                Status::DataCorrupt,
+                "the snapshot's ledger is ahead of its header",
+            ));
         }
         let state =
-            ReplicatedState { ledger, roster: about.roster.clone(), applied: Some(about.last) };
-        Ok((about, state))
+            ReplicatedState { ledger, roster: header.roster.clone(), applied: Some(header.last) };
+        Ok((header, state))
     }
 }
 
@@ -141,22 +145,22 @@ impl SnapshotAssembler {
 pub(super) fn load(
     store: &dyn StateStore,
 ) -> Result<Option<(ClusterSnapshotHeader, ReplicatedState)>> {
-    let mut building = SnapshotAssembler::new();
-    match store.load_snapshot(&mut |part| building.push(part))? {
+    let mut assembler = SnapshotAssembler::new();
+    match store.load_snapshot(&mut |part| assembler.push(part))? {
         None => Ok(None),
-        Some(_) => building.finish().map(Some),
+        Some(_) => assembler.finish().map(Some),
     }
 }
 
 /// Reads the header of the stored snapshot, if there is one.
-pub(super) fn stored_about(store: &dyn StateStore) -> Result<Option<ClusterSnapshotHeader>> {
+pub(super) fn stored_header(store: &dyn StateStore) -> Result<Option<ClusterSnapshotHeader>> {
     let mut first = None;
     // Only the first part is needed, so abort the read with a sentinel error.
-    let done = store.load_snapshot(&mut |part| {
+    let result = store.load_snapshot(&mut |part| {
         first = Some(ClusterSnapshotHeader::from_part(part)?);
         Err(Error::from(Status::Cancelled))
     });
-    match done {
+    match result {
         Ok(_) => Ok(first),
         Err(e) if e.status() == Status::Cancelled => Ok(first),
         Err(e) => Err(e),
@@ -167,22 +171,23 @@ pub(super) fn stored_about(store: &dyn StateStore) -> Result<Option<ClusterSnaps
 pub(super) fn store(
     store: &dyn StateStore,
     state: &ReplicatedState,
-    seated: LoggedMembership,
+    membership: LoggedMembership,
 ) -> Result<u64> {
-    store_with(store, state, seated, &[])
+    store_with(store, state, membership, &[])
 }
 
 /// Like [`store`], but also writes the metadata `values` in the same commit.
 pub(super) fn store_with(
     store: &dyn StateStore,
     state: &ReplicatedState,
-    seated: LoggedMembership,
+    membership: LoggedMembership,
     values: &[(&str, &[u8])],
 ) -> Result<u64> {
-    let last =
-        state.applied.ok_or_else(|| Error::new(Status::Internal, "cannot snapshot an empty state"))?;
-    let about = ClusterSnapshotHeader { last, seated, roster: state.roster.clone() };
-    let mut parts = vec![codec::encode(EnvelopeKind::Meta, &about)?];
+    let last = state
+        .applied
+        .ok_or_else(|| Error::new(Status::Internal, "cannot snapshot an empty state"))?;
+    let header = ClusterSnapshotHeader { last, membership, roster: state.roster.clone() };
+    let mut parts = vec![codec::encode(EnvelopeKind::Meta, &header)?];
     state.ledger.snapshot(&mut |piece| {
         parts.push(piece.to_vec());
         Ok(())
@@ -193,13 +198,13 @@ pub(super) fn store_with(
     Ok(bytes)
 }
 
-/// Applies the log entries after `state.applied`, up to and including index `upto`. Calls `seat`
+/// Applies the log entries after `state.applied`, up to and including index `upto`. Calls `on_membership`
 /// for each membership entry. Blocks.
 pub(super) fn replay(
     state: &mut ReplicatedState,
     log: &RaftLog,
     upto: u64,
-    seat: &mut dyn FnMut(StoredMembership),
+    on_membership: &mut dyn FnMut(StoredMembership),
 ) -> Result<()> {
     let (mut outcomes, mut events) = (Vec::new(), Vec::new());
     let mut next = state.applied.map_or(0, |p| p.index + 1);
@@ -226,7 +231,7 @@ pub(super) fn replay(
                     state.apply(at, &command.bytes, &mut outcomes, &mut events)?;
                 }
                 EntryPayload::Membership(members) => {
-                    seat(StoredMembership::new(Some(RaftEntryId::from(at)), members));
+                    on_membership(StoredMembership::new(Some(RaftEntryId::from(at)), members));
                 }
                 EntryPayload::Blank => {}
             }
@@ -254,24 +259,27 @@ pub(super) fn rebuild(
     let replayed = replay(&mut state, log, upto.index, &mut drop);
     let saving = lock(saving);
     if !mutant!("older-snapshot-wins")
-        && stored_about(base)?.is_some_and(|stored| stored.last.index >= upto.index)
+        && stored_header(base)?.is_some_and(|stored| stored.last.index >= upto.index)
     {
         return Ok(None);
     }
     // Report a replay error only after the check above: installing a newer snapshot may have purged
     // the entries to replay, which is not a failure.
     replayed?;
-    let seated = LoggedMembership::from(membership);
-    let bytes = store(base, &state, seated.clone())?;
+    let logged = LoggedMembership::from(membership);
+    let bytes = store(base, &state, logged.clone())?;
     drop(saving);
-    let about =
-        ClusterSnapshotHeader { last: upto, seated, roster: std::mem::take(&mut state.roster) };
+    let header = ClusterSnapshotHeader {
+        last: upto,
+        membership: logged,
+        roster: std::mem::take(&mut state.roster),
+    };
     // The allocator does not return this memory to the OS by itself.
-    if bytes >= LARGE {
+    if bytes >= TRIM_THRESHOLD_BYTES {
         drop(state);
-        process::give_back_memory();
+        process::release_memory();
     }
-    Ok(Some((about, bytes)))
+    Ok(Some((header, bytes)))
 }
 
 /// Streams the parts of the stored snapshot. A worker thread reads them, with backpressure.
@@ -279,29 +287,30 @@ pub(super) fn parts(
     base: Arc<dyn StateStore>,
     workers: &SnapshotWorkers,
 ) -> Result<mpsc::Receiver<Result<Vec<u8>>>> {
-    let gone = || Error::from(Status::Cancelled);
+    let cancelled = || Error::from(Status::Cancelled);
     let Some(workers) = workers else {
         let mut all = Vec::new();
         base.load_snapshot(&mut |part| {
             all.push(Ok(part.to_vec()));
             Ok(())
         })?;
-        let (give, take) = mpsc::channel(all.len().max(1));
+        let (parts_tx, parts_rx) = mpsc::channel(all.len().max(1));
         for part in all {
-            give.try_send(part).map_err(|_| gone())?;
+            parts_tx.try_send(part).map_err(|_| cancelled())?;
         }
-        return Ok(take);
+        return Ok(parts_rx);
     };
-    let (give, take) = mpsc::channel(IN_FLIGHT);
+    let (parts_tx, parts_rx) = mpsc::channel(BUFFERED_PARTS);
     workers.submit(Box::new(move || {
-        let done = base
-            .load_snapshot(&mut |part| give.blocking_send(Ok(part.to_vec())).map_err(|_| gone()));
-        if let Err(error) = done {
+        let result = base.load_snapshot(&mut |part| {
+            parts_tx.blocking_send(Ok(part.to_vec())).map_err(|_| cancelled())
+        });
+        if let Err(error) = result {
             // Sending fails only if the receiver was dropped.
-            drop(give.blocking_send(Err(error)));
+            drop(parts_tx.blocking_send(Err(error)));
         }
     }))?;
-    Ok(take)
+    Ok(parts_rx)
 }
 
 /// A snapshot that is being received.
@@ -315,13 +324,13 @@ pub(super) struct IncomingSnapshot {
 enum SnapshotSink {
     Inline(Box<SnapshotAssembler>),
     Thread {
-        give: mpsc::Sender<Vec<u8>>,
-        done: oneshot::Receiver<Result<(ClusterSnapshotHeader, ReplicatedState)>>,
+        parts_tx: mpsc::Sender<Vec<u8>>,
+        result: oneshot::Receiver<Result<(ClusterSnapshotHeader, ReplicatedState)>>,
     },
 }
 
 impl IncomingSnapshot {
-    pub fn begin(id: u64, workers: &SnapshotWorkers) -> Result<IncomingSnapshot> {
+    pub fn start(id: u64, workers: &SnapshotWorkers) -> Result<IncomingSnapshot> {
         let Some(workers) = workers else {
             return Ok(IncomingSnapshot {
                 id,
@@ -329,32 +338,32 @@ impl IncomingSnapshot {
                 sink: SnapshotSink::Inline(Box::new(SnapshotAssembler::new())),
             });
         };
-        let (give, mut take) = mpsc::channel::<Vec<u8>>(IN_FLIGHT);
-        let (tell, done) = oneshot::channel();
+        let (parts_tx, mut parts_rx) = mpsc::channel::<Vec<u8>>(BUFFERED_PARTS);
+        let (tx, result) = oneshot::channel();
         workers.submit(Box::new(move || {
-            let mut building = SnapshotAssembler::new();
+            let mut assembler = SnapshotAssembler::new();
             let built = loop {
-                match take.blocking_recv() {
-                    None => break building.finish(),
+                match parts_rx.blocking_recv() {
+                    None => break assembler.finish(),
                     Some(part) => {
-                        if let Err(e) = building.push(&part) {
+                        if let Err(e) = assembler.push(&part) {
                             break Err(e);
                         }
                     }
                 }
             };
-            drop(tell.send(built));
+            drop(tx.send(built));
         }))?;
-        Ok(IncomingSnapshot { id, next: 0, sink: SnapshotSink::Thread { give, done } })
+        Ok(IncomingSnapshot { id, next: 0, sink: SnapshotSink::Thread { parts_tx, result } })
     }
 
     /// Adds the next part.
     pub async fn push(&mut self, part: Vec<u8>) -> Result<()> {
         self.next += 1;
         match &mut self.sink {
-            SnapshotSink::Inline(building) => building.push(&part),
+            SnapshotSink::Inline(assembler) => assembler.push(&part),
             // The worker exits early only on a corrupt part.
-            SnapshotSink::Thread { give, .. } => give
+            SnapshotSink::Thread { parts_tx, .. } => parts_tx
                 .send(part)
                 .await
                 .map_err(|_| Error::new(Status::DataCorrupt, "a snapshot part is corrupt")),
@@ -364,10 +373,10 @@ impl IncomingSnapshot {
     /// Verifies that the snapshot is complete and matches its digest. Returns its header and state.
     pub async fn finish(self) -> Result<(ClusterSnapshotHeader, ReplicatedState)> {
         match self.sink {
-            SnapshotSink::Inline(building) => building.finish(),
-            SnapshotSink::Thread { give, done } => {
-                drop(give);
-                done.await.unwrap_or_else(|_| {
+            SnapshotSink::Inline(assembler) => assembler.finish(),
+            SnapshotSink::Thread { parts_tx, result } => {
+                drop(parts_tx);
+                result.await.unwrap_or_else(|_| {
                     Err(Error::new(Status::Panic, "the snapshot reader thread panicked"))
                 })
             }

@@ -29,7 +29,7 @@ use crate::store::StateStore;
 
 /// Number of events after which the state machine yields to the other Raft tasks. During a mass
 /// expiry every entry expires many grants, and openraft applies entries in batches.
-const EVENTS_PER_TURN: usize = 512;
+const EVENTS_PER_YIELD: usize = 512;
 
 /// Callbacks for a member's events. They run on the consensus thread and must not block.
 pub trait ConsensusObserver: Send + Sync {
@@ -37,14 +37,14 @@ pub trait ConsensusObserver: Send + Sync {
     fn events(&self, events: &mut Vec<Event>);
 
     /// Called once the cluster incarnation is known. It distinguishes clusters of the same name.
-    fn founded(&self, lineage: u128) {
-        let _ = lineage;
+    fn bootstrapped(&self, incarnation: u128) {
+        let _ = incarnation;
     }
 
     /// Called when a peer reports that this member was removed from the cluster, just before the
     /// member stops.
-    fn removed(&self, why: &Error) {
-        let _ = why;
+    fn removed(&self, reason: &Error) {
+        let _ = reason;
     }
 
     /// Called after this member installs a snapshot, and so has missed events. `start` returns the
@@ -52,7 +52,7 @@ pub trait ConsensusObserver: Send + Sync {
     fn skipped(&self, start: &dyn Fn(&KeyPattern) -> WatchStart);
 
     /// Called when this member stops. It stays out of the cluster until it is reopened.
-    fn ended(&self, why: &Error);
+    fn stopped(&self, reason: &Error);
 
     /// Returns whether this process or one of its clients is waiting for commits. If not, this
     /// member may learn of commits up to one heartbeat interval late. Called frequently.
@@ -78,7 +78,7 @@ pub trait ConsensusObserver: Send + Sync {
 /// The state that this member has applied.
 pub(super) struct AppliedState {
     pub state: ReplicatedState,
-    pub seated: StoredMembership,
+    pub membership: StoredMembership,
     /// Time at which the last entry was applied.
     pub applied_at: Instant,
 }
@@ -90,7 +90,7 @@ pub(super) struct StateMachineContext {
     pub store: Arc<dyn StateStore>,
     pub observer: Arc<dyn ConsensusObserver>,
     pub log: RaftLog,
-    pub room: DiskSpace,
+    pub disk_space: DiskSpace,
     pub workers: SnapshotWorkers,
     /// Bytes of commands applied since the last snapshot started.
     pub since_snapshot: Arc<AtomicU64>,
@@ -99,7 +99,7 @@ pub(super) struct StateMachineContext {
     /// Number of undecodable entries that were skipped.
     pub skipped: Arc<AtomicU64>,
     /// Wakes the maintenance task on each heartbeat or election timer wakeup, and after bootstrap.
-    pub upkeep: Arc<Notify>,
+    pub maintenance: Arc<Notify>,
     /// Serializes snapshot writes: openraft may build one snapshot while it installs another.
     saving: Arc<Mutex<()>>,
 }
@@ -110,7 +110,7 @@ impl StateMachineContext {
         store: Arc<dyn StateStore>,
         observer: Arc<dyn ConsensusObserver>,
         log: RaftLog,
-        room: DiskSpace,
+        disk_space: DiskSpace,
         workers: SnapshotWorkers,
     ) -> StateMachineContext {
         let live = Arc::new(Mutex::new(live));
@@ -119,12 +119,12 @@ impl StateMachineContext {
             store,
             observer,
             log,
-            room,
+            disk_space,
             workers,
             since_snapshot: Arc::default(),
             snapshot_bytes: Arc::default(),
             skipped: Arc::default(),
-            upkeep: Arc::default(),
+            maintenance: Arc::default(),
             saving: Arc::default(),
         }
     }
@@ -142,7 +142,7 @@ pub(super) struct LedgerStateMachine {
 
 pub(super) type Raft = openraft::Raft<TypeConfig, LedgerStateMachine>;
 
-fn failed(e: &Error) -> io::Error {
+fn to_io_error(e: &Error) -> io::Error {
     io::Error::other(e.to_string())
 }
 
@@ -155,7 +155,7 @@ impl LedgerStateMachine {
     fn apply_one(&mut self, (entry, responder): EntryResponder<TypeConfig>) -> Result<usize> {
         let at = LogPosition::from(entry.log_id);
         #[cfg(test)]
-        super::simulated::applies(&entry);
+        super::simulated::on_apply(&entry);
         let mut outcomes = Vec::new();
         {
             let mut live = self.shared.live();
@@ -167,8 +167,8 @@ impl LedgerStateMachine {
                 EntryPayload::Normal(command) => {
                     self.shared.since_snapshot.fetch_add(command.bytes.len() as u64, Relaxed);
                     let state = &mut live.state;
-                    let is_founded = state.roster.lineage() != 0;
-                    let read = catch_unwind(AssertUnwindSafe(|| {
+                    let is_bootstrapped = state.roster.incarnation() != 0;
+                    let decoded = catch_unwind(AssertUnwindSafe(|| {
                         state.apply(at, &command.bytes, &mut outcomes, &mut self.events)
                     }))
                     .unwrap_or_else(|_| {
@@ -177,10 +177,10 @@ impl LedgerStateMachine {
                             format!("applying entry {} panicked", at.index),
                         ))
                     })?;
-                    if !is_founded && state.roster.lineage() != 0 {
-                        self.shared.upkeep.notify_one();
+                    if !is_bootstrapped && state.roster.incarnation() != 0 {
+                        self.shared.maintenance.notify_one();
                     }
-                    if !read {
+                    if !decoded {
                         self.shared.skipped.fetch_add(1, Relaxed);
                         tracing::error!(
                             entry = at.index,
@@ -191,8 +191,8 @@ impl LedgerStateMachine {
                 }
                 EntryPayload::Membership(m) => {
                     live.state.applied = Some(at);
-                    if live.seated.log_id().is_none() || !mutant!("founders-for-ever") {
-                        live.seated = StoredMembership::new(Some(entry.log_id), m);
+                    if live.membership.log_id().is_none() || !mutant!("membership-never-updated") {
+                        live.membership = StoredMembership::new(Some(entry.log_id), m);
                     }
                 }
             }
@@ -217,7 +217,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
 
     async fn applied_state(&mut self) -> io::Result<(Option<RaftEntryId>, StoredMembership)> {
         let live = self.shared.live();
-        Ok((live.state.applied.map(RaftEntryId::from), live.seated.clone()))
+        Ok((live.state.applied.map(RaftEntryId::from), live.membership.clone()))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
@@ -228,9 +228,9 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         while let Some(next) = entries.try_next().await? {
             events += self.apply_one(next).map_err(|error| {
                 tracing::error!(%error, "cannot apply a log entry; stopping the member");
-                failed(&error)
+                to_io_error(&error)
             })?;
-            if events >= EVENTS_PER_TURN {
+            if events >= EVENTS_PER_YIELD {
                 events = 0;
                 tokio::task::yield_now().await;
             }
@@ -244,7 +244,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         LedgerSnapshotBuilder {
             shared: self.shared.clone(),
             upto: live.state.applied,
-            seated: live.seated.clone(),
+            membership: live.membership.clone(),
             params: *live.state.ledger.params(),
         }
     }
@@ -257,29 +257,30 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         let SnapshotContent::Received(state) = data else {
             return Err(io::Error::other("cannot install this node's own snapshot"));
         };
-        let seated = meta.last_membership.clone();
-        let (shared, stored_seat) = (self.shared.clone(), LoggedMembership::from(&seated));
+        let membership = meta.last_membership.clone();
+        let (shared, logged_membership) =
+            (self.shared.clone(), LoggedMembership::from(&membership));
         let saved = snapshot::run_on_thread(&self.shared.workers, move || {
             if mutant!("snapshot-not-stored") {
                 return Ok((state, 0));
             }
-            let bytes = shared.room.retry_while_full(|| {
+            let bytes = shared.disk_space.retry_while_full(|| {
                 let _saving = lock(&shared.saving);
-                snapshot::store(shared.store.as_ref(), &state, stored_seat.clone())
+                snapshot::store(shared.store.as_ref(), &state, logged_membership.clone())
             })?;
             Ok((state, bytes))
         });
-        let (state, bytes) = saved.await.map_err(|e| failed(&e))?;
+        let (state, bytes) = saved.await.map_err(|e| to_io_error(&e))?;
         #[cfg(test)]
-        super::simulated::installs(&state);
+        super::simulated::on_install(&state);
         let mut state = *state;
         let mut live = self.shared.live();
         debug_assert!(
             state.applied.map(|at| at.index) >= live.state.applied.map(|at| at.index),
             "a snapshot never rewinds the state"
         );
-        state.ledger.watch_as(&live.state.ledger);
-        *live = AppliedState { state, seated, applied_at: now() };
+        state.ledger.inherit_watches(&live.state.ledger);
+        *live = AppliedState { state, membership, applied_at: now() };
         drop(live);
         self.shared.snapshot_bytes.store(bytes, Relaxed);
         self.shared.since_snapshot.store(0, Relaxed);
@@ -291,25 +292,30 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         let store = self.shared.store.clone();
-        let about = snapshot::run_on_thread(&self.shared.workers, move || {
-            snapshot::stored_about(store.as_ref())
+        let header = snapshot::run_on_thread(&self.shared.workers, move || {
+            snapshot::stored_header(store.as_ref())
         });
-        match about.await.map_err(|e| failed(&e))? {
+        match header.await.map_err(|e| to_io_error(&e))? {
             None => Ok(None),
-            Some(about) => described(&about, &self.shared.store).map(Some).map_err(|e| failed(&e)),
+            Some(header) => {
+                stored_snapshot(&header, &self.shared.store).map(Some).map_err(|e| to_io_error(&e))
+            }
         }
     }
 }
 
-fn described(about: &ClusterSnapshotHeader, store: &Arc<dyn StateStore>) -> Result<RaftSnapshot> {
-    Ok(Snapshot { meta: about.meta()?, snapshot: SnapshotContent::Stored(store.clone()) })
+fn stored_snapshot(
+    header: &ClusterSnapshotHeader,
+    store: &Arc<dyn StateStore>,
+) -> Result<RaftSnapshot> {
+    Ok(Snapshot { meta: header.meta()?, snapshot: SnapshotContent::Stored(store.clone()) })
 }
 
 /// Builds a snapshot of the state that was applied when openraft requested the builder.
 pub(super) struct LedgerSnapshotBuilder {
     shared: StateMachineContext,
     upto: Option<LogPosition>,
-    seated: StoredMembership,
+    membership: StoredMembership,
     params: crate::ledger::Params,
 }
 
@@ -320,18 +326,19 @@ impl RaftSnapshotBuilder<TypeConfig> for LedgerSnapshotBuilder {
         let Some(upto) = self.upto else {
             return Err(io::Error::other("cannot build a snapshot: no entry has been applied"));
         };
-        let (shared, params, seated) = (self.shared.clone(), self.params, self.seated.clone());
-        let made = snapshot::run_on_thread(&self.shared.workers, move || {
-            shared.room.retry_while_full(|| {
+        let (shared, params, membership) =
+            (self.shared.clone(), self.params, self.membership.clone());
+        let built = snapshot::run_on_thread(&self.shared.workers, move || {
+            shared.disk_space.retry_while_full(|| {
                 let (store, saving) = (shared.store.as_ref(), &shared.saving);
-                snapshot::rebuild(store, &shared.log, params, upto, &seated, saving)
+                snapshot::rebuild(store, &shared.log, params, upto, &membership, saving)
             })
         });
-        let Some((about, bytes)) = made.await.map_err(|e| failed(&e))? else {
+        let Some((header, bytes)) = built.await.map_err(|e| to_io_error(&e))? else {
             let later = LedgerStateMachine::new(self.shared.clone()).get_current_snapshot().await?;
             return later.ok_or_else(|| io::Error::other("the newer snapshot is missing"));
         };
         self.shared.snapshot_bytes.store(bytes, Relaxed);
-        described(&about, &self.shared.store).map_err(|e| failed(&e))
+        stored_snapshot(&header, &self.shared.store).map_err(|e| to_io_error(&e))
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use openraft::raft::responder::Responder;
 use openraft::{OptionalSend, RaftTypeConfig};
 
-use super::ballot_runtime::BallotRuntime;
+use super::vote_timeout::VoteTimeoutRuntime;
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Error, NodeId, Result, Status};
 use crate::ledger::Outcome;
@@ -19,7 +19,7 @@ pub struct MemberIdentity {
     /// The member's peer address.
     pub address: String,
     /// Disk ID: the random identifier of the member's data directory.
-    pub disk: u128,
+    pub disk_id: u128,
 }
 
 /// Maximum number of members, including learners.
@@ -64,8 +64,11 @@ pub(super) fn check_members<'a>(
 /// joint consensus.
 #[cfg(test)]
 pub(super) fn members_length() -> usize {
-    let member =
-        MemberIdentity { name: "n".repeat(64), address: "a".repeat(ADDRESS_MAX), disk: u128::MAX };
+    let member = MemberIdentity {
+        name: "n".repeat(64),
+        address: "a".repeat(ADDRESS_MAX),
+        disk_id: u128::MAX,
+    };
     MEMBERS_MAX * (crate::base::codec::length(&(u64::MAX, member)) + 2 * 9)
 }
 
@@ -102,8 +105,8 @@ pub(super) type Outcomes = Vec<Outcome>;
 pub(super) struct ProposalResponder<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> ProposalResponder<T> {
-    pub fn new(tell: impl FnOnce(T) + Send + 'static) -> ProposalResponder<T> {
-        ProposalResponder(Box::new(tell))
+    pub fn new(callback: impl FnOnce(T) + Send + 'static) -> ProposalResponder<T> {
+        ProposalResponder(Box::new(callback))
     }
 }
 
@@ -129,9 +132,9 @@ impl RaftTypeConfig for TypeConfig {
     type Payload = openraft::EntryPayload<RaftCommand, u64, MemberIdentity>;
     type Entry = openraft::Entry<LeaderId, Self::Payload>;
     #[cfg(not(test))]
-    type AsyncRuntime = BallotRuntime<openraft::TokioRuntime>;
+    type AsyncRuntime = VoteTimeoutRuntime<openraft::TokioRuntime>;
     #[cfg(test)]
-    type AsyncRuntime = BallotRuntime<super::simulated::SimulatedRuntime>;
+    type AsyncRuntime = VoteTimeoutRuntime<super::simulated::SimulatedRuntime>;
     type Responder<T>
         = ProposalResponder<T>
     where

@@ -12,7 +12,7 @@ use crate::ledger::{OpResult, Request};
 use crate::net::AdminCommand;
 
 /// Maximum size of a message without its trailing records, in bytes.
-const HEAD_CAP: usize = 16 << 20;
+const HEADER_CAP: usize = 16 << 20;
 
 /// Traffic class of a message. Each lane has its own connection, to avoid head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -32,7 +32,7 @@ pub enum MessageLane {
 pub(super) struct SenderIdentity {
     pub name: String,
     pub address: String,
-    pub sighting: NodeInstance,
+    pub instance: NodeInstance,
 }
 
 impl SenderIdentity {
@@ -40,14 +40,14 @@ impl SenderIdentity {
         MemberIdentity {
             name: self.name.clone(),
             address: self.address.clone(),
-            disk: self.sighting.disk,
+            disk_id: self.instance.disk_id,
         }
     }
 }
 
 /// Derives a node's Raft ID from its disk ID. A node with a new disk is thus a different member.
-pub(super) fn number_of(disk: u128) -> u64 {
-    match disk as u64 ^ (disk >> 64) as u64 {
+pub(super) fn raft_id_of(disk_id: u128) -> u64 {
+    match disk_id as u64 ^ (disk_id >> 64) as u64 {
         0 => 1,
         n => n,
     }
@@ -63,21 +63,21 @@ pub(super) enum PeerRequest {
     },
     /// RequestVote. `transfer` bypasses the leader lease, and `pre` makes it a pre-vote. With both
     /// set, it queries whether the process of the leader of `ballot` has exited; see
-    /// [`super::succession`].
+    /// [`super::fast_failover`].
     Vote {
         ballot: StoredVote,
         last: Option<LogPosition>,
         transfer: bool,
         pre: bool,
     },
-    TakeOver {
+    TransferLeader {
         ballot: StoredVote,
         to: u64,
         last: Option<LogPosition>,
     },
     SnapshotBegin {
         id: u64,
-        about: Vec<u8>,
+        header: Vec<u8>,
     },
     SnapshotPart {
         id: u64,
@@ -107,7 +107,7 @@ pub(super) enum PeerRequest {
     /// Queries whether the node with this name and disk ID is a member.
     Vouch {
         name: String,
-        disk: u128,
+        disk_id: u128,
     },
     /// A payload for [`super::ConsensusObserver::handle_call`].
     Call(Vec<u8>),
@@ -140,7 +140,7 @@ pub(super) enum PeerResponse {
         last: Option<LogPosition>,
         granted: bool,
     },
-    TakenOver,
+    LeaderTransferred,
     VoteChanged {
         expected: StoredVote,
         actual: StoredVote,
@@ -151,13 +151,13 @@ pub(super) enum PeerResponse {
     },
     Installed(StoredVote),
     Operations(Vec<OpResult>),
-    ReadFrom(u64),
+    ReadIndex(u64),
     /// The node is not the leader and did not execute the request. Holds the leader's address, if
     /// known.
     NotLeader(Option<String>),
-    /// `founded` is set if the node has a log, and `member` if the requester is in its membership.
+    /// `has_log` is set if the node has a log, and `member` if the requester is in its membership.
     Probed {
-        founded: bool,
+        has_log: bool,
         member: bool,
     },
     Done,
@@ -186,23 +186,23 @@ fn encode<T: Encode>(sender: &SenderIdentity, message: &T, records: &[Bytes]) ->
 }
 
 fn decode<T: Decode<()>>(mut bytes: Bytes) -> Result<(SenderIdentity, T, Vec<Bytes>)> {
-    let head = take(&mut bytes)?;
-    let (sender, message) = codec::decode(EnvelopeKind::Consensus, &head, HEAD_CAP)?;
+    let head = take_record(&mut bytes)?;
+    let (sender, message) = codec::decode(EnvelopeKind::Consensus, &head, HEADER_CAP)?;
     let mut records = Vec::new();
     while !bytes.is_empty() {
-        records.push(take(&mut bytes)?);
+        records.push(take_record(&mut bytes)?);
     }
     Ok((sender, message, records))
 }
 
-fn take(bytes: &mut Bytes) -> Result<Bytes> {
-    let cut = || Error::new(Status::DataCorrupt, "truncated peer message");
+fn take_record(bytes: &mut Bytes) -> Result<Bytes> {
+    let truncated = || Error::new(Status::DataCorrupt, "truncated peer message");
     if bytes.len() < 4 {
-        return Err(cut());
+        return Err(truncated());
     }
     let length = bytes.get_u32_le() as usize;
     if bytes.len() < length {
-        return Err(cut());
+        return Err(truncated());
     }
     Ok(bytes.split_to(length))
 }
@@ -210,33 +210,33 @@ fn take(bytes: &mut Bytes) -> Result<Bytes> {
 /// Encodes a request, followed by `records`.
 pub(super) fn encode_request(
     sender: &SenderIdentity,
-    ask: &PeerRequest,
+    request: &PeerRequest,
     records: &[Bytes],
 ) -> Result<Vec<u8>> {
-    encode(sender, ask, records)
+    encode(sender, request, records)
 }
 
 pub(super) fn decode_request(bytes: Bytes) -> Result<(SenderIdentity, PeerRequest, Vec<Bytes>)> {
     decode(bytes)
 }
 
-pub(super) fn encode_response(sender: &SenderIdentity, answer: &PeerResponse) -> Result<Vec<u8>> {
-    encode(sender, answer, &[])
+pub(super) fn encode_response(sender: &SenderIdentity, response: &PeerResponse) -> Result<Vec<u8>> {
+    encode(sender, response, &[])
 }
 
 pub(super) fn decode_response(bytes: Bytes) -> Result<(SenderIdentity, PeerResponse)> {
-    decode(bytes).map(|(sender, answer, _)| (sender, answer))
+    decode(bytes).map(|(sender, response, _)| (sender, response))
 }
 
 /// Fuzz target: decodes arbitrary bytes as a request and as a response. A decodable request must
 /// survive a round trip unchanged.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
-pub(crate) fn survive_message(bytes: Bytes) {
-    if let Ok((sender, question, records)) = decode_request(bytes.clone()) {
+pub(crate) fn fuzz_message(bytes: Bytes) {
+    if let Ok((sender, request, records)) = decode_request(bytes.clone()) {
         let again =
-            decode_request(encode_request(&sender, &question, &records).unwrap().into()).unwrap();
-        assert_eq!(again, (sender, question, records));
+            decode_request(encode_request(&sender, &request, &records).unwrap().into()).unwrap();
+        assert_eq!(again, (sender, request, records));
     }
     let _ = decode_response(bytes);
 }
@@ -244,10 +244,11 @@ pub(crate) fn survive_message(bytes: Bytes) {
 /// Encodes a join request from the node with this name and disk ID.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
-pub(crate) fn wish_to_join(name: &str, disk: u128, address: String) -> Vec<u8> {
-    let sighting = NodeInstance { disk, opens: 1, boot: 1, ..NodeInstance::default() };
+pub(crate) fn encode_join_request(name: &str, disk_id: u128, address: String) -> Vec<u8> {
+    let instance =
+        NodeInstance { disk_id, open_count: 1, instance_id: 1, ..NodeInstance::default() };
     encode_request(
-        &SenderIdentity { name: name.into(), address, sighting },
+        &SenderIdentity { name: name.into(), address, instance },
         &PeerRequest::Join { token: None },
         &[],
     )
@@ -257,8 +258,8 @@ pub(crate) fn wish_to_join(name: &str, disk: u128, address: String) -> Vec<u8> {
 /// Returns the error in an encoded response, if any.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
-pub(crate) fn failure(answer: Vec<u8>) -> Option<Error> {
-    if let PeerResponse::Failed(failure) = decode_response(answer.into()).unwrap().1 {
+pub(crate) fn failure(response: Vec<u8>) -> Option<Error> {
+    if let PeerResponse::Failed(failure) = decode_response(response.into()).unwrap().1 {
         Some(failure.into())
     } else {
         None
@@ -270,8 +271,9 @@ pub(crate) fn failure(answer: Vec<u8>) -> Option<Error> {
 pub(crate) fn is_message(bytes: &[u8]) -> bool {
     let whole = || Bytes::copy_from_slice(bytes);
     let again = [
-        decode_request(whole()).and_then(|(by, ask, records)| encode_request(&by, &ask, &records)),
-        decode_response(whole()).and_then(|(by, answer)| encode_response(&by, &answer)),
+        decode_request(whole())
+            .and_then(|(by, request, records)| encode_request(&by, &request, &records)),
+        decode_response(whole()).and_then(|(by, response)| encode_response(&by, &response)),
     ];
     again.iter().any(|again| again.as_deref().is_ok_and(|again| again == bytes))
 }
@@ -284,27 +286,27 @@ pub(crate) fn sample_messages() -> Vec<Vec<u8>> {
     let sender = SenderIdentity {
         name: "a".into(),
         address: "h:1".into(),
-        sighting: NodeInstance { disk: 9, ..NodeInstance::default() },
+        instance: NodeInstance { disk_id: 9, ..NodeInstance::default() },
     };
-    let ballot = StoredVote { term: 1, node: 2, won: true };
-    let request =
+    let ballot = StoredVote { term: 1, node: 2, elected: true };
+    let operation =
         Request { session: crate::base::SessionId(1), seq: 4, op: crate::ledger::Op::RenewSession };
-    let asks = [
+    let requests = [
         PeerRequest::Append { ballot, prev: Some(LogPosition::default()), commit: None },
         PeerRequest::Vote { ballot, last: None, transfer: false, pre: true },
         PeerRequest::SnapshotPart { id: 1, number: 2, bytes: vec![1, 2, 3] },
-        PeerRequest::Operations { ops: vec![request], timeout_ms: 500, early: vec![false] },
+        PeerRequest::Operations { ops: vec![operation], timeout_ms: 500, early: vec![false] },
         PeerRequest::Admin(AdminCommand::TransferLeader(Some("b".into()))),
         PeerRequest::Call(vec![1, 2, 3]),
     ];
-    let answers = [
+    let responses = [
         PeerResponse::Operations(vec![Ok(Outcome::Ticked)]),
         PeerResponse::NotLeader(Some("h:2".into())),
         PeerResponse::Call(vec![4, 5]),
         PeerResponse::Failed((&Error::new(Status::InvalidArgument, "no such member")).into()),
     ];
-    let questions = asks.iter().map(|a| encode_request(&sender, a, &[]).unwrap());
-    questions.chain(answers.iter().map(|a| encode_response(&sender, a).unwrap())).collect()
+    let encoded_requests = requests.iter().map(|a| encode_request(&sender, a, &[]).unwrap());
+    encoded_requests.chain(responses.iter().map(|a| encode_response(&sender, a).unwrap())).collect()
 }
 
 #[cfg(test)]
@@ -318,20 +320,20 @@ mod tests {
         SenderIdentity {
             name: "a".into(),
             address: "h:1".into(),
-            sighting: NodeInstance { disk: 9, ..NodeInstance::default() },
+            instance: NodeInstance { disk_id: 9, ..NodeInstance::default() },
         }
     }
 
     #[test]
-    fn messages_come_back_as_they_were() {
-        let question = PeerRequest::Append {
-            ballot: StoredVote { term: 1, node: 2, won: true },
+    fn messages_round_trip() {
+        let request = PeerRequest::Append {
+            ballot: StoredVote { term: 1, node: 2, elected: true },
             prev: None,
             commit: Some(LogPosition::default()),
         };
         let records = vec![Bytes::from_static(b"one"), Bytes::new(), Bytes::from_static(b"three")];
-        let bytes = encode_request(&sender(), &question, &records).unwrap();
-        assert_eq!(decode_request(bytes.into()).unwrap(), (sender(), question, records));
+        let bytes = encode_request(&sender(), &request, &records).unwrap();
+        assert_eq!(decode_request(bytes.into()).unwrap(), (sender(), request, records));
         let bytes =
             encode_response(&sender(), &PeerResponse::Operations(vec![Ok(Outcome::Ticked)]))
                 .unwrap();
@@ -343,11 +345,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_survived(bytes: Vec<u8>, cut in 0usize..200) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>, truncated in 0usize..200) {
             let _ = decode_request(bytes.clone().into());
             let records = [Bytes::from(bytes)];
             let good = encode_request(&sender(), &PeerRequest::Probe, &records).unwrap();
-            let _ = decode_request(Bytes::from(good).slice(..).split_to(cut.min(4)));
+            let _ = decode_request(Bytes::from(good).slice(..).split_to(truncated.min(4)));
         }
     }
 }

@@ -99,7 +99,7 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
 
     /// Best-effort read of one lock, for use in an error message. Blocks for at most `timeout`, and
     /// returns `None` if the lock's state is unknown.
-    fn lock_within(&self, key: &Key, _timeout: Duration) -> Option<LockView> {
+    fn lock_with_timeout(&self, key: &Key, _timeout: Duration) -> Option<LockView> {
         self.lock_local(key).ok()?.value
     }
 
@@ -121,7 +121,7 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
 
     /// On a client, starts a watch whose initial state arrives asynchronously. Other nodes return
     /// `None`, because they can read their local replica without blocking.
-    fn watch_later(&self, _pattern: KeyPattern) -> Result<Option<KeyWatch>> {
+    fn watch_async(&self, _pattern: KeyPattern) -> Result<Option<KeyWatch>> {
         Ok(None)
     }
 
@@ -147,7 +147,7 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     }
 
     /// Returns the send time of the lock service call that acquired or last renewed a grant.
-    fn since(&self, _session: SessionId, _key: &Key, _token: Token) -> Option<Moment> {
+    fn last_renewed_at(&self, _session: SessionId, _key: &Key, _token: Token) -> Option<Moment> {
         None
     }
 
@@ -223,13 +223,13 @@ impl Engine {
 
     /// Returns whether an operation that returned an error may still take effect, and whether an
     /// acknowledged release may be lost.
-    pub fn answers_may_be_lost(&self) -> bool {
+    pub fn outcome_may_be_unknown(&self) -> bool {
         matches!(self.kind(), EngineKind::Standalone | EngineKind::Member | EngineKind::Client)
     }
 
     /// Returns whether each grant has its own deadline, measured from the grant's last renewal
     /// ([`super::EventSink::renewed`]) rather than the session's.
-    pub fn counts_each_grant(&self) -> bool {
+    pub fn has_per_grant_deadlines(&self) -> bool {
         self.lock_service().is_some()
     }
 
@@ -237,13 +237,16 @@ impl Engine {
     ///
     /// # Errors
     /// [`Status::Misuse`] if the backend is a lock service. The message includes `what`.
-    pub fn check_stores(&self, what: &str) -> Result<()> {
+    pub fn check_can_store(&self, what: &str) -> Result<()> {
         match self.lock_service() {
             None => Ok(()),
-            Some(_) => {
-                Err(Error::new(Status::Misuse, format!("cannot use {what}: this node uses an \
-                     external lock service, which stores only locks")))
-            }
+            Some(_) => Err(Error::new(
+                Status::Misuse,
+                format!(
+                    "cannot use {what}: this node uses an \
+                     external lock service, which stores only locks"
+                ),
+            )),
         }
     }
 
@@ -251,7 +254,10 @@ impl Engine {
     ///
     /// # Errors
     /// Same as [`Backend::read_schedules`].
-    pub fn orch<R>(&self, read: impl FnOnce(&OrchestratorState, LedgerTime) -> R) -> Result<R> {
+    pub fn with_schedules<R>(
+        &self,
+        read: impl FnOnce(&OrchestratorState, LedgerTime) -> R,
+    ) -> Result<R> {
         let (mut read, mut result) = (Some(read), None);
         self.read_schedules(&mut |state, clock| result = read.take().map(|f| f(state, clock)))?;
         result.ok_or_else(|| Status::Internal.into())

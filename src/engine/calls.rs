@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{ClusterEngine, Engine};
 use crate::base::Result;
 use crate::consensus::MemberResponse;
-use crate::ledger::RightsTable;
+use crate::ledger::AclTable;
 
 /// The caller of an RPC. See [`super::EventSink::handle_call`].
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub enum CallOrigin {
         /// The name in the client's certificate, if it has one.
         name: Option<String>,
         /// The ACL for all clients.
-        rights: Arc<RightsTable>,
+        acl: Arc<AclTable>,
     },
 }
 

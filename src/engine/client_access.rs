@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
-use crate::ledger::{Demand, Ledger, Op, Outcome, Request, RightsTable};
-use crate::net::{Connection, ConnectionRefusal, Party, RefusalReason};
+use crate::ledger::{AclTable, Demand, Ledger, Op, Outcome, Request};
+use crate::net::{Connection, ConnectionRejection, ConnectionRejectionReason, Party};
 
 #[derive(Debug, Default)]
 struct ClientLoad {
@@ -32,7 +32,7 @@ struct ClientLoads {
 #[derive(Debug)]
 pub(super) struct ClientAccess {
     /// This member's configured ACL. Applies until the cluster defines permissions.
-    configured: Arc<RightsTable>,
+    configured: Arc<AclTable>,
     /// Connection limit of the member, across all clients.
     connections_max: usize,
     loads: Arc<Mutex<ClientLoads>>,
@@ -68,7 +68,7 @@ pub(super) struct AdmittedRequest {
 
 impl AdmittedRequest {
     /// Redacts the parts of an outcome that the client may not see.
-    pub fn show(&self, outcome: Outcome) -> Outcome {
+    pub fn redact(&self, outcome: Outcome) -> Outcome {
         if self.hides_holder { outcome.without_holder() } else { outcome }
     }
 }
@@ -83,21 +83,21 @@ pub(super) fn certified_name(connection: &Connection) -> Option<&str> {
 }
 
 impl ClientAccess {
-    pub fn new(configured: Arc<RightsTable>, connections_max: usize) -> ClientAccess {
+    pub fn new(configured: Arc<AclTable>, connections_max: usize) -> ClientAccess {
         ClientAccess { configured, connections_max, loads: Arc::default() }
     }
 
     /// Returns the effective ACL. Normally this is the cluster's ACL. If the cluster defines no
     /// permissions, this member's configured permissions apply, together with the cluster's quotas.
-    pub fn rights(&self, ledger: &Ledger) -> Arc<RightsTable> {
-        let cluster = ledger.rights();
+    pub fn effective_acl(&self, ledger: &Ledger) -> Arc<AclTable> {
+        let cluster = ledger.acl();
         if !cluster.allows_all() || self.configured.is_empty() {
             return cluster;
         }
         if cluster.is_empty() {
             return self.configured.clone();
         }
-        Arc::new(self.configured.with_shares_of(&cluster))
+        Arc::new(self.configured.with_quotas_of(&cluster))
     }
 
     /// Checks a client's request against its permissions and quota, counting pending requests.
@@ -112,25 +112,27 @@ impl ClientAccess {
         client: Option<&str>,
         request: &Request,
     ) -> Result<AdmittedRequest> {
-        let rights = self.rights(ledger);
-        rights.check_request(client, request)?;
+        let acl = self.effective_acl(ledger);
+        acl.check_request(client, request)?;
         if let (Some(client), Op::OpenSession { name, .. } | Op::TakeOver { name, .. }) =
             (client, &request.op)
             && name != client
         {
             // Usage is accounted by session name, so another name would bypass the quota.
-            let why = format_args!("{name:?} does not match the client certificate, which is for {client}");
-            return Err(Error::invalid("name", why));
+            let reason = format_args!(
+                "{name:?} does not match the client certificate, which is for {client}"
+            );
+            return Err(Error::invalid("name", reason));
         }
-        let hides_holder = rights.hides_holder(client, &request.op);
+        let hides_holder = acl.hides_holder(client, &request.op);
         let demand = Demand::of(request);
         // A retry of an applied request consumes no additional quota.
-        if demand.is_none() || ledger.was_made(request) {
+        if demand.is_none() || ledger.is_retry(request) {
             return Ok(AdmittedRequest { _demand: None, hides_holder });
         }
         let mut loads = lock(&self.loads);
         let own = client.and_then(|name| loads.by_client.get(name)).map(|load| load.pending);
-        rights.check_share(ledger, client, (loads.pending, own.unwrap_or_default()), demand)?;
+        acl.check_quota(ledger, client, (loads.pending, own.unwrap_or_default()), demand)?;
         loads.pending += demand;
         if let Some(client) = client {
             loads.by_client.entry(client.to_owned()).or_default().pending += demand;
@@ -146,17 +148,16 @@ impl ClientAccess {
     /// A rejection if the client has reached its connection quota.
     pub fn admit_connection(
         &self,
-        rights: &RightsTable,
+        acl: &AclTable,
         client: &str,
-    ) -> std::result::Result<(), ConnectionRefusal> {
-        let most =
-            (self.connections_max.saturating_mul(rights.share(client) as usize) / 100).max(1);
+    ) -> std::result::Result<(), ConnectionRejection> {
+        let quota = (self.connections_max.saturating_mul(acl.quota(client) as usize) / 100).max(1);
         let open = lock(&self.loads).by_client.get(client).map_or(0, |load| load.connections);
-        if open < most {
+        if open < quota {
             return Ok(());
         }
-        Err(ConnectionRefusal::new(
-            RefusalReason::Busy,
+        Err(ConnectionRejection::new(
+            ConnectionRejectionReason::Busy,
             format!("client {client} has reached its quota of {open} connections to this member"),
         ))
     }
@@ -183,7 +184,7 @@ impl ClientAccess {
 
 /// Returns whether an error means that a client's quota, or the capacity available to all clients,
 /// is exhausted.
-pub(super) fn is_over_share(error: &Error) -> bool {
+pub(super) fn is_over_quota(error: &Error) -> bool {
     error.status() == Status::Limit
 }
 
@@ -192,39 +193,39 @@ pub(super) fn is_over_share(error: &Error) -> bool {
 mod tests {
     use super::*;
     use crate::base::{Key, SessionId};
-    use crate::ledger::{ComponentOp, LogEntry, LogId, Params, RightsOp, Spec, Stamp, Verb};
+    use crate::ledger::{AclOp, ComponentOp, LogEntry, LogId, Params, Permission, Spec, Stamp};
 
     fn apply(ledger: &mut Ledger, request: Request) -> Outcome {
-        let at = LogId { term: 1, index: ledger.applied().index + 1 };
+        let log_id = LogId { term: 1, index: ledger.applied().index + 1 };
         let entry = LogEntry { stamp: Stamp::default(), ops: vec![request] };
         let mut outcomes = Vec::new();
-        ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
+        ledger.apply(log_id, &entry, &mut outcomes, &mut Vec::new());
         outcomes[0]
     }
 
-    fn set(ledger: &mut Ledger, text: &str) {
-        let op = Op::Component(ComponentOp::Rights(RightsOp::Set(text.into())));
+    fn set_acl(ledger: &mut Ledger, text: &str) {
+        let op = Op::Component(ComponentOp::Acl(AclOp::Set(text.into())));
         apply(ledger, Request { session: SessionId(0), seq: 0, op });
     }
 
     #[test]
-    fn shares_alone_leave_the_rights_of_the_member_in_force() {
-        let configured = RightsTable::parse("ops * operate\nops share 30%").unwrap();
+    fn quota_only_cluster_acl_keeps_configured_permissions() {
+        let configured = AclTable::parse("ops * admin\nops quota 30%").unwrap();
         let access = ClientAccess::new(Arc::new(configured), 100);
         let mut ledger = Ledger::new(Params::default());
-        set(&mut ledger, "ops share 20%");
-        let rights = access.rights(&ledger);
-        assert!(!rights.allows(Some("web"), Verb::Lock, b"x"), "the configured ACL must apply");
-        assert_eq!(rights.share("ops"), 20);
-        set(&mut ledger, "web * operate");
-        assert!(!access.rights(&ledger).allows(Some("ops"), Verb::Operate, b""));
+        set_acl(&mut ledger, "ops quota 20%");
+        let acl = access.effective_acl(&ledger);
+        assert!(!acl.allows(Some("web"), Permission::Lock, b"x"), "the configured ACL must apply");
+        assert_eq!(acl.quota("ops"), 20);
+        set_acl(&mut ledger, "web * admin");
+        assert!(!access.effective_acl(&ledger).allows(Some("ops"), Permission::Admin, b""));
     }
 
     #[test]
-    fn a_request_counts_until_it_is_applied_and_only_once() {
+    fn pending_request_counts_once_against_quota() {
         let access = ClientAccess::new(Arc::default(), 100);
         let mut ledger = Ledger::new(Params { max_locks: 20, ..Params::default() });
-        let open = Op::OpenSession { nonce: 1, name: "web".into(), ttl_ms: 600_000 };
+        let open = Op::OpenSession { secret: 1, name: "web".into(), ttl_ms: 600_000 };
         let opened = apply(&mut ledger, Request { session: SessionId(0), seq: 0, op: open });
         let Outcome::Session { id: session, .. } = opened else { panic!("{opened:?}") };
         let acquire = |seq: u64| {
@@ -236,13 +237,13 @@ mod tests {
 
         // Two locks are 10 % of 20.
         let pending = [admit(&ledger, 1).unwrap(), admit(&ledger, 2).unwrap()];
-        assert!(admit(&ledger, 3).is_err_and(|e| is_over_share(&e)), "two are pending");
+        assert!(admit(&ledger, 3).is_err_and(|e| is_over_quota(&e)), "two are pending");
         drop(pending);
         drop(admit(&ledger, 3).unwrap());
 
         apply(&mut ledger, acquire(1));
         apply(&mut ledger, acquire(2));
-        assert!(admit(&ledger, 3).is_err_and(|e| is_over_share(&e)));
+        assert!(admit(&ledger, 3).is_err_and(|e| is_over_quota(&e)));
         admit(&ledger, 2).unwrap();
     }
 }

@@ -23,25 +23,25 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinError;
 
-use super::client_access::{AdmittedRequest, ClientAccess, certified_name, is_over_share};
-use super::client_sessions::{ClientSessions, check_names, keep_secrets, kept_secret};
-use super::client_turns::ClientTurns;
+use super::client_access::{AdmittedRequest, ClientAccess, certified_name, is_over_quota};
+use super::client_scheduler::ReadScheduler;
+use super::client_sessions::{ClientSessions, check_names, hash_secrets, stored_secret};
 use super::client_watches::ClientWatches;
 use super::watch::KeyWatches;
 use super::{CallOrigin, EventSink};
 use crate::base::key::KEY_MAX;
 use crate::base::{Error, Result, SessionId, Status};
 use crate::client::{
-    self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, Member, NEWS,
+    self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, Member,
     OPERATIONS_MAX,
 };
 use crate::consensus::{ConsensusHandle, error_for_peers, undecodable};
 use crate::ledger::{
-    Event, KeyPattern, Ledger, Outcome, Query, QueryResult, Refusal, Request, RightsTable,
-    SessionStanding, Verb,
+    AclTable, Event, KeyPattern, Ledger, Outcome, Permission, Query, QueryResult, Rejection,
+    Request, SessionAuth,
 };
 use crate::net::AdminCommand;
-use crate::net::{self, Connection, ConnectionHandler, ConnectionRefusal, Party, ResponseFuture};
+use crate::net::{self, Connection, ConnectionHandler, ConnectionRejection, Party, ResponseFuture};
 
 /// Maximum number of concurrent client RPCs. Each occupies one of the runtime's blocking threads,
 /// which RPCs from other members also need.
@@ -53,7 +53,7 @@ pub(super) struct ClientService {
     sessions: ClientSessions,
     watches: ClientWatches,
     calls: Arc<Semaphore>,
-    turns: ClientTurns,
+    scheduler: ReadScheduler,
     member: OnceLock<(ConsensusHandle, Arc<KeyWatches>)>,
     /// Set after this process's first linearizable read for a client. Until then, a member that
     /// has just joined or restarted may have an outdated ACL.
@@ -64,10 +64,10 @@ pub(super) struct ClientService {
 enum ClientOperation {
     Submitted(oneshot::Receiver<Result<Outcome>>),
     /// Over quota according to the local replica, which may be stale. Will be checked again.
-    OverShare(Request),
+    OverQuota(Request),
     /// The operation names a session that the connection does not own.
     NotOwned(SessionId),
-    Refused(Error),
+    Rejected(Error),
 }
 
 impl ClientService {
@@ -79,7 +79,7 @@ impl ClientService {
             sessions: ClientSessions::default(),
             watches: ClientWatches::default(),
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
-            turns: ClientTurns::default(),
+            scheduler: ReadScheduler::default(),
             member: OnceLock::new(),
             caught_up: AtomicBool::new(false),
         }
@@ -91,13 +91,13 @@ impl ClientService {
     }
 
     /// Returns the effective ACL for this member's clients.
-    pub fn rights(&self, ledger: &Ledger) -> Arc<RightsTable> {
-        self.access.rights(ledger)
+    pub fn effective_acl(&self, ledger: &Ledger) -> Arc<AclTable> {
+        self.access.effective_acl(ledger)
     }
 
     /// Returns whether any client session is attached to this member.
     pub fn has_sessions(&self) -> bool {
-        self.sessions.are_heard()
+        self.sessions.any_attached()
     }
 
     fn member(&self) -> Result<&ConsensusHandle> {
@@ -107,17 +107,17 @@ impl ClientService {
             .ok_or_else(|| Error::new(Status::Unavailable, "the member is starting"))
     }
 
-    fn member_and_rights(&self) -> Result<(&ConsensusHandle, Arc<RightsTable>)> {
+    fn member_and_acl(&self) -> Result<(&ConsensusHandle, Arc<AclTable>)> {
         let member = self.member()?;
-        Ok((member, member.read_local(|ledger| self.access.rights(ledger))?))
+        Ok((member, member.read_local(|ledger| self.access.effective_acl(ledger))?))
     }
 
     /// Sends each event to the connection that owns its session.
-    pub fn tell(&self, events: &[Event]) {
-        for (connection, news) in self.sessions.take_news(events) {
-            for part in client::event_messages(&news) {
+    pub fn send_events(&self, events: &[Event]) {
+        for (connection, batch) in self.sessions.route_events(events) {
+            for part in client::event_batches(&batch) {
                 let sent = client::encode_events(part)
-                    .and_then(|bytes| connection.send_event(NEWS, &bytes));
+                    .and_then(|bytes| connection.send_event(EVENTS, &bytes));
                 if let Err(error) = sent {
                     // Closing forces the client to reconnect and verify its grants, which recovers
                     // the dropped events.
@@ -130,14 +130,14 @@ impl ClientService {
 
     /// Closes every connection that has a session, because it may miss events. A connection keeps
     /// its sessions until the close completes, so in-flight requests are still accepted.
-    pub fn close_listeners(&self, why: &'static str) {
+    pub fn close_listeners(&self, reason: &'static str) {
         for connection in self.sessions.listeners() {
-            connection.close(Error::new(Status::Unavailable, why));
+            connection.close(Error::new(Status::Unavailable, reason));
         }
     }
 
     /// Returns whether this member's copy of the ACL is recent enough to serve `request`.
-    fn knows_rights(&self, request: &ClientRequest) -> bool {
+    fn is_acl_current(&self, request: &ClientRequest) -> bool {
         if self.caught_up.load(SeqCst) {
             return true;
         }
@@ -165,19 +165,19 @@ impl ClientService {
     ) -> ResponseFuture {
         match request {
             ClientRequest::Watch(pattern) => {
-                let clients = self.clone();
-                Box::pin(
-                    async move { clients.turns.run(&from, || clients.watch(&from, pattern)).await },
-                )
+                let service = self.clone();
+                Box::pin(async move {
+                    service.scheduler.run(&from, || service.watch(&from, pattern)).await
+                })
             }
             ClientRequest::Unwatch(pattern) => {
-                let clients = self.clone();
+                let service = self.clone();
                 Box::pin(async move {
                     let unwatch = || {
-                        clients.watches.end(&from, &pattern);
+                        service.watches.cancel(&from, &pattern);
                         acknowledge(None)
                     };
-                    clients.turns.run(&from, unwatch).await
+                    service.scheduler.run(&from, unwatch).await
                 })
             }
             ClientRequest::Admin(command) => self.admin(&from, command),
@@ -202,62 +202,64 @@ impl ClientService {
     ) -> ResponseFuture {
         let member = match self.member() {
             Ok(member) => member.clone(),
-            Err(error) => return refuse(error),
+            Err(error) => return reject(error),
         };
-        let clients = self.clone();
+        let service = self.clone();
         Box::pin(async move {
             // A stopped member delivers no events, so the client must use another member.
             member.check_running().map_err(error_for_peers)?;
             let proofs: Vec<(SessionId, u128)> = proofs
                 .into_iter()
-                .map(|(session, secret)| (session, kept_secret(&from, secret)))
+                .map(|(session, secret)| (session, stored_secret(&from, secret)))
                 .collect();
-            let judge = |ledger: &Ledger, (session, secret): (SessionId, u128)| {
-                (session, ledger.standing(session, Some(secret)))
+            let classify = |ledger: &Ledger, (session, secret): (SessionId, u128)| {
+                (session, ledger.authenticate(session, Some(secret)))
             };
-            let mut judged: Vec<_> = member
-                .read_local(|ledger| proofs.iter().map(|proof| judge(ledger, *proof)).collect())?;
-            if judged.iter().any(|(_, standing)| *standing == SessionStanding::Unknown) {
+            let mut statuses: Vec<_> = member.read_local(|ledger| {
+                proofs.iter().map(|proof| classify(ledger, *proof)).collect()
+            })?;
+            if statuses.iter().any(|(_, status)| *status == SessionAuth::Unknown) {
                 // Either this replica lags or the session never existed. A linearizable read
                 // distinguishes the two cases.
-                judged = member
-                    .read(|ledger| proofs.iter().map(|proof| judge(ledger, *proof)).collect())
+                statuses = member
+                    .read(|ledger| proofs.iter().map(|proof| classify(ledger, *proof)).collect())
                     .await
                     .map_err(error_for_peers)?;
             }
             for (session, _) in
-                judged.into_iter().filter(|(_, standing)| *standing == SessionStanding::Own)
+                statuses.into_iter().filter(|(_, status)| *status == SessionAuth::Authenticated)
             {
-                clients.sessions.own(&from, session);
+                service.sessions.attach(&from, session);
             }
             acknowledge(None)
         })
     }
 
-    /// Executes a batch of client operations. `limit` is the timeout for each operation.
+    /// Executes a batch of client operations. `timeout` is the timeout for each operation.
     fn run(
         self: &Arc<ClientService>,
         from: Connection,
         mut ops: Vec<Request>,
-        limit: Duration,
+        timeout: Duration,
     ) -> ResponseFuture {
         let member = match self.member() {
             Ok(member) => member.clone(),
-            Err(error) => return refuse(error),
+            Err(error) => return reject(error),
         };
         if ops.len() > OPERATIONS_MAX {
-            let why = format_args!("{} in one request exceeds the limit of {OPERATIONS_MAX}", ops.len());
-            return refuse(Error::invalid("operations", why));
+            let reason =
+                format_args!("{} in one request exceeds the limit of {OPERATIONS_MAX}", ops.len());
+            return reject(Error::invalid("operations", reason));
         }
         let may_run = self.sessions.may_run(&from, &ops);
-        ops.iter_mut().for_each(|request| keep_secrets(&from, request));
+        ops.iter_mut().for_each(|request| hash_secrets(&from, request));
         let client = certified_name(&from);
         let admit = |ledger: &Ledger| -> Vec<_> {
             ops.iter().map(|request| self.access.admit(ledger, client, request)).collect()
         };
         let admitted = match member.read_local(admit) {
             Ok(admitted) => admitted,
-            Err(error) => return refuse(error),
+            Err(error) => return reject(error),
         };
         // Submit before creating the future, so that requests execute in arrival order.
         let submit = |((request, may_run), admitted): ((Request, bool), Result<_>)| {
@@ -265,61 +267,61 @@ impl ClientService {
                 return ClientOperation::NotOwned(request.session);
             }
             if let Err(error) = check_names(&request.op) {
-                return ClientOperation::Refused(error);
+                return ClientOperation::Rejected(error);
             }
             match admitted {
                 Ok(admitted) => {
-                    ClientOperation::Submitted(submit(&member, request, limit, admitted))
+                    ClientOperation::Submitted(submit(&member, request, timeout, admitted))
                 }
-                Err(error) if is_over_share(&error) => ClientOperation::OverShare(request),
-                Err(error) => ClientOperation::Refused(error),
+                Err(error) if is_over_quota(&error) => ClientOperation::OverQuota(request),
+                Err(error) => ClientOperation::Rejected(error),
             }
         };
         let running: Vec<ClientOperation> =
             ops.into_iter().zip(may_run).zip(admitted).map(submit).collect();
-        let clients = self.clone();
+        let service = self.clone();
         Box::pin(async move {
-            let mut answers = Vec::with_capacity(running.len());
+            let mut results = Vec::with_capacity(running.len());
             for running in running {
-                let answer = match running {
-                    ClientOperation::Submitted(told) => answer_of(told).await,
-                    ClientOperation::OverShare(request) => {
-                        clients.run_late(&member, &from, request, limit).await
+                let result = match running {
+                    ClientOperation::Submitted(receiver) => wait_for_result(receiver).await,
+                    ClientOperation::OverQuota(request) => {
+                        service.recheck_quota_and_run(&member, &from, request, timeout).await
                     }
-                    ClientOperation::NotOwned(session) => not_owned(&member, session).await,
-                    ClientOperation::Refused(error) => Err(error),
+                    ClientOperation::NotOwned(session) => not_owned_result(&member, session).await,
+                    ClientOperation::Rejected(error) => Err(error),
                 };
-                answers.push(match answer {
+                results.push(match result {
                     Ok(outcome) => {
                         if let Outcome::Session { id, .. } | Outcome::TakenOver { id, .. } = outcome
                         {
-                            clients.sessions.own(&from, id);
+                            service.sessions.attach(&from, id);
                         }
                         Ok(outcome)
                     }
                     Err(error) => Err((&error).into()),
                 });
             }
-            reply(&ClientResponse { leader: member.leader(), results: answers, query_result: None })
+            reply(&ClientResponse { leader: member.leader(), results, query_result: None })
         })
     }
 
     /// Repeats the quota check after a linearizable read, and executes the operation if it passes.
     /// The first check may have run before this member applied the client's recent releases.
-    async fn run_late(
+    async fn recheck_quota_and_run(
         self: &Arc<ClientService>,
         member: &ConsensusHandle,
         from: &Connection,
         request: Request,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Outcome> {
-        let (clients, client) = (self.clone(), certified_name(from).map(str::to_owned));
+        let (service, client) = (self.clone(), certified_name(from).map(str::to_owned));
         let admit = move |ledger: &Ledger| {
-            let admitted = clients.access.admit(ledger, client.as_deref(), &request);
+            let admitted = service.access.admit(ledger, client.as_deref(), &request);
             admitted.map(|admitted| (request, admitted))
         };
         let (request, admitted) = member.read(admit).await.map_err(error_for_peers)??;
-        answer_of(submit(member, request, limit, admitted)).await
+        wait_for_result(submit(member, request, timeout, admitted)).await
     }
 
     async fn query(
@@ -335,10 +337,14 @@ impl ClientService {
         };
         let age_ms = || member.applied_age().map(|age| age.as_millis() as u64);
         match query {
-            ClientQuery::Members => self.turns.run(&from, || respond(members(member)?)).await,
+            ClientQuery::Members => self.scheduler.run(&from, || respond(members(member)?)).await,
             ClientQuery::Local(key) => {
                 let read = |ledger: &Ledger, age_ms| {
-                    self.access.rights(ledger).require(client, Verb::Read, key.as_bytes())?;
+                    self.access.effective_acl(ledger).require(
+                        client,
+                        Permission::Read,
+                        key.as_bytes(),
+                    )?;
                     let (lock, applied) = (ledger.lock(&key), ledger.applied().index);
                     Ok::<_, Error>(ClientQueryResult::Local(lock, applied, age_ms))
                 };
@@ -346,7 +352,7 @@ impl ClientService {
                     let age_ms = age_ms()?;
                     respond(member.read_local(|ledger| read(ledger, age_ms))??)
                 };
-                self.turns.run(&from, build).await
+                self.scheduler.run(&from, build).await
             }
             ClientQuery::LocalLedger(query) => {
                 let build = || {
@@ -356,14 +362,14 @@ impl ClientService {
                     })?;
                     respond(ClientQueryResult::LocalLedger(result?, applied, age_ms))
                 };
-                self.turns.run(&from, build).await
+                self.scheduler.run(&from, build).await
             }
             ClientQuery::Call(payload) => {
-                let _admitted = self.turns.admit_read(&from).await?;
+                let _admitted = self.scheduler.admit_read(&from).await?;
                 from.responses_sent().await?;
                 let permit = self.calls.clone().acquire_owned().await;
-                let (sink, (_, rights)) = (self.sink.clone(), self.member_and_rights()?);
-                let origin = CallOrigin::Client { name: client.map(str::to_owned), rights };
+                let (sink, (_, acl)) = (self.sink.clone(), self.member_and_acl()?);
+                let origin = CallOrigin::Client { name: client.map(str::to_owned), acl };
                 let response = tokio::task::spawn_blocking(move || {
                     // The handler keeps running if the client cancels its request.
                     let _permit = permit;
@@ -373,7 +379,7 @@ impl ClientService {
                 respond(ClientQueryResult::Call(response.await.map_err(failed)??))
             }
             ClientQuery::Ledger(query) => {
-                let _admitted = self.turns.admit_read(&from).await?;
+                let _admitted = self.scheduler.admit_read(&from).await?;
                 // Read barrier. The response is built in a later turn, and any state after the
                 // barrier is recent enough for a linearizable read.
                 member.read(|_| ()).await.map_err(error_for_peers)?;
@@ -382,7 +388,7 @@ impl ClientService {
                         member.read_local(|ledger| self.read_ledger(ledger, &from, &query));
                     respond(ClientQueryResult::Ledger(result??))
                 };
-                self.turns.run(&from, build).await
+                self.scheduler.run(&from, build).await
             }
         }
     }
@@ -399,7 +405,7 @@ impl ClientService {
         // querying it reveals nothing.
         let is_own = |session| {
             self.sessions.owns_all(from, &[session])
-                || ledger.standing(session, None) == SessionStanding::Over
+                || ledger.authenticate(session, None) == SessionAuth::Terminated
         };
         let is_about_own_sessions = match query {
             Query::Held { session, .. } => is_own(*session),
@@ -409,9 +415,9 @@ impl ClientService {
         if is_about_own_sessions {
             return Ok(ledger.query(query));
         }
-        let (rights, client) = (self.access.rights(ledger), certified_name(from));
-        rights.check_query(client, query)?;
-        Ok(ledger.query_of(&rights, client, query))
+        let (acl, client) = (self.access.effective_acl(ledger), certified_name(from));
+        acl.check_query(client, query)?;
+        Ok(ledger.query_as(&acl, client, query))
     }
 
     fn watch(&self, from: &Connection, pattern: KeyPattern) -> Result<Bytes> {
@@ -423,21 +429,21 @@ impl ClientService {
                 format_args!("{} bytes exceeds the limit of {KEY_MAX}", prefix.len()),
             ));
         }
-        let (member, rights) = self.member_and_rights()?;
-        rights.check_watch(certified_name(from), &pattern)?;
+        let (member, acl) = self.member_and_acl()?;
+        acl.check_watch(certified_name(from), &pattern)?;
         let (_, watches) = self.member.get().ok_or(Status::Unavailable)?;
-        self.watches.begin(from, pattern, watches, member).map_err(error_for_peers)?;
+        self.watches.start(from, pattern, watches, member).map_err(error_for_peers)?;
         acknowledge(member.leader())
     }
 
     fn admin(&self, from: &Connection, command: AdminCommand) -> ResponseFuture {
-        let allowed = self.member_and_rights().and_then(|(member, rights)| {
-            rights.require(certified_name(from), Verb::Operate, b"")?;
+        let allowed = self.member_and_acl().and_then(|(member, acl)| {
+            acl.require(certified_name(from), Permission::Admin, b"")?;
             Ok(member.clone())
         });
         let member = match allowed {
             Ok(member) => member,
-            Err(error) => return refuse(error),
+            Err(error) => return reject(error),
         };
         Box::pin(async move {
             member.admin(command).await.map_err(error_for_peers)?;
@@ -451,43 +457,45 @@ impl ClientService {
 fn submit(
     member: &ConsensusHandle,
     request: Request,
-    limit: Duration,
+    timeout: Duration,
     admitted: AdmittedRequest,
 ) -> oneshot::Receiver<Result<Outcome>> {
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let done = move |result: Result<Outcome>| {
-        drop(tell.send(result.map(|outcome| admitted.show(outcome))));
+        drop(sender.send(result.map(|outcome| admitted.redact(outcome))));
     };
     // A release may be acknowledged before it commits. The client later verifies that the lock was
     // freed.
-    member.submit_early(request, limit, Box::new(done));
-    told
+    member.submit_early(request, timeout, Box::new(done));
+    receiver
 }
 
-async fn answer_of(told: oneshot::Receiver<Result<Outcome>>) -> Result<Outcome> {
-    told.await.unwrap_or_else(|_| Err(Status::Closed.into())).map_err(error_for_peers)
+async fn wait_for_result(receiver: oneshot::Receiver<Result<Outcome>>) -> Result<Outcome> {
+    receiver.await.unwrap_or_else(|_| Err(Status::Closed.into())).map_err(error_for_peers)
 }
 
 /// Builds the response to an operation on a session that the connection does not own.
-async fn not_owned(member: &ConsensusHandle, session: SessionId) -> Result<Outcome> {
-    let mut standing = member.read_local(|ledger| ledger.standing(session, None))?;
-    if standing == SessionStanding::Unknown {
-        standing =
-            member.read(|ledger| ledger.standing(session, None)).await.map_err(error_for_peers)?;
+async fn not_owned_result(member: &ConsensusHandle, session: SessionId) -> Result<Outcome> {
+    let mut status = member.read_local(|ledger| ledger.authenticate(session, None))?;
+    if status == SessionAuth::Unknown {
+        status = member
+            .read(|ledger| ledger.authenticate(session, None))
+            .await
+            .map_err(error_for_peers)?;
     }
-    match standing {
-        SessionStanding::Foreign => Err(Error::new(
+    match status {
+        SessionAuth::WrongSecret => Err(Error::new(
             Status::Refused,
             format!("session {} belongs to another client", session.0),
         )),
-        _ => Ok(Outcome::Refused(Refusal::NoSession)),
+        _ => Ok(Outcome::Rejected(Rejection::NoSession)),
     }
 }
 
 fn members(member: &ConsensusHandle) -> Result<ClientQueryResult> {
     let status = member.status()?;
-    if let Some(why) = status.ended {
-        return Err(error_for_peers(why));
+    if let Some(reason) = status.stop_reason {
+        return Err(error_for_peers(reason));
     }
     let row = |m: crate::consensus::MemberStatus| Member {
         leader: status.leader.as_ref() == Some(&m.name),
@@ -499,11 +507,11 @@ fn members(member: &ConsensusHandle) -> Result<ClientQueryResult> {
     Ok(ClientQueryResult::Members(status.term, status.members.iter().cloned().map(row).collect()))
 }
 
-fn reply(answer: &ClientResponse) -> Result<Bytes> {
-    client::encode_response(answer).map(Bytes::from)
+fn reply(response: &ClientResponse) -> Result<Bytes> {
+    client::encode_response(response).map(Bytes::from)
 }
 
-fn refuse(error: Error) -> ResponseFuture {
+fn reject(error: Error) -> ResponseFuture {
     Box::pin(async move { Err(error) })
 }
 
@@ -516,36 +524,36 @@ impl ConnectionHandler for Arc<ClientService> {
         }
         let request = match client::decode_request(&request.body) {
             Ok(request) => request,
-            Err(error) => return refuse(undecodable(error)),
+            Err(error) => return reject(undecodable(error)),
         };
-        if self.knows_rights(&request) {
+        if self.is_acl_current(&request) {
             return self.serve(from, request);
         }
-        let clients = self.clone();
+        let service = self.clone();
         Box::pin(async move {
-            let admitted = clients.turns.admit_read(&from).await?;
-            if !clients.caught_up.load(SeqCst) {
-                clients.member()?.read(|_| ()).await.map_err(error_for_peers)?;
+            let admitted = service.scheduler.admit_read(&from).await?;
+            if !service.caught_up.load(SeqCst) {
+                service.member()?.read(|_| ()).await.map_err(error_for_peers)?;
             }
             drop(admitted);
-            clients.caught_up.store(true, SeqCst);
-            clients.serve(from, request).await
+            service.caught_up.store(true, SeqCst);
+            service.serve(from, request).await
         })
     }
 
-    fn admit_client(&self, client: &str) -> std::result::Result<(), ConnectionRefusal> {
-        let Ok((_, rights)) = self.member_and_rights() else { return Ok(()) };
-        self.access.admit_connection(&rights, client)
+    fn admit_client(&self, client: &str) -> std::result::Result<(), ConnectionRejection> {
+        let Ok((_, acl)) = self.member_and_acl() else { return Ok(()) };
+        self.access.admit_connection(&acl, client)
     }
 
     fn opened(&self, connection: &Connection) {
         self.access.opened(connection);
-        self.turns.opened(connection);
+        self.scheduler.opened(connection);
     }
 
-    fn closed(&self, connection: &Connection, _why: &Error) {
+    fn closed(&self, connection: &Connection, _reason: &Error) {
         self.access.closed(connection);
-        self.turns.closed(connection);
+        self.scheduler.closed(connection);
         self.sessions.closed(connection);
         self.watches.closed(connection);
         let (Party::Node(name) | Party::Client(name)) = &connection.remote().hello.party;

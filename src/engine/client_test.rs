@@ -20,28 +20,28 @@ impl EventSink for ClientEventLog {
     fn event(&self, event: Event) {
         self.0.lock().unwrap().push(event);
     }
-    fn nearer_deadline(&self) {}
+    fn earlier_deadline(&self) {}
 }
 
 pub(super) struct TestClient {
     pub(super) engine: ClientEngine,
-    pub(super) seen: Arc<ClientEventLog>,
+    pub(super) events: Arc<ClientEventLog>,
     pub(super) session: SessionId,
 }
 
-pub(super) fn connect(place: &RaftTestCluster, name: &str, which: &[usize]) -> ClientEngineWith {
-    let addresses = which.iter().map(|i| place.address(*i)).collect();
+pub(super) fn connect(cluster: &RaftTestCluster, name: &str, members: &[usize]) -> ConnectedClient {
+    let addresses = members.iter().map(|i| cluster.address(*i)).collect();
     connect_to(addresses, name)
 }
 
-pub(super) type ClientEngineWith = (ClientEngine, Arc<ClientEventLog>);
+pub(super) type ConnectedClient = (ClientEngine, Arc<ClientEventLog>);
 
-fn connect_to(addresses: Vec<String>, name: &str) -> ClientEngineWith {
-    let seen = Arc::new(ClientEventLog::default());
+fn connect_to(addresses: Vec<String>, name: &str) -> ConnectedClient {
+    let events = Arc::new(ClientEventLog::default());
     let options = ClusterLinkOptions {
         cluster: "test".into(),
         name: name.into(),
-        boot: 77,
+        instance_id: 77,
         addresses,
         transport: Arc::new(Tcp(TcpOptions::default())),
         security: TransportSecurity::Loopback,
@@ -50,18 +50,18 @@ fn connect_to(addresses: Vec<String>, name: &str) -> ClientEngineWith {
         rng: Box::new(SystemRng::new().unwrap()),
         timeout: *LIMIT,
     };
-    (ClientEngine::open(options, seen.clone()).unwrap(), seen)
+    (ClientEngine::open(options, events.clone()).unwrap(), events)
 }
 
 impl TestClient {
-    pub(super) fn new((engine, seen): ClientEngineWith, nonce: u128) -> TestClient {
-        let op = Op::OpenSession { nonce, name: format!("c{nonce}"), ttl_ms: 600_000 };
+    pub(super) fn new((engine, events): ConnectedClient, nonce: u128) -> TestClient {
+        let op = Op::OpenSession { secret: nonce, name: format!("c{nonce}"), ttl_ms: 600_000 };
         let Outcome::Session { id, .. } =
             engine.execute(&Request { session: SessionId(0), seq: 0, op }).unwrap()
         else {
             panic!("no session")
         };
-        TestClient { engine, seen, session: id }
+        TestClient { engine, events, session: id }
     }
 
     pub(super) fn run(&self, op: Op) -> Result<Outcome> {
@@ -77,18 +77,18 @@ impl TestClient {
     }
 
     /// Force-releases a lock. Retries, because the connected member may have stopped.
-    fn take_away(&self, name: &str) {
+    fn force_release(&self, name: &str) {
         let op = Op::ForceRelease { key: key(name), token: None, delay_ms: None };
         let request = Request { session: SessionId(0), seq: 0, op };
         wait_until("the forced release", || self.engine.execute(&request).is_ok());
     }
 
     fn wait(&self, name: &str, req: u64) -> mpsc::Receiver<Result<Outcome>> {
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let request =
             Request { session: self.session, seq: 0, op: acquire(name, Some(u64::MAX), req) };
-        self.engine.submit(&request, Box::new(move |answer| drop(tell.send(answer))));
-        told
+        self.engine.submit(&request, Box::new(move |result| drop(sender.send(result))));
+        receiver
     }
 }
 
@@ -101,89 +101,89 @@ pub(super) fn acquire(name: &str, wait_ms: Option<u64>, req: u64) -> Op {
 }
 
 #[test]
-fn a_client_takes_and_gives_back_and_sees() {
-    let place = RaftTestCluster::new(3);
-    let members: Vec<_> = (0..3).map(|i| place.open(i).unwrap()).collect();
+fn client_acquires_releases_and_reads_locks() {
+    let cluster = RaftTestCluster::new(3);
+    let members: Vec<_> = (0..3).map(|i| cluster.open(i).unwrap()).collect();
     // One reachable member is enough: the client skips the dead address.
     let mut addresses = vec!["127.0.0.1:1".to_owned()];
-    addresses.push(place.address(2));
+    addresses.push(cluster.address(2));
     let client = TestClient::new(connect_to(addresses, "c1"), 1);
-    let other = TestClient::new(connect(&place, "c2", &[0, 1]), 2);
+    let other = TestClient::new(connect(&cluster, "c2", &[0, 1]), 2);
     let token = client.try_acquire("k", 1).unwrap();
     assert_eq!(other.try_acquire("k", 1), None);
     let info = other.engine.lock(&key("k")).unwrap().unwrap();
     assert_eq!((info.holders[0].name.as_str(), info.holders[0].token), ("c1", token));
     assert_eq!(client.engine.locks(b"", None, 10).unwrap().len(), 1);
     wait_until("all members to be known", || client.engine.members().unwrap().1.len() == 3);
-    let waits = other.wait("k", 2);
+    let waiter = other.wait("k", 2);
     wait_until("the waiter to be queued", || {
         !client.engine.lock(&key("k")).unwrap().unwrap().waiters.is_empty()
     });
     assert_eq!(client.run(Op::Release { key: key("k"), token }).unwrap(), Outcome::Released);
-    let Outcome::Granted { token: next, .. } = waits.recv_timeout(*LIMIT).unwrap().unwrap() else {
+    let Outcome::Granted { token: next, .. } = waiter.recv_timeout(*LIMIT).unwrap().unwrap() else {
         panic!("no grant")
     };
     assert!(next > token);
-    client.take_away("k");
+    client.force_release("k");
     let lost = Event::Lost {
         session: other.session,
         key: key("k"),
         token: next,
-        why: TerminationReason::Forced,
+        reason: TerminationReason::Forced,
     };
-    wait_until("the Lost event", || other.seen.0.lock().unwrap().contains(&lost));
-    assert!(client.seen.0.lock().unwrap().is_empty(), "received another session's event");
+    wait_until("the Lost event", || other.events.0.lock().unwrap().contains(&lost));
+    assert!(client.events.0.lock().unwrap().is_empty(), "received another session's event");
     drop(members);
 }
 
 #[test]
-fn a_session_is_used_by_its_client_only() {
-    let place = RaftTestCluster::new(1);
-    let member = place.open(0).unwrap();
-    let owner = TestClient::new(connect(&place, "owner", &[0]), 1);
+fn session_rejects_other_clients() {
+    let cluster = RaftTestCluster::new(1);
+    let member = cluster.open(0).unwrap();
+    let owner = TestClient::new(connect(&cluster, "owner", &[0]), 1);
     let token = owner.try_acquire("k", 1).unwrap();
-    let other = TestClient::new(connect(&place, "other", &[0]), 2);
+    let other = TestClient::new(connect(&cluster, "other", &[0]), 2);
     for op in [
         Op::Release { key: key("k"), token },
         Op::ReleaseAll,
         Op::CloseSession,
         acquire("more", None, 9),
     ] {
-        let refused =
+        let rejected =
             other.engine.execute(&Request { session: owner.session, seq: 0, op }).unwrap_err();
-        assert_eq!(refused.status(), Status::Refused, "{refused}");
+        assert_eq!(rejected.status(), Status::Refused, "{rejected}");
     }
     assert_eq!(owner.engine.lock(&key("k")).unwrap().unwrap().holders[0].token, token);
-    let made_up =
+    let unknown_session =
         Request { session: SessionId(owner.session.0 + (9 << 24)), seq: 0, op: Op::RenewSession };
     assert_eq!(
-        other.engine.execute(&made_up).unwrap(),
-        Outcome::Refused(crate::ledger::Refusal::NoSession)
+        other.engine.execute(&unknown_session).unwrap(),
+        Outcome::Rejected(crate::ledger::Rejection::NoSession)
     );
     drop(member);
 }
 
 #[test]
-fn a_wait_and_a_loss_survive_the_death_of_the_member_that_was_asked() {
-    let place = RaftTestCluster::new(3);
+fn grant_and_loss_are_delivered_after_member_failover() {
+    let cluster = RaftTestCluster::new(3);
     let mut members: Vec<Option<RaftEngine>> =
-        (0..3).map(|i| Some(place.open(i).unwrap())).collect();
-    let holder = TestClient::new(connect(&place, "c1", &[0, 1, 2]), 1);
+        (0..3).map(|i| Some(cluster.open(i).unwrap())).collect();
+    let holder = TestClient::new(connect(&cluster, "c1", &[0, 1, 2]), 1);
     let token = holder.try_acquire("k", 1).unwrap();
     let kept = holder.try_acquire("kept", 2).unwrap();
-    let other = TestClient::new(connect(&place, "c2", &[0, 1, 2]), 2);
-    let waits = other.wait("k", 7);
+    let other = TestClient::new(connect(&cluster, "c2", &[0, 1, 2]), 2);
+    let waiter = other.wait("k", 7);
     wait_until("the waiter to be queued", || {
         holder.engine.lock(&key("k")).unwrap().is_some_and(|l| l.waiters.len() == 1)
     });
-    let asked = wait_until("a connection", || other.engine.status().unwrap().member);
-    let index = asked.0[1..].parse::<usize>().unwrap();
+    let connected = wait_until("a connection", || other.engine.status().unwrap().member);
+    let index = connected.0[1..].parse::<usize>().unwrap();
     members[index].take().unwrap().close();
     // The lock is granted and another is force-released while the member is down, so there is no
     // connection to deliver either event.
-    holder.take_away("kept");
+    holder.force_release("kept");
     assert!(matches!(holder.run(Op::Release { key: key("k"), token }).unwrap(), Outcome::Released));
-    let Outcome::Granted { token: next, .. } = waits.recv_timeout(*LIMIT).unwrap().unwrap() else {
+    let Outcome::Granted { token: next, .. } = waiter.recv_timeout(*LIMIT).unwrap().unwrap() else {
         panic!("no grant")
     };
     assert!(next > token);
@@ -191,9 +191,9 @@ fn a_wait_and_a_loss_survive_the_death_of_the_member_that_was_asked() {
         session: holder.session,
         key: key("kept"),
         token: kept,
-        why: TerminationReason::Forced,
+        reason: TerminationReason::Forced,
     };
-    wait_until("the Lost event", || holder.seen.0.lock().unwrap().contains(&lost));
+    wait_until("the Lost event", || holder.events.0.lock().unwrap().contains(&lost));
     let again = other.engine.lock(&key("k")).unwrap().unwrap();
     assert_eq!(
         (again.holders.len(), again.waiters.len(), again.holders[0].token),
@@ -204,10 +204,10 @@ fn a_wait_and_a_loss_survive_the_death_of_the_member_that_was_asked() {
 
 // I-10.
 #[test]
-fn leaders_come_and_go_and_nothing_is_done_twice() {
-    let place = RaftTestCluster::new(3);
-    let members: Vec<_> = (0..3).map(|i| place.open(i).unwrap()).collect();
-    let client = TestClient::new(connect(&place, "c1", &[0, 1, 2]), 1);
+fn operations_apply_once_across_leader_changes() {
+    let cluster = RaftTestCluster::new(3);
+    let members: Vec<_> = (0..3).map(|i| cluster.open(i).unwrap()).collect();
+    let client = TestClient::new(connect(&cluster, "c1", &[0, 1, 2]), 1);
     let (cycles, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let worker = std::thread::spawn({
         let (cycles, stop) = (cycles.clone(), stop.clone());
@@ -230,7 +230,7 @@ fn leaders_come_and_go_and_nothing_is_done_twice() {
     // could outlast any request timeout.
     for _ in 0..4 {
         wait_until("a leadership transfer", || {
-            let mut leaders = members.iter().filter(|member| member.status().leads);
+            let mut leaders = members.iter().filter(|member| member.status().is_leader);
             leaders.any(|m| m.consensus().admin(AdminCommand::TransferLeader(None)).is_ok())
         });
         let before = cycles.load(SeqCst);
@@ -244,11 +244,11 @@ fn leaders_come_and_go_and_nothing_is_done_twice() {
 }
 
 #[test]
-fn without_members_it_says_so_in_time() {
+fn client_without_members_reports_unavailable() {
     let mut options = ClusterLinkOptions {
         cluster: "test".into(),
         name: "c".into(),
-        boot: 1,
+        instance_id: 1,
         addresses: vec!["127.0.0.1:1".into(), "127.0.0.1:2".into()],
         transport: Arc::new(Tcp(TcpOptions::default())),
         security: TransportSecurity::Loopback,
@@ -259,7 +259,7 @@ fn without_members_it_says_so_in_time() {
     };
     options.name = "c9".into();
     let engine = ClientEngine::open(options, Arc::new(ClientEventLog::default())).unwrap();
-    let op = Op::OpenSession { nonce: 1, name: "c9".into(), ttl_ms: 1000 };
+    let op = Op::OpenSession { secret: 1, name: "c9".into(), ttl_ms: 1000 };
     let error = engine.execute(&Request { session: SessionId(0), seq: 0, op }).unwrap_err();
     assert_eq!(error.status(), Status::Unavailable);
     assert_eq!(engine.counts().unwrap_err().status(), Status::Unavailable);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 use super::watch::{KeyWatch, KeyWatches};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
-use crate::client::{self, NEWS, SessionEvent};
+use crate::client::{self, EVENTS, SessionEvent};
 use crate::consensus::ConsensusHandle;
 use crate::ledger::{HolderChange, KeyPattern};
 use crate::net::Connection;
@@ -14,9 +14,9 @@ use crate::net::Connection;
 /// Maximum number of watched patterns per connection.
 pub(super) const PATTERNS_MAX: usize = 1_024;
 /// Maximum number of held keys in a watch's initial state. More would fill the send queue.
-const BEGINS_MAX: usize = 16_384;
+const INITIAL_KEYS_MAX: usize = 16_384;
 /// Maximum number of changes per message.
-const PART: usize = 64;
+const CHANGES_PER_MESSAGE: usize = 64;
 
 /// One connection's watch on one pattern.
 struct ClientWatch {
@@ -24,65 +24,73 @@ struct ClientWatch {
     pattern: KeyPattern,
     connection: Connection,
     /// True once the watch is cancelled. The mutex is held while sending, to keep changes in order.
-    over: Mutex<bool>,
+    cancelled: Mutex<bool>,
 }
 
 impl ClientWatch {
-    fn push(&self, news: SessionEvent) {
-        let sent = client::encode_events(&[news])
-            .and_then(|bytes| self.connection.send_event(NEWS, &bytes));
+    fn push(&self, event: SessionEvent) {
+        let sent = client::encode_events(&[event])
+            .and_then(|bytes| self.connection.send_event(EVENTS, &bytes));
         if let Err(error) = sent {
             // The client will reconnect and restart the watch from the current state.
             self.connection.close(error);
         }
     }
 
-    fn drain(&self, most: usize) -> Vec<HolderChange> {
+    fn drain(&self, max_changes: usize) -> Vec<HolderChange> {
         // The error can be ignored: it means that the engine has stopped, which also closes its
         // connections.
-        std::iter::from_fn(|| self.watch.try_next().ok().flatten()).take(most).collect()
+        std::iter::from_fn(|| self.watch.try_next().ok().flatten()).take(max_changes).collect()
     }
 
     /// Dequeues the initial state.
-    fn first(&self) -> Result<Vec<HolderChange>> {
-        let all = self.drain(BEGINS_MAX + 1);
-        if all.len() > BEGINS_MAX {
+    fn take_initial_state(&self) -> Result<Vec<HolderChange>> {
+        let changes = self.drain(INITIAL_KEYS_MAX + 1);
+        if changes.len() > INITIAL_KEYS_MAX {
             let text = format!(
-                "cannot watch the prefix from a client: more than {BEGINS_MAX} matching locks \
+                "cannot watch the prefix from a client: more than {INITIAL_KEYS_MAX} matching locks \
                  are held; watch a longer prefix"
             );
             return Err(Error::new(Status::Limit, text));
         }
-        Ok(all)
+        Ok(changes)
     }
 
     /// Sends the initial state. An empty state still takes one message.
-    fn begin(&self, all: &[HolderChange]) {
-        let parts = all.len().div_ceil(PART).max(1);
-        for n in 0..parts {
-            let part = all[n * PART..].iter().take(PART).cloned().collect();
-            self.push(SessionEvent::WatchBegins(self.pattern.clone(), part, n + 1 == parts));
+    fn send_initial_state(&self, changes: &[HolderChange]) {
+        let chunks = changes.len().div_ceil(CHANGES_PER_MESSAGE).max(1);
+        for n in 0..chunks {
+            let chunk = changes[n * CHANGES_PER_MESSAGE..]
+                .iter()
+                .take(CHANGES_PER_MESSAGE)
+                .cloned()
+                .collect();
+            self.push(SessionEvent::WatchInitialState(
+                self.pattern.clone(),
+                chunk,
+                n + 1 == chunks,
+            ));
         }
     }
 
-    fn tell(&self) {
-        let over = lock(&self.over);
-        if *over {
+    fn send_changes(&self) {
+        let cancelled = lock(&self.cancelled);
+        if *cancelled {
             return;
         }
         loop {
-            let part = self.drain(PART);
-            if part.is_empty() {
+            let chunk = self.drain(CHANGES_PER_MESSAGE);
+            if chunk.is_empty() {
                 return;
             }
-            self.push(SessionEvent::WatchTells(self.pattern.clone(), part));
+            self.push(SessionEvent::WatchChanges(self.pattern.clone(), chunk));
         }
     }
 }
 
 #[derive(Default)]
 pub(super) struct ClientWatches {
-    told: Mutex<HashMap<u64, HashMap<KeyPattern, Arc<ClientWatch>>>>,
+    by_connection: Mutex<HashMap<u64, HashMap<KeyPattern, Arc<ClientWatch>>>>,
 }
 
 impl ClientWatches {
@@ -90,7 +98,7 @@ impl ClientWatches {
     ///
     /// # Errors
     /// [`Status::Limit`], or the error that stopped the member.
-    pub fn begin(
+    pub fn start(
         &self,
         connection: &Connection,
         pattern: KeyPattern,
@@ -98,9 +106,9 @@ impl ClientWatches {
         member: &ConsensusHandle,
     ) -> Result<()> {
         // A connection's requests run one at a time, so the count cannot grow before the insert.
-        let is_full = lock(&self.told)
-            .get(&connection.number())
-            .is_some_and(|mine| mine.len() >= PATTERNS_MAX && !mine.contains_key(&pattern));
+        let is_full = lock(&self.by_connection).get(&connection.id()).is_some_and(|patterns| {
+            patterns.len() >= PATTERNS_MAX && !patterns.contains_key(&pattern)
+        });
         if is_full {
             return Err(Error::new(
                 Status::Limit,
@@ -111,42 +119,46 @@ impl ClientWatches {
             ));
         }
         let watch = watches.open(pattern.clone(), |pattern| {
-            member.read_local(|ledger| ledger.limited_watch_start(pattern, BEGINS_MAX + 1))
+            member.read_local(|ledger| ledger.limited_watch_start(pattern, INITIAL_KEYS_MAX + 1))
         })?;
-        let told = Arc::new(ClientWatch {
+        let client_watch = Arc::new(ClientWatch {
             watch,
             pattern: pattern.clone(),
             connection: connection.clone(),
-            over: Mutex::new(false),
+            cancelled: Mutex::new(false),
         });
-        let first = told.first()?;
+        let initial_state = client_watch.take_initial_state()?;
         // Cancel the previous watch on this pattern only now, so that it survives if the new watch
         // is rejected above.
-        self.end(connection, &pattern);
-        told.begin(&first);
+        self.cancel(connection, &pattern);
+        client_watch.send_initial_state(&initial_state);
         drop(
-            lock(&self.told).entry(connection.number()).or_default().insert(pattern, told.clone()),
+            lock(&self.by_connection)
+                .entry(connection.id())
+                .or_default()
+                .insert(pattern, client_watch.clone()),
         );
-        let weak: Weak<ClientWatch> = Arc::downgrade(&told);
-        told.watch.on_ready(Arc::new(move || {
-            if let Some(told) = weak.upgrade() {
-                told.tell();
+        let weak: Weak<ClientWatch> = Arc::downgrade(&client_watch);
+        client_watch.watch.on_ready(Arc::new(move || {
+            if let Some(client_watch) = weak.upgrade() {
+                client_watch.send_changes();
             }
         }));
         Ok(())
     }
 
     /// Cancels the connection's watch on a pattern.
-    pub fn end(&self, connection: &Connection, pattern: &KeyPattern) {
-        let told =
-            lock(&self.told).get_mut(&connection.number()).and_then(|mine| mine.remove(pattern));
-        if let Some(told) = told {
-            *lock(&told.over) = true;
+    pub fn cancel(&self, connection: &Connection, pattern: &KeyPattern) {
+        let client_watch = lock(&self.by_connection)
+            .get_mut(&connection.id())
+            .and_then(|patterns| patterns.remove(pattern));
+        if let Some(client_watch) = client_watch {
+            *lock(&client_watch.cancelled) = true;
         }
     }
 
     /// Drops the watches of a closed connection.
     pub fn closed(&self, connection: &Connection) {
-        drop(lock(&self.told).remove(&connection.number()));
+        drop(lock(&self.by_connection).remove(&connection.id()));
     }
 }

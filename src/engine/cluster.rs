@@ -53,10 +53,13 @@ impl<'a> ClusterEngine<'a> {
     /// Returns the names of the members whose circuit breaker is open.
     pub fn unreachable_members(self) -> Vec<String> {
         match self {
-            ClusterEngine::Member(engine) => engine.net().map(|net| net.silent).unwrap_or_default(),
+            ClusterEngine::Member(engine) => {
+                engine.net().map(|net| net.unreachable).unwrap_or_default()
+            }
             ClusterEngine::Client(engine) => {
                 // A client's circuit breakers are keyed by address.
-                let addresses = engine.status().map(|link| link.net.silent).unwrap_or_default();
+                let addresses =
+                    engine.status().map(|link| link.net.unreachable).unwrap_or_default();
                 let (_, mut members) = engine.known_members();
                 members.retain(|member| addresses.contains(&member.address));
                 members.into_iter().map(|member| member.name).collect()
@@ -67,23 +70,26 @@ impl<'a> ClusterEngine<'a> {
     /// Returns the likely cause of a failure to open a session, with a remedy, or `None` if no
     /// cause is known.
     pub fn explain_unavailable(self) -> Option<String> {
-        let (failures, advice) = match self {
+        let (failures, remedy) = match self {
             ClusterEngine::Member(engine) => {
-                if let Some(refusal) = engine.status().refused.into_values().next() {
-                    return Some(format!("cannot open the session: {refusal}"));
+                if let Some(rejection) = engine.status().rejections.into_values().next() {
+                    return Some(format!("cannot open the session: {rejection}"));
                 }
-                let advice = "check that a quorum of members is running and listed in \
+                let remedy = "check that a quorum of members is running and listed in \
                               `peers` or `seeds`";
-                (engine.failures(), advice)
+                (engine.failures(), remedy)
             }
             ClusterEngine::Client(engine) => (
                 engine.failures(),
                 "check that the members are running and that `connect` lists their addresses",
             ),
         };
-        let missing: Vec<String> =
-            failures.iter().map(|(who, why)| format!("{who} ({})", why.message())).collect();
-        let missing = Some(missing.join(", ")).filter(|missing| !missing.is_empty())?;
-        Some(format!("cannot open the session: no response from {missing}; {advice}"))
+        let unreachable: Vec<String> = failures
+            .iter()
+            .map(|(member, error)| format!("{member} ({})", error.message()))
+            .collect();
+        let unreachable =
+            Some(unreachable.join(", ")).filter(|unreachable| !unreachable.is_empty())?;
+        Some(format!("cannot open the session: no response from {unreachable}; {remedy}"))
     }
 }

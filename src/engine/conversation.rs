@@ -17,7 +17,9 @@ use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Status};
 use crate::client;
 use crate::consensus::{self, ElectionTiming, MESSAGE};
-use crate::ledger::{Event, FIELDS, Params, Request, SECRET, SESSION, asked, preparation};
+use crate::ledger::{
+    Event, FIELDS, Params, Request, SECRET, SESSION, session_request, setup_requests,
+};
 use crate::net::{
     AdminCommand, ConnectionClass, ConnectionLimits, Hello, Method, NetSettings, PROTOCOL,
     PROTOCOL_MIN, Party, PartyRole, TransportSecurity, frame,
@@ -27,15 +29,15 @@ use crate::store::StateStore;
 use crate::store::crash_disk::CrashDisk;
 
 /// Timeout for one step, sized for a heavily loaded machine.
-const LIMIT: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Name and disk ID of a node that is not a member.
-const OTHER: (&str, u128) = ("x", 7);
+const NON_MEMBER: (&str, u128) = ("x", 7);
 
 struct DiscardingSink;
 
 impl EventSink for DiscardingSink {
     fn event(&self, _: Event) {}
-    fn nearer_deadline(&self) {}
+    fn earlier_deadline(&self) {}
 }
 
 /// Returns a loopback address derived from the process ID, to avoid port conflicts with other
@@ -58,28 +60,28 @@ impl FuzzedMember {
     fn new(seed: u64) -> FuzzedMember {
         let free = TcpListener::bind((own_address(), 0)).unwrap().local_addr().unwrap();
         let member = FuzzedMember::open(CrashDisk::new(seed), 1, free.to_string());
-        for request in preparation() {
+        for request in setup_requests() {
             member.engine.execute(&request).unwrap();
         }
         member
     }
 
-    fn open(disk: CrashDisk, opens: u64, address: String) -> FuzzedMember {
+    fn open(disk: CrashDisk, open_count: u64, address: String) -> FuzzedMember {
         let ms = Duration::from_millis;
         // A raw connection does not respond to pings, and may sit idle during a slow step on the
         // other connection.
-        let limits = ConnectionLimits { dead_after: LIMIT, ..Default::default() };
+        let limits = ConnectionLimits { dead_after: STEP_TIMEOUT, ..Default::default() };
         let member = super::MemberOptions {
             addresses: consensus::NodeAddresses { listen: address.clone(), ..Default::default() },
             advertise: String::new(),
-            founders: vec![("m".into(), address.clone())],
+            initial_members: vec![("m".into(), address.clone())],
             seeds: Vec::new(),
             join_token: None,
             // Otherwise any join request would add a member, and the cluster would lose its quorum.
             tokens_required: true,
             security: TransportSecurity::Loopback,
             net: NetSettings { limits, ..Default::default() },
-            rights: Default::default(),
+            acl: Default::default(),
         };
         let options = RaftOptions {
             cluster: "c".into(),
@@ -97,14 +99,14 @@ impl FuzzedMember {
             snapshot_bytes: 1 << 17,
         };
         let engine = RaftEngine::open_in_memory(
-            (&disk, opens),
+            (&disk, open_count),
             options,
             std::sync::Arc::new(DiscardingSink),
         )
         .unwrap();
         let start = Instant::now();
-        while !engine.status().leads {
-            assert!(start.elapsed() < LIMIT, "no leader: {:?}", engine.status());
+        while !engine.status().is_leader {
+            assert!(start.elapsed() < STEP_TIMEOUT, "no leader: {:?}", engine.status());
             std::thread::sleep(ms(1));
         }
         FuzzedMember { disk, engine, address }
@@ -112,24 +114,24 @@ impl FuzzedMember {
 
     /// Asserts that the member still serves requests and could decode every log entry.
     fn assert_healthy(&self) {
-        let ended = self.engine.status().ended;
-        assert!(ended.is_none(), "the member has stopped: {ended:?}");
+        let stop_error = self.engine.status().stop_reason;
+        assert!(stop_error.is_none(), "the member has stopped: {stop_error:?}");
         assert_eq!(self.engine.consensus().skipped_entries(), 0, "undecodable log entry");
-        self.engine.execute(&preparation()[0]).unwrap();
+        self.engine.execute(&setup_requests()[0]).unwrap();
     }
 }
 
 /// A raw socket to the member, acting as a client or as a node.
 struct RawConnection {
     socket: TcpStream,
-    read: BytesMut,
+    input: BytesMut,
     /// ID of the last request.
-    asked: u64,
+    last_request_id: u64,
 }
 
 /// Returns the handshake message of a client or a non-member node.
-fn stranger(role: PartyRole) -> Hello {
-    let (name, disk) = (OTHER.0.to_owned(), OTHER.1);
+fn non_member_hello(role: PartyRole) -> Hello {
+    let (name, disk) = (NON_MEMBER.0.to_owned(), NON_MEMBER.1);
     let (party, disk) = if role == PartyRole::Client {
         (Party::Client(name), 0)
     } else {
@@ -139,11 +141,11 @@ fn stranger(role: PartyRole) -> Hello {
         protocol: PROTOCOL,
         protocol_min: PROTOCOL_MIN,
         cluster: "c".into(),
-        lineage: 0,
+        incarnation: 0,
         party,
         role,
         disk_id: disk,
-        instance: 3,
+        instance_id: 3,
         class: ConnectionClass::Client,
         to: None,
         address: String::new(),
@@ -152,13 +154,14 @@ fn stranger(role: PartyRole) -> Hello {
 
 impl RawConnection {
     fn open(address: &str, role: PartyRole) -> RawConnection {
-        RawConnection::introduce(address, &stranger(role)).unwrap_or_else(|why| panic!("{why}"))
+        RawConnection::handshake(address, &non_member_hello(role))
+            .unwrap_or_else(|reason| panic!("{reason}"))
     }
 
     /// Connects and sends `hello`. If the member rejects it, returns the rejection message.
-    fn introduce(address: &str, hello: &Hello) -> Result<RawConnection, String> {
+    fn handshake(address: &str, hello: &Hello) -> Result<RawConnection, String> {
         let mut socket = TcpStream::connect(address).unwrap();
-        socket.set_read_timeout(Some(LIMIT)).unwrap();
+        socket.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
         socket.write_all(&hello.encode(EnvelopeKind::NetHello).unwrap()).unwrap();
         let mut head = [0; HEADER];
         socket.read_exact(&mut head).unwrap();
@@ -168,26 +171,34 @@ impl RawConnection {
         if head[3] != EnvelopeKind::NetWelcome as u8 {
             return Err(String::from_utf8_lossy(&welcome).into_owned());
         }
-        Ok(RawConnection { socket, read: BytesMut::new(), asked: 0 })
+        Ok(RawConnection { socket, input: BytesMut::new(), last_request_id: 0 })
     }
 
     /// Sends a request and returns the member's response or error.
-    fn ask(&mut self, method: Method, body: &[u8]) -> Result<Bytes, Error> {
+    fn call(&mut self, method: Method, body: &[u8]) -> Result<Bytes, Error> {
         if body.len() > ConnectionClass::Client.payload_cap() {
             // The member would close the connection on a message of this size.
             return Err(Error::invalid("message", "too long"));
         }
-        self.asked += 1;
-        let mut question = Vec::new();
-        frame::encode_into(EnvelopeKind::NetRequest, self.asked, method, body, &mut question)?;
-        self.socket.write_all(&question).unwrap();
+        self.last_request_id += 1;
+        let mut encoded = Vec::new();
+        frame::encode_into(
+            EnvelopeKind::NetRequest,
+            self.last_request_id,
+            method,
+            body,
+            &mut encoded,
+        )?;
+        self.socket.write_all(&encoded).unwrap();
         loop {
             if let Some(frame) =
-                frame::decode(&mut self.read, |_, _, _| frame::PAYLOAD_MAX).unwrap()
+                frame::decode(&mut self.input, |_, _, _| frame::PAYLOAD_MAX).unwrap()
             {
                 match frame.kind {
-                    EnvelopeKind::NetResponse if frame.id == self.asked => return Ok(frame.payload),
-                    EnvelopeKind::NetFailure if frame.id == self.asked => {
+                    EnvelopeKind::NetResponse if frame.id == self.last_request_id => {
+                        return Ok(frame.payload);
+                    }
+                    EnvelopeKind::NetFailure if frame.id == self.last_request_id => {
                         return Err(frame::decode_error(&frame.payload));
                     }
                     _ => continue,
@@ -201,7 +212,7 @@ impl RawConnection {
             }
             match received.unwrap() {
                 0 => panic!("the member closed the connection"),
-                n => self.read.extend_from_slice(&bytes[..n]),
+                n => self.input.extend_from_slice(&bytes[..n]),
             }
         }
     }
@@ -223,11 +234,11 @@ enum ConversationStep<'a> {
 /// Decodes fuzzer input into steps, each with the role that executes it.
 fn steps(mut data: &[u8]) -> Vec<(PartyRole, ConversationStep<'_>)> {
     let mut steps = Vec::new();
-    while let Some((&[what, a, b], rest)) = data.split_first_chunk::<3>() {
+    while let Some((&[selector, a, b], rest)) = data.split_first_chunk::<3>() {
         data = rest;
-        let role = if what & 1 == 0 { PartyRole::Client } else { PartyRole::Member };
+        let role = if selector & 1 == 0 { PartyRole::Client } else { PartyRole::Member };
         let length = usize::from(u16::from_le_bytes([a, b]));
-        let step = match what >> 1 & 3 {
+        let step = match selector >> 1 & 3 {
             0 => ConversationStep::Field(
                 usize::from(a) % FIELDS.len(),
                 [0, 1, -1, 2, 1000, 100_000][usize::from(b) % 6],
@@ -247,40 +258,40 @@ fn steps(mut data: &[u8]) -> Vec<(PartyRole, ConversationStep<'_>)> {
 }
 
 /// Returns whether the error is the one reported for an oversized field.
-fn too_long(failure: Option<Error>) -> bool {
+fn is_too_long(failure: Option<Error>) -> bool {
     failure.is_some_and(|e| e.status() == Status::InvalidArgument)
 }
 
 /// Submits a request as if a peer had forwarded it, and returns the error, if any. Does not wait
 /// for a lock.
-fn hand_on(member: &FuzzedMember, request: Request) -> Option<Error> {
-    let (tell, told) = std::sync::mpsc::channel();
-    member.engine.consensus().submit(request, Box::new(move |answer| drop(tell.send(answer))));
-    told.recv_timeout(LIMIT).unwrap().err()
+fn forward(member: &FuzzedMember, request: Request) -> Option<Error> {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    member.engine.consensus().submit(request, Box::new(move |result| drop(sender.send(result))));
+    receiver.recv_timeout(STEP_TIMEOUT).unwrap().err()
 }
 
 /// Executes one step and checks the member's response.
-fn say(
+fn execute_step(
     member: &FuzzedMember,
     client: &mut RawConnection,
     node: &mut RawConnection,
     role: PartyRole,
     step: &ConversationStep<'_>,
 ) {
-    let mut client_says = |question: &[u8]| client.ask(client::CALL, question);
+    let mut client_call = |body: &[u8]| client.call(client::CALL, body);
     match *step {
-        ConversationStep::Field(number, near) => {
+        ConversationStep::Field(number, offset) => {
             let field = &FIELDS[number];
-            let length = field.most.saturating_add_signed(near as isize).max(1);
-            let request = asked((field.op)(length));
+            let length = field.max.saturating_add_signed(offset as isize).max(1);
+            let request = session_request((field.op)(length));
             let failure = match role {
-                PartyRole::Client => client_says(&client::run(request))
-                    .map_or_else(Some, |answer| client::failure(&answer)),
-                _ => hand_on(member, request),
+                PartyRole::Client => client_call(&client::encode_run(request))
+                    .map_or_else(Some, |response| client::first_error(&response)),
+                _ => forward(member, request),
             };
             assert_eq!(
-                too_long(failure.clone()),
-                length > field.most,
+                is_too_long(failure.clone()),
+                length > field.max,
                 "{} of length {length}, sent by a {role:?}: {failure:?}",
                 field.name
             );
@@ -288,63 +299,67 @@ fn say(
         ConversationStep::Token(length) => {
             let name = "n".repeat(length);
             let failure = match role {
-                PartyRole::Client => client_says(&client::token(name)).err(),
+                PartyRole::Client => client_call(&client::token(name)).err(),
                 _ => member
                     .engine
                     .consensus()
                     .admin(AdminCommand::CreateJoinToken {
                         hash: [8; 32],
                         node: name.clone(),
-                        ttl_ms: LIMIT.as_millis() as u64,
+                        ttl_ms: STEP_TIMEOUT.as_millis() as u64,
                     })
                     .err(),
             };
             assert_eq!(
-                too_long(failure.clone()),
+                is_too_long(failure.clone()),
                 !(1..=NODE_ID_MAX).contains(&length),
                 "name of length {length}: {failure:?}"
             );
         }
         ConversationStep::Join(length) => {
-            let answer =
-                node.ask(MESSAGE, &consensus::wish_to_join(OTHER.0, OTHER.1, "a".repeat(length)));
+            let response = node.call(
+                MESSAGE,
+                &consensus::encode_join_request(NON_MEMBER.0, NON_MEMBER.1, "a".repeat(length)),
+            );
             assert!(
-                answer.map_or_else(Some, |answer| consensus::failure(answer.to_vec())).is_some(),
+                response
+                    .map_or_else(Some, |response| consensus::failure(response.to_vec()))
+                    .is_some(),
                 "a join without a token must be rejected"
             );
         }
         ConversationStep::Raw(bytes) if role == PartyRole::Client => {
             let mut message = Vec::new();
             seal_into(EnvelopeKind::Client, &[bytes], &mut message).unwrap();
-            drop(client_says(&message));
+            drop(client_call(&message));
         }
         ConversationStep::Raw(bytes) => {
             let mut message = vec![0; 4];
             seal_into(EnvelopeKind::Consensus, &[bytes], &mut message).unwrap();
             let length = (message.len() - 4) as u32;
             message[..4].copy_from_slice(&length.to_le_bytes());
-            drop(node.ask(MESSAGE, &message));
+            drop(node.call(MESSAGE, &message));
         }
     }
 }
 
 /// Fuzz entry point. All inputs share one member, which must be healthy after each input.
-pub(crate) fn converse(data: &[u8]) {
+pub(crate) fn fuzz_conversation(data: &[u8]) {
     static MEMBER: OnceLock<Mutex<FuzzedMember>> = OnceLock::new();
     let member = MEMBER.get_or_init(|| FuzzedMember::new(1).into());
     let member = lock(member);
-    hold(&member, data);
+    execute_steps(&member, data);
 }
 
 /// Executes the steps encoded in `data` over new connections.
-fn hold(member: &FuzzedMember, data: &[u8]) {
+fn execute_steps(member: &FuzzedMember, data: &[u8]) {
     let (mut client, mut node) = (
         RawConnection::open(&member.address, PartyRole::Client),
         RawConnection::open(&member.address, PartyRole::Member),
     );
-    client.ask(client::CALL, &client::attach(SESSION, SECRET)).unwrap();
+    client.call(client::CALL, &client::encode_attach(SESSION, SECRET)).unwrap();
     for (role, step) in steps(data) {
-        say(member, &mut client, &mut node, role, &step);
+        execute_step(member, &mut client, &mut node, role, &step);
     }
     member.assert_healthy();
 }
@@ -355,8 +370,9 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let fields: Vec<Vec<u8>> =
         (0..FIELDS.len() as u8).map(|n| vec![0, n, 0, 1, n, 1, 0, n, 5, 1, n, 4]).collect();
     let named = vec![2, 5, 0, 3, 32, 0, 2, 33, 0, 3, 0xb8, 0x88, 5, 0, 1, 4, 0xff, 0xff];
-    let raw =
-        |what: u8, body: &[u8]| [&[what], &(body.len() as u16).to_le_bytes()[..], body].concat();
+    let raw = |selector: u8, body: &[u8]| {
+        [&[selector], &(body.len() as u16).to_le_bytes()[..], body].concat()
+    };
     let clients = client::samples().into_iter().map(|m| raw(6, &m[HEADER..]));
     let members = consensus::sample_messages().into_iter().map(|m| raw(7, &m[4 + HEADER..]));
     fields.into_iter().chain([named]).chain(clients).chain(members).collect()
@@ -366,7 +382,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 mod tests {
     use super::*;
     use crate::base::{FeatureLevel, Key, Token};
-    use crate::ledger::{LATEST, Op};
+    use crate::ledger::{LATEST_LEVEL_MARKER, Op};
 
     fn snapshot_parts(member: &FuzzedMember) -> usize {
         let mut parts = 0;
@@ -378,40 +394,40 @@ mod tests {
     }
 
     #[test]
-    fn an_older_node_is_refused_once_it_cannot_read_the_log() {
+    fn older_node_is_rejected_once_it_cannot_read_the_log() {
         let member = FuzzedMember::new(3);
-        let older = |role| Hello { protocol: FeatureLevel::FIRST.0, ..stranger(role) };
-        let connect = |role| RawConnection::introduce(&member.address, &older(role)).map(drop);
+        let older = |role| Hello { protocol: FeatureLevel::FIRST.0, ..non_member_hello(role) };
+        let connect = |role| RawConnection::handshake(&member.address, &older(role)).map(drop);
         assert_eq!(connect(PartyRole::Member), Ok(()));
         let key = Key::new(b"k").unwrap();
-        let latest = Op::Annotate { key, token: Token(1), metadata: LATEST.to_vec() };
-        member.engine.execute(&asked(latest)).unwrap();
-        let refused = connect(PartyRole::Member).unwrap_err();
-        assert!(refused.contains("cannot admit node x"), "{refused}");
+        let latest = Op::Annotate { key, token: Token(1), metadata: LATEST_LEVEL_MARKER.to_vec() };
+        member.engine.execute(&session_request(latest)).unwrap();
+        let rejected = connect(PartyRole::Member).unwrap_err();
+        assert!(rejected.contains("cannot admit node x"), "{rejected}");
         assert_eq!(connect(PartyRole::Client), Ok(()), "clients do not read the log");
     }
 
     #[test]
-    fn a_request_of_a_later_release_is_refused_as_such() {
+    fn request_from_later_release_is_unsupported() {
         let member = FuzzedMember::new(4);
         let mut caller = RawConnection::open(&member.address, PartyRole::Client);
         let mut later = Vec::new();
         seal_into(EnvelopeKind::Client, &[&[99]], &mut later).unwrap();
-        let refused = caller.ask(client::CALL, &later).unwrap_err();
-        assert_eq!(refused.status(), Status::Unsupported, "{refused}");
+        let rejected = caller.call(client::CALL, &later).unwrap_err();
+        assert_eq!(rejected.status(), Status::Unsupported, "{rejected}");
     }
 
     // I-13, I-14.
     #[test]
-    fn a_member_comes_back_from_what_it_was_told() {
+    fn member_restarts_after_fuzzed_input() {
         let mut member = FuzzedMember::new(2);
-        for opens in 2..4 {
-            seeds().chunks(8).for_each(|some| hold(&member, &some.concat()));
+        for open_count in 2..4 {
+            seeds().chunks(8).for_each(|inputs| execute_steps(&member, &inputs.concat()));
             let end = member.engine.consensus().read_local(|ledger| ledger.applied().index);
             // Snapshots are written in the background and may lag behind the log.
             crate::waiting::wait_until("a snapshot", || snapshot_parts(&member) >= 2);
             member.engine.close();
-            member = FuzzedMember::open(member.disk.kill_process(), opens, member.address);
+            member = FuzzedMember::open(member.disk.kill_process(), open_count, member.address);
             member.assert_healthy();
             assert!(snapshot_parts(&member) > 1, "the snapshot is gone");
             assert!(member.engine.consensus().read_local(|ledger| ledger.applied().index >= end));

@@ -26,12 +26,12 @@ pub(crate) struct OutcomeDelivery {
 struct Outbox {
     items: VecDeque<OutboxItem>,
     /// Set while a thread is flushing the outbox. That thread also delivers newly added items.
-    busy: bool,
+    is_flushing: bool,
 }
 
 enum OutboxItem {
     Event(Event),
-    Answer(Completion, Result<Outcome>),
+    Completed(Completion, Result<Outcome>),
 }
 
 impl OutcomeDelivery {
@@ -60,8 +60,8 @@ impl OutcomeDelivery {
     }
 
     /// Returns whether any request is waiting or any watch is open.
-    pub(crate) fn is_awaited(&self) -> bool {
-        !lock(&self.parked).is_empty() || self.watches.are_open()
+    pub(crate) fn has_waiters(&self) -> bool {
+        !lock(&self.parked).is_empty() || self.watches.any_open()
     }
 
     /// Appends events to the outbox. To preserve event order, call this before the next change can
@@ -77,13 +77,13 @@ impl OutcomeDelivery {
                 Event::Granted { session, req, token, remaining_ms } => {
                     (SessionRequestId { session, req }, Outcome::Granted { token, remaining_ms })
                 }
-                Event::WaitEnded { session, req, why } => {
-                    (SessionRequestId { session, req }, Outcome::WaitEnded(why))
+                Event::WaitEnded { session, req, reason } => {
+                    (SessionRequestId { session, req }, Outcome::WaitEnded(reason))
                 }
                 Event::Lost { .. }
                 | Event::SessionEnded { .. }
                 | Event::Wake { .. }
-                | Event::OfficeOrdered { .. }
+                | Event::SwitchoverRequested { .. }
                 | Event::RevokeRequested { .. }
                 | Event::Changed(_) => {
                     outbox.items.push_back(OutboxItem::Event(event));
@@ -91,26 +91,26 @@ impl OutcomeDelivery {
                 }
             };
             match parked.remove(&op) {
-                Some(waiting) => outbox
-                    .items
-                    .extend(waiting.into_iter().map(|done| OutboxItem::Answer(done, Ok(outcome)))),
+                Some(waiting) => outbox.items.extend(
+                    waiting.into_iter().map(|done| OutboxItem::Completed(done, Ok(outcome))),
+                ),
                 None => outbox.items.push_back(OutboxItem::Event(event)),
             }
         }
     }
 
-    /// Queues `answer` as the result of the request, if the request is still waiting.
-    pub(crate) fn answer(&self, op: SessionRequestId, answer: Result<Outcome>) {
+    /// Queues `result` as the result of the request, if the request is still waiting.
+    pub(crate) fn complete(&self, op: SessionRequestId, result: Result<Outcome>) {
         let waiting = lock(&self.parked).remove(&op).unwrap_or_default();
         let mut outbox = lock(&self.outbox);
         outbox
             .items
-            .extend(waiting.into_iter().map(|done| OutboxItem::Answer(done, answer.clone())));
+            .extend(waiting.into_iter().map(|done| OutboxItem::Completed(done, result.clone())));
     }
 
     /// Appends a result to the outbox. The caller must then call [`OutcomeDelivery::deliver`].
-    pub(crate) fn post_answer(&self, done: Completion, answer: Result<Outcome>) {
-        lock(&self.outbox).items.push_back(OutboxItem::Answer(done, answer));
+    pub(crate) fn post_result(&self, done: Completion, result: Result<Outcome>) {
+        lock(&self.outbox).items.push_back(OutboxItem::Completed(done, result));
     }
 
     pub(crate) fn watches(&self) -> &Arc<KeyWatches> {
@@ -118,59 +118,59 @@ impl OutcomeDelivery {
     }
 
     /// Fails all waits and watches with `error`. Used when the engine stops.
-    pub(crate) fn end(&self, error: &Error) {
-        self.fail(error);
-        self.watches.end(error);
+    pub(crate) fn close(&self, error: &Error) {
+        self.fail_waits(error);
+        self.watches.fail_all(error);
     }
 
     /// Fails all waits with `error`. Watches stay open.
-    pub(crate) fn fail(&self, error: &Error) {
+    pub(crate) fn fail_waits(&self, error: &Error) {
         let waiting: Vec<Completion> =
             lock(&self.parked).drain().flat_map(|(_, waiting)| waiting).collect();
         let mut outbox = lock(&self.outbox);
-        outbox
-            .items
-            .extend(waiting.into_iter().map(|done| OutboxItem::Answer(done, Err(error.clone()))));
+        outbox.items.extend(
+            waiting.into_iter().map(|done| OutboxItem::Completed(done, Err(error.clone()))),
+        );
     }
 
     /// Flushes the outbox. Returns immediately if another thread, or an outer call on this thread,
     /// is already flushing it.
     pub(crate) fn deliver(&self) {
         let mut outbox = lock(&self.outbox);
-        if outbox.busy {
+        if outbox.is_flushing {
             return;
         }
-        outbox.busy = true;
+        outbox.is_flushing = true;
         drop(outbox);
-        let _idle = DeliveryGuard(self);
+        let _guard = DeliveryGuard(self);
         loop {
             let Some(item) = lock(&self.outbox).pop() else { return };
             match item {
                 OutboxItem::Event(Event::Changed(change)) => self.watches.feed(&change),
                 OutboxItem::Event(event) => self.sink.event(event),
-                OutboxItem::Answer(done, answer) => done(answer),
+                OutboxItem::Completed(done, result) => done(result),
             }
         }
     }
 }
 
 impl Outbox {
-    /// Pops the next item, or clears `busy` if the outbox is empty. Doing both under one lock
+    /// Pops the next item, or clears `is_flushing` if the outbox is empty. Doing both under one lock
     /// ensures that no item is added after the last check and left undelivered.
     fn pop(&mut self) -> Option<OutboxItem> {
         let item = self.items.pop_front();
-        self.busy = item.is_some();
+        self.is_flushing = item.is_some();
         item
     }
 }
 
-/// Clears `busy` if a callback panics. Otherwise no later item would be delivered.
+/// Clears `is_flushing` if a callback panics. Otherwise no later item would be delivered.
 struct DeliveryGuard<'a>(&'a OutcomeDelivery);
 
 impl Drop for DeliveryGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            lock(&self.0.outbox).busy = false;
+            lock(&self.0.outbox).is_flushing = false;
         }
     }
 }

@@ -14,10 +14,10 @@ use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::schedules;
 use crate::ledger::{
-    AllStripes, BusiestLocks, ClockRun, Common, FEW_LOCKS, HashedKey, KeyPattern, KeyRange,
-    LedgerCounts, LedgerTime, LockView, NEVER, Op, OpContext, OpTime, Outcome, Params, Query,
-    QueryResult, Request, RequestOrigin, Spec, Stripe, StripeSet, WatchStart, entries, first_locks,
-    join_busiest, page, stripe_of,
+    AllStripes, BusiestLocks, ClockPeriod, CommonState, HashedKey, KeyPattern, KeyRange,
+    LIST_ALL_THRESHOLD, LedgerCounts, LedgerTime, LockView, NEVER, Op, OpContext, OpTime, Outcome,
+    Params, Query, QueryResult, Request, RequestOrigin, Spec, Stripe, StripeSet, WatchStart,
+    first_locks, limit_to_usize, merge_busiest, page, stripe_of,
 };
 
 use super::delivery::OutcomeDelivery;
@@ -31,7 +31,7 @@ const POISONED: u8 = 2;
 
 /// Stripes per processor: enough that two threads rarely contend for a stripe. Compared with 64,
 /// this measured a third faster with two threads and no slower with one.
-const SHARDS_PER_PROCESSOR: usize = 512;
+const STRIPES_PER_PROCESSOR: usize = 512;
 
 /// Aligned to prevent false sharing between stripes.
 #[repr(align(128))]
@@ -42,7 +42,7 @@ struct StripeCell(Mutex<Stripe>);
 /// Expiry uses CLOCK_MONOTONIC, which never runs ahead of CLOCK_BOOTTIME, the clock that lock
 /// holders use.
 pub struct MemoryEngine {
-    common: Common,
+    common: CommonState,
     cells: Box<[StripeCell]>,
     clock: Arc<dyn Clock>,
     origin_ns: u64,
@@ -105,16 +105,17 @@ impl MemoryEngine {
         clock: Arc<dyn Clock>,
         sink: Arc<dyn EventSink>,
     ) -> MemoryEngine {
-        let suitable = || {
+        let default_count = || {
             std::thread::available_parallelism()
                 .map_or(1, usize::from)
-                .saturating_mul(SHARDS_PER_PROCESSOR)
+                .saturating_mul(STRIPES_PER_PROCESSOR)
         };
-        let count =
-            if stripes == 0 { suitable() } else { stripes }.clamp(1, 1 << 16).next_power_of_two();
-        let common = Common::new(params, count, true);
+        let count = if stripes == 0 { default_count() } else { stripes }
+            .clamp(1, 1 << 16)
+            .next_power_of_two();
+        let common = CommonState::new(params, count, true);
         let delivery = OutcomeDelivery::new(sink);
-        delivery.watches().connect(&common.watched);
+        delivery.watches().connect(&common.watch_registry);
         MemoryEngine {
             common,
             cells: (0..count).map(|number| StripeCell(Mutex::new(Stripe::new(number)))).collect(),
@@ -136,12 +137,12 @@ impl MemoryEngine {
     }
 
     #[inline]
-    fn ready(&self) -> Result<()> {
-        if self.state.load(Acquire) == OPEN { Ok(()) } else { Err(self.refusal()) }
+    fn check_open(&self) -> Result<()> {
+        if self.state.load(Acquire) == OPEN { Ok(()) } else { Err(self.stop_error()) }
     }
 
     #[cold]
-    fn refusal(&self) -> Error {
+    fn stop_error(&self) -> Error {
         if self.state.load(Acquire) == POISONED {
             Status::Poisoned.into()
         } else {
@@ -152,66 +153,66 @@ impl MemoryEngine {
     /// Stops the engine. All pending waits and later calls fail with [`Status::Poisoned`].
     pub fn poison(&self) {
         self.state.store(POISONED, Release);
-        self.delivery.end(&Status::Poisoned.into());
+        self.delivery.close(&Status::Poisoned.into());
         self.delivery.deliver();
     }
 
     /// Locks the stripe for a key hash.
     #[inline]
-    fn cell(&self, hash: u64) -> Result<MutexGuard<'_, Stripe>> {
-        self.stripe(&self.cells[stripe_of(hash, self.cells.len())])
+    fn lock_stripe_for(&self, hash: u64) -> Result<MutexGuard<'_, Stripe>> {
+        self.lock_stripe(&self.cells[stripe_of(hash, self.cells.len())])
     }
 
     #[cold]
-    fn refusal_after_panic(&self) -> Error {
+    fn poison_error(&self) -> Error {
         self.poison();
-        self.refusal()
+        self.stop_error()
     }
 
     /// Queues an operation's events while `locks` is still held, to preserve their order, and
     /// delivers them after releasing it.
     #[inline]
     fn finish<G>(&self, cx: OpContext<'_>, locks: G) {
-        if cx.is_quiet() {
+        if cx.has_no_effects() {
             // Skips the drop checks of three empty vectors.
             std::mem::forget(cx);
             return;
         }
-        self.finish_loud(cx, locks);
+        self.finish_with_events(cx, locks);
     }
 
     #[cold]
-    fn finish_loud<G>(&self, cx: OpContext<'_>, locks: G) {
-        let nearer = cx.nearer;
-        if cx.events.is_empty() && !nearer {
+    fn finish_with_events<G>(&self, cx: OpContext<'_>, locks: G) {
+        let has_earlier_deadline = cx.has_earlier_deadline;
+        if cx.events.is_empty() && !has_earlier_deadline {
             return;
         }
         self.delivery.post(cx.events);
         drop(locks);
-        if nearer {
-            self.delivery.sink().nearer_deadline();
+        if has_earlier_deadline {
+            self.delivery.sink().earlier_deadline();
         }
         self.delivery.deliver();
     }
 
     /// Runs `change` with every stripe locked.
-    fn whole<R>(
+    fn with_all_stripes<R>(
         &self,
         change: impl FnOnce(&mut AllStripes<'_, '_, LockedStripes<'_>>) -> R,
     ) -> Result<R> {
-        let unwind = MemoryPanicGuard(self);
+        let panic_guard = MemoryPanicGuard(self);
         let mut all = LockedStripes(Vec::with_capacity(self.cells.len()));
         for cell in &self.cells {
-            all.0.push(cell.0.lock().map_err(|_| self.refusal_after_panic())?);
+            all.0.push(cell.0.lock().map_err(|_| self.poison_error())?);
         }
         // Read the clock after taking the locks, so that no stripe has seen a later time.
-        let mut world = AllStripes {
+        let mut stripes_view = AllStripes {
             stripes: &mut all,
             cx: OpContext::new(&self.common, OpTime::At(self.now()), true),
         };
-        let result = change(&mut world);
-        let cx = world.cx;
-        std::mem::forget(unwind);
+        let result = change(&mut stripes_view);
+        let cx = stripes_view.cx;
+        std::mem::forget(panic_guard);
         self.finish(cx, all);
         Ok(result)
     }
@@ -219,17 +220,17 @@ impl MemoryEngine {
     /// Executes one operation. If it must wait, `park` is called with the stripe still locked, so
     /// the wait cannot complete before it is registered.
     fn run(&self, request: &Request, park: &mut dyn FnMut(SessionRequestId)) -> Result<Outcome> {
-        self.ready()?;
+        self.check_open()?;
         if request.seq == 0 {
             let session = request.session;
             let now = || OpTime::At(self.now());
             let done = match &request.op {
-                Op::Acquire { key, spec, wait_ms, req } => self.one(
+                Op::Acquire { key, spec, wait_ms, req } => self.with_stripe(
                     key.borrowed(),
                     now,
-                    |stripe, cx, probe| {
-                        let asks = RequestOrigin { session, req: *req, flags: 0 };
-                        let outcome = stripe.acquire(cx, probe, asks, spec, *wait_ms);
+                    |stripe, cx, hashed_key| {
+                        let origin = RequestOrigin { session, req: *req, flags: 0 };
+                        let outcome = stripe.acquire(cx, hashed_key, origin, spec, *wait_ms);
                         if let Outcome::Queued { .. } = outcome {
                             park(SessionRequestId { session, req: *req });
                         }
@@ -237,10 +238,10 @@ impl MemoryEngine {
                     },
                     |outcome| outcome,
                 )?,
-                Op::Renew { key, token, ttl_ms } => self.one(
+                Op::Renew { key, token, ttl_ms } => self.with_stripe(
                     key.borrowed(),
                     now,
-                    |stripe, cx, probe| stripe.renew(cx, probe, session, *token, *ttl_ms),
+                    |stripe, cx, hashed_key| stripe.renew(cx, hashed_key, session, *token, *ttl_ms),
                     |outcome| outcome,
                 )?,
                 Op::Release { key, token } => return self.release(session, key, *token),
@@ -251,16 +252,16 @@ impl MemoryEngine {
                 return Ok(outcome);
             }
         }
-        self.whole(|world| self.run_whole(world, request, park))
+        self.with_all_stripes(|stripes_view| self.run_on_all_stripes(stripes_view, request, park))
     }
 
-    fn run_whole(
+    fn run_on_all_stripes(
         &self,
-        world: &mut AllStripes<'_, '_, LockedStripes<'_>>,
+        stripes_view: &mut AllStripes<'_, '_, LockedStripes<'_>>,
         request: &Request,
         park: &mut dyn FnMut(SessionRequestId),
     ) -> Outcome {
-        let outcome = world.execute(request);
+        let outcome = stripes_view.execute(request);
         if let (Outcome::Queued { .. }, Op::Acquire { req, .. } | Op::AcquireAll { req, .. }) =
             (&outcome, &request.op)
         {
@@ -272,31 +273,37 @@ impl MemoryEngine {
     /// Single-key fast path: locks only the key's stripe, and returns `read(outcome)`. Returns
     /// `None` without any effect if the operation needs other stripes too.
     #[inline(always)]
-    fn one<'n, R>(
+    fn with_stripe<'n, R>(
         &self,
         key: KeyRef<'_>,
         now: impl FnOnce() -> OpTime<'n>,
-        act: impl FnOnce(&mut Stripe, &mut OpContext<'_>, &HashedKey<'_>) -> Outcome,
+        apply: impl FnOnce(&mut Stripe, &mut OpContext<'_>, &HashedKey<'_>) -> Outcome,
         read: impl FnOnce(Outcome) -> R,
     ) -> Result<Option<R>> {
-        let probe = self.common.hash_key(key);
-        let cell = &self.cells[stripe_of(probe.hash, self.cells.len())];
+        let hashed_key = self.common.hash_key(key);
+        let cell = &self.cells[stripe_of(hashed_key.hash, self.cells.len())];
         // Overlap the cache miss with the clock read.
         prefetch(cell);
         let mut cx = OpContext::new(&self.common, now(), false);
-        let unwind = MemoryPanicGuard(self);
-        let mut stripe = cell.0.lock().map_err(|_| self.refusal_after_panic())?;
-        let outcome = act(&mut stripe, &mut cx, &probe);
-        std::mem::forget(unwind);
+        let panic_guard = MemoryPanicGuard(self);
+        let mut stripe = cell.0.lock().map_err(|_| self.poison_error())?;
+        let outcome = apply(&mut stripe, &mut cx, &hashed_key);
+        std::mem::forget(panic_guard);
         let result = if cx.escalated { None } else { Some(read(outcome)) };
         self.finish(cx, stripe);
         Ok(result)
     }
 
-    /// Slow path, used when [`MemoryEngine::one`] returns `None`.
+    /// Slow path, used when [`MemoryEngine::with_stripe`] returns `None`.
     #[cold]
-    fn escalated(&self, session: SessionId, op: impl FnOnce() -> Op) -> Result<Outcome> {
-        self.whole(|world| world.execute(&Request { session, seq: 0, op: op() }))
+    fn execute_on_all_stripes(
+        &self,
+        session: SessionId,
+        op: impl FnOnce() -> Op,
+    ) -> Result<Outcome> {
+        self.with_all_stripes(|stripes_view| {
+            stripes_view.execute(&Request { session, seq: 0, op: op() })
+        })
     }
 
     /// Acquires a lock without waiting. `req` is the caller's request ID, as in [`Op::Acquire`].
@@ -327,16 +334,16 @@ impl MemoryEngine {
         req: u64,
         mut read: impl FnMut(Outcome) -> R,
     ) -> Result<R> {
-        self.ready()?;
-        let asks = RequestOrigin { session, req, flags: 0 };
-        let act = |stripe: &mut Stripe, cx: &mut OpContext<'_>, probe: &HashedKey<'_>| {
-            stripe.acquire(cx, probe, asks, spec, None)
+        self.check_open()?;
+        let origin = RequestOrigin { session, req, flags: 0 };
+        let apply = |stripe: &mut Stripe, cx: &mut OpContext<'_>, hashed_key: &HashedKey<'_>| {
+            stripe.acquire(cx, hashed_key, origin, spec, None)
         };
-        if let Some(result) = self.one(key, || OpTime::At(self.now()), act, &mut read)? {
+        if let Some(result) = self.with_stripe(key, || OpTime::At(self.now()), apply, &mut read)? {
             return Ok(result);
         }
         let op = || Op::Acquire { key: key.to_key(), spec: spec.clone(), wait_ms: None, req };
-        self.escalated(session, op).map(read)
+        self.execute_on_all_stripes(session, op).map(read)
     }
 
     /// Releases a lock.
@@ -359,26 +366,28 @@ impl MemoryEngine {
         token: Token,
         mut read: impl FnMut(Outcome) -> R,
     ) -> Result<R> {
-        self.ready()?;
+        self.check_open()?;
         let now = || self.now();
-        let act = |stripe: &mut Stripe, cx: &mut OpContext<'_>, probe: &HashedKey<'_>| {
-            stripe.release(cx, probe, session, token)
+        let apply = |stripe: &mut Stripe, cx: &mut OpContext<'_>, hashed_key: &HashedKey<'_>| {
+            stripe.release(cx, hashed_key, session, token)
         };
-        if let Some(result) = self.one(key, || OpTime::Unread(&now), act, &mut read)? {
+        if let Some(result) = self.with_stripe(key, || OpTime::Lazy(&now), apply, &mut read)? {
             return Ok(result);
         }
-        self.escalated(session, || Op::Release { key: key.to_key(), token }).map(read)
+        self.execute_on_all_stripes(session, || Op::Release { key: key.to_key(), token }).map(read)
     }
 
-    fn stripe<'a>(&'a self, cell: &'a StripeCell) -> Result<MutexGuard<'a, Stripe>> {
-        cell.0.lock().map_err(|_| self.refusal_after_panic())
+    fn lock_stripe<'a>(&'a self, cell: &'a StripeCell) -> Result<MutexGuard<'a, Stripe>> {
+        cell.0.lock().map_err(|_| self.poison_error())
     }
 
     fn lock_view(&self, key: &Key) -> Result<Option<LockView>> {
-        let probe = self.common.hash_key(key.borrowed());
-        let stripe = self.cell(probe.hash)?;
-        Ok(stripe
-            .lock_info(&mut OpContext::new(&self.common, OpTime::At(self.now()), false), &probe))
+        let hashed_key = self.common.hash_key(key.borrowed());
+        let stripe = self.lock_stripe_for(hashed_key.hash)?;
+        Ok(stripe.lock_info(
+            &mut OpContext::new(&self.common, OpTime::At(self.now()), false),
+            &hashed_key,
+        ))
     }
 }
 
@@ -390,21 +399,21 @@ impl Backend for MemoryEngine {
     fn execute(&self, request: &Request) -> Result<Outcome> {
         let mut waiting = None;
         let outcome = self.run(request, &mut |op| {
-            let (tell, told) = mpsc::sync_channel(1);
+            let (sender, receiver) = mpsc::sync_channel(1);
             // A send error means that the caller has stopped waiting for the result.
-            self.delivery.park(op, Box::new(move |answer| drop(tell.send(answer))));
-            waiting = Some(told);
+            self.delivery.park(op, Box::new(move |result| drop(sender.send(result))));
+            waiting = Some(receiver);
         })?;
         match waiting {
             None => Ok(outcome),
-            Some(told) => {
+            Some(receiver) => {
                 if self.state.load(Acquire) != OPEN {
                     // The engine may have stopped between the state check in `run` and `park`, in
                     // which case nothing else would fail this wait.
-                    self.delivery.fail(&self.refusal());
+                    self.delivery.fail_waits(&self.stop_error());
                     self.delivery.deliver();
                 }
-                told.recv().unwrap_or_else(|_| Err(self.refusal()))
+                receiver.recv().unwrap_or_else(|_| Err(self.stop_error()))
             }
         }
     }
@@ -419,7 +428,7 @@ impl Backend for MemoryEngine {
         match done {
             Some(done) => done(result),
             None if self.state.load(Acquire) != OPEN => {
-                self.delivery.fail(&self.refusal());
+                self.delivery.fail_waits(&self.stop_error());
                 self.delivery.deliver();
             }
             None => {}
@@ -427,15 +436,15 @@ impl Backend for MemoryEngine {
     }
 
     fn tick(&self) -> Result<()> {
-        self.ready()?;
-        if self.common.nearest() > self.now() {
+        self.check_open()?;
+        if self.common.next_deadline() > self.now() {
             return Ok(());
         }
-        self.whole(|world| world.expire()).map(drop)
+        self.with_all_stripes(|stripes_view| stripes_view.expire()).map(drop)
     }
 
     fn next_tick(&self) -> Option<Duration> {
-        match self.common.nearest() {
+        match self.common.next_deadline() {
             NEVER => None,
             at => Some(Duration::from_nanos(
                 at.saturating_mul(NS_PER_MS).saturating_sub(self.now_ns()),
@@ -445,7 +454,7 @@ impl Backend for MemoryEngine {
 
     fn close(&self) {
         if self.state.compare_exchange(OPEN, CLOSED, AcqRel, Acquire).is_ok() {
-            self.delivery.end(&Status::Closed.into());
+            self.delivery.close(&Status::Closed.into());
             self.delivery.deliver();
         }
     }
@@ -455,20 +464,20 @@ impl Backend for MemoryEngine {
     }
 
     fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
-        self.ready()?;
+        self.check_open()?;
         self.delivery.watches().open(pattern, |pattern| {
             // Read the revision before the stripes, so that every later change has a higher one.
-            let floor = self.common.watched.revision();
+            let floor = self.common.watch_registry.revision();
             let cx = OpContext::new(&self.common, OpTime::At(self.now()), false);
             let mut changes = Vec::new();
             match pattern {
                 KeyPattern::Key(key) => {
-                    let probe = self.common.hash_key(key.borrowed());
-                    changes.push(self.cell(probe.hash)?.change(&cx, &probe));
+                    let hashed_key = self.common.hash_key(key.borrowed());
+                    changes.push(self.lock_stripe_for(hashed_key.hash)?.change(&cx, &hashed_key));
                 }
                 KeyPattern::Prefix(prefix) => {
                     for cell in &self.cells {
-                        changes.extend(self.stripe(cell)?.changes(&cx, prefix, usize::MAX));
+                        changes.extend(self.lock_stripe(cell)?.changes(&cx, prefix, usize::MAX));
                     }
                 }
             }
@@ -480,12 +489,12 @@ impl Backend for MemoryEngine {
         &self,
         read: &mut dyn FnMut(&schedules::OrchestratorState, LedgerTime),
     ) -> Result<()> {
-        self.ready()?;
-        let unwind = MemoryPanicGuard(self);
-        // An in-memory ledger's clock never pauses, so its `ClockRun` never changes.
-        let clock = LedgerTime { now_ms: self.now(), run: ClockRun::default() };
+        self.check_open()?;
+        let panic_guard = MemoryPanicGuard(self);
+        // An in-memory ledger's clock never pauses, so its `ClockPeriod` never changes.
+        let clock = LedgerTime { now_ms: self.now(), period: ClockPeriod::default() };
         read(&lock(&self.common.components.schedules), clock);
-        std::mem::forget(unwind);
+        std::mem::forget(panic_guard);
         Ok(())
     }
 }
@@ -493,7 +502,7 @@ impl Backend for MemoryEngine {
 /// Stripes are read one at a time, so a multi-key result is not a consistent snapshot.
 impl LedgerReader for MemoryEngine {
     fn query(&self, query: Query) -> Result<QueryResult> {
-        self.ready()?;
+        self.check_open()?;
         Ok(match query {
             Query::Lock(key) => QueryResult::Lock(self.lock_view(&key)?),
             Query::Locks { prefix, after, limit } => {
@@ -501,18 +510,20 @@ impl LedgerReader for MemoryEngine {
                     let range = KeyRange::prefix(&prefix).after(last.or(after.as_ref()));
                     let mut keys = Vec::new();
                     for cell in &self.cells {
-                        keys.extend(self.stripe(cell)?.keys(&range, limit));
+                        keys.extend(self.lock_stripe(cell)?.keys(&range, limit));
                     }
                     Ok(page(keys, limit))
                 };
-                QueryResult::Locks(first_locks(entries(limit), keys, |key| self.lock_view(key))?)
+                QueryResult::Locks(first_locks(limit_to_usize(limit), keys, |key| {
+                    self.lock_view(key)
+                })?)
             }
             Query::Sessions => QueryResult::Sessions(self.common.session_infos(self.now())),
             Query::Counts => {
                 let (sessions, last_token) = self.common.totals();
                 let mut counts = LedgerCounts { sessions, last_token, ..LedgerCounts::default() };
                 for cell in &self.cells {
-                    let stripe = self.stripe(cell)?;
+                    let stripe = self.lock_stripe(cell)?;
                     counts.keys += stripe.key_count();
                     counts.locks += stripe.lock_count();
                 }
@@ -521,41 +532,44 @@ impl LedgerReader for MemoryEngine {
             Query::Held { session, limit } => {
                 let mut held = Vec::new();
                 for cell in &self.cells {
-                    held.extend(self.stripe(cell)?.held_by(session, entries(limit)));
+                    held.extend(self.lock_stripe(cell)?.held_by(session, limit_to_usize(limit)));
                 }
                 held.sort_unstable_by_key(|grant| grant.token);
-                held.truncate(entries(limit));
+                held.truncate(limit_to_usize(limit));
                 QueryResult::Held(held)
             }
             Query::Grants(grants) => {
                 let cx = OpContext::new(&self.common, OpTime::At(self.now()), false);
                 let statuses = grants.iter().map(|grant| {
-                    let probe = self.common.hash_key(grant.key.borrowed());
-                    Ok(self.cell(probe.hash)?.grant_status(&cx, &probe, grant))
+                    let hashed_key = self.common.hash_key(grant.key.borrowed());
+                    Ok(self.lock_stripe_for(hashed_key.hash)?.grant_status(&cx, &hashed_key, grant))
                 });
                 QueryResult::Grants(statuses.collect::<Result<_>>()?)
             }
             Query::Component(query) => {
-                let unwind = MemoryPanicGuard(self);
+                let panic_guard = MemoryPanicGuard(self);
                 let result = self.common.query_component(&query, self.now());
-                std::mem::forget(unwind);
+                std::mem::forget(panic_guard);
                 QueryResult::Component(result)
             }
             Query::Busiest { prefix, limit } => {
-                let (limit, mut keys, mut parts) = (entries(limit), 0, Vec::new());
+                let (limit, mut keys, mut parts) = (limit_to_usize(limit), 0, Vec::new());
                 for cell in &self.cells {
-                    keys += self.stripe(cell)?.key_count();
+                    keys += self.lock_stripe(cell)?.key_count();
                 }
-                let all = keys <= FEW_LOCKS || !prefix.is_empty();
+                let all = keys <= LIST_ALL_THRESHOLD || !prefix.is_empty();
                 for cell in &self.cells {
-                    parts.push(self.stripe(cell)?.busiest(&prefix, limit, all));
+                    parts.push(self.lock_stripe(cell)?.busiest(&prefix, limit, all));
                 }
-                let (waiting, keys) = join_busiest(parts.into_iter(), limit);
+                let (waiting, keys) = merge_busiest(parts.into_iter(), limit);
                 let mut locks = Vec::with_capacity(keys.len());
                 for key in &keys {
                     if let Some(lock) = self.lock_view(key)? {
-                        let probe = self.common.hash_key(key.borrowed());
-                        locks.push((lock, self.cell(probe.hash)?.first_ttl(&probe)));
+                        let hashed_key = self.common.hash_key(key.borrowed());
+                        locks.push((
+                            lock,
+                            self.lock_stripe_for(hashed_key.hash)?.first_ttl(&hashed_key),
+                        ));
                     }
                 }
                 QueryResult::Busiest(BusiestLocks { waiting, locks })

@@ -7,8 +7,8 @@ use crate::base::{
     Clock, Key, Rng, SeededRng, SessionId, Status, SystemClock, Token, VirtualClock,
 };
 use crate::ledger::{
-    Event, LockMode, Op, Outcome, Params, Refusal, RenewalMode, Request, Spec, TerminationReason,
-    WaitEnd,
+    Event, LockMode, Op, Outcome, Params, Rejection, RenewalMode, Request, Spec, TerminationReason,
+    WaitAbortReason,
 };
 
 use super::{Backend, EventSink, LedgerReader, MemoryEngine};
@@ -21,7 +21,7 @@ impl EventSink for EventLog {
     fn event(&self, event: Event) {
         self.0.lock().unwrap().push(event);
     }
-    fn nearer_deadline(&self) {
+    fn earlier_deadline(&self) {
         self.1.fetch_add(1, SeqCst);
     }
 }
@@ -50,13 +50,13 @@ fn key(name: &str) -> Key {
     Key::new(name.as_bytes()).unwrap()
 }
 
-fn ask(session: SessionId, op: Op) -> Request {
+fn request(session: SessionId, op: Op) -> Request {
     Request { session, seq: 0, op }
 }
 
 fn open(engine: &MemoryEngine, nonce: u128, ttl_ms: u32) -> SessionId {
-    let op = Op::OpenSession { nonce, name: format!("s{nonce}"), ttl_ms };
-    match engine.execute(&ask(SessionId(0), op)).unwrap() {
+    let op = Op::OpenSession { secret: nonce, name: format!("s{nonce}"), ttl_ms };
+    match engine.execute(&request(SessionId(0), op)).unwrap() {
         Outcome::Session { id, .. } => id,
         other => panic!("{other:?}"),
     }
@@ -72,7 +72,7 @@ fn token(outcome: Outcome) -> Token {
 const MS: u64 = 1_000_000;
 
 #[test]
-fn a_waiter_blocks_until_the_release() {
+fn waiter_blocks_until_release() {
     let (engine, _, _) = engine(64);
     let (a, b) = (open(&engine, 1, 10_000), open(&engine, 2, 10_000));
     let held = token(engine.try_acquire(a, &key("k"), &Spec::default(), 1).unwrap());
@@ -88,7 +88,7 @@ fn a_waiter_blocks_until_the_release() {
                 wait_ms: Some(u64::MAX),
                 req: 2,
             };
-            token(engine.execute(&ask(b, op)).unwrap())
+            token(engine.execute(&request(b, op)).unwrap())
         })
     };
     wait_until("the queue", || {
@@ -100,24 +100,24 @@ fn a_waiter_blocks_until_the_release() {
 }
 
 #[test]
-fn expiry_grants_the_next_and_says_so_in_order() {
+fn expiry_grants_next_waiter_and_emits_ordered_events() {
     let (engine, clock, log) = engine(8);
     let (a, b) = (open(&engine, 1, 1_000), open(&engine, 2, 60_000));
     let held = token(engine.try_acquire(a, &key("k"), &Spec::default(), 1).unwrap());
-    let (tell, told) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let op = Op::Acquire { key: key("k"), spec: Spec::default(), wait_ms: Some(5_000), req: 7 };
-    engine.submit(&ask(b, op), Box::new(move |answer| tell.send(answer).unwrap()));
+    engine.submit(&request(b, op), Box::new(move |result| sender.send(result).unwrap()));
     assert_eq!(engine.next_tick(), Some(Duration::from_millis(1_001)));
     clock.advance(1_000 * MS);
     engine.tick().unwrap();
-    assert!(told.try_recv().is_err());
+    assert!(receiver.try_recv().is_err());
     clock.advance(MS);
     assert!(
         engine.lock(&key("k")).unwrap().unwrap().holders.is_empty(),
         "an expired lock must not be reported as held"
     );
     engine.tick().unwrap();
-    assert!(token(told.try_recv().unwrap().unwrap()) > held);
+    assert!(token(receiver.try_recv().unwrap().unwrap()) > held);
     assert_eq!(
         log.take(),
         [
@@ -125,19 +125,19 @@ fn expiry_grants_the_next_and_says_so_in_order() {
                 session: a,
                 key: key("k"),
                 token: held,
-                why: TerminationReason::SessionExpired
+                reason: TerminationReason::SessionExpired
             },
-            Event::SessionEnded { session: a, why: TerminationReason::SessionExpired },
+            Event::SessionEnded { session: a, reason: TerminationReason::SessionExpired },
         ]
     );
     assert_eq!(
-        engine.execute(&ask(a, Op::RenewSession)).unwrap(),
-        Outcome::Refused(Refusal::NoSession)
+        engine.execute(&request(a, Op::RenewSession)).unwrap(),
+        Outcome::Rejected(Rejection::NoSession)
     );
 }
 
 #[test]
-fn a_limit_counts_no_lock_that_has_run_out() {
+fn listing_limit_skips_expired_locks() {
     let (engine, clock, _) = engine(4);
     let (short, long) = (open(&engine, 1, 1_000), open(&engine, 2, 60_000));
     let acquire = |session, name: String, req| {
@@ -156,7 +156,7 @@ fn a_limit_counts_no_lock_that_has_run_out() {
 }
 
 #[test]
-fn a_nearer_deadline_is_announced_and_a_farther_one_is_not() {
+fn only_an_earlier_deadline_is_notified() {
     let (engine, _, log) = engine(8);
     let a = open(&engine, 1, 10_000);
     let announced = log.1.load(SeqCst);
@@ -170,15 +170,15 @@ fn a_nearer_deadline_is_announced_and_a_farther_one_is_not() {
 }
 
 #[test]
-fn close_ends_every_wait() {
+fn close_fails_pending_waits() {
     let (engine, _, _) = engine(8);
     let (a, b) = (open(&engine, 1, 10_000), open(&engine, 2, 10_000));
     token(engine.try_acquire(a, &key("k"), &Spec::default(), 1).unwrap());
-    let (tell, told) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let op = Op::Acquire { key: key("k"), spec: Spec::default(), wait_ms: Some(u64::MAX), req: 7 };
-    engine.submit(&ask(b, op), Box::new(move |answer| tell.send(answer).unwrap()));
+    engine.submit(&request(b, op), Box::new(move |result| sender.send(result).unwrap()));
     engine.close();
-    assert_eq!(told.try_recv().unwrap().unwrap_err().status(), Status::Closed);
+    assert_eq!(receiver.try_recv().unwrap().unwrap_err().status(), Status::Closed);
     assert_eq!(
         engine.try_acquire(a, &key("j"), &Spec::default(), 1).unwrap_err().status(),
         Status::Closed
@@ -206,12 +206,12 @@ impl Clock for PanickingClock {
 }
 
 #[test]
-fn a_panic_inside_poisons_everything() {
-    let trap = Arc::new(PanickingClock::default());
+fn internal_panic_poisons_the_engine() {
+    let clock = Arc::new(PanickingClock::default());
     let engine = Arc::new(MemoryEngine::new(
         Params::default(),
         4,
-        trap.clone(),
+        clock.clone(),
         Arc::new(EventLog::default()),
     ));
     let (a, b) = (open(&engine, 1, 10_000), open(&engine, 2, 10_000));
@@ -220,12 +220,12 @@ fn a_panic_inside_poisons_everything() {
         let engine = engine.clone();
         let op =
             Op::Acquire { key: key("k"), spec: Spec::default(), wait_ms: Some(u64::MAX), req: 2 };
-        thread::spawn(move || engine.execute(&ask(b, op)))
+        thread::spawn(move || engine.execute(&request(b, op)))
     };
     wait_until("the queue", || {
         engine.lock(&key("k")).unwrap().is_some_and(|l| l.waiters.len() == 1)
     });
-    trap.0.store(true, SeqCst);
+    clock.0.store(true, SeqCst);
     let releaser = engine.clone();
     assert!(
         thread::spawn(move || releaser.release(a, &key("k"), held)).join().is_err(),
@@ -240,17 +240,17 @@ fn a_panic_inside_poisons_everything() {
 }
 
 #[test]
-fn a_callback_may_use_the_engine() {
+fn callback_can_reenter_the_engine() {
     let (engine, _, _) = engine(8);
     let (a, b) = (open(&engine, 1, 10_000), open(&engine, 2, 10_000));
     let held = token(engine.try_acquire(a, &key("k"), &Spec::default(), 1).unwrap());
     let inner = engine.clone();
     let op = Op::Acquire { key: key("k"), spec: Spec::default(), wait_ms: Some(u64::MAX), req: 7 };
-    let done = Box::new(move |answer: crate::base::Result<Outcome>| {
-        let got = token(answer.unwrap());
-        assert_eq!(inner.release(b, &key("k"), got).unwrap(), Outcome::Released);
+    let done = Box::new(move |result: crate::base::Result<Outcome>| {
+        let granted = token(result.unwrap());
+        assert_eq!(inner.release(b, &key("k"), granted).unwrap(), Outcome::Released);
     });
-    engine.submit(&ask(b, op), done);
+    engine.submit(&request(b, op), done);
     engine.release(a, &key("k"), held).unwrap();
     assert_eq!(engine.lock(&key("k")).unwrap(), None);
 }
@@ -258,18 +258,18 @@ fn a_callback_may_use_the_engine() {
 /// Checks mutual exclusion, token order and the absence of lost wakeups on real threads. Sessions
 /// wait, try-acquire, release, cancel and acquire multiple keys.
 #[test]
-fn threads_exclude_each_other_and_all_get_served() {
+fn concurrent_sessions_are_mutually_exclusive_and_make_progress() {
     const THREADS: u64 = 6;
     const ROUNDS: u64 = 400;
     const HOUR_MS: u32 = 3_600_000;
     let log = Arc::new(EventLog::default());
     let engine = Arc::new(MemoryEngine::new(Params::default(), 16, Arc::new(SystemClock), log));
     let names = ["a", "b", "c"];
-    let inside: Arc<Vec<AtomicU64>> = Arc::new(names.iter().map(|_| AtomicU64::new(0)).collect());
+    let holders: Arc<Vec<AtomicU64>> = Arc::new(names.iter().map(|_| AtomicU64::new(0)).collect());
     let last: Arc<Vec<AtomicU64>> = Arc::new(names.iter().map(|_| AtomicU64::new(0)).collect());
     let served = Arc::new(AtomicU64::new(0));
     let stop = Arc::new(AtomicBool::new(false));
-    let keeper = {
+    let ticker = {
         let (engine, stop) = (engine.clone(), stop.clone());
         thread::spawn(move || {
             while !stop.load(SeqCst) {
@@ -279,50 +279,50 @@ fn threads_exclude_each_other_and_all_get_served() {
         })
     };
     let work = |number: u64| {
-        let (engine, inside, last, served) =
-            (engine.clone(), inside.clone(), last.clone(), served.clone());
+        let (engine, holders, last, served) =
+            (engine.clone(), holders.clone(), last.clone(), served.clone());
         thread::spawn(move || {
             let mut rng = SeededRng::new(number);
             // This test uses the real clock, so the TTL must be long enough that nothing expires.
             let session = open(&engine, u128::from(number) + 1, HOUR_MS);
             let spec = Spec { ttl_ms: HOUR_MS, ..Spec::default() };
             let enter = |at: usize, token: u64| {
-                assert_eq!(inside[at].fetch_add(1, SeqCst), 0, "two holders of {}", names[at]);
+                assert_eq!(holders[at].fetch_add(1, SeqCst), 0, "two holders of {}", names[at]);
                 assert!(last[at].swap(token, SeqCst) < token, "token of {} decreased", names[at]);
             };
             for round in 0..ROUNDS {
                 let at = rng.below(3) as usize;
-                let several = rng.below(4) == 0;
-                let keys: Vec<Key> = if several {
+                let is_multi_key = rng.below(4) == 0;
+                let keys: Vec<Key> = if is_multi_key {
                     names.iter().map(|n| key(n)).collect()
                 } else {
                     vec![key(names[at])]
                 };
                 let wait_ms =
                     [None, Some(0), Some(1), Some(u64::MAX), Some(u64::MAX)][rng.below(5) as usize];
-                let op = if several {
+                let op = if is_multi_key {
                     Op::AcquireAll { keys: keys.clone(), spec: spec.clone(), wait_ms, req: round }
                 } else {
                     Op::Acquire { key: keys[0].clone(), spec: spec.clone(), wait_ms, req: round }
                 };
-                let token = match engine.execute(&ask(session, op)).unwrap() {
+                let token = match engine.execute(&request(session, op)).unwrap() {
                     Outcome::Granted { token, .. } => token,
-                    Outcome::Held(_) | Outcome::WaitEnded(WaitEnd::Timeout) => continue,
+                    Outcome::Held(_) | Outcome::WaitEnded(WaitAbortReason::Timeout) => continue,
                     other => panic!("{other:?}"),
                 };
                 served.fetch_add(1, SeqCst);
-                let held: Vec<usize> = if several { vec![0, 1, 2] } else { vec![at] };
+                let held: Vec<usize> = if is_multi_key { vec![0, 1, 2] } else { vec![at] };
                 held.iter().enumerate().for_each(|(i, &at)| enter(at, token.0 + i as u64));
                 if rng.below(2) == 0 {
                     thread::yield_now();
                 }
                 for &at in &held {
-                    inside[at].fetch_sub(1, SeqCst);
+                    holders[at].fetch_sub(1, SeqCst);
                 }
                 if rng.below(8) == 0 {
                     let op = Op::Cancel { keys, req: round };
                     assert_eq!(
-                        engine.execute(&ask(session, op)).unwrap(),
+                        engine.execute(&request(session, op)).unwrap(),
                         Outcome::Cancelled { was_granted: true }
                     );
                 } else {
@@ -333,17 +333,20 @@ fn threads_exclude_each_other_and_all_get_served() {
                     }
                 }
                 assert!(matches!(
-                    engine.execute(&ask(session, Op::RenewSession)).unwrap(),
+                    engine.execute(&request(session, Op::RenewSession)).unwrap(),
                     Outcome::Renewed { remaining_ms: 3_600_000, .. }
                 ));
             }
-            assert_eq!(engine.execute(&ask(session, Op::CloseSession)).unwrap(), Outcome::Closed);
+            assert_eq!(
+                engine.execute(&request(session, Op::CloseSession)).unwrap(),
+                Outcome::Closed
+            );
         })
     };
     let workers: Vec<_> = (0..THREADS).map(work).collect();
     workers.into_iter().for_each(|w| w.join().unwrap());
     stop.store(true, SeqCst);
-    keeper.join().unwrap();
+    ticker.join().unwrap();
     assert!(served.load(SeqCst) > THREADS * ROUNDS / 4);
     assert_eq!((engine.counts().unwrap().locks, engine.counts().unwrap().sessions), (0, 0));
 }
@@ -352,16 +355,16 @@ fn threads_exclude_each_other_and_all_get_served() {
 /// releases and session closes. Every request must complete exactly once, every key must have at
 /// most one exclusive holder, and the ledger must be empty at the end.
 #[test]
-fn threads_and_time_leave_nothing_behind() {
+fn concurrent_expiry_leaves_the_ledger_empty() {
     const THREADS: u64 = 5;
     const ROUNDS: u64 = 6_000;
     let (engine, clock, log) = engine(8);
-    let (asked, answered, stop) = (
+    let (submitted, completed, stop) = (
         Arc::new(AtomicU64::new(0)),
         Arc::new(AtomicU64::new(0)),
         Arc::new(AtomicBool::new(false)),
     );
-    let keeper = {
+    let ticker = {
         let (engine, stop) = (engine.clone(), stop.clone());
         thread::spawn(move || {
             while !stop.load(SeqCst) {
@@ -376,7 +379,7 @@ fn threads_and_time_leave_nothing_behind() {
     };
     let work = |number: u64| {
         let (engine, clock) = (engine.clone(), clock.clone());
-        let (asked, answered) = (asked.clone(), answered.clone());
+        let (submitted, completed) = (submitted.clone(), completed.clone());
         thread::spawn(move || {
             let mut rng = SeededRng::new(0x5eed + number);
             let mut nonce = u128::from(number) << 64;
@@ -393,7 +396,7 @@ fn threads_and_time_leave_nothing_behind() {
                     mode: [
                         LockMode::Exclusive,
                         LockMode::Shared,
-                        LockMode::Permits { count: 1, limit: 2 },
+                        LockMode::Semaphore { units: 1, limit: 2 },
                     ][rng.below(3) as usize],
                     ttl_ms: [20, 150, 400][rng.below(3) as usize],
                     renew: [RenewalMode::Session, RenewalMode::Manual][rng.below(2) as usize],
@@ -422,19 +425,19 @@ fn threads_and_time_leave_nothing_behind() {
                         None => Op::RenewSession,
                     },
                 };
-                let (tell, told) = std::sync::mpsc::channel();
-                let count = answered.clone();
-                asked.fetch_add(1, SeqCst);
-                let done = Box::new(move |answer: crate::base::Result<Outcome>| {
+                let (sender, receiver) = std::sync::mpsc::channel();
+                let count = completed.clone();
+                submitted.fetch_add(1, SeqCst);
+                let done = Box::new(move |result: crate::base::Result<Outcome>| {
                     count.fetch_add(1, SeqCst);
-                    let _ = tell.send(answer.unwrap());
+                    let _ = sender.send(result.unwrap());
                 });
-                engine.submit(&ask(session, op.clone()), done);
-                match (told.try_recv(), op) {
+                engine.submit(&request(session, op.clone()), done);
+                match (receiver.try_recv(), op) {
                     (Ok(Outcome::Granted { token, .. }), Op::Acquire { key, .. }) => {
                         held.push((key, token))
                     }
-                    (Ok(Outcome::Closed | Outcome::Refused(Refusal::NoSession)), _) => {
+                    (Ok(Outcome::Closed | Outcome::Rejected(Rejection::NoSession)), _) => {
                         nonce += 1;
                         session = open(&engine, nonce, 200);
                         held.clear();
@@ -451,11 +454,11 @@ fn threads_and_time_leave_nothing_behind() {
         engine.counts().unwrap().sessions == 0
     });
     stop.store(true, SeqCst);
-    keeper.join().unwrap();
+    ticker.join().unwrap();
     let counts = engine.counts().unwrap();
     assert_eq!((counts.locks, counts.sessions), (0, 0));
-    assert_eq!(answered.load(SeqCst), asked.load(SeqCst), "every request completes once");
-    let expired = |e: &&Event| matches!(e, Event::Lost { why: TerminationReason::Expired, .. });
+    assert_eq!(completed.load(SeqCst), submitted.load(SeqCst), "every request completes once");
+    let expired = |e: &&Event| matches!(e, Event::Lost { reason: TerminationReason::Expired, .. });
     assert_ne!(log.take().iter().filter(expired).count(), 0, "no lease expired");
     // A lock-delay may still be running.
     clock.advance(1_000 * MS);

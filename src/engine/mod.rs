@@ -7,14 +7,14 @@ mod calls;
 #[cfg(feature = "cluster")]
 mod client_access;
 #[cfg(feature = "cluster")]
+mod client_scheduler;
+#[cfg(feature = "cluster")]
 mod client_service;
 #[cfg(feature = "cluster")]
 mod client_sessions;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod client_test;
-#[cfg(feature = "cluster")]
-mod client_turns;
 #[cfg(feature = "cluster")]
 mod client_watches;
 #[cfg(feature = "cluster")]
@@ -24,11 +24,11 @@ pub(crate) mod conversation;
 mod delivery;
 #[cfg(not(feature = "cluster"))]
 mod epochs_only;
+mod lock_service;
 mod memory;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod memory_test;
-mod plugged;
 #[cfg(feature = "cluster")]
 mod raft;
 #[cfg(test)]
@@ -54,8 +54,8 @@ pub use calls::CallOrigin;
 pub use cluster::ClusterEngine;
 #[cfg(not(feature = "cluster"))]
 pub use epochs_only::EpochsOnlyEngine;
+pub use lock_service::{LockServiceEngine, LockServiceEngineOptions};
 pub use memory::MemoryEngine;
-pub use plugged::{PluggedEngine, PluggedOptions};
 #[cfg(feature = "cluster")]
 pub use raft::{MemberOptions, RaftEngine, RaftOptions};
 pub use reader::LedgerReader;
@@ -87,15 +87,15 @@ pub trait EventSink: Send + Sync {
 
     /// Called when a new deadline is earlier than all existing ones. A thread sleeping until the
     /// next clock tick must call [`Backend::next_tick`] again.
-    fn nearer_deadline(&self);
+    fn earlier_deadline(&self);
 
     /// Called when the lock service acknowledges a grant's renewal. The grant is valid for `ttl_ms`
-    /// from `sent`, the time the renewal was sent.
+    /// from `sent_at`, the time the renewal was sent.
     ///
-    /// Only engines for which [`Engine::counts_each_grant`] is true call this. The calls may arrive
+    /// Only engines for which [`Engine::has_per_grant_deadlines`] is true call this. The calls may arrive
     /// in any order and are not serialized with event delivery.
-    fn renewed(&self, session: SessionId, token: Token, ttl_ms: u32, sent: Moment) {
-        let _ = (session, token, ttl_ms, sent);
+    fn renewed(&self, session: SessionId, token: Token, ttl_ms: u32, sent_at: Moment) {
+        let _ = (session, token, ttl_ms, sent_at);
     }
 
     /// Called after this member installs a snapshot, which skips the events that it covers.
@@ -130,7 +130,7 @@ pub trait EventSink: Send + Sync {
 
     /// Called once if the engine stops for a reason other than [`Backend::close`]: a storage
     /// failure, or rejection by the cluster. All waits have already failed at that point.
-    fn ended(&self, cause: &Error) {
+    fn stopped(&self, cause: &Error) {
         let _ = cause;
     }
 }

@@ -21,8 +21,8 @@ use crate::consensus::{
     QueueBounds, Unconnected,
 };
 use crate::ledger::{
-    Event, KeyPattern, Ledger, LedgerTime, LockView, Op, Outcome, Params, Query, QueryResult,
-    Request, RightsTable, WatchStart, schedules,
+    AclTable, Event, KeyPattern, Ledger, LedgerTime, LockView, Op, Outcome, Params, Query,
+    QueryResult, Request, WatchStart, schedules,
 };
 use crate::net::{self, NetStatus, TransportSecurity};
 use crate::store::disk::Disk;
@@ -38,10 +38,10 @@ use super::{
 };
 
 /// Number of log entries retained after a snapshot, for followers that lag slightly.
-const KEEP: u64 = 512;
+const RETAINED_ENTRIES: u64 = 512;
 
 /// Metadata key for the cluster incarnation.
-pub(super) const LINEAGE: &str = "cluster.incarnation";
+pub(super) const INCARNATION: &str = "cluster.incarnation";
 /// Metadata key for the cluster's message about this member's removal. The value is empty or absent
 /// while the node is a member.
 pub(super) const REMOVED: &str = "cluster.removed";
@@ -81,7 +81,7 @@ pub struct MemberOptions {
     pub advertise: String,
     /// Names and addresses of the initial members, including this one. Empty if the node joins an
     /// existing cluster.
-    pub founders: Vec<(String, String)>,
+    pub initial_members: Vec<(String, String)>,
     /// Addresses of the members that a joining node contacts.
     pub seeds: Vec<String>,
     /// Token that a joining node presents.
@@ -93,7 +93,7 @@ pub struct MemberOptions {
     /// Network limits.
     pub net: net::NetSettings,
     /// Client permissions that apply until the cluster has its own.
-    pub rights: Arc<RightsTable>,
+    pub acl: Arc<AclTable>,
 }
 
 /// A member's storage, on a real disk or in memory.
@@ -102,7 +102,7 @@ struct MemberDisk {
     /// Random ID of the data directory.
     id: u128,
     /// Number of times the directory has been opened, including this time.
-    opens: u64,
+    open_count: u64,
 }
 
 /// State shared with the consensus thread.
@@ -134,8 +134,8 @@ impl RaftEngineCore {
 
     /// Connects the watches and the client service to the running member.
     fn bind(&self, consensus: &Consensus) {
-        consensus.read_local(|ledger| self.delivery.watches().connect(ledger.watched()));
-        self.clients.bind(consensus.access(), self.delivery.watches().clone());
+        consensus.read_local(|ledger| self.delivery.watches().connect(ledger.watch_registry()));
+        self.clients.bind(consensus.handle(), self.delivery.watches().clone());
     }
 
     /// Writes a metadata value in the background. Failures are only logged.
@@ -161,36 +161,36 @@ impl RaftEngineCore {
         lock(&self.stop_error).clone()
     }
 
-    fn answer(&self, op: SessionRequestId, answer: Result<Outcome>) {
-        self.delivery.answer(op, answer);
+    fn complete(&self, op: SessionRequestId, result: Result<Outcome>) {
+        self.delivery.complete(op, result);
         self.delivery.deliver();
     }
 }
 
 impl ConsensusObserver for RaftEngineCore {
     fn events(&self, events: &mut Vec<Event>) {
-        self.clients.tell(events);
+        self.clients.send_events(events);
         self.delivery.post(std::mem::take(events));
         self.delivery.deliver();
     }
 
-    fn founded(&self, lineage: u128) {
+    fn bootstrapped(&self, incarnation: u128) {
         // Also stored outside the log. Recovering the incarnation from the log needs a quorum, but
         // the member needs it before then to reject another cluster with the same name.
-        self.store(LINEAGE, lineage.to_le_bytes().to_vec());
+        self.store(INCARNATION, incarnation.to_le_bytes().to_vec());
     }
 
-    fn removed(&self, why: &Error) {
-        self.store(REMOVED, why.message().as_bytes().to_vec());
+    fn removed(&self, reason: &Error) {
+        self.store(REMOVED, reason.message().as_bytes().to_vec());
     }
 
     fn skipped(&self, start: &dyn Fn(&KeyPattern) -> WatchStart) {
         self.clients.close_listeners("this member fell behind and may have missed events");
         self.delivery.watches().restart(start);
         self.delivery.sink().missed_events();
-        let why = "outcome unknown: this member fell behind and may have missed the result of \
+        let reason = "outcome unknown: this member fell behind and may have missed the result of \
              the wait";
-        self.delivery.fail(&Error::new(Status::Unavailable, why));
+        self.delivery.fail_waits(&Error::new(Status::Unavailable, reason));
         self.delivery.deliver();
     }
 
@@ -199,7 +199,7 @@ impl ConsensusObserver for RaftEngineCore {
     }
 
     fn needs_commits(&self) -> bool {
-        self.delivery.is_awaited()
+        self.delivery.has_waiters()
             || self.clients.has_sessions()
             || self.delivery.sink().needs_events()
     }
@@ -208,13 +208,13 @@ impl ConsensusObserver for RaftEngineCore {
         self.delivery.sink().handle_call(&super::CallOrigin::Member, payload)
     }
 
-    fn ended(&self, why: &Error) {
-        lock(&self.stop_error).get_or_insert_with(|| why.clone());
-        self.delivery.end(why);
+    fn stopped(&self, reason: &Error) {
+        lock(&self.stop_error).get_or_insert_with(|| reason.clone());
+        self.delivery.close(reason);
         self.delivery.deliver();
-        if why.status() != Status::Closed {
+        if reason.status() != Status::Closed {
             self.clients.close_listeners("this member has left the cluster");
-            self.delivery.sink().ended(why);
+            self.delivery.sink().stopped(reason);
         }
     }
 }
@@ -223,12 +223,12 @@ impl ConsensusObserver for RaftEngineCore {
 /// completion and event callbacks.
 pub struct RaftEngine {
     consensus: Arc<Consensus>,
-    front: Arc<RaftEngineCore>,
+    core: Arc<RaftEngineCore>,
     kind: EngineKind,
     timeout: Duration,
     sync_times: Arc<SyncTimes>,
     cluster: String,
-    links: Arc<OnceLock<Arc<PeerNetwork>>>,
+    peer_network: Arc<OnceLock<Arc<PeerNetwork>>>,
     /// Keeps the directory locked until the engine is closed. `None` in a simulation.
     dir: Mutex<Option<DataDir>>,
 }
@@ -240,12 +240,12 @@ impl std::fmt::Debug for RaftEngine {
 }
 
 /// Returns the error for a wait whose result did not arrive in time.
-pub(super) fn late_end() -> Error {
-    let why = "outcome unknown: the cluster did not report the result of the wait in time";
-    Error::new(Status::Unavailable, why)
+pub(super) fn wait_result_timeout() -> Error {
+    let reason = "outcome unknown: the cluster did not report the result of the wait in time";
+    Error::new(Status::Unavailable, reason)
 }
 
-pub(super) fn waits(request: &Request) -> Option<(SessionRequestId, u64)> {
+pub(super) fn wait_params(request: &Request) -> Option<(SessionRequestId, u64)> {
     match &request.op {
         Op::Acquire { wait_ms: Some(wait), req, .. }
         | Op::AcquireAll { wait_ms: Some(wait), req, .. } => {
@@ -272,7 +272,7 @@ impl LedgerReader for RaftEngine {
 impl RaftEngine {
     /// Returns whether this member needs to be notified of commits immediately.
     pub(super) fn needs_commits(&self) -> bool {
-        ConsensusObserver::needs_commits(&*self.front)
+        ConsensusObserver::needs_commits(&*self.core)
     }
 }
 
@@ -290,8 +290,11 @@ impl RaftEngine {
         sink: Arc<dyn EventSink>,
     ) -> Result<RaftEngine> {
         let identity = dir.identity();
-        let files =
-            MemberDisk { disk: dir.disk().clone(), id: identity.disk_id, opens: identity.opens };
+        let files = MemberDisk {
+            disk: dir.disk().clone(),
+            id: identity.disk_id,
+            open_count: identity.open_count,
+        };
         RaftEngine::open_on(files, Some(dir), options, clock, sink)
     }
 
@@ -313,7 +316,7 @@ impl RaftEngine {
             tracing::info!(node = %options.node, "the log was not closed cleanly; its last write may be lost");
         }
         let state = Arc::new(RedbState::open(files.disk.as_ref(), files.id, !recovery.clean)?);
-        let room = if dir.is_some() {
+        let disk_space = if dir.is_some() {
             DiskSpace::new(files.disk.clone(), options.segment_bytes)
         } else {
             DiskSpace::default()
@@ -323,7 +326,7 @@ impl RaftEngine {
         let (kind, access) = match &options.member {
             Some(member) => (
                 EngineKind::Member,
-                ClientAccess::new(member.rights.clone(), member.net.max_connections),
+                ClientAccess::new(member.acl.clone(), member.net.max_connections),
             ),
             None => (EngineKind::Standalone, ClientAccess::new(Arc::default(), 0)),
         };
@@ -333,9 +336,9 @@ impl RaftEngine {
             return Err(Error::new(Status::DataForeign, message));
         }
         let writer = Some(WorkerPool::new("tenure-persist", 1));
-        let front = RaftEngineCore::new(sink, &state, access, writer);
-        let served: Arc<dyn net::ConnectionHandler> = Arc::new(front.clients.clone());
-        let lineage = match state.get_meta(LINEAGE)?.map(<[u8; 16]>::try_from) {
+        let core = RaftEngineCore::new(sink, &state, access, writer);
+        let handler: Arc<dyn net::ConnectionHandler> = Arc::new(core.clients.clone());
+        let incarnation = match state.get_meta(INCARNATION)?.map(<[u8; 16]>::try_from) {
             None => 0,
             Some(Ok(bytes)) => u128::from_le_bytes(bytes),
             Some(Err(_)) => {
@@ -346,19 +349,19 @@ impl RaftEngine {
                 ));
             }
         };
-        let (cluster, links) =
+        let (cluster, network_cell) =
             (options.cluster.clone(), Arc::new(OnceLock::<Arc<PeerNetwork>>::new()));
-        let opened = links.clone();
-        let (boot, timeout, observer) = (rng.next_u128() | 1, options.timeout, front.clone());
+        let opened = network_cell.clone();
+        let (instance_id, timeout, observer) = (rng.next_u128() | 1, options.timeout, core.clone());
         let consensus = Consensus::open(kind == EngineKind::Member, move || async move {
             let (name, server) = (options.node.as_str().to_owned(), PeerServer::default());
             let mut raft = ConsensusOptions {
-                founders: vec![(name.clone(), String::new())],
+                initial_members: vec![(name.clone(), String::new())],
                 name,
                 address: String::new(),
-                disk: files.id,
-                opens: files.opens,
-                boot: boot as u64,
+                disk_id: files.id,
+                open_count: files.open_count,
+                instance_id: instance_id as u64,
                 seeds: Vec::new(),
                 join_token: None,
                 tokens_required: false,
@@ -367,45 +370,62 @@ impl RaftEngine {
                 timing: options.timing,
                 timeout,
                 bounds: QueueBounds::default(),
-                snapshot_after: options.snapshot_bytes,
-                keep: KEEP,
+                snapshot_threshold_bytes: options.snapshot_bytes,
+                retained_entries: RETAINED_ENTRIES,
                 inline: false,
             };
             let mut transport: Arc<dyn PeerTransport> = Arc::new(Unconnected);
             if let Some(member) = options.member {
-                let who = LocalIdentity {
+                let identity = LocalIdentity {
                     cluster: options.cluster,
                     name: options.node,
-                    disk: files.id,
-                    boot,
-                    lineage,
+                    disk_id: files.id,
+                    instance_id,
+                    incarnation,
                 };
                 let network = PeerNetwork::open(
-                    who,
+                    identity,
                     &member.addresses,
                     Arc::new(net::Tcp(net::TcpOptions::default())),
                     (member.security, member.net),
                     Box::new(SystemRng::new()?),
                     server.clone(),
-                    served,
+                    handler,
                 );
                 let (network, bound) = network.await?;
                 transport = opened.get_or_init(|| Arc::new(network)).clone();
                 raft.address = if member.advertise.is_empty() { bound } else { member.advertise };
-                (raft.founders, raft.seeds) = (member.founders, member.seeds);
+                (raft.initial_members, raft.seeds) = (member.initial_members, member.seeds);
                 raft.join_token = member.join_token.as_deref().map(consensus::token_digest);
                 raft.tokens_required = member.tokens_required;
             }
             let log = Box::new(log);
             Ok((
                 raft,
-                ConsensusParts { log, state, clock, marks, room, transport, observer, server },
+                ConsensusParts {
+                    log,
+                    state,
+                    clock,
+                    clock_marks: marks,
+                    disk_space,
+                    transport,
+                    observer,
+                    server,
+                },
             ))
         })?;
-        front.bind(&consensus);
+        core.bind(&consensus);
         let (consensus, dir) = (Arc::new(consensus), dir.into());
-        let engine =
-            RaftEngine { consensus, front, kind, timeout, sync_times, cluster, links, dir };
+        let engine = RaftEngine {
+            consensus,
+            core,
+            kind,
+            timeout,
+            sync_times,
+            cluster,
+            peer_network: network_cell,
+            dir,
+        };
         if kind == EngineKind::Standalone {
             engine.wait_until_elected(&path).inspect_err(|_| engine.close())?;
         }
@@ -428,7 +448,7 @@ impl RaftEngine {
                 return Err(Error::new(Status::DataForeign, text));
             }
             self.tick()?;
-            if status.leads && status.applied_end == status.log_end {
+            if status.is_leader && status.applied_end == status.log_end {
                 return Ok(());
             }
             if started.elapsed() > STARTUP_TIMEOUT {
@@ -439,19 +459,19 @@ impl RaftEngine {
         }
     }
 
-    /// Opens a member on an in-memory disk. Creates the files if `opens` is 1.
+    /// Opens a member on an in-memory disk. Creates the files if `open_count` is 1.
     #[cfg(any(test, tenure_fuzz))]
     pub(crate) fn open_in_memory(
-        (disk, opens): (&crate::store::crash_disk::CrashDisk, u64),
+        (disk, open_count): (&crate::store::crash_disk::CrashDisk, u64),
         options: RaftOptions,
         sink: Arc<dyn EventSink>,
     ) -> Result<RaftEngine> {
         let (id, shared): (u128, Arc<dyn Disk>) = (1, Arc::new(disk.clone()));
-        if opens == 1 {
+        if open_count == 1 {
             crate::store::create_files(&shared, id, options.segment_bytes)?;
         }
         RaftEngine::open_on(
-            MemberDisk { disk: shared, id, opens },
+            MemberDisk { disk: shared, id, open_count },
             None,
             options,
             Arc::new(crate::base::SystemClock),
@@ -461,7 +481,7 @@ impl RaftEngine {
 
     /// Opens a member in the runtime of a simulation, with the simulation's disk and network.
     #[cfg(test)]
-    pub(crate) async fn open_here(
+    pub(crate) async fn open_simulated(
         options: ConsensusOptions,
         (log, state, marks): (Wal, RedbState, Option<ClockMarkFile>),
         clock: Arc<dyn Clock>,
@@ -471,28 +491,28 @@ impl RaftEngine {
     ) -> Result<RaftEngine> {
         let (state, sync_times) = (Arc::new(state), log.sync_times().clone());
         let access = ClientAccess::new(Arc::default(), usize::MAX);
-        let front = RaftEngineCore::new(sink, &state, access, None);
-        let (timeout, observer) = (options.timeout, front.clone());
+        let core = RaftEngineCore::new(sink, &state, access, None);
+        let (timeout, observer) = (options.timeout, core.clone());
         let parts = ConsensusParts {
             log: Box::new(log),
             state,
             clock,
-            marks,
-            room: DiskSpace::default(),
+            clock_marks: marks,
+            disk_space: DiskSpace::default(),
             transport,
             observer,
             server,
         };
-        let consensus = Consensus::open_here(options, parts).await?;
-        front.bind(&consensus);
+        let consensus = Consensus::open_inline(options, parts).await?;
+        core.bind(&consensus);
         Ok(RaftEngine {
             consensus: Arc::new(consensus),
-            front,
+            core,
             kind: EngineKind::Member,
             timeout,
             sync_times,
             cluster: "sim".to_owned(),
-            links: Arc::default(),
+            peer_network: Arc::default(),
             dir: Mutex::default(),
         })
     }
@@ -513,18 +533,18 @@ impl RaftEngine {
     }
 
     /// Returns the effective ACL for this member's clients.
-    pub fn client_rights(&self) -> Arc<RightsTable> {
-        self.consensus.read_local(|ledger| self.front.clients.rights(ledger))
+    pub fn client_acl(&self) -> Arc<AclTable> {
+        self.consensus.read_local(|ledger| self.core.clients.effective_acl(ledger))
     }
 
     /// Returns the member's network status, or `None` for a standalone node or in a simulation.
     pub fn net(&self) -> Option<NetStatus> {
-        self.links.get().map(|links| links.status())
+        self.peer_network.get().map(|peer_network| peer_network.status())
     }
 
     /// Returns the unreachable members, each with its error.
     pub fn failures(&self) -> Vec<(String, Error)> {
-        self.links.get().map(|links| links.failures()).unwrap_or_default()
+        self.peer_network.get().map(|peer_network| peer_network.failures()).unwrap_or_default()
     }
 
     /// Returns the member's role, term and progress.
@@ -539,7 +559,7 @@ impl Backend for RaftEngine {
     }
 
     fn submit(&self, request: &Request, done: Completion) {
-        let Some((op, wait_ms)) = waits(request) else {
+        let Some((op, wait_ms)) = wait_params(request) else {
             return match &request.op {
                 // May be acknowledged before it commits; the session confirms it later. A numbered
                 // release may be retried by another process, which could exit before confirming it.
@@ -550,45 +570,46 @@ impl Backend for RaftEngine {
             };
         };
         // Park before submitting: the event that completes the wait may arrive before the response.
-        self.front.delivery.park(op, done);
-        if let Some(why) = self.front.stop_error() {
-            return self.front.answer(op, Err(why));
+        self.core.delivery.park(op, done);
+        if let Some(reason) = self.core.stop_error() {
+            return self.core.complete(op, Err(reason));
         }
-        let (front, consensus) = (self.front.clone(), Arc::downgrade(&self.consensus));
-        let limit = Duration::from_millis(wait_ms).saturating_add(self.timeout);
+        let (core, consensus) = (self.core.clone(), Arc::downgrade(&self.consensus));
+        let timeout = Duration::from_millis(wait_ms).saturating_add(self.timeout);
         self.consensus.submit(
             request.clone(),
-            Box::new(move |answer| {
-                if !matches!(answer, Ok(Outcome::Queued { .. })) {
-                    return front.answer(op, answer);
+            Box::new(move |result| {
+                if !matches!(result, Ok(Outcome::Queued { .. })) {
+                    return core.complete(op, result);
                 }
                 if let Some(consensus) = consensus.upgrade().filter(|_| wait_ms != u64::MAX) {
                     // Fallback in case the result never arrives, for example without a quorum.
-                    consensus.after(limit, move || front.answer(op, Err(late_end())));
+                    consensus
+                        .run_after(timeout, move || core.complete(op, Err(wait_result_timeout())));
                 }
             }),
         );
     }
 
     fn execute(&self, request: &Request) -> Result<Outcome> {
-        let (tell, told) = mpsc::sync_channel(1);
-        self.submit(request, Box::new(move |answer| drop(tell.send(answer))));
-        receive(&told).map_err(|error| self.front.stop_error().unwrap_or(error))?
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.submit(request, Box::new(move |result| drop(sender.send(result))));
+        receive(&receiver).map_err(|error| self.core.stop_error().unwrap_or(error))?
     }
 
     fn tick(&self) -> Result<()> {
-        self.front.stop_error().map_or_else(|| self.front.state.check(), Err)
+        self.core.stop_error().map_or_else(|| self.core.state.check(), Err)
     }
 
     fn close(&self) {
         self.consensus.close();
-        if let Some(writer) = &self.front.writer {
+        if let Some(writer) = &self.core.writer {
             writer.finish(FLUSH_TIMEOUT);
         }
         let dir = lock(&self.dir).take();
         if dir.is_some() {
             // Waits for threads that still write to the directory.
-            self.front.state.close();
+            self.core.state.close();
         }
         // Releases the directory lock, so another process may now open it.
         drop(dir);
@@ -609,7 +630,7 @@ impl Backend for RaftEngine {
 
     fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
         self.tick()?;
-        let (watches, was_idle) = (self.front.delivery.watches(), !self.front.needs_commits());
+        let (watches, was_idle) = (self.core.delivery.watches(), !self.core.needs_commits());
         let watch = watches.open(pattern, |pattern| {
             Ok(self.consensus.read_local(|ledger| ledger.watch_start(pattern)))
         })?;
@@ -623,13 +644,14 @@ impl Backend for RaftEngine {
         &self,
         read: &mut dyn FnMut(&schedules::OrchestratorState, LedgerTime),
     ) -> Result<()> {
-        self.consensus
-            .read_local(|ledger| ledger.orch(|state| read(state, ledger.clock_reading())));
+        self.consensus.read_local(|ledger| {
+            ledger.with_orchestrator(|state| read(state, ledger.clock_reading()))
+        });
         Ok(())
     }
 
     fn state_store(&self) -> Option<Arc<RedbState>> {
-        Some(self.front.state.clone())
+        Some(self.core.state.clone())
     }
 
     fn storage(&self) -> Option<StorageStatus> {

@@ -20,7 +20,7 @@ struct NullSink;
 
 impl EventSink for NullSink {
     fn event(&self, _: Event) {}
-    fn nearer_deadline(&self) {}
+    fn earlier_deadline(&self) {}
     fn needs_events(&self) -> bool {
         false
     }
@@ -28,7 +28,7 @@ impl EventSink for NullSink {
 
 pub(super) struct RaftTestCluster {
     dir: tempfile::TempDir,
-    founders: Vec<(String, String)>,
+    initial_members: Vec<(String, String)>,
 }
 
 impl RaftTestCluster {
@@ -36,13 +36,13 @@ impl RaftTestCluster {
         let held: Vec<TcpListener> =
             (0..count).map(|_| TcpListener::bind((own_address(), 0)).unwrap()).collect();
         let address = |l: &TcpListener| l.local_addr().unwrap().to_string();
-        let founders =
+        let initial_members =
             held.iter().enumerate().map(|(i, l)| (format!("n{i}"), address(l))).collect();
-        RaftTestCluster { dir: tempfile::tempdir().unwrap(), founders }
+        RaftTestCluster { dir: tempfile::tempdir().unwrap(), initial_members }
     }
 
     pub(super) fn address(&self, i: usize) -> String {
-        self.founders[i].1.clone()
+        self.initial_members[i].1.clone()
     }
 
     pub(super) fn open(&self, i: usize) -> Result<RaftEngine> {
@@ -50,7 +50,7 @@ impl RaftTestCluster {
     }
 
     fn open_with(&self, i: usize, timeout: Duration) -> Result<RaftEngine> {
-        let (name, listen) = self.founders[i].clone();
+        let (name, listen) = self.initial_members[i].clone();
         let node = NodeId::new(&name).unwrap();
         let owner = DirectoryOwner { cluster_id: "test", node_id: Some(&node), create: true };
         let path = self.dir.path().join(&name);
@@ -60,13 +60,13 @@ impl RaftTestCluster {
         let member = MemberOptions {
             addresses: crate::consensus::NodeAddresses { listen, ..Default::default() },
             advertise: String::new(),
-            founders: self.founders.clone(),
+            initial_members: self.initial_members.clone(),
             seeds: Vec::new(),
             join_token: None,
             tokens_required: false,
             security: TransportSecurity::Loopback,
             net: crate::net::NetSettings::default(),
-            rights: Default::default(),
+            acl: Default::default(),
         };
         let options = RaftOptions {
             cluster: "test".into(),
@@ -92,7 +92,7 @@ fn request(session: SessionId, seq: u64, op: Op) -> Request {
 }
 
 fn open_session(engine: &RaftEngine) -> SessionId {
-    let op = Op::OpenSession { nonce: 7, name: "host".into(), ttl_ms: 600_000 };
+    let op = Op::OpenSession { secret: 7, name: "host".into(), ttl_ms: 600_000 };
     match engine.execute(&request(SessionId(0), 0, op)).unwrap() {
         Outcome::Session { id, .. } => id,
         other => panic!("{other:?}"),
@@ -115,16 +115,16 @@ fn release(engine: &RaftEngine, session: SessionId, key: &Key, token: Token) -> 
 
 #[test]
 fn three_members_over_tcp() {
-    let place = RaftTestCluster::new(3);
+    let cluster = RaftTestCluster::new(3);
     let mut members: Vec<Option<RaftEngine>> =
-        (0..3).map(|i| Some(place.open(i).unwrap())).collect();
+        (0..3).map(|i| Some(cluster.open(i).unwrap())).collect();
     let session = open_session(members[2].as_ref().unwrap());
     let key = Key::new(b"k").unwrap();
     let token = acquire(members[0].as_ref().unwrap(), session, 1, "k");
     assert_eq!(members[1].as_ref().unwrap().lock(&key).unwrap().unwrap().holders[0].token, token);
 
     // A release on one member completes a wait on another.
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let waiting = request(
         session,
         2,
@@ -135,23 +135,24 @@ fn three_members_over_tcp() {
             req: 2,
         },
     );
-    members[1].as_ref().unwrap().submit(&waiting, Box::new(move |r| tell.send(r).unwrap()));
+    members[1].as_ref().unwrap().submit(&waiting, Box::new(move |r| sender.send(r).unwrap()));
     wait_until("the waiter is queued", || {
         members[0].as_ref().unwrap().lock(&key).unwrap().is_some_and(|l| l.waiters.len() == 1)
     });
-    assert!(told.try_recv().is_err());
+    assert!(receiver.try_recv().is_err());
     // Retry, because a leader change can lose the response.
     wait_until("the lock is released", || {
         release(members[0].as_ref().unwrap(), session, &key, token).is_ok()
     });
-    let Ok(Outcome::Granted { token: next, .. }) = told.recv_timeout(*LIMIT).unwrap() else {
+    let Ok(Outcome::Granted { token: next, .. }) = receiver.recv_timeout(*LIMIT).unwrap() else {
         panic!("not granted")
     };
     assert!(next > token);
 
     // Stop the leader. Its grants survive, and the other members keep serving.
-    let leader =
-        wait_until("a leader", || members.iter().position(|m| m.as_ref().unwrap().status().leads));
+    let leader = wait_until("a leader", || {
+        members.iter().position(|m| m.as_ref().unwrap().status().is_leader)
+    });
     drop(members[leader].take());
     let other = members.iter().flatten().next().unwrap();
     let third = acquire(other, session, 3, "k3");
@@ -159,7 +160,7 @@ fn three_members_over_tcp() {
     assert_eq!(other.lock(&key).unwrap().unwrap().holders[0].token, next);
 
     // The old leader restarts with its data and catches up.
-    members[leader] = Some(place.open(leader).unwrap());
+    members[leader] = Some(cluster.open(leader).unwrap());
     wait_until("the old leader catches up", || {
         members[leader].as_ref().unwrap().consensus().read_local(|l| l.counts().last_token)
             == third.0
@@ -167,33 +168,33 @@ fn three_members_over_tcp() {
 
     // A full cluster restart loses nothing.
     members.clear();
-    let members: Vec<RaftEngine> = (0..3).map(|i| place.open(i).unwrap()).collect();
+    let members: Vec<RaftEngine> = (0..3).map(|i| cluster.open(i).unwrap()).collect();
     assert_eq!(members[0].lock(&key).unwrap().unwrap().holders[0].token, next);
     assert!(acquire(&members[1], session, 4, "k4") > third);
 
     // One member of three has no quorum.
     drop(members);
-    let alone = place.open_with(0, Duration::from_millis(500)).unwrap();
-    let refused = alone.execute(&request(session, 5, Op::RenewSession)).unwrap_err();
-    assert_eq!(refused.status(), Status::Unavailable, "{refused}");
+    let alone = cluster.open_with(0, Duration::from_millis(500)).unwrap();
+    let rejected = alone.execute(&request(session, 5, Op::RenewSession)).unwrap_err();
+    assert_eq!(rejected.status(), Status::Unavailable, "{rejected}");
 }
 
 #[test]
-fn a_wiped_directory_is_not_made_anew() {
-    let place = RaftTestCluster::new(1);
-    let engine = place.open(0).unwrap();
+fn wiped_directory_is_not_recreated() {
+    let cluster = RaftTestCluster::new(1);
+    let engine = cluster.open(0).unwrap();
     let session = open_session(&engine);
     acquire(&engine, session, 1, "k");
     drop(engine);
-    let dir: &Path = &place.dir.path().join("n0");
+    let dir: &Path = &cluster.dir.path().join("n0");
     std::fs::remove_dir_all(dir).unwrap();
-    assert_eq!(place.open(0).unwrap_err().status(), Status::DataLost);
+    assert_eq!(cluster.open(0).unwrap_err().status(), Status::DataLost);
 }
 
 #[test]
-fn a_member_needs_commits_at_once_while_a_watch_or_a_request_waits_for_them() {
-    let place = RaftTestCluster::new(1);
-    let engine = place.open(0).unwrap();
+fn member_needs_commits_only_with_watches_or_waiters() {
+    let cluster = RaftTestCluster::new(1);
+    let engine = cluster.open(0).unwrap();
     let session = open_session(&engine);
     assert!(!engine.needs_commits(), "no watch or waiter");
     let watch = engine.watch(KeyPattern::Prefix(b"k".to_vec())).unwrap();
@@ -203,10 +204,10 @@ fn a_member_needs_commits_at_once_while_a_watch_or_a_request_waits_for_them() {
     let token = acquire(&engine, session, 1, "k");
     let (key, spec) = (Key::new(b"k").unwrap(), Spec { ttl_ms: 600_000, ..Spec::default() });
     let op = Op::Acquire { key: key.clone(), spec, wait_ms: Some(u64::MAX), req: 2 };
-    let (tell, told) = mpsc::channel();
-    engine.submit(&request(session, 2, op), Box::new(move |r| tell.send(r).unwrap()));
+    let (sender, receiver) = mpsc::channel();
+    engine.submit(&request(session, 2, op), Box::new(move |r| sender.send(r).unwrap()));
     assert!(engine.needs_commits(), "a request is waiting");
     release(&engine, session, &key, token).unwrap();
-    assert!(matches!(told.recv_timeout(*LIMIT), Ok(Ok(Outcome::Granted { .. }))));
+    assert!(matches!(receiver.recv_timeout(*LIMIT), Ok(Ok(Outcome::Granted { .. }))));
     wait_until("no waiter remains", || !engine.needs_commits());
 }

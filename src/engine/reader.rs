@@ -6,9 +6,9 @@ use crate::ledger::schedules::{
     HistoryRecord, OrchQuery, OrchQueryResult, OrchestratorStatus, RunInfo, ScheduleInfo,
 };
 use crate::ledger::{
-    ClaimInfo, ClaimQuery, ComponentQuery, ComponentResult, LedgerCounts, LockView, OfficeQuery,
-    PAGE_MAX, PromiseInfo, Query, QueryResult, RightsQuery, RightsQueryResult, SessionGrant,
-    SessionInfo,
+    AclQuery, AclQueryResult, ClaimInfo, ClaimQuery, ComponentQuery, ComponentResult,
+    IssuedLeaseInfo, IssuedLeaseQuery, LedgerCounts, LockView, PAGE_MAX, Query, QueryResult,
+    SessionGrant, SessionInfo,
 };
 
 /// Read access to a ledger. An engine implements [`LedgerReader::query`], and the other methods
@@ -51,10 +51,12 @@ pub trait LedgerReader {
     ///
     /// # Errors
     /// Same as [`LedgerReader::query`].
-    fn promises(&self, prefix: &[u8], limit: usize) -> Result<Vec<PromiseInfo>> {
-        let query = OfficeQuery { prefix: prefix.to_vec(), limit: limit as u64 };
-        match self.query(Query::Component(ComponentQuery::Offices(query)))? {
-            QueryResult::Component(ComponentResult::Offices(promises)) => Ok(promises),
+    fn issued_leases(&self, prefix: &[u8], limit: usize) -> Result<Vec<IssuedLeaseInfo>> {
+        let query = IssuedLeaseQuery { prefix: prefix.to_vec(), limit: limit as u64 };
+        match self.query(Query::Component(ComponentQuery::IssuedLeases(query)))? {
+            QueryResult::Component(ComponentResult::IssuedLeases(issued_leases)) => {
+                Ok(issued_leases)
+            }
             other => Err(unexpected(&other)),
         }
     }
@@ -109,7 +111,7 @@ pub trait LedgerReader {
     ///
     /// # Errors
     /// Same as [`LedgerReader::query`].
-    fn ask(&self, query: OrchQuery) -> Result<OrchQueryResult> {
+    fn query_orchestrator(&self, query: OrchQuery) -> Result<OrchQueryResult> {
         match self.query(Query::Component(ComponentQuery::Schedules(query)))? {
             QueryResult::Component(ComponentResult::Schedules(result)) => Ok(result),
             other => Err(unexpected(&other)),
@@ -121,7 +123,7 @@ pub trait LedgerReader {
     /// # Errors
     /// Same as [`LedgerReader::query`].
     fn list_schedules(&self, after: &str, limit: u32) -> Result<Vec<ScheduleInfo>> {
-        match self.ask(OrchQuery::Schedules { after: after.to_owned(), limit })? {
+        match self.query_orchestrator(OrchQuery::Schedules { after: after.to_owned(), limit })? {
             OrchQueryResult::Schedules(schedules) => Ok(schedules),
             other => Err(unexpected(&other)),
         }
@@ -133,7 +135,7 @@ pub trait LedgerReader {
     /// # Errors
     /// Same as [`LedgerReader::query`].
     fn schedule_history(&self, id: &str, limit: u32) -> Result<Vec<HistoryRecord>> {
-        match self.ask(OrchQuery::History { schedule: id.to_owned(), limit })? {
+        match self.query_orchestrator(OrchQuery::History { schedule: id.to_owned(), limit })? {
             OrchQueryResult::History(records) => Ok(records),
             OrchQueryResult::NotFound => Ok(Vec::new()),
             other => Err(unexpected(&other)),
@@ -145,7 +147,7 @@ pub trait LedgerReader {
     /// # Errors
     /// Same as [`LedgerReader::query`].
     fn active_runs(&self, limit: u32) -> Result<Vec<RunInfo>> {
-        match self.ask(OrchQuery::Runs { limit })? {
+        match self.query_orchestrator(OrchQuery::Runs { limit })? {
             OrchQueryResult::Runs(runs) => Ok(runs),
             other => Err(unexpected(&other)),
         }
@@ -156,7 +158,7 @@ pub trait LedgerReader {
     /// # Errors
     /// Same as [`LedgerReader::query`].
     fn orchestrator_status(&self) -> Result<OrchestratorStatus> {
-        match self.ask(OrchQuery::Status)? {
+        match self.query_orchestrator(OrchQuery::Status)? {
             OrchQueryResult::Status(status) => Ok(*status),
             other => Err(unexpected(&other)),
         }
@@ -166,16 +168,16 @@ pub trait LedgerReader {
     /// first 200 schedules has a similar ID.
     fn similar_schedule(&self, id: &str) -> String {
         let first = self.list_schedules("", 200).unwrap_or_default();
-        did_you_mean(id, first.iter().map(|found| found.definition.id.as_str()))
+        did_you_mean(id, first.iter().map(|schedule| schedule.definition.id.as_str()))
     }
 
     /// Executes a query about client permissions.
     ///
     /// # Errors
     /// Same as [`LedgerReader::query`].
-    fn rights(&self, query: RightsQuery) -> Result<RightsQueryResult> {
-        match self.query(Query::Component(ComponentQuery::Rights(query)))? {
-            QueryResult::Component(ComponentResult::Rights(result)) => Ok(result),
+    fn query_acl(&self, query: AclQuery) -> Result<AclQueryResult> {
+        match self.query(Query::Component(ComponentQuery::Acl(query)))? {
+            QueryResult::Component(ComponentResult::Acl(result)) => Ok(result),
             other => Err(unexpected(&other)),
         }
     }

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::raft::{LINEAGE, REMOVED};
+use super::raft::{INCARNATION, REMOVED};
 use crate::base::{Error, Result, Rng, Status, SystemRng};
 use crate::consensus::{Survivor, SurvivorStatus};
 use crate::store::disk::Disk;
@@ -41,21 +41,26 @@ impl SurvivorReport {
     }
 }
 
-/// Opens and reads a member's log and state store. Set `to_write` if the state will be replaced.
-fn read(disk: &Arc<dyn Disk>, id: u128, to_write: bool) -> Result<(Survivor, RedbState)> {
+/// Opens and reads a member's log and state store. Set `writable` if the state will be replaced.
+fn read(disk: &Arc<dyn Disk>, id: u128, writable: bool) -> Result<(Survivor, RedbState)> {
     let salts = Box::new(SystemRng::new()?);
     let (log, recovery) = Wal::open(disk.clone(), id, SEGMENT_BYTES, salts)?;
-    let state = RedbState::open(disk.as_ref(), id, to_write && !recovery.clean)?;
+    let state = RedbState::open(disk.as_ref(), id, writable && !recovery.clean)?;
     Ok((Survivor::read(Box::new(log), &state, id)?, state))
 }
 
 /// Rewrites the survivor's state as a single-member cluster with a new incarnation.
-fn commit(survivor: &mut Survivor, state: &RedbState, known: u64, rng: &mut dyn Rng) -> Result<()> {
-    let lineage = rng.next_u128().max(1);
+fn commit(
+    survivor: &mut Survivor,
+    state: &RedbState,
+    known_token: u64,
+    rng: &mut dyn Rng,
+) -> Result<()> {
+    let incarnation = rng.next_u128().max(1);
     survivor.recover(
         state,
-        (lineage, known),
-        &[(LINEAGE, &lineage.to_le_bytes()), (REMOVED, &[])],
+        (incarnation, known_token),
+        &[(INCARNATION, &incarnation.to_le_bytes()), (REMOVED, &[])],
     )?;
     survivor.close()
 }
@@ -80,18 +85,18 @@ pub fn inspect_survivor(path: &Path) -> Result<SurvivorReport> {
 ///
 /// The lost members may have granted locks that the survivor never saw. `pause` is called with the
 /// maximum lifetime of such locks. It must either sleep that long or return an error, which aborts
-/// the recovery. `known` is the highest token known to have been granted, or 0 to rely on the
+/// the recovery. `known_token` is the highest token known to have been granted, or 0 to rely on the
 /// directory alone.
 ///
 /// Recovery is atomic: a crash leaves the directory either unchanged or recovered.
 ///
 /// # Errors
 /// [`crate::base::Status::Misuse`] if the member needs no recovery, has already been recovered, or
-/// another member is reachable. [`crate::base::Status::InvalidArgument`] if `known` exceeds 2^62.
+/// another member is reachable. [`crate::base::Status::InvalidArgument`] if `known_token` exceeds 2^62.
 /// Also the errors of `pause` and [`inspect_survivor`].
 pub fn recover_survivor(
     path: &Path,
-    known: u64,
+    known_token: u64,
     others_may_run: bool,
     pause: &mut dyn FnMut(Duration) -> Result<()>,
 ) -> Result<SurvivorReport> {
@@ -101,27 +106,28 @@ pub fn recover_survivor(
     let dir = DataDir::open(path, &owner, &mut rng, &mut |_, _| Ok(()))?;
     let (mut survivor, state) = read(dir.disk(), dir.identity().disk_id, true)?;
     // Add 5%, so that a fast local clock does not cut the pause short.
-    let longest = Duration::from_millis(survivor.status().longest_lease_ms).mul_f64(1.05);
-    let others = || if others_may_run { Ok(()) } else { check_others(&dir, &survivor.status()) };
-    let may_go_on = survivor.check(known).and_then(|_| others());
+    let longest_lease = Duration::from_millis(survivor.status().longest_lease_ms).mul_f64(1.05);
+    let others =
+        || if others_may_run { Ok(()) } else { check_others_stopped(&dir, &survivor.status()) };
+    let checked = survivor.check(known_token).and_then(|_| others());
     // Probe again after the pause, because another member may have started in the meantime.
-    if let Err(error) = may_go_on.and_then(|()| pause(longest)).and_then(|()| others()) {
+    if let Err(error) = checked.and_then(|()| pause(longest_lease)).and_then(|()| others()) {
         survivor.close()?;
         return Err(error);
     }
-    commit(&mut survivor, &state, known, &mut rng)?;
+    commit(&mut survivor, &state, known_token, &mut rng)?;
     state.close();
     Ok(SurvivorReport::new(&dir, &survivor))
 }
 
 /// Fails if another member's address accepts a TCP connection.
-fn check_others(dir: &DataDir, found: &SurvivorStatus) -> Result<()> {
+fn check_others_stopped(dir: &DataDir, status: &SurvivorStatus) -> Result<()> {
     let own = &dir.identity().node_id;
-    for (name, address) in found.addresses.iter().filter(|(name, _)| *name != own) {
-        let answers = address.to_socket_addrs().is_ok_and(|mut all| {
+    for (name, address) in status.addresses.iter().filter(|(name, _)| *name != own) {
+        let is_reachable = address.to_socket_addrs().is_ok_and(|mut all| {
             all.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
         });
-        if answers {
+        if is_reachable {
             return Err(Error::new(
                 Status::Misuse,
                 format!(

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use super::backend::GRANTS_PER_QUERY;
 use super::delivery::OutcomeDelivery;
-use super::raft::{late_end, waits};
+use super::raft::{wait_params, wait_result_timeout};
 use super::{
     Backend, ClusterEngine, Completion, EngineKind, EventSink, GrantsCompletion, KeyWatch,
     LedgerReader, LocalRead, SessionRequestId,
@@ -36,16 +36,16 @@ use crate::client::{
 };
 use crate::ledger::{
     Event, GrantId, GrantStatus, HolderChange, KeyPattern, LedgerCounts, LockView, Op, Outcome,
-    Query, QueryResult, Refusal, Request, TerminationReason, WatchStart, entries,
+    Query, QueryResult, Rejection, Request, TerminationReason, WatchStart, limit_to_usize,
 };
 use crate::net::AdminCommand;
 
 /// Delay before retrying a resent acquire or a grant check while the cluster is unavailable.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed watch registration.
 const WATCH_RETRY: Duration = Duration::from_millis(100);
 /// Maximum number of locks per response.
-const PAGE: usize = 1_024;
+const PAGE_SIZE: usize = 1_024;
 
 #[derive(Default)]
 struct OwnedSession {
@@ -61,11 +61,11 @@ struct ClientEngineState {
     /// Acquires that are queued in the cluster, as originally sent.
     waits: HashMap<SessionRequestId, Request>,
     /// The subset of `waits` with a resend in progress.
-    repeated: HashSet<SessionRequestId>,
+    resending: HashSet<SessionRequestId>,
     /// Incremented on every reconnect.
-    connections: u64,
+    connection_count: u64,
     /// Partially received initial states of watches.
-    begins: HashMap<KeyPattern, Vec<HolderChange>>,
+    initial_states: HashMap<KeyPattern, Vec<HolderChange>>,
     /// Patterns that are being registered or removed at the member. The flag is set if the desired
     /// state may have changed since the request was sent.
     reconciling: HashMap<KeyPattern, bool>,
@@ -75,13 +75,13 @@ struct ClientEngineState {
 }
 
 impl ClientEngineState {
-    fn number(&mut self, mut change: HolderChange) -> HolderChange {
+    fn assign_revision(&mut self, mut change: HolderChange) -> HolderChange {
         self.revision += 1;
         change.revision = self.revision;
         change
     }
 
-    fn granted(&mut self, request: &Request, first: Token) {
+    fn record_grant(&mut self, request: &Request, first: Token) {
         let Some(OwnedSession { held, .. }) = self.sessions.get_mut(&request.session) else {
             return;
         };
@@ -95,13 +95,13 @@ impl ClientEngineState {
     }
 
     /// Updates the local session and grant state from an operation's outcome.
-    fn note(&mut self, request: &Request, outcome: &Outcome) {
+    fn record_outcome(&mut self, request: &Request, outcome: &Outcome) {
         match (outcome, &request.op) {
             (
                 Outcome::Session { id, .. } | Outcome::TakenOver { id, .. },
-                Op::OpenSession { nonce, .. } | Op::TakeOver { nonce, .. },
+                Op::OpenSession { secret: nonce, .. } | Op::TakeOver { secret: nonce, .. },
             ) => self.sessions.entry(*id).or_default().secret = *nonce,
-            (Outcome::Granted { token, .. }, _) => self.granted(request, *token),
+            (Outcome::Granted { token, .. }, _) => self.record_grant(request, *token),
             (Outcome::Released | Outcome::NotHolder { .. }, Op::Release { token, .. }) => {
                 if let Some(OwnedSession { held, .. }) = self.sessions.get_mut(&request.session) {
                     held.remove(token);
@@ -120,81 +120,81 @@ impl ClientEngineState {
 
 struct ClientEngineCore {
     delivery: OutcomeDelivery,
-    kept: Mutex<ClientEngineState>,
+    state: Mutex<ClientEngineState>,
     link: OnceLock<Weak<ClusterLink>>,
 }
 
 impl ClientEngineCore {
-    fn kept(&self) -> MutexGuard<'_, ClientEngineState> {
+    fn state(&self) -> MutexGuard<'_, ClientEngineState> {
         // Mutex poisoning can be ignored: single insertions and removals leave the maps consistent.
-        lock(&self.kept)
+        lock(&self.state)
     }
 
-    fn answer(&self, op: SessionRequestId, answer: Result<Outcome>) {
-        self.kept().waits.remove(&op);
-        self.delivery.answer(op, answer);
+    fn complete(&self, op: SessionRequestId, result: Result<Outcome>) {
+        self.state().waits.remove(&op);
+        self.delivery.complete(op, result);
         self.delivery.deliver();
     }
 
-    /// Handles the response to a waiting acquire. `connections` is the connection count at the time
+    /// Handles the response to a waiting acquire. `connection_count` is the connection count at the time
     /// the request was submitted.
-    fn asked(
+    fn on_acquire_response(
         self: &Arc<ClientEngineCore>,
         op: SessionRequestId,
         request: Request,
-        answer: Result<Outcome>,
-        connections: u64,
+        result: Result<Outcome>,
+        connection_count: u64,
     ) {
-        match answer {
+        match result {
             // Check that it is still parked: the event that completes the wait may arrive first.
             Ok(Outcome::Queued { .. }) if self.delivery.is_parked(op) => {
-                let mut kept = self.kept();
-                drop(kept.waits.insert(op, request));
-                let is_old = kept.connections != connections;
-                drop(kept);
-                if is_old {
+                let mut state = self.state();
+                drop(state.waits.insert(op, request));
+                let has_reconnected = state.connection_count != connection_count;
+                drop(state);
+                if has_reconnected {
                     // The event may have been sent on the previous connection and lost.
-                    self.ask_again(op);
+                    self.resend_acquire(op);
                 }
             }
             Ok(Outcome::Queued { .. }) => {}
             // Outcome unknown. Report an error, so that the session releases the lock in case it
             // was granted.
-            Ok(Outcome::Refused(Refusal::Forgotten)) => {
-                self.answer(op, Err(Refusal::Forgotten.into()))
+            Ok(Outcome::Rejected(Rejection::OutcomeEvicted)) => {
+                self.complete(op, Err(Rejection::OutcomeEvicted.into()))
             }
-            answer => {
-                if let Ok(outcome) = &answer
+            result => {
+                if let Ok(outcome) = &result
                     && self.delivery.is_parked(op)
                 {
-                    self.kept().note(&request, outcome);
+                    self.state().record_outcome(&request, outcome);
                 }
-                self.answer(op, answer);
+                self.complete(op, result);
             }
         }
     }
 
     /// Resends a waiting acquire with its original sequence number, to learn the status of the
     /// wait. Does nothing if a resend is already in progress.
-    fn ask_again(self: &Arc<ClientEngineCore>, op: SessionRequestId) {
+    fn resend_acquire(self: &Arc<ClientEngineCore>, op: SessionRequestId) {
         let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
-        let mut kept = self.kept();
-        let Some(request) = kept.waits.get(&op).cloned() else { return };
-        if !kept.repeated.insert(op) {
+        let mut state = self.state();
+        let Some(request) = state.waits.get(&op).cloned() else { return };
+        if !state.resending.insert(op) {
             return;
         }
-        let (connections, front) = (kept.connections, self.clone());
-        drop(kept);
+        let (connection_count, core) = (state.connection_count, self.clone());
+        drop(state);
         link.submit(
             request,
-            Box::new(move |request, answer| {
-                if !matches!(&answer, Err(e) if e.status() == Status::Unavailable) {
-                    front.kept().repeated.remove(&op);
-                    front.asked(op, request, answer, connections);
-                } else if let Some(link) = front.link.get().and_then(Weak::upgrade) {
-                    link.after(AGAIN, move || {
-                        front.kept().repeated.remove(&op);
-                        front.ask_again(op);
+            Box::new(move |request, result| {
+                if !matches!(&result, Err(e) if e.status() == Status::Unavailable) {
+                    core.state().resending.remove(&op);
+                    core.on_acquire_response(op, request, result, connection_count);
+                } else if let Some(link) = core.link.get().and_then(Weak::upgrade) {
+                    link.after(RETRY_DELAY, move || {
+                        core.state().resending.remove(&op);
+                        core.resend_acquire(op);
                     });
                 }
             }),
@@ -202,17 +202,17 @@ impl ClientEngineCore {
     }
 
     /// Reports a grant as lost if it is held locally but not in the ledger.
-    fn compare(self: &Arc<ClientEngineCore>, grant: GrantId, status: GrantStatus) {
+    fn reconcile_grant(self: &Arc<ClientEngineCore>, grant: GrantId, status: GrantStatus) {
         let GrantId { session, key, token } = grant;
         if status == GrantStatus::Held {
             return;
         }
-        let forgotten =
-            self.kept().sessions.get_mut(&session).and_then(|own| own.held.remove(&token));
-        if forgotten.is_some() {
+        let removed =
+            self.state().sessions.get_mut(&session).and_then(|owned| owned.held.remove(&token));
+        if removed.is_some() {
             // The event with the real reason was missed.
-            let why = TerminationReason::Forced;
-            self.delivery.post(vec![Event::Lost { session, key, token, why }]);
+            let reason = TerminationReason::Forced;
+            self.delivery.post(vec![Event::Lost { session, key, token, reason }]);
             self.delivery.deliver();
         }
     }
@@ -220,21 +220,21 @@ impl ClientEngineCore {
     /// Compares grants with the ledger. Retries until the cluster responds.
     fn verify_grants(self: &Arc<ClientEngineCore>, mut grants: Vec<GrantId>) {
         let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
-        let kept = self.kept();
-        grants.retain(|grant| kept.sessions.contains_key(&grant.session));
-        drop(kept);
+        let state = self.state();
+        grants.retain(|grant| state.sessions.contains_key(&grant.session));
+        drop(state);
         if grants.is_empty() {
             return;
         }
-        let (front, query) = (self.clone(), ClientQuery::Ledger(Query::Grants(grants.clone())));
-        link.query_later(query, move |response| {
+        let (core, query) = (self.clone(), ClientQuery::Ledger(Query::Grants(grants.clone())));
+        link.query_async(query, move |response| {
             if let Ok(ClientQueryResult::Ledger(QueryResult::Grants(statuses))) = response {
                 let results = grants.into_iter().zip(statuses);
-                return results.for_each(|(grant, status)| front.compare(grant, status));
+                return results.for_each(|(grant, status)| core.reconcile_grant(grant, status));
             }
             tracing::debug!(?response, "cannot verify grants; retrying");
-            if let Some(link) = front.link.get().and_then(Weak::upgrade) {
-                link.after(AGAIN, move || front.verify_grants(grants));
+            if let Some(link) = core.link.get().and_then(Weak::upgrade) {
+                link.after(RETRY_DELAY, move || core.verify_grants(grants));
             }
         });
     }
@@ -243,33 +243,34 @@ impl ClientEngineCore {
 impl ClientEngineCore {
     /// Forwards watch events to the local watches. Only one thread calls this, which preserves
     /// event order. The state lock is released first, because watch callbacks run from here.
-    fn watch_told(self: &Arc<Self>, news: SessionEvent) {
+    fn on_watch_event(self: &Arc<Self>, event: SessionEvent) {
         let watches = self.delivery.watches();
-        let mut kept = self.kept();
-        let (pattern, wanted) = match news {
-            SessionEvent::WatchBegins(pattern, part, last) => {
-                kept.begins.entry(pattern.clone()).or_default().extend(part);
+        let mut state = self.state();
+        let (pattern, is_watched) = match event {
+            SessionEvent::WatchInitialState(pattern, chunk, last) => {
+                state.initial_states.entry(pattern.clone()).or_default().extend(chunk);
                 if !last {
                     return;
                 }
-                let changes = kept.begins.remove(&pattern).unwrap_or_default();
+                let changes = state.initial_states.remove(&pattern).unwrap_or_default();
                 let changes: Vec<HolderChange> =
-                    changes.into_iter().map(|change| kept.number(change)).collect();
-                let start = WatchStart { floor: kept.revision, changes };
-                drop(kept);
-                let wanted = watches.begin_only(&pattern, &start);
-                (pattern, wanted)
+                    changes.into_iter().map(|change| state.assign_revision(change)).collect();
+                let start = WatchStart { floor: state.revision, changes };
+                drop(state);
+                let is_watched = watches.start_pattern(&pattern, &start);
+                (pattern, is_watched)
             }
-            SessionEvent::WatchTells(pattern, part) => {
+            SessionEvent::WatchChanges(pattern, chunk) => {
                 let changes: Vec<HolderChange> =
-                    part.into_iter().map(|change| kept.number(change)).collect();
-                drop(kept);
-                let wanted = changes.iter().all(|change| watches.feed_only(&pattern, change));
-                (pattern, wanted)
+                    chunk.into_iter().map(|change| state.assign_revision(change)).collect();
+                drop(state);
+                let is_watched =
+                    changes.iter().all(|change| watches.feed_pattern(&pattern, change));
+                (pattern, is_watched)
             }
             _ => return,
         };
-        if !wanted {
+        if !is_watched {
             self.reconcile_watch(pattern);
         }
     }
@@ -278,13 +279,13 @@ impl ClientEngineCore {
     /// watches are the desired state: the request is retried until the member confirms or rejects
     /// it.
     fn reconcile_watch(self: &Arc<Self>, pattern: KeyPattern) {
-        let mut kept = self.kept();
-        if let Some(is_outdated) = kept.reconciling.get_mut(&pattern) {
+        let mut state = self.state();
+        if let Some(is_outdated) = state.reconciling.get_mut(&pattern) {
             *is_outdated = true;
             return;
         }
-        kept.reconciling.insert(pattern.clone(), false);
-        drop(kept);
+        state.reconciling.insert(pattern.clone(), false);
+        drop(state);
         self.send_watch_state(pattern, false);
     }
 
@@ -292,28 +293,28 @@ impl ClientEngineCore {
         let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
         let is_watched = self.delivery.watches().is_watched(&pattern);
         let request = if is_watched { ClientRequest::Watch } else { ClientRequest::Unwatch };
-        let front = self.clone();
-        link.ask_later(request(pattern.clone()), move |response| {
+        let core = self.clone();
+        link.send_async(request(pattern.clone()), move |response| {
             match response {
                 Ok(()) => {}
                 Err(error) if is_rejection(&error) => {
                     if is_watched {
-                        front.delivery.watches().end_only(&pattern, &error);
+                        core.delivery.watches().fail_pattern(&pattern, &error);
                     }
                 }
                 Err(error) => {
                     if is_watched && !is_retry {
                         tracing::info!(?pattern, %error, "cannot register a watch; retrying");
                     }
-                    if let Some(link) = front.link.get().and_then(Weak::upgrade) {
-                        link.after(WATCH_RETRY, move || front.send_watch_state(pattern, true));
+                    if let Some(link) = core.link.get().and_then(Weak::upgrade) {
+                        link.after(WATCH_RETRY, move || core.send_watch_state(pattern, true));
                     }
                     return;
                 }
             }
-            let is_outdated = front.kept().reconciling.remove(&pattern) == Some(true);
-            if is_outdated || front.delivery.watches().is_watched(&pattern) != is_watched {
-                front.reconcile_watch(pattern);
+            let is_outdated = core.state().reconciling.remove(&pattern) == Some(true);
+            if is_outdated || core.delivery.watches().is_watched(&pattern) != is_watched {
+                core.reconcile_watch(pattern);
             }
         });
     }
@@ -321,46 +322,46 @@ impl ClientEngineCore {
 
 impl SessionListener for Arc<ClientEngineCore> {
     fn sessions(&self) -> Vec<(SessionId, u128)> {
-        self.kept().sessions.iter().map(|(id, own)| (*id, own.secret)).collect()
+        self.state().sessions.iter().map(|(id, owned)| (*id, owned.secret)).collect()
     }
 
-    fn news(&self, received: Vec<SessionEvent>) {
+    fn events(&self, received: Vec<SessionEvent>) {
         let mut events = Vec::with_capacity(received.len());
-        let mut kept = self.kept();
+        let mut state = self.state();
         for event in received {
             match &event {
                 SessionEvent::Granted(session, req, token, _) => {
                     if let Some(request) =
-                        kept.waits.remove(&SessionRequestId { session: *session, req: *req })
+                        state.waits.remove(&SessionRequestId { session: *session, req: *req })
                     {
-                        kept.granted(&request, *token);
+                        state.record_grant(&request, *token);
                     }
                 }
                 SessionEvent::WaitEnded(session, req, _) => {
-                    drop(kept.waits.remove(&SessionRequestId { session: *session, req: *req }))
+                    drop(state.waits.remove(&SessionRequestId { session: *session, req: *req }))
                 }
                 SessionEvent::Lost(session, _, token, _) => {
-                    if let Some(OwnedSession { held, .. }) = kept.sessions.get_mut(session) {
+                    if let Some(OwnedSession { held, .. }) = state.sessions.get_mut(session) {
                         held.remove(token);
                     }
                 }
                 SessionEvent::RevokeRequested(..) => {}
-                SessionEvent::WatchBegins(..) | SessionEvent::WatchTells(..) => {
-                    drop(kept);
-                    self.watch_told(event);
-                    kept = self.kept();
+                SessionEvent::WatchInitialState(..) | SessionEvent::WatchChanges(..) => {
+                    drop(state);
+                    self.on_watch_event(event);
+                    state = self.state();
                     continue;
                 }
                 SessionEvent::SessionEnded(session, _) => {
-                    kept.sessions.remove(session);
+                    state.sessions.remove(session);
                     if let Some(link) = self.link.get().and_then(Weak::upgrade) {
-                        link.forget(*session);
+                        link.forget_session(*session);
                     }
                 }
             }
             events.extend(event.into_event());
         }
-        drop(kept);
+        drop(state);
         self.delivery.post(events);
         self.delivery.deliver();
     }
@@ -370,19 +371,19 @@ impl SessionListener for Arc<ClientEngineCore> {
     }
 
     fn reconnected(&self) {
-        self.kept().begins.clear();
+        self.state().initial_states.clear();
         for pattern in self.delivery.watches().patterns() {
             self.reconcile_watch(pattern);
         }
-        let mut kept = self.kept();
-        kept.connections += 1;
-        let asked: Vec<SessionRequestId> = kept.waits.keys().copied().collect();
-        let held = kept.sessions.iter().flat_map(|(&session, own)| {
-            own.held.iter().map(move |(&token, key)| GrantId { session, key: key.clone(), token })
+        let mut state = self.state();
+        state.connection_count += 1;
+        let waiting: Vec<SessionRequestId> = state.waits.keys().copied().collect();
+        let held = state.sessions.iter().flat_map(|(&session, owned)| {
+            owned.held.iter().map(move |(&token, key)| GrantId { session, key: key.clone(), token })
         });
         let held: Vec<GrantId> = held.collect();
-        drop(kept);
-        asked.into_iter().for_each(|op| self.ask_again(op));
+        drop(state);
+        waiting.into_iter().for_each(|op| self.resend_acquire(op));
         for page in held.chunks(GRANTS_PER_QUERY) {
             self.verify_grants(page.to_vec());
         }
@@ -393,7 +394,7 @@ impl SessionListener for Arc<ClientEngineCore> {
 /// and event callbacks.
 pub struct ClientEngine {
     link: Arc<ClusterLink>,
-    front: Arc<ClientEngineCore>,
+    core: Arc<ClientEngineCore>,
     cluster: String,
     timeout: Duration,
 }
@@ -408,23 +409,23 @@ impl LedgerReader for ClientEngine {
     /// Lock listings are paginated. Each page is a consistent snapshot, but the listing is not.
     fn query(&self, query: Query) -> Result<QueryResult> {
         match query {
-            Query::Locks { .. } => read_in_pages(query, |query| self.ledger(query)),
+            Query::Locks { .. } => read_in_pages(query, |query| self.query_ledger(query)),
             Query::Held { session, .. } => {
-                let result = self.ledger(query)?;
+                let result = self.query_ledger(query)?;
                 if let QueryResult::Held(held) = &result
-                    && let Some(own) = self.front.kept().sessions.get_mut(&session)
+                    && let Some(owned) = self.core.state().sessions.get_mut(&session)
                 {
-                    own.held.extend(held.iter().map(|grant| (grant.token, grant.key.clone())));
+                    owned.held.extend(held.iter().map(|grant| (grant.token, grant.key.clone())));
                 }
                 Ok(result)
             }
-            query => self.ledger(query),
+            query => self.query_ledger(query),
         }
     }
 }
 
 impl ClientEngine {
-    fn ledger(&self, query: Query) -> Result<QueryResult> {
+    fn query_ledger(&self, query: Query) -> Result<QueryResult> {
         match self.link.query(ClientQuery::Ledger(query))? {
             ClientQueryResult::Ledger(result) => Ok(result),
             other => Err(unexpected(&other)),
@@ -437,20 +438,20 @@ impl ClientEngine {
     /// Same as [`ClusterLink::open`].
     pub fn open(options: ClusterLinkOptions, sink: Arc<dyn EventSink>) -> Result<ClientEngine> {
         let (timeout, cluster) = (options.timeout, options.cluster.clone());
-        let front = Arc::new(ClientEngineCore {
+        let core = Arc::new(ClientEngineCore {
             delivery: OutcomeDelivery::new(sink),
-            kept: Mutex::default(),
+            state: Mutex::default(),
             link: OnceLock::new(),
         });
-        let link = Arc::new(ClusterLink::open(options, Arc::new(front.clone()))?);
-        drop(front.link.set(Arc::downgrade(&link)));
-        let core = Arc::downgrade(&front);
-        front.delivery.watches().on_unwatched(Box::new(move |pattern| {
-            if let Some(core) = core.upgrade() {
-                core.reconcile_watch(pattern.clone());
+        let link = Arc::new(ClusterLink::open(options, Arc::new(core.clone()))?);
+        drop(core.link.set(Arc::downgrade(&link)));
+        let weak_core = Arc::downgrade(&core);
+        core.delivery.watches().on_unwatched(Box::new(move |pattern| {
+            if let Some(weak_core) = weak_core.upgrade() {
+                weak_core.reconcile_watch(pattern.clone());
             }
         }));
-        Ok(ClientEngine { link, front, cluster, timeout })
+        Ok(ClientEngine { link, core, cluster, timeout })
     }
 
     /// Returns the cluster's name.
@@ -468,13 +469,13 @@ impl ClientEngine {
     }
 
     /// Returns the name of the connected member, or `None` if disconnected.
-    pub fn member_in_use(&self) -> Option<String> {
+    pub fn current_member(&self) -> Option<String> {
         self.link.member()
     }
 
-    /// See [`ClusterLink::leave_member`].
-    pub fn leave_member(&self, name: &str) {
-        self.link.leave_member(name);
+    /// See [`ClusterLink::fail_over_from`].
+    pub fn fail_over_from(&self, name: &str) {
+        self.link.fail_over_from(name);
     }
 
     /// Returns the unreachable member addresses, each with its error.
@@ -505,9 +506,9 @@ impl ClientEngine {
     pub fn survey(
         &self,
         payload: Vec<u8>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<(String, Result<MemberReport>)>> {
-        self.link.survey(payload, limit)
+        self.link.survey(payload, timeout)
     }
 
     /// See [`super::Engine::call_cluster`].
@@ -523,7 +524,7 @@ impl ClientEngine {
     /// # Errors
     /// The cluster's error if it rejects the command, or [`Status::Unavailable`].
     pub fn admin(&self, command: AdminCommand) -> Result<()> {
-        self.link.ask(ClientRequest::Admin(command))
+        self.link.send(ClientRequest::Admin(command))
     }
 }
 
@@ -533,26 +534,26 @@ impl Backend for ClientEngine {
     }
 
     fn submit(&self, request: &Request, done: Completion) {
-        let front = self.front.clone();
-        let Some((op, wait_ms)) = waits(request) else {
-            let note = move |request: Request, answer: Result<Outcome>| {
-                if let Ok(outcome) = &answer {
-                    front.kept().note(&request, outcome);
+        let core = self.core.clone();
+        let Some((op, wait_ms)) = wait_params(request) else {
+            let note = move |request: Request, result: Result<Outcome>| {
+                if let Ok(outcome) = &result {
+                    core.state().record_outcome(&request, outcome);
                 }
-                done(answer);
+                done(result);
             };
             return self.link.submit(request.clone(), Box::new(note));
         };
-        front.delivery.park(op, done);
-        let connections = front.kept().connections;
-        let limit = Duration::from_millis(wait_ms).saturating_add(self.timeout);
+        core.delivery.park(op, done);
+        let connection_count = core.state().connection_count;
+        let timeout = Duration::from_millis(wait_ms).saturating_add(self.timeout);
         self.link.submit(
             request.clone(),
-            Box::new(move |request, answer| {
-                let waits = wait_ms != u64::MAX && matches!(answer, Ok(Outcome::Queued { .. }));
-                front.asked(op, request, answer, connections);
-                if let Some(link) = front.link.get().and_then(Weak::upgrade).filter(|_| waits) {
-                    link.after(limit, move || front.answer(op, Err(late_end())));
+            Box::new(move |request, result| {
+                let waits = wait_ms != u64::MAX && matches!(result, Ok(Outcome::Queued { .. }));
+                core.on_acquire_response(op, request, result, connection_count);
+                if let Some(link) = core.link.get().and_then(Weak::upgrade).filter(|_| waits) {
+                    link.after(timeout, move || core.complete(op, Err(wait_result_timeout())));
                 }
             }),
         );
@@ -560,17 +561,17 @@ impl Backend for ClientEngine {
 
     fn close(&self) {
         self.link.close();
-        self.front.delivery.end(&Status::Closed.into());
-        self.front.delivery.deliver();
+        self.core.delivery.close(&Status::Closed.into());
+        self.core.delivery.deliver();
     }
 
     fn query_local(&self, query: &Query) -> Result<LocalRead<QueryResult>> {
         let (mut oldest, mut longest) = (u64::MAX, Duration::ZERO);
         let value = read_in_pages(query.clone(), |query| {
             match self.link.query_timed(ClientQuery::LocalLedger(query))? {
-                (ClientQueryResult::LocalLedger(value, applied, age_ms), took) => {
+                (ClientQueryResult::LocalLedger(value, applied, age_ms), elapsed) => {
                     oldest = oldest.min(applied);
-                    longest = longest.max(took + Duration::from_millis(age_ms));
+                    longest = longest.max(elapsed + Duration::from_millis(age_ms));
                     Ok(value)
                 }
                 (other, _) => Err(unexpected(&other)),
@@ -581,21 +582,21 @@ impl Backend for ClientEngine {
 
     fn lock_local(&self, key: &Key) -> Result<LocalRead<Option<LockView>>> {
         match self.link.query_timed(ClientQuery::Local(key.clone()))? {
-            (ClientQueryResult::Local(value, applied, age_ms), took) => {
-                Ok(LocalRead { value, applied, age: took + Duration::from_millis(age_ms) })
+            (ClientQueryResult::Local(value, applied, age_ms), elapsed) => {
+                Ok(LocalRead { value, applied, age: elapsed + Duration::from_millis(age_ms) })
             }
             (other, _) => Err(unexpected(&other)),
         }
     }
 
-    fn lock_within(&self, key: &Key, limit: Duration) -> Option<LockView> {
-        if limit.is_zero() {
+    fn lock_with_timeout(&self, key: &Key, timeout: Duration) -> Option<LockView> {
+        if timeout.is_zero() {
             return None;
         }
-        let (tell, told) = mpsc::sync_channel(1);
-        let done = move |answer| drop(tell.send(answer));
-        self.link.query_later(ClientQuery::Local(key.clone()), done);
-        match receive_within(&told, limit) {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let done = move |result| drop(sender.send(result));
+        self.link.query_async(ClientQuery::Local(key.clone()), done);
+        match receive_within(&receiver, timeout) {
             Ok(Ok(ClientQueryResult::Local(lock, ..))) => lock,
             _ => None,
         }
@@ -603,9 +604,9 @@ impl Backend for ClientEngine {
 
     /// Counts only this process's own sessions, grants and waits.
     fn local_counts(&self) -> Result<LedgerCounts> {
-        let kept = self.front.kept();
-        let held = || kept.sessions.values().flat_map(|own| &own.held);
-        let waiting = kept.waits.values().filter_map(|request| match &request.op {
+        let state = self.core.state();
+        let held = || state.sessions.values().flat_map(|owned| &owned.held);
+        let waiting = state.waits.values().filter_map(|request| match &request.op {
             Op::Acquire { key, .. } => Some(std::slice::from_ref(key)),
             Op::AcquireAll { keys, .. } => Some(keys.as_slice()),
             _ => None,
@@ -613,7 +614,7 @@ impl Backend for ClientEngine {
         let keys: HashSet<&Key> =
             held().map(|(_, key)| key).chain(waiting.clone().flatten()).collect();
         Ok(LedgerCounts {
-            sessions: kept.sessions.len() as u64,
+            sessions: state.sessions.len() as u64,
             keys: keys.len() as u64,
             locks: (held().count() + waiting.map(<[Key]>::len).sum::<usize>()) as u64,
             last_token: held().map(|(token, _)| token.0).max().unwrap_or(0),
@@ -623,23 +624,23 @@ impl Backend for ClientEngine {
 
     /// After a reconnect the watch reports the net change, and misses changes that were undone.
     fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
-        self.front.delivery.watches().open(pattern, |pattern| {
+        self.core.delivery.watches().open(pattern, |pattern| {
             // The member sends the initial state as events, before its response.
-            self.link.ask(ClientRequest::Watch(pattern.clone()))?;
+            self.link.send(ClientRequest::Watch(pattern.clone()))?;
             Ok(WatchStart::default())
         })
     }
 
-    fn watch_later(&self, pattern: KeyPattern) -> Result<Option<KeyWatch>> {
-        let watch = self.front.delivery.watches().open(pattern, |pattern| {
-            self.front.reconcile_watch(pattern.clone());
+    fn watch_async(&self, pattern: KeyPattern) -> Result<Option<KeyWatch>> {
+        let watch = self.core.delivery.watches().open(pattern, |pattern| {
+            self.core.reconcile_watch(pattern.clone());
             Ok(WatchStart::default())
         });
         watch.map(Some)
     }
 
     fn query_grants(&self, grants: Vec<GrantId>, done: GrantsCompletion) {
-        self.link.query_later(ClientQuery::Ledger(Query::Grants(grants)), move |response| {
+        self.link.query_async(ClientQuery::Ledger(Query::Grants(grants)), move |response| {
             done(response.and_then(|result| match result {
                 ClientQueryResult::Ledger(QueryResult::Grants(statuses)) => Ok(statuses),
                 other => Err(unexpected(&other)),
@@ -652,23 +653,23 @@ impl Backend for ClientEngine {
     }
 }
 
-/// Executes a query through `ask`. Lock listings are paginated, and the page size is halved
+/// Executes a query through `read`. Lock listings are paginated, and the page size is halved
 /// whenever a page exceeds the response size limit.
 ///
 /// # Errors
-/// The errors of `ask`.
+/// The errors of `read`.
 pub(super) fn read_in_pages(
     query: Query,
-    mut ask: impl FnMut(Query) -> Result<QueryResult>,
+    mut read: impl FnMut(Query) -> Result<QueryResult>,
 ) -> Result<QueryResult> {
-    let Query::Locks { prefix, mut after, limit } = query else { return ask(query) };
-    let (mut found, mut at_once): (Vec<LockView>, _) = (Vec::new(), PAGE);
-    while found.len() < entries(limit) {
-        let wanted = at_once.min(entries(limit) - found.len());
+    let Query::Locks { prefix, mut after, limit: max_locks } = query else { return read(query) };
+    let (mut locks, mut page_size): (Vec<LockView>, _) = (Vec::new(), PAGE_SIZE);
+    while locks.len() < limit_to_usize(max_locks) {
+        let wanted = page_size.min(limit_to_usize(max_locks) - locks.len());
         let (prefix, after_last) = (prefix.clone(), after.clone());
-        let page = match ask(Query::Locks { prefix, after: after_last, limit: wanted as u64 }) {
+        let page = match read(Query::Locks { prefix, after: after_last, limit: wanted as u64 }) {
             Err(error) if error.status() == Status::Limit && wanted > 1 => {
-                at_once = wanted / 2;
+                page_size = wanted / 2;
                 continue;
             }
             Ok(QueryResult::Locks(page)) => page,
@@ -676,12 +677,12 @@ pub(super) fn read_in_pages(
         };
         let is_last = page.len() < wanted;
         after = page.last().map(|lock| lock.key.clone());
-        found.extend(page);
+        locks.extend(page);
         if is_last {
             break;
         }
     }
-    Ok(QueryResult::Locks(found))
+    Ok(QueryResult::Locks(locks))
 }
 
 /// Returns whether an error is about the request itself, so that a retry would fail too.

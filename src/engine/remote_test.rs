@@ -8,60 +8,65 @@ use super::*;
 use crate::waiting::{LIMIT, wait_until};
 
 #[test]
-fn a_wait_whose_end_was_told_over_the_former_connection_ends() {
-    let place = RaftTestCluster::new(1);
-    let member = place.open(0).unwrap();
-    let client = TestClient::new(connect(&place, "c1", &[0]), 1);
-    let other = TestClient::new(connect(&place, "c2", &[0]), 2);
+fn wait_completes_after_its_event_is_lost_in_a_reconnect() {
+    let cluster = RaftTestCluster::new(1);
+    let member = cluster.open(0).unwrap();
+    let client = TestClient::new(connect(&cluster, "c1", &[0]), 1);
+    let other = TestClient::new(connect(&cluster, "c2", &[0]), 2);
     let token = other.try_acquire("k", 1).unwrap();
     let session = client.session;
     let request = Request { session, seq: 0, op: acquire("k", Some(u64::MAX), 2) };
-    let (tell, told) = mpsc::channel();
-    let queued = Box::new(move |request, answer| drop(tell.send((request, answer))));
+    let (sender, receiver) = mpsc::channel();
+    let queued = Box::new(move |request, result| drop(sender.send((request, result))));
     client.engine.link.submit(request, queued);
-    let (request, answer) = told.recv_timeout(*LIMIT).unwrap();
-    assert!(matches!(answer, Ok(Outcome::Queued { .. })), "{answer:?}");
+    let (request, result) = receiver.recv_timeout(*LIMIT).unwrap();
+    assert!(matches!(result, Ok(Outcome::Queued { .. })), "{result:?}");
     other.run(Op::Release { key: key("k"), token }).unwrap();
     // No completion is parked yet, so the event is effectively dropped.
     let is_grant = |event: &Event| matches!(event, Event::Granted { req: 2, .. });
-    wait_until("the Granted event", || client.seen.0.lock().unwrap().iter().any(is_grant));
-    let (front, op) = (&client.engine.front, SessionRequestId { session, req: 2 });
-    let (tell, told) = mpsc::channel();
-    front.delivery.park(op, Box::new(move |answer| drop(tell.send(answer))));
-    let former = front.kept().connections;
-    front.reconnected();
-    front.asked(op, request, answer, former);
-    let granted = told.recv_timeout(*LIMIT).unwrap();
+    wait_until("the Granted event", || client.events.0.lock().unwrap().iter().any(is_grant));
+    let (core, op) = (&client.engine.core, SessionRequestId { session, req: 2 });
+    let (sender, receiver) = mpsc::channel();
+    core.delivery.park(op, Box::new(move |result| drop(sender.send(result))));
+    let previous_count = core.state().connection_count;
+    core.reconnected();
+    core.on_acquire_response(op, request, result, previous_count);
+    let granted = receiver.recv_timeout(*LIMIT).unwrap();
     assert!(matches!(granted, Ok(Outcome::Granted { .. })), "{granted:?}");
     // A wait also completes if the cluster has discarded its result.
-    let (tell, told) = mpsc::channel();
-    front.delivery.park(op, Box::new(move |answer| drop(tell.send(answer))));
+    let (sender, receiver) = mpsc::channel();
+    core.delivery.park(op, Box::new(move |result| drop(sender.send(result))));
     let request = Request { session, seq: 0, op: acquire("k", Some(u64::MAX), 2) };
-    front.asked(op, request, Ok(Outcome::Refused(Refusal::Forgotten)), former);
-    let ended = told.recv_timeout(*LIMIT).unwrap();
-    assert_eq!(ended.unwrap_err().status(), Status::Unavailable);
+    core.on_acquire_response(
+        op,
+        request,
+        Ok(Outcome::Rejected(Rejection::OutcomeEvicted)),
+        previous_count,
+    );
+    let forgotten = receiver.recv_timeout(*LIMIT).unwrap();
+    assert_eq!(forgotten.unwrap_err().status(), Status::Unavailable);
     drop(member);
 }
 
 #[test]
 fn closing_a_client_closes_its_watches() {
-    let place = RaftTestCluster::new(1);
-    let (engine, _) = connect(&place, "c1", &[0]);
-    let watch = engine.watch_later(KeyPattern::Key(key("k"))).unwrap().unwrap();
+    let cluster = RaftTestCluster::new(1);
+    let (engine, _) = connect(&cluster, "c1", &[0]);
+    let watch = engine.watch_async(KeyPattern::Key(key("k"))).unwrap().unwrap();
     engine.close();
     assert_eq!(watch.try_next().unwrap_err().status(), Status::Closed);
 }
 
 #[test]
 fn watch_above_the_pattern_limit_receives_no_initial_state() {
-    let place = RaftTestCluster::new(1);
-    let _member = place.open(0).unwrap();
-    let client = TestClient::new(connect(&place, "c1", &[0]), 1);
+    let cluster = RaftTestCluster::new(1);
+    let _member = cluster.open(0).unwrap();
+    let client = TestClient::new(connect(&cluster, "c1", &[0]), 1);
     client.try_acquire("k", 1).unwrap();
     let pattern = |n: usize| KeyPattern::Key(key(&n.to_string()));
     let _watches: Vec<_> =
         (0..PATTERNS_MAX).map(|n| client.engine.watch(pattern(n)).unwrap()).collect();
-    let rejected = client.engine.watch_later(KeyPattern::Key(key("k"))).unwrap().unwrap();
+    let rejected = client.engine.watch_async(KeyPattern::Key(key("k"))).unwrap().unwrap();
     assert_eq!(rejected.next(Some(*LIMIT)).unwrap_err().status(), Status::Limit);
     // A pattern that is already watched does not count again.
     client.engine.watch(pattern(0)).unwrap();

@@ -31,7 +31,7 @@ struct ReportedHolders {
     known: HashMap<Key, (u64, Option<FirstHolder>)>,
     /// Whether a prefix watch has received its initial state. That state may be older than changes
     /// that arrived before it.
-    has_begun: bool,
+    has_initial_state: bool,
     /// Changes at or below this revision have already been reported.
     floor: u64,
 }
@@ -39,23 +39,23 @@ struct ReportedHolders {
 type HolderQueue = ChangeQueue<HolderChange, ReportedHolders>;
 
 /// Queues a change, unless it is stale or a duplicate.
-fn put(queue: &mut HolderQueue, change: HolderChange, prefix: bool) {
+fn enqueue(queue: &mut HolderQueue, change: HolderChange, prefix: bool) {
     let known = queue.state.known.get(&change.key);
-    let old = known.is_some_and(|(revision, _)| change.revision <= *revision);
-    let same =
-        known.map_or(prefix && change.holding.is_none(), |(_, holding)| *holding == change.holding);
-    if !queue.state.has_begun && known.is_none() && same {
+    let is_stale = known.is_some_and(|(revision, _)| change.revision <= *revision);
+    let is_duplicate =
+        known.map_or(prefix && change.holder.is_none(), |(_, holder)| *holder == change.holder);
+    if !queue.state.has_initial_state && known.is_none() && is_duplicate {
         // Record a tombstone, so that an older initial state cannot report the key as held.
         queue.state.known.insert(change.key, (change.revision, None));
         return;
     }
-    if old || same {
+    if is_stale || is_duplicate {
         return;
     }
-    if prefix && change.holding.is_none() && queue.state.has_begun {
+    if prefix && change.holder.is_none() && queue.state.has_initial_state {
         queue.state.known.remove(&change.key);
     } else {
-        let state = (change.revision, change.holding.clone());
+        let state = (change.revision, change.holder.clone());
         queue.state.known.insert(change.key.clone(), state);
     }
     queue.push(change);
@@ -71,9 +71,9 @@ impl WatchFeed {
     fn feed(&self, change: &HolderChange) {
         let prefix = matches!(self.pattern, KeyPattern::Prefix(_));
         if self.pattern.matches(&change.key) && !(prefix && change.is_revision()) {
-            self.changes.change(|queue| {
+            self.changes.update(|queue| {
                 if change.revision > queue.state.floor {
-                    put(queue, change.clone(), prefix);
+                    enqueue(queue, change.clone(), prefix);
                 }
             });
         }
@@ -82,8 +82,8 @@ impl WatchFeed {
     /// Queues every difference between the last reported state and `start`.
     fn start(&self, start: WatchStart) {
         let prefix = matches!(self.pattern, KeyPattern::Prefix(_));
-        self.changes.change(|queue| {
-            let gone: Vec<Key> = match prefix {
+        self.changes.update(|queue| {
+            let freed: Vec<Key> = match prefix {
                 true => {
                     let held: HashSet<&Key> = start.changes.iter().map(|c| &c.key).collect();
                     let older = |(key, (revision, _)): (&Key, &(u64, _))| {
@@ -93,18 +93,18 @@ impl WatchFeed {
                 }
                 false => Vec::new(),
             };
-            for key in gone {
+            for key in freed {
                 // The change that freed the key was missed, so synthesize the next revision.
                 let known = queue.state.known.get(&key);
                 let revision = known.map_or(0, |(revision, _)| revision + 1);
-                put(queue, HolderChange { revision, key, holding: None }, prefix);
+                enqueue(queue, HolderChange { revision, key, holder: None }, prefix);
             }
             for change in start.changes {
-                put(queue, change, prefix);
+                enqueue(queue, change, prefix);
             }
             queue.state.floor = queue.state.floor.max(start.floor);
-            if prefix && !std::mem::replace(&mut queue.state.has_begun, true) {
-                queue.state.known.retain(|_, (_, holding)| holding.is_some());
+            if prefix && !std::mem::replace(&mut queue.state.has_initial_state, true) {
+                queue.state.known.retain(|_, (_, holder)| holder.is_some());
             }
         });
     }
@@ -121,7 +121,7 @@ pub(crate) struct KeyWatches {
     last_serial: AtomicU64,
     /// Called when the last watch of a pattern is closed.
     on_unwatched: OnceLock<UnwatchedCallback>,
-    ended: Mutex<Option<Error>>,
+    close_error: Mutex<Option<Error>>,
 }
 
 impl KeyWatches {
@@ -142,7 +142,7 @@ impl KeyWatches {
     }
 
     /// Returns whether any watch is open.
-    pub(crate) fn are_open(&self) -> bool {
+    pub(crate) fn any_open(&self) -> bool {
         !self.feeds.read().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
@@ -179,14 +179,14 @@ impl KeyWatches {
     }
 
     /// Starts or restarts the watches of exactly this pattern. Returns false if there are none.
-    pub(crate) fn begin_only(&self, pattern: &KeyPattern, start: &WatchStart) -> bool {
+    pub(crate) fn start_pattern(&self, pattern: &KeyPattern, start: &WatchStart) -> bool {
         let feeds = self.feeds_of(pattern);
         feeds.iter().for_each(|feed| feed.start(start.clone()));
         !feeds.is_empty()
     }
 
     /// Passes a change to the watches of exactly this pattern. Returns false if there are none.
-    pub(crate) fn feed_only(&self, pattern: &KeyPattern, change: &HolderChange) -> bool {
+    pub(crate) fn feed_pattern(&self, pattern: &KeyPattern, change: &HolderChange) -> bool {
         let feeds = self.feeds_of(pattern);
         feeds.iter().for_each(|feed| feed.feed(change));
         !feeds.is_empty()
@@ -200,17 +200,17 @@ impl KeyWatches {
     }
 
     /// Fails all current and future watches with `error`.
-    pub(crate) fn end(&self, error: &Error) {
-        lock(&self.ended).get_or_insert_with(|| error.clone());
+    pub(crate) fn fail_all(&self, error: &Error) {
+        lock(&self.close_error).get_or_insert_with(|| error.clone());
         for feed in self.list() {
-            feed.changes.change(|queue| queue.end(error.clone()));
+            feed.changes.update(|queue| queue.close(error.clone()));
         }
     }
 
     /// Fails the watches of exactly this pattern with `error`.
-    pub(crate) fn end_only(&self, pattern: &KeyPattern, error: &Error) {
+    pub(crate) fn fail_pattern(&self, pattern: &KeyPattern, error: &Error) {
         for feed in self.feeds_of(pattern) {
-            feed.changes.change(|queue| queue.end(error.clone()));
+            feed.changes.update(|queue| queue.close(error.clone()));
         }
     }
 
@@ -229,7 +229,7 @@ impl KeyWatches {
         drop(feeds);
         // From here on, an early return drops `watch`, which unregisters the feed.
         let watch = KeyWatch { feed, serial, watches: Arc::downgrade(self) };
-        if let Some(error) = lock(&self.ended).clone() {
+        if let Some(error) = lock(&self.close_error).clone() {
             return Err(error);
         }
         watch.feed.start(start(&watch.feed.pattern)?);
@@ -280,10 +280,10 @@ impl KeyWatch {
     /// Cancels the watch. Blocked readers receive [`crate::base::Status::Closed`].
     pub fn close(&self) {
         self.feed.changes.close();
-        self.forget();
+        self.unregister();
     }
 
-    fn forget(&self) {
+    fn unregister(&self) {
         let Some(watches) = self.watches.upgrade() else { return };
         let mut feeds = watches.feeds.write().unwrap_or_else(PoisonError::into_inner);
         let pattern = &self.feed.pattern;
@@ -306,7 +306,7 @@ impl KeyWatch {
 
 impl Drop for KeyWatch {
     fn drop(&mut self) {
-        self.forget();
+        self.unregister();
     }
 }
 
@@ -323,14 +323,14 @@ mod tests {
     }
 
     fn change(revision: u64, name: &str, token: u64) -> HolderChange {
-        let holding = FirstHolder {
+        let holder = FirstHolder {
             session: SessionId(1),
             name: "n".into(),
             token: Token(token),
             metadata: Vec::new(),
             holders: 1,
         };
-        HolderChange { revision, key: key(name), holding: (token != 0).then_some(holding) }
+        HolderChange { revision, key: key(name), holder: (token != 0).then_some(holder) }
     }
 
     fn open(
@@ -342,10 +342,10 @@ mod tests {
         watches.open(pattern, |_| Ok(WatchStart { floor, changes })).unwrap()
     }
 
-    fn all(watch: &KeyWatch) -> Vec<(String, u64)> {
+    fn drain(watch: &KeyWatch) -> Vec<(String, u64)> {
         let name = |c: &HolderChange| String::from_utf8(c.key.as_bytes().to_vec()).unwrap();
         std::iter::from_fn(|| watch.try_next().unwrap())
-            .map(|c| (name(&c), c.holding.map_or(0, |h| h.token.0)))
+            .map(|c| (name(&c), c.holder.map_or(0, |h| h.token.0)))
             .collect()
     }
 
@@ -359,14 +359,14 @@ mod tests {
             };
             let open: Vec<_> = (0..count).map(|n| open(&watches, pattern(n), 0, vec![])).collect();
             let ((), steps) = crate::base::work::measure(|| watches.feed(&change(1, "k000050", 1)));
-            assert_eq!(all(&open[50]), [("k000050".into(), 1)]);
+            assert_eq!(drain(&open[50]), [("k000050".into(), 1)]);
             steps
         });
         assert!(steps[1] <= 4 * steps[0], "{steps:?}");
     }
 
     #[test]
-    fn it_begins_with_the_present_and_goes_on_in_order() {
+    fn watch_reports_initial_state_then_ordered_changes() {
         let watches = Arc::new(KeyWatches::default());
         let watch = open(&watches, KeyPattern::Key(key("a")), 4, vec![change(4, "a", 3)]);
         // One change already in the initial state, one for another key, and three new changes, of
@@ -380,11 +380,11 @@ mod tests {
         ] {
             watches.feed(&c);
         }
-        assert_eq!(all(&watch), [("a".into(), 3), ("a".into(), 0), ("a".into(), 8)]);
+        assert_eq!(drain(&watch), [("a".into(), 3), ("a".into(), 0), ("a".into(), 8)]);
     }
 
     #[test]
-    fn changes_count_for_more_than_an_older_initial_state() {
+    fn changes_override_an_older_initial_state() {
         let watches = Arc::new(KeyWatches::default());
         let held = vec![change(1, "a", 1), change(2, "b", 2), change(3, "c", 3)];
         let start = |_: &KeyPattern| {
@@ -397,31 +397,32 @@ mod tests {
         };
         let watch = watches.open(KeyPattern::Prefix(Vec::new()), start).unwrap();
         let mut last = std::collections::BTreeMap::new();
-        last.extend(all(&watch));
+        last.extend(drain(&watch));
         last.retain(|_, token| *token != 0);
         assert_eq!(last, [("c".to_owned(), 3)].into());
         watches.feed(&change(7, "a", 7));
-        assert_eq!(all(&watch), [("a".into(), 7)]);
+        assert_eq!(drain(&watch), [("a".into(), 7)]);
     }
 
     #[test]
-    fn who_is_slow_misses_some_states_and_never_the_last() {
+    fn slow_reader_always_receives_the_latest_state() {
         let watches = Arc::new(KeyWatches::default());
         let watch = open(&watches, KeyPattern::Prefix(Vec::new()), 0, vec![]);
         for n in 0..50_000u64 {
             watches.feed(&change(n + 1, ["a", "b", "c"][n as usize % 3], n + 1));
         }
-        let got = all(&watch);
-        assert!(got.len() <= PENDING_MAX + 3, "{}", got.len());
+        let received = drain(&watch);
+        assert!(received.len() <= PENDING_MAX + 3, "{}", received.len());
         for (name, last) in [("a", 49_999), ("b", 50_000), ("c", 49_998)] {
-            let of: Vec<u64> = got.iter().filter(|(n, _)| n == name).map(|(_, t)| *t).collect();
-            assert!(of.is_sorted(), "{name}");
-            assert_eq!(of.last(), Some(&last), "{name}");
+            let tokens: Vec<u64> =
+                received.iter().filter(|(n, _)| n == name).map(|(_, t)| *t).collect();
+            assert!(tokens.is_sorted(), "{name}");
+            assert_eq!(tokens.last(), Some(&last), "{name}");
         }
     }
 
     #[test]
-    fn after_a_gap_it_tells_what_has_become_different() {
+    fn restart_reports_the_net_change() {
         let watches = Arc::new(KeyWatches::default());
         let watch = open(
             &watches,
@@ -429,37 +430,41 @@ mod tests {
             2,
             vec![change(2, "k1", 1), change(2, "k2", 2)],
         );
-        assert_eq!(all(&watch).len(), 2);
+        assert_eq!(drain(&watch).len(), 2);
         watches.restart(&|_| WatchStart {
             floor: 9,
             changes: vec![change(9, "k2", 2), change(9, "k3", 7)],
         });
         // A late change from before the gap has no effect.
         watches.feed(&change(8, "k1", 5));
-        assert_eq!(all(&watch), [("k1".into(), 0), ("k3".into(), 7)]);
+        assert_eq!(drain(&watch), [("k1".into(), 0), ("k3".into(), 7)]);
     }
 
     #[test]
     fn close_discards_queued_changes_after_an_error() {
         let watches = Arc::new(KeyWatches::default());
         let watch = open(&watches, KeyPattern::Key(key("a")), 0, vec![change(0, "a", 1)]);
-        watches.end(&Status::Poisoned.into());
+        watches.fail_all(&Status::Poisoned.into());
         watch.close();
         assert_eq!(watch.try_next().unwrap_err().status(), Status::Closed);
     }
 
     #[test]
-    fn it_ends_with_its_engine_and_is_forgotten_when_dropped() {
+    fn watch_fails_with_its_engine_and_unregisters_on_drop() {
         let watches = Arc::new(KeyWatches::default());
         let watch = open(&watches, KeyPattern::Key(key("a")), 0, vec![change(0, "a", 1)]);
-        let rung = Arc::new(AtomicUsize::new(0));
-        let bell = rung.clone();
-        watch.on_ready(Arc::new(move || _ = bell.fetch_add(1, SeqCst)));
-        assert_eq!(all(&watch).len(), 1);
+        let notifications = Arc::new(AtomicUsize::new(0));
+        let counter = notifications.clone();
+        watch.on_ready(Arc::new(move || _ = counter.fetch_add(1, SeqCst)));
+        assert_eq!(drain(&watch).len(), 1);
         watches.feed(&change(1, "a", 0));
         watches.feed(&change(2, "a", 2));
-        assert_eq!(rung.load(SeqCst), 2, "once for the initial state, once for the changes");
-        watches.end(&Status::Closed.into());
+        assert_eq!(
+            notifications.load(SeqCst),
+            2,
+            "once for the initial state, once for the changes"
+        );
+        watches.fail_all(&Status::Closed.into());
         assert_eq!(watch.next(None).unwrap().unwrap().revision, 1);
         assert_eq!(watch.next(None).unwrap().unwrap().revision, 2);
         assert_eq!(watch.next(None).unwrap_err().status(), Status::Closed);

@@ -26,13 +26,13 @@ const FILE_MAX: u64 = 4 << 20;
 struct FencedResource {
     highest: u64,
     /// Number of in-flight writes, by epoch.
-    inside: BTreeMap<u64, u64>,
+    in_flight: BTreeMap<u64, u64>,
 }
 
 struct FenceState {
     resources: BTreeMap<String, FencedResource>,
     /// Set after a failed file write, which leaves the on-disk state unknown.
-    broken: Option<Error>,
+    poisoned: Option<Error>,
 }
 
 struct FenceFile {
@@ -42,7 +42,7 @@ struct FenceFile {
     lock: Option<Descriptor>,
     generation: u64,
     state: Mutex<FenceState>,
-    left: Condvar,
+    write_finished: Condvar,
 }
 
 impl Drop for FenceFile {
@@ -69,7 +69,7 @@ impl std::fmt::Debug for EpochFence {
     }
 }
 
-fn parts(path: &Path) -> Result<(PathBuf, String)> {
+fn split_path(path: &Path) -> Result<(PathBuf, String)> {
     let name = path.file_name().and_then(|n| n.to_str()).filter(|n| !n.is_empty());
     let Some(name) = name else {
         return Err(Error::invalid("path", "must end in a UTF-8 file name"));
@@ -85,13 +85,13 @@ fn parts(path: &Path) -> Result<(PathBuf, String)> {
     Ok((parent, name.to_owned()))
 }
 
-fn locked(path: &Path) -> Result<(OsDisk, String, Descriptor)> {
+fn open_and_lock(path: &Path) -> Result<(OsDisk, String, Descriptor)> {
     process::watch_forks();
-    let (parent, name) = parts(path)?;
+    let (parent, name) = split_path(path)?;
     let disk = OsDisk::open(&parent)
         .map_err(|e| Error::io(format_args!("cannot open {}", parent.display()), &e))?;
-    let io = |what: &str, e: &std::io::Error| {
-        Error::io(format_args!("cannot {what} {}.lock", parent.join(&name).display()), e)
+    let io = |action: &str, e: &std::io::Error| {
+        Error::io(format_args!("cannot {action} {}.lock", parent.join(&name).display()), e)
     };
     // Lock a separate file, because the epoch file is replaced on every epoch increase.
     let lock = disk
@@ -101,11 +101,11 @@ fn locked(path: &Path) -> Result<(OsDisk, String, Descriptor)> {
     match lock.get().map_err(TryLockError::Error).and_then(File::try_lock) {
         Ok(()) => Ok((disk, name, lock)),
         Err(TryLockError::WouldBlock) => {
-            let why = format!(
+            let message = format!(
                 "cannot open {}: it is already open in this or another process",
                 path.display()
             );
-            Err(Error::new(Status::DataLocked, why))
+            Err(Error::new(Status::DataLocked, message))
         }
         Err(TryLockError::Error(e)) => Err(io("lock", &e)),
     }
@@ -120,22 +120,26 @@ impl EpochFence {
     /// [`Status::Misuse`] if the file exists; [`Status::DataLocked`]; [`Status::InvalidArgument`]
     /// for an invalid path; [`Status::Io`].
     pub fn create(path: &Path) -> Result<()> {
-        let (disk, name, lock) = locked(path)?;
-        let made = EpochFence::create_on(&disk, &name);
+        let (disk, name, lock) = open_and_lock(path)?;
+        let result = EpochFence::create_on(&disk, &name);
         let _ = lock.get().and_then(File::unlock);
-        made
+        result
     }
 
     pub(super) fn create_on(disk: &dyn Disk, name: &str) -> Result<()> {
-        let at = || disk.path().join(name).display().to_string();
+        let path = || disk.path().join(name).display().to_string();
         let names = disk
             .list()
             .map_err(|e| Error::io(format_args!("cannot list {}", disk.path().display()), &e))?;
         if names.iter().any(|n| n == name) {
-            return Err(Error::new(Status::Misuse, format!("cannot create {}: the file already exists", at())));
+            return Err(Error::new(
+                Status::Misuse,
+                format!("cannot create {}: the file already exists", path()),
+            ));
         }
         let bytes = codec::encode(EnvelopeKind::EpochFence, &Vec::<(String, u64)>::new())?;
-        replace(disk, name, &bytes).map_err(|e| Error::io(format_args!("cannot write {}", at()), &e))
+        replace(disk, name, &bytes)
+            .map_err(|e| Error::io(format_args!("cannot write {}", path()), &e))
     }
 
     /// Opens a fence file created by [`EpochFence::create`].
@@ -145,7 +149,7 @@ impl EpochFence {
     /// [`Status::DataVersion`]; [`Status::DataLocked`] if another process or fence has the file
     /// open; [`Status::InvalidArgument`] for an invalid path; [`Status::Io`].
     pub fn open(path: &Path) -> Result<EpochFence> {
-        let (disk, name, lock) = locked(path)?;
+        let (disk, name, lock) = open_and_lock(path)?;
         EpochFence::open_on(Box::new(disk), &name, Some(lock))
     }
 
@@ -154,23 +158,25 @@ impl EpochFence {
         name: &str,
         lock: Option<Descriptor>,
     ) -> Result<EpochFence> {
-        let at = disk.path().join(name).display().to_string();
+        let path = disk.path().join(name).display().to_string();
         let bytes = read_all(disk.as_ref(), name, FILE_MAX).map_err(|e| match e.kind() {
             std::io::ErrorKind::NotFound => Error::new(
                 Status::DataLost,
-                format!("cannot open {at}: the fence file is missing; it is not recreated, \
-                     because an empty fence would admit stale epochs"),
+                format!(
+                    "cannot open {path}: the fence file is missing; it is not recreated, \
+                     because an empty fence would admit stale epochs"
+                ),
             ),
-            _ => Error::io(format_args!("cannot read {at}"), &e),
+            _ => Error::io(format_args!("cannot read {path}"), &e),
         })?;
         let stored: Vec<(String, u64)> =
             codec::decode(EnvelopeKind::EpochFence, &bytes, FILE_MAX as usize)
-                .map_err(|e| Error::new(e.status(), format!("{at}: {}", e.message())))?;
+                .map_err(|e| Error::new(e.status(), format!("{path}: {}", e.message())))?;
         let resources = stored
             .into_iter()
             .map(|(name, highest)| (name, FencedResource { highest, ..FencedResource::default() }))
             .collect();
-        let state = Mutex::new(FenceState { resources, broken: None });
+        let state = Mutex::new(FenceState { resources, poisoned: None });
         let (name, generation) = (name.to_owned(), process::generation());
         Ok(EpochFence(Arc::new(FenceFile {
             disk,
@@ -178,7 +184,7 @@ impl EpochFence {
             lock,
             generation,
             state,
-            left: Condvar::new(),
+            write_finished: Condvar::new(),
         })))
     }
 
@@ -192,7 +198,7 @@ impl EpochFence {
         // Mutex poisoning is safe to ignore: no host code runs under the lock, and every update
         // leaves the state consistent.
         let state = lock(&self.0.state);
-        match &state.broken {
+        match &state.poisoned {
             Some(error) => Err(error.clone()),
             None => Ok(state),
         }
@@ -221,7 +227,7 @@ impl EpochFence {
     /// - [`Status::Limit`] if there are too many resources.
     /// - [`Status::Io`] if the epoch cannot be persisted, and [`Status::Poisoned`] on later calls.
     /// - [`Status::Forked`] in a forked child.
-    pub fn enter(&self, resource: &str, epoch: u64, timeout: Duration) -> Result<FencePass> {
+    pub fn enter(&self, resource: &str, epoch: u64, timeout: Duration) -> Result<FenceGuard> {
         check_range(epoch)?;
         if resource.len() > NAME_MAX {
             return Err(Error::invalid(
@@ -231,28 +237,32 @@ impl EpochFence {
         }
         let mut state = self.state()?;
         self.raise(&mut state, resource, epoch)?;
-        let from = SystemClock.boottime_ns();
+        let start_ns = SystemClock.boottime_ns();
         loop {
-            let Some(known) = state.resources.get_mut(resource) else {
+            let Some(entry) = state.resources.get_mut(resource) else {
                 return Err(Status::Internal.into());
             };
             // Recheck after every wait: a higher epoch may have arrived in the meantime.
-            if epoch < known.highest {
-                return Err(fenced(epoch, known.highest));
+            if epoch < entry.highest {
+                return Err(fenced(epoch, entry.highest));
             }
-            let lower: u64 = known.inside.range(..epoch).map(|(_, count)| count).sum();
+            let lower: u64 = entry.in_flight.range(..epoch).map(|(_, count)| count).sum();
             if lower == 0 {
-                *known.inside.entry(epoch).or_insert(0) += 1;
-                return Ok(FencePass { fence: self.clone(), resource: resource.to_owned(), epoch });
+                *entry.in_flight.entry(epoch).or_insert(0) += 1;
+                return Ok(FenceGuard {
+                    fence: self.clone(),
+                    resource: resource.to_owned(),
+                    epoch,
+                });
             }
-            let spent = Duration::from_nanos(SystemClock.boottime_ns().saturating_sub(from));
-            let Some(wait) = timeout.checked_sub(spent).filter(|w| !w.is_zero()) else {
+            let elapsed = Duration::from_nanos(SystemClock.boottime_ns().saturating_sub(start_ns));
+            let Some(wait) = timeout.checked_sub(elapsed).filter(|w| !w.is_zero()) else {
                 return Err(Error::new(
                     Status::Timeout,
                     format!("{lower} writes with lower epochs are still in flight"),
                 ));
             };
-            drop(self.0.left.wait_timeout(state, interrupt::slice(wait)));
+            drop(self.0.write_finished.wait_timeout(state, interrupt::slice(wait)));
             interrupt::check()?;
             state = self.state()?;
         }
@@ -268,7 +278,9 @@ impl EpochFence {
         if highest == 0 && state.resources.len() >= RESOURCES_MAX {
             return Err(Error::new(
                 Status::Limit,
-                format!("cannot add a resource: the fence has reached its limit of {RESOURCES_MAX}"),
+                format!(
+                    "cannot add a resource: the fence has reached its limit of {RESOURCES_MAX}"
+                ),
             ));
         }
         let mut next: BTreeMap<&str, u64> =
@@ -278,11 +290,11 @@ impl EpochFence {
         let bytes = codec::encode(EnvelopeKind::EpochFence, &stored)?;
         if let Err(e) = replace(self.0.disk.as_ref(), &self.0.name, &bytes) {
             let error = Error::io(format_args!("cannot write {}", self.path().display()), &e);
-            state.broken = Some(
+            state.poisoned = Some(
                 Error::new(Status::Poisoned, error.message().to_owned())
                     .with_errno(error.os_errno()),
             );
-            self.0.left.notify_all();
+            self.0.write_finished.notify_all();
             return Err(error);
         }
         state.resources.entry(resource.to_owned()).or_default().highest = epoch;
@@ -292,13 +304,13 @@ impl EpochFence {
 
 /// Guard for an in-flight write. Writes with a higher epoch wait until it is dropped.
 #[must_use = "the write counts as finished once this guard is dropped"]
-pub struct FencePass {
+pub struct FenceGuard {
     fence: EpochFence,
     resource: String,
     epoch: u64,
 }
 
-impl std::fmt::Debug for FencePass {
+impl std::fmt::Debug for FenceGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("FencePass")
             .field("resource", &self.resource)
@@ -307,29 +319,29 @@ impl std::fmt::Debug for FencePass {
     }
 }
 
-impl FencePass {
+impl FenceGuard {
     /// Returns the write's epoch.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 }
 
-impl Drop for FencePass {
+impl Drop for FenceGuard {
     fn drop(&mut self) {
         // In a forked child, the mutex may be held by a thread that no longer exists.
         if process::check_generation(self.fence.0.generation).is_err() {
             return;
         }
         let mut state = lock(&self.fence.0.state);
-        if let Some(inside) = state.resources.get_mut(&self.resource).map(|r| &mut r.inside)
-            && let Some(count) = inside.get_mut(&self.epoch)
+        if let Some(in_flight) = state.resources.get_mut(&self.resource).map(|r| &mut r.in_flight)
+            && let Some(count) = in_flight.get_mut(&self.epoch)
         {
             *count -= 1;
             if *count == 0 {
-                inside.remove(&self.epoch);
+                in_flight.remove(&self.epoch);
             }
         }
         drop(state);
-        self.fence.0.left.notify_all();
+        self.fence.0.write_finished.notify_all();
     }
 }

@@ -15,24 +15,24 @@ fn open(disk: &CrashDisk) -> Result<EpochFence, Error> {
 }
 
 #[test]
-fn what_was_admitted_outlives_every_power_cut() {
+fn admitted_epoch_survives_power_loss() {
     for seed in 1..200u64 {
         let mut disk = CrashDisk::new(seed);
         EpochFence::create_on(&disk, "fence").unwrap();
-        let (mut admitted, mut asked) = (0, 0);
-        for life in 0..6 {
+        let (mut admitted, mut requested) = (0, 0);
+        for restart in 0..6 {
             let fence = open(&disk).unwrap();
-            let found = fence.highest("a").unwrap();
+            let recovered = fence.highest("a").unwrap();
             assert!(
-                (admitted..=asked).contains(&found),
-                "seed {seed}: admitted {admitted}, requested {asked}, recovered {found}"
+                (admitted..=requested).contains(&recovered),
+                "seed {seed}: admitted {admitted}, requested {requested}, recovered {recovered}"
             );
-            admitted = found;
-            disk.plan(1 + (seed + life * 7) % 9, DiskFault::PowerCut);
+            admitted = recovered;
+            disk.schedule_fault(1 + (seed + restart * 7) % 9, DiskFault::PowerCut);
             loop {
-                asked = admitted + 1 + seed % 3;
-                match fence.enter("a", asked, NOW) {
-                    Ok(_) => admitted = asked,
+                requested = admitted + 1 + seed % 3;
+                match fence.enter("a", requested, NOW) {
+                    Ok(_) => admitted = requested,
                     Err(e) => {
                         assert_eq!(e.status(), Status::Io, "seed {seed}");
                         break;
@@ -56,16 +56,16 @@ fn what_was_admitted_outlives_every_power_cut() {
 }
 
 #[test]
-fn a_file_that_is_gone_or_damaged_is_refused_and_not_made_anew() {
+fn missing_or_corrupt_file_is_rejected() {
     let disk = CrashDisk::new(1);
     assert_eq!(open(&disk).unwrap_err().status(), Status::DataLost);
     EpochFence::create_on(&disk, "fence").unwrap();
     assert_eq!(EpochFence::create_on(&disk, "fence").unwrap_err().status(), Status::Misuse);
     drop(open(&disk).unwrap().enter("", 1 << 40, NOW).unwrap());
-    let whole = disk.content("fence");
-    for bit in 0..whole.len() as u64 * 8 {
+    let original = disk.content("fence");
+    for bit in 0..original.len() as u64 * 8 {
         let copy = disk.copy();
-        copy.flip("fence", bit);
+        copy.flip_bit("fence", bit);
         let e = open(&copy).unwrap_err();
         assert!(
             matches!(e.status(), Status::DataCorrupt | Status::DataVersion),
@@ -73,7 +73,7 @@ fn a_file_that_is_gone_or_damaged_is_refused_and_not_made_anew() {
         );
         assert!(e.message().contains("fence"), "{e}");
     }
-    disk.put("fence", &whole[..whole.len() - 1]);
+    disk.put("fence", &original[..original.len() - 1]);
     assert_eq!(open(&disk).unwrap_err().status(), Status::DataCorrupt);
     disk.put("fence", b"");
     assert_eq!(open(&disk).unwrap_err().status(), Status::DataCorrupt);
@@ -81,35 +81,35 @@ fn a_file_that_is_gone_or_damaged_is_refused_and_not_made_anew() {
 
 // I-06.
 #[test]
-fn a_higher_epoch_waits_for_writes_of_lower_ones_and_refuses_new_ones_at_once() {
+fn higher_epoch_fences_and_waits_for_lower_writes() {
     let disk = CrashDisk::new(1);
     EpochFence::create_on(&disk, "fence").unwrap();
     let fence = open(&disk).unwrap();
     let old = fence.enter("table", 4, NOW).unwrap();
-    let also = fence.enter("table", 4, NOW).unwrap();
+    let second = fence.enter("table", 4, NOW).unwrap();
     assert_eq!(fence.enter("table", 5, NOW).unwrap_err().status(), Status::Timeout);
     // The epoch was raised despite the timeout. Lower epochs are rejected, also after a restart.
     assert_eq!(fence.enter("table", 4, *LIMIT).unwrap_err().token(), 5);
     assert_eq!(open(&disk).unwrap().highest("table").unwrap(), 5);
     // Another resource is not affected.
     drop(fence.enter("index", 1, NOW).unwrap());
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let waiter = std::thread::spawn({
         let fence = fence.clone();
         move || {
-            let pass = fence.enter("table", 5, *LIMIT);
-            tell.send(()).unwrap();
-            pass.map(|p| p.epoch())
+            let guard = fence.enter("table", 5, *LIMIT);
+            sender.send(()).unwrap();
+            guard.map(|p| p.epoch())
         }
     });
     drop(old);
-    assert!(told.try_recv().is_err(), "a write with epoch 4 is still in flight");
-    drop(also);
+    assert!(receiver.try_recv().is_err(), "a write with epoch 4 is still in flight");
+    drop(second);
     assert_eq!(waiter.join().unwrap().unwrap(), 5);
 }
 
 #[test]
-fn a_waiter_that_is_overtaken_is_refused() {
+fn superseded_waiter_is_fenced() {
     let disk = CrashDisk::new(1);
     EpochFence::create_on(&disk, "fence").unwrap();
     let fence = open(&disk).unwrap();

@@ -17,5 +17,5 @@ mod file;
 mod file_test;
 mod record;
 
-pub use file::{EpochFence, FencePass};
+pub use file::{EpochFence, FenceGuard};
 pub use record::{EpochAdmission, EpochRecord, RECORD_BYTES, admit, read};

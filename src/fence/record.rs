@@ -69,7 +69,8 @@ pub fn read(stored: &[u8]) -> Result<u64> {
     if stored.is_empty() {
         return Ok(0);
     }
-    let corrupt = |why: &str| Error::new(Status::DataCorrupt, format!("the epoch record {why}"));
+    let corrupt =
+        |reason: &str| Error::new(Status::DataCorrupt, format!("the epoch record {reason}"));
     let Ok(record) = EpochRecord::try_from(stored) else {
         return Err(corrupt(&format!("has {} bytes, expected {RECORD_BYTES}", stored.len())));
     };
@@ -92,7 +93,7 @@ mod tests {
 
     // I-06.
     #[test]
-    fn a_lower_epoch_is_refused_with_the_higher_one() {
+    fn lower_epoch_is_fenced() {
         let first = admit(b"", 7).unwrap();
         assert!(first.raised);
         assert_eq!(admit(&first.record, 7).unwrap(), EpochAdmission { raised: false, ..first });
@@ -106,10 +107,10 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_admits_nobody() {
-        let whole = admit(b"", 7).unwrap().record;
+    fn corrupt_record_is_rejected() {
+        let valid = admit(b"", 7).unwrap().record;
         for bit in 0..RECORD_BYTES * 8 {
-            let mut bad = whole;
+            let mut bad = valid;
             bad[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(
                 admit(&bad, 1 << 62).unwrap_err().status(),
@@ -118,12 +119,12 @@ mod tests {
             );
         }
         for length in 1..RECORD_BYTES {
-            assert_eq!(read(&whole[..length]).unwrap_err().status(), Status::DataCorrupt);
+            assert_eq!(read(&valid[..length]).unwrap_err().status(), Status::DataCorrupt);
         }
     }
 
     #[test]
-    fn the_stored_form_is_this() {
+    fn record_format_is_stable() {
         let golden = [84, 78, 82, 101, 112, 111, 99, 104, 1, 2, 0, 0, 0, 0, 0, 0];
         let record = admit(b"", 513).unwrap().record;
         assert_eq!(record[..16], golden);

@@ -318,7 +318,7 @@ pub unsafe extern "C" fn tenure_catalog_change_commit(
         state.pending_hosts = done.waits_for.join("\n");
         let committed = tenure_catalog_committed {
             struct_size: 0,
-            converged: i32::from(done.settled),
+            converged: i32::from(done.converged),
             position: done.position.to_bytes(),
             pending_hosts: tenure_bytes::of(state.pending_hosts.as_bytes()),
         };

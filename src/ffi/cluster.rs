@@ -14,7 +14,7 @@ use super::node::{NodeObject, tenure_node};
 use super::owned::{OwnedOut, TextOut, json};
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::key::KEY_MAX;
-use crate::node::RIGHTS_MAX;
+use crate::node::ACL_MAX;
 
 /// A cluster member.
 #[repr(C)]
@@ -157,7 +157,7 @@ pub unsafe extern "C" fn tenure_node_acl(
     guard_clone(node.id, err, |n: NodeObject| {
         let out = TextOut::new(out_text, out_len)?;
         check_may_block()?;
-        let acl = n.node.rights()?;
+        let acl = n.node.acl()?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.put(acl.as_bytes()) }
     })
@@ -181,7 +181,7 @@ pub unsafe extern "C" fn tenure_node_set_acl(
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
-        n.node.set_rights(unsafe { text(acl, "acl", RIGHTS_MAX)? })
+        n.node.set_acl(unsafe { text(acl, "acl", ACL_MAX)? })
     })
 }
 
@@ -229,7 +229,7 @@ pub unsafe extern "C" fn tenure_node_gate_leases(
     guard_clone(node.id, err, |n: NodeObject| {
         let out = TextOut::new(out_text, out_len)?;
         check_may_block()?;
-        let leases = json(&n.node.gate_offices()?)?;
+        let leases = json(&n.node.gate_leases()?)?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.put(&leases) }
     })
@@ -274,7 +274,7 @@ pub unsafe extern "C" fn tenure_node_switchover(
         // SAFETY: guaranteed by the caller.
         unsafe {
             epoch.set(done.epoch);
-            downtime_us.set(u64::try_from(done.refused.as_micros()).unwrap_or(u64::MAX));
+            downtime_us.set(u64::try_from(done.downtime.as_micros()).unwrap_or(u64::MAX));
         }
         Ok(())
     })

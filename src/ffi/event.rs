@@ -327,7 +327,7 @@ fn with_event(event: &Event, call: impl FnOnce(&tenure_event)) {
                 (loss_reason_to_c(*reason) as i32, borrow(reason.as_str()));
             tenure_event_kind::Lost
         }
-        Event::RevokeRequested { session, key, token, by, why, force_after } => {
+        Event::RevokeRequested { session, key, token, by, reason: why, force_after } => {
             (out.session, out.token, out.key) =
                 (session.0, token.0, tenure_bytes::of(key.as_bytes()));
             out.remaining_ms = force_after.map_or(TENURE_FOREVER, |t| t.as_millis() as u64);
@@ -341,7 +341,7 @@ fn with_event(event: &Event, call: impl FnOnce(&tenure_event)) {
             out.reason = reason.map_or(tenure_reason::None as i32, |reason| reason as i32);
             fill_gate_event(&mut out, event)
         }
-        Event::ShardMove { id, event, note } => {
+        Event::ShardMigration { id, event, note } => {
             (out.token, out.name, out.text) = (*id, borrow(event), borrow(note));
             tenure_event_kind::ShardMigration
         }
@@ -368,7 +368,7 @@ fn fill_gate_event(out: &mut tenure_event, event: &GateEvent) -> tenure_event_ki
             out.count = *in_flight;
             tenure_event_kind::GateOverrun
         }
-        GateEvent::Refused(counts) => {
+        GateEvent::Rejected(counts) => {
             out.count = counts.by_reason.iter().map(|(_, count)| count).sum();
             tenure_event_kind::GateRejected
         }

@@ -13,7 +13,7 @@ use super::table;
 use super::table::HandleObject;
 use crate::base::{Error, Result};
 use crate::fence;
-use crate::fence::{EpochFence, FencePass};
+use crate::fence::{EpochFence, FenceGuard};
 
 const PATH_MAX: usize = 4096;
 
@@ -28,7 +28,7 @@ impl HandleObject for FenceObject {
     fn poison(&self, _why: &str) {}
 }
 
-struct PassObject(#[allow(dead_code)] FencePass);
+struct PassObject(#[allow(dead_code)] FenceGuard);
 
 impl HandleObject for PassObject {
     const TYPE: u8 = 21;

@@ -18,7 +18,7 @@ use super::table;
 use super::table::HandleObject;
 use crate::base::clock::NS_PER_MS;
 use crate::base::{Config, Error, Result};
-use crate::gate::{CounterSlot, GateCell, GateMode, Heartbeat, HeartbeatRefusal, RawPermit};
+use crate::gate::{CounterSlot, GateCell, GateMode, Heartbeat, HeartbeatRejection, RawPermit};
 use crate::node::{Gate, METADATA_MAX};
 
 /// Maximum length of a name argument. The core enforces a tighter limit.
@@ -330,7 +330,7 @@ pub unsafe extern "C" fn tenure_gate_heartbeat(
                 epoch: response.grant.epoch,
                 remaining_ms: response.grant.remaining_ns / NS_PER_MS,
                 next_nonce: response.next_nonce,
-                rejection: rejection_to_c(response.grant.refusal) as i32,
+                rejection: rejection_to_c(response.grant.rejection) as i32,
             });
         }
         Ok(())
@@ -350,7 +350,7 @@ pub unsafe extern "C" fn tenure_gate_ping_watchdog(
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
-        g.0.beat();
+        g.0.ping_watchdog();
         Ok(())
     })
 }
@@ -631,7 +631,7 @@ pub unsafe extern "C" fn tenure_gate_state_of(
             losses: s.losses,
             permits: s.permits,
             in_flight: s.in_flight,
-            rejected: s.refused.iter().map(|(_, n)| n).sum(),
+            rejected: s.rejected.iter().map(|(_, n)| n).sum(),
             passed: s.passed,
             uncertain: s.uncertain,
         };
@@ -709,13 +709,13 @@ fn mode_to_c(mode: GateMode) -> tenure_gate_mode {
     }
 }
 
-fn rejection_to_c(rejection: Option<HeartbeatRefusal>) -> tenure_heartbeat_rejection {
+fn rejection_to_c(rejection: Option<HeartbeatRejection>) -> tenure_heartbeat_rejection {
     match rejection {
         None => tenure_heartbeat_rejection::None,
-        Some(HeartbeatRefusal::NoNonce) => tenure_heartbeat_rejection::NoNonce,
-        Some(HeartbeatRefusal::UnknownNonce) => tenure_heartbeat_rejection::UnknownNonce,
-        Some(HeartbeatRefusal::Expired) => tenure_heartbeat_rejection::Expired,
-        Some(HeartbeatRefusal::Draining) => tenure_heartbeat_rejection::Draining,
-        Some(HeartbeatRefusal::HostSilent) => tenure_heartbeat_rejection::WatchdogExpired,
+        Some(HeartbeatRejection::NoNonce) => tenure_heartbeat_rejection::NoNonce,
+        Some(HeartbeatRejection::UnknownNonce) => tenure_heartbeat_rejection::UnknownNonce,
+        Some(HeartbeatRejection::Expired) => tenure_heartbeat_rejection::Expired,
+        Some(HeartbeatRejection::Draining) => tenure_heartbeat_rejection::Draining,
+        Some(HeartbeatRejection::WatchdogExpired) => tenure_heartbeat_rejection::WatchdogExpired,
     }
 }

@@ -106,7 +106,7 @@ pub extern "C" fn tenure_reason_name(reason: i32) -> *const c_char {
         Some(DenialReason::Closed) => c"closed",
         Some(DenialReason::Suspended) => c"suspended",
         Some(DenialReason::Restored) => c"restored",
-        Some(DenialReason::HostSilent) => c"watchdog_expired",
+        Some(DenialReason::WatchdogExpired) => c"watchdog_expired",
     };
     name.as_ptr()
 }

@@ -125,7 +125,7 @@ pub unsafe extern "C" fn tenure_granter_term(
         // SAFETY: guaranteed by the caller.
         unsafe {
             term.set(g.0.term().0);
-            is_leader.set(g.0.in_office());
+            is_leader.set(g.0.is_leader());
         }
         Ok(())
     })
@@ -288,16 +288,17 @@ pub unsafe extern "C" fn tenure_node_issued_leases(
         check_limit("limit", limit, 1 << 16)?;
         // SAFETY: guaranteed by the caller.
         unsafe {
-            out.put(n.node.promises(bytes(prefix, "prefix", KEY_MAX)?, limit)?, |arena, lease| {
-                tenure_issued_lease {
-                    key: arena.bytes(lease.office.as_bytes()),
+            out.put(
+                n.node.issued_leases(bytes(prefix, "prefix", KEY_MAX)?, limit)?,
+                |arena, lease| tenure_issued_lease {
+                    key: arena.bytes(lease.key.as_bytes()),
                     holder: arena.bytes(lease.holder),
                     epoch: lease.epoch,
                     remaining_ms: ms_up(lease.remaining),
                     term: lease.term.0,
-                    acknowledged: lease.settled,
-                }
-            })
+                    acknowledged: lease.acknowledged,
+                },
+            )
         }
     })
 }

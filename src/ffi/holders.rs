@@ -229,6 +229,8 @@ fn mode_to_c(mode: LockMode) -> (i32, u32, u32) {
     match mode {
         LockMode::Exclusive => (tenure_lock_mode::Exclusive as i32, 1, 1),
         LockMode::Shared => (tenure_lock_mode::Shared as i32, 1, 1),
-        LockMode::Permits { count, limit } => (tenure_lock_mode::Semaphore as i32, count, limit),
+        LockMode::Semaphore { units: count, limit } => {
+            (tenure_lock_mode::Semaphore as i32, count, limit)
+        }
     }
 }

@@ -19,7 +19,9 @@ use super::session::key_from_c;
 use super::session::{SessionObject, tenure_session};
 use super::{foreign, inject};
 use crate::base::{Error, Result, Token};
-use crate::node::{AcquireId, LockMode, LockOptions, LockTerms, METADATA_MAX, Renew, WHY_MAX};
+use crate::node::{
+    AcquireId, LockMode, LockOptions, LockTerms, METADATA_MAX, REVOKE_REASON_MAX, Renew,
+};
 
 /// The callback that receives the result of an asynchronous operation.
 struct CompletionCallback {
@@ -102,7 +104,7 @@ pub(super) unsafe fn lock_terms<'a>(given: *const tenure_lock_opts) -> Result<Lo
         }
         EXCLUSIVE => LockMode::Exclusive,
         SHARED => LockMode::Shared,
-        SEMAPHORE => LockMode::Permits { count: o.units, limit: o.limit },
+        SEMAPHORE => LockMode::Semaphore { units: o.units, limit: o.limit },
         other => return Err(out_of_range("opts.mode", other.into())),
     };
     // SAFETY: guaranteed by the caller.
@@ -140,7 +142,7 @@ pub unsafe extern "C" fn tenure_session_try_acquire(
         let out = OutParameter::required(out_token, "out_token")?;
         // SAFETY: guaranteed by the caller.
         let (key, terms) = unsafe { (key_from_c(key)?, lock_terms(opts)?) };
-        let token = s.session.try_acquire_on(key, &terms)?;
+        let token = s.session.try_acquire_with_terms(key, &terms)?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.set(token.0) };
         Ok(())
@@ -479,7 +481,7 @@ pub unsafe extern "C" fn tenure_session_require_ttl(
         let out = OutParameter::optional(out_remaining_ms, "out_remaining_ms")?;
         // SAFETY: guaranteed by the caller.
         let key = unsafe { key_from_c(key)? };
-        let remaining = s.session.ensure(key, Token(token), Duration::from_millis(min_ms))?;
+        let remaining = s.session.require_ttl(key, Token(token), Duration::from_millis(min_ms))?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.set(remaining.as_millis() as u64) };
         Ok(())
@@ -504,7 +506,7 @@ pub unsafe extern "C" fn tenure_session_loss_reason(
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OutParameter::required(out_reason, "out_reason")?;
         let reason =
-            s.session.loss(Token(token)).map_or(tenure_loss_reason::None, loss_reason_to_c);
+            s.session.loss_reason(Token(token)).map_or(tenure_loss_reason::None, loss_reason_to_c);
         // SAFETY: guaranteed by the caller.
         unsafe { out.set(reason as i32) };
         Ok(())
@@ -570,7 +572,8 @@ pub unsafe extern "C" fn tenure_session_revoke(
     guard_on(session.id, err, |s: &SessionObject| {
         let out = OutParameter::optional(out_notified, "out_notified")?;
         // SAFETY: guaranteed by the caller.
-        let (key, reason) = unsafe { (key_from_c(key)?, text(reason, "reason", WHY_MAX)?) };
+        let (key, reason) =
+            unsafe { (key_from_c(key)?, text(reason, "reason", REVOKE_REASON_MAX)?) };
         let only = (token != 0).then_some(Token(token));
         let notified = s.session.revoke(key, only, reason, timeout(force_after_ms))?;
         // SAFETY: guaranteed by the caller.

@@ -290,7 +290,7 @@ pub unsafe extern "C" fn tenure_node_ping_watchdog(
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(node.id, err, |n: &NodeObject| {
-        n.node.beat();
+        n.node.ping_watchdog();
         Ok(())
     })
 }
@@ -391,7 +391,7 @@ pub unsafe extern "C" fn tenure_node_dispatch(
     })
 }
 
-/// Opens a node and the HTTP listener that `ops_listen` configures.
+/// Opens a node and the HTTP listener that `ops_listen_error` configures.
 pub(super) fn open_serving(config: &Config, open: impl FnOnce() -> Result<Node>) -> Result<Node> {
     #[cfg(feature = "cluster")]
     return crate::ops::open(config, open);

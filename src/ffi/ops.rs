@@ -12,7 +12,7 @@ use crate::ops::{self, OpsRequest};
 
 const HEAD_MAX: usize = 1 << 16;
 
-/// Handles a probe or operator request as the `ops_listen` endpoint does, on any node.
+/// Handles a probe or operator request as the `ops_listen_error` endpoint does, on any node.
 /// docs/probes.md lists the paths. The host is responsible for access control, but a drain always
 /// requires the token in `ops_token_file`.
 ///
@@ -47,7 +47,8 @@ pub unsafe extern "C" fn tenure_node_ops(
                 text(headers, "headers", HEAD_MAX)?,
             )
         };
-        let response = ops::answer(&n.node, &OpsRequest::with_lines(method, target, headers));
+        let response =
+            ops::handle(&n.node, &OpsRequest::from_header_lines(method, target, headers));
         // SAFETY: guaranteed by the caller.
         unsafe { out.put(response.to_http().as_bytes()) }
     })

@@ -475,7 +475,7 @@ pub(super) unsafe fn report_json(
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         let out = TextOut::new(out_text, out_len)?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.put(&json(&o.0.ask_about(query, schedule_id(name)?, number)?)?) }
+        unsafe { out.put(&json(&o.0.query_json(query, schedule_id(name)?, number)?)?) }
     })
 }
 

@@ -92,7 +92,7 @@ pub unsafe extern "C" fn tenure_orchestrator_add_precondition(
         );
         let callback = host.clone();
         host.register(|| {
-            o.0.add_gate(Arc::new(move |schedule, target| {
+            o.0.add_precondition(Arc::new(move |schedule, target| {
                 let (schedule, target) = (borrow(&schedule.id), borrow(target));
                 // SAFETY: the host provides the callback, and the arguments outlive the call.
                 callback

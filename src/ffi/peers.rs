@@ -107,7 +107,7 @@ pub unsafe extern "C" fn tenure_node_watch_peers(
             let converted = tenure_peer_change {
                 struct_size: size_of::<tenure_peer_change>() as u32,
                 old: state_to_c(change.old) as i32,
-                now: state_to_c(Some(change.now)) as i32,
+                now: state_to_c(Some(change.new)) as i32,
                 incarnation: change.incarnation,
                 node: tenure_bytes::of(change.name.as_bytes()),
             };

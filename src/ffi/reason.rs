@@ -91,7 +91,7 @@ const _: () = {
     assert!(tenure_reason::Closed as i32 == DenialReason::Closed as i32);
     assert!(tenure_reason::Suspended as i32 == DenialReason::Suspended as i32);
     assert!(tenure_reason::Restored as i32 == DenialReason::Restored as i32);
-    assert!(tenure_reason::WatchdogExpired as i32 == DenialReason::HostSilent as i32);
+    assert!(tenure_reason::WatchdogExpired as i32 == DenialReason::WatchdogExpired as i32);
     assert!(tenure_reason::Away as i32 == RouteDenial::Away.code());
     assert!(tenure_reason::Frozen as i32 == RouteDenial::Frozen.code());
     assert!(tenure_reason::UnknownShard as i32 == RouteDenial::Unknown.code());

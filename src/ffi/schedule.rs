@@ -388,7 +388,10 @@ unsafe fn task_from_c(t: &tenure_task_spec) -> Result<Task> {
     // SAFETY: guaranteed by the caller.
     unsafe {
         let dependency = |d: &tenure_task_dependency| {
-            Ok(TaskDependency { task: string_from_c(d.task, "after")?, done: d.allow_failure })
+            Ok(TaskDependency {
+                task: string_from_c(d.task, "after")?,
+                allow_failure: d.allow_failure,
+            })
         };
         Ok(Task {
             name: string_from_c(t.name, "task name")?,
@@ -464,7 +467,7 @@ fn policies_from_c(s: &tenure_schedule) -> Result<Schedule> {
                 (tenure_fold_policy::Both as i32, FoldPolicy::Both),
             ],
         )?,
-        on_close: choose(
+        on_window_close: choose(
             "on_window_close",
             s.on_window_close,
             [
@@ -505,7 +508,7 @@ pub(super) unsafe fn schedule_from_c(given: *const tenure_schedule) -> Result<Sc
             anchor_ms: s.anchor_ms,
             zone: if zone.is_empty() { Schedule::default().zone } else { zone },
             tasks: tasks.collect::<Result<_>>()?,
-            width: s.max_parallel_tasks,
+            max_parallel_tasks: s.max_parallel_tasks,
             halt_on_failure: s.halt_on_failure,
             windows: array(s.windows, s.window_count, "windows")?
                 .iter()
@@ -529,10 +532,14 @@ pub(super) unsafe fn schedule_from_c(given: *const tenure_schedule) -> Result<Sc
             requires: map_from_c(s.required_labels, s.required_label_count, "required_labels")?,
             min_version: s.min_version,
             throttle: Throttle { intensity: s.intensity, bytes_per_s: s.bytes_per_s },
-            throttle_at: array(s.throttle_windows, s.throttle_window_count, "throttle_windows")?
-                .iter()
-                .map(throttle)
-                .collect(),
+            throttle_windows: array(
+                s.throttle_windows,
+                s.throttle_window_count,
+                "throttle_windows",
+            )?
+            .iter()
+            .map(throttle)
+            .collect(),
             enabled: s.enabled,
             params: string_from_c(s.params, "params")?,
             attributes: map_from_c(s.attributes, s.attribute_count, "attributes")?,

@@ -9,7 +9,7 @@ use super::owned::{TextOut, json};
 use super::schedule::{reject_unused, string_from_c, strings_from_c};
 use super::shards::{ShardsObject, tenure_shards};
 use crate::base::{Error, Result};
-use crate::node::shards::{GroupOrder, RouteOrder, ShardCommand};
+use crate::node::shards::{GroupSpec, RouteCommand, ShardCommand};
 
 /// Action of a command. Each action lists the fields of #tenure_shard_command that it uses. Other
 /// fields must keep their defaults.
@@ -174,45 +174,49 @@ unsafe fn command_from_c(given: *const tenure_shard_command) -> Result<Option<Sh
             &is_set.map(|(name, is_set)| (name, is_set && !used.contains(&name))),
         )
     };
-    let parse = || crate::node::shards::parse_runs(&ranges);
+    let parse = || crate::node::shards::parse_ranges(&ranges);
     let is = |action: Action| c.action == action as i32;
     let (used, change): (&[&str], _) = match c.action {
-        _ if is(Action::Define) => (&["count"], RouteOrder::Define(c.count)),
+        _ if is(Action::Define) => (&["count"], RouteCommand::DefineShards(c.count)),
         _ if is(Action::CreateGroup) => {
             let runs = if ranges.is_empty() { Vec::new() } else { parse()? };
-            let group = GroupOrder {
+            let group = GroupSpec {
                 name: group,
-                members: nodes,
+                replicas: nodes,
                 size: c.count,
                 min_in_sync: c.min_in_sync,
                 durable: c.durable,
-                runs,
+                ranges: runs,
             };
             (
                 &["group", "nodes", "count", "min_in_sync", "durable", "shards"],
-                RouteOrder::Group(group),
+                RouteCommand::CreateGroup(group),
             )
         }
-        _ if is(Action::Dissolve) => (&["group"], RouteOrder::Dissolve(group)),
+        _ if is(Action::Dissolve) => (&["group"], RouteCommand::DropGroup(group)),
         _ if is(Action::Migrate) => (
             &["shards", "group", "pause_ms"],
-            RouteOrder::Move { runs: parse()?, to: group, budget_ms: c.pause_ms },
+            RouteCommand::Migrate { ranges: parse()?, to: group, budget_ms: c.pause_ms },
         ),
         _ if is(Action::ChangeReplica) => {
-            (&["group", "node", "replaces"], RouteOrder::Member { group, node, replaces })
+            (&["group", "node", "replaces"], RouteCommand::ChangeReplica { group, node, replaces })
         }
-        _ if is(Action::SetPrimary) => (&["group", "node"], RouteOrder::Lead { group, node }),
-        _ if is(Action::Evacuate) => (&["node"], RouteOrder::Drain(node)),
-        _ if is(Action::Restore) => (&["node"], RouteOrder::Undrain(node)),
-        _ if is(Action::Decommission) => (&["nodes"], RouteOrder::Leave(nodes)),
-        _ if is(Action::Abort) => (&["migration"], RouteOrder::Abort(c.migration)),
-        _ if is(Action::AcceptLoss) => (&["group", "node"], RouteOrder::AcceptLoss { group, node }),
-        _ if is(Action::BalanceOn) => (&[], RouteOrder::Balance(true)),
-        _ if is(Action::BalanceOff) => (&[], RouteOrder::Balance(false)),
+        _ if is(Action::SetPrimary) => {
+            (&["group", "node"], RouteCommand::Switchover { group, node })
+        }
+        _ if is(Action::Evacuate) => (&["node"], RouteCommand::Evacuate(node)),
+        _ if is(Action::Restore) => (&["node"], RouteCommand::Restore(node)),
+        _ if is(Action::Decommission) => (&["nodes"], RouteCommand::Decommission(nodes)),
+        _ if is(Action::Abort) => (&["migration"], RouteCommand::Abort(c.migration)),
+        _ if is(Action::AcceptLoss) => {
+            (&["group", "node"], RouteCommand::AcceptLoss { group, node })
+        }
+        _ if is(Action::BalanceOn) => (&[], RouteCommand::Balance(true)),
+        _ if is(Action::BalanceOff) => (&[], RouteCommand::Balance(false)),
         _ if is(Action::Assign) => {
-            (&["shards", "group"], RouteOrder::Assign { runs: parse()?, to: group })
+            (&["shards", "group"], RouteCommand::Assign { ranges: parse()?, to: group })
         }
-        _ if is(Action::Confirm) => (&[], RouteOrder::Confirm),
+        _ if is(Action::Confirm) => (&[], RouteCommand::Confirm),
         _ if is(Action::BalanceNow) => {
             reject_unused("the action", &[("revision", revision.is_some())])?;
             return reject_others(&[]).map(|()| Some(ShardCommand::Rebalance));

@@ -8,7 +8,7 @@ use super::args::{borrow, ms_up, reserved};
 use super::base::{tenure_bytes, tenure_error};
 use super::callback::{HostCallback, host_call, require_functions};
 use crate::base::{Result, Status};
-use crate::node::shards::{CopyProgress, NodeLoad, ShardCopy, ShardHost, ShardLoad, ShardRun};
+use crate::node::shards::{CopyProgress, NodeLoad, ShardCopy, ShardHost, ShardLoad, ShardRange};
 
 const LOADS_MAX: usize = 1 << 20;
 
@@ -301,7 +301,7 @@ impl HostFunctions {
     }
 }
 
-fn runs_to_c(runs: &[ShardRun]) -> Vec<tenure_shard_range> {
+fn runs_to_c(runs: &[ShardRange]) -> Vec<tenure_shard_range> {
     runs.iter().map(|run| tenure_shard_range { first: run.first, last: run.last }).collect()
 }
 
@@ -342,12 +342,12 @@ impl ShardHost for HostFunctions {
     }
 
     fn copy_begin(&self, copy: &ShardCopy) -> Result<()> {
-        let runs = runs_to_c(&copy.runs);
+        let runs = runs_to_c(&copy.ranges);
         host_call!(self.copy_begin(&copy_to_c(copy, &runs)))
     }
 
     fn copy_poll(&self, copy: &ShardCopy) -> Result<CopyProgress> {
-        let runs = runs_to_c(&copy.runs);
+        let runs = runs_to_c(&copy.ranges);
         let struct_size = size_of::<tenure_copy_progress>() as u32;
         let mut out = tenure_copy_progress { struct_size, ..Default::default() };
         host_call!(self.copy_poll(&copy_to_c(copy, &runs), &mut out))?;
@@ -356,21 +356,21 @@ impl ShardHost for HostFunctions {
     }
 
     fn copy_finish(&self, copy: &ShardCopy, position: u64, timeout: Duration) -> Result<()> {
-        let runs = runs_to_c(&copy.runs);
+        let runs = runs_to_c(&copy.ranges);
         host_call!(self.copy_finish(&copy_to_c(copy, &runs), position, ms_up(timeout)))
     }
 
     fn copy_cancel(&self, copy: &ShardCopy) -> Result<()> {
-        let runs = runs_to_c(&copy.runs);
+        let runs = runs_to_c(&copy.ranges);
         host_call!(self.copy_cancel(&copy_to_c(copy, &runs)))
     }
 
-    fn unpark(&self, shards: &[ShardRun]) -> Result<()> {
+    fn unpark(&self, shards: &[ShardRange]) -> Result<()> {
         let runs = runs_to_c(shards);
         host_call!(self.unpark(runs.as_ptr(), runs.len()))
     }
 
-    fn drop_shards(&self, group: &str, shards: &[ShardRun], upto: u64) -> Result<()> {
+    fn drop_shards(&self, group: &str, shards: &[ShardRange], upto: u64) -> Result<()> {
         let runs = runs_to_c(shards);
         host_call!(self.drop_shards(borrow(group), runs.as_ptr(), runs.len(), upto))
     }

@@ -95,7 +95,7 @@ pub unsafe extern "C" fn tenure_shards_may_read(
         let (decided, until) = match s.0.may_read(&read.into(), shard, applied)? {
             ReadDecision::Serve => (tenure_read_decision::Serve, 0),
             ReadDecision::Wait(position) => (tenure_read_decision::Wait, position),
-            ReadDecision::Ask => (tenure_read_decision::Request, 0),
+            ReadDecision::Request => (tenure_read_decision::Request, 0),
             ReadDecision::Forward => (tenure_read_decision::Forward, 0),
         };
         // SAFETY: guaranteed by the caller.
@@ -130,7 +130,7 @@ pub unsafe extern "C" fn tenure_shards_read_index_request(
     guard_clone(shards.id, err, |s: ShardsObject| {
         let out = TextOut::new(out_text, out_len)?;
         // SAFETY: guaranteed by the caller.
-        let request = s.0.ask_reads(unsafe { text(peer, "peer", NAME_MAX)? })?;
+        let request = s.0.read_index_request(unsafe { text(peer, "peer", NAME_MAX)? })?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.put(&request) }
     })
@@ -159,7 +159,8 @@ pub unsafe extern "C" fn tenure_shards_read_index_respond(
         let out = TextOut::new(out_text, out_len)?;
         check_may_block()?;
         // SAFETY: guaranteed by the caller.
-        let response = s.0.answer_reads(unsafe { bytes(request, "request", MESSAGE_MAX)? })?;
+        let response =
+            s.0.read_index_respond(unsafe { bytes(request, "request", MESSAGE_MAX)? })?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.put(&response) }
     })
@@ -180,7 +181,7 @@ pub unsafe extern "C" fn tenure_shards_read_index_receive(
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         // SAFETY: guaranteed by the caller.
-        s.0.hear_reads(unsafe { bytes(response, "response", MESSAGE_MAX)? })
+        s.0.read_index_receive(unsafe { bytes(response, "response", MESSAGE_MAX)? })
     })
 }
 
@@ -219,7 +220,7 @@ impl From<ReadTicket> for tenure_read {
             ReadLevel::Bounded(bound) => bound.as_micros().max(1) as u64,
             ReadLevel::Eventual => EVENTUAL,
         };
-        tenure_read { started_us: read.began_us, bound_us }
+        tenure_read { started_us: read.started_us, bound_us }
     }
 }
 
@@ -230,6 +231,6 @@ impl From<tenure_read> for ReadTicket {
             EVENTUAL => ReadLevel::Eventual,
             us => ReadLevel::Bounded(Duration::from_micros(us)),
         };
-        ReadTicket { began_us: read.started_us, level }
+        ReadTicket { started_us: read.started_us, level }
     }
 }

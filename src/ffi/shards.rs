@@ -305,7 +305,7 @@ pub unsafe extern "C" fn tenure_shards_locate(
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         let out = TextOut::new(out_text, out_len)?;
-        let location = s.0.location(shard)?;
+        let location = s.0.locate(shard)?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.put(location.address.as_bytes()) }
     })
@@ -497,7 +497,7 @@ unsafe fn report_json(
     guard_blocking(shards.id, err, |s: ShardsObject| {
         let out = TextOut::new(out_text, out_len)?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.put(s.0.ask(query, name(subject, "name")?, number)?.as_bytes()) }
+        unsafe { out.put(s.0.query(query, name(subject, "name")?, number)?.as_bytes()) }
     })
 }
 
@@ -524,9 +524,9 @@ unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ShardOptions
             address: string_from_c(o.address, "opts.address")?,
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
             weight: o.weight,
-            room: o.max_groups,
+            max_groups: o.max_groups,
             groups: strings_from_c(o.groups, o.group_count, "opts.groups")?,
-            office_ttl_ms: o.lease_ttl_ms,
+            lease_ttl_ms: o.lease_ttl_ms,
             copies: o.copies as usize,
             lag_bytes: o.lag_bytes,
             pause_ms: o.pause_ms,
@@ -543,10 +543,10 @@ unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ShardOptions
                 count: o.balance_weight_count,
             },
             balance_ms: o.balance_ms,
-            balance_begin: o.balance_start,
-            balance_end: o.balance_stop,
-            balance_moves: o.balance_max_migrations,
-            balance_rest: o.balance_cooldown,
+            balance_start: o.balance_start,
+            balance_stop: o.balance_stop,
+            balance_max_migrations: o.balance_max_migrations,
+            balance_cooldown: o.balance_cooldown,
             balance_cpu: o.balance_cpu,
         })
     }

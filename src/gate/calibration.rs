@@ -114,7 +114,7 @@ impl TscCalibration {
     }
 
     /// Disables the TSC without measuring it.
-    pub(super) fn refuse(&mut self) {
+    pub(super) fn disable(&mut self) {
         self.failed = true;
     }
 
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn learns_the_rate_and_keeps_a_margin() {
+    fn measures_rate_with_a_safety_margin() {
         let c = calibrated();
         assert_eq!(c.ticks(1_000_000_000).div_ceil(1_000_000), 2_600);
         let safe = c.ticks_within(1_000_000_000);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tsc_that_stood_still_or_was_set_back_is_never_believed_again() {
+    fn tsc_stall_or_jump_disables_it_permanently() {
         for (ns, ticks) in
             [(1_100_001_000, 262_000_000), (110_001_000, 1_000), (200_001_000, 1_260_000_000)]
         {
@@ -222,13 +222,13 @@ mod tests {
     }
 
     #[test]
-    fn slewing_within_half_a_thousandth_is_no_fault() {
+    fn slew_of_500_ppm_is_tolerated() {
         let mut c = calibrated();
         assert!(c.observe(&at(1_100_501_000, 260_000_000 + 2_600_000_000)).is_some());
     }
 
     #[test]
-    fn an_interrupted_reading_is_not_published_by() {
+    fn interrupted_sample_is_ignored() {
         let mut c = calibrated();
         let mut late = at(101_001_000, 262_600_000);
         late.tsc.as_mut().unwrap().after += 2_600_000;
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_while_the_rate_is_being_learnt_is_not_believed() {
+    fn jump_during_calibration_disables_the_tsc() {
         let mut c = TscCalibration::default();
         c.observe(&at(1_000, 0));
         assert_eq!(c.observe(&at(60_001_000, 900_000_000)), None);

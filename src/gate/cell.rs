@@ -78,7 +78,7 @@ pub enum DenialReason {
     /// the same lease. Only a higher epoch reopens the gate.
     Restored = 10,
     /// The host has not sent a watchdog ping within `gate.watchdog_timeout_ms`.
-    HostSilent = 11,
+    WatchdogExpired = 11,
 }
 
 impl DenialReason {
@@ -94,7 +94,7 @@ impl DenialReason {
         DenialReason::Closed,
         DenialReason::Suspended,
         DenialReason::Restored,
-        DenialReason::HostSilent,
+        DenialReason::WatchdogExpired,
     ];
 
     /// Converts a C ABI code. Returns `None` if the code is unknown.
@@ -115,7 +115,7 @@ impl DenialReason {
             DenialReason::Closed => "closed",
             DenialReason::Suspended => "suspended",
             DenialReason::Restored => "restored",
-            DenialReason::HostSilent => "watchdog_expired",
+            DenialReason::WatchdogExpired => "watchdog_expired",
         }
     }
 }
@@ -212,7 +212,7 @@ pub struct GateCell<P: Platform = NativePlatform> {
     /// Highest epoch seen from any node, including this one.
     pub epoch_seen: P::U64,
     /// Rejected writes, indexed by [`DenialReason`].
-    pub refused: [P::U64; 16],
+    pub rejected: [P::U64; 16],
     /// Writes admitted only because the gate is in log-only mode.
     pub passed: P::U64,
     /// Writes that finished without a provably valid lease.
@@ -270,7 +270,7 @@ impl<P: Platform> GateCell<P> {
             lease_end: P::U64::new(0),
             injected: P::U64::new(0),
             epoch_seen: P::U64::new(0),
-            refused: std::array::from_fn(|_| P::U64::new(0)),
+            rejected: std::array::from_fn(|_| P::U64::new(0)),
             passed: P::U64::new(0),
             uncertain: P::U64::new(0),
         }

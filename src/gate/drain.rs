@@ -16,26 +16,26 @@ const SPINS: u32 = 50_000;
 /// Number of polls after the spin phase that yield the CPU to writers.
 const YIELDS: u32 = 1_000;
 /// Sleep between polls after the yield phase.
-const PAUSE: Duration = Duration::from_micros(50);
+const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 /// Polls until `idle` returns true. Returns false if `expired` returns true first.
 fn wait_until(idle: impl Fn() -> bool, mut expired: impl FnMut() -> bool) -> bool {
     // Each poll reads every thread's slot, so divide the budget by the thread count.
     let spins = SPINS / threads::highest().max(1);
-    let mut looks = 0;
+    let mut polls = 0;
     while !idle() {
-        looks += 1;
-        if looks < spins {
+        polls += 1;
+        if polls < spins {
             std::hint::spin_loop();
             continue;
         }
         if expired() {
             return false;
         }
-        if looks < spins + YIELDS {
+        if polls < spins + YIELDS {
             std::thread::yield_now();
         } else {
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
     true
@@ -44,8 +44,8 @@ fn wait_until(idle: impl Fn() -> bool, mut expired: impl FnMut() -> bool) -> boo
 impl GateRef {
     /// Issues a full memory barrier on every writer thread. Afterwards, their earlier counter
     /// updates are visible here, and this thread's earlier stores are visible to later writes.
-    pub(super) fn reach_writers(self) -> Result<()> {
-        if self.words().fenced.load(Relaxed) != 0 {
+    pub(super) fn writer_barrier(self) -> Result<()> {
+        if self.shared().fenced.load(Relaxed) != 0 {
             // Writers issue their own fences, which pair with this one.
             fence(SeqCst);
             return Ok(());
@@ -55,7 +55,7 @@ impl GateRef {
 
     /// Returns whether no write is in flight. Meaningful only while admission is stopped.
     pub fn is_idle(self) -> bool {
-        self.reach_writers().is_ok() && self.in_flight() == 0
+        self.writer_barrier().is_ok() && self.in_flight() == 0
     }
 
     /// Returns the number of unfinished permits. During a drain, this may briefly include a write
@@ -69,12 +69,12 @@ impl GateRef {
     /// Call this after [`super::Publisher::begin_drain`]. Do not hold the publisher's lock: lease
     /// renewal must continue so that in-flight writes can still be acknowledged.
     pub fn wait_idle(self, expired: impl FnMut() -> bool) -> bool {
-        let words = self.words();
+        let cell = self.shared();
         // Read the sequence number before waiting, so the result is not credited to a later drain.
-        let drain = words.drain.load(Acquire);
+        let drain = cell.drain.load(Acquire);
         let idle = wait_until(|| self.in_flight() == 0, expired);
         if idle {
-            words.idle.store(drain, Release);
+            cell.idle.store(drain, Release);
         }
         idle
     }
@@ -87,21 +87,21 @@ impl GateRef {
     /// [`Status::Timeout`]; [`Status::Unsafe`] in `disabled` and `log-only` mode, which admit
     /// writes without tracking them; [`Status::Io`] if membarrier(2) fails.
     pub fn grace(self, mut expired: impl FnMut() -> bool) -> Result<()> {
-        self.check_counts()?;
+        self.check_writes_tracked()?;
         let wait_idle = |phase| {
             if wait_until(|| stats::in_flight_of(self, phase) == 0, &mut expired) {
                 return Ok(());
             }
             Err(Error::new(Status::Timeout, "earlier writes are still in flight"))
         };
-        protocol::grace(self.words(), || self.reach_writers(), wait_idle)?;
+        protocol::grace(self.shared(), || self.writer_barrier(), wait_idle)?;
         // The mode may have changed during the wait.
-        self.check_counts()
+        self.check_writes_tracked()
     }
 
     /// Fails if the current mode admits untracked writes.
-    fn check_counts(self) -> Result<()> {
-        match self.words().mode.load(SeqCst) {
+    fn check_writes_tracked(self) -> Result<()> {
+        match self.shared().mode.load(SeqCst) {
             mode::DISABLED | mode::LOG_ONLY => Err(Error::new(
                 Status::Unsafe,
                 "cannot wait for in-flight writes: the gate's mode does not track them; set the \

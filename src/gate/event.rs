@@ -55,12 +55,12 @@ pub enum GateEvent {
     /// permanently switched to CLOCK_BOOTTIME.
     ClockFallback,
     /// Summary of rejected and late writes since the previous summary. Sent at most once a second.
-    Refused(RefusalCounts),
+    Rejected(RejectionCounts),
 }
 
-/// Payload of [`GateEvent::Refused`].
+/// Payload of [`GateEvent::Rejected`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RefusalCounts {
+pub struct RejectionCounts {
     /// Rejected writes by reason. Zero counts are omitted.
     pub by_reason: Vec<(DenialReason, u64)>,
     /// Writes admitted only because the gate is in log-only mode.
@@ -69,8 +69,8 @@ pub struct RefusalCounts {
     pub uncertain: u64,
 }
 
-impl RefusalCounts {
-    pub(super) fn refused(&self) -> u64 {
+impl RejectionCounts {
+    pub(super) fn total(&self) -> u64 {
         self.by_reason.iter().map(|(_, count)| count).sum()
     }
 }
@@ -112,7 +112,7 @@ impl fmt::Display for GateEvent {
             GateEvent::ClockFallback => {
                 f.write_str("the TSC is unreliable; falling back to CLOCK_BOOTTIME")
             }
-            GateEvent::Refused(r) => {
+            GateEvent::Rejected(r) => {
                 f.write_str("rejected")?;
                 for (reason, count) in &r.by_reason {
                     write!(f, " {reason}={count}")?;

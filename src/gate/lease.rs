@@ -8,20 +8,20 @@ use crate::base::Moment;
 pub(super) struct Lease {
     pub(super) epoch: u64,
     /// Expiry time on each clock. The lease expires as soon as either clock reaches it.
-    pub(super) end: Moment,
+    pub(super) expiry: Moment,
     /// TTL of the latest grant, less the clock drift allowance. It counts from the time the request
     /// was sent.
     pub(super) ttl_ns: u64,
     /// Drain budget: new writes are rejected for this long before expiry.
     pub(super) budget_ns: u64,
-    pub(super) at_risk_told: bool,
+    pub(super) at_risk_reported: bool,
 }
 
 impl Lease {
     /// Returns the time until expiry, according to whichever clock has less left.
     pub(super) fn remaining_ns(&self, now: Moment) -> u64 {
-        let boottime = self.end.boottime_ns.saturating_sub(now.boottime_ns);
-        let raw = self.end.raw_ns.saturating_sub(now.raw_ns);
+        let boottime = self.expiry.boottime_ns.saturating_sub(now.boottime_ns);
+        let raw = self.expiry.raw_ns.saturating_sub(now.raw_ns);
         boottime.min(raw)
     }
 
@@ -32,7 +32,7 @@ impl Lease {
 }
 
 /// Adds `ttl_ns` to both clocks of `sent`.
-pub(super) fn end_of(sent: Moment, ttl_ns: u64) -> Moment {
+pub(super) fn expiry_after(sent: Moment, ttl_ns: u64) -> Moment {
     Moment {
         boottime_ns: sent.boottime_ns.saturating_add(ttl_ns),
         raw_ns: sent.raw_ns.saturating_add(ttl_ns),
@@ -59,7 +59,7 @@ pub struct Heartbeat {
 /// Why a well-formed heartbeat did not renew the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum HeartbeatRefusal {
+pub enum HeartbeatRejection {
     /// The heartbeat carries no nonce, and `trust_receipt` is off.
     NoNonce,
     /// The nonce was not issued by this gate, or has been evicted or invalidated.
@@ -69,18 +69,18 @@ pub enum HeartbeatRefusal {
     /// The gate is draining, or this epoch has already been drained.
     Draining,
     /// The host's watchdog ping is overdue; see `gate.watchdog_timeout_ms`.
-    HostSilent,
+    WatchdogExpired,
 }
 
-impl HeartbeatRefusal {
+impl HeartbeatRejection {
     /// Returns the stable snake_case name.
     pub const fn name(self) -> &'static str {
         match self {
-            HeartbeatRefusal::NoNonce => "no_nonce",
-            HeartbeatRefusal::UnknownNonce => "unknown_nonce",
-            HeartbeatRefusal::Expired => "expired",
-            HeartbeatRefusal::Draining => "draining",
-            HeartbeatRefusal::HostSilent => "watchdog_expired",
+            HeartbeatRejection::NoNonce => "no_nonce",
+            HeartbeatRejection::UnknownNonce => "unknown_nonce",
+            HeartbeatRejection::Expired => "expired",
+            HeartbeatRejection::Draining => "draining",
+            HeartbeatRejection::WatchdogExpired => "watchdog_expired",
         }
     }
 }
@@ -95,7 +95,7 @@ pub struct GrantReply {
     /// Time until the lease expires, in nanoseconds.
     pub remaining_ns: u64,
     /// Why the grant was rejected; `None` if `accepted`.
-    pub refusal: Option<HeartbeatRefusal>,
+    pub rejection: Option<HeartbeatRejection>,
     /// Why the gate is closed; `None` while it is open.
     pub closed: Option<DenialReason>,
 }

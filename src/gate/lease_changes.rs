@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use super::calibration::ClockReading;
 use super::cell::DenialReason;
 use super::event::GateEvent;
-use super::lease::{GrantReply, Heartbeat, HeartbeatRefusal, HeartbeatReply};
+use super::lease::{GrantReply, Heartbeat, HeartbeatRejection, HeartbeatReply};
 use super::protocol;
 use super::publisher::Publisher;
 use super::stats::{self, GateStatus};
@@ -32,7 +32,7 @@ impl Publisher {
         self.check_alive()?;
         self.check_epoch(epoch, false)?;
         self.check_owner(epoch)?;
-        self.take(epoch, ttl_ns, sent, now, events)
+        self.apply_grant(epoch, ttl_ns, sent, now, events)
     }
 
     /// Processes a controller heartbeat that arrived at `received`. A TTL above the maximum is
@@ -43,61 +43,61 @@ impl Publisher {
     /// minimum or the epoch increase exceeds the maximum.
     pub fn heartbeat(
         &mut self,
-        beat: &Heartbeat,
+        heartbeat: &Heartbeat,
         received: Moment,
         now: &ClockReading,
         rng: &mut dyn Rng,
         events: &mut Vec<GateEvent>,
     ) -> Result<HeartbeatReply> {
-        self.check_heartbeat(beat)?;
-        let grant = match self.lease_start(beat, received) {
-            Ok(sent) => self.take(beat.epoch, beat.ttl_ns, sent, now, events)?,
-            Err(refusal) => self.decline(refusal, now.moment),
+        self.check_heartbeat(heartbeat)?;
+        let grant = match self.lease_start(heartbeat, received) {
+            Ok(sent) => self.apply_grant(heartbeat.epoch, heartbeat.ttl_ns, sent, now, events)?,
+            Err(rejection) => self.reject(rejection, now.moment),
         };
-        self.count.trusted_receipts += u64::from(beat.nonce.is_none() && grant.accepted);
+        self.counters.trusted_receipts += u64::from(heartbeat.nonce.is_none() && grant.accepted);
         Ok(HeartbeatReply { grant, next_nonce: self.nonces.issue(now.moment, rng) })
     }
 
     /// Returns whether [`Publisher::heartbeat`] would accept this heartbeat at `now`.
-    pub fn accepts(&self, beat: &Heartbeat, now: Moment) -> bool {
-        self.check_heartbeat(beat).is_ok()
-            && self
-                .lease_start(beat, now)
-                .is_ok_and(|sent| self.refusal(beat.epoch, beat.ttl_ns, sent, now).is_none())
+    pub fn accepts(&self, heartbeat: &Heartbeat, now: Moment) -> bool {
+        self.check_heartbeat(heartbeat).is_ok()
+            && self.lease_start(heartbeat, now).is_ok_and(|sent| {
+                self.rejection_reason(heartbeat.epoch, heartbeat.ttl_ns, sent, now).is_none()
+            })
     }
 
-    fn check_heartbeat(&self, beat: &Heartbeat) -> Result<()> {
+    fn check_heartbeat(&self, heartbeat: &Heartbeat) -> Result<()> {
         self.check_alive()?;
-        let least = self.options.ttl_min_ns;
-        if beat.ttl_ns == 0 {
+        let minimum = self.options.ttl_min_ns;
+        if heartbeat.ttl_ns == 0 {
             return Err(Error::invalid("ttl", "must be greater than 0"));
         }
-        if beat.ttl_ns < least {
-            let (got, least) = (beat.ttl_ns / 1_000_000, least / 1_000_000);
+        if heartbeat.ttl_ns < minimum {
+            let (got, minimum) = (heartbeat.ttl_ns / 1_000_000, minimum / 1_000_000);
             return Err(Error::invalid(
                 "ttl",
-                format_args!("{got} ms is below the minimum of {least} ms"),
+                format_args!("{got} ms is below the minimum of {minimum} ms"),
             ));
         }
-        if beat.ttl_ns > self.options.ttl_max_ns {
-            let (got, max) = (beat.ttl_ns / 1_000_000, self.options.ttl_max_ns / 1_000_000);
+        if heartbeat.ttl_ns > self.options.ttl_max_ns {
+            let (got, max) = (heartbeat.ttl_ns / 1_000_000, self.options.ttl_max_ns / 1_000_000);
             let cause = format_args!("{got} ms exceeds gate.ttl_max_ms ({max} ms)");
             return Err(Error::invalid("ttl", cause));
         }
-        self.check_epoch(beat.epoch, true)?;
-        self.check_owner(beat.epoch)
+        self.check_epoch(heartbeat.epoch, true)?;
+        self.check_owner(heartbeat.epoch)
     }
 
     fn lease_start(
         &self,
-        beat: &Heartbeat,
+        heartbeat: &Heartbeat,
         received: Moment,
-    ) -> std::result::Result<Moment, HeartbeatRefusal> {
-        match beat.nonce {
+    ) -> std::result::Result<Moment, HeartbeatRejection> {
+        match heartbeat.nonce {
             Some(_) if mutant!("heartbeat-from-receipt") => Ok(received),
-            Some(nonce) => self.nonces.sent(nonce).ok_or(HeartbeatRefusal::UnknownNonce),
+            Some(nonce) => self.nonces.issued_at(nonce).ok_or(HeartbeatRejection::UnknownNonce),
             None if self.options.trust_receipt => Ok(received),
-            None => Err(HeartbeatRefusal::NoNonce),
+            None => Err(HeartbeatRejection::NoNonce),
         }
     }
 
@@ -116,7 +116,7 @@ impl Publisher {
         }
     }
 
-    fn take(
+    fn apply_grant(
         &mut self,
         epoch: u64,
         ttl_ns: u64,
@@ -124,44 +124,49 @@ impl Publisher {
         now: &ClockReading,
         events: &mut Vec<GateEvent>,
     ) -> Result<GrantReply> {
-        if let Some(refusal) = self.refusal(epoch, ttl_ns, sent, now.moment) {
-            return Ok(self.decline(refusal, now.moment));
+        if let Some(rejection) = self.rejection_reason(epoch, ttl_ns, sent, now.moment) {
+            return Ok(self.reject(rejection, now.moment));
         }
-        let end = Publisher::lease_end(sent, ttl_ns);
+        let expiry = Publisher::lease_expiry(sent, ttl_ns);
         // Persist the epoch before opening, so that lower epochs are still rejected after a crash.
-        self.remember(epoch)?;
-        self.count.round_trip_ns = Some(sent.elapsed_ns(now.moment));
-        self.adopt(epoch, end, crate::base::clock::holder_ttl(ttl_ns), now, events);
+        self.persist_epoch(epoch)?;
+        self.counters.round_trip_ns = Some(sent.elapsed_ns(now.moment));
+        self.install_lease(epoch, expiry, crate::base::clock::holder_ttl(ttl_ns), now, events);
         Ok(self.reply(true, None, now.moment))
     }
 
     /// Returns the reason, if any, that a validated grant cannot open the gate.
-    fn refusal(
+    fn rejection_reason(
         &self,
         epoch: u64,
         ttl_ns: u64,
         sent: Moment,
         now: Moment,
-    ) -> Option<HeartbeatRefusal> {
+    ) -> Option<HeartbeatRejection> {
         if self.draining.is_some_and(|(_, draining)| draining != epoch) || epoch == self.retired {
-            return Some(HeartbeatRefusal::Draining);
+            return Some(HeartbeatRejection::Draining);
         }
-        let end = Publisher::lease_end(sent, ttl_ns);
-        (end.boottime_ns <= now.boottime_ns || end.raw_ns <= now.raw_ns)
-            .then_some(HeartbeatRefusal::Expired)
+        let expiry = Publisher::lease_expiry(sent, ttl_ns);
+        (expiry.boottime_ns <= now.boottime_ns || expiry.raw_ns <= now.raw_ns)
+            .then_some(HeartbeatRejection::Expired)
     }
 
-    fn decline(&mut self, refusal: HeartbeatRefusal, now: Moment) -> GrantReply {
-        self.count.refused_grants += 1;
-        self.reply(false, Some(refusal), now)
+    fn reject(&mut self, rejection: HeartbeatRejection, now: Moment) -> GrantReply {
+        self.counters.rejected_grants += 1;
+        self.reply(false, Some(rejection), now)
     }
 
-    fn reply(&self, accepted: bool, refusal: Option<HeartbeatRefusal>, now: Moment) -> GrantReply {
+    fn reply(
+        &self,
+        accepted: bool,
+        rejection: Option<HeartbeatRejection>,
+        now: Moment,
+    ) -> GrantReply {
         GrantReply {
             accepted,
             epoch: self.lease.map_or(self.epoch_seen, |lease| lease.epoch),
             remaining_ns: self.remaining_ns(now),
-            refusal,
+            rejection,
             closed: (!self.open).then_some(self.reason),
         }
     }
@@ -182,7 +187,7 @@ impl Publisher {
             self.drop_lease(DenialReason::Superseded, events);
         }
         self.epoch_seen = epoch;
-        self.cell.words().epoch_seen.store(epoch, Release);
+        self.cell.shared().epoch_seen.store(epoch, Release);
         self.other_holder = Some(holder.to_owned());
         Ok(())
     }
@@ -217,10 +222,10 @@ impl Publisher {
     ///
     /// # Errors
     /// [`Status::Closed`] or [`Status::Poisoned`].
-    pub fn distrust(&mut self, reason: DenialReason, events: &mut Vec<GateEvent>) -> Result<()> {
+    pub fn invalidate(&mut self, reason: DenialReason, events: &mut Vec<GateEvent>) -> Result<()> {
         self.check_alive()?;
         self.nonces.clear();
-        self.count.distrusts += 1;
+        self.counters.forced_closes += 1;
         if reason == DenialReason::Restored {
             self.retired = self.retired.max(self.epoch_seen);
         }
@@ -234,44 +239,44 @@ impl Publisher {
     }
 
     /// Rejects a heartbeat with the given reason and issues the next nonce.
-    pub fn decline_heartbeat(
+    pub fn reject_heartbeat(
         &mut self,
-        refusal: HeartbeatRefusal,
+        rejection: HeartbeatRejection,
         now: Moment,
         rng: &mut dyn Rng,
     ) -> HeartbeatReply {
-        let grant = self.decline(refusal, now);
+        let grant = self.reject(rejection, now);
         HeartbeatReply { grant, next_nonce: self.nonces.issue(now, rng) }
     }
 
     /// Closes the gate permanently. All later writes are rejected.
     pub fn close(&mut self, events: &mut Vec<GateEvent>) {
-        self.end(DenialReason::Closed, events);
+        self.shut_down(DenialReason::Closed, events);
     }
 
     /// Closes the gate permanently after an internal failure that leaves the lease state unknown.
     pub fn poison(&mut self, events: &mut Vec<GateEvent>) {
-        self.end(DenialReason::Poisoned, events);
+        self.shut_down(DenialReason::Poisoned, events);
     }
 
-    fn end(&mut self, reason: DenialReason, events: &mut Vec<GateEvent>) {
-        if self.ended.is_none() {
-            self.ended = Some(reason);
+    fn shut_down(&mut self, reason: DenialReason, events: &mut Vec<GateEvent>) {
+        if self.shut_reason.is_none() {
+            self.shut_reason = Some(reason);
             self.publish_mode();
             self.drop_lease(reason, events);
         }
     }
 
     fn drop_lease(&mut self, reason: DenialReason, events: &mut Vec<GateEvent>) {
-        protocol::retract(self.cell.words());
+        protocol::retract(self.cell.shared());
         let open = self.open || self.draining.is_some();
         let epoch = self.lease.take().map(|lease| lease.epoch);
-        self.end_start();
+        self.clear_start_open();
         match epoch {
             Some(epoch) if open => {
-                self.lose(epoch, reason, events);
+                self.report_loss(epoch, reason, events);
                 if !matches!(reason, DenialReason::Closed | DenialReason::NeverGranted) {
-                    self.overrun(epoch, events);
+                    self.report_overrun(epoch, events);
                 }
             }
             _ => {
@@ -293,7 +298,7 @@ impl Publisher {
         self.check_alive()?;
         if self.draining.is_none() {
             // Skip 0 on wraparound: it is the initial value of `idle`.
-            let drain = &self.cell.words().drain;
+            let drain = &self.cell.shared().drain;
             drain.store(drain.load(Relaxed).wrapping_add(1).max(1), Release);
             self.draining = Some((now, self.lease.map_or(0, |lease| lease.epoch)));
             if let Some(lease) = self.lease.filter(|_| self.open) {
@@ -302,9 +307,10 @@ impl Publisher {
         }
         self.open = false;
         self.set_reason(Some(DenialReason::Draining));
-        let reached = protocol::begin_drain(self.cell.words(), || self.cell.reach_writers().err());
-        self.end_start();
-        reached.map_or(Ok(()), Err)
+        let barrier_error =
+            protocol::begin_drain(self.cell.shared(), || self.cell.writer_barrier().err());
+        self.clear_start_open();
+        barrier_error.map_or(Ok(()), Err)
     }
 
     /// Completes the drain. This node never reopens the gate with the drained epoch, so the lease
@@ -317,19 +323,22 @@ impl Publisher {
         let Some((since, epoch)) = self.draining else {
             return Err(Error::new(Status::Misuse, "no drain is in progress"));
         };
-        let words = self.cell.words();
+        let cell = self.cell.shared();
         // No permits are issued during a drain, so one idle observation is final. A nonzero count
         // after that comes from a writer that is being rejected.
-        let idle = words.idle.load(Acquire) == words.drain.load(Relaxed);
-        let left = self.cell.in_flight();
-        if left != 0 && !idle && !mutant!("drain-without-waiting") {
-            return Err(Error::new(Status::Timeout, format!("{left} writes are still in flight")));
+        let idle = cell.idle.load(Acquire) == cell.drain.load(Relaxed);
+        let in_flight = self.cell.in_flight();
+        if in_flight != 0 && !idle && !mutant!("drain-without-waiting") {
+            return Err(Error::new(
+                Status::Timeout,
+                format!("{in_flight} writes are still in flight"),
+            ));
         }
-        protocol::retract(self.cell.words());
+        protocol::retract(self.cell.shared());
         self.draining = None;
         self.lease = None;
         self.retired = self.retired.max(epoch);
-        self.count.drains += 1;
+        self.counters.drains += 1;
         events.push(GateEvent::Drained { epoch, took_ns: since.elapsed_ns(now) });
         Ok(())
     }
@@ -357,14 +366,14 @@ impl Publisher {
 
     /// Returns a snapshot of the gate's state and counters.
     pub fn status(&self, now: Moment) -> GateStatus {
-        let refusals = stats::refusals(self.cell);
-        let (refused, count, now_ns) = (refusals.refused(), &self.count, now.boottime_ns);
+        let rejections = stats::rejections(self.cell);
+        let (rejected, count, now_ns) = (rejections.total(), &self.counters, now.boottime_ns);
         GateStatus {
             name: self.name.clone(),
             mode: self.mode,
             phase: self.phase(),
             reason: (!self.open).then_some(self.reason),
-            epoch: self.lease.map_or(self.cell.words().epoch.load(Relaxed), |lease| lease.epoch),
+            epoch: self.lease.map_or(self.cell.shared().epoch.load(Relaxed), |lease| lease.epoch),
             epoch_seen: self.epoch_seen,
             holder_hint: self.other_holder.clone(),
             remaining_ms: self.remaining_ns(now) / 1_000_000,
@@ -377,27 +386,27 @@ impl Publisher {
             barrier: if self.fenced { "fence" } else { "membarrier" },
             start_open: self.options.start_open,
             trust_receipt: self.options.trust_receipt,
-            grants: self.count.grants,
-            renewals: self.count.renewals,
-            refused_grants: self.count.refused_grants,
-            trusted_receipts: self.count.trusted_receipts,
-            losses: self.count.losses,
-            drains: self.count.drains,
-            clock_fallbacks: self.count.clock_fallbacks,
-            distrusts: self.count.distrusts,
+            grants: self.counters.grants,
+            renewals: self.counters.renewals,
+            rejected_grants: self.counters.rejected_grants,
+            trusted_receipts: self.counters.trusted_receipts,
+            losses: self.counters.losses,
+            drains: self.counters.drains,
+            clock_fallbacks: self.counters.clock_fallbacks,
+            forced_closes: self.counters.forced_closes,
             permits: stats::permits(self.cell),
             in_flight: stats::in_flight(self.cell),
-            refused_lately: count.recent_refusals.within(1, refused, now_ns),
-            refused_1h: count.recent_refusals.within(60, refused, now_ns),
-            refused: refusals.by_reason,
-            passed: refusals.passed,
-            passed_lately: count.recent_passed.within(1, refusals.passed, now_ns),
-            uncertain: refusals.uncertain,
-            round_trip_us: self.count.round_trip_ns.map(|ns| ns / 1_000),
-            least_remaining_us: self.count.least_remaining_ns.map(|ns| ns / 1_000),
-            lately_remaining_us: count.recent_remaining_ns.get(now_ns).map(|ns| ns / 1_000),
-            least_margin_us: stats::least_margin(self.cell).map(|ns| ns / 1_000),
-            longest_gap_us: self.count.longest_gap_ns / 1_000,
+            rejected_recent: count.recent_rejections.within(1, rejected, now_ns),
+            rejected_1h: count.recent_rejections.within(60, rejected, now_ns),
+            rejected: rejections.by_reason,
+            passed: rejections.passed,
+            passed_recent: count.recent_passed.within(1, rejections.passed, now_ns),
+            uncertain: rejections.uncertain,
+            round_trip_us: self.counters.round_trip_ns.map(|ns| ns / 1_000),
+            min_remaining_us: self.counters.min_remaining_ns.map(|ns| ns / 1_000),
+            recent_min_remaining_us: count.recent_remaining_ns.get(now_ns).map(|ns| ns / 1_000),
+            min_margin_us: stats::min_margin(self.cell).map(|ns| ns / 1_000),
+            longest_gap_us: self.counters.longest_gap_ns / 1_000,
         }
     }
 }

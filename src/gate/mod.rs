@@ -62,8 +62,8 @@ pub use cell::{
     STRIPES, WriteClass, mode,
 };
 pub use epochs::{EpochStore, MemoryEpochs};
-pub use event::{GateEvent, RefusalCounts};
-pub use lease::{GrantReply, Heartbeat, HeartbeatRefusal, HeartbeatReply};
+pub use event::{GateEvent, RejectionCounts};
+pub use lease::{GrantReply, Heartbeat, HeartbeatRejection, HeartbeatReply};
 pub use options::{ClockPolicy, GateMode, GateOptions, OnExpiry};
 pub use permit::{GateRef, Permit, RawPermit, Verdict};
 #[cfg(feature = "capi")]

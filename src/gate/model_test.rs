@@ -15,7 +15,7 @@ use loom::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use loom::thread;
 
 use super::cell::{CounterSlot, GateCell, PHASE, PermitCounters};
-use super::platform::{AtomicWord, NativePlatform, GateMutant, Platform};
+use super::platform::{AtomicWord, GateMutant, NativePlatform, Platform};
 use super::protocol::{self, SlotAccess};
 
 macro_rules! impl_loom_atomic {
@@ -42,12 +42,12 @@ macro_rules! impl_loom_atomic {
 impl_loom_atomic!(AtomicU32, u32);
 impl_loom_atomic!(AtomicU64, u64);
 
-/// The loom platform, with mutant number `FAULT` enabled.
-struct LoomPlatform<const FAULT: u8>;
+/// The loom platform, with mutant number `MUTANT` enabled.
+struct LoomPlatform<const MUTANT: u8>;
 
-const SOUND: u8 = u8::MAX;
+const NO_MUTANT: u8 = u8::MAX;
 
-impl<const FAULT: u8> Platform for LoomPlatform<FAULT> {
+impl<const MUTANT: u8> Platform for LoomPlatform<MUTANT> {
     type U32 = AtomicU32;
     type U64 = AtomicU64;
     fn light_barrier() {
@@ -58,30 +58,30 @@ impl<const FAULT: u8> Platform for LoomPlatform<FAULT> {
     }
     fn is_enabled(mutant: GateMutant) -> bool {
         // The unmutated model still picks up the mutant that `make mutants` enables.
-        mutant as u8 == FAULT || FAULT == SOUND && NativePlatform::is_enabled(mutant)
+        mutant as u8 == MUTANT || MUTANT == NO_MUTANT && NativePlatform::is_enabled(mutant)
     }
 }
 
 /// State shared by a scenario's threads. The scenario advances the clock explicitly.
-struct ModelledGate<const FAULT: u8> {
-    cell: GateCell<LoomPlatform<FAULT>>,
-    slot: CounterSlot<LoomPlatform<FAULT>>,
+struct ModelledGate<const MUTANT: u8> {
+    cell: GateCell<LoomPlatform<MUTANT>>,
+    slot: CounterSlot<LoomPlatform<MUTANT>>,
     clock: AtomicU64,
     drained: AtomicBool,
 }
 
-impl<const FAULT: u8> ModelledGate<FAULT> {
+impl<const MUTANT: u8> ModelledGate<MUTANT> {
     /// A gate open under epoch 1 until `end`.
     fn new(now: u64, end: u64) -> Arc<Self> {
-        let world = ModelledGate {
+        let gate = ModelledGate {
             cell: GateCell::new(),
             slot: CounterSlot::default(),
             clock: AtomicU64::new(now),
             drained: AtomicBool::new(false),
         };
-        world.cell.boottime.limit.store(1_000, Relaxed);
-        world.grant(1, end);
-        Arc::new(world)
+        gate.cell.boottime.limit.store(1_000, Relaxed);
+        gate.grant(1, end);
+        Arc::new(gate)
     }
 
     fn grant(&self, epoch: u64, end: u64) {
@@ -93,16 +93,16 @@ impl<const FAULT: u8> ModelledGate<FAULT> {
     }
 
     /// Returns the current phase's counters, as accessed by the slot's owner.
-    fn own(&self) -> SlotAccess<'_, LoomPlatform<FAULT>> {
+    fn own(&self) -> SlotAccess<'_, LoomPlatform<MUTANT>> {
         SlotAccess::Own(self.counters(self.cell.phase.load(Relaxed)))
     }
 
     /// Like [`ModelledGate::own`], for a thread that shares the slot.
-    fn shared(&self) -> SlotAccess<'_, LoomPlatform<FAULT>> {
+    fn shared(&self) -> SlotAccess<'_, LoomPlatform<MUTANT>> {
         SlotAccess::Shared(self.counters(self.cell.phase.load(Relaxed)))
     }
 
-    fn counters(&self, phase: u32) -> &PermitCounters<LoomPlatform<FAULT>> {
+    fn counters(&self, phase: u32) -> &PermitCounters<LoomPlatform<MUTANT>> {
         &self.slot[(phase / PHASE) as usize]
     }
 
@@ -110,14 +110,18 @@ impl<const FAULT: u8> ModelledGate<FAULT> {
         self.slot.iter().map(protocol::in_flight).sum()
     }
 
-    fn enter(&self, seat: SlotAccess<'_, LoomPlatform<FAULT>>) -> Option<u64> {
-        protocol::admit(&self.cell, &self.cell.boottime, seat, false, || self.clock.load(SeqCst))
+    fn enter(&self, slot: SlotAccess<'_, LoomPlatform<MUTANT>>) -> Option<u64> {
+        protocol::admit(&self.cell, &self.cell.boottime, slot, false, || self.clock.load(SeqCst))
     }
 
     /// Finishes a write. If it is confirmed, returns the time of the verdict and whether the drain
     /// had already completed.
-    fn finish(&self, seat: SlotAccess<'_, LoomPlatform<FAULT>>, epoch: u64) -> Option<(u64, bool)> {
-        protocol::finish(seat, || {
+    fn finish(
+        &self,
+        slot: SlotAccess<'_, LoomPlatform<MUTANT>>,
+        epoch: u64,
+    ) -> Option<(u64, bool)> {
+        protocol::finish(slot, || {
             let (mut at, mut drained) = (0, false);
             let margin = protocol::verdict(&self.cell, &self.cell.boottime, epoch, || {
                 drained = self.drained.load(Relaxed);
@@ -162,68 +166,68 @@ fn explore(preemptions: Option<usize>, scenario: impl Fn() + Sync + Send + 'stat
 
 /// Races a writer against a drain. No write may take effect or be confirmed after the drain
 /// completes.
-fn drain_race<const FAULT: u8>() {
+fn drain_race<const MUTANT: u8>() {
     explore(None, || {
-        let world = ModelledGate::<FAULT>::new(5, 10);
+        let gate = ModelledGate::<MUTANT>::new(5, 10);
         let writer = {
-            let world = world.clone();
+            let gate = gate.clone();
             thread::spawn(move || {
-                let seat = world.own();
-                if let Some(epoch) = world.enter(seat) {
-                    assert!(!world.drained.load(Relaxed), "an effect after the drain");
-                    let held = world.finish(seat, epoch);
+                let slot = gate.own();
+                if let Some(epoch) = gate.enter(slot) {
+                    assert!(!gate.drained.load(Relaxed), "an effect after the drain");
+                    let held = gate.finish(slot, epoch);
                     assert!(!held.is_some_and(|(_, drained)| drained), "a verdict after the drain");
                 }
             })
         };
-        world.drain();
+        gate.drain();
         writer.join().unwrap();
-        assert_eq!(world.in_flight(), 0);
+        assert_eq!(gate.in_flight(), 0);
     });
 }
 
 /// Epoch 1 expires at time 10, and the gate reopens with epoch 2 at time 20. A write admitted under
 /// epoch 1 may be confirmed only before time 10.
-fn expired_epoch<const FAULT: u8>() {
+fn expired_epoch<const MUTANT: u8>() {
     explore(None, || {
-        let world = ModelledGate::<FAULT>::new(5, 10);
+        let gate = ModelledGate::<MUTANT>::new(5, 10);
         let writer = {
-            let world = world.clone();
+            let gate = gate.clone();
             thread::spawn(move || {
-                let seat = world.own();
-                if let Some(epoch) = world.enter(seat)
-                    && let Some((at, _)) = world.finish(seat, epoch)
+                let slot = gate.own();
+                if let Some(epoch) = gate.enter(slot)
+                    && let Some((at, _)) = gate.finish(slot, epoch)
                 {
                     let end = if epoch == 1 { 10 } else { 30 };
                     assert!(at < end, "epoch {epoch} was held at {at}");
                 }
             })
         };
-        world.clock.store(20, SeqCst);
-        world.grant(2, 30);
+        gate.clock.store(20, SeqCst);
+        gate.grant(2, 30);
         writer.join().unwrap();
     });
 }
 
 /// Epoch 1 expires at time 100. Epoch 2 replaces it at time 20 and expires at 30, but the publisher
 /// stalls until 50. A write admitted under epoch 2 may be confirmed only before time 30.
-fn shorter_epoch<const FAULT: u8>() {
+fn shorter_epoch<const MUTANT: u8>() {
     explore(None, || {
-        let world = ModelledGate::<FAULT>::new(20, 100);
+        let gate = ModelledGate::<MUTANT>::new(20, 100);
         let writer = {
-            let world = world.clone();
+            let gate = gate.clone();
             thread::spawn(move || {
-                let seat = world.own();
-                if let Some(epoch) = world.enter(seat)
-                    && let Some((at, _)) = world.finish(seat, epoch)
+                let slot = gate.own();
+                if let Some(epoch) = gate.enter(slot)
+                    && let Some((at, _)) = gate.finish(slot, epoch)
                 {
                     assert!(epoch == 1 || at < 30, "epoch {epoch} was held at {at}");
                 }
             })
         };
-        protocol::publish(&world.cell, 2, || {
-            world.clock.store(50, SeqCst);
-            world.extend(30);
+        protocol::publish(&gate.cell, 2, || {
+            gate.clock.store(50, SeqCst);
+            gate.extend(30);
         });
         writer.join().unwrap();
     });
@@ -231,42 +235,42 @@ fn shorter_epoch<const FAULT: u8>() {
 
 /// One thread takes two permits and another thread finishes one of them. Neither update may be
 /// lost.
-fn remote_finish<const FAULT: u8>() {
+fn remote_finish<const MUTANT: u8>() {
     explore(None, || {
-        let world = ModelledGate::<FAULT>::new(5, 10);
-        let own = world.own();
-        let (first, second) = (world.enter(own).unwrap(), world.enter(own).unwrap());
+        let gate = ModelledGate::<MUTANT>::new(5, 10);
+        let own = gate.own();
+        let (first, second) = (gate.enter(own).unwrap(), gate.enter(own).unwrap());
         let other = {
-            let world = world.clone();
-            thread::spawn(move || world.finish(world.shared(), second).is_some())
+            let gate = gate.clone();
+            thread::spawn(move || gate.finish(gate.shared(), second).is_some())
         };
-        assert!(world.finish(own, first).is_some());
+        assert!(gate.finish(own, first).is_some());
         assert!(other.join().unwrap());
-        assert_eq!(world.in_flight(), 0, "a counter update was lost");
+        assert_eq!(gate.in_flight(), 0, "a counter update was lost");
     });
 }
 
 /// Freezes a log, waits for a grace period, then reads the log position. A writer that checks the
 /// frozen flag under its permit must not append afterwards. An earlier grace period flips the
 /// phase, possibly between the writer's phase load and its counter increment.
-fn frozen_log<const FAULT: u8>() {
+fn frozen_log<const MUTANT: u8>() {
     explore(None, || {
-        let world = ModelledGate::<FAULT>::new(5, 10);
+        let gate = ModelledGate::<MUTANT>::new(5, 10);
         let (frozen, position) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let writer = {
-            let (world, frozen, position) = (world.clone(), frozen.clone(), position.clone());
+            let (gate, frozen, position) = (gate.clone(), frozen.clone(), position.clone());
             thread::spawn(move || {
-                let seat = world.own();
-                let epoch = world.enter(seat).unwrap();
+                let slot = gate.own();
+                let epoch = gate.enter(slot).unwrap();
                 if !frozen.load(Relaxed) {
                     position.store(1, Relaxed);
                 }
-                world.finish(seat, epoch);
+                gate.finish(slot, epoch);
             })
         };
-        world.grace();
+        gate.grace();
         frozen.store(true, Relaxed);
-        world.grace();
+        gate.grace();
         let read = position.load(Relaxed);
         writer.join().unwrap();
         assert_eq!(position.load(Relaxed), read, "a write after the position was read");
@@ -274,8 +278,8 @@ fn frozen_log<const FAULT: u8>() {
 }
 
 #[test]
-fn no_write_lands_after_the_position() {
-    frozen_log::<SOUND>();
+fn no_write_lands_after_grace_period() {
+    frozen_log::<NO_MUTANT>();
 }
 
 /// One permit is taken before the grace period. A second is taken during it and held until it
@@ -283,97 +287,97 @@ fn no_write_lands_after_the_position() {
 #[test]
 fn grace_waits_for_old_permits_only() {
     explore(None, || {
-        let world = ModelledGate::<SOUND>::new(5, 10);
+        let gate = ModelledGate::<NO_MUTANT>::new(5, 10);
         let (ended, waited) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-        let old = world.own();
-        let epoch = world.enter(old).unwrap();
+        let old = gate.own();
+        let epoch = gate.enter(old).unwrap();
         let waiter = {
-            let (world, ended, waited) = (world.clone(), ended.clone(), waited.clone());
+            let (gate, ended, waited) = (gate.clone(), ended.clone(), waited.clone());
             thread::spawn(move || {
-                world.grace();
+                gate.grace();
                 assert!(ended.load(Relaxed), "the grace period missed a permit");
                 waited.store(true, Relaxed);
             })
         };
-        while world.cell.phase.load(Relaxed) == 0 {
+        while gate.cell.phase.load(Relaxed) == 0 {
             thread::yield_now();
         }
-        let new = world.own();
-        world.enter(new).unwrap();
+        let new = gate.own();
+        gate.enter(new).unwrap();
         ended.store(true, Relaxed);
-        world.finish(old, epoch);
+        gate.finish(old, epoch);
         while !waited.load(Relaxed) {
             thread::yield_now();
         }
-        world.finish(new, epoch);
+        gate.finish(new, epoch);
         waiter.join().unwrap();
     });
 }
 
 // I-21.
 #[test]
-fn sound_drain() {
-    drain_race::<SOUND>();
+fn drain_waits_for_admitted_writes() {
+    drain_race::<NO_MUTANT>();
 }
 
 #[test]
-fn sound_lapse() {
-    expired_epoch::<SOUND>();
+fn expired_epoch_is_not_confirmed() {
+    expired_epoch::<NO_MUTANT>();
 }
 
 #[test]
-fn sound_shorter_epoch() {
-    shorter_epoch::<SOUND>();
+fn new_epoch_does_not_inherit_old_deadline() {
+    shorter_epoch::<NO_MUTANT>();
 }
 
 #[test]
-fn sound_remote_finish() {
-    remote_finish::<SOUND>();
+fn finish_on_another_thread_is_counted() {
+    remote_finish::<NO_MUTANT>();
 }
 
 /// Races threads that share a stripe against a drain.
 #[test]
-fn sound_stripes() {
+fn drain_waits_for_shared_stripes() {
     explore(Some(3), || {
-        let world = ModelledGate::<SOUND>::new(5, 10);
+        let gate = ModelledGate::<NO_MUTANT>::new(5, 10);
         let writers: Vec<_> = (0..2)
             .map(|_| {
-                let world = world.clone();
+                let gate = gate.clone();
                 thread::spawn(move || {
-                    let seat = world.shared();
-                    if let Some(epoch) = world.enter(seat) {
-                        assert!(!world.drained.load(Relaxed), "an effect after the drain");
-                        world.finish(seat, epoch);
+                    let slot = gate.shared();
+                    if let Some(epoch) = gate.enter(slot) {
+                        assert!(!gate.drained.load(Relaxed), "an effect after the drain");
+                        gate.finish(slot, epoch);
                     }
                 })
             })
             .collect();
-        world.drain();
+        gate.drain();
         writers.into_iter().for_each(|w| w.join().unwrap());
-        assert_eq!(world.in_flight(), 0);
+        assert_eq!(gate.in_flight(), 0);
     });
 }
 
 /// A write is never confirmed once its writer has observed that the gate is closed or superseded.
 #[test]
-fn sound_close() {
+fn closed_gate_confirms_no_write() {
     explore(None, || {
-        let world = ModelledGate::<SOUND>::new(5, 10);
+        let gate = ModelledGate::<NO_MUTANT>::new(5, 10);
         let writer = {
-            let world = world.clone();
+            let gate = gate.clone();
             thread::spawn(move || {
-                let seat = world.own();
-                let Some(epoch) = world.enter(seat) else { return };
-                let closed = world.drained.load(Acquire);
-                let held = world.finish(seat, epoch).is_some();
+                let slot = gate.own();
+                let Some(epoch) = gate.enter(slot) else { return };
+                let closed = gate.drained.load(Acquire);
+                let held = gate.finish(slot, epoch).is_some();
                 assert!(!(closed && held), "confirmed after close");
                 if closed {
-                    assert!(world.enter(seat).is_none(), "admitted after close");
+                    assert!(gate.enter(slot).is_none(), "admitted after close");
                 }
             })
         };
-        protocol::retract(&world.cell);
-        world.drained.store(true, Release);
+        protocol::retract(&gate.cell);
+        gate.drained.store(true, Release);
         writer.join().unwrap();
     });
 }
@@ -382,37 +386,40 @@ fn sound_close() {
 /// The gate is drained, then reopens with a higher epoch. A concurrent write is confirmed under its
 /// own epoch or not at all.
 #[test]
-fn sound_drain_and_new_epoch() {
+fn permit_does_not_outlive_drained_epoch() {
     explore(None, || {
-        let world = ModelledGate::<SOUND>::new(5, 10);
+        let gate = ModelledGate::<NO_MUTANT>::new(5, 10);
         let writer = {
-            let world = world.clone();
+            let gate = gate.clone();
             thread::spawn(move || {
-                let seat = world.own();
-                if let Some(epoch) = world.enter(seat)
-                    && let Some((at, drained)) = world.finish(seat, epoch)
+                let slot = gate.own();
+                if let Some(epoch) = gate.enter(slot)
+                    && let Some((at, drained)) = gate.finish(slot, epoch)
                 {
                     assert!(epoch == 2 || (!drained && at < 10), "epoch {epoch} held at {at}");
                 }
             })
         };
-        world.drain();
-        world.clock.store(20, SeqCst);
-        world.grant(2, 30);
+        gate.drain();
+        gate.clock.store(20, SeqCst);
+        gate.grant(2, 30);
         writer.join().unwrap();
     });
 }
 
-/// Asserts that the scenario panics with a message containing `what`.
-fn assert_detected(mutant: GateMutant, scenario: fn(), what: &str) {
+/// Asserts that the scenario panics with a message containing `expected`.
+fn assert_detected(mutant: GateMutant, scenario: fn(), expected: &str) {
     let Err(payload) = catch_unwind(AssertUnwindSafe(scenario)) else {
         panic!("the model checker did not find {mutant:?}")
     };
-    let said = payload
+    let message = payload
         .downcast_ref::<String>()
         .map(String::as_str)
         .or_else(|| payload.downcast_ref::<&str>().copied());
-    assert!(said.is_some_and(|said| said.contains(what)), "{mutant:?} failed with an unexpected message: {said:?}");
+    assert!(
+        message.is_some_and(|message| message.contains(expected)),
+        "{mutant:?} failed with an unexpected message: {message:?}"
+    );
 }
 
 macro_rules! mutant_tests {

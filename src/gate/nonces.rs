@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use crate::base::{Moment, Rng};
 
 /// Number of nonces retained. If more heartbeats than this are in flight, the oldest are rejected.
-const KEPT: usize = 64;
+const MAX_NONCES: usize = 64;
 
 /// Issued nonces and their issue times, oldest first.
 #[derive(Debug, Default)]
@@ -24,10 +24,10 @@ impl Nonces {
     /// restart is not accepted after it.
     pub(super) fn issue(&mut self, now: Moment, rng: &mut dyn Rng) -> u64 {
         let mut nonce = rng.next_u64();
-        while nonce == 0 || self.sent(nonce).is_some() {
+        while nonce == 0 || self.issued_at(nonce).is_some() {
             nonce = rng.next_u64();
         }
-        if self.issued.len() == KEPT {
+        if self.issued.len() == MAX_NONCES {
             self.issued.pop_front();
         }
         self.issued.push_back((nonce, now));
@@ -36,7 +36,7 @@ impl Nonces {
 
     /// Returns the issue time of `nonce`, or `None` if it is unknown. A retry may reuse a nonce:
     /// the issue time is unchanged, so the retry does not extend the lease.
-    pub(super) fn sent(&self, nonce: u64) -> Option<Moment> {
+    pub(super) fn issued_at(&self, nonce: u64) -> Option<Moment> {
         self.issued.iter().find(|(n, _)| *n == nonce).map(|(_, at)| *at)
     }
 
@@ -53,17 +53,17 @@ mod tests {
     use crate::base::SeededRng;
 
     #[test]
-    fn a_nonce_keeps_its_time_until_it_is_pushed_out() {
+    fn nonce_keeps_its_issue_time_until_evicted() {
         let (mut n, mut rng) = (Nonces::default(), SeededRng::new(1));
         let at = |ns| Moment { boottime_ns: ns, raw_ns: ns };
         let first = n.issue(at(5), &mut rng);
-        assert_eq!((n.sent(first), n.sent(first ^ 1)), (Some(at(5)), None));
-        for i in 0..KEPT as u64 - 1 {
+        assert_eq!((n.issued_at(first), n.issued_at(first ^ 1)), (Some(at(5)), None));
+        for i in 0..MAX_NONCES as u64 - 1 {
             n.issue(at(i), &mut rng);
         }
-        assert!(n.sent(first).is_some());
+        assert!(n.issued_at(first).is_some());
         n.issue(at(9), &mut rng);
-        assert!(n.sent(first).is_none());
+        assert!(n.issued_at(first).is_none());
         n.clear();
         assert_eq!(n.issued.len(), 0);
     }

@@ -71,7 +71,7 @@ pub struct GateOptions {
     pub ttl_max_ns: u64,
     /// Refresh window. The gate closes if the publisher does not refresh its deadline within this
     /// time.
-    pub leash_ns: u64,
+    pub refresh_window_ns: u64,
     /// New writes are rejected for this long before the lease expires. `None` means a tenth of the
     /// TTL.
     pub drain_budget_ns: Option<u64>,
@@ -84,7 +84,7 @@ pub struct GateOptions {
     /// Action on lease expiry, in addition to closing the gate.
     pub on_expiry: OnExpiry,
     /// Maximum interval between the host's watchdog pings. 0 disables the watchdog.
-    pub beat_timeout_ns: u64,
+    pub watchdog_timeout_ns: u64,
 }
 
 /// Action on lease expiry, in addition to closing the gate.
@@ -118,7 +118,7 @@ impl GateOptions {
             },
             ttl_min_ns: ms("gate.ttl_min_ms")?,
             ttl_max_ns: ms("gate.ttl_max_ms")?,
-            leash_ns: ms("gate.refresh_window_ms")?,
+            refresh_window_ns: ms("gate.refresh_window_ms")?,
             drain_budget_ns: (budget != 0).then_some(budget),
             epoch_jump_max: config.number("gate.epoch_jump_max")?,
             start_open: config.flag("gate.start_open")?,
@@ -128,7 +128,7 @@ impl GateOptions {
                 "abort-always" => OnExpiry::AbortAlways,
                 _ => OnExpiry::None,
             },
-            beat_timeout_ns: ms("gate.watchdog_timeout_ms")?,
+            watchdog_timeout_ns: ms("gate.watchdog_timeout_ms")?,
         };
         if options.ttl_min_ns > options.ttl_max_ns {
             return Err(Error::invalid("gate.ttl_min_ms", "must not exceed gate.ttl_max_ms"));

@@ -113,7 +113,7 @@ impl Platform for NativePlatform {
         match mutant {
             GateMutant::NoBarrier => mutant!("drain-without-barrier"),
             GateMutant::EpochIgnored => mutant!("finish-ignores-epoch"),
-            GateMutant::LeaveEarly => mutant!("leave-before-verdict"),
+            GateMutant::LeaveEarly => mutant!("permit-released-before-verdict"),
             GateMutant::NoRetract => mutant!("old-window-under-new-epoch"),
             GateMutant::NoFirstWait => mutant!("grace-without-first-wait"),
             _ => false,
@@ -128,8 +128,8 @@ const PRIVATE_EXPEDITED: libc::c_long = 1 << 3;
 fn membarrier(command: libc::c_long) -> std::io::Result<()> {
     // SAFETY: membarrier(2) accesses no user memory. Both commands require `flags` and `cpu_id` to
     // be 0.
-    let answer = unsafe { libc::syscall(libc::SYS_membarrier, command, 0, 0) };
-    if answer == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+    let result = unsafe { libc::syscall(libc::SYS_membarrier, command, 0, 0) };
+    if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
 /// Registers this process for membarrier(2). Returns false if it is unavailable (old kernel,

@@ -89,36 +89,36 @@ fn open<P: Platform>(window: &DeadlineWindow<P>, deadline: u64, now: u64) -> Opt
 pub(super) fn admit<P: Platform>(
     cell: &GateCell<P>,
     window: &DeadlineWindow<P>,
-    seat: SlotAccess<'_, P>,
+    slot: SlotAccess<'_, P>,
     fenced: bool,
     clock: impl FnOnce() -> u64,
 ) -> Option<u64> {
     if P::is_enabled(GateMutant::CountLate) {
-        let epoch = look(cell, window, clock);
-        seat.enter();
+        let epoch = peek(cell, window, clock);
+        slot.enter();
         P::light_barrier();
         return epoch.or_else(|| {
-            seat.undo();
+            slot.undo();
             None
         });
     }
-    seat.enter();
+    slot.enter();
     // The increment must be ordered before the deadline load, or a drain could miss this write.
     if fenced {
         P::full_fence();
     } else {
         P::light_barrier();
     }
-    let epoch = look(cell, window, clock);
+    let epoch = peek(cell, window, clock);
     if epoch.is_none() {
-        seat.undo();
+        slot.undo();
     }
     epoch
 }
 
 /// Returns the epoch under which a write would be admitted now, without taking a permit.
 #[inline(always)]
-pub(super) fn look<P: Platform>(
+pub(super) fn peek<P: Platform>(
     cell: &GateCell<P>,
     window: &DeadlineWindow<P>,
     clock: impl FnOnce() -> u64,
@@ -152,13 +152,16 @@ pub(super) fn verdict<P: Platform>(
 /// Computes the verdict, then counts the write as finished. In the opposite order, a drain could
 /// complete before the verdict.
 #[inline(always)]
-pub(super) fn finish<P: Platform, V>(seat: SlotAccess<'_, P>, judge: impl FnOnce() -> V) -> V {
+pub(super) fn finish<P: Platform, V>(
+    slot: SlotAccess<'_, P>,
+    compute_verdict: impl FnOnce() -> V,
+) -> V {
     if P::is_enabled(GateMutant::LeaveEarly) {
-        seat.leave();
-        return judge();
+        slot.leave();
+        return compute_verdict();
     }
-    let verdict = judge();
-    seat.leave();
+    let verdict = compute_verdict();
+    slot.leave();
     verdict
 }
 
@@ -181,8 +184,8 @@ pub(super) fn grace<P: Platform, E>(
     mut wait_idle: impl FnMut(u32) -> Result<(), E>,
 ) -> Result<(), E> {
     let barrier = || if P::is_enabled(GateMutant::NoBarrier) { Ok(()) } else { barrier() };
-    let former = cell.phase.load(Relaxed);
-    let next = former ^ PHASE;
+    let previous = cell.phase.load(Relaxed);
+    let next = previous ^ PHASE;
     // Make the increments of all outstanding permits visible to this thread.
     barrier()?;
     // A slow writer may have read `next` before the previous phase flip and incremented it since.
@@ -192,7 +195,7 @@ pub(super) fn grace<P: Platform, E>(
     cell.phase.store(next, Relaxed);
     // Make the flip visible to all writers, so that no new permit is counted in the old phase.
     barrier()?;
-    wait_idle(former)
+    wait_idle(previous)
 }
 
 /// Publisher side: stops admission, but allows in-flight writes to finish. After the process-wide

@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 use super::calibration::{ClockReading, TscCalibration, tsc_is_invariant};
 use super::cell::{DenialReason, NEVER, kind, mode};
 use super::epochs::EpochStore;
-use super::event::{GateEvent, RefusalCounts};
-use super::lease::{Lease, end_of, later};
+use super::event::{GateEvent, RejectionCounts};
+use super::lease::{Lease, expiry_after, later};
 use super::nonces::Nonces;
 use super::options::{ClockPolicy, GateMode, GateOptions};
 use super::permit::GateRef;
-use super::recent::{RecentCount, RecentLeast};
+use super::recent::{RecentCount, RecentMin};
 use super::stats::GatePhase;
 use super::{platform, protocol, region, stats};
 use crate::base::clock::holder_ttl;
@@ -23,12 +23,12 @@ const MS: u64 = 1_000_000;
 /// Published deadlines are shortened by 1/8 of the remaining lease. Writers read only one clock,
 /// which may run slow between refreshes: the kernel can slew CLOCK_BOOTTIME by up to 10% plus
 /// 500 ppm.
-const SLEW_PART: u64 = 8;
+const SLEW_DIVISOR: u64 = 8;
 /// In the last 1/4 of a published window, writes finish on the slow path, which records their
 /// margin.
-const LATE_PART: u64 = 4;
+const SLOW_PATH_DIVISOR: u64 = 4;
 /// Minimum interval between rejection summaries.
-const SUMMARY_NS: u64 = 1_000 * MS;
+const SUMMARY_INTERVAL_NS: u64 = 1_000 * MS;
 /// Exclusive upper bound on epochs and fencing tokens.
 const EPOCH_END: u64 = 1 << 63;
 
@@ -52,17 +52,17 @@ pub struct GateSetup {
 pub(super) struct PublisherCounters {
     pub(super) grants: u64,
     pub(super) renewals: u64,
-    pub(super) refused_grants: u64,
+    pub(super) rejected_grants: u64,
     pub(super) trusted_receipts: u64,
     pub(super) losses: u64,
     pub(super) drains: u64,
     pub(super) clock_fallbacks: u64,
-    pub(super) distrusts: u64,
-    pub(super) least_remaining_ns: Option<u64>,
+    pub(super) forced_closes: u64,
+    pub(super) min_remaining_ns: Option<u64>,
     pub(super) round_trip_ns: Option<u64>,
     pub(super) longest_gap_ns: u64,
-    pub(super) recent_remaining_ns: RecentLeast,
-    pub(super) recent_refusals: RecentCount,
+    pub(super) recent_remaining_ns: RecentMin,
+    pub(super) recent_rejections: RecentCount,
     pub(super) recent_passed: RecentCount,
 }
 
@@ -82,7 +82,7 @@ pub struct Publisher {
     pub(super) calibration: TscCalibration,
     pub(super) tsc_live: bool,
     /// Set once the gate is permanently closed.
-    pub(super) ended: Option<DenialReason>,
+    pub(super) shut_reason: Option<DenialReason>,
     pub(super) lease: Option<Lease>,
     /// Open without a lease, until the first grant.
     pub(super) start_open: bool,
@@ -100,10 +100,10 @@ pub struct Publisher {
     /// The reported holder of `epoch_seen`, if it is another node.
     pub(super) other_holder: Option<String>,
     pub(super) nonces: Nonces,
-    pub(super) count: PublisherCounters,
-    last_look: Option<Moment>,
+    pub(super) counters: PublisherCounters,
+    last_refresh: Option<Moment>,
     summary_at: Moment,
-    reported_refusals: RefusalCounts,
+    reported_rejections: RejectionCounts,
 }
 
 impl Publisher {
@@ -121,20 +121,20 @@ impl Publisher {
         let epoch_seen = setup.epochs.load(&setup.name)?.unwrap_or(0);
         let cell = region::map()?;
         let fenced = !platform::register_barrier();
-        let words = cell.words();
-        words.clock.store(region::vdso_clock(), Relaxed);
-        words.fenced.store(u32::from(fenced), Relaxed);
-        words.epoch_seen.store(epoch_seen, Relaxed);
-        words.boottime.limit.store(setup.options.leash_ns.saturating_add(MS), Relaxed);
+        let shared = cell.shared();
+        shared.clock.store(region::vdso_clock(), Relaxed);
+        shared.fenced.store(u32::from(fenced), Relaxed);
+        shared.epoch_seen.store(epoch_seen, Relaxed);
+        shared.boottime.limit.store(setup.options.refresh_window_ns.saturating_add(MS), Relaxed);
         let injected = setup.injected.is_some();
         if let Some(clock) = setup.injected {
-            words.injected.store(region::pin_clock(clock), Relaxed);
+            shared.injected.store(region::pin_clock(clock), Relaxed);
         }
         let mut calibration = TscCalibration::default();
         if injected || !setup.kernel_uses_tsc || !tsc_is_invariant() {
-            calibration.refuse();
+            calibration.disable();
         }
-        let mut core = Publisher {
+        let mut publisher = Publisher {
             name: setup.name,
             cell,
             epochs: setup.epochs,
@@ -144,7 +144,7 @@ impl Publisher {
             injected,
             calibration,
             tsc_live: false,
-            ended: None,
+            shut_reason: None,
             lease: None,
             start_open: setup.options.start_open,
             open: false,
@@ -155,18 +155,18 @@ impl Publisher {
             epoch_seen,
             other_holder: None,
             nonces: Nonces::default(),
-            count: PublisherCounters::default(),
-            last_look: None,
+            counters: PublisherCounters::default(),
+            last_refresh: None,
             summary_at: now.moment,
-            reported_refusals: RefusalCounts::default(),
+            reported_rejections: RejectionCounts::default(),
             options: setup.options,
         };
-        if core.options.clock == ClockPolicy::Tsc && core.calibration.failed() {
-            core.fall_back(events);
+        if publisher.options.clock == ClockPolicy::Tsc && publisher.calibration.failed() {
+            publisher.fall_back(events);
         }
-        core.refresh(now, events);
-        core.publish_mode();
-        Ok(core)
+        publisher.refresh(now, events);
+        publisher.publish_mode();
+        Ok(publisher)
     }
 
     /// Returns the writers' handle. Copies stay valid for the life of the process, and report a
@@ -197,7 +197,7 @@ impl Publisher {
     }
 
     pub(super) fn check_alive(&self) -> Result<()> {
-        match self.ended {
+        match self.shut_reason {
             None => Ok(()),
             Some(DenialReason::Poisoned) => Err(Status::Poisoned.into()),
             Some(_) => Err(Status::Closed.into()),
@@ -205,7 +205,7 @@ impl Publisher {
     }
 
     /// Installs or extends a lease that expires at `end`. The caller has validated `epoch`.
-    pub(super) fn adopt(
+    pub(super) fn install_lease(
         &mut self,
         epoch: u64,
         end: Moment,
@@ -215,24 +215,25 @@ impl Publisher {
     ) {
         let held = self.lease.filter(|lease| lease.epoch == epoch);
         if let Some(lease) = held {
-            let left = lease.remaining_ns(now.moment);
-            self.count.least_remaining_ns =
-                Some(self.count.least_remaining_ns.map_or(left, |least| least.min(left)));
-            self.count.recent_remaining_ns.note(left, now.moment.boottime_ns);
+            let remaining = lease.remaining_ns(now.moment);
+            self.counters.min_remaining_ns = Some(
+                self.counters.min_remaining_ns.map_or(remaining, |lowest| lowest.min(remaining)),
+            );
+            self.counters.recent_remaining_ns.record(remaining, now.moment.boottime_ns);
         }
         let budget_ns = self.options.drain_budget_ns.unwrap_or(ttl_ns / 10).min(ttl_ns);
         let end = held
             .filter(|_| !mutant!("late-heartbeat-shortens"))
-            .map_or(end, |lease| later(lease.end, end));
-        self.lease = Some(Lease { epoch, end, ttl_ns, budget_ns, at_risk_told: false });
+            .map_or(end, |lease| later(lease.expiry, end));
+        self.lease = Some(Lease { epoch, expiry: end, ttl_ns, budget_ns, at_risk_reported: false });
         let was_open = self.open && held.is_some();
-        self.count.renewals += u64::from(was_open);
-        self.count.grants += u64::from(!was_open);
-        if self.cell.words().epoch.load(Relaxed) != epoch {
+        self.counters.renewals += u64::from(was_open);
+        self.counters.grants += u64::from(!was_open);
+        if self.cell.shared().epoch.load(Relaxed) != epoch {
             // This only clears the old deadlines and stores the epoch. `refresh` sets the new ones.
-            protocol::publish(self.cell.words(), epoch, || {});
+            protocol::publish(self.cell.shared(), epoch, || {});
         }
-        self.end_start();
+        self.clear_start_open();
         self.refresh(now, events);
         if self.open && !was_open {
             events.push(GateEvent::Granted { epoch, remaining_ns: self.remaining_ns(now.moment) });
@@ -240,7 +241,7 @@ impl Publisher {
     }
 
     /// Clears `start_open` on the first grant, loss or drain.
-    pub(super) fn end_start(&mut self) {
+    pub(super) fn clear_start_open(&mut self) {
         if std::mem::take(&mut self.start_open) {
             self.publish_mode();
         }
@@ -254,37 +255,47 @@ impl Publisher {
     /// Refreshes the deadlines and reports state changes. Returns the nanoseconds until the next
     /// call is due. If the calls stop, the gate closes within one refresh window.
     pub fn tick(&mut self, now: &ClockReading, events: &mut Vec<GateEvent>) -> u64 {
-        if let Some(last) = self.last_look.filter(|_| self.open) {
-            self.count.longest_gap_ns = self.count.longest_gap_ns.max(last.elapsed_ns(now.moment));
+        if let Some(last) = self.last_refresh.filter(|_| self.open) {
+            self.counters.longest_gap_ns =
+                self.counters.longest_gap_ns.max(last.elapsed_ns(now.moment));
         }
         self.refresh(now, events);
         self.check_lost_epoch(now.moment, events);
-        self.summarise(now.moment, events);
-        self.next_look(now.moment)
+        self.report_rejections(now.moment, events);
+        self.next_tick_ns(now.moment)
     }
 
-    fn next_look(&self, now: Moment) -> u64 {
-        let idle =
-            if self.lost_epoch.is_some() { 4 * MS } else { self.options.leash_ns.max(4 * MS) / 4 };
-        let Some(lease) = self.lease.as_ref().filter(|_| self.ended.is_none()) else { return idle };
-        let left = if self.open { lease.admission_ns(now) } else { lease.remaining_ns(now) };
+    fn next_tick_ns(&self, now: Moment) -> u64 {
+        let idle = if self.lost_epoch.is_some() {
+            4 * MS
+        } else {
+            self.options.refresh_window_ns.max(4 * MS) / 4
+        };
+        let Some(lease) = self.lease.as_ref().filter(|_| self.shut_reason.is_none()) else {
+            return idle;
+        };
+        let remaining = if self.open { lease.admission_ns(now) } else { lease.remaining_ns(now) };
         let risk = lease.remaining_ns(now).saturating_sub(lease.ttl_ns / 3);
-        let next = if risk > 0 && !lease.at_risk_told { (left / 4).min(risk) } else { left / 4 };
+        let next = if risk > 0 && !lease.at_risk_reported {
+            (remaining / 4).min(risk)
+        } else {
+            remaining / 4
+        };
         next.clamp(MS, idle)
     }
 
     /// Recomputes the gate's state and published deadlines from the lease and the current time.
     pub(super) fn refresh(&mut self, now: &ClockReading, events: &mut Vec<GateEvent>) {
-        self.last_look = Some(now.moment);
+        self.last_refresh = Some(now.moment);
         let tsc = self.observe_tsc(now, events);
-        if self.ended.is_some() {
+        if self.shut_reason.is_some() {
             return;
         }
         if self.start_open {
-            let leash = self.options.leash_ns;
+            let window = self.options.refresh_window_ns;
             self.open = true;
             self.set_reason(None);
-            self.publish_windows(now.moment, leash, leash, tsc);
+            self.publish_windows(now.moment, window, window, tsc);
             return;
         }
         let Some(mut lease) = self.lease else { return };
@@ -293,58 +304,59 @@ impl Publisher {
         let draining = self.draining.is_some();
         let was_open = std::mem::replace(&mut self.open, admission > 0 && !draining);
         if was_open && !self.open {
-            self.lose(lease.epoch, DenialReason::Expired, events);
+            self.report_loss(lease.epoch, DenialReason::Expired, events);
         } else if !self.open && !draining {
             self.set_reason(Some(DenialReason::Expired));
         }
         if remaining == 0 {
-            protocol::retract(self.cell.words());
+            protocol::retract(self.cell.shared());
             self.lease = None;
-            self.overrun(lease.epoch, events);
+            self.report_overrun(lease.epoch, events);
             return;
         }
         if self.open {
             self.set_reason(None);
-            if remaining <= lease.ttl_ns / 3 && !lease.at_risk_told {
-                lease.at_risk_told = true;
+            if remaining <= lease.ttl_ns / 3 && !lease.at_risk_reported {
+                lease.at_risk_reported = true;
                 events.push(GateEvent::AtRisk { epoch: lease.epoch, remaining_ns: remaining });
             }
         }
         self.lease = Some(lease);
-        let guarded = |ns: u64| ns - ns / SLEW_PART;
-        let leashed = |ns: u64| ns.min(self.options.leash_ns);
+        let guarded = |ns: u64| ns - ns / SLEW_DIVISOR;
+        let capped = |ns: u64| ns.min(self.options.refresh_window_ns);
         let (soft, hard) = (guarded(admission), guarded(remaining));
         // The TSC safety margin can close the gate slightly early. Subtract it here too, so that
         // lease expiry is reported as `expired` instead of `clock`.
         let lease_end = now.moment.boottime_ns.saturating_add(soft.saturating_sub(soft / 256 + MS));
-        self.cell.words().lease_end.store(lease_end, Relaxed);
-        let soft = if self.open { leashed(soft) } else { 0 };
-        self.publish_windows(now.moment, soft, leashed(hard), tsc);
+        self.cell.shared().lease_end.store(lease_end, Relaxed);
+        let soft = if self.open { capped(soft) } else { 0 };
+        self.publish_windows(now.moment, soft, capped(hard), tsc);
     }
 
     /// Publishes deadlines that admit writes for `soft` ns and confirm them for `hard` ns from
     /// `now`. The `hard` argument sets the completion deadline (`DeadlineWindow::last`), not the
     /// earlier fast-path deadline (`DeadlineWindow::hard`).
     fn publish_windows(&mut self, now: Moment, soft: u64, hard: u64, tsc: Option<u64>) {
-        let words = self.cell.words();
+        let shared = self.cell.shared();
         let until =
             |from: u64, span: u64| if span == 0 { NEVER } else { from.saturating_add(span - 1) };
-        let early = hard - hard / LATE_PART;
-        let by = |from: u64, unit: &dyn Fn(u64) -> u64| {
+        let early = hard - hard / SLOW_PATH_DIVISOR;
+        let deadlines = |from: u64, unit: &dyn Fn(u64) -> u64| {
             [soft, early, hard].map(|span| until(from, unit(span)))
         };
-        let [soft_at, early_at, last_at] = by(now.boottime_ns, &|ns| ns);
-        protocol::extend(&words.boottime, soft_at, early_at, last_at);
+        let [soft_at, early_at, last_at] = deadlines(now.boottime_ns, &|ns| ns);
+        protocol::extend(&shared.boottime, soft_at, early_at, last_at);
         if let Some(ticks) = tsc {
-            let limit = self.calibration.ticks(self.options.leash_ns.saturating_add(MS));
-            words.tsc.limit.store(limit, Release);
-            let [soft_at, early_at, last_at] = by(ticks, &|ns| self.calibration.ticks_within(ns));
-            protocol::extend(&words.tsc, soft_at, early_at, last_at);
+            let limit = self.calibration.ticks(self.options.refresh_window_ns.saturating_add(MS));
+            shared.tsc.limit.store(limit, Release);
+            let [soft_at, early_at, last_at] =
+                deadlines(ticks, &|ns| self.calibration.ticks_within(ns));
+            protocol::extend(&shared.tsc, soft_at, early_at, last_at);
         }
         // Without a new TSC sample, keep the previous TSC deadlines. If those are cleared, use
         // BOOTTIME until the next sample.
         let live = !self.calibration.failed()
-            && (tsc.is_some() || (self.tsc_live && words.tsc.last.load(Relaxed) != NEVER));
+            && (tsc.is_some() || (self.tsc_live && shared.tsc.last.load(Relaxed) != NEVER));
         if live != self.tsc_live {
             self.tsc_live = live;
             self.publish_mode();
@@ -363,23 +375,23 @@ impl Publisher {
     }
 
     fn fall_back(&mut self, events: &mut Vec<GateEvent>) {
-        let words = self.cell.words();
-        protocol::extend(&words.tsc, NEVER, NEVER, NEVER);
-        self.count.clock_fallbacks += 1;
+        let shared = self.cell.shared();
+        protocol::extend(&shared.tsc, NEVER, NEVER, NEVER);
+        self.counters.clock_fallbacks += 1;
         self.tsc_live = false;
         self.publish_mode();
         events.push(GateEvent::ClockFallback);
     }
 
     pub(super) fn publish_mode(&self) {
-        let words = self.cell.words();
+        let shared = self.cell.shared();
         let clock = match (self.injected, self.tsc_live) {
             (true, _) => kind::INJECTED,
             (_, true) => kind::TSC,
             _ => kind::BOOTTIME,
         };
-        words.kind.store(clock, Release);
-        let rule = match (self.ended, self.mode) {
+        shared.kind.store(clock, Release);
+        let cell_mode = match (self.shut_reason, self.mode) {
             (Some(_), _) => mode::SHUT,
             (_, GateMode::Disabled) => mode::DISABLED,
             (_, GateMode::LogOnly) => mode::LOG_ONLY,
@@ -389,18 +401,18 @@ impl Publisher {
             _ if self.tsc_live => mode::TSC,
             _ => mode::BOOTTIME,
         };
-        words.mode.store(rule, std::sync::atomic::Ordering::SeqCst);
+        shared.mode.store(cell_mode, std::sync::atomic::Ordering::SeqCst);
     }
 
     pub(super) fn set_reason(&mut self, reason: Option<DenialReason>) {
         if let Some(reason) = reason {
             self.reason = reason;
         }
-        self.cell.words().reason.store(reason.map_or(0, |r| r as u32), Release);
+        self.cell.shared().reason.store(reason.map_or(0, |r| r as u32), Release);
     }
 
     /// Emits [`GateEvent::Overrun`] if writes are still in flight.
-    pub(super) fn overrun(&self, epoch: u64, events: &mut Vec<GateEvent>) {
+    pub(super) fn report_overrun(&self, epoch: u64, events: &mut Vec<GateEvent>) {
         let in_flight = self.cell.in_flight();
         if in_flight != 0 {
             events.push(GateEvent::Overrun { epoch, in_flight });
@@ -411,7 +423,7 @@ impl Publisher {
     fn check_lost_epoch(&mut self, now: Moment, events: &mut Vec<GateEvent>) {
         let Some((since, epoch)) = self.lost_epoch else { return };
         // A poisoned gate still reports the drain, because the host is waiting for it.
-        let is_closed = self.ended == Some(DenialReason::Closed);
+        let is_closed = self.shut_reason == Some(DenialReason::Closed);
         if self.open || is_closed || self.draining.is_some() {
             self.lost_epoch = None;
             return;
@@ -423,17 +435,22 @@ impl Publisher {
     }
 
     /// Marks the gate closed and emits [`GateEvent::Lost`].
-    pub(super) fn lose(&mut self, epoch: u64, reason: DenialReason, events: &mut Vec<GateEvent>) {
+    pub(super) fn report_loss(
+        &mut self,
+        epoch: u64,
+        reason: DenialReason,
+        events: &mut Vec<GateEvent>,
+    ) {
         self.open = false;
-        self.lost_epoch = Some((self.last_look.unwrap_or_default(), epoch));
+        self.lost_epoch = Some((self.last_refresh.unwrap_or_default(), epoch));
         self.set_reason(Some(reason));
-        self.count.losses += 1;
+        self.counters.losses += 1;
         events.push(GateEvent::Lost { epoch, reason });
     }
 
     /// Returns the holder-side expiry of a lease requested at `sent`, allowing for clock drift.
-    pub(super) fn lease_end(sent: Moment, ttl_ns: u64) -> Moment {
-        end_of(sent, holder_ttl(ttl_ns))
+    pub(super) fn lease_expiry(sent: Moment, ttl_ns: u64) -> Moment {
+        expiry_after(sent, holder_ttl(ttl_ns))
     }
 
     /// Checks that `epoch` is in range and not below the highest seen. If it came from an external
@@ -449,11 +466,13 @@ impl Publisher {
             return Err(Error::new(Status::Fenced, text).with_token(seen));
         }
         if pushed && epoch - seen > self.options.epoch_jump_max {
-            let most = self.options.epoch_jump_max;
+            let max_jump = self.options.epoch_jump_max;
             return Err(Error::invalid(
                 "epoch",
-                format_args!("{epoch} exceeds the highest known epoch {seen} by more than \
-                     gate.epoch_jump_max ({most})"),
+                format_args!(
+                    "{epoch} exceeds the highest known epoch {seen} by more than \
+                     gate.epoch_jump_max ({max_jump})"
+                ),
             )
             .with_token(seen));
         }
@@ -472,14 +491,14 @@ impl Publisher {
     }
 
     /// Persists a new highest epoch, then publishes it.
-    pub(super) fn remember(&mut self, epoch: u64) -> Result<()> {
+    pub(super) fn persist_epoch(&mut self, epoch: u64) -> Result<()> {
         if epoch > self.epoch_seen {
             if !self.is_stored(epoch) && !mutant!("epoch-not-stored") {
                 self.epochs.persist_all(&[(&self.name, epoch)])?;
             }
             self.epoch_seen = epoch;
             self.other_holder = None;
-            self.cell.words().epoch_seen.store(epoch, Release);
+            self.cell.shared().epoch_seen.store(epoch, Release);
         }
         Ok(())
     }
@@ -493,16 +512,16 @@ impl Publisher {
         }
     }
 
-    fn summarise(&mut self, now: Moment, events: &mut Vec<GateEvent>) {
-        if self.summary_at.elapsed_ns(now) < SUMMARY_NS {
+    fn report_rejections(&mut self, now: Moment, events: &mut Vec<GateEvent>) {
+        if self.summary_at.elapsed_ns(now) < SUMMARY_INTERVAL_NS {
             return;
         }
-        let counts = stats::refusals(self.cell);
-        self.count.recent_refusals.note(counts.refused(), now.boottime_ns);
-        self.count.recent_passed.note(counts.passed, now.boottime_ns);
-        if counts != self.reported_refusals {
-            events.push(GateEvent::Refused(stats::since(&self.reported_refusals, &counts)));
-            self.reported_refusals = counts;
+        let counts = stats::rejections(self.cell);
+        self.counters.recent_rejections.record(counts.total(), now.boottime_ns);
+        self.counters.recent_passed.record(counts.passed, now.boottime_ns);
+        if counts != self.reported_rejections {
+            events.push(GateEvent::Rejected(stats::since(&self.reported_rejections, &counts)));
+            self.reported_rejections = counts;
             self.summary_at = now;
         }
     }

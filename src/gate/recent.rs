@@ -8,28 +8,28 @@ const MINUTES: usize = 60;
 
 /// Minimum over the last one to two minutes.
 #[derive(Debug, Default)]
-pub(super) struct RecentLeast {
+pub(super) struct RecentMin {
     /// Start of the current minute.
-    began_ns: u64,
-    present: Option<u64>,
+    minute_start_ns: u64,
+    current: Option<u64>,
     /// Minimum of the previous minute.
-    before: Option<u64>,
+    previous: Option<u64>,
 }
 
-impl RecentLeast {
-    pub(super) fn note(&mut self, value: u64, now_ns: u64) {
-        let minutes = now_ns.saturating_sub(self.began_ns) / MINUTE_NS;
+impl RecentMin {
+    pub(super) fn record(&mut self, value: u64, now_ns: u64) {
+        let minutes = now_ns.saturating_sub(self.minute_start_ns) / MINUTE_NS;
         if minutes > 0 {
-            self.before = self.present.take().filter(|_| minutes == 1);
-            self.began_ns += minutes * MINUTE_NS;
+            self.previous = self.current.take().filter(|_| minutes == 1);
+            self.minute_start_ns += minutes * MINUTE_NS;
         }
-        self.present = Some(self.present.map_or(value, |least| least.min(value)));
+        self.current = Some(self.current.map_or(value, |lowest| lowest.min(value)));
     }
 
     pub(super) fn get(&self, now_ns: u64) -> Option<u64> {
-        match now_ns.saturating_sub(self.began_ns) / MINUTE_NS {
-            0 => self.present.into_iter().chain(self.before).min(),
-            1 => self.present,
+        match now_ns.saturating_sub(self.minute_start_ns) / MINUTE_NS {
+            0 => self.current.into_iter().chain(self.previous).min(),
+            1 => self.current,
             _ => None,
         }
     }
@@ -41,7 +41,7 @@ pub(super) struct RecentCount(VecDeque<(u64, u64)>);
 
 impl RecentCount {
     /// Records a sample, at most once a minute.
-    pub(super) fn note(&mut self, total: u64, now_ns: u64) {
+    pub(super) fn record(&mut self, total: u64, now_ns: u64) {
         if self.0.back().is_some_and(|(at, _)| now_ns.saturating_sub(*at) < MINUTE_NS) {
             return;
         }
@@ -65,25 +65,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_value_is_forgotten_after_two_minutes() {
-        let (mut least, start) = (RecentLeast::default(), 1_000 * MINUTE_NS);
-        least.note(5, start);
-        least.note(7, start + 1);
-        assert_eq!(least.get(start + 2), Some(5));
-        least.note(9, start + MINUTE_NS);
-        assert_eq!(least.get(start + MINUTE_NS), Some(5));
-        assert_eq!(least.get(start + 2 * MINUTE_NS), Some(9));
-        assert_eq!(least.get(start + 3 * MINUTE_NS), None);
-        least.note(8, start + 9 * MINUTE_NS);
-        assert_eq!(least.get(start + 9 * MINUTE_NS), Some(8));
+    fn minimum_expires_after_two_minutes() {
+        let (mut lowest, start) = (RecentMin::default(), 1_000 * MINUTE_NS);
+        lowest.record(5, start);
+        lowest.record(7, start + 1);
+        assert_eq!(lowest.get(start + 2), Some(5));
+        lowest.record(9, start + MINUTE_NS);
+        assert_eq!(lowest.get(start + MINUTE_NS), Some(5));
+        assert_eq!(lowest.get(start + 2 * MINUTE_NS), Some(9));
+        assert_eq!(lowest.get(start + 3 * MINUTE_NS), None);
+        lowest.record(8, start + 9 * MINUTE_NS);
+        assert_eq!(lowest.get(start + 9 * MINUTE_NS), Some(8));
     }
 
     #[test]
-    fn a_count_covers_the_minutes_that_are_asked_for() {
+    fn count_covers_the_requested_window() {
         let (mut count, start) = (RecentCount::default(), 1_000 * MINUTE_NS);
         for minute in 0..200 {
-            count.note(minute * 10, start + minute * MINUTE_NS);
-            count.note(minute * 10 + 5, start + minute * MINUTE_NS + 1);
+            count.record(minute * 10, start + minute * MINUTE_NS);
+            count.record(minute * 10 + 5, start + minute * MINUTE_NS + 1);
         }
         let now_ns = start + 199 * MINUTE_NS + 2;
         assert_eq!(count.within(1, 1_995, now_ns), 15);

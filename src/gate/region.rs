@@ -55,7 +55,7 @@ pub(super) fn map() -> Result<GateRef> {
     let cell = base.cast::<GateCell>();
     // SAFETY: the mapping is page-aligned, writable and large enough. Zeroed slots are valid.
     unsafe { cell.write(GateCell::new()) };
-    list(cell);
+    register(cell);
     // SAFETY: the pointer is non-null, and the cell is initialised and never unmapped.
     Ok(unsafe { GateRef::from_ptr(NonNull::new_unchecked(cell)) })
 }
@@ -78,7 +78,7 @@ pub fn is_wiped_by_kernel() -> bool {
 static LIST: AtomicPtr<GateListNode> = AtomicPtr::new(std::ptr::null_mut());
 
 /// Registers a gate with [`wipe_all`]. Like the gate's memory, the entry is never freed.
-fn list(cell: *mut GateCell) {
+fn register(cell: *mut GateCell) {
     let entry = Box::into_raw(Box::new(GateListNode { cell, next: LIST.load(Relaxed) }));
     // SAFETY: this thread has exclusive access to the entry until the exchange succeeds.
     while let Err(first) =
@@ -158,12 +158,12 @@ pub(super) fn vdso_clock() -> u64 {
         unsafe {
             let vdso =
                 libc::dlopen(c"linux-vdso.so.1".as_ptr(), libc::RTLD_LAZY | libc::RTLD_NOLOAD);
-            let found = if vdso.is_null() {
+            let symbol = if vdso.is_null() {
                 std::ptr::null_mut()
             } else {
                 libc::dlsym(vdso, NAME.as_ptr())
             };
-            if found.is_null() { libc_clock as usize as u64 } else { found as u64 }
+            if symbol.is_null() { libc_clock as usize as u64 } else { symbol as u64 }
         }
     })
 }

@@ -144,14 +144,14 @@ impl RouteRef {
         unsafe { self.0.as_ref() }
     }
 
-    fn word(self, shard: u32) -> Option<&'static AtomicU64> {
+    fn entry(self, shard: u32) -> Option<&'static AtomicU64> {
         let cells = self.cells();
         // SAFETY: `RoutePublisher::publish` never sets `shards` above the capacity of `words`.
         (shard < cells.shards.load(Acquire)).then(|| unsafe { &*cells.words.add(shard as usize) })
     }
 
     /// Decodes a routing entry, and returns its gate if the shard is open.
-    fn read(self, word: u64) -> std::result::Result<GateRef, RouteDenial> {
+    fn decode(self, word: u64) -> std::result::Result<GateRef, RouteDenial> {
         match (word >> ROUTE_GATE_BITS) & 3 {
             1 => return Err(RouteDenial::Away),
             2 => {}
@@ -170,13 +170,13 @@ impl RouteRef {
     /// # Errors
     /// The reason the write was rejected.
     pub fn enter(self, shard: u32) -> std::result::Result<RoutePermit, RouteDenial> {
-        let at = self.word(shard).ok_or(RouteDenial::Unknown)?;
+        let atomic = self.entry(shard).ok_or(RouteDenial::Unknown)?;
         loop {
-            let word = at.load(Acquire);
-            let gate = self.read(word)?;
+            let word = atomic.load(Acquire);
+            let gate = self.decode(word)?;
             let permit = gate.enter().map_err(RouteDenial::Gate)?;
             // If the entry changed, a grace period may have missed this permit. Drop it and retry.
-            if at.load(Acquire) == word {
+            if atomic.load(Acquire) == word {
                 return Ok(RoutePermit { permit, routes: self, gate });
             }
         }
@@ -188,8 +188,8 @@ impl RouteRef {
     /// # Errors
     /// Same as [`RouteRef::enter`].
     pub fn check(self, shard: u32) -> std::result::Result<u64, RouteDenial> {
-        let word = self.word(shard).ok_or(RouteDenial::Unknown)?.load(Acquire);
-        let epoch = self.read(word)?.check().map_err(RouteDenial::Gate)?;
+        let word = self.entry(shard).ok_or(RouteDenial::Unknown)?.load(Acquire);
+        let epoch = self.decode(word)?.check().map_err(RouteDenial::Gate)?;
         Ok(stamp(word, epoch))
     }
 }
@@ -220,9 +220,9 @@ impl RoutePermit {
     ///
     /// # Errors
     /// Same as [`RouteRef::enter`]; [`RouteDenial::Away`] if the shard belongs to another group.
-    pub fn also(&self, shard: u32) -> std::result::Result<(), RouteDenial> {
-        let word = self.routes.word(shard).ok_or(RouteDenial::Unknown)?.load(Acquire);
-        if self.routes.read(word)? == self.gate { Ok(()) } else { Err(RouteDenial::Away) }
+    pub fn extend(&self, shard: u32) -> std::result::Result<(), RouteDenial> {
+        let word = self.routes.entry(shard).ok_or(RouteDenial::Unknown)?.load(Acquire);
+        if self.routes.decode(word)? == self.gate { Ok(()) } else { Err(RouteDenial::Away) }
     }
 
     /// Converts to a plain gate permit, which covers the same shards but cannot be extended.
@@ -241,24 +241,28 @@ impl RoutePermit {
 pub struct RoutePublisher {
     routes: RouteRef,
     /// Capacity of `words`, in shards.
-    most: u32,
+    capacity: u32,
     /// Table version. Incremented by each update, and stored in the entries that it changes.
     version: u32,
 }
 
 impl RoutePublisher {
-    /// Reserves address space for `most` shards. Only entries in use consume memory.
+    /// Reserves address space for `capacity` shards. Only entries in use consume memory.
     ///
     /// # Errors
     /// [`Status::Io`] if the memory cannot be mapped.
-    pub fn new(most: u32) -> Result<RoutePublisher> {
+    pub fn new(capacity: u32) -> Result<RoutePublisher> {
         let cells = Box::new(RouteCells {
             layout: AtomicU32::new(1),
             shards: AtomicU32::new(0),
-            words: map(most as usize)?,
+            words: map(capacity as usize)?,
             gates: map(ROUTED_GATES)?,
         });
-        Ok(RoutePublisher { routes: RouteRef(NonNull::from(Box::leak(cells))), most, version: 0 })
+        Ok(RoutePublisher {
+            routes: RouteRef(NonNull::from(Box::leak(cells))),
+            capacity,
+            version: 0,
+        })
     }
 
     /// Returns the writers' handle.
@@ -272,7 +276,8 @@ impl RoutePublisher {
     /// [`Status::Limit`] if `number` is [`ROUTED_GATES`] or more.
     pub fn set_gate(&mut self, number: u32, gate: GateRef) -> Result<()> {
         if number as usize >= ROUTED_GATES {
-            let text = format!("cannot add a group: the limit is {ROUTED_GATES} groups per process");
+            let text =
+                format!("cannot add a group: the limit is {ROUTED_GATES} groups per process");
             return Err(Error::new(Status::Limit, text));
         }
         // SAFETY: `number` was checked against the length of `gates`.
@@ -286,13 +291,13 @@ impl RoutePublisher {
     pub fn publish(&mut self, states: impl IntoIterator<Item = (RouteState, u32)>) -> bool {
         let (mut count, mut changed) = (0, false);
         let version = self.version.wrapping_add(1);
-        for (state, gate) in states.into_iter().take(self.most as usize) {
-            // SAFETY: `count` is below `most`, the capacity of `words`.
-            let at = unsafe { &*self.routes.cells().words.add(count as usize) };
-            let meaning = u64::from(gate) & GATE_MASK | (state as u64) << ROUTE_GATE_BITS;
+        for (state, gate) in states.into_iter().take(self.capacity as usize) {
+            // SAFETY: `count` is below `capacity`, the capacity of `words`.
+            let atomic = unsafe { &*self.routes.cells().words.add(count as usize) };
+            let value = u64::from(gate) & GATE_MASK | (state as u64) << ROUTE_GATE_BITS;
             // Unchanged entries keep their version, so concurrent reads and writes need not retry.
-            if at.load(Relaxed) & u64::from(u32::MAX) != meaning {
-                at.store(meaning | u64::from(version) << 32, Release);
+            if atomic.load(Relaxed) & u64::from(u32::MAX) != value {
+                atomic.store(value | u64::from(version) << 32, Release);
                 changed = true;
             }
             count += 1;

@@ -14,7 +14,7 @@ use super::protocol::{self, SlotAccess};
 use super::region;
 use super::threads;
 
-fn seat(cell: GateRef, offset: u32, own: bool) -> SlotAccess<'static, NativePlatform> {
+fn slot_access(cell: GateRef, offset: u32, own: bool) -> SlotAccess<'static, NativePlatform> {
     let counters = region::counters(cell, offset);
     if own && region::is_owned(offset) {
         SlotAccess::Own(counters)
@@ -43,72 +43,76 @@ fn active_clock(cell: &GateCell) -> (&DeadlineWindow, impl Fn() -> u64 + '_, u32
 /// The reason the write was rejected.
 #[inline]
 pub fn enter_slow(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialReason> {
-    let words = cell.words();
-    let rule = words.mode.load(Relaxed);
-    match rule {
+    let shared = cell.shared();
+    let cell_mode = shared.mode.load(Relaxed);
+    match cell_mode {
         mode::WIPED => return Err(DenialReason::Forked),
-        mode::SHUT => return Err(refuse(words, class, closed_for(words))),
+        mode::SHUT => return Err(reject(shared, class, denial_reason(shared))),
         mode::DISABLED => return Ok(RawPermit::uncounted(cell, mode::DISABLED)),
         _ => {}
     }
     if matches!(class, WriteClass::Replication | WriteClass::Bootstrap) {
-        return enter_exempt(cell, class, rule);
+        return enter_exempt(cell, class, cell_mode);
     }
-    let offset = region::offset_of(threads::thread_index()) + words.phase.load(Relaxed);
-    let fenced = words.fenced.load(Relaxed) != 0;
+    let offset = region::offset_of(threads::thread_index()) + shared.phase.load(Relaxed);
+    let fenced = shared.fenced.load(Relaxed) != 0;
     loop {
-        let (window, clock, kind) = active_clock(words);
+        let (window, clock, kind) = active_clock(shared);
         if let Some(epoch) =
-            protocol::admit(words, window, seat(cell, offset, true), fenced, &clock)
+            protocol::admit(shared, window, slot_access(cell, offset, true), fenced, &clock)
         {
             // Releasing a shared slot needs an atomic increment, which the inline fast path lacks.
-            let mode = if region::is_owned(offset) { rule } else { mode::LIBRARY };
+            let mode = if region::is_owned(offset) { cell_mode } else { mode::LIBRARY };
             return Ok(RawPermit::counted(cell, epoch, offset, mode));
         }
         // Retry if the publisher switched clocks during the check.
-        if words.kind.load(Acquire) == kind {
+        if shared.kind.load(Acquire) == kind {
             break;
         }
     }
-    if rule == mode::LOG_ONLY {
-        words.passed.fetch_add(1, Relaxed);
+    if cell_mode == mode::LOG_ONLY {
+        shared.passed.fetch_add(1, Relaxed);
         return Ok(RawPermit::uncounted(cell, mode::LOG_ONLY));
     }
-    Err(refuse(words, class, closed_for(words)))
+    Err(reject(shared, class, denial_reason(shared)))
 }
 
-fn enter_exempt(cell: GateRef, class: WriteClass, rule: u32) -> Result<RawPermit, DenialReason> {
-    let words = cell.words();
-    let (window, clock, _) = active_clock(words);
-    let in_office = protocol::look(words, window, clock).is_some_and(|epoch| epoch != 0);
-    if !in_office {
+fn enter_exempt(
+    cell: GateRef,
+    class: WriteClass,
+    cell_mode: u32,
+) -> Result<RawPermit, DenialReason> {
+    let shared = cell.shared();
+    let (window, clock, _) = active_clock(shared);
+    let holds_lease = protocol::peek(shared, window, clock).is_some_and(|epoch| epoch != 0);
+    if !holds_lease {
         return Ok(RawPermit::uncounted(cell, mode::EXEMPT));
     }
-    if rule == mode::LOG_ONLY {
-        words.passed.fetch_add(1, Relaxed);
+    if cell_mode == mode::LOG_ONLY {
+        shared.passed.fetch_add(1, Relaxed);
         return Ok(RawPermit::uncounted(cell, mode::EXEMPT));
     }
-    Err(refuse(words, class, DenialReason::Superseded))
+    Err(reject(shared, class, DenialReason::Superseded))
 }
 
-fn refuse(words: &GateCell, class: WriteClass, reason: DenialReason) -> DenialReason {
+fn reject(shared: &GateCell, class: WriteClass, reason: DenialReason) -> DenialReason {
     if class != WriteClass::Deferrable {
-        words.refused[reason as usize].fetch_add(1, Relaxed);
+        shared.rejected[reason as usize].fetch_add(1, Relaxed);
     }
     reason
 }
 
 /// Determines why the gate is currently closed.
-fn closed_for(words: &GateCell) -> DenialReason {
-    if let Some(stated) = DenialReason::from_code(words.reason.load(Acquire)) {
-        return stated;
+fn denial_reason(shared: &GateCell) -> DenialReason {
+    if let Some(reason) = DenialReason::from_code(shared.reason.load(Acquire)) {
+        return reason;
     }
-    let now = match words.kind.load(Acquire) {
-        kind::INJECTED => region::injected(words.injected.load(Relaxed)),
-        _ => region::boottime(words.clock.load(Relaxed)),
+    let now = match shared.kind.load(Acquire) {
+        kind::INJECTED => region::injected(shared.injected.load(Relaxed)),
+        _ => region::boottime(shared.clock.load(Relaxed)),
     };
     // If the lease is still valid, the publisher missed the refresh window.
-    if now.is_some_and(|now| now < words.lease_end.load(Relaxed)) {
+    if now.is_some_and(|now| now < shared.lease_end.load(Relaxed)) {
         DenialReason::Clock
     } else {
         DenialReason::Expired
@@ -121,40 +125,40 @@ fn closed_for(words: &GateCell) -> DenialReason {
 /// # Errors
 /// The reason a write would be rejected.
 pub fn check_slow(cell: GateRef) -> Result<u64, DenialReason> {
-    let words = cell.words();
-    let rule = words.mode.load(Relaxed);
-    match rule {
+    let shared = cell.shared();
+    let cell_mode = shared.mode.load(Relaxed);
+    match cell_mode {
         mode::WIPED => return Err(DenialReason::Forked),
-        mode::SHUT => return Err(closed_for(words)),
+        mode::SHUT => return Err(denial_reason(shared)),
         mode::DISABLED => return Ok(0),
         _ => {}
     }
     loop {
-        let (window, clock, kind) = active_clock(words);
-        if let Some(epoch) = protocol::look(words, window, &clock) {
+        let (window, clock, kind) = active_clock(shared);
+        if let Some(epoch) = protocol::peek(shared, window, &clock) {
             return Ok(epoch);
         }
-        if words.kind.load(Acquire) == kind {
+        if shared.kind.load(Acquire) == kind {
             break;
         }
     }
-    if rule == mode::LOG_ONLY { Ok(0) } else { Err(closed_for(words)) }
+    if cell_mode == mode::LOG_ONLY { Ok(0) } else { Err(denial_reason(shared)) }
 }
 
 /// Returns the verdict the write would get if it completed now, without releasing the permit.
 pub fn precommit_slow(permit: &RawPermit) -> Verdict {
-    permit.cell().map_or(Verdict::Uncertain, |cell| judge(cell.words(), permit).0)
+    permit.cell().map_or(Verdict::Uncertain, |cell| compute_verdict(cell.shared(), permit).0)
 }
 
 /// Returns the verdict and whether the write was late. In log-only mode, late writes are also
 /// reported as [`Verdict::Held`].
-fn judge(words: &GateCell, permit: &RawPermit) -> (Verdict, bool) {
-    match words.mode.load(Relaxed) {
+fn compute_verdict(shared: &GateCell, permit: &RawPermit) -> (Verdict, bool) {
+    match shared.mode.load(Relaxed) {
         _ if permit.mode == mode::EMPTY => (Verdict::Held, false),
         mode::WIPED | mode::SHUT => (Verdict::Uncertain, true),
         mode::DISABLED => (Verdict::Held, false),
-        mode::LOG_ONLY => (Verdict::Held, permit.slot != 0 && margin(words, permit).is_none()),
-        _ if permit.mode == mode::EXEMPT || margin(words, permit).is_some() => {
+        mode::LOG_ONLY => (Verdict::Held, permit.slot != 0 && margin(shared, permit).is_none()),
+        _ if permit.mode == mode::EXEMPT || margin(shared, permit).is_some() => {
             (Verdict::Held, false)
         }
         _ => (Verdict::Uncertain, true),
@@ -162,19 +166,19 @@ fn judge(words: &GateCell, permit: &RawPermit) -> (Verdict, bool) {
 }
 
 /// Returns the time left to acknowledge the write, or `None` if it must not be acknowledged.
-fn margin(words: &GateCell, permit: &RawPermit) -> Option<u64> {
+fn margin(shared: &GateCell, permit: &RawPermit) -> Option<u64> {
     loop {
-        let (window, clock, kind) = active_clock(words);
+        let (window, clock, kind) = active_clock(shared);
         let margin = if permit.slot != 0 {
-            protocol::verdict(words, window, permit.epoch, &clock)
+            protocol::verdict(shared, window, permit.epoch, &clock)
         } else {
             // The write was admitted untracked under an unsafe mode that has since been turned off.
             // Confirm it only if it would be admitted now.
-            protocol::look(words, window, &clock).map(|_| u64::MAX)
+            protocol::peek(shared, window, &clock).map(|_| u64::MAX)
         };
-        if margin.is_some() || words.kind.load(Acquire) == kind {
+        if margin.is_some() || shared.kind.load(Acquire) == kind {
             if let Some(cell) = permit.cell().filter(|_| kind != kind::TSC && permit.slot != 0) {
-                note_margin(region::counters(cell, permit.slot), margin);
+                record_margin(region::counters(cell, permit.slot), margin);
             }
             return margin;
         }
@@ -183,7 +187,7 @@ fn margin(words: &GateCell, permit: &RawPermit) -> Option<u64> {
 
 /// Records the minimum margin. Concurrent updates can lose a sample, which is acceptable for a
 /// statistic.
-fn note_margin(counters: &PermitCounters, margin: Option<u64>) {
+fn record_margin(counters: &PermitCounters, margin: Option<u64>) {
     if let Some(closeness) = margin.map(|m| !m).filter(|c| *c > counters.closest.load(Relaxed)) {
         counters.closest.store(closeness, Relaxed);
     }
@@ -194,30 +198,30 @@ fn note_margin(counters: &PermitCounters, margin: Option<u64>) {
 #[inline]
 pub fn finish_slow(permit: &mut RawPermit) -> Verdict {
     let Some(cell) = permit.cell() else { return Verdict::Uncertain };
-    let words = cell.words();
-    let (verdict, late) = match seat_of(cell, permit) {
-        Some(seat) => protocol::finish(seat, || judge(words, permit)),
-        None => judge(words, permit),
+    let shared = cell.shared();
+    let (verdict, late) = match permit_slot(cell, permit) {
+        Some(slot) => protocol::finish(slot, || compute_verdict(shared, permit)),
+        None => compute_verdict(shared, permit),
     };
     if late {
-        words.uncertain.fetch_add(1, Relaxed);
+        shared.uncertain.fetch_add(1, Relaxed);
     }
-    permit.spend();
+    permit.mark_released();
     verdict
 }
 
 /// Releases the permit of an abandoned write, without a verdict.
 pub fn leave_slow(permit: &mut RawPermit) {
-    if let Some(seat) = permit.cell().and_then(|cell| seat_of(cell, permit)) {
-        seat.leave();
+    if let Some(slot) = permit.cell().and_then(|cell| permit_slot(cell, permit)) {
+        slot.leave();
     }
-    permit.spend();
+    permit.mark_released();
 }
 
 /// Returns the permit's counters, or `None` if it is untracked.
-fn seat_of(cell: GateRef, permit: &RawPermit) -> Option<SlotAccess<'static, NativePlatform>> {
+fn permit_slot(cell: GateRef, permit: &RawPermit) -> Option<SlotAccess<'static, NativePlatform>> {
     (permit.slot != 0).then(|| {
         let own = permit.slot & !PHASE == region::offset_of(threads::thread_index());
-        seat(cell, permit.slot, own)
+        slot_access(cell, permit.slot, own)
     })
 }

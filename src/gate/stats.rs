@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use super::cell::{DenialReason, PHASE, PermitCounters, SLOTS, STRIPES};
-use super::event::RefusalCounts;
+use super::event::RejectionCounts;
 use super::options::GateMode;
 use super::permit::GateRef;
 use super::protocol;
@@ -69,7 +69,7 @@ pub struct GateStatus {
     /// Renewals of the lease while the gate was open.
     pub renewals: u64,
     /// Grants and heartbeats rejected.
-    pub refused_grants: u64,
+    pub rejected_grants: u64,
     /// Heartbeats without a nonce that were accepted under `trust_receipt`.
     pub trusted_receipts: u64,
     /// Leases lost.
@@ -79,21 +79,21 @@ pub struct GateStatus {
     /// Fallbacks from the TSC to CLOCK_BOOTTIME.
     pub clock_fallbacks: u64,
     /// Leases dropped because of a clock fault, suspend, restore or watchdog timeout.
-    pub distrusts: u64,
+    pub forced_closes: u64,
     /// Permits issued.
     pub permits: u64,
     /// Unfinished permits.
     pub in_flight: u64,
     /// Rejected writes by reason. Zero counts are omitted.
-    pub refused: Vec<(DenialReason, u64)>,
+    pub rejected: Vec<(DenialReason, u64)>,
     /// Writes rejected in the last one to two minutes.
-    pub refused_lately: u64,
+    pub rejected_recent: u64,
     /// Writes rejected in the last 60 to 61 minutes.
-    pub refused_1h: u64,
+    pub rejected_1h: u64,
     /// Writes admitted only because the gate is in log-only mode.
     pub passed: u64,
     /// Like `passed`, for the last one to two minutes.
-    pub passed_lately: u64,
+    pub passed_recent: u64,
     /// Writes that finished without a provably valid lease (late acknowledgements avoided).
     pub uncertain: u64,
     /// Latency of the last renewal in microseconds, from sending the request (or issuing the
@@ -101,14 +101,14 @@ pub struct GateStatus {
     pub round_trip_us: Option<u64>,
     /// Minimum remaining lease time at any renewal, in microseconds. `None` before the first
     /// renewal.
-    pub least_remaining_us: Option<u64>,
-    /// Like `least_remaining_us`, for the last one to two minutes.
-    pub lately_remaining_us: Option<u64>,
+    pub min_remaining_us: Option<u64>,
+    /// Like `min_remaining_us`, for the last one to two minutes.
+    pub recent_min_remaining_us: Option<u64>,
     /// Minimum time between confirming a write and its published deadline, in microseconds. It is
     /// at most one refresh window. `None` if no write was sampled. Writes that finish through
     /// `tenure/permit.h` are sampled only in the last quarter of the window, and writes checked
     /// against the TSC are never sampled.
-    pub least_margin_us: Option<u64>,
+    pub min_margin_us: Option<u64>,
     /// Longest interval between two refreshes while the gate was open, in microseconds.
     pub longest_gap_us: u64,
 }
@@ -137,25 +137,25 @@ pub(super) fn permits(cell: GateRef) -> u64 {
 }
 
 /// Returns the smallest deadline margin of any sampled write, in nanoseconds.
-pub(super) fn least_margin(cell: GateRef) -> Option<u64> {
+pub(super) fn min_margin(cell: GateRef) -> Option<u64> {
     counters(cell).map(|c| c.closest.load(Relaxed)).max().filter(|c| *c != 0).map(|c| !c)
 }
 
-pub(super) fn refusals(cell: GateRef) -> RefusalCounts {
-    let words = cell.words();
-    let count = |r: DenialReason| (r, words.refused[r as usize].load(Relaxed));
-    RefusalCounts {
+pub(super) fn rejections(cell: GateRef) -> RejectionCounts {
+    let shared = cell.shared();
+    let count = |r: DenialReason| (r, shared.rejected[r as usize].load(Relaxed));
+    RejectionCounts {
         by_reason: DenialReason::ALL.into_iter().map(count).filter(|(_, n)| *n != 0).collect(),
-        passed: words.passed.load(Relaxed),
-        uncertain: words.uncertain.load(Acquire),
+        passed: shared.passed.load(Relaxed),
+        uncertain: shared.uncertain.load(Acquire),
     }
 }
 
 /// Returns `new - old`.
-pub(super) fn since(old: &RefusalCounts, new: &RefusalCounts) -> RefusalCounts {
+pub(super) fn since(old: &RejectionCounts, new: &RejectionCounts) -> RejectionCounts {
     let before =
         |r: DenialReason| old.by_reason.iter().find(|(o, _)| *o == r).map_or(0, |(_, n)| *n);
-    RefusalCounts {
+    RejectionCounts {
         by_reason: new
             .by_reason
             .iter()

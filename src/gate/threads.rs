@@ -26,11 +26,11 @@ struct ThreadTable {
     /// Process that populated the table. A mismatch indicates a fork.
     pid: AtomicI32,
     owners: [AtomicU64; SLOTS],
-    given: AtomicUsize,
+    assigned: AtomicUsize,
     /// Where the next search for exited owners starts.
     cursor: AtomicUsize,
     /// Number of threads assigned to a shared stripe.
-    beyond: AtomicUsize,
+    overflow: AtomicUsize,
 }
 
 static TABLE: ThreadTable = ThreadTable::new();
@@ -63,7 +63,7 @@ fn claim() -> u32 {
         TABLE.retire_all();
         TABLE.pid.store(pid, SeqCst);
     }
-    let index = TABLE.claim(tid, |owner| is_gone(pid, owner));
+    let index = TABLE.claim(tid, |owner| has_exited(pid, owner));
     // Publish before this thread takes a permit, so that a drain scans its slot.
     HIGHEST.fetch_max(index, SeqCst);
     INDEX.set(index);
@@ -75,16 +75,16 @@ impl ThreadTable {
         ThreadTable {
             pid: AtomicI32::new(0),
             owners: [const { AtomicU64::new(0) }; SLOTS],
-            given: AtomicUsize::new(0),
+            assigned: AtomicUsize::new(0),
             cursor: AtomicUsize::new(0),
-            beyond: AtomicUsize::new(0),
+            overflow: AtomicUsize::new(0),
         }
     }
 
     /// Retires every index after a fork. The surviving thread may have cached its index, and the
     /// table cannot identify which one.
     fn retire_all(&self) {
-        for owner in &self.owners[..self.given.load(Acquire).min(SLOTS)] {
+        for owner in &self.owners[..self.assigned.load(Acquire).min(SLOTS)] {
             owner.store(u64::from(RETIRED), SeqCst);
         }
     }
@@ -94,38 +94,38 @@ impl ThreadTable {
         self.owners[at].compare_exchange(seen, next, SeqCst, Relaxed).is_ok()
     }
 
-    fn claim(&self, tid: u32, is_gone: impl Fn(u32) -> bool) -> u32 {
-        let given = self.given.load(Acquire).min(SLOTS);
-        for at in 0..given {
+    fn claim(&self, tid: u32, has_exited: impl Fn(u32) -> bool) -> u32 {
+        let assigned = self.assigned.load(Acquire).min(SLOTS);
+        for at in 0..assigned {
             // An entry with our thread ID belongs to this thread or to one that has exited.
             let seen = self.owners[at].load(Acquire);
             if seen as u32 == tid && self.take(at, seen, tid) {
                 return at as u32 + 1;
             }
         }
-        let probes = if given == SLOTS { SLOTS } else { PROBES.min(given) };
+        let probes = if assigned == SLOTS { SLOTS } else { PROBES.min(assigned) };
         for _ in 0..probes {
-            let at = self.cursor.fetch_add(1, Relaxed) % given;
+            let at = self.cursor.fetch_add(1, Relaxed) % assigned;
             let seen = self.owners[at].load(Acquire);
             let owner = seen as u32;
-            if owner != 0 && owner != RETIRED && is_gone(owner) && self.take(at, seen, tid) {
+            if owner != 0 && owner != RETIRED && has_exited(owner) && self.take(at, seen, tid) {
                 return at as u32 + 1;
             }
         }
-        let at = self.given.fetch_add(1, SeqCst);
+        let at = self.assigned.fetch_add(1, SeqCst);
         if at < SLOTS {
             self.owners[at].store(u64::from(tid), SeqCst);
             return at as u32 + 1;
         }
-        self.given.store(SLOTS, SeqCst);
-        (SLOTS + self.beyond.fetch_add(1, Relaxed) % STRIPES) as u32 + 1
+        self.assigned.store(SLOTS, SeqCst);
+        (SLOTS + self.overflow.fetch_add(1, Relaxed) % STRIPES) as u32 + 1
     }
 }
 
-fn is_gone(pid: i32, tid: u32) -> bool {
+fn has_exited(pid: i32, tid: u32) -> bool {
     // SAFETY: signal 0 is never delivered; it only checks that the thread exists.
-    let answer = unsafe { libc::syscall(libc::SYS_tgkill, pid, tid, 0) };
-    answer != 0 && std::io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
+    let result = unsafe { libc::syscall(libc::SYS_tgkill, pid, tid, 0) };
+    result != 0 && std::io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
 }
 
 #[cfg(test)]
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_index_is_its_owners_until_the_owner_is_gone() {
+    fn index_is_reused_only_after_owner_exits() {
         let t = ThreadTable::new();
         assert_eq!(
             (t.claim(10, |_| false), t.claim(11, |_| false), t.claim(10, |_| false)),
@@ -145,12 +145,12 @@ mod tests {
     }
 
     #[test]
-    fn thread_churn_does_not_use_up_the_table() {
+    fn thread_churn_does_not_exhaust_the_table() {
         let t = ThreadTable::new();
         for tid in 1..10_000 {
             t.claim(tid, |owner| owner + 3 < tid);
         }
-        assert!(t.given.load(Relaxed) < 16, "{:?}", t.given);
+        assert!(t.assigned.load(Relaxed) < 16, "{:?}", t.assigned);
     }
 
     #[test]
@@ -159,8 +159,8 @@ mod tests {
         for tid in 1..=SLOTS as u32 {
             assert_eq!(t.claim(tid, |_| false), tid);
         }
-        let beyond = t.claim(5_000, |_| false) as usize;
-        assert!(beyond > SLOTS && beyond <= SLOTS + STRIPES);
+        let overflow = t.claim(5_000, |_| false) as usize;
+        assert!(overflow > SLOTS && overflow <= SLOTS + STRIPES);
         assert_eq!(t.claim(5_001, |owner| owner == 77), 77);
     }
 
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_that_came_back_keeps_its_index() {
+    fn reused_thread_id_keeps_its_index() {
         let t = ThreadTable::new();
         t.claim(10, |_| false);
         let seen = t.owners[0].load(Relaxed);

@@ -7,25 +7,25 @@ use crate::base::codec::{self, EnvelopeKind};
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Error, FeatureLevel, Key, Result, Status};
 
-use super::bounds::{ENTRY_MAX, KEYS_MAX, METADATA_MAX, OPERATION_MAX, bytes, count};
-use super::command::{LogEntry, Op, Request, Spec, WHY_MAX};
+use super::bounds::{ENTRY_MAX, KEYS_MAX, METADATA_MAX, OPERATION_MAX, check_bytes, check_count};
+use super::command::{LogEntry, Op, REVOKE_REASON_MAX, Request, Spec};
 
 /// Test-only metadata that makes an [`Op::Annotate`] require the latest feature level.
 #[cfg(test)]
-pub(crate) const LATEST: &[u8] = b"operation of the latest feature level";
+pub(crate) const LATEST_LEVEL_MARKER: &[u8] = b"operation of the latest feature level";
 
 fn keys(keys: &[Key]) -> Result<()> {
-    count("keys", keys.len(), KEYS_MAX)
+    check_count("keys", keys.len(), KEYS_MAX)
 }
 
 fn spec(spec: &Spec) -> Result<()> {
-    bytes("metadata", &spec.metadata, METADATA_MAX)
+    check_bytes("metadata", &spec.metadata, METADATA_MAX)
 }
 
 impl Request {
     /// Returns whether the request is idempotent: applying it twice gives the same state and the
     /// same outcome.
-    pub fn may_repeat(&self) -> bool {
+    pub fn is_idempotent(&self) -> bool {
         // Sequenced requests are deduplicated by their session. An unsequenced release is not
         // idempotent: the retry changes nothing, but wrongly reports that the lock was not held.
         self.seq != 0
@@ -35,7 +35,7 @@ impl Request {
                 | Op::RenewSession
                 | Op::Cancel { .. }
                 | Op::Tick => true,
-                Op::Component(op) => op.may_repeat(),
+                Op::Component(op) => op.is_idempotent(),
                 _ => false,
             }
     }
@@ -44,21 +44,23 @@ impl Request {
 impl Op {
     /// Returns whether the operation grows the state. Such operations are rejected while disk
     /// space is low.
-    pub fn is_new_work(&self) -> bool {
+    pub fn grows_state(&self) -> bool {
         match self {
             Op::OpenSession { .. } | Op::Acquire { .. } | Op::AcquireAll { .. } => true,
-            Op::Component(op) => op.is_new_work(),
+            Op::Component(op) => op.grows_state(),
             _ => false,
         }
     }
 
     /// Returns the feature level that introduced the operation. Every operation added after the
     /// first release needs its own match arm here.
-    pub fn since(&self) -> FeatureLevel {
+    pub fn feature_level(&self) -> FeatureLevel {
         match self {
             #[cfg(test)]
-            Op::Annotate { metadata, .. } if metadata == LATEST => FeatureLevel::OWN,
-            Op::Component(op) => op.since(),
+            Op::Annotate { metadata, .. } if metadata == LATEST_LEVEL_MARKER => {
+                FeatureLevel::CURRENT
+            }
+            Op::Component(op) => op.feature_level(),
             _ => FeatureLevel::FIRST,
         }
     }
@@ -66,7 +68,7 @@ impl Op {
 
 impl Request {
     /// Returns the encoded size of the request, in bytes.
-    pub fn weight(&self) -> usize {
+    pub fn encoded_len(&self) -> usize {
         codec::length(self)
     }
 
@@ -77,14 +79,14 @@ impl Request {
     pub fn check(&self) -> Result<()> {
         match &self.op {
             Op::OpenSession { name, .. } | Op::TakeOver { name, .. } => {
-                bytes("name", name, NODE_ID_MAX)
+                check_bytes("name", name, NODE_ID_MAX)
             }
             Op::Acquire { spec: s, .. } => spec(s),
             Op::AcquireAll { keys: k, spec: s, .. } => keys(k).and_then(|()| spec(s)),
             Op::Cancel { keys: k, .. } => keys(k),
-            Op::Revoke { why, .. } => bytes("reason", why, WHY_MAX),
-            Op::Annotate { metadata, .. } => bytes("metadata", metadata, METADATA_MAX),
-            Op::HandOver { to, .. } => bytes("to", to, NODE_ID_MAX),
+            Op::Revoke { reason, .. } => check_bytes("reason", reason, REVOKE_REASON_MAX),
+            Op::Annotate { metadata, .. } => check_bytes("metadata", metadata, METADATA_MAX),
+            Op::HandOver { to, .. } => check_bytes("to", to, NODE_ID_MAX),
             Op::Component(op) => op.check(),
             // `Key::new` already limits the key length.
             Op::Release { .. }
@@ -103,14 +105,16 @@ impl Request {
     /// Same as [`Request::check`].
     pub fn admit(&self) -> Result<usize> {
         self.check()?;
-        let weight = self.weight();
-        if weight > OPERATION_MAX {
+        let encoded_len = self.encoded_len();
+        if encoded_len > OPERATION_MAX {
             return Err(Error::invalid(
                 "operation",
-                format_args!("total size of {weight} bytes exceeds the limit of {OPERATION_MAX}"),
+                format_args!(
+                    "total size of {encoded_len} bytes exceeds the limit of {OPERATION_MAX}"
+                ),
             ));
         }
-        Ok(weight)
+        Ok(encoded_len)
     }
 }
 
@@ -120,18 +124,18 @@ impl LogEntry {
     /// # Errors
     /// [`Status::Limit`] if the entry is too large or does not survive an encode/decode round trip.
     /// Such an entry must not be written to the log.
-    pub fn log_into(&self, out: &mut Vec<u8>) -> Result<()> {
+    pub fn encode_into(&self, out: &mut Vec<u8>) -> Result<()> {
         let start = out.len();
-        let refuse = |out: &mut Vec<u8>, why: String| {
+        let reject = |out: &mut Vec<u8>, reason: String| {
             out.truncate(start);
-            Err(Error::new(Status::Limit, why))
+            Err(Error::new(Status::Limit, reason))
         };
         if let Err(error) = codec::encode_into(EnvelopeKind::Entry, self, out) {
-            return refuse(out, error.message().to_owned());
+            return reject(out, error.message().to_owned());
         }
         let length = out.len() - start;
         if length > ENTRY_MAX {
-            return refuse(
+            return reject(
                 out,
                 format!(
                     "cannot log {} operations: {length} bytes exceeds the limit of {ENTRY_MAX}",
@@ -141,10 +145,10 @@ impl LogEntry {
         }
         // A committed entry that cannot be decoded could not be applied by any replica.
         match codec::decode::<LogEntry>(EnvelopeKind::Entry, &out[start..], ENTRY_MAX) {
-            Ok(again) if again == *self => Ok(()),
-            Ok(_) => refuse(out, "cannot log entry: encoding is not reversible".to_owned()),
+            Ok(decoded) if decoded == *self => Ok(()),
+            Ok(_) => reject(out, "cannot log entry: encoding is not reversible".to_owned()),
             Err(error) => {
-                refuse(out, format!("cannot log entry: decoding failed: {}", error.message()))
+                reject(out, format!("cannot log entry: decoding failed: {}", error.message()))
             }
         }
     }

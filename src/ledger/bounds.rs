@@ -22,7 +22,11 @@ pub const RETRY_ON_MAX: (usize, usize) = (64, 256);
 /// the first [`super::schedules::MESSAGE_MAX`] bytes.
 pub const TEXT_MAX: usize = 64 << 10;
 
-pub(super) fn bytes(field: &str, text: &(impl AsRef<[u8]> + ?Sized), max: usize) -> Result<()> {
+pub(super) fn check_bytes(
+    field: &str,
+    text: &(impl AsRef<[u8]> + ?Sized),
+    max: usize,
+) -> Result<()> {
     match text.as_ref().len() {
         length if length > max => {
             Err(Error::invalid(field, format_args!("{length} bytes exceeds the limit of {max}")))
@@ -31,15 +35,15 @@ pub(super) fn bytes(field: &str, text: &(impl AsRef<[u8]> + ?Sized), max: usize)
     }
 }
 
-pub(super) fn count(field: &str, number: usize, max: usize) -> Result<()> {
-    if number > max {
-        Err(Error::invalid(field, format_args!("{number} items exceeds the limit of {max}")))
+pub(super) fn check_count(field: &str, items: usize, max: usize) -> Result<()> {
+    if items > max {
+        Err(Error::invalid(field, format_args!("{items} items exceeds the limit of {max}")))
     } else {
         Ok(())
     }
 }
 
 /// Converts a query limit to `usize`, saturating on overflow.
-pub(crate) fn entries(limit: u64) -> usize {
+pub(crate) fn limit_to_usize(limit: u64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }

@@ -3,25 +3,25 @@
 
 use std::collections::BTreeMap;
 
+use super::acl::{ACL_MAX, AclOp};
 use super::bounds::{
     CRON_MAX, KEYS_MAX, KINDS_MAX, LABELS_MAX, METADATA_MAX, RETRY_ON_MAX, TEXT_MAX,
 };
 use super::catalog::{
-    BATCH_MAX, CatalogOp, CatalogStep, FamilyVersion, HOST_KINDS_MAX, KIND_MAX, OBJECT_NAME_MAX,
-    OLD_VERSIONS_MAX, ObjectEdit, ObjectName, PAYLOAD_MAX, STEPS_MAX, TROUBLE_MAX,
+    BATCH_MAX, CatalogOp, CatalogStep, FamilyVersion, HOST_ERROR_MAX, HOST_KINDS_MAX, KIND_MAX,
+    OBJECT_NAME_MAX, OLD_VERSIONS_MAX, ObjectEdit, ObjectName, PAYLOAD_MAX, STEPS_MAX,
 };
-use super::command::{Op, Request, Spec, WHY_MAX};
+use super::command::{Op, REVOKE_REASON_MAX, Request, Spec};
 use super::components::ComponentOp;
-use super::gates::{GateOp, SWITCHOVER_FAILURE_MAX, SwitchoverEnd};
+use super::gates::{GateOp, SWITCHOVER_FAILURE_MAX, SwitchoverResult};
 use super::gossip::{GOSSIP_ADDRESS_MAX, GossipOp, GossipSecret};
-use super::offices::{GranterLock, PromiseOp};
-use super::rights::{RIGHTS_MAX, RightsOp};
+use super::issued_leases::{GranterLock, IssuedLeaseOp};
 use super::routes::{
-    DriveOp, GROUP_NAME_MAX, GroupOrder, KeptData, MEMBERS_MAX, MISSING_MAX, NODE_LABELS_MAX,
-    NODE_TEXT_MAX, NOTE_MAX, ORDER_NODES_MAX, RUNS_MAX, RouteOp, RouteOrder, ShardRun,
+    COMMAND_NODES_MAX, GROUP_NAME_MAX, GroupSpec, MISSING_MAX, NODE_LABELS_MAX, NODE_TEXT_MAX,
+    NOTE_MAX, PrimaryOp, RANGES_MAX, REPLICAS_MAX, RetainedData, RouteCommand, RouteOp, ShardRange,
 };
 use super::schedules::{
-    AttemptEnd, CHECKPOINT_MAX, Claim, NAME_MAX, OrchOp, PARAMS_MAX, RunScope, Schedule,
+    AttemptOutcome, CHECKPOINT_MAX, Claim, NAME_MAX, OrchOp, PARAMS_MAX, RunScope, Schedule,
     SkipReason, TASKS_MAX, Task, TaskDependency, TimeWindow, WINDOWS_MAX, WindowStatus,
 };
 use crate::base::ids::NODE_ID_MAX;
@@ -32,7 +32,7 @@ pub(crate) struct BoundedField {
     /// The field name, with which the error message must start.
     pub name: &'static str,
     /// The maximum accepted length, in bytes or list items.
-    pub most: usize,
+    pub max: usize,
     /// Builds an otherwise valid operation in which the field has the given length.
     pub op: fn(usize) -> Op,
 }
@@ -47,14 +47,14 @@ const RUN: u64 = 1;
 const ATTEMPT: Token = Token(2);
 
 /// Wraps `op` in a request from the session that [`setup_requests`] opens.
-pub(crate) fn asked(op: Op) -> Request {
-    let of_nobody = matches!(op, Op::OpenSession { .. } | Op::TakeOver { .. } | Op::Tick);
-    Request { session: if of_nobody { SessionId(0) } else { SESSION }, seq: 0, op }
+pub(crate) fn session_request(op: Op) -> Request {
+    let is_sessionless = matches!(op, Op::OpenSession { .. } | Op::TakeOver { .. } | Op::Tick);
+    Request { session: if is_sessionless { SessionId(0) } else { SESSION }, seq: 0, op }
 }
 
 /// Returns the operations that create the lock, schedule and run to which [`FIELDS`] refers. Apply
 /// them to an empty ledger.
-pub(crate) fn preparation() -> Vec<Request> {
+pub(crate) fn setup_requests() -> Vec<Request> {
     let spec = Spec { ttl_ms: 3_600_000, ..Spec::default() };
     let join = OrchOp::Join {
         kinds: vec!["t".into()],
@@ -63,17 +63,17 @@ pub(crate) fn preparation() -> Vec<Request> {
         capacity: 0,
         now_ms: 1,
     };
-    let view = WindowStatus::Open { until_ms: i64::MAX };
-    let assign = OrchOp::Assign { run: RUN, revision: 1, worker: SESSION, now_ms: 1, view };
+    let window = WindowStatus::Open { until_ms: i64::MAX };
+    let assign = OrchOp::Assign { run: RUN, revision: 1, worker: SESSION, now_ms: 1, window };
     [
-        Op::OpenSession { nonce: SECRET, name: "s".into(), ttl_ms: 3_600_000 },
+        Op::OpenSession { secret: SECRET, name: "s".into(), ttl_ms: 3_600_000 },
         Op::Acquire { key: key(0), spec, wait_ms: None, req: 1 },
         Op::from(join),
-        put(schedule("s")),
+        define_schedule(schedule("s")),
         Op::from(trigger("s", "", "", None)),
         Op::from(assign),
     ]
-    .map(asked)
+    .map(session_request)
     .into()
 }
 
@@ -107,7 +107,7 @@ pub(super) fn schedule(id: &str) -> Schedule {
     }
 }
 
-pub(super) fn put(schedule: Schedule) -> Op {
+pub(super) fn define_schedule(schedule: Schedule) -> Op {
     Op::from(OrchOp::Define { schedule: Box::new(schedule), expected: None, now_ms: 1 })
 }
 
@@ -117,7 +117,7 @@ pub(super) fn trigger(schedule: &str, target: &str, key: &str, params: Option<St
 }
 
 pub(super) fn claim(schedule: &str, target: &str) -> Op {
-    let view = WindowStatus::Open { until_ms: i64::MAX };
+    let window = WindowStatus::Open { until_ms: i64::MAX };
     let (schedule, target) = (schedule.into(), target.into());
     Op::from(OrchOp::Claim(Box::new(Claim {
         schedule,
@@ -126,7 +126,7 @@ pub(super) fn claim(schedule: &str, target: &str) -> Op {
         from_ms: i64::MIN,
         tick_ms: 5,
         now_ms: 5,
-        view,
+        window,
         worker: SESSION,
     })))
 }
@@ -159,27 +159,27 @@ pub(super) fn join_routes(address: String, labels: BTreeMap<String, String>) -> 
         address,
         labels,
         weight: 1,
-        room: 0,
+        max_groups: 0,
         process: 1,
-        seen: 0,
-        data: KeptData::AllBut(vec![]),
+        seen_rev: 0,
+        data: RetainedData::AllExcept(vec![]),
     }
 }
 
-pub(super) fn ordered(order: RouteOrder) -> Op {
-    routes(RouteOp::Order { order, expected: None })
+pub(super) fn route_command(command: RouteCommand) -> Op {
+    routes(RouteOp::Command { command, expected: None })
 }
 
-pub(super) fn driven(step: DriveOp) -> Op {
-    routes(RouteOp::Drive { office: GranterLock { key: key(0), term: LOCK }, step })
+pub(super) fn primary_op(step: PrimaryOp) -> Op {
+    routes(RouteOp::Primary { lock: GranterLock { key: key(0), term: LOCK }, step })
 }
 
 pub(super) fn gates(op: GateOp) -> Op {
     Op::Component(ComponentOp::Gates(op))
 }
 
-fn reported(end: SwitchoverEnd) -> Op {
-    gates(GateOp::Report { office: key(0), order: 1, end })
+fn switchover_report(end: SwitchoverResult) -> Op {
+    gates(GateOp::Report { lease_key: key(0), command_id: 1, result: end })
 }
 
 pub(super) fn catalog(op: CatalogOp) -> Op {
@@ -193,24 +193,24 @@ pub(super) fn batch(steps: Vec<CatalogStep>) -> Op {
     catalog(CatalogOp::Commit { id: id << 64 | steps.len() as u128, steps, seed: 1 })
 }
 
-pub(super) fn created(kind: &str, name: &str, payload: usize) -> CatalogStep {
+pub(super) fn create_step(kind: &str, name: &str, payload: usize) -> CatalogStep {
     let (name, payload) = (ObjectName::new(kind, name), vec![7; payload].into());
     CatalogStep::Create { name, parent: None, payload, if_not_exists: true }
 }
 
-fn edited(name: &str, edit: ObjectEdit) -> CatalogStep {
+fn alter_step(name: &str, edit: ObjectEdit) -> CatalogStep {
     let name = ObjectName::new("k", name);
     CatalogStep::Alter { name, edit, expected: None, if_exists: true }
 }
 
 /// Builds steps whose names and payloads total `bytes` bytes.
-fn steps_of(mut bytes: usize) -> Vec<CatalogStep> {
+fn steps_with_size(mut bytes: usize) -> Vec<CatalogStep> {
     let mut steps = Vec::new();
     while bytes > 0 {
         let name = format!("{:04}", steps.len());
         let payload = bytes.saturating_sub(5).min(PAYLOAD_MAX);
         bytes = bytes.saturating_sub(5 + payload);
-        steps.push(created("k", &name, payload));
+        steps.push(create_step("k", &name, payload));
     }
     steps
 }
@@ -219,34 +219,34 @@ fn steps_of(mut bytes: usize) -> Vec<CatalogStep> {
 pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "name",
-        most: NODE_ID_MAX,
-        op: |n| Op::OpenSession { nonce: 2, name: text(n), ttl_ms: 3_600_000 },
+        max: NODE_ID_MAX,
+        op: |n| Op::OpenSession { secret: 2, name: text(n), ttl_ms: 3_600_000 },
     },
     BoundedField {
         name: "name",
-        most: NODE_ID_MAX,
+        max: NODE_ID_MAX,
         op: |n| Op::TakeOver {
-            old: 2,
-            nonce: 3,
+            old_secret: 2,
+            secret: 3,
             name: text(n),
             ttl_ms: 3_600_000,
-            keep: true,
+            keep_locks: true,
             predecessor_exited: false,
         },
     },
     BoundedField {
         name: "metadata",
-        most: METADATA_MAX,
+        max: METADATA_MAX,
         op: |n| Op::Acquire { key: key(n), spec: metadata(n), wait_ms: None, req: 2 },
     },
     BoundedField {
         name: "metadata",
-        most: METADATA_MAX,
+        max: METADATA_MAX,
         op: |n| Op::AcquireAll { keys: vec![key(n)], spec: metadata(n), wait_ms: None, req: 3 },
     },
     BoundedField {
         name: "keys",
-        most: KEYS_MAX,
+        max: KEYS_MAX,
         op: |n| Op::AcquireAll {
             keys: (0..n).map(key).collect(),
             spec: Spec::default(),
@@ -256,31 +256,31 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "keys",
-        most: KEYS_MAX,
+        max: KEYS_MAX,
         op: |n| Op::Cancel { keys: (1..=n).map(key).collect(), req: 5 },
     },
     BoundedField {
         name: "metadata",
-        most: METADATA_MAX,
+        max: METADATA_MAX,
         op: |n| Op::Annotate { key: key(0), token: LOCK, metadata: vec![7; n] },
     },
     BoundedField {
         name: "reason",
-        most: WHY_MAX,
-        op: |n| Op::Revoke { key: key(0), token: None, why: text(n), force_after_ms: None },
+        max: REVOKE_REASON_MAX,
+        op: |n| Op::Revoke { key: key(0), token: None, reason: text(n), force_after_ms: None },
     },
     BoundedField {
         name: "to",
-        most: NODE_ID_MAX,
+        max: NODE_ID_MAX,
         op: |n| Op::HandOver { key: key(0), token: LOCK, to: text(n) },
     },
     BoundedField {
         name: "holder",
-        most: NODE_ID_MAX,
+        max: NODE_ID_MAX,
         op: |n| {
-            Op::from(PromiseOp::Promote {
+            Op::from(IssuedLeaseOp::Promote {
                 by: GranterLock { key: key(0), term: LOCK },
-                office: key(n),
+                lease_key: key(n),
                 holder: text(n),
                 epoch: 0,
             })
@@ -288,17 +288,17 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "acl",
-        most: RIGHTS_MAX,
-        op: |n| Op::Component(ComponentOp::Rights(RightsOp::Set("#".repeat(n)))),
+        max: ACL_MAX,
+        op: |n| Op::Component(ComponentOp::Acl(AclOp::Set("#".repeat(n)))),
     },
     BoundedField {
         name: "address",
-        most: NODE_TEXT_MAX,
+        max: NODE_TEXT_MAX,
         op: |n| routes(join_routes(text(n), BTreeMap::new())),
     },
     BoundedField {
         name: "labels",
-        most: NODE_LABELS_MAX,
+        max: NODE_LABELS_MAX,
         op: |n| {
             let labels = names(n).map(|name| (name, String::new())).collect();
             routes(join_routes(String::new(), labels))
@@ -306,123 +306,134 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "labels",
-        most: NODE_TEXT_MAX,
+        max: NODE_TEXT_MAX,
         op: |n| routes(join_routes(String::new(), [(text(n), text(n))].into())),
     },
     BoundedField {
         name: "missing groups",
-        most: MISSING_MAX,
+        max: MISSING_MAX,
         op: |n| {
             let mut join = join_routes(String::new(), BTreeMap::new());
             if let RouteOp::Join { data, .. } = &mut join {
-                *data = KeptData::AllBut((0..n as u32).collect());
+                *data = RetainedData::AllExcept((0..n as u32).collect());
             }
             routes(join)
         },
     },
     BoundedField {
         name: "gossip",
-        most: GOSSIP_ADDRESS_MAX,
+        max: GOSSIP_ADDRESS_MAX,
         op: |n| GossipOp::Join { address: text(n), secret: GossipSecret::default() }.into(),
     },
     BoundedField {
         name: "group",
-        most: GROUP_NAME_MAX,
-        op: |n| ordered(RouteOrder::Group(GroupOrder { name: text(n), ..GroupOrder::default() })),
-    },
-    BoundedField {
-        name: "replicas",
-        most: MEMBERS_MAX,
+        max: GROUP_NAME_MAX,
         op: |n| {
-            let members = names(n).collect();
-            ordered(RouteOrder::Group(GroupOrder { members, ..GroupOrder::default() }))
+            route_command(RouteCommand::CreateGroup(GroupSpec {
+                name: text(n),
+                ..GroupSpec::default()
+            }))
         },
     },
     BoundedField {
         name: "replicas",
-        most: NODE_ID_MAX,
+        max: REPLICAS_MAX,
         op: |n| {
-            let members = vec![text(n)];
-            ordered(RouteOrder::Group(GroupOrder { members, ..GroupOrder::default() }))
+            let replicas = names(n).collect();
+            route_command(RouteCommand::CreateGroup(GroupSpec { replicas, ..GroupSpec::default() }))
+        },
+    },
+    BoundedField {
+        name: "replicas",
+        max: NODE_ID_MAX,
+        op: |n| {
+            let replicas = vec![text(n)];
+            route_command(RouteCommand::CreateGroup(GroupSpec { replicas, ..GroupSpec::default() }))
         },
     },
     BoundedField {
         name: "shards",
-        most: RUNS_MAX,
+        max: RANGES_MAX,
         op: |n| {
-            let run = |n: usize| ShardRun { first: 2 * n as u32, last: 2 * n as u32 };
-            let (runs, to) = ((0..n).map(run).collect(), "g".into());
-            ordered(RouteOrder::Move { runs, to, budget_ms: 0 })
+            let run = |n: usize| ShardRange { first: 2 * n as u32, last: 2 * n as u32 };
+            let (ranges, to) = ((0..n).map(run).collect(), "g".into());
+            route_command(RouteCommand::Migrate { ranges, to, budget_ms: 0 })
         },
     },
     BoundedField {
         name: "to",
-        most: NODE_ID_MAX,
-        op: |n| ordered(RouteOrder::Move { runs: Vec::new(), to: text(n), budget_ms: 0 }),
+        max: NODE_ID_MAX,
+        op: |n| {
+            route_command(RouteCommand::Migrate { ranges: Vec::new(), to: text(n), budget_ms: 0 })
+        },
     },
     BoundedField {
         name: "to",
-        most: NODE_ID_MAX,
-        op: |n| ordered(RouteOrder::Assign { runs: Vec::new(), to: text(n) }),
+        max: NODE_ID_MAX,
+        op: |n| route_command(RouteCommand::Assign { ranges: Vec::new(), to: text(n) }),
     },
     BoundedField {
         name: "replica",
-        most: NODE_ID_MAX,
+        max: NODE_ID_MAX,
         op: |n| {
             let (group, replaces) = (String::new(), String::new());
-            ordered(RouteOrder::Member { group, node: text(n), replaces })
+            route_command(RouteCommand::ChangeReplica { group, node: text(n), replaces })
         },
     },
     BoundedField {
         name: "replaces",
-        most: NODE_ID_MAX,
+        max: NODE_ID_MAX,
         op: |n| {
             let (group, node) = (String::new(), String::new());
-            ordered(RouteOrder::Member { group, node, replaces: text(n) })
+            route_command(RouteCommand::ChangeReplica { group, node, replaces: text(n) })
         },
     },
     BoundedField {
         name: "node",
-        most: NODE_ID_MAX,
-        op: |n| ordered(RouteOrder::Lead { group: String::new(), node: text(n) }),
-    },
-    BoundedField { name: "node", most: NODE_ID_MAX, op: |n| ordered(RouteOrder::Drain(text(n))) },
-    BoundedField {
-        name: "nodes",
-        most: ORDER_NODES_MAX,
-        op: |n| ordered(RouteOrder::Leave(names(n).collect())),
-    },
-    BoundedField {
-        name: "note",
-        most: NOTE_MAX,
-        op: |n| driven(DriveOp::Progress { id: 1, bytes: 0, total: 0, note: text(n) }),
+        max: NODE_ID_MAX,
+        op: |n| route_command(RouteCommand::Switchover { group: String::new(), node: text(n) }),
     },
     BoundedField {
         name: "node",
-        most: NODE_ID_MAX,
-        op: |n| driven(DriveOp::Exclude { node: text(n) }),
+        max: NODE_ID_MAX,
+        op: |n| route_command(RouteCommand::Evacuate(text(n))),
     },
-    BoundedField { name: "id", most: NAME_MAX, op: |n| put(schedule(&text(n))) },
+    BoundedField {
+        name: "nodes",
+        max: COMMAND_NODES_MAX,
+        op: |n| route_command(RouteCommand::Decommission(names(n).collect())),
+    },
+    BoundedField {
+        name: "note",
+        max: NOTE_MAX,
+        op: |n| primary_op(PrimaryOp::Progress { id: 1, bytes: 0, total: 0, note: text(n) }),
+    },
+    BoundedField {
+        name: "node",
+        max: NODE_ID_MAX,
+        op: |n| primary_op(PrimaryOp::Exclude { node: text(n) }),
+    },
+    BoundedField { name: "id", max: NAME_MAX, op: |n| define_schedule(schedule(&text(n))) },
     BoundedField {
         name: "cron",
-        most: CRON_MAX,
-        op: |n| put(Schedule { cron: text(n), ..schedule("cron") }),
+        max: CRON_MAX,
+        op: |n| define_schedule(Schedule { cron: text(n), ..schedule("cron") }),
     },
     BoundedField {
         name: "zone",
-        most: NAME_MAX,
-        op: |n| put(Schedule { zone: text(n), ..schedule("zone") }),
+        max: NAME_MAX,
+        op: |n| define_schedule(Schedule { zone: text(n), ..schedule("zone") }),
     },
     BoundedField {
         name: "params",
-        most: PARAMS_MAX,
-        op: |n| put(Schedule { params: text(n), ..schedule("params") }),
+        max: PARAMS_MAX,
+        op: |n| define_schedule(Schedule { params: text(n), ..schedule("params") }),
     },
     BoundedField {
         name: "params",
-        most: PARAMS_MAX,
+        max: PARAMS_MAX,
         op: |n| {
-            put(Schedule {
+            define_schedule(Schedule {
                 attributes: BTreeMap::from([(String::new(), text(n))]),
                 ..schedule("attributes")
             })
@@ -430,21 +441,24 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "tasks",
-        most: TASKS_MAX,
+        max: TASKS_MAX,
         op: |n| {
-            put(Schedule { tasks: names(n).map(|name| task(&name)).collect(), ..schedule("tasks") })
+            define_schedule(Schedule {
+                tasks: names(n).map(|name| task(&name)).collect(),
+                ..schedule("tasks")
+            })
         },
     },
     BoundedField {
         name: "tasks",
-        most: NAME_MAX,
-        op: |n| put(Schedule { tasks: vec![task(&text(n))], ..schedule("task") }),
+        max: NAME_MAX,
+        op: |n| define_schedule(Schedule { tasks: vec![task(&text(n))], ..schedule("task") }),
     },
     BoundedField {
         name: "tasks",
-        most: NAME_MAX,
+        max: NAME_MAX,
         op: |n| {
-            put(Schedule {
+            define_schedule(Schedule {
                 tasks: vec![Task { kind: text(n), ..Task::default() }],
                 ..schedule("kind")
             })
@@ -452,9 +466,9 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "tasks: params",
-        most: PARAMS_MAX,
+        max: PARAMS_MAX,
         op: |n| {
-            put(Schedule {
+            define_schedule(Schedule {
                 tasks: vec![Task { params: text(n), ..task("a") }],
                 ..schedule("task-params")
             })
@@ -462,10 +476,10 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "after",
-        most: TASKS_MAX,
+        max: TASKS_MAX,
         op: |n| {
-            let after = vec![TaskDependency { task: "a".into(), done: false }; n];
-            put(Schedule {
+            let after = vec![TaskDependency { task: "a".into(), allow_failure: false }; n];
+            define_schedule(Schedule {
                 tasks: vec![task("a"), Task { after, ..task("b") }],
                 ..schedule("after")
             })
@@ -473,11 +487,11 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "after",
-        most: NAME_MAX,
+        max: NAME_MAX,
         op: |n| {
-            let after = vec![TaskDependency { task: text(n), done: true }];
+            let after = vec![TaskDependency { task: text(n), allow_failure: true }];
             let first = text(n.min(NAME_MAX));
-            put(Schedule {
+            define_schedule(Schedule {
                 tasks: vec![task(&first), Task { after, ..task("b") }],
                 ..schedule("after-name")
             })
@@ -485,9 +499,9 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "retry_on",
-        most: RETRY_ON_MAX.0,
+        max: RETRY_ON_MAX.0,
         op: |n| {
-            put(Schedule {
+            define_schedule(Schedule {
                 tasks: vec![Task { retry_on: vec![String::new(); n], ..task("a") }],
                 ..schedule("retries")
             })
@@ -495,9 +509,9 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "retry_on",
-        most: RETRY_ON_MAX.1,
+        max: RETRY_ON_MAX.1,
         op: |n| {
-            put(Schedule {
+            define_schedule(Schedule {
                 tasks: vec![Task { retry_on: vec![text(n)], ..task("a") }],
                 ..schedule("retry")
             })
@@ -505,9 +519,9 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "budgets",
-        most: 16,
+        max: 16,
         op: |n| {
-            put(Schedule {
+            define_schedule(Schedule {
                 budgets: names(n).map(|name| (name, 1)).collect(),
                 ..schedule("budgets")
             })
@@ -515,14 +529,14 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "budgets",
-        most: NAME_MAX,
-        op: |n| put(Schedule { budgets: [(text(n), 1)].into(), ..schedule("budget") }),
+        max: NAME_MAX,
+        op: |n| define_schedule(Schedule { budgets: [(text(n), 1)].into(), ..schedule("budget") }),
     },
     BoundedField {
         name: "requires",
-        most: LABELS_MAX,
+        max: LABELS_MAX,
         op: |n| {
-            put(Schedule {
+            define_schedule(Schedule {
                 requires: names(n).map(|name| (name, String::new())).collect(),
                 ..schedule("requires")
             })
@@ -530,14 +544,16 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "requires",
-        most: NAME_MAX,
-        op: |n| put(Schedule { requires: [(text(n), text(n))].into(), ..schedule("label") }),
+        max: NAME_MAX,
+        op: |n| {
+            define_schedule(Schedule { requires: [(text(n), text(n))].into(), ..schedule("label") })
+        },
     },
     BoundedField {
         name: "windows",
-        most: WINDOWS_MAX,
+        max: WINDOWS_MAX,
         op: |n| {
-            put(Schedule {
+            define_schedule(Schedule {
                 windows: vec![TimeWindow { from_min: 0, to_min: 0, days: 1 }; n],
                 ..schedule("windows")
             })
@@ -545,68 +561,64 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "schedule",
-        most: NAME_MAX,
+        max: NAME_MAX,
         op: |n| Op::from(OrchOp::Remove { schedule: text(n), expected: None }),
     },
     BoundedField {
         name: "kinds",
-        most: KINDS_MAX,
+        max: KINDS_MAX,
         op: |n| join(names(n).collect(), BTreeMap::new()),
     },
     BoundedField {
         name: "kinds",
-        most: NAME_MAX,
+        max: NAME_MAX,
         op: |n| join(vec!["t".into(), text(n)], BTreeMap::new()),
     },
     BoundedField {
         name: "labels",
-        most: LABELS_MAX,
+        max: LABELS_MAX,
         op: |n| join(vec!["t".into()], names(n).map(|name| (name, String::new())).collect()),
     },
     BoundedField {
         name: "labels",
-        most: NAME_MAX,
+        max: NAME_MAX,
         op: |n| join(vec!["t".into()], [(text(n), text(n))].into()),
     },
-    BoundedField { name: "schedule", most: NAME_MAX, op: |n| claim(&text(n), "") },
-    BoundedField { name: "target", most: NAME_MAX, op: |n| claim("s", &text(n)) },
-    BoundedField { name: "schedule", most: NAME_MAX, op: |n| skip(&text(n), "") },
-    BoundedField { name: "target", most: NAME_MAX, op: |n| skip("s", &text(n)) },
+    BoundedField { name: "schedule", max: NAME_MAX, op: |n| claim(&text(n), "") },
+    BoundedField { name: "target", max: NAME_MAX, op: |n| claim("s", &text(n)) },
+    BoundedField { name: "schedule", max: NAME_MAX, op: |n| skip(&text(n), "") },
+    BoundedField { name: "target", max: NAME_MAX, op: |n| skip("s", &text(n)) },
     BoundedField {
         name: "schedule",
-        most: NAME_MAX,
+        max: NAME_MAX,
         op: |n| Op::from(trigger(&text(n), "", "", None)),
     },
     BoundedField {
         name: "target",
-        most: NAME_MAX,
+        max: NAME_MAX,
         op: |n| Op::from(trigger("s", &text(n), "", None)),
     },
-    BoundedField {
-        name: "key",
-        most: NAME_MAX,
-        op: |n| Op::from(trigger("s", "", &text(n), None)),
-    },
+    BoundedField { name: "key", max: NAME_MAX, op: |n| Op::from(trigger("s", "", &text(n), None)) },
     BoundedField {
         name: "params",
-        most: PARAMS_MAX,
+        max: PARAMS_MAX,
         op: |n| Op::from(trigger("s", "", "", Some(text(n)))),
     },
     BoundedField {
         name: "checkpoint",
-        most: CHECKPOINT_MAX,
+        max: CHECKPOINT_MAX,
         op: |n| {
             Op::from(OrchOp::Checkpoint { run: RUN, token: ATTEMPT, task: 0, data: vec![7; n] })
         },
     },
     BoundedField {
         name: "message",
-        most: TEXT_MAX,
+        max: TEXT_MAX,
         op: |n| {
             Op::from(OrchOp::Finish {
                 run: RUN,
                 token: ATTEMPT,
-                end: AttemptEnd::Failed,
+                end: AttemptOutcome::Failed,
                 message: text(n),
                 now_ms: 1,
             })
@@ -614,66 +626,66 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "reason",
-        most: TEXT_MAX,
+        max: TEXT_MAX,
         op: |n| Op::from(OrchOp::Cancel { run: RUN, reason: text(n), now_ms: 1 }),
     },
     BoundedField {
         name: "note",
-        most: TEXT_MAX,
+        max: TEXT_MAX,
         op: |n| Op::from(OrchOp::Pause { schedule: Some("s".into()), note: text(n), until_ms: 9 }),
     },
     BoundedField {
         name: "schedule",
-        most: NAME_MAX,
+        max: NAME_MAX,
         op: |n| {
             Op::from(OrchOp::Pause { schedule: Some(text(n)), note: String::new(), until_ms: 9 })
         },
     },
     BoundedField {
         name: "schedule",
-        most: NAME_MAX,
+        max: NAME_MAX,
         op: |n| Op::from(OrchOp::Unpause { schedule: Some(text(n)) }),
     },
     BoundedField {
         name: "schedule",
-        most: NAME_MAX,
+        max: NAME_MAX,
         op: |n| Op::from(OrchOp::Reset { schedule: Some(text(n)) }),
     },
     BoundedField {
         name: "name",
-        most: NAME_MAX,
+        max: NAME_MAX,
         op: |n| Op::from(OrchOp::Budget { name: text(n), limit: 9 }),
     },
     BoundedField {
         name: "gate",
-        most: NODE_ID_MAX,
-        op: |n| gates(GateOp::Campaign { office: key(0), gate: text(n) }),
+        max: NODE_ID_MAX,
+        op: |n| gates(GateOp::Campaign { lease_key: key(0), gate: text(n) }),
     },
     BoundedField {
         name: "to",
-        most: NODE_ID_MAX,
+        max: NODE_ID_MAX,
         op: |n| {
-            let (office, within_ms, nonce) = (key(0), 1_000, n as u128);
-            gates(GateOp::Switch { office, to: text(n), within_ms, nonce })
+            let (lease_key, timeout_ms, nonce) = (key(0), 1_000, n as u128);
+            gates(GateOp::Switchover { lease_key, to: text(n), timeout_ms, nonce })
         },
     },
     BoundedField {
         name: "to",
-        most: NODE_ID_MAX,
-        op: |n| reported(SwitchoverEnd::HandedOver { to: text(n), refused_us: 1 }),
+        max: NODE_ID_MAX,
+        op: |n| switchover_report(SwitchoverResult::HandedOver { to: text(n), downtime_us: 1 }),
     },
     BoundedField {
         name: "failure",
-        most: SWITCHOVER_FAILURE_MAX,
-        op: |n| reported(SwitchoverEnd::Failed(text(n))),
+        max: SWITCHOVER_FAILURE_MAX,
+        op: |n| switchover_report(SwitchoverResult::Failed(text(n))),
     },
     BoundedField {
         name: "kinds",
-        most: HOST_KINDS_MAX,
+        max: HOST_KINDS_MAX,
         op: |n| {
             let kinds = vec!["k".to_owned(); n];
             catalog(CatalogOp::Open {
-                number: n as u64,
+                seq: n as u64,
                 kinds,
                 position: None,
                 seed: 1,
@@ -683,11 +695,11 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "kinds",
-        most: KIND_MAX,
+        max: KIND_MAX,
         op: |n| {
             let kinds = vec!["k".to_owned(), text(n)];
             catalog(CatalogOp::Open {
-                number: 99 + n as u64,
+                seq: 99 + n as u64,
                 kinds,
                 position: None,
                 seed: 1,
@@ -697,38 +709,54 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "old versions",
-        most: OLD_VERSIONS_MAX,
+        max: OLD_VERSIONS_MAX,
         op: |n| {
             let old = (0..n as u64).map(|family| FamilyVersion { family, version: 1 }).collect();
-            let (number, trouble) = (1 << 32, String::new());
-            catalog(CatalogOp::Seen { opened: 1, number, applied: 0, old, trouble })
+            let (number, error) = (1 << 32, String::new());
+            catalog(CatalogOp::Report {
+                registration: 1,
+                seq: number,
+                applied: 0,
+                old_versions: old,
+                error,
+            })
         },
     },
     BoundedField {
         name: "error",
-        most: TROUBLE_MAX,
+        max: HOST_ERROR_MAX,
         op: |n| {
             let (number, old) = (1 << 33, Vec::new());
-            catalog(CatalogOp::Seen { opened: 1, number, applied: 0, old, trouble: text(n) })
+            catalog(CatalogOp::Report {
+                registration: 1,
+                seq: number,
+                applied: 0,
+                old_versions: old,
+                error: text(n),
+            })
         },
     },
     BoundedField {
         name: "steps",
-        most: STEPS_MAX,
-        op: |n| batch(names(n).map(|name| created("k", &name, 0)).collect()),
+        max: STEPS_MAX,
+        op: |n| batch(names(n).map(|name| create_step("k", &name, 0)).collect()),
     },
-    BoundedField { name: "batch", most: BATCH_MAX, op: |n| batch(steps_of(n)) },
-    BoundedField { name: "kind", most: KIND_MAX, op: |n| batch(vec![created(&text(n), "n", 0)]) },
+    BoundedField { name: "batch", max: BATCH_MAX, op: |n| batch(steps_with_size(n)) },
+    BoundedField {
+        name: "kind",
+        max: KIND_MAX,
+        op: |n| batch(vec![create_step(&text(n), "n", 0)]),
+    },
     BoundedField {
         name: "name",
-        most: OBJECT_NAME_MAX,
-        op: |n| batch(vec![created("k", &text(n), 0)]),
+        max: OBJECT_NAME_MAX,
+        op: |n| batch(vec![create_step("k", &text(n), 0)]),
     },
     BoundedField {
         name: "parent",
-        most: OBJECT_NAME_MAX,
+        max: OBJECT_NAME_MAX,
         op: |n| {
-            let mut step = created("k", "child", 0);
+            let mut step = create_step("k", "child", 0);
             if let CatalogStep::Create { parent, .. } = &mut step {
                 *parent = Some(ObjectName::new("", &text(n)));
             }
@@ -737,22 +765,22 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "payload",
-        most: PAYLOAD_MAX,
-        op: |n| batch(vec![created("k", "payload", n)]),
+        max: PAYLOAD_MAX,
+        op: |n| batch(vec![create_step("k", "payload", n)]),
     },
     BoundedField {
         name: "payload",
-        most: PAYLOAD_MAX,
-        op: |n| batch(vec![edited("payload", ObjectEdit::Payload(vec![8; n].into()))]),
+        max: PAYLOAD_MAX,
+        op: |n| batch(vec![alter_step("payload", ObjectEdit::Payload(vec![8; n].into()))]),
     },
     BoundedField {
         name: "id",
-        most: NAME_MAX,
+        max: NAME_MAX,
         op: |n| batch(vec![CatalogStep::create_schedule(schedule(&text(n)), true, 1)]),
     },
     BoundedField {
         name: "new name",
-        most: OBJECT_NAME_MAX,
-        op: |n| batch(vec![edited("payload", ObjectEdit::Rename(text(n)))]),
+        max: OBJECT_NAME_MAX,
+        op: |n| batch(vec![alter_step("payload", ObjectEdit::Rename(text(n)))]),
     },
 ];

@@ -4,7 +4,7 @@
 
 use proptest::prelude::*;
 
-use super::bounds_probe::{FIELDS, asked, preparation};
+use super::bounds_probe::{FIELDS, session_request, setup_requests};
 use super::parts::PART_BYTES;
 use super::{
     ENTRY_MAX, Ledger, LogEntry, LogId, OPERATION_MAX, Op, Params, Request, Restore, Stamp,
@@ -13,27 +13,27 @@ use crate::base::Status;
 use crate::base::codec::{self, EnvelopeKind};
 
 /// Proposes and applies a request. Returns false if admission rejects it.
-fn propose(ledger: &mut Ledger, request: Request, refused: &str) -> bool {
+fn propose(ledger: &mut Ledger, request: Request, field_name: &str) -> bool {
     if let Err(error) = request.admit() {
         assert_eq!(error.status(), Status::InvalidArgument);
-        assert!(error.message().starts_with(refused), "{error} does not name {refused}");
+        assert!(error.message().starts_with(field_name), "{error} does not name {field_name}");
         return false;
     }
     let index = ledger.applied().index + 1;
     let entry =
         LogEntry { stamp: Stamp { term: 1, instance: 1, ticks_ms: index }, ops: vec![request] };
     let mut logged = Vec::new();
-    entry.log_into(&mut logged).unwrap();
-    let read: LogEntry =
+    entry.encode_into(&mut logged).unwrap();
+    let decoded: LogEntry =
         codec::decode_logged(EnvelopeKind::Entry, &logged, ENTRY_MAX).unwrap().unwrap();
-    assert_eq!(read, entry);
-    ledger.apply(LogId { term: 1, index }, &read, &mut Vec::new(), &mut Vec::new());
+    assert_eq!(decoded, entry);
+    ledger.apply(LogId { term: 1, index }, &decoded, &mut Vec::new(), &mut Vec::new());
     true
 }
 
-fn prepared() -> Ledger {
+fn prepared_ledger() -> Ledger {
     let mut ledger = Ledger::new(Params::default());
-    for request in preparation() {
+    for request in setup_requests() {
         assert!(propose(&mut ledger, request, ""));
     }
     assert_eq!(
@@ -45,14 +45,14 @@ fn prepared() -> Ledger {
 }
 
 #[test]
-fn every_field_is_taken_at_its_bound_and_refused_beyond() {
+fn fields_are_admitted_at_their_limit_and_rejected_above_it() {
     for field in FIELDS {
-        for length in [1, field.most] {
-            let request = asked((field.op)(length));
+        for length in [1, field.max] {
+            let request = session_request((field.op)(length));
             assert!(request.admit().is_ok(), "{} of {length}: {:?}", field.name, request.admit());
         }
-        for length in [field.most + 1, 3 * field.most + 2, 70_000.max(field.most + 5)] {
-            let request = asked((field.op)(length));
+        for length in [field.max + 1, 3 * field.max + 2, 70_000.max(field.max + 5)] {
+            let request = session_request((field.op)(length));
             let error = request.admit().unwrap_err();
             assert_eq!(error.status(), Status::InvalidArgument, "{error}");
             assert!(
@@ -66,22 +66,26 @@ fn every_field_is_taken_at_its_bound_and_refused_beyond() {
 
 // Each field is within its limit, but the operation exceeds the total size limit.
 #[test]
-fn an_operation_has_a_bound_as_a_whole() {
+fn total_operation_size_is_limited() {
     let Some(Op::Component(super::ComponentOp::Schedules(super::schedules::OrchOp::Define {
         schedule,
         ..
-    }))) = FIELDS.iter().find(|f| f.name == "tasks").map(|f| (f.op)(f.most))
+    }))) = FIELDS.iter().find(|f| f.name == "tasks").map(|f| (f.op)(f.max))
     else {
         panic!("no schedule with many tasks");
     };
-    let with = |bytes: usize| {
+    let admit_with_params = |bytes: usize| {
         let mut schedule = schedule.clone();
         schedule.tasks.iter_mut().for_each(|task| task.params = "p".repeat(bytes));
-        asked(Op::from(super::schedules::OrchOp::Define { schedule, expected: None, now_ms: 1 }))
-            .admit()
+        session_request(Op::from(super::schedules::OrchOp::Define {
+            schedule,
+            expected: None,
+            now_ms: 1,
+        }))
+        .admit()
     };
-    assert!(with(15_000).unwrap() > 950_000);
-    let error = with(16_000).unwrap_err();
+    assert!(admit_with_params(15_000).unwrap() > 950_000);
+    let error = admit_with_params(16_000).unwrap_err();
     assert!(error.message().contains(&OPERATION_MAX.to_string()), "{error}");
 }
 
@@ -90,13 +94,13 @@ proptest! {
 
     // I-13, I-14.
     #[test]
-    fn what_is_taken_is_read_back(chosen in prop::collection::vec((0..FIELDS.len(), 0..6usize), 1..40)) {
-        let mut ledger = prepared();
-        for (at, near) in chosen {
+    fn admitted_operations_survive_log_and_snapshot(chosen in prop::collection::vec((0..FIELDS.len(), 0..6usize), 1..40)) {
+        let mut ledger = prepared_ledger();
+        for (at, offset) in chosen {
             let field = &FIELDS[at];
-            let length = (field.most + 3).saturating_sub(near).max(1);
-            let taken = propose(&mut ledger, asked((field.op)(length)), field.name);
-            prop_assert_eq!(taken, length <= field.most, "{} of {}", field.name, length);
+            let length = (field.max + 3).saturating_sub(offset).max(1);
+            let admitted = propose(&mut ledger, session_request((field.op)(length)), field.name);
+            prop_assert_eq!(admitted, length <= field.max, "{} of {}", field.name, length);
         }
         let mut restore = Restore::with_stripes(4);
         ledger.snapshot(&mut |part| {

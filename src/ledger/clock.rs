@@ -22,7 +22,7 @@ use crate::base::mutant::mutant;
 /// Rounding margin added to every TTL, in ms. Stamps are truncated to whole milliseconds, so the
 /// difference between two stamps can exceed the real interval by up to 1 ms. A grant issued at
 /// ledger time `c` with TTL `t` expires at `c + t + HIDDEN_MS`.
-pub(super) const HIDDEN_MS: u64 = 1;
+pub(super) const ROUNDING_MARGIN_MS: u64 = 1;
 
 /// A timestamp from the proposer's clock, which drives the ledger clock ([`ReplicatedClock`]).
 ///
@@ -44,13 +44,13 @@ pub struct LedgerTime {
     /// The ledger time, in ms.
     pub now_ms: u64,
     /// The uninterrupted period to which the reading belongs.
-    pub run: ClockRun,
+    pub period: ClockPeriod,
 }
 
 /// Identifies a period during which the ledger clock counted all elapsed time. An unknown amount of
 /// real time passes between two such periods. Identifiers are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClockRun {
+pub struct ClockPeriod {
     term: u64,
     instance: u64,
     clamped: u64,
@@ -60,7 +60,7 @@ pub struct ClockRun {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct ReplicatedClock {
     term: u64,
-    boot: u64,
+    instance_id: u64,
     last_ticks: u64,
     /// The ledger time, in ms.
     now: u64,
@@ -74,17 +74,18 @@ impl ReplicatedClock {
     }
 
     pub(super) fn reading(&self) -> LedgerTime {
-        let run = ClockRun { term: self.term, instance: self.boot, clamped: self.clamped };
-        LedgerTime { now_ms: self.now, run }
+        let period =
+            ClockPeriod { term: self.term, instance: self.instance_id, clamped: self.clamped };
+        LedgerTime { now_ms: self.now, period }
     }
 
     /// Returns the stamp from which the next step is measured.
     pub(super) fn anchor(&self) -> Stamp {
-        Stamp { term: self.term, instance: self.boot, ticks_ms: self.last_ticks }
+        Stamp { term: self.term, instance: self.instance_id, ticks_ms: self.last_ticks }
     }
 
     /// Discards the anchor. The next stamp sets a new anchor and does not advance the clock.
-    pub(super) fn interrupt(&mut self) {
+    pub(super) fn reset_anchor(&mut self) {
         *self = ReplicatedClock { now: self.now, clamped: self.clamped, ..Default::default() };
     }
 
@@ -100,17 +101,18 @@ impl ReplicatedClock {
         }
         // The term alone does not identify a clock: the proposer may have restarted within it.
         if stamp.term != self.term
-            || (stamp.instance != self.boot && !mutant!("clock-anchored-by-term"))
+            || (stamp.instance != self.instance_id && !mutant!("clock-anchored-by-term"))
         {
-            (self.term, self.boot, self.last_ticks) = (stamp.term, stamp.instance, stamp.ticks_ms);
+            (self.term, self.instance_id, self.last_ticks) =
+                (stamp.term, stamp.instance, stamp.ticks_ms);
             return;
         }
-        let passed = stamp.ticks_ms.saturating_sub(self.last_ticks);
-        self.clamped += u64::from(passed > max_step);
+        let elapsed = stamp.ticks_ms.saturating_sub(self.last_ticks);
+        self.clamped += u64::from(elapsed > max_step);
         // Store the full reading even if the step is clamped, so that the excess is never counted
         // later. `max` keeps an out-of-order stamp from counting an interval twice.
         self.last_ticks = self.last_ticks.max(stamp.ticks_ms);
-        self.now += if mutant!("clock-step-uncut") { passed } else { passed.min(max_step) };
+        self.now += if mutant!("clock-step-not-clamped") { elapsed } else { elapsed.min(max_step) };
     }
 }
 
@@ -118,15 +120,15 @@ impl ReplicatedClock {
 mod tests {
     use super::*;
 
-    fn stamp(term: u64, boot: u64, ticks_ms: u64) -> Stamp {
-        Stamp { term, instance: boot, ticks_ms }
+    fn stamp(term: u64, instance_id: u64, ticks_ms: u64) -> Stamp {
+        Stamp { term, instance: instance_id, ticks_ms }
     }
 
     // I-12.
     #[test]
-    fn only_differences_within_one_process_and_term_count() {
+    fn clock_advances_only_within_one_process_and_term() {
         let mut c = ReplicatedClock::default();
-        for (s, log_term, want) in [
+        for (s, log_term, expected) in [
             (stamp(1, 7, 5_000), 1, 0), // the first stamp only sets the anchor
             (stamp(1, 7, 5_040), 1, 40),
             (stamp(1, 7, 5_030), 1, 40), // out of order
@@ -139,13 +141,13 @@ mod tests {
             (stamp(2, 8, 120), 2, 80),
         ] {
             c.advance(&s, log_term, 100);
-            assert_eq!(c.now(), want, "{s:?}");
+            assert_eq!(c.now(), expected, "{s:?}");
         }
     }
 
     // I-12.
     #[test]
-    fn a_long_sleep_moves_it_one_step_and_is_never_made_up() {
+    fn long_pause_advances_the_clock_by_one_step() {
         let mut c = ReplicatedClock::default();
         c.advance(&stamp(1, 1, 0), 1, 100);
         c.advance(&stamp(1, 1, 3_600_000), 1, 100);

@@ -45,9 +45,9 @@ pub enum LockMode {
     Shared,
     /// A counting semaphore: the grant takes `units` of its `limit` units. All users of the key
     /// must specify the same limit.
-    Permits {
+    Semaphore {
         /// Number of units that this grant takes; at least 1.
-        count: u32,
+        units: u32,
         /// The semaphore's capacity.
         limit: u32,
     },
@@ -96,7 +96,7 @@ impl Default for Spec {
 }
 
 /// Maximum length of the reason in [`Op::Revoke`], in bytes.
-pub const WHY_MAX: usize = 256;
+pub const REVOKE_REASON_MAX: usize = 256;
 
 /// Lock wait timeout, in ms. `None` or 0 means do not wait. `u64::MAX` means wait for the lifetime
 /// of the session.
@@ -109,7 +109,7 @@ pub enum Op {
     OpenSession {
         /// The session's secret: a random value chosen by the caller. It also makes the operation
         /// idempotent.
-        nonce: u128,
+        secret: u128,
         /// Human-readable session name: a node ID.
         name: String,
         /// The session TTL, in ms.
@@ -187,8 +187,8 @@ pub enum Op {
         key: Key,
         /// The token of the grant to revoke; `None` revokes all grants of the lock.
         token: Option<Token>,
-        /// The reason shown to the holder; at most [`WHY_MAX`] bytes.
-        why: String,
+        /// The reason shown to the holder; at most [`REVOKE_REASON_MAX`] bytes.
+        reason: String,
         /// Grace period after which the lock is forcibly released, in ms; `None` never forces a
         /// release. An existing deadline can be brought forward, but not postponed.
         force_after_ms: Option<u32>,
@@ -207,16 +207,16 @@ pub enum Op {
     /// by presenting its secret.
     TakeOver {
         /// The old session's secret.
-        old: u128,
+        old_secret: u128,
         /// The new session's secret, which makes the takeover idempotent.
-        nonce: u128,
+        secret: u128,
         /// The session name, as in `OpenSession`.
         name: String,
         /// The session TTL, as in `OpenSession`.
         ttl_ms: u32,
         /// If true, the old session's locks are transferred to the new session, each with a new
         /// token. If false, the locks are lost and their lock-delays start.
-        keep: bool,
+        keep_locks: bool,
         /// Whether the caller has evidence that the old session's process has exited. If not, that
         /// process may still be writing, so its gate leases are not transferred and stay
         /// unavailable for one TTL.

@@ -9,11 +9,11 @@ use std::sync::Mutex;
 
 use crate::base::{FeatureLevel, Key, Result, SessionId, Token};
 
+use super::acl::ClientUsage;
 use super::history::HistoryEvent;
-use super::offices::GranterLock;
+use super::issued_leases::GranterLock;
 use super::params::Params;
-use super::refusal::Refusal;
-use super::rights::ClientUsage;
+use super::rejection::Rejection;
 use super::schedules::OrchestratorState;
 
 /// A part of the replicated state. Implementations must be deterministic: results may depend only
@@ -53,13 +53,13 @@ pub trait Component: Send {
 
     /// Returns whether the operation is idempotent: applying it twice gives the same state and the
     /// same outcome.
-    fn may_repeat(op: &Self::Op) -> bool
+    fn is_idempotent(op: &Self::Op) -> bool
     where
         Self: Sized;
 
     /// Returns whether the operation grows the state. Such operations are rejected while disk space
     /// is low.
-    fn is_new_work(_op: &Self::Op) -> bool
+    fn grows_state(_op: &Self::Op) -> bool
     where
         Self: Sized,
     {
@@ -68,7 +68,7 @@ pub trait Component: Send {
 
     /// Returns the feature level that introduced the operation. A cluster proposes the operation
     /// only after all members support this level.
-    fn since(_op: &Self::Op) -> FeatureLevel
+    fn feature_level(_op: &Self::Op) -> FeatureLevel
     where
         Self: Sized,
     {
@@ -101,7 +101,7 @@ pub trait Component: Send {
         &mut self,
         op: &Self::Op,
         cx: &mut ComponentContext<'_>,
-    ) -> std::result::Result<Self::Outcome, Refusal>
+    ) -> std::result::Result<Self::Outcome, Rejection>
     where
         Self: Sized;
 
@@ -114,12 +114,12 @@ pub trait Component: Send {
     ///
     /// # Errors
     /// Any error returned by `out`.
-    fn image(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()>
+    fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()>
     where
         Self: Sized;
 
     /// Loads one part written by [`Component::write_snapshot`].
-    fn load(&mut self, image: Self::Image)
+    fn load_snapshot_part(&mut self, write_snapshot: Self::Image)
     where
         Self: Sized;
 
@@ -131,7 +131,7 @@ pub trait Component: Send {
 
     /// Returns the component's watch key and current revision. Watchers of that key are notified of
     /// every change and receive the revision as the key's token. The key cannot be locked.
-    fn watched(&self) -> Option<(&'static [u8], u64)> {
+    fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
         None
     }
 
@@ -143,7 +143,7 @@ pub trait Component: Send {
     /// Returns whether the state references a terminated session. A component that overrides
     /// [`Component::remove_session`] must also override this method, or `remove_session` is never
     /// called.
-    fn names_ended_session(&self, _lives: &dyn Fn(SessionId) -> bool) -> bool {
+    fn references_dead_session(&self, _is_alive: &dyn Fn(SessionId) -> bool) -> bool {
         false
     }
 
@@ -155,7 +155,7 @@ pub trait Component: Send {
     /// This cannot be deferred to [`Component::expire`]. The timing of the next `expire` call is
     /// not replicated state and differs on a replica restored from a snapshot, so replicas would
     /// diverge.
-    fn forget_session(&mut self, _session: SessionId, _cx: &mut ComponentContext<'_>) {}
+    fn remove_session(&mut self, _session: SessionId, _cx: &mut ComponentContext<'_>) {}
 }
 
 /// Whether the components allow a session to be granted a lock.
@@ -185,13 +185,13 @@ pub trait LedgerAccess {
     fn params(&self) -> &Params;
 
     /// Returns whether a session is live at `now`.
-    fn session_lives(&self, session: SessionId, now: u64) -> bool;
+    fn is_session_alive(&self, session: SessionId, now: u64) -> bool;
 
     /// Returns a session's name, or an empty string if the session no longer exists.
     fn session_name(&self, session: SessionId) -> String;
 
     /// Allocates the next fencing token.
-    fn take_token(&self) -> Token;
+    fn next_token(&self) -> Token;
 
     /// Returns the resource usage for each session name, sorted by name.
     fn usages(&self) -> Vec<ClientUsage>;
@@ -215,7 +215,7 @@ pub struct ComponentContext<'a> {
     /// The session ID in the request, even if that session has terminated; 0 if there is none.
     pub(super) session: SessionId,
     /// The requesting session and its name; `None` if there is no session or it has terminated.
-    pub(super) asker: Option<(SessionId, String)>,
+    pub(super) requester: Option<(SessionId, String)>,
     /// Whether the session holds [`Component::required_lock`]. The error contains the token of the
     /// lock's first holder, or 0 if the lock is free.
     pub(super) lock_check: std::result::Result<(), Token>,
@@ -225,16 +225,16 @@ pub struct ComponentContext<'a> {
     /// Sessions to wake after the operation.
     pub(super) to_wake: Vec<SessionId>,
     /// Locks whose wait queues are rechecked after the operation, because eligibility changed.
-    pub(super) locks_to_serve: Vec<Key>,
+    pub(super) locks_to_recheck: Vec<Key>,
     /// Events to append to the history after the operation.
-    pub(super) to_history: Vec<HistoryEvent>,
+    pub(super) history_events: Vec<HistoryEvent>,
     /// The session to which the operation issued a switchover command.
-    pub(super) has_order: Option<SessionId>,
+    pub(super) switchover_session: Option<SessionId>,
 }
 
 impl ComponentContext<'_> {
-    pub(super) fn lives(&self, session: SessionId) -> bool {
-        self.ledger.session_lives(session, self.now)
+    pub(super) fn is_alive(&self, session: SessionId) -> bool {
+        self.ledger.is_session_alive(session, self.now)
     }
 
     /// Notifies a session's node that state relevant to it has changed. Session 0 addresses the

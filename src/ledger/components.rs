@@ -9,16 +9,16 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::sync::lock;
 use crate::base::{FeatureLevel, Result};
 
+use super::acl::Acl;
 use super::catalog::CatalogState;
 use super::claims::Claims;
 use super::command::Op;
 use super::component::{Component, QueryContext};
-use super::gates::GateOffices;
+use super::gates::GateCampaigns;
 use super::gossip::GossipRegistry;
 use super::history::History;
-use super::offices::Offices;
-use super::refusal::Refusal;
-use super::rights::Rights;
+use super::issued_leases::IssuedLeases;
+use super::rejection::Rejection;
 use super::routes::Routes;
 use super::schedules::OrchestratorState;
 
@@ -32,7 +32,7 @@ pub(super) trait ComponentRunner {
         &mut self,
         component: &Mutex<C>,
         op: &C::Op,
-    ) -> std::result::Result<C::Outcome, Refusal>;
+    ) -> std::result::Result<C::Outcome, Rejection>;
 }
 
 /// Generates the enums that wrap each component's operations, outcomes, queries and snapshot parts.
@@ -59,7 +59,7 @@ macro_rules! components {
                 &self,
                 op: &ComponentOp,
                 runner: &mut impl ComponentRunner,
-            ) -> std::result::Result<ComponentOutcome, Refusal> {
+            ) -> std::result::Result<ComponentOutcome, Rejection> {
                 Ok(match op {
                     $(ComponentOp::$name(op) => {
                         ComponentOutcome::$name(runner.run(&self.$field, op)?)
@@ -84,18 +84,18 @@ macro_rules! components {
             ///
             /// # Errors
             /// Any error returned by `out`.
-            pub(super) fn image(
+            pub(super) fn write_snapshot(
                 &self,
                 out: &mut dyn FnMut(ComponentImage) -> Result<()>,
             ) -> Result<()> {
-                $(lock(&self.$field).image(&mut |part| out(ComponentImage::$name(part)))?;)*
+                $(lock(&self.$field).write_snapshot(&mut |part| out(ComponentImage::$name(part)))?;)*
                 Ok(())
             }
 
             /// Loads a snapshot part into its component.
-            pub(super) fn load(&self, image: ComponentImage) {
+            pub(super) fn load_snapshot_part(&self, image: ComponentImage) {
                 match image {
-                    $(ComponentImage::$name(part) => lock(&self.$field).load(part),)*
+                    $(ComponentImage::$name(part) => lock(&self.$field).load_snapshot_part(part),)*
                 }
             }
         }
@@ -129,23 +129,23 @@ macro_rules! components {
             }
 
             /// Dispatches to [`Component::is_idempotent`].
-            pub(super) fn may_repeat(&self) -> bool {
+            pub(super) fn is_idempotent(&self) -> bool {
                 match self {
-                    $(ComponentOp::$name(op) => <$state>::may_repeat(op),)*
+                    $(ComponentOp::$name(op) => <$state>::is_idempotent(op),)*
                 }
             }
 
             /// Dispatches to [`Component::grows_state`].
-            pub(super) fn is_new_work(&self) -> bool {
+            pub(super) fn grows_state(&self) -> bool {
                 match self {
-                    $(ComponentOp::$name(op) => <$state>::is_new_work(op),)*
+                    $(ComponentOp::$name(op) => <$state>::grows_state(op),)*
                 }
             }
 
             /// Dispatches to [`Component::feature_level`].
-            pub(super) fn since(&self) -> FeatureLevel {
+            pub(super) fn feature_level(&self) -> FeatureLevel {
                 match self {
-                    $(ComponentOp::$name(op) => <$state>::since(op),)*
+                    $(ComponentOp::$name(op) => <$state>::feature_level(op),)*
                 }
             }
         }
@@ -173,13 +173,13 @@ macro_rules! components {
 }
 
 components! {
-    Offices(offices: Offices),
+    IssuedLeases(issued_leases: IssuedLeases),
     Schedules(schedules: OrchestratorState),
-    Rights(rights: Rights),
+    Acl(acl: Acl),
     Routes(routes: Routes),
     Claims(claims: Claims),
     History(history: History),
-    Gates(gates: GateOffices),
+    Gates(gates: GateCampaigns),
     Catalog(catalog: CatalogState),
     Gossip(gossip: GossipRegistry),
 }

@@ -12,15 +12,15 @@ use std::collections::BTreeMap;
 use super::bounds_probe::{self as probe, SESSION};
 use super::catalog::{CatalogOp, CatalogQuery};
 use super::gossip::{GossipKeyOp, GossipOp, GossipSecret};
-use super::routes::{DriveOp, RouteOp, RouteOrder, RouteQuery};
-use super::schedules::{AttemptEnd, OrchOp, OrchQuery, WindowStatus};
+use super::routes::{PrimaryOp, RouteCommand, RouteOp, RouteQuery};
+use super::schedules::{AttemptOutcome, OrchOp, OrchQuery, WindowStatus};
 use super::*;
 use crate::base::{Key, SessionId, Token, codec, work};
 
 const SIZES: [u64; 2] = [100, 100_000];
 const TTL_MS: u32 = 3_600_000;
 const SHARED: LockMode = LockMode::Shared;
-const PERMIT: LockMode = LockMode::Permits { count: 1, limit: 1_000_000 };
+const SEMAPHORE: LockMode = LockMode::Semaphore { units: 1, limit: 1_000_000 };
 
 fn key(name: impl AsRef<[u8]>) -> Key {
     Key::new(name.as_ref()).unwrap()
@@ -35,7 +35,7 @@ fn acquire(name: impl AsRef<[u8]>, mode: LockMode, wait_ms: WaitLimit, req: u64)
 }
 
 fn open(nonce: u64) -> Op {
-    Op::OpenSession { nonce: nonce.into(), name: format!("client-{nonce}"), ttl_ms: TTL_MS }
+    Op::OpenSession { secret: nonce.into(), name: format!("client-{nonce}"), ttl_ms: TTL_MS }
 }
 
 /// A ledger in which [`SESSION`] holds N exclusive locks, N shared grants of one lock, and N
@@ -44,33 +44,33 @@ struct ScaledLedger {
     ledger: Ledger,
     size: u64,
     index: u64,
-    last_nonce: u64,
+    last_secret: u64,
     granter: GranterLock,
 }
 
 impl ScaledLedger {
     fn new(size: u64) -> ScaledLedger {
-        let ledger = Ledger::new(Params { slice: 16, ..Params::default() });
+        let ledger = Ledger::new(Params { expiry_batch_size: 16, ..Params::default() });
         let granter = GranterLock { key: key("granter"), term: Token(0) };
-        let mut fixture = ScaledLedger { ledger, size, index: 0, last_nonce: 1_000, granter };
-        for request in probe::preparation() {
+        let mut fixture = ScaledLedger { ledger, size, index: 0, last_secret: 1_000, granter };
+        for request in probe::setup_requests() {
             fixture.apply(request.session, request.op);
         }
         fixture.granter.term = fixture.hold("granter", LockMode::Exclusive);
-        fixture.ledger.watched().add(&KeyPattern::Key(key("shared")));
+        fixture.ledger.watch_registry().add(&KeyPattern::Key(key("shared")));
         let waiter = fixture.new_session();
         for n in 0..size {
             let name = format!("lock/{n:06}");
             fixture.apply(SESSION, acquire(&name, LockMode::Exclusive, None, n));
             fixture.apply(SESSION, acquire("shared", SHARED, None, n));
-            fixture.apply(SESSION, acquire("semaphore", PERMIT, None, n));
+            fixture.apply(SESSION, acquire("semaphore", SEMAPHORE, None, n));
             // The remaining tables have lower limits.
             if n % 8 == 0 {
                 fixture.new_session();
                 fixture.apply(waiter, acquire(&name, LockMode::Exclusive, Some(u64::MAX), n));
                 fixture.apply(SESSION, ScaledLedger::claim(&name));
                 fixture.apply(SESSION, fixture.promote(&name));
-                fixture.ledger.watched().add(&KeyPattern::Prefix(format!("w{n:06}").into()));
+                fixture.ledger.watch_registry().add(&KeyPattern::Prefix(format!("w{n:06}").into()));
             }
         }
         assert!(fixture.ledger.counts().locks > 3 * size);
@@ -87,8 +87,8 @@ impl ScaledLedger {
     }
 
     fn nonce(&mut self) -> u64 {
-        self.last_nonce += 1;
-        self.last_nonce
+        self.last_secret += 1;
+        self.last_secret
     }
 
     fn new_session(&mut self) -> SessionId {
@@ -102,7 +102,7 @@ impl ScaledLedger {
     /// Opens a session and returns its secret, which a takeover requires.
     fn new_secret(&mut self) -> u128 {
         self.new_session();
-        self.last_nonce.into()
+        self.last_secret.into()
     }
 
     /// Acquires a lock as its last holder, which is the worst case for a linear search.
@@ -124,7 +124,7 @@ impl ScaledLedger {
 
     fn promote(&self, name: &str) -> Op {
         let by = self.granter.clone();
-        Op::from(PromiseOp::Promote { by, office: key(name), holder: "h".into(), epoch: 0 })
+        Op::from(IssuedLeaseOp::Promote { by, lease_key: key(name), holder: "h".into(), epoch: 0 })
     }
 
     /// Returns a prefix that matches the last ten locks, which is the worst case for a scan.
@@ -161,13 +161,13 @@ fn operations() -> Vec<CostRow<Op>> {
         Op::RenewSession => Op::RenewSession;
         Op::CloseSession => Op::CloseSession;
         Op::TakeOver { .. } => Op::TakeOver {
-            old: f.new_secret(), nonce: 2, name: text(), ttl_ms: TTL_MS, keep: true,
+            old_secret: f.new_secret(), secret: 2, name: text(), ttl_ms: TTL_MS, keep_locks: true,
             predecessor_exited: true,
         };
         Op::Acquire { .. } =>
             acquire("free", LockMode::Exclusive, None, 1),
             acquire("shared", SHARED, None, 1),
-            acquire("semaphore", PERMIT, None, 1),
+            acquire("semaphore", SEMAPHORE, None, 1),
             acquire("lock/000001", LockMode::Exclusive, Some(1_000), 1);
         Op::AcquireAll { .. } => Op::AcquireAll {
             keys: vec![key("shared"), key("other")], spec: spec(SHARED), wait_ms: None, req: 2,
@@ -179,7 +179,7 @@ fn operations() -> Vec<CostRow<Op>> {
         Op::ForceRelease { .. } =>
             Op::ForceRelease { key: key("shared"), token: Some(f.shared()), delay_ms: None };
         Op::Revoke { .. } => Op::Revoke {
-            key: key("shared"), token: Some(f.shared()), why: text(), force_after_ms: Some(1_000),
+            key: key("shared"), token: Some(f.shared()), reason: text(), force_after_ms: Some(1_000),
         };
         Op::Annotate { .. } =>
             Op::Annotate { key: key("shared"), token: f.shared(), metadata: vec![1] };
@@ -189,15 +189,15 @@ fn operations() -> Vec<CostRow<Op>> {
             };
         Op::Tick => Op::Tick;
 
-        Component(C::Offices(PromiseOp::Promote { .. })) => f.promote("new");
-        Component(C::Offices(PromiseOp::Extend { .. })) => Op::from(PromiseOp::Extend {
-            by: f.granter.clone(), office: key("new"), epoch: 1, ttl_ms: 1_000,
+        Component(C::IssuedLeases(IssuedLeaseOp::Promote { .. })) => f.promote("new");
+        Component(C::IssuedLeases(IssuedLeaseOp::Extend { .. })) => Op::from(IssuedLeaseOp::Extend {
+            by: f.granter.clone(), lease_key: key("new"), epoch: 1, ttl_ms: 1_000,
         });
-        Component(C::Offices(PromiseOp::Settle { .. })) =>
-            Op::from(PromiseOp::Settle { by: f.granter.clone(), office: key("new"), epoch: 1 });
+        Component(C::IssuedLeases(IssuedLeaseOp::Acknowledge { .. })) =>
+            Op::from(IssuedLeaseOp::Acknowledge { by: f.granter.clone(), lease_key: key("new"), epoch: 1 });
 
         Component(C::Schedules(OrchOp::Define { .. })) =>
-            probe::put(probe::schedule("t")), probe::put(probe::schedule("u"));
+            probe::define_schedule(probe::schedule("t")), probe::define_schedule(probe::schedule("u"));
         Component(C::Schedules(OrchOp::Remove { .. })) =>
             Op::from(OrchOp::Remove { schedule: "u".into(), expected: None });
         Component(C::Schedules(OrchOp::Join { .. })) =>
@@ -208,7 +208,7 @@ fn operations() -> Vec<CostRow<Op>> {
             Op::from(probe::trigger("t", "", "", None));
         Component(C::Schedules(OrchOp::Assign { .. })) => Op::from(OrchOp::Assign {
             run: 2, revision: 1, worker: SESSION, now_ms: 1,
-            view: WindowStatus::Open { until_ms: i64::MAX },
+            window: WindowStatus::Open { until_ms: i64::MAX },
         });
         Component(C::Schedules(OrchOp::Renew { .. })) =>
             Op::from(OrchOp::Renew { run: 1, token: Token(2), progress: 1 });
@@ -217,7 +217,7 @@ fn operations() -> Vec<CostRow<Op>> {
         Component(C::Schedules(OrchOp::TaskEnd { .. })) =>
             Op::from(OrchOp::TaskEnd { run: 1, token: Token(2), task: 0, ok: true });
         Component(C::Schedules(OrchOp::Finish { .. })) => Op::from(OrchOp::Finish {
-            run: 1, token: Token(2), end: AttemptEnd::Succeeded, message: text(), now_ms: 1,
+            run: 1, token: Token(2), end: AttemptOutcome::Succeeded, message: text(), now_ms: 1,
         });
         Component(C::Schedules(OrchOp::Cancel { .. })) =>
             Op::from(OrchOp::Cancel { run: 2, reason: text(), now_ms: 1 });
@@ -231,16 +231,16 @@ fn operations() -> Vec<CostRow<Op>> {
         Component(C::Schedules(OrchOp::Reset { .. })) => Op::from(OrchOp::Reset { schedule: None });
         Component(C::Schedules(OrchOp::Leave)) => Op::from(OrchOp::Leave);
 
-        Component(C::Rights(RightsOp::Set(_))) =>
-            Component(C::Rights(RightsOp::Set("ops * admin".into())));
+        Component(C::Acl(AclOp::Set(_))) =>
+            Component(C::Acl(AclOp::Set("ops * admin".into())));
         Component(C::Claims(ClaimOp::Claim { .. })) => ScaledLedger::claim("job");
 
         Component(C::Routes(RouteOp::Join { .. })) =>
             probe::routes(probe::join_routes("h:1".into(), BTreeMap::new()));
-        Component(C::Routes(RouteOp::Order { .. })) => probe::ordered(RouteOrder::Define(16));
-        Component(C::Routes(RouteOp::Drive { .. })) => probe::driven(DriveOp::Led);
+        Component(C::Routes(RouteOp::Command { .. })) => probe::route_command(RouteCommand::DefineShards(16));
+        Component(C::Routes(RouteOp::Primary { .. })) => probe::primary_op(PrimaryOp::ClearSuccessor);
         Component(C::Routes(RouteOp::Rebalance { .. })) => probe::routes(RouteOp::Rebalance {
-            office: f.granter.clone(), order: RouteOrder::Confirm, expected: 0,
+            lock: f.granter.clone(), command: RouteCommand::Confirm, expected: 0,
         });
 
         Component(C::Gossip(GossipOp::Join { .. })) =>
@@ -248,26 +248,26 @@ fn operations() -> Vec<CostRow<Op>> {
         Component(C::Gossip(GossipOp::Keys(_))) => GossipOp::Keys(GossipKeyOp::Use(1)).into();
 
         Component(C::Gates(GateOp::Campaign { .. })) =>
-            probe::gates(GateOp::Campaign { office: key("shared"), gate: text() });
-        Component(C::Gates(GateOp::Switch { .. })) => probe::gates(GateOp::Switch {
-            office: key("shared"), to: text(), within_ms: 1_000, nonce: 1,
+            probe::gates(GateOp::Campaign { lease_key: key("shared"), gate: text() });
+        Component(C::Gates(GateOp::Switchover { .. })) => probe::gates(GateOp::Switchover {
+            lease_key: key("shared"), to: text(), timeout_ms: 1_000, nonce: 1,
         });
         Component(C::Gates(GateOp::Accept { .. })) =>
-            probe::gates(GateOp::Accept { office: key("shared"), order: 1 });
+            probe::gates(GateOp::Accept { lease_key: key("shared"), command_id: 1 });
         Component(C::Gates(GateOp::Report { .. })) => probe::gates(GateOp::Report {
-            office: key("shared"), order: 1, end: SwitchoverEnd::Failed(text()),
+            lease_key: key("shared"), command_id: 1, result: SwitchoverResult::Failed(text()),
         });
 
         Component(C::Catalog(CatalogOp::Open { .. })) => probe::catalog(CatalogOp::Open {
-            number: 1, kinds: vec!["k".into()], position: None, seed: 1, checks: false,
+            seq: 1, kinds: vec!["k".into()], position: None, seed: 1, checks: false,
         });
         Component(C::Catalog(CatalogOp::Commit { .. })) =>
-            probe::batch(vec![probe::created("k", "table", 1)]);
-        Component(C::Catalog(CatalogOp::Seen { .. })) => probe::catalog(CatalogOp::Seen {
-            opened: 1, number: 2, applied: 1, old: Vec::new(), trouble: String::new(),
+            probe::batch(vec![probe::create_step("k", "table", 1)]);
+        Component(C::Catalog(CatalogOp::Report { .. })) => probe::catalog(CatalogOp::Report {
+            registration: 1, seq: 2, applied: 1, old_versions: Vec::new(), error: String::new(),
         });
         Component(C::Catalog(CatalogOp::Close { .. })) =>
-            probe::catalog(CatalogOp::Close { opened: 1 });
+            probe::catalog(CatalogOp::Close { registration: 1 });
         // `HistoryOp` has no values.
         Component(C::History(_)) => Op::Tick;
     }
@@ -290,13 +290,13 @@ fn queries() -> Vec<CostRow<Query>> {
         Query::Busiest { .. } =>
             Query::Busiest { prefix: Vec::new(), limit: 10 },
             Query::Busiest { prefix: f.last_keys(), limit: 10 };
-        Component(C::Offices(_)) =>
-            Component(C::Offices(OfficeQuery { prefix: f.last_keys(), limit: 10 }));
+        Component(C::IssuedLeases(_)) =>
+            Component(C::IssuedLeases(IssuedLeaseQuery { prefix: f.last_keys(), limit: 10 }));
         Component(C::Claims(_)) =>
             Component(C::Claims(ClaimQuery { prefix: f.last_keys(), limit: 10 }));
         Component(C::History(_)) => Component(C::History(0));
-        Component(C::Rights(RightsQuery::Text)) => Component(C::Rights(RightsQuery::Text));
-        Component(C::Rights(RightsQuery::Usage)) => Component(C::Rights(RightsQuery::Usage));
+        Component(C::Acl(AclQuery::Text)) => Component(C::Acl(AclQuery::Text));
+        Component(C::Acl(AclQuery::Usage)) => Component(C::Acl(AclQuery::Usage));
 
         Component(C::Schedules(OrchQuery::Schedule(_))) =>
             Component(C::Schedules(OrchQuery::Schedule("s".into())));
@@ -312,16 +312,16 @@ fn queries() -> Vec<CostRow<Query>> {
         Component(C::Routes(RouteQuery::Page(_))) => Component(C::Routes(RouteQuery::Page(None)));
         Component(C::Routes(RouteQuery::Changes(_))) =>
             Component(C::Routes(RouteQuery::Changes(0)));
-        Component(C::Routes(RouteQuery::Objections(_))) =>
-            Component(C::Routes(RouteQuery::Objections(RouteOrder::Confirm)));
+        Component(C::Routes(RouteQuery::Rejections(_))) =>
+            Component(C::Routes(RouteQuery::Rejections(RouteCommand::Confirm)));
         Component(C::Routes(RouteQuery::Revision)) => Component(C::Routes(RouteQuery::Revision));
         Component(C::Gossip(_)) => Component(C::Gossip(0));
 
-        Component(C::Gates(GateQuery::Offices { .. })) =>
-            Component(C::Gates(GateQuery::Offices { name: Vec::new(), after: None, limit: 10 }));
-        Component(C::Gates(GateQuery::Order(_))) => Component(C::Gates(GateQuery::Order(key("k"))));
-        Component(C::Gates(GateQuery::OrdersFor(_))) =>
-            Component(C::Gates(GateQuery::OrdersFor(SESSION)));
+        Component(C::Gates(GateQuery::Leases { .. })) =>
+            Component(C::Gates(GateQuery::Leases { name: Vec::new(), after: None, limit: 10 }));
+        Component(C::Gates(GateQuery::Command(_))) => Component(C::Gates(GateQuery::Command(key("k"))));
+        Component(C::Gates(GateQuery::CommandsFor(_))) =>
+            Component(C::Gates(GateQuery::CommandsFor(SESSION)));
 
         Component(C::Catalog(CatalogQuery::Batches(_))) =>
             Component(C::Catalog(CatalogQuery::Batches(0)));
@@ -349,14 +349,14 @@ struct Cost {
 
 fn measure_all(size: u64) -> Vec<Cost> {
     let (mut fixture, mut costs) = (ScaledLedger::new(size), Vec::new());
-    let rights = RightsTable::parse("admin * read admin\nguest elsewhere/ read").unwrap();
+    let acl = AclTable::parse("admin * read admin\nguest elsewhere/ read").unwrap();
     for row in queries() {
         let query = (row.build)(&mut fixture);
         assert!((row.is_match)(&query), "{}", row.name);
         for client in ["admin", "guest"] {
             let (result, steps) = work::measure(|| {
-                rights.check_query(Some(client), &query).ok()?;
-                Some(fixture.ledger.query_of(&rights, Some(client), &query))
+                acl.check_query(Some(client), &query).ok()?;
+                Some(fixture.ledger.query_as(&acl, Some(client), &query))
             });
             let result_bytes = result.map_or(0, |result| codec::length(&result) as u64);
             costs.push(Cost { name: format!("{client}: {}", row.name), steps, result_bytes });
@@ -369,8 +369,8 @@ fn measure_all(size: u64) -> Vec<Cost> {
         let op = (row.build)(&mut fixture);
         assert!((row.is_match)(&op) || op == Op::Tick, "{}", row.name);
         // These operations release all of a session's locks, which takes O(N) for `SESSION`.
-        let ends_locks = matches!(op, Op::CloseSession | Op::ReleaseAll);
-        let session = if ends_locks { fixture.new_session() } else { SESSION };
+        let releases_all_locks = matches!(op, Op::CloseSession | Op::ReleaseAll);
+        let session = if releases_all_locks { fixture.new_session() } else { SESSION };
         let (_, steps) = work::measure(|| fixture.apply(session, op));
         costs.push(Cost { name: row.name.into(), steps, result_bytes: 0 });
     }

@@ -2,7 +2,7 @@
 
 use crate::base::{Key, SessionId, Token};
 
-use super::outcome::{TerminationReason, WaitEnd};
+use super::outcome::{TerminationReason, WaitAbortReason};
 use super::view::HolderChange;
 
 /// A ledger event. Events for the same lock are emitted in the order in which they occurred.
@@ -26,7 +26,7 @@ pub enum Event {
         /// The request ID.
         req: u64,
         /// Why the request was dequeued.
-        why: WaitEnd,
+        reason: WaitAbortReason,
     },
     /// A holder lost its lock without releasing it.
     Lost {
@@ -37,7 +37,7 @@ pub enum Event {
         /// The lost grant's fencing token.
         token: Token,
         /// Why the lock was lost.
-        why: TerminationReason,
+        reason: TerminationReason,
     },
     /// A holder is requested to release its lock.
     RevokeRequested {
@@ -50,7 +50,7 @@ pub enum Event {
         /// The requesting session's name; empty for an operator without a session.
         by: String,
         /// The requester's reason.
-        why: String,
+        reason: String,
         /// Time until the lock is forcibly released, in ms; `None` if no release is scheduled.
         force_after_ms: Option<u64>,
     },
@@ -61,7 +61,7 @@ pub enum Event {
         /// The session.
         session: SessionId,
         /// Why the session terminated.
-        why: TerminationReason,
+        reason: TerminationReason,
     },
     /// Component state relevant to a node changed, and the node should reread it. This is only a
     /// wakeup: if it is missed, the node sees the change on its next read.
@@ -70,7 +70,7 @@ pub enum Event {
         session: SessionId,
     },
     /// A switchover command was issued to a session. The session's node must fetch the command.
-    OfficeOrdered {
+    SwitchoverRequested {
         /// The session that holds the gate's lease.
         session: SessionId,
     },

@@ -8,15 +8,15 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::{SessionId, Token, WireError};
 
 use super::components::ComponentOutcome;
-use super::offices::PromiseOutcome;
-use super::refusal::Refusal;
+use super::issued_leases::IssuedLeaseOutcome;
+use super::rejection::Rejection;
 
 /// The result of an operation, as sent between processes.
 pub type OpResult = std::result::Result<Outcome, WireError>;
 
 /// What blocked an acquisition: the lock's first holder and its lock-delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Obstacle {
+pub struct LockConflict {
     /// The first holder's token; 0 if the key has no holder and is blocked by a lock-delay or by
     /// earlier waiters.
     pub token: Token,
@@ -30,7 +30,7 @@ pub struct Obstacle {
 
 /// Why a waiting request was dequeued without being granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum WaitEnd {
+pub enum WaitAbortReason {
     /// The wait timed out.
     Timeout,
     /// The request was cancelled.
@@ -91,7 +91,7 @@ pub enum Outcome {
         remaining_ms: u64,
     },
     /// The lock is unavailable, and the request did not allow waiting.
-    Held(Obstacle),
+    Held(LockConflict),
     /// The request was queued. An [`super::Event`] reports the final result.
     Queued {
         /// Number of waiters ahead of this request. For a multi-key request, this refers to the
@@ -99,7 +99,7 @@ pub enum Outcome {
         position: u32,
     },
     /// The request was dequeued without being granted.
-    WaitEnded(WaitEnd),
+    WaitEnded(WaitAbortReason),
     /// The lock was released.
     Released,
     /// Locks were released by `ReleaseAll` or `ForceRelease`.
@@ -120,7 +120,7 @@ pub enum Outcome {
     /// The ledger clock tick was applied.
     Ticked,
     /// The operation was rejected. Nothing was changed.
-    Refused(Refusal),
+    Rejected(Rejection),
     /// The holders were requested to release the lock.
     Revoking {
         /// Number of grants being revoked.
@@ -136,7 +136,7 @@ pub enum Outcome {
         remaining_ms: u64,
         /// Upper bound on the tokens of the transferred grants. All later grants to the new
         /// session have larger tokens.
-        upto: Token,
+        max_token: Token,
     },
     /// `HandOver` found no eligible single-key waiter with the given name, or the caller's gate
     /// lease has been revoked. Nothing was changed.
@@ -150,11 +150,13 @@ impl Outcome {
     pub(crate) fn without_holder(self) -> Outcome {
         match self {
             Outcome::NotHolder { .. } => Outcome::NotHolder { current: Token(0) },
-            Outcome::Component(ComponentOutcome::Offices(PromiseOutcome::NotGranter {
-                ..
-            })) => Outcome::Component(ComponentOutcome::Offices(PromiseOutcome::NotGranter {
-                current: Token(0),
-            })),
+            Outcome::Component(ComponentOutcome::IssuedLeases(
+                IssuedLeaseOutcome::NotGranter { .. },
+            )) => {
+                Outcome::Component(ComponentOutcome::IssuedLeases(IssuedLeaseOutcome::NotGranter {
+                    current: Token(0),
+                }))
+            }
             other => other,
         }
     }

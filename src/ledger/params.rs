@@ -12,9 +12,9 @@ pub struct Params {
     pub max_step_ms: u64,
     /// Maximum number of grants, waiters and sessions that one log entry expires. Later entries
     /// process the remainder.
-    pub slice: u32,
+    pub expiry_batch_size: u32,
     /// Maximum number of outcomes that a session caches to deduplicate retries.
-    pub window: u32,
+    pub dedup_window: u32,
     /// Maximum total number of grants and waiters.
     pub max_locks: u64,
     /// Maximum number of sessions; at most 2^24.
@@ -35,8 +35,8 @@ impl Default for Params {
     fn default() -> Params {
         Params {
             max_step_ms: 2_000,
-            slice: 512,
-            window: 128,
+            expiry_batch_size: 512,
+            dedup_window: 128,
             max_locks: 1 << 24,
             max_sessions: 1 << 16,
             max_waiters_per_key: 1_024,

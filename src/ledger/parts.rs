@@ -9,13 +9,13 @@ pub(super) const PART_BYTES: usize = 2 << 20;
 /// bytes.
 pub(super) fn split<T: Encode, E>(
     items: impl IntoIterator<Item = T>,
-    most: usize,
+    max_items: usize,
     mut out: impl FnMut(Vec<T>) -> Result<(), E>,
 ) -> Result<(), E> {
     let (mut part, mut bytes) = (Vec::new(), 0);
     for item in items {
         let length = codec::length(&item);
-        if !part.is_empty() && (part.len() == most || bytes + length > PART_BYTES) {
+        if !part.is_empty() && (part.len() == max_items || bytes + length > PART_BYTES) {
             out(std::mem::take(&mut part))?;
             bytes = 0;
         }

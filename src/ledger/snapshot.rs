@@ -13,8 +13,8 @@ use super::clock::ReplicatedClock;
 use super::components::ComponentImage;
 use super::locks::all_stripes::stripe_of;
 use super::locks::common::{KeyGroup, NEVER, OpContext, OpTime};
-use super::locks::session::{EndedSession, SessionDetails, Sessions};
-use super::locks::slab::{GrantTerms, NONE, PERMITS, Revocation, WAITING};
+use super::locks::session::{SessionDetails, Sessions, TerminatedSession};
+use super::locks::slab::{GrantTerms, NONE, Revocation, SEMAPHORE, WAITING};
 use super::locks::stripe::Requester;
 use super::locks::timer::ExpiryTarget;
 use super::params::Params;
@@ -22,7 +22,7 @@ use super::parts::{PART_BYTES, split};
 use super::state::{Ledger, LogId};
 
 /// Maximum number of records in one part.
-const PART: usize = 512;
+const PART_ITEMS: usize = 512;
 /// Maximum size of a part accepted on restore, in bytes. It is larger than [`PART_BYTES`] because a
 /// single item, such as a schedule with its history, can exceed that size.
 const PART_MAX: usize = 64 << 20;
@@ -48,7 +48,7 @@ enum SnapshotPart {
     Group(KeyGroupImage),
     Component(ComponentImage),
     /// Terminated sessions that await cleanup.
-    Dying(Vec<EndedSession>),
+    TerminatedSessions(Vec<TerminatedSession>),
     /// The checksum of everything before it. Always the last part.
     End {
         digest: u64,
@@ -61,9 +61,9 @@ enum SnapshotPart {
 #[derive(Debug, Encode, Decode)]
 struct SessionImage {
     id: SessionId,
-    life: u64,
+    liveness: u64,
     ttl: u32,
-    body: SessionDetails,
+    details: SessionDetails,
 }
 
 #[derive(Debug, Encode, Decode)]
@@ -114,12 +114,12 @@ impl SnapshotDigest {
             self.0 =
                 (product as u64) ^ ((product >> 64) as u64).rotate_left(29) ^ 0x9e37_79b9_7f4a_7c15;
         };
-        let (chunks, rest) = bytes.as_chunks();
+        let (chunks, remainder) = bytes.as_chunks();
         for chunk in chunks {
             word(u64::from_le_bytes(*chunk));
         }
         let mut last = [0; 8];
-        last[..rest.len()].copy_from_slice(rest);
+        last[..remainder.len()].copy_from_slice(remainder);
         word(u64::from_le_bytes(last));
         word(bytes.len() as u64);
     }
@@ -136,7 +136,7 @@ impl Ledger {
         codec::encode_into(EnvelopeKind::Snapshot, &self.header(), &mut buffer)?;
         digest.add(&buffer);
         out(&buffer)?;
-        self.parts(&mut |part| {
+        self.write_parts(&mut |part| {
             buffer.clear();
             codec::encode_into(EnvelopeKind::SnapshotPart, &part, &mut buffer)?;
             digest.add(&buffer);
@@ -176,7 +176,7 @@ impl Ledger {
         }
     }
 
-    fn parts(&self, out: &mut dyn FnMut(SnapshotPart) -> Result<()>) -> Result<()> {
+    fn write_parts(&self, out: &mut dyn FnMut(SnapshotPart) -> Result<()>) -> Result<()> {
         if self.level > FeatureLevel::FIRST {
             out(SnapshotPart::Level(self.level))?;
         }
@@ -184,12 +184,12 @@ impl Ledger {
             let slot = self.common.sessions.find(id)?;
             Some(SessionImage {
                 id,
-                life: Sessions::life_word(slot),
+                liveness: Sessions::liveness_word(slot),
                 ttl: slot.ttl(),
-                body: slot.body().clone(),
+                details: slot.details().clone(),
             })
         };
-        split(self.common.sessions.all().into_iter().filter_map(image), PART, |part| {
+        split(self.common.sessions.all().into_iter().filter_map(image), PART_ITEMS, |part| {
             out(SnapshotPart::Sessions(part))
         })?;
         let mut records: Vec<(u64, u32, u32)> = Vec::new();
@@ -197,28 +197,32 @@ impl Ledger {
         for (number, stripe) in self.stripes.iter().enumerate() {
             let live = stripe.records.iter().enumerate().filter(|(_, r)| r.id != 0);
             records.extend(live.map(|(at, r)| (r.id, number as u32, at as u32)));
-            for entry in stripe.entries.iter().filter(|e| e.extra != NONE) {
-                let extra = &stripe.extras[entry.extra];
-                if let Some(key) = entry.name.key().filter(|_| extra.delay_until != 0) {
-                    delays.push(DelayImage { id: extra.delay_id, key, until: extra.delay_until });
+            for entry in stripe.entries.iter().filter(|e| e.details != NONE) {
+                let details = &stripe.key_details[entry.details];
+                if let Some(key) = entry.name.key().filter(|_| details.delay_until != 0) {
+                    delays.push(DelayImage {
+                        id: details.delay_id,
+                        key,
+                        until: details.delay_until,
+                    });
                 }
             }
         }
         records.sort_unstable();
         split(
             records.iter().filter_map(|&(_, stripe, at)| self.record_image(stripe, at)),
-            PART,
+            PART_ITEMS,
             |part| out(SnapshotPart::Records(part)),
         )?;
         delays.sort_unstable_by_key(|d| d.id);
-        split(delays, PART, |part| out(SnapshotPart::Delays(part)))?;
+        split(delays, PART_ITEMS, |part| out(SnapshotPart::Delays(part)))?;
         let groups = self.common.groups().clone();
         for (first, KeyGroup { session, req, keys }) in groups {
             out(SnapshotPart::Group(KeyGroupImage { first, session, req, keys }))?;
         }
-        self.common.components.image(&mut |image| out(SnapshotPart::Component(image)))?;
-        let dying = self.common.sessions.index().dying.clone();
-        split(dying, PART, |part| out(SnapshotPart::Dying(part)))
+        self.common.components.write_snapshot(&mut |image| out(SnapshotPart::Component(image)))?;
+        let terminated = self.common.sessions.index().terminated.clone();
+        split(terminated, PART_ITEMS, |part| out(SnapshotPart::TerminatedSessions(part)))
     }
 
     fn record_image(&self, stripe: u32, at: u32) -> Option<LockRecordImage> {
@@ -234,7 +238,7 @@ impl Ledger {
             ttl: r.ttl,
             delay: r.delay(),
             amount: r.amount(),
-            limit: if r.kind() == PERMITS { stripe.extra(r.entry)?.limit } else { 0 },
+            limit: if r.kind() == SEMAPHORE { stripe.key_details(r.entry)?.limit } else { 0 },
             flags: r.flags(),
             meta: r.meta().to_vec(),
             revocation: r.revocation(),
@@ -245,12 +249,12 @@ impl Ledger {
 /// Rebuilds a ledger from the output of [`Ledger::snapshot`], supplied in chunks of any size.
 pub struct Restore {
     stripes: usize,
-    rest: Vec<u8>,
+    buffered: Vec<u8>,
     digest: SnapshotDigest,
     ledger: Option<Ledger>,
     header: Option<SnapshotHeader>,
-    seen: (u64, u64),
-    dying: Vec<EndedSession>,
+    restored_counts: (u64, u64),
+    terminated: Vec<TerminatedSession>,
     done: bool,
 }
 
@@ -269,8 +273,8 @@ impl std::fmt::Debug for Restore {
     }
 }
 
-fn corrupt(what: &'static str) -> Error {
-    Error::new(Status::DataCorrupt, format!("corrupt snapshot: {what}"))
+fn corrupt(problem: &'static str) -> Error {
+    Error::new(Status::DataCorrupt, format!("corrupt snapshot: {problem}"))
 }
 
 impl Restore {
@@ -283,12 +287,12 @@ impl Restore {
     pub fn with_stripes(stripes: usize) -> Restore {
         Restore {
             stripes,
-            rest: Vec::new(),
+            buffered: Vec::new(),
             digest: SnapshotDigest::new(),
             ledger: None,
             header: None,
-            seen: (0, 0),
-            dying: Vec::new(),
+            restored_counts: (0, 0),
+            terminated: Vec::new(),
             done: false,
         }
     }
@@ -298,40 +302,42 @@ impl Restore {
     /// # Errors
     /// [`Status::DataCorrupt`] or [`Status::DataVersion`]. After an error, the `Restore` must be
     /// discarded.
-    pub fn push(&mut self, piece: &[u8]) -> Result<()> {
-        if self.rest.is_empty() {
-            let used = self.take_all(piece)?;
-            self.rest.extend_from_slice(&piece[used..]);
+    pub fn push(&mut self, chunk: &[u8]) -> Result<()> {
+        if self.buffered.is_empty() {
+            let used = self.consume_parts(chunk)?;
+            self.buffered.extend_from_slice(&chunk[used..]);
             return Ok(());
         }
-        self.rest.extend_from_slice(piece);
-        let mut rest = std::mem::take(&mut self.rest);
-        let used = self.take_all(&rest)?;
-        rest.drain(..used);
-        self.rest = rest;
+        self.buffered.extend_from_slice(chunk);
+        let mut buffered = std::mem::take(&mut self.buffered);
+        let used = self.consume_parts(&buffered)?;
+        buffered.drain(..used);
+        self.buffered = buffered;
         Ok(())
     }
 
-    fn take_all(&mut self, bytes: &[u8]) -> Result<usize> {
-        let mut at = 0;
-        while let Some(head) = bytes.get(at..at + codec::HEADER) {
+    fn consume_parts(&mut self, bytes: &[u8]) -> Result<usize> {
+        let mut consumed = 0;
+        while let Some(head) = bytes.get(consumed..consumed + codec::HEADER) {
             let length = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
             if length > PART_MAX {
                 return Err(corrupt("part exceeds the size limit"));
             }
-            let Some(envelope) = bytes.get(at..at + codec::HEADER + length) else { break };
-            self.take(envelope)?;
-            at += envelope.len();
+            let Some(envelope) = bytes.get(consumed..consumed + codec::HEADER + length) else {
+                break;
+            };
+            self.consume_part(envelope)?;
+            consumed += envelope.len();
         }
-        Ok(at)
+        Ok(consumed)
     }
 
-    fn take(&mut self, envelope: &[u8]) -> Result<()> {
+    fn consume_part(&mut self, envelope: &[u8]) -> Result<()> {
         if self.done {
             return Err(corrupt("trailing data after the last part"));
         }
         // The checksum in the `End` part does not cover that part itself.
-        let before = self.digest.0;
+        let expected_digest = self.digest.0;
         self.digest.add(envelope);
         let Some(ledger) = &mut self.ledger else {
             let header: SnapshotHeader = codec::decode(EnvelopeKind::Snapshot, envelope, PART_MAX)?;
@@ -343,39 +349,39 @@ impl Restore {
             if envelope.len() > 2 * PART_BYTES { codec::decode_large } else { codec::decode };
         match decode(EnvelopeKind::SnapshotPart, envelope, PART_MAX)? {
             SnapshotPart::Sessions(images) => {
-                self.seen.0 += images.len() as u64;
+                self.restored_counts.0 += images.len() as u64;
                 for s in images {
-                    ledger.common.sessions.restore(s.id, s.life, s.ttl, s.body);
+                    ledger.common.sessions.restore(s.id, s.liveness, s.ttl, s.details);
                 }
             }
             SnapshotPart::Records(images) => {
-                self.seen.1 += images.len() as u64;
-                ledger.load(images)?;
+                self.restored_counts.1 += images.len() as u64;
+                ledger.load_records(images)?;
             }
             SnapshotPart::Delays(images) => ledger.load_delays(images),
             SnapshotPart::Group(KeyGroupImage { first, session, req, keys }) => {
                 ledger.common.groups().insert(first, KeyGroup { session, req, keys });
             }
-            SnapshotPart::Component(part) => ledger.common.components.load(part),
-            SnapshotPart::Level(level) if level > FeatureLevel::OWN => {
+            SnapshotPart::Component(part) => ledger.common.components.load_snapshot_part(part),
+            SnapshotPart::Level(level) if level > FeatureLevel::CURRENT => {
                 return Err(Error::new(
                     Status::DataVersion,
                     format!(
                         "cannot restore snapshot: it requires feature level {}, but this release \
                          supports level {}; upgrade to a newer release",
                         level.0,
-                        FeatureLevel::OWN.0
+                        FeatureLevel::CURRENT.0
                     ),
                 ));
             }
             SnapshotPart::Level(level) => ledger.level = level,
-            SnapshotPart::Dying(more) => self.dying.extend(more),
+            SnapshotPart::TerminatedSessions(sessions) => self.terminated.extend(sessions),
             SnapshotPart::End { digest } => {
-                if digest != before {
+                if digest != expected_digest {
                     return Err(corrupt("checksum mismatch"));
                 }
                 let serial = self.header.as_ref().map_or(0, |h| h.serial);
-                ledger.common.sessions.restored(serial, std::mem::take(&mut self.dying));
+                ledger.common.sessions.finish_restore(serial, std::mem::take(&mut self.terminated));
                 self.done = true;
             }
         }
@@ -390,14 +396,20 @@ impl Restore {
         let (Some(mut ledger), Some(header)) = (self.ledger, self.header) else {
             return Err(corrupt("missing header"));
         };
-        if !self.done || !self.rest.is_empty() || self.seen != (header.sessions, header.records) {
+        if !self.done
+            || !self.buffered.is_empty()
+            || self.restored_counts != (header.sessions, header.records)
+        {
             return Err(corrupt("incomplete data"));
         }
-        let nearest = ledger.stripes.iter_mut().filter_map(|s| s.nearest()).min().unwrap_or(NEVER);
-        let sessions = ledger.common.sessions.index().nearest().unwrap_or(NEVER);
+        let next_deadline =
+            ledger.stripes.iter_mut().filter_map(|s| s.next_deadline()).min().unwrap_or(NEVER);
+        let sessions = ledger.common.sessions.index().next_deadline().unwrap_or(NEVER);
         let components = ledger.common.components.all();
         let components = components.filter_map(|component| lock(component).deadline()).min();
-        ledger.common.set_nearest(nearest.min(sessions).min(components.unwrap_or(NEVER)));
+        ledger
+            .common
+            .set_next_deadline(next_deadline.min(sessions).min(components.unwrap_or(NEVER)));
         Ok(ledger)
     }
 }
@@ -408,7 +420,7 @@ impl Ledger {
         ledger.applied = header.applied;
         ledger.clock = header.clock;
         ledger.generation = header.generation;
-        ledger.common.set_last_token(if mutant!("tokens-forgotten-by-snapshot") {
+        ledger.common.set_last_token(if mutant!("token-counter-not-restored") {
             0
         } else {
             header.last_token
@@ -416,20 +428,20 @@ impl Ledger {
         ledger
     }
 
-    fn load(&mut self, images: Vec<LockRecordImage>) -> Result<()> {
+    fn load_records(&mut self, images: Vec<LockRecordImage>) -> Result<()> {
         let count = self.stripes.len();
         let mut cx = OpContext::new(&self.common, OpTime::At(self.clock.now()), false);
         for image in images {
             let Some(slot) = self.common.sessions.find(image.session) else {
                 return Err(corrupt("lock record refers to an unknown session"));
             };
-            let probe = self.common.hash_key(image.key.borrowed());
-            let stripe = &mut self.stripes[stripe_of(probe.hash, count)];
-            if !stripe.need(&cx, 1) {
+            let hashed = self.common.hash_key(image.key.borrowed());
+            let stripe = &mut self.stripes[stripe_of(hashed.hash, count)];
+            if !stripe.reserve(&cx, 1) {
                 return Err(corrupt("lock records exceed max_locks"));
             }
-            let entry = stripe.entry_for(&cx, &probe);
-            let asker = Requester { session: image.session, slot, req: image.req, flags: 0 };
+            let entry = stripe.entry_for(&cx, &hashed);
+            let requester = Requester { session: image.session, slot, req: image.req, flags: 0 };
             let terms = GrantTerms {
                 ttl: image.ttl,
                 delay: image.delay,
@@ -438,13 +450,16 @@ impl Ledger {
                 flags: image.flags,
                 meta: &image.meta,
             };
-            if image.flags & WAITING == 0 && !stripe.fits(entry, terms.kind(), terms.amount) {
+            if image.flags & WAITING == 0
+                && !stripe.is_compatible(entry, terms.kind(), terms.amount)
+            {
                 return Err(corrupt("a key has conflicting holders"));
             }
-            let record = stripe.restore_record(&mut cx, &asker, entry, image.id, image.at, terms);
+            let record =
+                stripe.restore_record(&mut cx, &requester, entry, image.id, image.at, terms);
             stripe.records[record].set_since(image.since);
             if image.flags & WAITING == 0 {
-                stripe.arm_hold(&mut cx, record, slot);
+                stripe.arm_grant_timer(&mut cx, record, slot);
                 if let Some(revocation) = image.revocation {
                     stripe.records[record].set_revocation(revocation);
                     stripe.arm(&mut cx, ExpiryTarget::Record(record), revocation.due());
@@ -460,13 +475,13 @@ impl Ledger {
         let count = self.stripes.len();
         let mut cx = OpContext::new(&self.common, OpTime::At(self.clock.now()), false);
         for image in images {
-            let probe = self.common.hash_key(image.key.borrowed());
-            let stripe = &mut self.stripes[stripe_of(probe.hash, count)];
-            let entry = stripe.entry_for(&cx, &probe);
-            let extra = stripe.extra_mut(entry);
-            (extra.delay_until, extra.delay_id) = (image.until, image.id);
-            let what = ExpiryTarget::Delay(stripe.entries[entry].extra);
-            stripe.arm(&mut cx, what, image.until);
+            let hashed = self.common.hash_key(image.key.borrowed());
+            let stripe = &mut self.stripes[stripe_of(hashed.hash, count)];
+            let entry = stripe.entry_for(&cx, &hashed);
+            let details = stripe.key_details_mut(entry);
+            (details.delay_until, details.delay_id) = (image.until, image.id);
+            let target = ExpiryTarget::Delay(stripe.entries[entry].details);
+            stripe.arm(&mut cx, target, image.until);
         }
     }
 }

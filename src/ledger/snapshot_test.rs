@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use super::*;
-use crate::ledger::schedules::{OrchAnswer, OrchOp, RunScope, Schedule, TEXT_BYTES_MAX, Task};
+use crate::ledger::schedules::{
+    DEFINITION_BYTES_MAX, OrchOp, OrchOutcome, RunScope, Schedule, Task,
+};
 use crate::ledger::{ComponentOutcome, LogEntry, Op, Outcome, Request, Stamp};
 
 /// Returns operations that define `count` schedules of about 950 KB each.
@@ -28,7 +30,7 @@ fn large_schedules(count: usize) -> impl Iterator<Item = Request> {
 }
 
 #[test]
-fn a_snapshot_names_the_level_that_it_needs() {
+fn snapshot_records_its_feature_level() {
     let restored = |ledger: &Ledger| {
         let mut restore = Restore::new();
         ledger.snapshot(&mut |part| restore.push(part))?;
@@ -36,7 +38,7 @@ fn a_snapshot_names_the_level_that_it_needs() {
     };
     let mut ledger = Ledger::new(Params::default());
     assert_eq!(restored(&ledger).unwrap().level(), FeatureLevel::FIRST);
-    let metadata = crate::ledger::LATEST.to_vec();
+    let metadata = crate::ledger::LATEST_LEVEL_MARKER.to_vec();
     let key = Key::new(b"k").unwrap();
     let op = Op::Annotate { key, token: crate::base::Token(1), metadata };
     let entry = LogEntry {
@@ -44,13 +46,13 @@ fn a_snapshot_names_the_level_that_it_needs() {
         ops: vec![Request { session: SessionId(0), seq: 0, op }],
     };
     ledger.apply(LogId { term: 1, index: 1 }, &entry, &mut Vec::new(), &mut Vec::new());
-    assert_eq!(restored(&ledger).unwrap().level(), FeatureLevel::OWN);
-    ledger.level = FeatureLevel(FeatureLevel::OWN.0 + 1);
-    let refused = restored(&ledger).unwrap_err();
-    assert_eq!(refused.status(), Status::DataVersion, "{refused}");
+    assert_eq!(restored(&ledger).unwrap().level(), FeatureLevel::CURRENT);
+    ledger.level = FeatureLevel(FeatureLevel::CURRENT.0 + 1);
+    let rejected = restored(&ledger).unwrap_err();
+    assert_eq!(rejected.status(), Status::DataVersion, "{rejected}");
 }
 
-fn with(requests: impl Iterator<Item = Request>) -> Ledger {
+fn ledger_with(requests: impl Iterator<Item = Request>) -> Ledger {
     let mut ledger = Ledger::new(Params::default());
     for (request, index) in requests.zip(1..) {
         let entry =
@@ -61,8 +63,8 @@ fn with(requests: impl Iterator<Item = Request>) -> Ledger {
 }
 
 #[test]
-fn parts_are_cut_by_bytes() {
-    let ledger = with(large_schedules(36));
+fn parts_are_split_by_size() {
+    let ledger = ledger_with(large_schedules(36));
     let (mut longest, mut restore) = (0, Restore::new());
     ledger
         .snapshot(&mut |part| {
@@ -76,10 +78,10 @@ fn parts_are_cut_by_bytes() {
 
 // Budgets are stored in global lists, not per schedule. Those lists must also be split into parts.
 #[test]
-fn many_budgets_are_cut_too() {
+fn budgets_are_split_into_parts() {
     let budget = |n: u32| Op::from(OrchOp::Budget { name: format!("{n:0>128}"), limit: 1 });
     let ledger =
-        with((0..40_000).map(|n| Request { session: SessionId(0), seq: 0, op: budget(n) }));
+        ledger_with((0..40_000).map(|n| Request { session: SessionId(0), seq: 0, op: budget(n) }));
     let (mut parts, mut restore) = (0, Restore::new());
     ledger
         .snapshot(&mut |part| {
@@ -95,8 +97,8 @@ fn many_budgets_are_cut_too() {
 // I-13: the original replica still has timers for the terminated sessions, but the restored replica
 // has none. The two must not diverge.
 #[test]
-fn workers_whose_sessions_were_closed_or_taken_over_are_gone_everywhere() {
-    let open = |nonce, ttl_ms| Op::OpenSession { nonce, name: format!("n{nonce}"), ttl_ms };
+fn workers_of_terminated_sessions_are_removed_on_all_replicas() {
+    let open = |nonce, ttl_ms| Op::OpenSession { secret: nonce, name: format!("n{nonce}"), ttl_ms };
     let join = || OrchOp::Join {
         kinds: vec!["t".into()],
         labels: Default::default(),
@@ -108,31 +110,31 @@ fn workers_whose_sessions_were_closed_or_taken_over_are_gone_everywhere() {
     for end in [
         Op::CloseSession,
         Op::TakeOver {
-            old: 1,
-            nonce: 3,
+            old_secret: 1,
+            secret: 3,
             name: "n1".into(),
             ttl_ms: 80_000,
-            keep: false,
+            keep_locks: false,
             predecessor_exited: false,
         },
     ] {
-        let of = |session, op| Request { session, seq: 0, op };
+        let request = |session, op| Request { session, seq: 0, op };
         let requests = [
-            of(SessionId(0), open(1, 1_000)),
-            of(SessionId(0), open(2, 80_000)),
-            of(id(1), Op::from(OrchOp::Time { now_ms: 1 })),
-            of(id(1), Op::from(join())),
-            of(id(2), Op::from(join())),
-            of(id(1), end),
+            request(SessionId(0), open(1, 1_000)),
+            request(SessionId(0), open(2, 80_000)),
+            request(id(1), Op::from(OrchOp::Time { now_ms: 1 })),
+            request(id(1), Op::from(join())),
+            request(id(2), Op::from(join())),
+            request(id(1), end),
         ];
-        let mut ledger = with(requests.into_iter());
+        let mut ledger = ledger_with(requests.into_iter());
         let mut restore = Restore::new();
         ledger.snapshot(&mut |part| restore.push(part)).unwrap();
         let mut restored = restore.finish().unwrap();
         for index in 7..10 {
             let entry = LogEntry {
                 stamp: Stamp { term: 1, instance: 1, ticks_ms: index * 1_000 },
-                ops: vec![of(SessionId(0), Op::Tick)],
+                ops: vec![request(SessionId(0), Op::Tick)],
             };
             for replica in [&mut ledger, &mut restored] {
                 replica.apply(LogId { term: 1, index }, &entry, &mut Vec::new(), &mut Vec::new());
@@ -144,7 +146,7 @@ fn workers_whose_sessions_were_closed_or_taken_over_are_gone_everywhere() {
             );
         }
         assert_eq!(
-            ledger.orch(|orch| orch.workers().map(|w| w.session).collect::<Vec<_>>()),
+            ledger.with_orchestrator(|orch| orch.workers().map(|w| w.session).collect::<Vec<_>>()),
             [id(2)]
         );
     }
@@ -152,7 +154,7 @@ fn workers_whose_sessions_were_closed_or_taken_over_are_gone_everywhere() {
 
 // I-30.
 #[test]
-fn a_header_claims_and_gets_nothing() {
+fn header_counts_do_not_preallocate() {
     let header = SnapshotHeader {
         keys: 1 << 24,
         records: 1 << 24,
@@ -161,14 +163,14 @@ fn a_header_claims_and_gets_nothing() {
     };
     let mut restore = Restore::new();
     restore.push(&codec::encode(EnvelopeKind::Snapshot, &header).unwrap()).unwrap();
-    assert_eq!(restore.ledger.as_ref().unwrap().stripes[0].room(), 0);
+    assert_eq!(restore.ledger.as_ref().unwrap().stripes[0].key_capacity(), 0);
     assert_eq!(restore.finish().unwrap_err().status(), Status::DataCorrupt);
 }
 
 // Without a total limit, a client could exhaust every member's memory with schedules that are
 // individually within their limits.
 #[test]
-fn schedules_and_their_runs_have_a_bound_together() {
+fn total_size_of_schedules_and_runs_is_limited() {
     let mut ledger = Ledger::new(Params::default());
     let mut index = 0;
     let mut apply = |ledger: &mut Ledger, op: Op| {
@@ -179,10 +181,11 @@ fn schedules_and_their_runs_have_a_bound_together() {
         ledger.apply(LogId { term: 1, index }, &entry, &mut outcomes, &mut Vec::new());
         outcomes[0]
     };
-    let limit =
-        Outcome::Component(ComponentOutcome::Schedules(OrchAnswer::Limit { max: TEXT_BYTES_MAX }));
-    for put in large_schedules(100) {
-        assert_ne!(apply(&mut ledger, put.op), limit);
+    let limit = Outcome::Component(ComponentOutcome::Schedules(OrchOutcome::Limit {
+        max: DEFINITION_BYTES_MAX,
+    }));
+    for define in large_schedules(100) {
+        assert_ne!(apply(&mut ledger, define.op), limit);
     }
     let trigger = || {
         Op::from(OrchOp::Trigger {
@@ -202,7 +205,7 @@ fn schedules_and_their_runs_have_a_bound_together() {
     }
     let more = large_schedules(101).last().unwrap().op;
     assert_eq!(apply(&mut ledger, more.clone()), limit);
-    let text = |ledger: &Ledger| ledger.orch(|state| state.text_bytes());
+    let text = |ledger: &Ledger| ledger.with_orchestrator(|state| state.definition_bytes());
     let mut restore = Restore::new();
     ledger.snapshot(&mut |part| restore.push(part)).unwrap();
     assert_eq!(text(&restore.finish().unwrap()), text(&ledger));

@@ -8,23 +8,23 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::sync::lock;
 use crate::base::{FeatureLevel, Key, SessionId, Token};
 
-use super::bounds::entries;
+use super::acl::{AclTable, ClientUsage};
+use super::bounds::limit_to_usize;
 use super::clock::{LedgerTime, ReplicatedClock, Stamp};
 use super::command::{LogEntry, Op, Request};
 use super::event::Event;
+use super::issued_leases::IssuedLeaseInfo;
 use super::key_range::KeyRange;
 use super::locks::all_stripes::{AllStripes, stripe_of};
-use super::locks::common::{Common, NEVER, OpContext, OpTime};
+use super::locks::common::{CommonState, NEVER, OpContext, OpTime};
 use super::locks::query;
 use super::locks::stripe::Stripe;
 use super::locks::watch_registry::WatchRegistry;
-use super::offices::PromiseInfo;
 use super::outcome::Outcome;
 use super::params::Params;
 use super::reads::{Query, QueryResult};
-use super::rights::{ClientUsage, RightsTable};
 use super::view::{
-    BusiestLocks, KeyPattern, LedgerCounts, LockView, SessionGrant, SessionInfo, SessionStanding,
+    BusiestLocks, KeyPattern, LedgerCounts, LockView, SessionAuth, SessionGrant, SessionInfo,
     WatchStart,
 };
 use super::view::{GrantId, GrantStatus};
@@ -47,7 +47,7 @@ pub struct LogId {
 
 /// The replicated state machine. Only one thread may use it at a time.
 pub struct Ledger {
-    pub(super) common: Common,
+    pub(super) common: CommonState,
     pub(super) stripes: Vec<Stripe>,
     pub(super) clock: ReplicatedClock,
     pub(super) applied: LogId,
@@ -76,7 +76,7 @@ impl Ledger {
     pub fn with_stripes(params: Params, stripes: usize) -> Ledger {
         let count = stripes.clamp(1, 1 << 16).next_power_of_two();
         Ledger {
-            common: Common::new(params, count, false),
+            common: CommonState::new(params, count, false),
             stripes: (0..count).map(Stripe::new).collect(),
             clock: ReplicatedClock::default(),
             applied: LogId::default(),
@@ -98,7 +98,8 @@ impl Ledger {
     ) {
         debug_assert!(at.index > self.applied.index, "entries are applied once, in order");
         self.applied = at;
-        self.level = entry.ops.iter().map(|r| r.op.since()).fold(self.level, FeatureLevel::max);
+        self.level =
+            entry.ops.iter().map(|r| r.op.feature_level()).fold(self.level, FeatureLevel::max);
         let (before, params) = (self.clock.now(), self.common.params);
         self.clock.advance(&entry.stamp, at.term, params.max_step_ms);
         let now = self.clock.now();
@@ -107,20 +108,20 @@ impl Ledger {
             "an entry advances the clock by at most one step"
         );
         debug_assert!(now == before || entry.stamp.term == at.term, "stale stamps add no time");
-        let mut world = AllStripes {
+        let mut all_stripes = AllStripes {
             stripes: &mut self.stripes,
             cx: OpContext::new(&self.common, OpTime::At(now), true),
         };
-        if world.cx.common.nearest() <= now {
-            world.expire();
+        if all_stripes.cx.common.next_deadline() <= now {
+            all_stripes.expire();
         }
         outcomes.reserve(entry.ops.len());
         for request in &entry.ops {
-            let tokens = world.cx.common.last_token();
-            let outcome = world.execute(request);
+            let tokens = all_stripes.cx.common.last_token();
+            let outcome = all_stripes.execute(request);
             if let Outcome::Granted { token, remaining_ms, .. } = outcome {
                 debug_assert!(
-                    token.0 <= world.cx.common.last_token(),
+                    token.0 <= all_stripes.cx.common.last_token(),
                     "I-05: the token was issued"
                 );
                 debug_assert!(
@@ -129,10 +130,16 @@ impl Ledger {
                 );
             }
             outcomes.push(outcome);
-            debug_assert!(world.cx.common.last_token() >= tokens, "I-05: tokens strictly increase");
+            debug_assert!(
+                all_stripes.cx.common.last_token() >= tokens,
+                "I-05: tokens strictly increase"
+            );
         }
-        debug_assert!(!world.cx.escalated, "no operation escalates when all stripes are held");
-        events.append(&mut world.cx.events);
+        debug_assert!(
+            !all_stripes.cx.escalated,
+            "no operation escalates when all stripes are held"
+        );
+        events.append(&mut all_stripes.cx.events);
     }
 
     /// Executes a query. Remaining times are relative to the last applied entry.
@@ -140,12 +147,12 @@ impl Ledger {
         match query {
             Query::Lock(key) => QueryResult::Lock(self.lock(key)),
             Query::Locks { prefix, after, limit } => {
-                QueryResult::Locks(self.locks(prefix, after.as_ref(), entries(*limit)))
+                QueryResult::Locks(self.locks(prefix, after.as_ref(), limit_to_usize(*limit)))
             }
             Query::Sessions => QueryResult::Sessions(self.sessions()),
             Query::Counts => QueryResult::Counts(self.counts()),
             Query::Held { session, limit } => {
-                QueryResult::Held(self.first_grants(*session, entries(*limit)))
+                QueryResult::Held(self.first_grants(*session, limit_to_usize(*limit)))
             }
             Query::Grants(grants) => {
                 QueryResult::Grants(grants.iter().map(|grant| self.grant_status(grant)).collect())
@@ -154,14 +161,14 @@ impl Ledger {
                 QueryResult::Component(self.common.query_component(query, self.clock_ms()))
             }
             Query::Busiest { prefix, limit } => {
-                QueryResult::Busiest(self.busiest(prefix, entries(*limit)))
+                QueryResult::Busiest(self.busiest(prefix, limit_to_usize(*limit)))
             }
         }
     }
 
     /// Returns the client ACL.
-    pub(crate) fn rights(&self) -> Arc<RightsTable> {
-        lock(&self.common.components.rights).table()
+    pub(crate) fn acl(&self) -> Arc<AclTable> {
+        lock(&self.common.components.acl).table()
     }
 
     /// Returns the combined resource usage of all sessions with this name.
@@ -170,13 +177,13 @@ impl Ledger {
     }
 
     /// Returns this replica's watch registry.
-    pub fn watched(&self) -> &Arc<WatchRegistry> {
-        &self.common.watched
+    pub fn watch_registry(&self) -> &Arc<WatchRegistry> {
+        &self.common.watch_registry
     }
 
     /// Adopts the watch registry of `previous`, the ledger that this one replaces.
-    pub fn watch_as(&mut self, before: &Ledger) {
-        self.common.watched = before.common.watched.clone();
+    pub fn inherit_watches(&mut self, previous: &Ledger) {
+        self.common.watch_registry = previous.common.watch_registry.clone();
     }
 
     /// Returns the initial state for a watch: the current holders of the matching keys.
@@ -188,14 +195,14 @@ impl Ledger {
     pub(crate) fn limited_watch_start(&self, pattern: &KeyPattern, limit: usize) -> WatchStart {
         let changes = match pattern {
             KeyPattern::Key(key) => {
-                let (stripe, probe) = self.locate(key);
-                vec![stripe.change(&self.cx(), &probe)]
+                let (stripe, hashed) = self.locate(key);
+                vec![stripe.change(&self.cx(), &hashed)]
             }
             KeyPattern::Prefix(prefix) => {
                 self.stripes.iter().flat_map(|s| s.changes(&self.cx(), prefix, limit)).collect()
             }
         };
-        WatchStart { floor: self.common.watched.revision(), changes }
+        WatchStart { floor: self.common.watch_registry.revision(), changes }
     }
 
     /// Returns a session's grants, sorted by token.
@@ -214,8 +221,8 @@ impl Ledger {
 
     /// Returns the status of a grant as of the last applied entry.
     pub fn grant_status(&self, grant: &GrantId) -> GrantStatus {
-        let (stripe, probe) = self.locate(&grant.key);
-        stripe.grant_status(&self.cx(), &probe, grant)
+        let (stripe, hashed) = self.locate(&grant.key);
+        stripe.grant_status(&self.cx(), &hashed, grant)
     }
 
     /// Returns the position of the last applied entry.
@@ -233,7 +240,7 @@ impl Ledger {
         self.clock.now()
     }
 
-    /// Returns the ledger time together with the `ClockRun` that it belongs to.
+    /// Returns the ledger time together with the `ClockPeriod` that it belongs to.
     pub fn clock_reading(&self) -> LedgerTime {
         self.clock.reading()
     }
@@ -247,9 +254,9 @@ impl Ledger {
     /// Returns a lower bound on the next expiry, in ledger time, or `None` if nothing can expire. A
     /// value at or before [`Ledger::clock_ms`] means that another clock tick is needed immediately.
     pub fn next_deadline(&self) -> Option<u64> {
-        match self.common.nearest() {
+        match self.common.next_deadline() {
             NEVER => None,
-            at if self.common.sessions.index().dying.is_empty() => Some(at),
+            at if self.common.sessions.index().terminated.is_empty() => Some(at),
             _ => Some(0),
         }
     }
@@ -273,32 +280,33 @@ impl Ledger {
     ///   lease plus its own lock-delay.
     /// - The routing table is frozen until an operator confirms it.
     /// - Catalog hosts and gossip participants must reload their cached state.
-    pub fn recover(&mut self, known: u64, steps: u64) {
+    pub fn recover(&mut self, last_known_token: u64, steps: u64) {
         self.generation += 1;
-        self.common.set_last_token(self.common.last_token().max(known) + steps * RECOVERY_STEP);
+        self.common
+            .set_last_token(self.common.last_token().max(last_known_token) + steps * RECOVERY_STEP);
         self.common.sessions.index().serial += RECOVERY_SESSIONS;
         // The time of the last renewals is unknown, so assume that they have just happened.
-        self.clock.interrupt();
-        let mut world = AllStripes {
+        self.clock.reset_anchor();
+        let mut all_stripes = AllStripes {
             stripes: &mut self.stripes,
             cx: OpContext::new(&self.common, OpTime::At(self.clock.now()), true),
         };
-        world.end_all_sessions();
+        all_stripes.close_all_sessions();
         lock(&self.common.components.routes).freeze();
         lock(&self.common.components.catalog).recover();
         lock(&self.common.components.gossip).recover();
     }
 
     /// Ensures that all future tokens exceed `last`.
-    pub(crate) fn begin_after(&self, last: Token) {
+    pub(crate) fn advance_tokens_past(&self, last: Token) {
         self.common.set_last_token(self.common.last_token().max(last.0));
     }
 
     /// Ensures that future tokens exceed any token that a lost ledger can have issued. `last` is
     /// the last known token of that ledger. Call this before granting anything.
-    pub(crate) fn succeed(&self, last: u64) {
+    pub(crate) fn skip_lost_tokens(&self, last: u64) {
         // The cap leaves headroom below 2^63, the upper bound on tokens.
-        self.begin_after(Token(last.min(1 << 62) + RECOVERY_STEP));
+        self.advance_tokens_past(Token(last.min(1 << 62) + RECOVERY_STEP));
     }
 
     /// Returns the longest time that any lease can outlive its last renewal, in ms. This is the
@@ -310,13 +318,13 @@ impl Ledger {
     /// Returns a lower bound on the TTLs that depend on this session's renewals, in ms. Returns 0
     /// for an unknown session.
     pub fn shortest_ttl_ms(&self, session: SessionId) -> u32 {
-        self.common.sessions.find(session).map_or(0, |slot| slot.shortest())
+        self.common.sessions.find(session).map_or(0, |slot| slot.min_ttl())
     }
 
     /// Hashes `key` and returns its stripe together with the hashed key.
     fn locate<'k>(&self, key: &'k Key) -> (&Stripe, HashedKey<'k>) {
-        let probe = self.common.hash_key(key.borrowed());
-        (&self.stripes[stripe_of(probe.hash, self.stripes.len())], probe)
+        let hashed = self.common.hash_key(key.borrowed());
+        (&self.stripes[stripe_of(hashed.hash, self.stripes.len())], hashed)
     }
 
     fn cx(&self) -> OpContext<'_> {
@@ -325,8 +333,8 @@ impl Ledger {
 
     /// Returns a lock's holders, waiters and lock-delay, or `None` if it has none of these.
     pub fn lock(&self, key: &Key) -> Option<LockView> {
-        let (stripe, probe) = self.locate(key);
-        stripe.lock_info(&mut self.cx(), &probe)
+        let (stripe, hashed) = self.locate(key);
+        stripe.lock_info(&mut self.cx(), &hashed)
     }
 
     /// Returns the largest token issued so far.
@@ -337,24 +345,24 @@ impl Ledger {
     /// Returns whether a release is certain to remove this grant, which is the case if `session`
     /// owns it. Expiry is not checked, because an expired grant does not block the lock either.
     pub fn frees(&self, key: &Key, session: SessionId, token: Token) -> bool {
-        let (stripe, probe) = self.locate(key);
-        stripe.frees(&self.cx(), &probe, session, token)
+        let (stripe, hashed) = self.locate(key);
+        stripe.frees(&self.cx(), &hashed, session, token)
     }
 
     /// Returns whether the request is a retry, which will not be applied again.
-    pub(crate) fn was_made(&self, request: &Request) -> bool {
+    pub(crate) fn is_retry(&self, request: &Request) -> bool {
         match &request.op {
-            Op::OpenSession { nonce, .. } | Op::TakeOver { nonce, .. } => {
-                self.common.sessions.knows_nonce(*nonce)
+            Op::OpenSession { secret, .. } | Op::TakeOver { secret, .. } => {
+                self.common.sessions.contains_secret(*secret)
             }
-            _ => self.was_asked(request.session, request.seq),
+            _ => self.has_seen_seq(request.session, request.seq),
         }
     }
 
     /// Returns whether the session has already used this sequence number. Repeating such a request
     /// has no effect.
-    pub fn was_asked(&self, session: SessionId, seq: u64) -> bool {
-        self.common.sessions.was_asked(session, seq)
+    pub fn has_seen_seq(&self, session: SessionId, seq: u64) -> bool {
+        self.common.sessions.has_seen_seq(session, seq)
     }
 
     /// Returns up to `limit` locks whose keys start with `prefix` and sort after `after`, in
@@ -366,8 +374,8 @@ impl Ledger {
     /// Like [`Ledger::locks`], but for an arbitrary key range.
     pub(super) fn locks_in(&self, range: &KeyRange<'_>, limit: usize) -> Vec<LockView> {
         let keys = |after: Option<&Key>, limit: usize| {
-            let rest = range.clone().after(after);
-            let keys = self.stripes.iter().flat_map(|s| s.keys(&rest, limit)).collect();
+            let remaining = range.clone().after(after);
+            let keys = self.stripes.iter().flat_map(|s| s.keys(&remaining, limit)).collect();
             Ok::<_, Infallible>(query::page(keys, limit))
         };
         let Ok(locks) = query::first_locks(limit, keys, |key| Ok(self.lock(key)));
@@ -377,19 +385,19 @@ impl Ledger {
     /// Returns the locks with the most waiters among the keys that start with `prefix`.
     pub fn busiest(&self, prefix: &[u8], limit: usize) -> BusiestLocks {
         let keys: u64 = self.stripes.iter().map(Stripe::key_count).sum();
-        let all = keys <= query::FEW_LOCKS || !prefix.is_empty();
+        let all = keys <= query::LIST_ALL_THRESHOLD || !prefix.is_empty();
         let parts = self.stripes.iter().map(|stripe| stripe.busiest(prefix, limit, all));
-        let (waiting, keys) = query::join_busiest(parts, limit);
+        let (waiting, keys) = query::merge_busiest(parts, limit);
         let lock = |key: &Key| {
-            let (stripe, probe) = self.locate(key);
-            Some((self.lock(key)?, stripe.first_ttl(&probe)))
+            let (stripe, hashed) = self.locate(key);
+            Some((self.lock(key)?, stripe.first_ttl(&hashed)))
         };
         BusiestLocks { waiting, locks: keys.iter().filter_map(lock).collect() }
     }
 
     /// Returns up to `limit` granter-issued leases whose names start with `prefix`, sorted by name.
-    pub fn promises(&self, prefix: &[u8], limit: usize) -> Vec<PromiseInfo> {
-        lock(&self.common.components.offices).infos(
+    pub fn issued_leases(&self, prefix: &[u8], limit: usize) -> Vec<IssuedLeaseInfo> {
+        lock(&self.common.components.issued_leases).infos(
             &KeyRange::prefix(prefix),
             limit,
             self.clock.now(),
@@ -397,8 +405,8 @@ impl Ledger {
     }
 
     /// Authenticates a session: reports whether it is live, and whether `secret` is correct.
-    pub fn standing(&self, session: SessionId, secret: Option<u128>) -> SessionStanding {
-        self.common.sessions.standing(session, secret, self.clock.now())
+    pub fn authenticate(&self, session: SessionId, secret: Option<u128>) -> SessionAuth {
+        self.common.sessions.authenticate(session, secret, self.clock.now())
     }
 
     /// Returns all live sessions, sorted by ID.
@@ -407,14 +415,14 @@ impl Ledger {
     }
 
     /// Calls `read` with the orchestrator state.
-    pub fn orch<R>(&self, look: impl FnOnce(&schedules::OrchestratorState) -> R) -> R {
-        look(&lock(&self.common.components.schedules))
+    pub fn with_orchestrator<R>(&self, read: impl FnOnce(&schedules::OrchestratorState) -> R) -> R {
+        read(&lock(&self.common.components.schedules))
     }
 
     /// Executes an orchestrator query.
     #[cfg(test)]
-    pub fn ask(&self, query: &schedules::OrchQuery) -> schedules::OrchQueryResult {
-        lock(&self.common.components.schedules).ask(query, self.clock.now())
+    pub fn query_orchestrator(&self, query: &schedules::OrchQuery) -> schedules::OrchQueryResult {
+        lock(&self.common.components.schedules).execute_query(query, self.clock.now())
     }
 
     /// Returns the ledger statistics.

@@ -104,13 +104,13 @@ pub struct BusiestLocks {
 
 /// The result of authenticating a session by its secret on one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SessionStanding {
+pub enum SessionAuth {
     /// The session is live and the secret matches.
-    Own,
+    Authenticated,
     /// The session is live, but the secret is wrong or missing.
-    Foreign,
+    WrongSecret,
     /// The session has terminated.
-    Over,
+    Terminated,
     /// This replica has not seen the session being opened.
     Unknown,
 }
@@ -156,7 +156,7 @@ impl KeyPattern {
     /// Returns whether the pattern matches `key`.
     pub fn matches(&self, key: &Key) -> bool {
         match self {
-            KeyPattern::Key(wanted) => wanted == key,
+            KeyPattern::Key(watched) => watched == key,
             KeyPattern::Prefix(prefix) => key.as_bytes().starts_with(prefix),
         }
     }
@@ -186,14 +186,14 @@ pub struct HolderChange {
     /// The key.
     pub key: Key,
     /// The first holder; `None` if the key is free.
-    pub holding: Option<FirstHolder>,
+    pub holder: Option<FirstHolder>,
 }
 
 impl HolderChange {
     /// Returns whether this change reports a component's revision in place of a token. Such a key
     /// has no real holder, so only exact-key watches receive the change.
     pub(crate) fn is_revision(&self) -> bool {
-        self.holding.as_ref().is_some_and(|now| now.session.0 == 0 && now.name.is_empty())
+        self.holder.as_ref().is_some_and(|holder| holder.session.0 == 0 && holder.name.is_empty())
     }
 }
 

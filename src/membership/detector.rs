@@ -4,20 +4,20 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
 
+use super::broadcast_queue::BroadcastQueue;
 use super::directory::{Directory, ListedHost};
 use super::listing::{DepartedPeer, OwnListing};
-use super::message::{GossipMessage, MessageHead, MessageKind, MessageWriter};
+use super::message::{GossipHeader, GossipMessage, MessageKind, MessageWriter};
 use super::peer::{PeerChange, PeerRecord, PeerState};
-use super::pings::PendingPings;
-use super::rumours::Rumours;
-use super::table::{OWN, PeerIndex, PeerTable};
+use super::probes::PendingProbes;
+use super::table::{LOCAL, PeerIndex, PeerTable};
 use crate::base::mutant::mutant;
 use crate::base::{Rng, SeededRng};
 
 /// Maximum interval between gossip rounds.
-const GOSSIP_MS: u64 = 200;
+const GOSSIP_INTERVAL_MAX_MS: u64 = 200;
 /// Gossip fanout: the number of peers contacted per round.
-const LISTENERS: usize = 3;
+const FANOUT: usize = 3;
 /// Upper bound of the local health score. 0 is healthy.
 const WORST_HEALTH: u64 = 7;
 /// Failure detector settings.
@@ -26,14 +26,14 @@ pub struct DetectorOptions {
     /// Probe interval, in milliseconds.
     pub interval_ms: u64,
     /// Direct probe timeout, in milliseconds.
-    pub direct_ms: u64,
+    pub direct_timeout_ms: u64,
     /// Indirect probe timeout, in milliseconds.
-    pub indirect_ms: u64,
+    pub indirect_timeout_ms: u64,
     /// Number of indirect probes.
-    pub helpers: usize,
+    pub indirect_probes: usize,
     /// Suspicion timeout multiplier, in probe intervals. Above ten processes, it is scaled by the
     /// base-10 logarithm of the cluster size.
-    pub suspicion: u32,
+    pub suspicion_multiplier: u32,
     /// Minimum suspicion timeout, in milliseconds.
     pub suspicion_min_ms: u64,
 }
@@ -50,7 +50,7 @@ pub enum GossipInput<'a> {
     /// Requests an extra probe of this peer, because a connection to it closed, or because it is
     /// suspected and this process depends on it. If the direct probe fails, the peer is suspected
     /// without indirect probes.
-    Doubt(&'a str),
+    ExtraProbe(&'a str),
     /// This process is about to close its session.
     Leave,
 }
@@ -61,7 +61,7 @@ pub enum GossipRejection {
     /// The message could not be decoded.
     Malformed,
     /// It is from or about a previous session of the peer.
-    Former,
+    OldSession,
     /// The directory does not list this name, or does not list this session yet.
     Unlisted,
 }
@@ -87,7 +87,7 @@ pub struct GossipOutputs {
     /// Reasons for any ignored messages.
     pub rejected: Vec<GossipRejection>,
     /// Peers that have just become unreachable: they failed a local probe, died or left.
-    pub silent: Vec<Arc<str>>,
+    pub unreachable: Vec<Arc<str>>,
     /// Peers have had a newer directory for a full probe interval. The caller should fetch it from
     /// the ledger.
     pub is_behind: bool,
@@ -102,13 +102,13 @@ pub(super) enum GossipTimer {
     /// Run a gossip round.
     Gossip,
     /// Direct probe timeout, by sequence number.
-    Unanswered(u32),
+    DirectTimeout(u32),
     /// Indirect probe timeout, by sequence number.
-    Silent(u32),
+    IndirectTimeout(u32),
     /// Timeout of a probe sent on behalf of another peer.
-    Unrelayed(u32),
-    /// Run the extra probe requested by [`GossipInput::Doubt`].
-    Doubt(PeerIndex),
+    RelayTimeout(u32),
+    /// Run the extra probe requested by [`GossipInput::ExtraProbe`].
+    ExtraProbe(PeerIndex),
     /// Suspicion timeout. Ignored unless the peer's current suspicion has this ID.
     Suspicion(PeerIndex, u64),
 }
@@ -119,31 +119,31 @@ pub struct Detector {
     pub(super) rng: SeededRng,
     pub(super) now_ms: u64,
     pub(super) table: PeerTable,
-    pub(super) rumours: Rumours,
+    pub(super) broadcasts: BroadcastQueue,
     timers: BinaryHeap<Reverse<(u64, u64, GossipTimer)>>,
     /// Source of timer and suspicion IDs.
-    pub(super) numbers: u64,
-    pub(super) pings: PendingPings,
+    pub(super) last_id: u64,
+    pub(super) probes: PendingProbes,
     /// Lifeguard's local health score. 0 is healthy; higher values slow down probing.
     health: u64,
     /// Whether a gossip round is scheduled.
-    gossip_planned: bool,
+    gossip_scheduled: bool,
     /// No suspicion times out before this time.
-    pub(super) patient_until_ms: u64,
+    pub(super) grace_until_ms: u64,
     pub(super) listing: OwnListing,
     pub(super) rev: u64,
-    pub(super) lists: u64,
+    pub(super) directory_updates: u64,
     pub(super) departed: VecDeque<DepartedPeer>,
     /// When a peer first reported a newer directory.
     pub(super) behind_since_ms: Option<u64>,
     /// Number of updates ignored because their name or session is not in the directory.
-    pub(super) skipped_claims: u64,
+    pub(super) skipped_updates: u64,
     pub(super) out: GossipOutputs,
 }
 
 impl std::fmt::Debug for Detector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Detector({}, {} peers)", self.table[OWN].name, self.table.len())
+        write!(f, "Detector({}, {} peers)", self.table[LOCAL].name, self.table.len())
     }
 }
 
@@ -154,39 +154,39 @@ impl Detector {
         let mut detector = Detector {
             table: PeerTable::new(own),
             options,
-            pings: PendingPings::new(rng.next_u64()),
+            probes: PendingProbes::new(rng.next_u64()),
             rng,
             now_ms,
-            rumours: Rumours::default(),
+            broadcasts: BroadcastQueue::default(),
             timers: BinaryHeap::new(),
-            numbers: 0,
+            last_id: 0,
             health: 0,
-            gossip_planned: false,
-            patient_until_ms: 0,
+            gossip_scheduled: false,
+            grace_until_ms: 0,
             listing: OwnListing::Missing,
             rev: 0,
-            lists: 0,
+            directory_updates: 0,
             departed: VecDeque::new(),
-            skipped_claims: 0,
+            skipped_updates: 0,
             behind_since_ms: None,
             out: GossipOutputs::default(),
         };
         // Randomize the first probes so that processes started together do not probe in lockstep.
         for timer in [GossipTimer::Ping, GossipTimer::PingDead] {
-            let pause = detector.rng.below(detector.options.interval_ms);
-            detector.plan(pause, timer);
+            let delay_ms = detector.rng.below(detector.options.interval_ms);
+            detector.schedule(delay_ms, timer);
         }
         detector
     }
 
     /// Processes one input. `now_ms` must be monotonic and include time spent suspended.
-    pub fn on(&mut self, now_ms: u64, input: GossipInput<'_>) -> GossipOutputs {
+    pub fn handle(&mut self, now_ms: u64, input: GossipInput<'_>) -> GossipOutputs {
         self.now_ms = self.now_ms.max(now_ms);
         match input {
             GossipInput::Message(bytes) => self.receive(bytes),
-            GossipInput::Directory(directory) => self.list(directory),
+            GossipInput::Directory(directory) => self.apply_directory(directory),
             GossipInput::Deadline => self.run_timers(),
-            GossipInput::Doubt(name) => self.doubt(name),
+            GossipInput::ExtraProbe(name) => self.request_extra_probe(name),
             GossipInput::Leave => self.leave(),
         }
         std::mem::take(&mut self.out)
@@ -205,19 +205,19 @@ impl Detector {
     /// Returns the state of a peer.
     #[cfg(test)]
     pub fn state_of(&self, name: &str) -> Option<PeerState> {
-        self.table.find(name).filter(|peer| *peer != OWN).map(|peer| self.table[peer].state)
+        self.table.find(name).filter(|peer| *peer != LOCAL).map(|peer| self.table[peer].state)
     }
 
     /// Returns when a peer became unreachable: it failed a local probe, died or left. Returns
     /// `None` if the peer is healthy or is suspected only by others.
-    pub fn silent_since_ms(&self, name: &str) -> Option<u64> {
-        self.table.find(name).and_then(|peer| self.table[peer].silent_since_ms)
+    pub fn unreachable_since_ms(&self, name: &str) -> Option<u64> {
+        self.table.find(name).and_then(|peer| self.table[peer].unreachable_since_ms)
     }
 
     /// Returns this process's own incarnation.
     #[cfg(test)]
     pub fn incarnation(&self) -> u64 {
-        self.table[OWN].incarnation
+        self.table[LOCAL].incarnation
     }
 
     /// Returns the local health score, from 0 (healthy) to 7. The probe interval and the indirect
@@ -232,8 +232,8 @@ impl Detector {
     }
 
     /// Returns the number of updates ignored because their name or session is not in the directory.
-    pub fn skipped_claims(&self) -> u64 {
-        self.skipped_claims
+    pub fn skipped_updates(&self) -> u64 {
+        self.skipped_updates
     }
 
     /// Returns the current directory revision.
@@ -245,58 +245,52 @@ impl Detector {
         self.listing == OwnListing::Listed
     }
 
-    pub(super) fn gossip_ms(&self) -> u64 {
-        (self.options.interval_ms / 5).clamp(1, GOSSIP_MS)
+    pub(super) fn gossip_interval_ms(&self) -> u64 {
+        (self.options.interval_ms / 5).clamp(1, GOSSIP_INTERVAL_MAX_MS)
     }
 
-    pub(super) fn plan(&mut self, pause_ms: u64, timer: GossipTimer) {
-        self.numbers += 1;
-        self.timers.push(Reverse((self.now_ms.saturating_add(pause_ms), self.numbers, timer)));
+    pub(super) fn schedule(&mut self, delay_ms: u64, timer: GossipTimer) {
+        self.last_id += 1;
+        self.timers.push(Reverse((self.now_ms.saturating_add(delay_ms), self.last_id, timer)));
     }
 
-    /// Adds `by` to the local health score. Positive is worse.
-    pub(super) fn feel(&mut self, by: i64) {
-        self.health = self.health.saturating_add_signed(by).min(WORST_HEALTH);
+    /// Adds `delta` to the local health score. Positive is worse.
+    pub(super) fn adjust_health(&mut self, delta: i64) {
+        self.health = self.health.saturating_add_signed(delta).min(WORST_HEALTH);
     }
 
     /// Queues a gossip update about `peer`, and schedules a gossip round if none is pending.
-    pub(super) fn spread(&mut self, peer: PeerIndex) {
-        self.rumours.add(peer);
-        if !self.gossip_planned {
-            self.gossip_planned = true;
-            let pause = self.rng.below(self.gossip_ms()) + 1;
-            self.plan(pause, GossipTimer::Gossip);
+    pub(super) fn broadcast(&mut self, peer: PeerIndex) {
+        self.broadcasts.add(peer);
+        if !self.gossip_scheduled {
+            self.gossip_scheduled = true;
+            let delay_ms = self.rng.below(self.gossip_interval_ms()) + 1;
+            self.schedule(delay_ms, GossipTimer::Gossip);
         }
     }
 
     /// Sends a message with piggybacked updates. If the recipient is not considered alive, that
     /// update is written first, because only the recipient can refute it.
-    pub(super) fn send(
-        &mut self,
-        to: PeerIndex,
-        kind: MessageKind,
-        number: u32,
-        target: PeerIndex,
-    ) {
+    pub(super) fn send(&mut self, to: PeerIndex, kind: MessageKind, seq: u32, target: PeerIndex) {
         if self.listing == OwnListing::Replaced {
             return;
         }
-        let (table, own) = (&self.table, &self.table[OWN]);
-        let mut writer = MessageWriter::new(&MessageHead {
+        let (table, own) = (&self.table, &self.table[LOCAL]);
+        let mut writer = MessageWriter::new(&GossipHeader {
             kind,
             sender: &own.name,
             incarnation: own.incarnation,
             rev: self.rev,
-            number,
+            seq,
             target: &table[target].name,
         });
         let receiver = &table[to];
         if receiver.state != PeerState::Alive && !mutant!("suspect-not-notified") {
-            writer.claim(&receiver.claim());
+            writer.update(&receiver.update());
         }
         // An update reaches all peers in about log2(n) rounds. Double that for packet loss.
         let limit = (2.0 * (table.len() as f64 + 2.0).log2()).ceil() as u32;
-        self.rumours.tell(to, limit, |peer| writer.claim(&table[peer].claim()));
+        self.broadcasts.piggyback(to, limit, |peer| writer.update(&table[peer].update()));
         self.out.messages.push(OutgoingGossip {
             to: receiver.name.clone(),
             address: receiver.address.clone(),
@@ -306,11 +300,12 @@ impl Detector {
 
     fn run_timers(&mut self) {
         let late_ms = self.next_deadline_ms().map_or(0, |due| self.now_ms.saturating_sub(due));
-        if late_ms > self.options.direct_ms / 2 && !mutant!("local-pause-ignored") {
+        if late_ms > self.options.direct_timeout_ms / 2 && !mutant!("local-pause-ignored") {
             // This process was paused and may have missed acks or refutations. Discard pending
             // probes and postpone suspicion timeouts, to avoid declaring healthy peers dead.
-            self.pings.clear();
-            self.patient_until_ms = self.now_ms + 2 * self.options.direct_ms + self.gossip_ms();
+            self.probes.clear();
+            self.grace_until_ms =
+                self.now_ms + 2 * self.options.direct_timeout_ms + self.gossip_interval_ms();
         }
         while self.next_deadline_ms().is_some_and(|due| due <= self.now_ms) {
             if let Some(Reverse((_, _, timer))) = self.timers.pop() {
@@ -323,42 +318,42 @@ impl Detector {
         let interval_ms = self.options.interval_ms;
         match timer {
             GossipTimer::Ping => {
-                self.plan(interval_ms * (self.health + 1), GossipTimer::Ping);
-                self.notice_old_directory();
+                self.schedule(interval_ms * (self.health + 1), GossipTimer::Ping);
+                self.check_directory_lag();
                 self.forget_departed();
                 if self.is_listed()
-                    && let Some(peer) = self.table.next_of_round(&mut self.rng)
+                    && let Some(peer) = self.table.next_probe_target(&mut self.rng)
                 {
-                    self.examine(peer, false);
+                    self.probe(peer, false);
                 }
             }
             GossipTimer::PingDead => {
                 // Recovery from partitions depends on this probe, so local health never slows it.
-                self.plan(interval_ms, GossipTimer::PingDead);
+                self.schedule(interval_ms, GossipTimer::PingDead);
                 if self.is_listed()
-                    && let Some(peer) = self.table.any_dead(&mut self.rng)
+                    && let Some(peer) = self.table.random_dead(&mut self.rng)
                 {
                     self.ping(peer);
                 }
             }
             GossipTimer::Gossip => {
-                self.gossip_planned = !self.rumours.is_empty();
-                if self.gossip_planned {
-                    self.plan(self.gossip_ms(), GossipTimer::Gossip);
-                    self.tell_some();
+                self.gossip_scheduled = !self.broadcasts.is_empty();
+                if self.gossip_scheduled {
+                    self.schedule(self.gossip_interval_ms(), GossipTimer::Gossip);
+                    self.gossip_round();
                 }
             }
-            GossipTimer::Unanswered(number) => self.ask_helpers(number),
-            GossipTimer::Silent(number) => self.end_ping(number),
-            GossipTimer::Unrelayed(number) => self.end_relay(number),
-            GossipTimer::Doubt(peer) => self.check_doubt(peer),
-            GossipTimer::Suspicion(peer, number) => self.end_suspicion(peer, number),
+            GossipTimer::DirectTimeout(seq) => self.on_direct_timeout(seq),
+            GossipTimer::IndirectTimeout(seq) => self.on_indirect_timeout(seq),
+            GossipTimer::RelayTimeout(seq) => self.on_relay_timeout(seq),
+            GossipTimer::ExtraProbe(peer) => self.send_extra_probe(peer),
+            GossipTimer::Suspicion(peer, seq) => self.on_suspicion_timeout(peer, seq),
         }
     }
 
-    fn tell_some(&mut self) {
-        for peer in self.table.some(LISTENERS, OWN, PeerState::Suspect, &mut self.rng) {
-            self.send(peer, MessageKind::Gossip, 0, OWN);
+    fn gossip_round(&mut self) {
+        for peer in self.table.sample(FANOUT, LOCAL, PeerState::Suspect, &mut self.rng) {
+            self.send(peer, MessageKind::Gossip, 0, LOCAL);
         }
     }
 
@@ -366,52 +361,52 @@ impl Detector {
         let Some(message) = GossipMessage::decode(bytes) else {
             return self.out.rejected.push(GossipRejection::Malformed);
         };
-        if !self.takes_part() {
+        if !self.is_active() {
             return;
         }
-        let head = message.head;
-        let Some(sender) = self.hear_from(head.sender, head.incarnation) else { return };
+        let head = message.header;
+        let Some(sender) = self.accept_sender(head.sender, head.incarnation) else { return };
         if head.rev > self.rev {
             self.behind_since_ms.get_or_insert(self.now_ms);
         }
-        for claim in &message.claims {
-            self.hear(claim);
+        for update in &message.updates {
+            self.apply_update(update);
         }
         match head.kind {
             // The ping was meant for a previous owner of this address.
-            MessageKind::Ping if head.target != &*self.table[OWN].name => {}
-            MessageKind::Ping => self.send(sender, MessageKind::Ack, head.number, OWN),
-            MessageKind::Ack => self.note_ack(head.number),
-            MessageKind::Ask => self.relay(sender, head.number, head.target),
-            MessageKind::Nack => self.note_nack(sender, head.number),
+            MessageKind::Ping if head.target != &*self.table[LOCAL].name => {}
+            MessageKind::Ping => self.send(sender, MessageKind::Ack, head.seq, LOCAL),
+            MessageKind::Ack => self.on_ack(head.seq),
+            MessageKind::PingRequest => self.relay(sender, head.seq, head.target),
+            MessageKind::Nack => self.on_nack(sender, head.seq),
             MessageKind::Gossip => {}
         }
         // A ping needs no separate notice: its ack already carries the update.
         if head.kind != MessageKind::Ping {
-            self.answer_accused(sender);
+            self.notify_accused(sender);
         }
     }
 
     /// Notifies a sender that it is not considered alive, at most once per direct probe timeout.
-    fn answer_accused(&mut self, sender: PeerIndex) {
+    fn notify_accused(&mut self, sender: PeerIndex) {
         let peer = &mut self.table[sender];
-        let again_ms = peer.answered_ms.map_or(0, |ms| ms + self.options.direct_ms);
-        if peer.state != PeerState::Alive && again_ms <= self.now_ms {
-            peer.answered_ms = Some(self.now_ms);
-            self.send(sender, MessageKind::Gossip, 0, OWN);
+        let next_notice_ms = peer.notified_ms.map_or(0, |ms| ms + self.options.direct_timeout_ms);
+        if peer.state != PeerState::Alive && next_notice_ms <= self.now_ms {
+            peer.notified_ms = Some(self.now_ms);
+            self.send(sender, MessageKind::Gossip, 0, LOCAL);
         }
     }
 
     fn leave(&mut self) {
-        if self.takes_part() {
-            self.table[OWN].state = PeerState::Left;
-            self.rumours.add(OWN);
-            self.tell_some();
+        if self.is_active() {
+            self.table[LOCAL].state = PeerState::Left;
+            self.broadcasts.add(LOCAL);
+            self.gossip_round();
         }
     }
 
     /// Returns false once this process has left or been replaced.
-    fn takes_part(&self) -> bool {
-        self.listing != OwnListing::Replaced && self.table[OWN].state != PeerState::Left
+    fn is_active(&self) -> bool {
+        self.listing != OwnListing::Replaced && self.table[LOCAL].state != PeerState::Left
     }
 }

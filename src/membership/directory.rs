@@ -19,7 +19,7 @@ pub enum Departure {
     /// The participant closed the session.
     Closed,
     /// The session expired.
-    RanOut,
+    Expired,
 }
 
 /// Keys that protect gossip datagrams.

@@ -4,14 +4,14 @@ use std::collections::HashMap;
 
 use super::detector::Detector;
 use super::directory::{Departure, Directory, ListedHost};
-use super::message::is_name;
+use super::message::is_valid_name;
 use super::peer::{PeerChange, PeerState};
-use super::table::{KnownPeer, OWN, PeerIndex, incarnations_of};
+use super::table::{KnownPeer, LOCAL, PeerIndex, incarnations_of};
 
 /// Maximum number of participants to track. The ledger has the same limit.
 const HOSTS_MAX: usize = 16_384;
 /// How long a departed peer stays in the table.
-const REMEMBERED_MS: u64 = 3_600_000;
+const DEPARTED_RETENTION_MS: u64 = 3_600_000;
 
 /// This process's status in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,36 +28,36 @@ pub enum OwnListing {
 pub(super) struct DepartedPeer {
     forget_ms: u64,
     peer: PeerIndex,
-    /// The peer's [`KnownPeer::list`] at departure. It changes if the peer is listed again, even
+    /// The peer's [`KnownPeer::last_listed`] at departure. It changes if the peer is listed again, even
     /// with the same session.
-    list: u64,
+    last_listed: u64,
 }
 
 impl Detector {
     /// Applies `directory` unless its revision is older than the current one.
-    pub(super) fn list(&mut self, directory: &Directory) {
+    pub(super) fn apply_directory(&mut self, directory: &Directory) {
         if directory.rev < self.rev {
             return;
         }
         (self.rev, self.behind_since_ms) = (directory.rev, None);
-        self.lists += 1;
+        self.directory_updates += 1;
         let mut own = None;
         for host in directory.hosts.iter().take(HOSTS_MAX) {
-            if *host.name == *self.table[OWN].name {
+            if *host.name == *self.table[LOCAL].name {
                 own = Some(host);
-            } else if is_name(&host.name) {
-                self.list_host(host);
+            } else if is_valid_name(&host.name) {
+                self.apply_host_entry(host);
             }
         }
-        self.list_own(own);
-        let missing = self.table.delist_missing(self.lists);
+        self.apply_own_entry(own);
+        let missing = self.table.delist_missing(self.directory_updates);
         if !missing.is_empty() {
-            self.part_from(&missing, &directory.departed);
+            self.mark_departed(&missing, &directory.departed);
         }
     }
 
-    fn list_own(&mut self, host: Option<&ListedHost>) {
-        let own = &mut self.table[OWN];
+    fn apply_own_entry(&mut self, host: Option<&ListedHost>) {
+        let own = &mut self.table[LOCAL];
         self.listing = match host {
             Some(host) if host.session == own.session => OwnListing::Listed,
             // The entry of a previous session has not been replaced yet.
@@ -73,68 +73,70 @@ impl Detector {
         };
     }
 
-    fn list_host(&mut self, host: &ListedHost) {
+    fn apply_host_entry(&mut self, host: &ListedHost) {
         let Some(peer) = self.table.find(&host.name) else {
             let mut known = KnownPeer::new(host, self.now_ms);
-            known.list = self.lists;
+            known.last_listed = self.directory_updates;
             self.out.changes.push(PeerChange {
                 name: host.name.clone(),
                 old: None,
-                now: PeerState::Alive,
+                new: PeerState::Alive,
                 incarnation: known.incarnation,
             });
             let peer = self.table.add(known);
-            return self.table.enlist(peer, &mut self.rng);
+            return self.table.mark_listed(peer, &mut self.rng);
         };
         let known = &mut self.table[peer];
-        known.list = self.lists;
+        known.last_listed = self.directory_updates;
         if *known.address != *host.address {
             known.address = host.address.as_str().into();
         }
         if known.session != host.session || !known.is_listed {
-            self.begin_life(peer, host.session);
+            self.start_session(peer, host.session);
         }
     }
 
     /// Switches a peer to a new session. The old session is reported as dead first, so watchers see
     /// the restart even if no probe failed.
-    fn begin_life(&mut self, peer: PeerIndex, session: u64) {
-        self.rumours.remove(peer);
+    fn start_session(&mut self, peer: PeerIndex, session: u64) {
+        self.broadcasts.remove(peer);
         if self.table[peer].state < PeerState::Dead {
             self.table[peer].suspicion = None;
-            self.change(peer, PeerState::Dead);
+            self.set_peer_state(peer, PeerState::Dead);
         }
         let known = &mut self.table[peer];
-        (known.session, known.answered_ms) = (session, None);
+        (known.session, known.notified_ms) = (session, None);
         known.incarnation = incarnations_of(session).start;
         let was_listed = known.is_listed;
-        self.change(peer, PeerState::Alive);
+        self.set_peer_state(peer, PeerState::Alive);
         if !was_listed {
-            self.table.enlist(peer, &mut self.rng);
+            self.table.mark_listed(peer, &mut self.rng);
         }
     }
 
-    fn part_from(&mut self, peers: &[PeerIndex], departed: &[(String, u64, Departure)]) {
-        let ends: HashMap<(&str, u64), Departure> =
-            departed.iter().map(|(name, session, end)| ((name.as_str(), *session), *end)).collect();
+    fn mark_departed(&mut self, peers: &[PeerIndex], departed: &[(String, u64, Departure)]) {
+        let departures: HashMap<(&str, u64), Departure> = departed
+            .iter()
+            .map(|(name, session, departure)| ((name.as_str(), *session), *departure))
+            .collect();
         for peer in peers.iter().copied() {
-            self.rumours.remove(peer);
+            self.broadcasts.remove(peer);
             let known = &mut self.table[peer];
             known.suspicion = None;
-            let (state, session, list) = (known.state, known.session, known.list);
-            let has_left = ends.get(&(&*known.name, session)) == Some(&Departure::Closed);
-            let end = if has_left { PeerState::Left } else { PeerState::Dead };
-            self.change(peer, state.max(end));
-            let forget_ms = self.now_ms + REMEMBERED_MS;
-            self.departed.push_back(DepartedPeer { forget_ms, peer, list });
+            let (state, session, last_listed) = (known.state, known.session, known.last_listed);
+            let has_left = departures.get(&(&*known.name, session)) == Some(&Departure::Closed);
+            let departure = if has_left { PeerState::Left } else { PeerState::Dead };
+            self.set_peer_state(peer, state.max(departure));
+            let forget_ms = self.now_ms + DEPARTED_RETENTION_MS;
+            self.departed.push_back(DepartedPeer { forget_ms, peer, last_listed });
         }
     }
 
     /// Removes peers whose retention period has elapsed, unless they have rejoined.
     pub(super) fn forget_departed(&mut self) {
         while self.departed.front().is_some_and(|departed| departed.forget_ms <= self.now_ms) {
-            if let Some(DepartedPeer { peer, list, .. }) = self.departed.pop_front()
-                && self.table[peer].list == list
+            if let Some(DepartedPeer { peer, last_listed, .. }) = self.departed.pop_front()
+                && self.table[peer].last_listed == last_listed
             {
                 self.table.forget(peer);
             }
@@ -142,7 +144,7 @@ impl Detector {
     }
 
     /// Sets `is_behind` once peers have had a newer directory for a full probe interval.
-    pub(super) fn notice_old_directory(&mut self) {
+    pub(super) fn check_directory_lag(&mut self) {
         if self.behind_since_ms.is_some_and(|ms| ms + self.options.interval_ms <= self.now_ms) {
             self.behind_since_ms = None;
             self.out.is_behind = true;

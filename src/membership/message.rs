@@ -23,7 +23,7 @@ pub(super) enum MessageKind {
     /// Response to a ping, either direct or relayed.
     Ack = 2,
     /// Indirect probe request (SWIM's ping-req): ping the target and relay its ack.
-    Ask = 3,
+    PingRequest = 3,
     /// Response to an indirect probe request whose target did not reply in time.
     Nack = 4,
     /// Gossip updates only.
@@ -32,17 +32,17 @@ pub(super) enum MessageKind {
 
 impl MessageKind {
     fn from_number(number: u8) -> Option<MessageKind> {
-        use MessageKind::{Ack, Ask, Gossip, Nack, Ping};
-        [Ping, Ack, Ask, Nack, Gossip].into_iter().find(|kind| *kind as u8 == number)
+        use MessageKind::{Ack, Gossip, Nack, Ping, PingRequest};
+        [Ping, Ack, PingRequest, Nack, Gossip].into_iter().find(|kind| *kind as u8 == number)
     }
 
     fn has_target(self) -> bool {
-        matches!(self, MessageKind::Ping | MessageKind::Ask)
+        matches!(self, MessageKind::Ping | MessageKind::PingRequest)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct MessageHead<'a> {
+pub(super) struct GossipHeader<'a> {
     pub(super) kind: MessageKind,
     pub(super) sender: &'a str,
     /// The sender's incarnation.
@@ -50,14 +50,14 @@ pub(super) struct MessageHead<'a> {
     /// The sender's directory revision.
     pub(super) rev: u64,
     /// Probe sequence number, used to match responses to requests.
-    pub(super) number: u32,
+    pub(super) seq: u32,
     /// The peer to probe. Empty except in `Ping` and `PingRequest`.
     pub(super) target: &'a str,
 }
 
 /// A gossip update about one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PeerClaim<'a> {
+pub(super) struct GossipUpdate<'a> {
     pub(super) name: &'a str,
     pub(super) state: PeerState,
     pub(super) incarnation: u64,
@@ -67,12 +67,12 @@ pub(super) struct PeerClaim<'a> {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct GossipMessage<'a> {
-    pub(super) head: MessageHead<'a>,
-    pub(super) claims: Vec<PeerClaim<'a>>,
+    pub(super) header: GossipHeader<'a>,
+    pub(super) updates: Vec<GossipUpdate<'a>>,
 }
 
 /// Returns whether `name` is valid in the wire format.
-pub(super) fn is_name(name: &str) -> bool {
+pub(super) fn is_valid_name(name: &str) -> bool {
     (1..=NODE_ID_MAX).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_graphic())
 }
 
@@ -93,24 +93,26 @@ impl<'a> MessageReader<'a> {
         self.array().map(u8::from_le_bytes)
     }
 
-    fn number(&mut self) -> Option<u64> {
+    fn read_u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
     }
 
     fn incarnation(&mut self) -> Option<u64> {
-        self.number().filter(|incarnation| *incarnation < INCARNATION_END)
+        self.read_u64().filter(|incarnation| *incarnation < INCARNATION_END)
     }
 
     fn name(&mut self) -> Option<&'a str> {
         let length = self.byte()?;
-        std::str::from_utf8(self.bytes(usize::from(length))?).ok().filter(|name| is_name(name))
+        std::str::from_utf8(self.bytes(usize::from(length))?)
+            .ok()
+            .filter(|name| is_valid_name(name))
     }
 
-    fn claim(&mut self) -> Option<PeerClaim<'a>> {
+    fn update(&mut self) -> Option<GossipUpdate<'a>> {
         let state = PeerState::from_number(self.byte()?)?;
         let (name, incarnation) = (self.name()?, self.incarnation()?);
         let accuser = if state == PeerState::Suspect { self.name()? } else { "" };
-        Some(PeerClaim { name, state, incarnation, accuser })
+        Some(GossipUpdate { name, state, incarnation, accuser })
     }
 }
 
@@ -122,17 +124,17 @@ impl<'a> GossipMessage<'a> {
         }
         let mut reader = MessageReader(bytes);
         let kind = MessageKind::from_number(reader.byte()?)?;
-        let head = MessageHead {
+        let header = GossipHeader {
             kind,
             sender: reader.name()?,
             incarnation: reader.incarnation()?,
-            rev: reader.number()?,
-            number: u32::from_le_bytes(reader.array()?),
+            rev: reader.read_u64()?,
+            seq: u32::from_le_bytes(reader.array()?),
             target: if kind.has_target() { reader.name()? } else { "" },
         };
         let count = reader.byte()?;
-        let claims = (0..count).map(|_| reader.claim()).collect::<Option<Vec<_>>>()?;
-        reader.0.is_empty().then_some(GossipMessage { head, claims })
+        let updates = (0..count).map(|_| reader.update()).collect::<Option<Vec<_>>>()?;
+        reader.0.is_empty().then_some(GossipMessage { header, updates })
     }
 }
 
@@ -144,15 +146,15 @@ pub(super) struct MessageWriter {
 
 impl MessageWriter {
     /// Writes the header, with an update count of 0.
-    pub(super) fn new(head: &MessageHead<'_>) -> MessageWriter {
+    pub(super) fn new(header: &GossipHeader<'_>) -> MessageWriter {
         let mut writer = MessageWriter { bytes: Vec::with_capacity(256), count_at: 0 };
-        writer.bytes.push(head.kind as u8);
-        writer.name(head.sender);
-        writer.bytes.extend_from_slice(&head.incarnation.to_le_bytes());
-        writer.bytes.extend_from_slice(&head.rev.to_le_bytes());
-        writer.bytes.extend_from_slice(&head.number.to_le_bytes());
-        if head.kind.has_target() {
-            writer.name(head.target);
+        writer.bytes.push(header.kind as u8);
+        writer.name(header.sender);
+        writer.bytes.extend_from_slice(&header.incarnation.to_le_bytes());
+        writer.bytes.extend_from_slice(&header.rev.to_le_bytes());
+        writer.bytes.extend_from_slice(&header.seq.to_le_bytes());
+        if header.kind.has_target() {
+            writer.name(header.target);
         }
         writer.count_at = writer.bytes.len();
         writer.bytes.push(0);
@@ -160,19 +162,19 @@ impl MessageWriter {
     }
 
     fn name(&mut self, name: &str) {
-        // The length fits in a byte because `is_name` validates names on input.
+        // The length fits in a byte because `is_valid_name` validates names on input.
         self.bytes.push(name.len() as u8);
         self.bytes.extend_from_slice(name.as_bytes());
     }
 
     /// Appends an update. Returns false, leaving the message unchanged, if it does not fit.
-    pub(super) fn claim(&mut self, claim: &PeerClaim<'_>) -> bool {
+    pub(super) fn update(&mut self, update: &GossipUpdate<'_>) -> bool {
         let (start, count) = (self.bytes.len(), self.bytes[self.count_at]);
-        self.bytes.push(claim.state as u8);
-        self.name(claim.name);
-        self.bytes.extend_from_slice(&claim.incarnation.to_le_bytes());
-        if claim.state == PeerState::Suspect {
-            self.name(claim.accuser);
+        self.bytes.push(update.state as u8);
+        self.name(update.name);
+        self.bytes.extend_from_slice(&update.incarnation.to_le_bytes());
+        if update.state == PeerState::Suspect {
+            self.name(update.accuser);
         }
         let fits = self.bytes.len() <= MESSAGE_MAX && count < u8::MAX;
         if fits {
@@ -190,33 +192,33 @@ impl MessageWriter {
 
 /// Fuzz target: any input that decodes must re-encode to the same bytes.
 #[cfg(any(test, tenure_fuzz))]
-pub fn survive_message(bytes: &[u8]) {
+pub fn fuzz_message(bytes: &[u8]) {
     let Some(message) = GossipMessage::decode(bytes) else { return };
-    let mut writer = MessageWriter::new(&message.head);
-    assert!(message.claims.iter().all(|claim| writer.claim(claim)));
+    let mut writer = MessageWriter::new(&message.header);
+    assert!(message.updates.iter().all(|update| writer.update(update)));
     assert_eq!(writer.finish(), bytes);
 }
 
 /// Builds a message from `sender` with one update about `peer`.
 #[cfg(test)]
-pub(crate) fn sample_claim(
+pub(crate) fn sample_update(
     (sender, incarnation): (&str, u64),
     rev: u64,
     peer: (&str, u64),
     state: PeerState,
 ) -> Vec<u8> {
     let kind = MessageKind::Gossip;
-    let head = MessageHead { kind, sender, incarnation, rev, number: 0, target: "" };
+    let header = GossipHeader { kind, sender, incarnation, rev, seq: 0, target: "" };
     let accuser = if state == PeerState::Suspect { sender } else { "" };
-    let mut writer = MessageWriter::new(&head);
-    writer.claim(&PeerClaim { name: peer.0, state, incarnation: peer.1, accuser });
+    let mut writer = MessageWriter::new(&header);
+    writer.update(&GossipUpdate { name: peer.0, state, incarnation: peer.1, accuser });
     writer.finish()
 }
 
 /// Returns one sample message of each kind.
 #[cfg(any(test, tenure_fuzz))]
 pub fn sample_messages() -> Vec<Vec<u8>> {
-    let claim = |state| PeerClaim {
+    let update = |state| GossipUpdate {
         name: "b",
         state,
         incarnation: 7 << 20,
@@ -226,16 +228,16 @@ pub fn sample_messages() -> Vec<Vec<u8>> {
         .filter_map(MessageKind::from_number)
         .map(|kind| {
             let target = if kind.has_target() { "b" } else { "" };
-            let mut writer = MessageWriter::new(&MessageHead {
+            let mut writer = MessageWriter::new(&GossipHeader {
                 kind,
                 sender: "a",
                 incarnation: 3 << 20,
                 rev: 9,
-                number: 77,
+                seq: 77,
                 target,
             });
             for number in 1..=4 {
-                PeerState::from_number(number).map(|state| writer.claim(&claim(state)));
+                PeerState::from_number(number).map(|state| writer.update(&update(state)));
             }
             writer.finish()
         })

@@ -38,19 +38,19 @@
 //! | `table`, `broadcast_queue`, `suspicion` | peer table, queued updates and suspicion timeout |
 //! | `message` | wire format |
 
+mod broadcast_queue;
 mod detector;
 mod directory;
-mod hearsay;
 mod listing;
 mod message;
 mod peer;
-mod pings;
-mod rumours;
+mod probes;
 mod suspicion;
 mod table;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 mod tests;
+mod updates;
 
 pub use detector::{
     Detector, DetectorOptions, GossipInput, GossipOutputs, GossipRejection, OutgoingGossip,
@@ -59,7 +59,7 @@ pub use directory::{Departure, Directory, KeyRing, ListedHost};
 pub use listing::OwnListing;
 pub use message::MESSAGE_MAX;
 #[cfg(test)]
-pub(crate) use message::sample_claim;
+pub(crate) use message::sample_update;
 #[cfg(any(test, tenure_fuzz))]
-pub use message::{sample_messages, survive_message};
+pub use message::{fuzz_message, sample_messages};
 pub use peer::{PeerChange, PeerRecord, PeerState};

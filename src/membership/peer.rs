@@ -47,7 +47,7 @@ pub struct PeerChange {
     /// The state previously reported to the watcher, or `None` in the first report.
     pub old: Option<PeerState>,
     /// The new state.
-    pub now: PeerState,
+    pub new: PeerState,
     /// The incarnation that the new state applies to.
     pub incarnation: u64,
 }

@@ -4,23 +4,23 @@
 use std::sync::Arc;
 
 /// Number of confirmations at which the timeout reaches its minimum.
-const FURTHER_ACCUSERS: usize = 2;
+const CONFIRMATIONS_MAX: usize = 2;
 /// Maximum timeout, as a multiple of the minimum.
-const LONGEST: f64 = 6.0;
+const MAX_TIMEOUT_FACTOR: f64 = 6.0;
 
 /// A suspicion of one incarnation of a peer.
 pub(super) struct Suspicion {
     /// Unique ID, used to ignore the timers of earlier suspicions.
-    pub(super) number: u64,
+    pub(super) id: u64,
     since_ms: u64,
-    shortest_ms: u64,
+    min_timeout_ms: u64,
     /// Processes whose probes failed, in order of arrival.
     accusers: Vec<Arc<str>>,
 }
 
 impl Suspicion {
-    pub(super) fn new(number: u64, since_ms: u64, shortest_ms: u64, accuser: &str) -> Suspicion {
-        Suspicion { number, since_ms, shortest_ms, accusers: vec![accuser.into()] }
+    pub(super) fn new(id: u64, since_ms: u64, min_timeout_ms: u64, accuser: &str) -> Suspicion {
+        Suspicion { id, since_ms, min_timeout_ms, accusers: vec![accuser.into()] }
     }
 
     pub(super) fn latest_accuser(&self) -> &str {
@@ -29,23 +29,23 @@ impl Suspicion {
 
     /// Records a confirmation. Returns whether it counts toward shortening the timeout.
     pub(super) fn confirm(&mut self, accuser: &str) -> bool {
-        let further = self.accusers.len() <= FURTHER_ACCUSERS
+        let is_new = self.accusers.len() <= CONFIRMATIONS_MAX
             && self.accusers.iter().all(|known| **known != *accuser);
-        if further {
+        if is_new {
             self.accusers.push(accuser.into());
         }
-        further
+        is_new
     }
 
     /// Returns when the suspect will be declared dead. With `few_peers`, uses the minimum timeout,
     /// because too few peers are available to confirm.
-    pub(super) fn end_ms(&self, few_peers: bool) -> u64 {
-        let share = if few_peers {
+    pub(super) fn deadline_ms(&self, few_peers: bool) -> u64 {
+        let fraction = if few_peers {
             1.0
         } else {
-            (self.accusers.len() as f64).ln() / (1.0 + FURTHER_ACCUSERS as f64).ln()
+            (self.accusers.len() as f64).ln() / (1.0 + CONFIRMATIONS_MAX as f64).ln()
         };
-        let times = LONGEST - (LONGEST - 1.0) * share;
-        self.since_ms + (self.shortest_ms as f64 * times) as u64
+        let factor = MAX_TIMEOUT_FACTOR - (MAX_TIMEOUT_FACTOR - 1.0) * fraction;
+        self.since_ms + (self.min_timeout_ms as f64 * factor) as u64
     }
 }

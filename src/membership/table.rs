@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::directory::ListedHost;
-use super::message::PeerClaim;
+use super::message::GossipUpdate;
 use super::peer::{PeerRecord, PeerState};
 use super::suspicion::Suspicion;
 use crate::base::Rng;
@@ -13,15 +13,15 @@ use crate::base::Rng;
 /// Index into the [`PeerTable`].
 pub(super) type PeerIndex = usize;
 /// Index of this process.
-pub(super) const OWN: PeerIndex = 0;
+pub(super) const LOCAL: PeerIndex = 0;
 /// Number of incarnations reserved for each session.
-const LIFE: u64 = 1 << 20;
+const INCARNATIONS_PER_SESSION: u64 = 1 << 20;
 
 /// Returns the incarnation range of a session. The upper 40 bits of a session ID are a counter, so
 /// a later session always has higher incarnations.
 pub(super) fn incarnations_of(session: u64) -> Range<u64> {
-    let first = (session >> 24) * LIFE;
-    first..first + LIFE
+    let first = (session >> 24) * INCARNATIONS_PER_SESSION;
+    first..first + INCARNATIONS_PER_SESSION
 }
 
 /// A peer, or this process.
@@ -38,11 +38,11 @@ pub(super) struct KnownPeer {
     pub(super) suspicion: Option<Suspicion>,
     pub(super) is_listed: bool,
     /// Sequence number of the last directory update that included this peer.
-    pub(super) list: u64,
+    pub(super) last_listed: u64,
     /// When this peer was last notified that it is not considered alive.
-    pub(super) answered_ms: Option<u64>,
+    pub(super) notified_ms: Option<u64>,
     /// When the peer became unreachable: it failed a local probe, died or left.
-    pub(super) silent_since_ms: Option<u64>,
+    pub(super) unreachable_since_ms: Option<u64>,
 }
 
 impl KnownPeer {
@@ -56,14 +56,14 @@ impl KnownPeer {
             changed_ms: now_ms,
             suspicion: None,
             is_listed: false,
-            list: 0,
-            answered_ms: None,
-            silent_since_ms: None,
+            last_listed: 0,
+            notified_ms: None,
+            unreachable_since_ms: None,
         }
     }
 
-    pub(super) fn claim(&self) -> PeerClaim<'_> {
-        PeerClaim {
+    pub(super) fn update(&self) -> GossipUpdate<'_> {
+        GossipUpdate {
             name: &self.name,
             state: self.state,
             incarnation: self.incarnation,
@@ -120,7 +120,7 @@ impl PeerTable {
     pub(super) fn new(own: &ListedHost) -> PeerTable {
         let own = KnownPeer::new(own, 0);
         PeerTable {
-            names: HashMap::from([(own.name.clone(), OWN)]),
+            names: HashMap::from([(own.name.clone(), LOCAL)]),
             peers: vec![own],
             free: Vec::new(),
             round: Vec::new(),
@@ -151,7 +151,7 @@ impl PeerTable {
 
     /// Returns all peers, sorted by name.
     pub(super) fn records(&self, now_ms: u64) -> Vec<PeerRecord> {
-        let peers = self.names.values().filter(|peer| **peer != OWN);
+        let peers = self.names.values().filter(|peer| **peer != LOCAL);
         let mut records: Vec<_> = peers.map(|peer| self.peers[*peer].record(now_ms)).collect();
         records.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         records
@@ -181,7 +181,7 @@ impl PeerTable {
     }
 
     /// Marks a peer as listed, and inserts it at a random position in the rest of the probe round.
-    pub(super) fn enlist(&mut self, peer: PeerIndex, rng: &mut dyn Rng) {
+    pub(super) fn mark_listed(&mut self, peer: PeerIndex, rng: &mut dyn Rng) {
         self.peers[peer].is_listed = true;
         self.count(peer);
         let last = self.round.len();
@@ -191,13 +191,17 @@ impl PeerTable {
         self.round.swap(at, last);
     }
 
-    /// Delists and returns the peers that were absent from directory update number `list`.
-    pub(super) fn delist_missing(&mut self, list: u64) -> Vec<PeerIndex> {
+    /// Delists and returns the peers that were absent from directory update number `last_listed`.
+    pub(super) fn delist_missing(&mut self, last_listed: u64) -> Vec<PeerIndex> {
         let peers = &self.peers;
-        let missing: Vec<_> =
-            self.round.iter().copied().filter(|peer| peers[*peer].list != list).collect();
+        let missing: Vec<_> = self
+            .round
+            .iter()
+            .copied()
+            .filter(|peer| peers[*peer].last_listed != last_listed)
+            .collect();
         if !missing.is_empty() {
-            self.round.retain(|peer| peers[*peer].list == list);
+            self.round.retain(|peer| peers[*peer].last_listed == last_listed);
         }
         for peer in &missing {
             self.uncount(*peer);
@@ -237,7 +241,7 @@ impl PeerTable {
     }
 
     /// Returns the next peer to probe, skipping those that are dead or have left.
-    pub(super) fn next_of_round(&mut self, rng: &mut dyn Rng) -> Option<PeerIndex> {
+    pub(super) fn next_probe_target(&mut self, rng: &mut dyn Rng) -> Option<PeerIndex> {
         for _ in 0..=self.round.len() {
             if self.next >= self.round.len() {
                 self.next = 0;
@@ -255,25 +259,25 @@ impl PeerTable {
     }
 
     /// Returns a random listed peer that is dead or has left.
-    pub(super) fn any_dead(&self, rng: &mut dyn Rng) -> Option<PeerIndex> {
+    pub(super) fn random_dead(&self, rng: &mut dyn Rng) -> Option<PeerIndex> {
         self.dead.get(rng.below(self.dead.len() as u64) as usize).copied()
     }
 
-    /// Picks up to `count` random listed peers with a state no worse than `worst`, excluding `but`.
-    pub(super) fn some(
+    /// Picks up to `count` random listed peers with a state no worse than `worst`, excluding `excluded`.
+    pub(super) fn sample(
         &self,
         count: usize,
-        but: PeerIndex,
+        excluded: PeerIndex,
         worst: PeerState,
         rng: &mut dyn Rng,
     ) -> Vec<PeerIndex> {
         let mut picked = Vec::with_capacity(count);
         while picked.len() < count {
             let (before, after) = self.round.split_at(rng.below(self.round.len() as u64) as usize);
-            let found = after.iter().chain(before).copied().find(|peer| {
-                *peer != but && self.peers[*peer].state <= worst && !picked.contains(peer)
+            let candidate = after.iter().chain(before).copied().find(|peer| {
+                *peer != excluded && self.peers[*peer].state <= worst && !picked.contains(peer)
             });
-            match found {
+            match candidate {
                 Some(peer) => picked.push(peer),
                 None => break,
             }

@@ -16,10 +16,10 @@ use crate::base::{Config, Result};
 
 use super::now;
 
-/// Value of `shut_until` while the breaker is closed, that is, while calls are admitted.
+/// Value of `open_until` while the breaker is closed, that is, while calls are admitted.
 const CLOSED: u64 = 0;
 /// Maximum backoff between trial calls, as a multiple of the cooldown.
-const PAUSE_MAX: u64 = 10;
+const BACKOFF_FACTOR_MAX: u64 = 10;
 
 /// Settings for all circuit breakers, and for pinging peers whose breaker is open.
 #[derive(Clone, Copy, Debug)]
@@ -30,15 +30,15 @@ pub struct BreakerSettings {
     /// delay doubles after each trial call, up to ten times this value.
     pub cooldown: Duration,
     /// Interval between rounds of pings.
-    pub reach_interval: Duration,
+    pub probe_interval: Duration,
     /// Maximum number of peers pinged per round.
-    pub reach_peers: usize,
+    pub probe_peers: usize,
 }
 
 impl Default for BreakerSettings {
     fn default() -> BreakerSettings {
         let second = Duration::from_secs(1);
-        BreakerSettings { failures: 5, cooldown: second, reach_interval: second, reach_peers: 16 }
+        BreakerSettings { failures: 5, cooldown: second, probe_interval: second, probe_peers: 16 }
     }
 }
 
@@ -48,12 +48,12 @@ impl BreakerSettings {
     /// # Errors
     /// Same as [`Config::number`].
     pub fn read(config: &Config) -> Result<BreakerSettings> {
-        let time = |name| config.number(name).map(Duration::from_millis);
+        let millis = |name| config.number(name).map(Duration::from_millis);
         Ok(BreakerSettings {
             failures: config.number("breaker_failures")? as u32,
-            cooldown: time("breaker_cooldown_ms")?,
-            reach_interval: time("reach_interval_ms")?,
-            reach_peers: config.number("reach_peers")? as usize,
+            cooldown: millis("breaker_cooldown_ms")?,
+            probe_interval: millis("breaker_probe_interval_ms")?,
+            probe_peers: config.number("breaker_probe_peers")? as usize,
         })
     }
 }
@@ -62,89 +62,89 @@ impl BreakerSettings {
 #[derive(Debug)]
 pub(super) struct CircuitBreaker {
     settings: BreakerSettings,
-    began: Instant,
+    created_at: Instant,
     failures: AtomicU32,
     /// When data was last received from the peer.
-    heard: AtomicU64,
+    last_received: AtomicU64,
     /// Calls are rejected until this time. [`CLOSED`] if the breaker is closed.
-    shut_until: AtomicU64,
+    open_until: AtomicU64,
     /// Number of cooldowns since the breaker opened. Used as the backoff exponent.
-    pauses: AtomicU32,
+    cooldowns: AtomicU32,
     /// The last round in which the peer was pinged.
-    pub pinged: AtomicU64,
+    pub last_ping_round: AtomicU64,
 }
 
 impl CircuitBreaker {
     pub fn new(settings: BreakerSettings) -> CircuitBreaker {
         CircuitBreaker {
             settings,
-            began: now(),
+            created_at: now(),
             failures: AtomicU32::new(0),
-            heard: AtomicU64::new(0),
-            shut_until: AtomicU64::new(CLOSED),
-            pauses: AtomicU32::new(0),
-            pinged: AtomicU64::new(0),
+            last_received: AtomicU64::new(0),
+            open_until: AtomicU64::new(CLOSED),
+            cooldowns: AtomicU32::new(0),
+            last_ping_round: AtomicU64::new(0),
         }
     }
 
-    fn time(&self, at: Instant) -> u64 {
-        at.saturating_duration_since(self.began).as_nanos() as u64
+    fn elapsed_ns(&self, at: Instant) -> u64 {
+        at.saturating_duration_since(self.created_at).as_nanos() as u64
     }
 
     /// Returns the end time of a cooldown that starts now.
-    fn pause_end(&self) -> u64 {
-        let (now, doubled) = (self.time(now()), 1 << self.pauses.load(Relaxed).min(4));
-        let pause = self.settings.cooldown.as_nanos() as u64 * PAUSE_MAX.min(doubled);
+    fn cooldown_end(&self) -> u64 {
+        let (now, factor) = (self.elapsed_ns(now()), 1 << self.cooldowns.load(Relaxed).min(4));
+        let cooldown = self.settings.cooldown.as_nanos() as u64 * BACKOFF_FACTOR_MAX.min(factor);
         // The low digits of the clock serve as jitter, so that processes do not retry in lockstep.
-        now + pause / 4 * 3 + now % (pause / 2).max(1)
+        now + cooldown / 4 * 3 + now % (cooldown / 2).max(1)
     }
 
     /// Returns whether a call may be sent. An open breaker admits exactly one call per cooldown.
     pub fn admit(&self) -> bool {
-        let until = self.shut_until.load(Relaxed);
+        let until = self.open_until.load(Relaxed);
         if until == CLOSED {
             return true;
         }
-        if self.time(now()) < until {
+        if self.elapsed_ns(now()) < until {
             return false;
         }
         if mutant!("open-breaker-admits-all") {
             return true;
         }
-        let next = self.pause_end();
+        let next = self.cooldown_end();
         // Among concurrent callers, only the winner of the compare-and-swap makes the trial call.
-        let first = self.shut_until.compare_exchange(until, next, Relaxed, Relaxed).is_ok();
-        self.pauses.fetch_add(u32::from(first), Relaxed);
+        let first = self.open_until.compare_exchange(until, next, Relaxed, Relaxed).is_ok();
+        self.cooldowns.fetch_add(u32::from(first), Relaxed);
         first
     }
 
     pub fn is_open(&self) -> bool {
-        self.shut_until.load(Relaxed) != CLOSED
+        self.open_until.load(Relaxed) != CLOSED
     }
 
     /// Records that data was received from the peer, which closes the breaker.
     pub fn record_received(&self, at: Instant) {
-        self.heard.store(self.time(at), Relaxed);
+        self.last_received.store(self.elapsed_ns(at), Relaxed);
         if self.failures.load(Relaxed) != 0 || self.is_open() {
             self.failures.store(0, Relaxed);
-            self.pauses.store(0, Relaxed);
-            self.shut_until.store(CLOSED, Relaxed);
+            self.cooldowns.store(0, Relaxed);
+            self.open_until.store(CLOSED, Relaxed);
         }
     }
 
-    /// Records a call timeout. It counts as a failure only if no data has arrived since `sent`.
-    pub fn timed_out(&self, sent: Instant) {
-        if self.heard.load(Relaxed) <= self.time(sent) {
-            self.failed();
+    /// Records a call timeout. It counts as a failure only if no data has arrived since `sent_at`.
+    pub fn record_timeout(&self, sent_at: Instant) {
+        if self.last_received.load(Relaxed) <= self.elapsed_ns(sent_at) {
+            self.record_failure();
         }
     }
 
     /// Records a failure: a timeout, or a connection that broke with a call outstanding.
-    pub fn failed(&self) {
+    pub fn record_failure(&self) {
         let failures = self.failures.fetch_add(1, Relaxed) + 1;
         if failures >= self.settings.failures && !self.is_open() {
-            self.shut_until.store(self.pause_end(), Relaxed);
-            self.pauses.store(1, Relaxed);
+            self.open_until.store(self.cooldown_end(), Relaxed);
+            self.cooldowns.store(1, Relaxed);
         }
     }
 }

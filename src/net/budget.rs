@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use tokio::sync::Notify;
 
-use super::{Connection, ConnectionRefusal, NetCore, RefusalReason, lock};
+use super::{Connection, ConnectionRejection, ConnectionRejectionReason, NetCore, lock};
 
 /// Total bytes buffered for all client connections.
 #[derive(Debug)]
@@ -21,15 +21,15 @@ impl MemoryBudget {
         MemoryBudget { used: AtomicUsize::new(0), max, exceeded: Notify::new() }
     }
 
-    /// Records that a connection's usage changed from `before` to `now` bytes.
-    pub fn change(&self, before: usize, now: usize) {
-        if now > before {
-            let used = self.used.fetch_add(now - before, Relaxed) + (now - before);
+    /// Records that a connection's usage changed from `before` to `after` bytes.
+    pub fn change(&self, before: usize, after: usize) {
+        if after > before {
+            let used = self.used.fetch_add(after - before, Relaxed) + (after - before);
             if used > self.max {
                 self.exceeded.notify_one();
             }
         } else {
-            self.used.fetch_sub(before - now, Relaxed);
+            self.used.fetch_sub(before - after, Relaxed);
         }
     }
 }
@@ -51,26 +51,29 @@ pub(super) async fn enforce_budget(shared: Weak<NetCore>) {
         let Some(shared) = shared.upgrade() else { return };
         let open: Vec<Connection> =
             lock(&shared.connections).values().filter(|c| c.is_open()).cloned().collect();
-        let mut holding: Vec<(usize, Connection)> =
-            open.into_iter().map(|c| (c.0.held(), c)).filter(|(held, _)| *held > 0).collect();
-        holding.sort_unstable_by_key(|(held, _)| *held);
-        let mut sum: usize = holding.iter().map(|(held, _)| held).sum();
+        let mut usage: Vec<(usize, Connection)> = open
+            .into_iter()
+            .map(|c| (c.0.charged_bytes(), c))
+            .filter(|(bytes, _)| *bytes > 0)
+            .collect();
+        usage.sort_unstable_by_key(|(bytes, _)| *bytes);
+        let mut sum: usize = usage.iter().map(|(bytes, _)| bytes).sum();
         while sum > budget.max
-            && let Some((held, connection)) = holding.pop()
+            && let Some((bytes, connection)) = usage.pop()
         {
             let party = &connection.remote().hello.party;
-            let why = format!(
+            let message = format!(
                 "the client memory budget is exceeded (net_bytes = {}), and {party} has the \
-                 largest backlog ({held} bytes)",
+                 largest backlog ({bytes} bytes)",
                 budget.max
             );
-            shared.note_refusal(
-                &ConnectionRefusal::new(RefusalReason::Busy, why.clone()),
+            shared.record_rejection(
+                &ConnectionRejection::new(ConnectionRejectionReason::Busy, message.clone()),
                 &connection.remote().address,
                 "closed a connection",
             );
-            connection.close(crate::base::Error::new(crate::base::Status::Unavailable, why));
-            sum -= held;
+            connection.close(crate::base::Error::new(crate::base::Status::Unavailable, message));
+            sum -= bytes;
         }
     }
 }

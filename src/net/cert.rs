@@ -6,7 +6,7 @@ use rustls::pki_types::CertificateDer;
 
 use crate::base::{Error, NodeId, Result, Status};
 
-use super::hello::{Party, shown};
+use super::hello::{Party, sanitized};
 
 const SCHEME: &str = "tenure://";
 
@@ -31,20 +31,22 @@ impl Certificate {
     /// # Errors
     /// [`Status::Refused`] if `der` is not a certificate, or does not identify exactly one node or
     /// client of a cluster.
-    pub fn of(der: &CertificateDer<'_>) -> Result<Certificate> {
-        let refused = |what: String| Error::new(Status::Refused, format!("invalid certificate: {what}"));
-        let parsed = webpki::EndEntityCert::try_from(der).map_err(|e| refused(e.to_string()))?;
-        let mut ours = parsed.valid_uri_names().filter(|uri| uri.starts_with(SCHEME));
-        let Some(uri) = ours.next() else {
-            return Err(refused(format!("no subject alternative name {SCHEME}...")));
+    pub fn parse(der: &CertificateDer<'_>) -> Result<Certificate> {
+        let rejected =
+            |cause: String| Error::new(Status::Refused, format!("invalid certificate: {cause}"));
+        let parsed = webpki::EndEntityCert::try_from(der).map_err(|e| rejected(e.to_string()))?;
+        let mut uris = parsed.valid_uri_names().filter(|uri| uri.starts_with(SCHEME));
+        let Some(uri) = uris.next() else {
+            return Err(rejected(format!("no subject alternative name {SCHEME}...")));
         };
-        if ours.next().is_some() {
-            return Err(refused(format!("more than one subject alternative name {SCHEME}...")));
+        if uris.next().is_some() {
+            return Err(rejected(format!("more than one subject alternative name {SCHEME}...")));
         }
-        let (cluster, party) =
-            name(uri).ok_or_else(|| refused(format!("{} does not identify a node or client", shown(uri))))?;
+        let (cluster, party) = name(uri).ok_or_else(|| {
+            rejected(format!("{} does not identify a node or client", sanitized(uri)))
+        })?;
         let not_after_s =
-            not_after(der).ok_or_else(|| refused("malformed validity period".to_owned()))?;
+            not_after(der).ok_or_else(|| rejected("malformed validity period".to_owned()))?;
         let mut fingerprint = [0; 32];
         fingerprint.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, der).as_ref());
         Ok(Certificate { cluster, party, not_after_s, fingerprint })
@@ -53,7 +55,7 @@ impl Certificate {
 
 impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of cluster {}", self.party, shown(&self.cluster))
+        write!(f, "{} of cluster {}", self.party, sanitized(&self.cluster))
     }
 }
 
@@ -153,7 +155,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn times() {
+    fn parses_validity_times() {
         assert_eq!(seconds(0x17, b"700101000000Z"), Some(0));
         assert_eq!(seconds(0x17, b"240229235959Z"), Some(1_709_251_199));
         assert_eq!(seconds(0x18, b"20500301000000Z"), Some(2_529_705_600));
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn names() {
+    fn parses_identity_uris() {
         assert_eq!(name("tenure://c/n-1"), Some(("c".into(), Party::Node("n-1".into()))));
         assert_eq!(
             name("tenure://c/client/web/7"),
@@ -194,14 +196,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_survived(bytes: Vec<u8>) {
+        fn parser_never_panics(bytes: Vec<u8>) {
             let _ = not_after(&bytes);
             let _ = seconds(0x17, &bytes);
-            prop_assert!(Certificate::of(&CertificateDer::from(bytes)).is_err());
+            prop_assert!(Certificate::parse(&CertificateDer::from(bytes)).is_err());
         }
 
         #[test]
-        fn a_changed_certificate_is_survived(at: usize, to: u8) {
+        fn corrupted_certificate_does_not_panic(at: usize, to: u8) {
             let key = rcgen::KeyPair::generate().unwrap();
             let mut params = rcgen::CertificateParams::default();
             params.not_after = rcgen::date_time_ymd(2031, 5, 6);
@@ -211,7 +213,7 @@ mod tests {
             let at = at % der.len();
             der[at] = to;
             let _ = not_after(&der);
-            let _ = Certificate::of(&CertificateDer::from(der));
+            let _ = Certificate::parse(&CertificateDer::from(der));
         }
     }
 }

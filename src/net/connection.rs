@@ -25,7 +25,7 @@ use crate::base::{Error, Result, Status};
 use super::breaker::CircuitBreaker;
 use super::budget::MemoryBudget;
 use super::frame::{self, Method};
-use super::hello::{ConnectionClass, ConnectionRefusal, Hello};
+use super::hello::{ConnectionClass, ConnectionRejection, Hello};
 use super::now;
 use super::tls::Certificate;
 
@@ -62,7 +62,7 @@ impl Default for ConnectionLimits {
 }
 
 /// A future that resolves to a response. A response larger than the connection class's payload cap
-/// is sent in chunks, and the caller accepts it only if it raised [`CallOptions::answer_cap`].
+/// is sent in chunks, and the caller accepts it only if it raised [`CallOptions::response_cap`].
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes>> + Send>>;
 
 /// Handles incoming requests and events. Its methods run on the connection's task and must not
@@ -89,7 +89,7 @@ pub trait ConnectionHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// The rejection to send to the client.
-    fn admit_client(&self, client: &str) -> std::result::Result<(), ConnectionRefusal> {
+    fn admit_client(&self, client: &str) -> std::result::Result<(), ConnectionRejection> {
         let _ = client;
         Ok(())
     }
@@ -99,9 +99,9 @@ pub trait ConnectionHandler: Send + Sync + 'static {
         let _ = connection;
     }
 
-    /// Called after a connection closes, with the reason in `why`.
-    fn closed(&self, connection: &Connection, why: &Error) {
-        let _ = (connection, why);
+    /// Called after a connection closes, with the reason in `reason`.
+    fn closed(&self, connection: &Connection, reason: &Error) {
+        let _ = (connection, reason);
     }
 }
 
@@ -132,7 +132,7 @@ struct UnreadBytesGuard {
 
 impl Drop for UnreadBytesGuard {
     fn drop(&mut self) {
-        self.core.taken(self.bytes);
+        self.core.release_request_bytes(self.bytes);
     }
 }
 
@@ -160,25 +160,25 @@ pub(super) struct OutstandingCall {
     /// Remaining size allowance for the response, in bytes.
     pub cap: usize,
     /// Response chunks received so far.
-    pub parts: BytesMut,
-    pub answer: oneshot::Sender<Result<Bytes>>,
+    pub chunks: BytesMut,
+    pub response: oneshot::Sender<Result<Bytes>>,
 }
 
 #[derive(Default)]
 pub(super) struct ConnectionState {
     pub out: Vec<u8>,
     pub driver: Option<Waker>,
-    pub room: VecDeque<Waker>,
+    pub space_waiters: VecDeque<Waker>,
     pub last_id: u64,
-    pub asked: BTreeMap<u64, OutstandingCall>,
+    pub outstanding: BTreeMap<u64, OutstandingCall>,
     pub serving: BTreeMap<u64, AbortHandle>,
     pub unread: usize,
     pub stalled: bool,
-    pub ended: Option<Error>,
+    pub close_reason: Option<Error>,
 }
 
 pub(super) struct ConnectionCore {
-    pub number: u64,
+    pub id: u64,
     pub side: ConnectionSide,
     pub class: ConnectionClass,
     pub remote: RemoteIdentity,
@@ -189,9 +189,9 @@ pub(super) struct ConnectionCore {
     /// The circuit breaker to notify of received data and failures, if the link has one.
     pub breaker: Option<Arc<CircuitBreaker>>,
     buffered: AtomicUsize,
-    answers: AtomicUsize,
+    response_bytes: AtomicUsize,
     state: Mutex<ConnectionState>,
-    over: watch::Sender<bool>,
+    closed: watch::Sender<bool>,
 }
 
 impl fmt::Debug for ConnectionCore {
@@ -199,14 +199,14 @@ impl fmt::Debug for ConnectionCore {
         write!(
             f,
             "Connection({} {:?} {:?} {})",
-            self.number, self.side, self.class, self.remote.hello.party
+            self.id, self.side, self.class, self.remote.hello.party
         )
     }
 }
 
 impl ConnectionCore {
     pub fn new(
-        number: u64,
+        id: u64,
         side: ConnectionSide,
         remote: RemoteIdentity,
         limits: ConnectionLimits,
@@ -214,10 +214,10 @@ impl ConnectionCore {
         budget: Option<Arc<MemoryBudget>>,
         breaker: Option<Arc<CircuitBreaker>>,
     ) -> Arc<ConnectionCore> {
-        let (over, state) = (watch::Sender::new(false), Mutex::default());
-        let (buffered, answers) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let (closed, state) = (watch::Sender::new(false), Mutex::default());
+        let (buffered, response_bytes) = (AtomicUsize::new(0), AtomicUsize::new(0));
         Arc::new(ConnectionCore {
-            number,
+            id,
             side,
             class: remote.hello.class,
             remote,
@@ -226,9 +226,9 @@ impl ConnectionCore {
             budget,
             breaker,
             buffered,
-            answers,
+            response_bytes,
             state,
-            over,
+            closed,
         })
     }
 
@@ -238,24 +238,28 @@ impl ConnectionCore {
     }
 
     /// Returns the bytes that this connection has charged to the client memory budget.
-    pub fn held(&self) -> usize {
-        self.buffered.load(Relaxed) + self.answers.load(Relaxed)
+    pub fn charged_bytes(&self) -> usize {
+        self.buffered.load(Relaxed) + self.response_bytes.load(Relaxed)
     }
 
-    /// Updates the budget charge to the buffers in `state` plus the driver's `own` buffered bytes.
-    pub fn count(&self, state: &ConnectionState, own: usize) {
+    /// Updates the budget charge to the buffers in `state` plus the driver's `driver_bytes` buffered bytes.
+    pub fn update_charge(&self, state: &ConnectionState, driver_bytes: usize) {
         let Some(budget) = &self.budget else { return };
-        let now = if state.ended.is_some() { 0 } else { own + state.out.len() + state.unread };
-        budget.change(self.buffered.swap(now, Relaxed), now);
+        let charge = if state.close_reason.is_some() {
+            0
+        } else {
+            driver_bytes + state.out.len() + state.unread
+        };
+        budget.change(self.buffered.swap(charge, Relaxed), charge);
     }
 
     /// Charges a response that is waiting for send buffer space, until the guard is dropped.
-    pub fn hold(self: &Arc<ConnectionCore>, bytes: usize) -> HeldAnswer {
+    pub fn charge_response(self: &Arc<ConnectionCore>, bytes: usize) -> ResponseCharge {
         if let Some(budget) = &self.budget {
-            self.answers.fetch_add(bytes, Relaxed);
+            self.response_bytes.fetch_add(bytes, Relaxed);
             budget.change(0, bytes);
         }
-        HeldAnswer { core: self.clone(), bytes }
+        ResponseCharge { core: self.clone(), bytes }
     }
 
     pub fn state(&self) -> MutexGuard<'_, ConnectionState> {
@@ -266,7 +270,7 @@ impl ConnectionCore {
 
     /// Records that a handler dropped a request of `bytes` bytes. Resumes paused reading once usage
     /// is back within the limit.
-    pub fn taken(&self, bytes: usize) {
+    pub fn release_request_bytes(&self, bytes: usize) {
         let mut state = self.state();
         state.unread = state.unread.saturating_sub(bytes);
         if state.stalled && state.unread <= self.limits.in_bytes {
@@ -284,10 +288,10 @@ impl ConnectionCore {
         method: Method,
         payload: &[u8],
     ) -> Result<()> {
-        if let Some(error) = &state.ended {
+        if let Some(error) = &state.close_reason {
             return Err(error.clone());
         }
-        if !self.has_room(state, payload.len()) {
+        if !self.has_space(state, payload.len()) {
             return Err(Error::new(
                 Status::Unavailable,
                 format!(
@@ -303,7 +307,7 @@ impl ConnectionCore {
         Ok(())
     }
 
-    pub fn has_room(&self, state: &ConnectionState, bytes: usize) -> bool {
+    pub fn has_space(&self, state: &ConnectionState, bytes: usize) -> bool {
         // An empty buffer accepts any frame. Otherwise a frame above the limit could never be sent.
         state.out.is_empty() || state.out.len() + bytes <= self.limits.out_bytes
     }
@@ -317,24 +321,24 @@ impl ConnectionCore {
         id: u64,
         payload: &[u8],
     ) {
-        if state.ended.is_some() {
+        if state.close_reason.is_some() {
             return;
         }
         if state.out.len() > 2 * self.limits.out_bytes {
-            state.ended = Some(Error::new(
+            state.close_reason = Some(Error::new(
                 Status::Unavailable,
                 format!("{} is not reading from the connection", self.remote.hello.party),
             ));
         } else if let Err(error) = frame::encode_into(kind, id, Method(0), payload, &mut state.out)
         {
-            state.ended = Some(error);
+            state.close_reason = Some(error);
         }
         wake(state.driver.as_ref());
     }
 
-    pub fn end(&self, why: Error) {
+    pub fn close(&self, reason: Error) {
         let mut state = self.state();
-        state.ended.get_or_insert(why);
+        state.close_reason.get_or_insert(reason);
         wake(state.driver.as_ref());
     }
 
@@ -342,45 +346,45 @@ impl ConnectionCore {
     /// requests and notifies the handler.
     pub fn finish(self: &Arc<ConnectionCore>) {
         let mut state = self.state();
-        let why = state
-            .ended
+        let reason = state
+            .close_reason
             .get_or_insert_with(|| Error::new(Status::Unavailable, "the connection task exited"))
             .clone();
-        let (asked, serving) =
-            (std::mem::take(&mut state.asked), std::mem::take(&mut state.serving));
-        let room = std::mem::take(&mut state.room);
+        let (outstanding, serving) =
+            (std::mem::take(&mut state.outstanding), std::mem::take(&mut state.serving));
+        let space_waiters = std::mem::take(&mut state.space_waiters);
         drop(state);
-        room.into_iter().for_each(Waker::wake);
+        space_waiters.into_iter().for_each(Waker::wake);
         if let Some(breaker) = &self.breaker
-            && !asked.is_empty()
-            && why.status() == Status::Unavailable
+            && !outstanding.is_empty()
+            && reason.status() == Status::Unavailable
         {
-            breaker.failed();
+            breaker.record_failure();
         }
         // Dropping the senders wakes the callers, which read the error from `state.ended`.
-        drop(asked);
+        drop(outstanding);
         serving.into_values().for_each(|task| task.abort());
-        self.over.send_replace(true);
-        self.service.closed(&Connection(self.clone()), &why);
+        self.closed.send_replace(true);
+        self.service.closed(&Connection(self.clone()), &reason);
     }
 
     /// Waits until the send buffer has space for `bytes` more bytes.
-    pub async fn wait_for_room(&self, bytes: usize) -> Result<()> {
-        self.wait_until(|state| self.has_room(state, bytes)).await
+    pub async fn wait_for_space(&self, bytes: usize) -> Result<()> {
+        self.wait_until(|state| self.has_space(state, bytes)).await
     }
 
     /// Waits until `condition` holds. It is rechecked as the send buffer drains.
     async fn wait_until(&self, condition: impl Fn(&ConnectionState) -> bool) -> Result<()> {
         std::future::poll_fn(|cx| {
             let mut state = self.state();
-            if let Some(error) = &state.ended {
+            if let Some(error) = &state.close_reason {
                 return std::task::Poll::Ready(Err(error.clone()));
             }
             if condition(&state) {
                 return std::task::Poll::Ready(Ok(()));
             }
-            if !state.room.iter().any(|waker| waker.will_wake(cx.waker())) {
-                state.room.push_back(cx.waker().clone());
+            if !state.space_waiters.iter().any(|waker| waker.will_wake(cx.waker())) {
+                state.space_waiters.push_back(cx.waker().clone());
             }
             std::task::Poll::Pending
         })
@@ -389,18 +393,18 @@ impl ConnectionCore {
 }
 
 /// Charges a response to the client memory budget while it waits for send buffer space.
-pub(super) struct HeldAnswer {
+pub(super) struct ResponseCharge {
     core: Arc<ConnectionCore>,
     bytes: usize,
 }
 
-impl Drop for HeldAnswer {
+impl Drop for ResponseCharge {
     fn drop(&mut self) {
         if let Some(budget) = &self.core.budget {
-            self.core.answers.fetch_sub(self.bytes, Relaxed);
+            self.core.response_bytes.fetch_sub(self.bytes, Relaxed);
             budget.change(self.bytes, 0);
             // `responses_sent` also counts these bytes, so its waiters must recheck.
-            let waiting = std::mem::take(&mut self.core.state().room);
+            let waiting = std::mem::take(&mut self.core.state().space_waiters);
             waiting.into_iter().for_each(Waker::wake);
         }
     }
@@ -420,13 +424,13 @@ pub struct CallOptions {
     /// Maximum time to wait for the response.
     pub timeout: Duration,
     /// Maximum response size, in bytes. `None` uses the connection class's payload cap.
-    pub answer_cap: Option<usize>,
+    pub response_cap: Option<usize>,
 }
 
 impl CallOptions {
     /// Creates options that use the connection class's payload cap.
     pub fn new(method: Method, timeout: Duration) -> CallOptions {
-        CallOptions { method, timeout, answer_cap: None }
+        CallOptions { method, timeout, response_cap: None }
     }
 }
 
@@ -442,31 +446,31 @@ impl Connection {
     }
 
     /// Returns the connection ID, which is unique within its [`super::Net`].
-    pub fn number(&self) -> u64 {
-        self.0.number
+    pub fn id(&self) -> u64 {
+        self.0.id
     }
 
     /// Returns whether the connection is open.
     pub fn is_open(&self) -> bool {
-        self.0.state().ended.is_none()
+        self.0.state().close_reason.is_none()
     }
 
-    /// Closes the connection immediately. Outstanding calls fail with `why`.
-    pub fn close(&self, why: Error) {
-        self.0.end(why);
+    /// Closes the connection immediately. Outstanding calls fail with `reason`.
+    pub fn close(&self, reason: Error) {
+        self.0.close(reason);
     }
 
     /// Waits until the connection is closed, and returns the reason.
     pub async fn closed(&self) -> Error {
         // The sender lives in the core that `self` keeps alive, so waiting cannot fail.
-        let _ = self.0.over.subscribe().wait_for(|over| *over).await;
-        self.0.state().ended.clone().unwrap_or_else(|| Status::Closed.into())
+        let _ = self.0.closed.subscribe().wait_for(|closed| *closed).await;
+        self.0.state().close_reason.clone().unwrap_or_else(|| Status::Closed.into())
     }
 
     /// Returns the number of in-flight requests, incoming and outgoing.
     pub fn in_flight(&self) -> usize {
         let state = self.0.state();
-        state.asked.len() + state.serving.len()
+        state.outstanding.len() + state.serving.len()
     }
 
     /// Waits until nearly all earlier responses on this connection have been written. Handlers call
@@ -475,7 +479,9 @@ impl Connection {
     /// # Errors
     /// The close reason, if the connection is closed.
     pub async fn responses_sent(&self) -> Result<()> {
-        self.0.wait_until(|state| state.out.len() + self.0.answers.load(Relaxed) <= BACKLOG).await
+        self.0
+            .wait_until(|state| state.out.len() + self.0.response_bytes.load(Relaxed) <= BACKLOG)
+            .await
     }
 
     /// Queues a one-way event. Delivery is not acknowledged.
@@ -487,11 +493,14 @@ impl Connection {
         self.0.send(&mut self.0.state(), EnvelopeKind::NetEvent, 0, method, body)
     }
 
-    fn begin(&self, state: &mut ConnectionState) -> Result<u64> {
+    fn next_request_id(&self, state: &mut ConnectionState) -> Result<u64> {
         if self.0.side == ConnectionSide::Acceptor {
-            return Err(Error::new(Status::Misuse, "cannot send a request on an accepted connection"));
+            return Err(Error::new(
+                Status::Misuse,
+                "cannot send a request on an accepted connection",
+            ));
         }
-        if state.asked.len() >= self.0.limits.in_flight {
+        if state.outstanding.len() >= self.0.limits.in_flight {
             return Err(Error::new(
                 Status::Unavailable,
                 format!(
@@ -512,39 +521,41 @@ impl Connection {
     /// - [`Status::Limit`] if `body` is too large.
     /// - [`Status::Misuse`] if called on the accepting side.
     /// - The close reason, if the connection is closed.
-    pub async fn call(&self, ask: CallOptions, body: &[u8]) -> Result<Bytes> {
-        let (id, mut answer) = {
+    pub async fn call(&self, options: CallOptions, body: &[u8]) -> Result<Bytes> {
+        let (id, mut response) = {
             let mut state = self.0.state();
-            let id = self.begin(&mut state)?;
-            self.0.send(&mut state, EnvelopeKind::NetRequest, id, ask.method, body)?;
+            let id = self.next_request_id(&mut state)?;
+            self.0.send(&mut state, EnvelopeKind::NetRequest, id, options.method, body)?;
             state.last_id = id;
             let (sender, receiver) = oneshot::channel();
-            let cap = ask.answer_cap.unwrap_or(self.0.class.payload_cap());
-            state.asked.insert(id, OutstandingCall { cap, parts: BytesMut::new(), answer: sender });
+            let cap = options.response_cap.unwrap_or(self.0.class.payload_cap());
+            state
+                .outstanding
+                .insert(id, OutstandingCall { cap, chunks: BytesMut::new(), response: sender });
             (id, receiver)
         };
         let _cancel = CancelOnDrop { core: &self.0, id };
-        let (sent, breaker) = (now(), self.0.breaker.as_ref());
-        let first = if breaker.is_some() { ask.timeout / 2 } else { ask.timeout };
-        let mut answered = tokio::time::timeout(first, &mut answer).await;
-        if answered.is_err() && breaker.is_some() {
+        let (sent_at, breaker) = (now(), self.0.breaker.as_ref());
+        let first_wait = if breaker.is_some() { options.timeout / 2 } else { options.timeout };
+        let mut result = tokio::time::timeout(first_wait, &mut response).await;
+        if result.is_err() && breaker.is_some() {
             // A peer that is merely slow still replies to the ping, which keeps the breaker closed.
             self.ping();
-            answered = tokio::time::timeout(ask.timeout - first, &mut answer).await;
+            result = tokio::time::timeout(options.timeout - first_wait, &mut response).await;
         }
-        match answered {
-            Ok(Ok(answer)) => answer,
+        match result {
+            Ok(Ok(response)) => response,
             Ok(Err(_)) => {
-                Err(self.0.state().ended.clone().unwrap_or_else(|| Status::Closed.into()))
+                Err(self.0.state().close_reason.clone().unwrap_or_else(|| Status::Closed.into()))
             }
             Err(_) => {
-                breaker.iter().for_each(|breaker| breaker.timed_out(sent));
+                breaker.iter().for_each(|breaker| breaker.record_timeout(sent_at));
                 Err(Error::new(
                     Status::Unavailable,
                     format!(
                         "no response from {} within {} ms",
                         self.0.remote.hello.party,
-                        ask.timeout.as_millis()
+                        options.timeout.as_millis()
                     ),
                 ))
             }
@@ -565,7 +576,7 @@ struct CancelOnDrop<'a> {
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         let mut state = self.core.state();
-        if state.asked.remove(&self.id).is_some() {
+        if state.outstanding.remove(&self.id).is_some() {
             self.core.send_control(&mut state, EnvelopeKind::NetCancel, self.id, &[]);
         }
     }

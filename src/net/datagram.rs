@@ -14,12 +14,12 @@ use crate::base::sync::lock;
 use crate::base::{Error, Result};
 
 use super::transport::TransportFuture;
-use super::{LOG_EVERY, now, socket};
+use super::{LOG_INTERVAL, now, socket};
 
 /// Maximum datagram size, in bytes. Small enough to avoid fragmentation on common networks.
 pub const DATAGRAM_MAX: usize = 1_200;
 /// Interval between DNS lookups of the same host name.
-const LOOK_UP_EVERY: Duration = Duration::from_secs(30);
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum number of entries in the DNS cache.
 const LOOKUPS_MAX: usize = 16_384;
 
@@ -45,7 +45,7 @@ struct HostLookup {
 /// A UDP socket. Its descriptor is 3 or higher, and is closed on exec and in forked children.
 pub struct UdpDatagrams {
     /// Must be the first field, so that it is dropped before the descriptor is closed.
-    _kept: CloseOnFork,
+    _close_on_fork: CloseOnFork,
     socket: UdpSocket,
     bound: SocketAddr,
     runtime: Handle,
@@ -70,12 +70,15 @@ impl UdpDatagrams {
     pub fn bind(address: &str, runtime: &Handle) -> Result<UdpDatagrams> {
         let failed = |e: std::io::Error| Error::io(format!("cannot listen on {address}"), &e);
         let at = address.to_socket_addrs().map_err(failed)?.next().ok_or_else(|| {
-            Error::invalid("gossip_listen", format_args!("{address} does not resolve to an address"))
+            Error::invalid(
+                "gossip_listen",
+                format_args!("{address} does not resolve to an address"),
+            )
         })?;
-        let _inside = runtime.enter();
+        let _runtime_guard = runtime.enter();
         let socket = UdpSocket::from_std(socket::datagram_socket(at)?).map_err(failed)?;
         Ok(UdpDatagrams {
-            _kept: CloseOnFork::new(&socket),
+            _close_on_fork: CloseOnFork::new(&socket),
             bound: socket.local_addr().map_err(failed)?,
             socket,
             runtime: runtime.clone(),
@@ -91,25 +94,25 @@ impl UdpDatagrams {
         }
         let mut lookups = lock(&self.lookups);
         let known = lookups.get(address).map(|lookup| (lookup.address, lookup.next));
-        let found = known.and_then(|(found, _)| found);
+        let resolved = known.and_then(|(resolved, _)| resolved);
         if known.is_none_or(|(_, next)| next <= now()) {
             if lookups.len() >= LOOKUPS_MAX {
                 lookups.clear();
             }
-            let next = now() + LOOK_UP_EVERY;
-            lookups.insert(address.to_owned(), HostLookup { address: found, next });
-            self.look_up(address.to_owned());
+            let next = now() + LOOKUP_INTERVAL;
+            lookups.insert(address.to_owned(), HostLookup { address: resolved, next });
+            self.start_lookup(address.to_owned());
         }
-        found
+        resolved
     }
 
-    fn look_up(&self, address: String) {
+    fn start_lookup(&self, address: String) {
         let (lookups, bound) = (self.lookups.clone(), self.bound);
         drop(self.runtime.spawn(async move {
-            let Ok(mut found) = tokio::net::lookup_host(&address).await else { return };
-            let found = found.find_map(|found| reachable(bound, found));
+            let Ok(mut resolved) = tokio::net::lookup_host(&address).await else { return };
+            let resolved = resolved.find_map(|resolved| reachable(bound, resolved));
             if let Some(lookup) = lock(&lookups).get_mut(&address) {
-                lookup.address = found.or(lookup.address);
+                lookup.address = resolved.or(lookup.address);
             }
         }));
     }
@@ -153,7 +156,7 @@ pub enum DropReason {
     /// The datagram is a duplicate, or is older than the sender's replay window.
     Replay,
     /// The sending process has since exited.
-    Former,
+    OldSession,
     /// The sender is not listed in the ledger.
     Unlisted,
     /// The datagram is malformed.
@@ -169,28 +172,30 @@ impl DropReason {
             DropReason::Key => "key",
             DropReason::Mac => "mac",
             DropReason::Replay => "replay",
-            DropReason::Former => "old_session",
+            DropReason::OldSession => "old_session",
             DropReason::Unlisted => "unlisted",
             DropReason::Malformed => "malformed",
         }
     }
 
-    fn text(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self {
             DropReason::Oversize => "it exceeds the maximum datagram size",
             DropReason::Version => "unknown format version",
             DropReason::Key => "unknown encryption key",
-            DropReason::Mac => "authentication failed (modified, or meant for another process or cluster)",
+            DropReason::Mac => {
+                "authentication failed (modified, or meant for another process or cluster)"
+            }
             DropReason::Replay => "duplicate, or older than the replay window",
-            DropReason::Former => "sent by a previous session of the peer",
+            DropReason::OldSession => "sent by a previous session of the peer",
             DropReason::Unlisted => "the sender is not registered in the ledger",
             DropReason::Malformed => "malformed message",
         }
     }
 
     /// Returns whether such drops are expected as processes join and leave.
-    fn is_usual(self) -> bool {
-        matches!(self, DropReason::Former | DropReason::Unlisted)
+    fn is_expected(self) -> bool {
+        matches!(self, DropReason::OldSession | DropReason::Unlisted)
     }
 }
 
@@ -200,13 +205,13 @@ pub struct DropCounts(BTreeMap<DropReason, (u64, Option<Instant>)>);
 
 impl DropCounts {
     /// Counts a dropped datagram. Each reason is logged at most once every ten seconds.
-    pub fn note(&mut self, reason: DropReason) {
+    pub fn record(&mut self, reason: DropReason) {
         let (count, logged) = self.0.entry(reason).or_default();
         *count += 1;
-        if logged.is_none_or(|logged| now().duration_since(logged) >= LOG_EVERY) {
+        if logged.is_none_or(|logged| now().duration_since(logged) >= LOG_INTERVAL) {
             *logged = Some(now());
-            let (count, text) = (*count, reason.text());
-            if reason.is_usual() {
+            let (count, text) = (*count, reason.description());
+            if reason.is_expected() {
                 tracing::debug!(count, "dropped a datagram: {text}");
             } else {
                 tracing::warn!(count, "dropped a datagram: {text}");
@@ -226,7 +231,7 @@ mod tests {
     use super::*;
 
     /// Resends until a datagram arrives. The first ones are lost while the DNS lookup is pending.
-    async fn arrives(from: &UdpDatagrams, to: &UdpDatagrams, address: &str) {
+    async fn assert_arrives(from: &UdpDatagrams, to: &UdpDatagrams, address: &str) {
         let mut buffer = [0; 4];
         let arrival = async {
             while to.try_receive(&mut buffer).is_none() {
@@ -239,15 +244,15 @@ mod tests {
     }
 
     #[test]
-    fn datagrams_reach_names_and_both_families_of_addresses() {
+    fn datagrams_reach_host_names_and_both_address_families() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let bind = |address| UdpDatagrams::bind(address, runtime.handle());
         let (a, b) = (bind("127.0.0.1:0").unwrap(), bind("127.0.0.1:0").unwrap());
-        runtime.block_on(arrives(&a, &b, &b.address()));
-        runtime.block_on(arrives(&a, &b, &format!("localhost:{}", b.bound.port())));
+        runtime.block_on(assert_arrives(&a, &b, &b.address()));
+        runtime.block_on(assert_arrives(&a, &b, &format!("localhost:{}", b.bound.port())));
         // IPv6 may be unavailable on this machine.
         if let Ok(both) = bind("[::]:0") {
-            runtime.block_on(arrives(&both, &b, &b.address()));
+            runtime.block_on(assert_arrives(&both, &b, &b.address()));
         }
         let port = a.address();
         assert!(bind(&port).is_err(), "the port is in use");

@@ -22,33 +22,33 @@ use super::transport::Duplex;
 
 /// Minimum and maximum buffer space reserved for one read, in bytes.
 const READ_MIN: usize = 16 << 10;
-const READ: usize = 256 << 10;
+const READ_MAX: usize = 256 << 10;
 /// Maximum number of reads per poll, so that a busy connection does not starve the others.
-const READS_A_TURN: usize = 16;
+const READS_PER_POLL: usize = 16;
 /// An empty buffer releases its memory if its capacity exceeds this many bytes.
-const KEEP: usize = 1 << 20;
-/// Like [`KEEP`], but smaller because there may be thousands of client connections.
-const KEEP_CLIENT: usize = 32 << 10;
+const RETAINED_CAPACITY: usize = 1 << 20;
+/// Like [`RETAINED_CAPACITY`], but smaller because there may be thousands of client connections.
+const RETAINED_CAPACITY_CLIENT: usize = 32 << 10;
 /// Chunk size for responses that do not fit in one frame, in bytes.
-const PART: usize = 128 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
 
 pub(super) struct ConnectionDriver {
     core: Arc<ConnectionCore>,
-    wire: Box<dyn Duplex>,
+    stream: Box<dyn Duplex>,
     input: BytesMut,
     writing: Vec<u8>,
     /// Maximum capacity that an empty buffer retains, in bytes.
-    keep: usize,
+    retained_capacity: usize,
     written: usize,
     flushed: bool,
-    heard: Instant,
+    last_received: Instant,
     timer: Pin<Box<Sleep>>,
 }
 
 impl Drop for ConnectionDriver {
     fn drop(&mut self) {
         self.core.finish();
-        self.core.count(&self.core.state(), 0);
+        self.core.update_charge(&self.core.state(), 0);
     }
 }
 
@@ -56,33 +56,37 @@ impl ConnectionDriver {
     /// `input` holds any bytes already read past the end of the handshake.
     pub fn new(
         core: Arc<ConnectionCore>,
-        wire: Box<dyn Duplex>,
+        stream: Box<dyn Duplex>,
         input: BytesMut,
     ) -> ConnectionDriver {
-        let heard = now();
-        let timer = Box::pin(sleep_until(heard + core.limits.ping_after));
-        let keep = if core.is_budgeted() { KEEP_CLIENT } else { KEEP };
+        let last_received = now();
+        let timer = Box::pin(sleep_until(last_received + core.limits.ping_after));
+        let retained_capacity =
+            if core.is_budgeted() { RETAINED_CAPACITY_CLIENT } else { RETAINED_CAPACITY };
         ConnectionDriver {
             core,
-            wire,
+            stream,
             input,
             writing: Vec::new(),
-            keep,
+            retained_capacity,
             written: 0,
             flushed: true,
-            heard,
+            last_received,
             timer,
         }
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let failed = |core: &ConnectionCore, e: &std::io::Error| {
-            Error::new(Status::Unavailable, format!("cannot send to {}: {e}", core.remote.hello.party))
+            Error::new(
+                Status::Unavailable,
+                format!("cannot send to {}: {e}", core.remote.hello.party),
+            )
         };
         loop {
             if self.written == self.writing.len() {
                 self.writing.clear();
-                self.writing.shrink_to(self.keep);
+                self.writing.shrink_to(self.retained_capacity);
                 self.written = 0;
                 let mut state = self.core.state();
                 std::mem::swap(&mut self.writing, &mut state.out);
@@ -91,18 +95,18 @@ impl ConnectionDriver {
                     if self.flushed {
                         return Poll::Ready(Ok(()));
                     }
-                    std::task::ready!(Pin::new(&mut self.wire).poll_flush(cx))
+                    std::task::ready!(Pin::new(&mut self.stream).poll_flush(cx))
                         .map_err(|e| failed(&self.core, &e))?;
                     self.flushed = true;
                     continue;
                 }
-                let room = std::mem::take(&mut state.room);
+                let space_waiters = std::mem::take(&mut state.space_waiters);
                 drop(state);
-                room.into_iter().for_each(Waker::wake);
+                space_waiters.into_iter().for_each(Waker::wake);
                 self.flushed = false;
             }
-            let part = &self.writing[self.written..];
-            match std::task::ready!(Pin::new(&mut self.wire).poll_write(cx, part)) {
+            let chunk = &self.writing[self.written..];
+            match std::task::ready!(Pin::new(&mut self.stream).poll_write(cx, chunk)) {
                 Ok(0) => {
                     return Poll::Ready(Err(failed(
                         &self.core,
@@ -115,7 +119,7 @@ impl ConnectionDriver {
         }
     }
 
-    fn frames(&mut self) -> Result<()> {
+    fn dispatch_frames(&mut self) -> Result<()> {
         loop {
             let core = &self.core;
             let frame =
@@ -123,7 +127,11 @@ impl ConnectionDriver {
                     .map_err(|e| {
                         Error::new(
                             e.status(),
-                            format!("invalid frame from {}: {}", core.remote.hello.party, e.message()),
+                            format!(
+                                "invalid frame from {}: {}",
+                                core.remote.hello.party,
+                                e.message()
+                            ),
                         )
                     })?;
             match frame {
@@ -133,11 +141,11 @@ impl ConnectionDriver {
         }
     }
 
-    /// Reads and dispatches frames until no input is available or [`READS_A_TURN`] is reached.
+    /// Reads and dispatches frames until no input is available or [`READS_PER_POLL`] is reached.
     /// Pauses if handlers hold too many request bytes.
     fn read(&mut self, cx: &mut Context<'_>) -> Result<()> {
         // Clients get fewer reads per poll, so that they cannot delay traffic between members.
-        for _ in 0..if self.core.is_budgeted() { 2 } else { READS_A_TURN } {
+        for _ in 0..if self.core.is_budgeted() { 2 } else { READS_PER_POLL } {
             {
                 let mut state = self.core.state();
                 if state.unread > self.core.limits.in_bytes {
@@ -146,8 +154,8 @@ impl ConnectionDriver {
                 }
             }
             // Grow the buffer with the data actually received, not with a frame's declared length.
-            self.input.reserve(self.input.len().clamp(READ_MIN, READ));
-            let Poll::Ready(read) = pin!(self.wire.read_buf(&mut self.input)).poll(cx) else {
+            self.input.reserve(self.input.len().clamp(READ_MIN, READ_MAX));
+            let Poll::Ready(read) = pin!(self.stream.read_buf(&mut self.input)).poll(cx) else {
                 return Ok(());
             };
             let party = &self.core.remote.hello.party;
@@ -159,9 +167,12 @@ impl ConnectionDriver {
                     ));
                 }
                 Ok(_) => {
-                    self.heard = now();
-                    self.core.breaker.iter().for_each(|breaker| breaker.record_received(self.heard));
-                    self.frames()?;
+                    self.last_received = now();
+                    self.core
+                        .breaker
+                        .iter()
+                        .for_each(|breaker| breaker.record_received(self.last_received));
+                    self.dispatch_frames()?;
                 }
                 Err(e) => {
                     return Err(Error::new(
@@ -178,29 +189,29 @@ impl ConnectionDriver {
 
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Result<()> {
         while self.timer.as_mut().poll(cx).is_ready() {
-            let silent = self.heard.elapsed();
+            let idle = self.last_received.elapsed();
             let limits = &self.core.limits;
             if self.core.state().stalled {
                 // This side has paused reading, so the lack of input is not the peer's fault.
-                self.heard = now();
-            } else if silent >= limits.dead_after {
+                self.last_received = now();
+            } else if idle >= limits.dead_after {
                 return Err(Error::new(
                     Status::Unavailable,
-                    format!("no data from {} for {silent:?}", self.core.remote.hello.party),
+                    format!("no data from {} for {idle:?}", self.core.remote.hello.party),
                 ));
-            } else if silent >= limits.ping_after && self.core.side == ConnectionSide::Dialler {
+            } else if idle >= limits.ping_after && self.core.side == ConnectionSide::Dialler {
                 self.core.send_control(&mut self.core.state(), EnvelopeKind::NetPing, 0, &[]);
             }
             let next = limits
                 .ping_after
-                .min(limits.dead_after.saturating_sub(silent))
+                .min(limits.dead_after.saturating_sub(idle))
                 .max(Duration::from_millis(1));
             self.timer.as_mut().reset(now() + next);
         }
         Ok(())
     }
 
-    fn turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+    fn poll_io(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         // Frames queued during this poll are written below, so they need no wakeup.
         self.core.state().driver = None;
         loop {
@@ -208,12 +219,12 @@ impl ConnectionDriver {
             self.read(cx)?;
             // Write after reading, because reading often queues an immediate reply.
             let blocked = self.poll_write(cx)?.is_pending();
-            if self.input.is_empty() && self.input.capacity() > self.keep {
+            if self.input.is_empty() && self.input.capacity() > self.retained_capacity {
                 self.input = BytesMut::new();
             }
             let mut state = self.core.state();
-            self.core.count(&state, self.input.len() + self.writing.len());
-            if let Some(error) = &state.ended {
+            self.core.update_charge(&state, self.input.len() + self.writing.len());
+            if let Some(error) = &state.close_reason {
                 return Poll::Ready(Err(error.clone()));
             }
             if blocked || state.out.is_empty() {
@@ -225,13 +236,13 @@ impl ConnectionDriver {
 
     /// Runs until the connection closes.
     pub async fn run(mut self) {
-        let first = self.frames();
-        let ended = match first {
-            Ok(()) => std::future::poll_fn(|cx| self.turn(cx)).await,
+        let first = self.dispatch_frames();
+        let result = match first {
+            Ok(()) => std::future::poll_fn(|cx| self.poll_io(cx)).await,
             Err(error) => Err(error),
         };
-        if let Err(error) = ended {
-            self.core.state().ended.get_or_insert(error);
+        if let Err(error) = result {
+            self.core.state().close_reason.get_or_insert(error);
         }
     }
 }
@@ -240,7 +251,7 @@ impl ConnectionDriver {
 fn cap(core: &ConnectionCore, kind: EnvelopeKind, id: u64, method: Method) -> usize {
     match kind {
         EnvelopeKind::NetResponse | EnvelopeKind::NetResponsePart => {
-            core.state().asked.get(&id).map_or(core.class.payload_cap(), |asked| asked.cap)
+            core.state().outstanding.get(&id).map_or(core.class.payload_cap(), |call| call.cap)
         }
         _ => core.service.cap(core.class, method).min(core.class.payload_cap()),
     }
@@ -254,7 +265,10 @@ fn dispatch_frame(core: &Arc<ConnectionCore>, frame: Frame) -> Result<()> {
             if id <= state.last_id {
                 return Err(Error::new(
                     Status::DataCorrupt,
-                    format!("request ID {id} is out of order: the previous ID was {}", state.last_id),
+                    format!(
+                        "request ID {id} is out of order: the previous ID was {}",
+                        state.last_id
+                    ),
                 ));
             }
             state.last_id = id;
@@ -278,29 +292,29 @@ fn dispatch_frame(core: &Arc<ConnectionCore>, frame: Frame) -> Result<()> {
             serve(core, id, IncomingRequest::new(core, method, payload));
         }
         (EnvelopeKind::NetResponsePart, ConnectionSide::Dialler) => {
-            if let Some(asked) = core.state().asked.get_mut(&id) {
+            if let Some(call) = core.state().outstanding.get_mut(&id) {
                 // Cannot underflow: `frame::decode` has checked the payload size against this cap.
-                asked.cap -= payload.len();
-                asked.parts.extend_from_slice(&payload);
+                call.cap -= payload.len();
+                call.chunks.extend_from_slice(&payload);
             }
         }
         (EnvelopeKind::NetResponse, ConnectionSide::Dialler) => {
-            let asked = core.state().asked.remove(&id);
-            if let Some(OutstandingCall { mut parts, answer, .. }) = asked {
-                let whole = if parts.is_empty() {
+            let call = core.state().outstanding.remove(&id);
+            if let Some(OutstandingCall { mut chunks, response, .. }) = call {
+                let body = if chunks.is_empty() {
                     payload
                 } else {
-                    parts.extend_from_slice(&payload);
-                    parts.freeze()
+                    chunks.extend_from_slice(&payload);
+                    chunks.freeze()
                 };
-                drop(answer.send(Ok(whole)));
+                drop(response.send(Ok(body)));
             }
         }
         (EnvelopeKind::NetFailure, ConnectionSide::Dialler) => {
             let error = frame::decode_error(&payload);
-            let asked = core.state().asked.remove(&id);
-            if let Some(asked) = asked {
-                drop(asked.answer.send(Err(error)));
+            let call = core.state().outstanding.remove(&id);
+            if let Some(call) = call {
+                drop(call.response.send(Err(error)));
             }
         }
         (EnvelopeKind::NetCancel, _) => {
@@ -317,7 +331,10 @@ fn dispatch_frame(core: &Arc<ConnectionCore>, frame: Frame) -> Result<()> {
         }
         (EnvelopeKind::NetPong, _) => {}
         (kind, side) => {
-            return Err(Error::new(Status::DataCorrupt, format!("unexpected {kind:?} frame on the {side:?} side")));
+            return Err(Error::new(
+                Status::DataCorrupt,
+                format!("unexpected {kind:?} frame on the {side:?} side"),
+            ));
         }
     }
     Ok(())
@@ -328,12 +345,12 @@ fn dispatch_frame(core: &Arc<ConnectionCore>, frame: Frame) -> Result<()> {
 struct RequestGuard {
     core: Arc<ConnectionCore>,
     id: u64,
-    answered: bool,
+    responded: bool,
 }
 
 impl RequestGuard {
     fn done(mut self) {
-        self.answered = true;
+        self.responded = true;
     }
 }
 
@@ -341,7 +358,7 @@ impl Drop for RequestGuard {
     fn drop(&mut self) {
         let mut state = self.core.state();
         // A cancelled request has already been removed.
-        if state.serving.remove(&self.id).is_some() && !self.answered {
+        if state.serving.remove(&self.id).is_some() && !self.responded {
             let error = Error::new(Status::Internal, "the request handler panicked");
             self.core.send_control(
                 &mut state,
@@ -358,15 +375,15 @@ impl Drop for RequestGuard {
 ///
 /// # Errors
 /// The close reason, if the connection is closed.
-async fn send_parts(core: &ConnectionCore, id: u64, body: &mut Bytes) -> Result<()> {
+async fn send_chunks(core: &ConnectionCore, id: u64, body: &mut Bytes) -> Result<()> {
     if body.len() <= core.class.payload_cap() {
         return Ok(());
     }
-    while body.len() > PART {
-        core.wait_for_room(core.limits.out_bytes.saturating_sub(PART)).await?;
-        let (part, mut state) = (body.split_to(PART), core.state());
+    while body.len() > CHUNK_BYTES {
+        core.wait_for_space(core.limits.out_bytes.saturating_sub(CHUNK_BYTES)).await?;
+        let (chunk, mut state) = (body.split_to(CHUNK_BYTES), core.state());
         let (kind, method) = (EnvelopeKind::NetResponsePart, Method(0));
-        frame::encode_into(kind, id, method, &part, &mut state.out)?;
+        frame::encode_into(kind, id, method, &chunk, &mut state.out)?;
         super::connection::wake(state.driver.as_ref());
     }
     Ok(())
@@ -375,22 +392,22 @@ async fn send_parts(core: &ConnectionCore, id: u64, body: &mut Bytes) -> Result<
 fn serve(core: &Arc<ConnectionCore>, id: u64, request: IncomingRequest) {
     let from = Connection(core.clone());
     let reply = core.service.handle(from, request);
-    let serving = RequestGuard { core: core.clone(), id, answered: false };
+    let serving = RequestGuard { core: core.clone(), id, responded: false };
     // Hold the lock until the task is registered in `serving`, so that it cannot finish first.
     let mut state = core.state();
     let task = tokio::spawn(async move {
-        let mut answer = reply.await;
+        let mut response = reply.await;
         let core = serving.core.clone();
-        if let Ok(body) = &mut answer {
-            let _held = core.hold(body.len());
-            if send_parts(&core, id, body).await.is_err()
-                || core.wait_for_room(body.len()).await.is_err()
+        if let Ok(body) = &mut response {
+            let _charge = core.charge_response(body.len());
+            if send_chunks(&core, id, body).await.is_err()
+                || core.wait_for_space(body.len()).await.is_err()
             {
                 return;
             }
         }
         let mut state = core.state();
-        match answer {
+        match response {
             Ok(body) => {
                 if let Err(error) = frame::encode_into(
                     EnvelopeKind::NetResponse,

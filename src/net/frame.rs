@@ -78,8 +78,8 @@ fn kind(number: u8) -> Option<EnvelopeKind> {
     AFTER_HELLO.into_iter().find(|k| *k as u8 == number)
 }
 
-fn bad(what: impl Into<std::borrow::Cow<'static, str>>) -> Error {
-    Error::new(Status::DataCorrupt, what)
+fn corrupt(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {
+    Error::new(Status::DataCorrupt, message)
 }
 
 /// Removes the next frame from `input`. Returns `None` if the frame is incomplete.
@@ -98,16 +98,16 @@ pub fn decode(
     let Some(head) = input.first_chunk::<HEADER>() else { return Ok(None) };
     let head = EnvelopeHeader::parse(head)?;
     let kind =
-        kind(head.kind).ok_or_else(|| bad(format!("unknown frame kind {}", head.kind)))?;
+        kind(head.kind).ok_or_else(|| corrupt(format!("unknown frame kind {}", head.kind)))?;
     if head.length < PRELUDE || head.length > PRELUDE + PAYLOAD_MAX {
-        return Err(bad(format!("{kind:?} has an invalid length of {} bytes", head.length)));
+        return Err(corrupt(format!("{kind:?} has an invalid length of {} bytes", head.length)));
     }
     let Some(prelude) = input.get(HEADER..HEADER + PRELUDE) else { return Ok(None) };
     let (id, rest) = prelude.split_at(8);
     let id = u64::from_le_bytes([id[0], id[1], id[2], id[3], id[4], id[5], id[6], id[7]]);
     let method = Method(u16::from_le_bytes([rest[0], rest[1]]));
     if rest[2..4] != [0, 0] {
-        return Err(bad(format!("{kind:?} has reserved bits set")));
+        return Err(corrupt(format!("{kind:?} has reserved bits set")));
     }
     let payload = head.length - PRELUDE;
     let allowed = match kind {
@@ -129,7 +129,7 @@ pub fn decode(
         return Ok(None);
     }
     if !head.matches(&input[HEADER..total]) {
-        return Err(bad(format!("{kind:?}: checksum mismatch")));
+        return Err(corrupt(format!("{kind:?}: checksum mismatch")));
     }
     let payload = if payload < COPY_BELOW {
         let copy = Bytes::copy_from_slice(&input[HEADER + PRELUDE..total]);
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn one(kind: EnvelopeKind, payload: &[u8]) -> Vec<u8> {
+    fn encode_one(kind: EnvelopeKind, payload: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         encode_into(kind, 0x0102, Method(7), payload, &mut out).unwrap();
         out
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let bytes = one(EnvelopeKind::NetRequest, b"xy");
+        let bytes = encode_one(EnvelopeKind::NetRequest, b"xy");
         assert_eq!(bytes[..8], [0x54, 0x4e, 1, 35, 14, 0, 0, 0]);
         assert_eq!(
             bytes[8..12],
@@ -180,8 +180,8 @@ mod tests {
     }
 
     #[test]
-    fn an_oversize_claim_is_refused_before_its_payload_arrives() {
-        let bytes = one(EnvelopeKind::NetRequest, &[0; 100]);
+    fn oversized_length_is_rejected_before_the_payload_arrives() {
+        let bytes = encode_one(EnvelopeKind::NetRequest, &[0; 100]);
         let mut input = BytesMut::from(&bytes[..HEADER + PRELUDE]);
         let error = decode(&mut input, |_, _, _| 99).unwrap_err();
         assert_eq!(error.status(), Status::Limit);
@@ -190,13 +190,13 @@ mod tests {
         let mut huge = bytes[..HEADER].to_vec();
         huge[4..8].copy_from_slice(&u32::MAX.to_le_bytes());
         assert!(decode(&mut BytesMut::from(&huge[..]), |_, _, _| usize::MAX).is_err());
-        let mut cancel = BytesMut::from(&one(EnvelopeKind::NetCancel, b"x")[..]);
+        let mut cancel = BytesMut::from(&encode_one(EnvelopeKind::NetCancel, b"x")[..]);
         assert_eq!(decode(&mut cancel, |_, _, _| usize::MAX).unwrap_err().status(), Status::Limit);
     }
 
     #[test]
-    fn hello_frames_end_with_the_handshake() {
-        let bytes = one(EnvelopeKind::NetHello, b"");
+    fn hello_frame_is_rejected_after_the_handshake() {
+        let bytes = encode_one(EnvelopeKind::NetHello, b"");
         assert_eq!(
             decode(&mut BytesMut::from(&bytes[..]), |_, _, _| 10).unwrap_err().status(),
             Status::DataCorrupt
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_travel() {
+    fn errors_round_trip() {
         let error = Error::new(Status::Fenced, "no").with_token(77);
         assert_eq!(decode_error(&encode_error(&error)), error);
         assert_eq!(decode_error(b"junk").status(), Status::DataCorrupt);
@@ -212,7 +212,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_survive_any_splitting(payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..6000), 1..5), step in 1usize..5000) {
+        fn frames_decode_across_any_split(payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..6000), 1..5), step in 1usize..5000) {
             let mut wire = Vec::new();
             for (i, p) in payloads.iter().enumerate() {
                 encode_into(EnvelopeKind::NetEvent, i as u64, Method(1), p, &mut wire).unwrap();
@@ -230,7 +230,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_survived(bytes: Vec<u8>, head: bool, kind in 30u8..50) {
+        fn decoder_never_panics(bytes: Vec<u8>, head: bool, kind in 30u8..50) {
             let mut input = BytesMut::new();
             if head {
                 input.extend_from_slice(&[0x54, 0x4e, 1, kind]);
@@ -244,8 +244,8 @@ mod tests {
         }
 
         #[test]
-        fn a_flipped_bit_never_changes_a_frame(payload: Vec<u8>, bit: usize) {
-            let mut bytes = one(EnvelopeKind::NetEvent, &payload);
+        fn flipped_bit_is_detected(payload: Vec<u8>, bit: usize) {
+            let mut bytes = encode_one(EnvelopeKind::NetEvent, &payload);
             let bit = bit % (bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(!matches!(decode(&mut BytesMut::from(&bytes[..]), |_, _, _| 1 << 20), Ok(Some(_))));

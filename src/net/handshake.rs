@@ -10,7 +10,7 @@
 //!    and identity, and the node that it expects to reach.
 //! 3. If a shared secret is configured, the acceptor sends a challenge and the dialler replies with
 //!    a proof. See [`super::secret`].
-//! 4. The acceptor validates the hello. It replies with a [`ConnectionRefusal`], or with its own
+//! 4. The acceptor validates the hello. It replies with a [`ConnectionRejection`], or with its own
 //!    hello (the welcome) followed, if there is a secret, by its own proof.
 //! 5. The dialler validates the welcome.
 //!
@@ -34,7 +34,8 @@ use crate::base::{Error, NodeId, Result, Status};
 use super::connection::RemoteIdentity;
 use super::frame::HELLO_MAX;
 use super::hello::{
-    ConnectionClass, ConnectionRefusal, Hello, Party, PartyRole, RefusalReason, shown,
+    ConnectionClass, ConnectionRejection, ConnectionRejectionReason, Hello, Party, PartyRole,
+    sanitized,
 };
 use super::secret::{Challenge, Proof, Prover, Secret};
 use super::tls::{Certificate, Tls};
@@ -43,22 +44,22 @@ use super::{AllowedParties, NetCore, TransportSecurity, lock};
 
 #[derive(Clone, Debug)]
 pub(super) enum HandshakeError {
-    Refused(ConnectionRefusal),
+    Rejected(ConnectionRejection),
     Failed(Error),
 }
 
 impl HandshakeError {
     pub fn error(&self) -> Error {
         match self {
-            HandshakeError::Refused(refusal) => refusal.error(),
+            HandshakeError::Rejected(rejection) => rejection.error(),
             HandshakeError::Failed(error) => error.clone(),
         }
     }
 }
 
-impl From<ConnectionRefusal> for HandshakeError {
-    fn from(refusal: ConnectionRefusal) -> HandshakeError {
-        HandshakeError::Refused(refusal)
+impl From<ConnectionRejection> for HandshakeError {
+    fn from(rejection: ConnectionRejection) -> HandshakeError {
+        HandshakeError::Rejected(rejection)
     }
 }
 
@@ -74,10 +75,11 @@ type SecuredStream = (Box<dyn Duplex>, Option<Certificate>);
 /// a broken connection is an ordinary failure.
 fn tls_failure(address: &str, e: &std::io::Error) -> HandshakeError {
     match e.kind() {
-        std::io::ErrorKind::InvalidData => {
-            ConnectionRefusal::new(RefusalReason::Certificate, format!("TLS handshake with {address} failed: {e}"))
-                .into()
-        }
+        std::io::ErrorKind::InvalidData => ConnectionRejection::new(
+            ConnectionRejectionReason::Certificate,
+            format!("TLS handshake with {address} failed: {e}"),
+        )
+        .into(),
         _ => HandshakeError::Failed(Error::new(
             Status::Unavailable,
             format!("TLS handshake with {address} failed: {e}"),
@@ -90,17 +92,18 @@ fn identity(
     certificates: Option<&[CertificateDer<'_>]>,
 ) -> std::result::Result<Option<Certificate>, HandshakeError> {
     let Some(leaf) = certificates.and_then(<[_]>::first) else {
-        return Err(ConnectionRefusal::new(
-            RefusalReason::Certificate,
+        return Err(ConnectionRejection::new(
+            ConnectionRejectionReason::Certificate,
             "the peer presented no certificate",
         )
         .into());
     };
-    let certificate = Certificate::of(leaf)
-        .map_err(|e| ConnectionRefusal::new(RefusalReason::Certificate, e.message()))?;
+    let certificate = Certificate::parse(leaf).map_err(|e| {
+        ConnectionRejection::new(ConnectionRejectionReason::Certificate, e.message())
+    })?;
     if tls.is_revoked(&certificate) {
-        return Err(ConnectionRefusal::new(
-            RefusalReason::Certificate,
+        return Err(ConnectionRejection::new(
+            ConnectionRejectionReason::Certificate,
             format!("the certificate of {certificate} has been revoked"),
         )
         .into());
@@ -109,7 +112,7 @@ fn identity(
 }
 
 async fn read_frame(
-    wire: &mut Box<dyn Duplex>,
+    stream: &mut Box<dyn Duplex>,
     address: &str,
 ) -> std::result::Result<(u8, Vec<u8>), HandshakeError> {
     let failed = |e: std::io::Error| match e.kind() {
@@ -120,29 +123,33 @@ async fn read_frame(
         )),
     };
     let mut head = [0; HEADER];
-    wire.read_exact(&mut head).await.map_err(failed)?;
+    stream.read_exact(&mut head).await.map_err(failed)?;
     let malformed = |what: &str| {
-        HandshakeError::from(ConnectionRefusal::new(
-            RefusalReason::Malformed,
+        HandshakeError::from(ConnectionRejection::new(
+            ConnectionRejectionReason::Malformed,
             format!("invalid handshake from {address}: {what}"),
         ))
     };
     let parsed = EnvelopeHeader::parse(&head).map_err(|e| malformed(e.message()))?;
     // Check the declared length before allocating: the peer may be unauthenticated.
     if parsed.length > HELLO_MAX - HEADER {
-        return Err(malformed(&format!("{} bytes exceeds the limit of {HELLO_MAX}", parsed.length)));
+        return Err(malformed(&format!(
+            "{} bytes exceeds the limit of {HELLO_MAX}",
+            parsed.length
+        )));
     }
     let mut frame = vec![0; HEADER + parsed.length];
     frame[..HEADER].copy_from_slice(&head);
-    wire.read_exact(&mut frame[HEADER..]).await.map_err(failed)?;
+    stream.read_exact(&mut frame[HEADER..]).await.map_err(failed)?;
     Ok((parsed.kind, frame))
 }
 
-async fn send_frame(wire: &mut Box<dyn Duplex>, frame: &[u8], address: &str) -> Result<()> {
-    let failed =
-        |e: std::io::Error| Error::new(Status::Unavailable, format!("cannot send the handshake to {address}: {e}"));
-    wire.write_all(frame).await.map_err(failed)?;
-    wire.flush().await.map_err(failed)
+async fn send_frame(stream: &mut Box<dyn Duplex>, frame: &[u8], address: &str) -> Result<()> {
+    let failed = |e: std::io::Error| {
+        Error::new(Status::Unavailable, format!("cannot send the handshake to {address}: {e}"))
+    };
+    stream.write_all(frame).await.map_err(failed)?;
+    stream.flush().await.map_err(failed)
 }
 
 /// Checks that the peer's certificate is for our cluster and matches the identity in its hello.
@@ -150,80 +157,97 @@ fn check_certificate(
     own: &Hello,
     hello: &Hello,
     certificate: Option<&Certificate>,
-) -> std::result::Result<(), ConnectionRefusal> {
+) -> std::result::Result<(), ConnectionRejection> {
     match certificate {
-        Some(c) if c.cluster != own.cluster => Err(ConnectionRefusal::new(
-            RefusalReason::Certificate,
+        Some(c) if c.cluster != own.cluster => Err(ConnectionRejection::new(
+            ConnectionRejectionReason::Certificate,
             format!(
                 "the certificate is for cluster {}, but this is cluster {}",
-                shown(&c.cluster),
-                shown(&own.cluster)
+                sanitized(&c.cluster),
+                sanitized(&own.cluster)
             ),
         )),
-        Some(c) if c.party != hello.party => Err(ConnectionRefusal::new(
-            RefusalReason::Certificate,
-            format!("the certificate is for {}, but the peer claims to be {}", c.party, hello.party),
+        Some(c) if c.party != hello.party => Err(ConnectionRejection::new(
+            ConnectionRejectionReason::Certificate,
+            format!(
+                "the certificate is for {}, but the peer claims to be {}",
+                c.party, hello.party
+            ),
         )),
         _ => Ok(()),
     }
 }
 
-/// Runs the dialler's side of the handshake on `wire`. If `expected` is set, the peer must be that
+/// Runs the dialler's side of the handshake on `stream`. If `expected` is set, the peer must be that
 /// node.
 pub(super) async fn dial(
     shared: &NetCore,
-    wire: Box<dyn Duplex>,
+    stream: Box<dyn Duplex>,
     address: &str,
     expected: Option<&NodeId>,
     class: ConnectionClass,
 ) -> std::result::Result<(Box<dyn Duplex>, RemoteIdentity), HandshakeError> {
-    let (mut wire, certificate): SecuredStream = match &shared.security {
+    let (mut stream, certificate): SecuredStream = match &shared.security {
         TransportSecurity::Tls(tls) => {
             // rustls requires a server name, but our verifier ignores it. `check_certificate`
             // checks the peer's identity instead.
             let name = ServerName::IpAddress(std::net::IpAddr::from([127, 0, 0, 1]).into());
             let secured = TlsConnector::from(tls.client())
-                .connect(name, wire)
+                .connect(name, stream)
                 .await
                 .map_err(|e| tls_failure(address, &e))?;
             let certificate = identity(tls, secured.get_ref().1.peer_certificates())?;
             (Box::new(secured), certificate)
         }
-        TransportSecurity::Loopback | TransportSecurity::Insecure => (wire, None),
+        TransportSecurity::Loopback | TransportSecurity::Insecure => (stream, None),
     };
-    let own = Hello { class, to: expected.map(|id| id.as_str().to_owned()), ..shared.own() };
-    let introduction = own.encode(EnvelopeKind::NetHello)?;
-    send_frame(&mut wire, &introduction, address).await?;
-    let (mut kind, mut frame) = read_frame(&mut wire, address).await?;
-    let mut asked = None;
+    let own = Hello { class, to: expected.map(|id| id.as_str().to_owned()), ..shared.own_hello() };
+    let encoded_hello = own.encode(EnvelopeKind::NetHello)?;
+    send_frame(&mut stream, &encoded_hello, address).await?;
+    let (mut kind, mut frame) = read_frame(&mut stream, address).await?;
+    let mut auth = None;
     if kind == EnvelopeKind::NetChallenge as u8 {
         let Some(secret) = &shared.settings.secret else {
-            return Err(no_secret(address, "requires a shared secret; set secret_file").into());
+            return Err(
+                secret_rejection(address, "requires a shared secret; set secret_file").into()
+            );
         };
-        let Challenge { number } = codec::decode(EnvelopeKind::NetChallenge, &frame, HELLO_MAX)?;
-        let mine = lock(&shared.rng).next_u128();
+        let Challenge { nonce } = codec::decode(EnvelopeKind::NetChallenge, &frame, HELLO_MAX)?;
+        let own_nonce = lock(&shared.rng).next_u128();
         send_frame(
-            &mut wire,
-            &secret.prove(Prover::Dialler, number, &introduction, mine)?,
+            &mut stream,
+            &secret.prove(Prover::Dialler, nonce, &encoded_hello, own_nonce)?,
             address,
         )
         .await?;
-        (kind, frame) = read_frame(&mut wire, address).await?;
-        asked = Some((secret, mine));
+        (kind, frame) = read_frame(&mut stream, address).await?;
+        auth = Some((secret, own_nonce));
     }
-    if kind == EnvelopeKind::NetRefusal as u8 {
-        let ConnectionRefusal { reason, message } = ConnectionRefusal::decode(&frame);
-        return Err(ConnectionRefusal::new(reason, format!("{address} rejected the connection: {message}")).into());
+    if kind == EnvelopeKind::NetRejection as u8 {
+        let ConnectionRejection { reason, message } = ConnectionRejection::decode(&frame);
+        return Err(ConnectionRejection::new(
+            reason,
+            format!("{address} rejected the connection: {message}"),
+        )
+        .into());
     }
-    match asked {
-        Some((secret, mine)) => {
-            let proof = read_proof(&mut wire, address).await?;
-            if !secret.holds(Prover::Acceptor, mine, &frame, &proof) {
-                return Err(no_secret(address, "uses a different secret; check secret_file").into());
+    match auth {
+        Some((secret, own_nonce)) => {
+            let proof = read_proof(&mut stream, address).await?;
+            if !secret.verify(Prover::Acceptor, own_nonce, &frame, &proof) {
+                return Err(secret_rejection(
+                    address,
+                    "uses a different secret; check secret_file",
+                )
+                .into());
             }
         }
         None if shared.settings.secret.is_some() => {
-            return Err(no_secret(address, "cannot be authenticated: it does not use the secret in secret_file").into());
+            return Err(secret_rejection(
+                address,
+                "cannot be authenticated: it does not use the secret in secret_file",
+            )
+            .into());
         }
         None => {}
     }
@@ -231,20 +255,20 @@ pub(super) async fn dial(
     let is_client = matches!(own.party, Party::Client(_));
     // Recovery changes the cluster incarnation, and a client must follow its cluster across that
     // change. Clients therefore skip the incarnation check here and use `pin_cluster` below.
-    Hello { lineage: if is_client { 0 } else { own.lineage }, ..own.clone() }
-        .check_against(&hello)?;
+    Hello { incarnation: if is_client { 0 } else { own.incarnation }, ..own.clone() }
+        .check_compatible(&hello)?;
     check_certificate(&own, &hello, certificate.as_ref())?;
     match (&hello.party, expected) {
         (Party::Client(_), _) => {
-            return Err(ConnectionRefusal::new(
-                RefusalReason::WrongNode,
+            return Err(ConnectionRejection::new(
+                ConnectionRejectionReason::WrongNode,
                 format!("expected a node at {address}, but found {}", hello.party),
             )
             .into());
         }
         (Party::Node(id), Some(expected)) if id != expected.as_str() => {
-            return Err(ConnectionRefusal::new(
-                RefusalReason::WrongNode,
+            return Err(ConnectionRejection::new(
+                ConnectionRejectionReason::WrongNode,
                 format!("expected node {expected} at {address}, but found node {id}"),
             )
             .into());
@@ -252,30 +276,34 @@ pub(super) async fn dial(
         _ => {}
     }
     if hello.class != class {
-        return Err(ConnectionRefusal::new(
-            RefusalReason::Malformed,
-            format!("{} replied with traffic class {:?} instead of {class:?}", hello.party, hello.class),
+        return Err(ConnectionRejection::new(
+            ConnectionRejectionReason::Malformed,
+            format!(
+                "{} replied with traffic class {:?} instead of {class:?}",
+                hello.party, hello.class
+            ),
         )
         .into());
     }
     shared.admission.admit(&hello)?;
     if is_client {
-        shared.pin_cluster(own.lineage, &hello)?;
+        shared.pin_cluster(own.incarnation, &hello)?;
     }
-    Ok((wire, RemoteIdentity { hello, address: address.to_owned(), certificate }))
+    Ok((stream, RemoteIdentity { hello, address: address.to_owned(), certificate }))
 }
 
-fn no_secret(address: &str, why: &str) -> ConnectionRefusal {
-    ConnectionRefusal::new(RefusalReason::Secret, format!("{address} {why}"))
+fn secret_rejection(address: &str, cause: &str) -> ConnectionRejection {
+    ConnectionRejection::new(ConnectionRejectionReason::Secret, format!("{address} {cause}"))
 }
 
 async fn read_proof(
-    wire: &mut Box<dyn Duplex>,
+    stream: &mut Box<dyn Duplex>,
     address: &str,
 ) -> std::result::Result<Proof, HandshakeError> {
-    let (_, frame) = read_frame(wire, address).await?;
+    let (_, frame) = read_frame(stream, address).await?;
     codec::decode(EnvelopeKind::NetProof, &frame, HELLO_MAX).map_err(|e| {
-        ConnectionRefusal::new(RefusalReason::Malformed, e.message().to_owned()).into()
+        ConnectionRejection::new(ConnectionRejectionReason::Malformed, e.message().to_owned())
+            .into()
     })
 }
 
@@ -284,130 +312,136 @@ async fn read_proof(
 async fn challenge(
     shared: &NetCore,
     secret: &Secret,
-    wire: &mut Box<dyn Duplex>,
+    stream: &mut Box<dyn Duplex>,
     hello: &[u8],
     address: &str,
-) -> std::result::Result<std::result::Result<u128, ConnectionRefusal>, HandshakeError> {
-    let number = lock(&shared.rng).next_u128();
-    send_frame(wire, &codec::encode(EnvelopeKind::NetChallenge, &Challenge { number })?, address)
+) -> std::result::Result<std::result::Result<u128, ConnectionRejection>, HandshakeError> {
+    let nonce = lock(&shared.rng).next_u128();
+    send_frame(stream, &codec::encode(EnvelopeKind::NetChallenge, &Challenge { nonce })?, address)
         .await?;
-    let proof = read_proof(wire, address).await?;
-    let holds = secret.holds(Prover::Dialler, number, hello, &proof);
-    Ok(if holds {
-        Ok(proof.number)
+    let proof = read_proof(stream, address).await?;
+    let is_valid = secret.verify(Prover::Dialler, nonce, hello, &proof);
+    Ok(if is_valid {
+        Ok(proof.nonce)
     } else {
-        Err(no_secret(address, "presented a secret that does not match secret_file"))
+        Err(secret_rejection(address, "presented a secret that does not match secret_file"))
     })
 }
 
 /// Runs the acceptor's side of the handshake: reads the hello and replies with a welcome or a
-/// rejection. If `short` is set, file descriptors are nearly exhausted and only members are
+/// rejection. If `low_on_fds` is set, file descriptors are nearly exhausted and only members are
 /// accepted.
 pub(super) async fn accept(
     shared: &NetCore,
-    wire: Box<dyn Duplex>,
+    stream: Box<dyn Duplex>,
     address: &str,
-    (door, short): (AllowedParties, bool),
+    (allowed, low_on_fds): (AllowedParties, bool),
 ) -> std::result::Result<(Box<dyn Duplex>, RemoteIdentity), HandshakeError> {
-    let (mut wire, certificate): SecuredStream = match &shared.security {
+    let (mut stream, certificate): SecuredStream = match &shared.security {
         TransportSecurity::Tls(tls) => {
             let secured = TlsAcceptor::from(tls.server())
-                .accept(wire)
+                .accept(stream)
                 .await
                 .map_err(|e| tls_failure(address, &e))?;
             let certificate = identity(tls, secured.get_ref().1.peer_certificates());
             (Box::new(secured), certificate?)
         }
-        TransportSecurity::Loopback | TransportSecurity::Insecure => (wire, None),
+        TransportSecurity::Loopback | TransportSecurity::Insecure => (stream, None),
     };
-    let (_, frame) = read_frame(&mut wire, address).await?;
-    let asked = match &shared.settings.secret {
+    let (_, frame) = read_frame(&mut stream, address).await?;
+    let auth = match &shared.settings.secret {
         Some(secret) => {
-            Some((secret, challenge(shared, secret, &mut wire, &frame, address).await?))
+            Some((secret, challenge(shared, secret, &mut stream, &frame, address).await?))
         }
         None => None,
     };
-    let judged = match &asked {
-        Some((_, Err(refusal))) => Err(refusal.clone()),
-        _ => judge(shared, &frame, certificate.as_ref(), (door, short)),
+    let validated = match &auth {
+        Some((_, Err(rejection))) => Err(rejection.clone()),
+        _ => validate_hello(shared, &frame, certificate.as_ref(), (allowed, low_on_fds)),
     };
-    match judged {
+    match validated {
         Ok((hello, own)) => {
             let welcome = Hello { class: hello.class, ..own }.encode(EnvelopeKind::NetWelcome)?;
-            send_frame(&mut wire, &welcome, address).await?;
-            if let Some((secret, Ok(number))) = asked {
+            send_frame(&mut stream, &welcome, address).await?;
+            if let Some((secret, Ok(nonce))) = auth {
                 send_frame(
-                    &mut wire,
-                    &secret.prove(Prover::Acceptor, number, &welcome, 0)?,
+                    &mut stream,
+                    &secret.prove(Prover::Acceptor, nonce, &welcome, 0)?,
                     address,
                 )
                 .await?;
             }
-            Ok((wire, RemoteIdentity { hello, address: address.to_owned(), certificate }))
+            Ok((stream, RemoteIdentity { hello, address: address.to_owned(), certificate }))
         }
-        Err(refusal) => {
-            send_frame(&mut wire, &refusal.encode(), address).await?;
+        Err(rejection) => {
+            send_frame(&mut stream, &rejection.encode(), address).await?;
             // All input has been read, so closing does not trigger a TCP reset that could discard
             // the rejection.
-            drop(wire.shutdown().await);
-            Err(refusal.into())
+            drop(stream.shutdown().await);
+            Err(rejection.into())
         }
     }
 }
 
 /// Validates the dialler's hello. Returns that hello and the hello to send in reply.
-fn judge(
+fn validate_hello(
     shared: &NetCore,
     frame: &[u8],
     certificate: Option<&Certificate>,
-    (door, short): (AllowedParties, bool),
-) -> std::result::Result<(Hello, Hello), ConnectionRefusal> {
+    (allowed, low_on_fds): (AllowedParties, bool),
+) -> std::result::Result<(Hello, Hello), ConnectionRejection> {
     let hello = Hello::decode(EnvelopeKind::NetHello, frame)?;
-    let mut own = shared.own_towards(&hello);
-    own.check_against(&hello)?;
+    let mut own = shared.hello_for(&hello);
+    own.check_compatible(&hello)?;
     if matches!(hello.party, Party::Client(_)) {
         // Reply with the current incarnation. The client adopts it and from then on rejects members
         // of the old incarnation.
-        own = shared.own();
+        own = shared.own_hello();
     }
     if let (Some(to), Party::Node(me)) = (&hello.to, &own.party)
         && to != me
     {
-        return Err(ConnectionRefusal::new(
-            RefusalReason::WrongNode,
-            format!("this is node {me}, not {}", shown(to)),
+        return Err(ConnectionRejection::new(
+            ConnectionRejectionReason::WrongNode,
+            format!("this is node {me}, not {}", sanitized(to)),
         ));
     }
     check_certificate(&own, &hello, certificate)?;
-    if door == AllowedParties::Nodes && hello.role == PartyRole::Client {
-        return Err(ConnectionRefusal::new(
-            RefusalReason::NotAllowed,
-            format!("this address accepts only nodes; clients must connect to {}", shown(&own.address)),
+    if allowed == AllowedParties::Nodes && hello.role == PartyRole::Client {
+        return Err(ConnectionRejection::new(
+            ConnectionRejectionReason::NotAllowed,
+            format!(
+                "this address accepts only nodes; clients must connect to {}",
+                sanitized(&own.address)
+            ),
         ));
     }
-    if door == AllowedParties::Clients && hello.role != PartyRole::Client {
-        return Err(ConnectionRefusal::new(
-            RefusalReason::NotAllowed,
+    if allowed == AllowedParties::Clients && hello.role != PartyRole::Client {
+        return Err(ConnectionRejection::new(
+            ConnectionRejectionReason::NotAllowed,
             "this address accepts only clients; nodes must connect to the address in `peers`",
         ));
     }
     // Members are exempt from the resource limits, so that clients cannot lock them out.
-    let is_known = shared.admission.is_known(&hello);
-    if !is_known && short {
-        return Err(ConnectionRefusal::new(
-            RefusalReason::Busy,
+    let is_known = shared.admission.is_member(&hello);
+    if !is_known && low_on_fds {
+        return Err(ConnectionRejection::new(
+            ConnectionRejectionReason::Busy,
             format!("{} is low on file descriptors; raise its limit (ulimit -n)", own.party),
         ));
     }
     if !is_known && shared.is_full() {
-        return Err(ConnectionRefusal::new(
-            RefusalReason::Busy,
-            format!("the limit of {} connections has been reached", shared.settings.max_connections),
+        return Err(ConnectionRejection::new(
+            ConnectionRejectionReason::Busy,
+            format!(
+                "the limit of {} connections has been reached",
+                shared.settings.max_connections
+            ),
         ));
     }
-    if hello.party == own.party && hello.instance != own.instance {
-        return Err(ConnectionRefusal::new(
-            RefusalReason::Twin,
+    if hello.party == own.party && hello.instance_id != own.instance_id {
+        return Err(ConnectionRejection::new(
+            ConnectionRejectionReason::DuplicateNode,
             format!("another process is already running as {}", own.party),
         ));
     }

@@ -12,7 +12,7 @@ use crate::base::{Error, FeatureLevel, NodeId, Result, Status};
 use super::frame::HELLO_MAX;
 
 /// The newest wire protocol version that this library supports. Equal to its [`FeatureLevel`].
-pub const PROTOCOL: u16 = FeatureLevel::OWN.0;
+pub const PROTOCOL: u16 = FeatureLevel::CURRENT.0;
 /// The oldest wire protocol version that this library supports.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Maximum length of a cluster name or client name, in bytes.
@@ -37,15 +37,15 @@ impl Party {
 impl fmt::Display for Party {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Party::Node(id) => write!(f, "node {}", shown(id)),
-            Party::Client(name) => write!(f, "client {}", shown(name)),
+            Party::Node(id) => write!(f, "node {}", sanitized(id)),
+            Party::Client(name) => write!(f, "client {}", sanitized(name)),
         }
     }
 }
 
 /// Sanitizes a peer-supplied name for use in messages: truncates it to 64 characters and escapes
 /// special characters.
-pub(super) fn shown(name: &str) -> String {
+pub(super) fn sanitized(name: &str) -> String {
     name.chars().take(64).flat_map(char::escape_default).collect()
 }
 
@@ -106,7 +106,7 @@ pub struct Hello {
     pub cluster: String,
     /// Cluster incarnation: a random ID, generated at bootstrap, that distinguishes clusters with
     /// the same name. 0 if the sender does not know it yet.
-    pub lineage: u128,
+    pub incarnation: u128,
     /// The sender's identity.
     pub party: Party,
     /// The sender's role.
@@ -114,7 +114,7 @@ pub struct Hello {
     /// ID of the sender's data directory. 0 for clients and in-memory nodes.
     pub disk_id: u128,
     /// Random ID generated when the sender's process instance started.
-    pub instance: u128,
+    pub instance_id: u128,
     /// Traffic class of the connection.
     pub class: ConnectionClass,
     /// The node that the dialler expects to reach, or `None` for any node.
@@ -133,7 +133,10 @@ impl Hello {
         if bytes.len() > HELLO_MAX {
             return Err(Error::new(
                 Status::Limit,
-                format!("cannot send a handshake of {} bytes: the limit is {HELLO_MAX}", bytes.len()),
+                format!(
+                    "cannot send a handshake of {} bytes: the limit is {HELLO_MAX}",
+                    bytes.len()
+                ),
             ));
         }
         Ok(bytes)
@@ -142,12 +145,13 @@ impl Hello {
     /// Decodes the frame and validates the names in it.
     ///
     /// # Errors
-    /// A [`ConnectionRefusal`] with [`RefusalReason::Malformed`].
+    /// A [`ConnectionRejection`] with [`ConnectionRejectionReason::Malformed`].
     pub fn decode(
         kind: EnvelopeKind,
         bytes: &[u8],
-    ) -> std::result::Result<Hello, ConnectionRefusal> {
-        let malformed = |what: String| ConnectionRefusal::new(RefusalReason::Malformed, what);
+    ) -> std::result::Result<Hello, ConnectionRejection> {
+        let malformed =
+            |what: String| ConnectionRejection::new(ConnectionRejectionReason::Malformed, what);
         let hello: Hello = codec::decode_extensible(kind, bytes, HELLO_MAX)
             .map_err(|e| malformed(e.message().to_owned()))?;
         let name = match &hello.party {
@@ -167,7 +171,10 @@ impl Hello {
             }
         }
         if matches!(hello.party, Party::Client(_)) != (hello.role == PartyRole::Client) {
-            return Err(malformed(format!("{} cannot have the role {:?}", hello.party, hello.role)));
+            return Err(malformed(format!(
+                "{} cannot have the role {:?}",
+                hello.party, hello.role
+            )));
         }
         Ok(hello)
     }
@@ -181,11 +188,11 @@ impl Hello {
     /// compatible with this hello. An unknown incarnation (0) matches any incarnation.
     ///
     /// # Errors
-    /// A [`ConnectionRefusal`] that reports both conflicting values.
-    pub fn check_against(&self, other: &Hello) -> std::result::Result<(), ConnectionRefusal> {
+    /// A [`ConnectionRejection`] that reports both conflicting values.
+    pub fn check_compatible(&self, other: &Hello) -> std::result::Result<(), ConnectionRejection> {
         if other.protocol < self.protocol_min || other.protocol_min > self.protocol {
-            return Err(ConnectionRefusal::new(
-                RefusalReason::Version,
+            return Err(ConnectionRejection::new(
+                ConnectionRejectionReason::Version,
                 format!(
                     "{} supports protocol versions {} to {}, but {} supports {} to {}",
                     other.party,
@@ -198,26 +205,27 @@ impl Hello {
             ));
         }
         if other.cluster != self.cluster {
-            return Err(ConnectionRefusal::new(
-                RefusalReason::Cluster,
+            return Err(ConnectionRejection::new(
+                ConnectionRejectionReason::Cluster,
                 format!(
                     "{} belongs to cluster {}, but {} belongs to cluster {}",
                     other.party,
-                    shown(&other.cluster),
+                    sanitized(&other.cluster),
                     self.party,
-                    shown(&self.cluster)
+                    sanitized(&self.cluster)
                 ),
             ));
         }
-        if other.lineage != 0 && self.lineage != 0 && other.lineage != self.lineage {
-            return Err(ConnectionRefusal::new(
-                RefusalReason::Lineage,
+        if other.incarnation != 0 && self.incarnation != 0 && other.incarnation != self.incarnation
+        {
+            return Err(ConnectionRejection::new(
+                ConnectionRejectionReason::Incarnation,
                 format!(
                     "{} belongs to another incarnation of cluster {}: {:032x}, expected {:032x}",
                     other.party,
-                    shown(&self.cluster),
-                    other.lineage,
-                    self.lineage
+                    sanitized(&self.cluster),
+                    other.incarnation,
+                    self.incarnation
                 ),
             ));
         }
@@ -227,7 +235,7 @@ impl Hello {
 
 /// Why a connection was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub enum RefusalReason {
+pub enum ConnectionRejectionReason {
     /// The frame is not a valid hello.
     Malformed,
     /// No common protocol version.
@@ -235,7 +243,7 @@ pub enum RefusalReason {
     /// The cluster names differ.
     Cluster,
     /// The cluster names match, but the cluster incarnations differ.
-    Lineage,
+    Incarnation,
     /// The certificate is missing, invalid or revoked, or does not match the cluster or the hello.
     Certificate,
     /// The address belongs to a different node than the dialler expected.
@@ -247,7 +255,7 @@ pub enum RefusalReason {
     /// The node's data directory has been replaced.
     DiskChanged,
     /// Two processes are using the same node ID.
-    Twin,
+    DuplicateNode,
     /// The peer may not use this address or traffic class. For example, a client requested a class
     /// that is reserved for nodes.
     NotAllowed,
@@ -259,51 +267,58 @@ pub enum RefusalReason {
 
 /// A handshake rejection. Its message reports the conflicting values.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ConnectionRefusal {
+pub struct ConnectionRejection {
     /// Machine-readable reason.
-    pub reason: RefusalReason,
+    pub reason: ConnectionRejectionReason,
     /// Human-readable explanation, in one sentence.
     pub message: String,
 }
 
-impl ConnectionRefusal {
+impl ConnectionRejection {
     /// Creates a rejection. The message is truncated to 1024 bytes so that it fits in a frame.
-    pub fn new(reason: RefusalReason, message: impl Into<String>) -> ConnectionRefusal {
+    pub fn new(
+        reason: ConnectionRejectionReason,
+        message: impl Into<String>,
+    ) -> ConnectionRejection {
         let mut message = message.into();
         message.truncate(truncated(&message, 1024).len());
-        ConnectionRefusal { reason, message }
+        ConnectionRejection { reason, message }
     }
 
     /// Encodes the frame.
     pub fn encode(&self) -> Vec<u8> {
-        codec::encode(EnvelopeKind::NetRefusal, self).unwrap_or_default()
+        codec::encode(EnvelopeKind::NetRejection, self).unwrap_or_default()
     }
 
-    /// Decodes the frame. An undecodable frame yields a [`RefusalReason::Malformed`] rejection.
-    pub fn decode(bytes: &[u8]) -> ConnectionRefusal {
-        let read: Result<ConnectionRefusal> =
-            codec::decode_extensible(EnvelopeKind::NetRefusal, bytes, HELLO_MAX);
+    /// Decodes the frame. An undecodable frame yields a [`ConnectionRejectionReason::Malformed`] rejection.
+    pub fn decode(bytes: &[u8]) -> ConnectionRejection {
+        let read: Result<ConnectionRejection> =
+            codec::decode_extensible(EnvelopeKind::NetRejection, bytes, HELLO_MAX);
         match read {
-            Ok(refusal) => ConnectionRefusal::new(
-                refusal.reason,
-                refusal.message.chars().filter(|c| !c.is_control()).collect::<String>(),
+            Ok(rejection) => ConnectionRejection::new(
+                rejection.reason,
+                rejection.message.chars().filter(|c| !c.is_control()).collect::<String>(),
             ),
-            Err(error) => {
-                ConnectionRefusal::new(RefusalReason::Malformed, error.message().to_owned())
-            }
+            Err(error) => ConnectionRejection::new(
+                ConnectionRejectionReason::Malformed,
+                error.message().to_owned(),
+            ),
         }
     }
 
     /// Converts the rejection to an error for the call that needed the connection:
-    /// [`Status::Unavailable`] for [`RefusalReason::Busy`], otherwise [`Status::Refused`].
+    /// [`Status::Unavailable`] for [`ConnectionRejectionReason::Busy`], otherwise [`Status::Refused`].
     pub fn error(&self) -> Error {
-        let status =
-            if self.reason == RefusalReason::Busy { Status::Unavailable } else { Status::Refused };
+        let status = if self.reason == ConnectionRejectionReason::Busy {
+            Status::Unavailable
+        } else {
+            Status::Refused
+        };
         Error::new(status, self.message.clone())
     }
 }
 
-impl fmt::Display for ConnectionRefusal {
+impl fmt::Display for ConnectionRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {}", self.reason, self.message)
     }
@@ -316,11 +331,11 @@ pub trait Admission: Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason for rejecting the peer.
-    fn admit(&self, hello: &Hello) -> std::result::Result<(), ConnectionRefusal>;
+    fn admit(&self, hello: &Hello) -> std::result::Result<(), ConnectionRejection>;
 
     /// Returns whether the sender of `hello` is a member. All other peers are subject to the client
     /// limits.
-    fn is_known(&self, hello: &Hello) -> bool {
+    fn is_member(&self, hello: &Hello) -> bool {
         hello.role != PartyRole::Client
     }
 }
@@ -336,11 +351,11 @@ pub(super) mod tests {
             protocol: 1,
             protocol_min: 1,
             cluster: "c".into(),
-            lineage: 0,
+            incarnation: 0,
             party: Party::Node(node.into()),
             role: PartyRole::Member,
             disk_id: 1,
-            instance: 2,
+            instance_id: 2,
             class: ConnectionClass::Bulk,
             to: Some("b".into()),
             address: "x:1".into(),
@@ -355,37 +370,44 @@ pub(super) mod tests {
             bytes[12..],
             [1, 1, 1, b'c', 0, 0, 1, b'a', 0, 1, 2, 1, 1, 1, b'b', 3, b'x', b':', b'1'][..]
         );
-        let refusal = ConnectionRefusal::new(RefusalReason::Twin, "t").encode();
-        assert_eq!(refusal[3..8], [34, 3, 0, 0, 0]);
-        assert_eq!(refusal[12..], [9, 1, b't']);
+        let rejection =
+            ConnectionRejection::new(ConnectionRejectionReason::DuplicateNode, "t").encode();
+        assert_eq!(rejection[3..8], [34, 3, 0, 0, 0]);
+        assert_eq!(rejection[12..], [9, 1, b't']);
     }
 
     #[test]
-    fn what_does_not_fit_is_named() {
+    fn rejection_reports_the_mismatch() {
         let me = hello("a");
         let other = |f: &dyn Fn(&mut Hello)| {
             let mut h = hello("b");
             f(&mut h);
-            me.check_against(&h)
+            me.check_compatible(&h)
         };
         assert_eq!(other(&|_| ()), Ok(()));
-        let refused = other(&|h| h.cluster = "d\n".into()).unwrap_err();
-        assert_eq!(refused.reason, RefusalReason::Cluster);
-        assert_eq!(refused.message, "node b belongs to cluster d\\n, but node a belongs to cluster c");
+        let rejected = other(&|h| h.cluster = "d\n".into()).unwrap_err();
+        assert_eq!(rejected.reason, ConnectionRejectionReason::Cluster);
+        assert_eq!(
+            rejected.message,
+            "node b belongs to cluster d\\n, but node a belongs to cluster c"
+        );
         assert_eq!(
             other(&|h| (h.protocol_min, h.protocol) = (2, 9)).unwrap_err().reason,
-            RefusalReason::Version
+            ConnectionRejectionReason::Version
         );
-        assert_eq!(other(&|h| h.lineage = 4), Ok(()), "an unknown incarnation matches any");
-        let founded = Hello { lineage: 3, ..hello("a") };
+        assert_eq!(other(&|h| h.incarnation = 4), Ok(()), "an unknown incarnation matches any");
+        let bootstrapped = Hello { incarnation: 3, ..hello("a") };
         assert_eq!(
-            founded.check_against(&Hello { lineage: 4, ..hello("b") }).unwrap_err().reason,
-            RefusalReason::Lineage
+            bootstrapped
+                .check_compatible(&Hello { incarnation: 4, ..hello("b") })
+                .unwrap_err()
+                .reason,
+            ConnectionRejectionReason::Incarnation
         );
     }
 
     #[test]
-    fn names_are_checked() {
+    fn invalid_names_are_rejected() {
         let broken = [
             Hello { party: Party::Node("a b".into()), ..hello("a") },
             Hello { party: Party::Client("c".into()), ..hello("a") },
@@ -397,7 +419,7 @@ pub(super) mod tests {
             let bytes = hello.encode(EnvelopeKind::NetHello).unwrap();
             assert_eq!(
                 Hello::decode(EnvelopeKind::NetHello, &bytes).unwrap_err().reason,
-                RefusalReason::Malformed,
+                ConnectionRejectionReason::Malformed,
                 "{hello:?}"
             );
         }
@@ -416,25 +438,25 @@ pub(super) mod tests {
             let longer = appended(kind, hello("a").encode(kind).unwrap());
             assert_eq!(Hello::decode(kind, &longer).unwrap(), hello("a"));
         }
-        let refusal = ConnectionRefusal::new(RefusalReason::Twin, "t");
-        let longer = appended(EnvelopeKind::NetRefusal, refusal.encode());
-        assert_eq!(ConnectionRefusal::decode(&longer), refusal);
+        let rejection = ConnectionRejection::new(ConnectionRejectionReason::DuplicateNode, "t");
+        let longer = appended(EnvelopeKind::NetRejection, rejection.encode());
+        assert_eq!(ConnectionRejection::decode(&longer), rejection);
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_survived(bytes: Vec<u8>, kind: bool) {
+        fn decoders_never_panic(bytes: Vec<u8>, kind: bool) {
             let mut sealed = Vec::new();
-            let kind = if kind { EnvelopeKind::NetHello } else { EnvelopeKind::NetRefusal };
+            let kind = if kind { EnvelopeKind::NetHello } else { EnvelopeKind::NetRejection };
             codec::seal_into(kind, &[&bytes], &mut sealed).unwrap();
             let _ = Hello::decode(EnvelopeKind::NetHello, &sealed);
-            prop_assert!(ConnectionRefusal::decode(&sealed).message.len() <= 1024);
-            let _ = ConnectionRefusal::decode(&bytes);
+            prop_assert!(ConnectionRejection::decode(&sealed).message.len() <= 1024);
+            let _ = ConnectionRejection::decode(&bytes);
         }
 
         #[test]
-        fn round_trip(lineage: u128, boot: u128, to: Option<String>) {
-            let sent = Hello { lineage, instance: boot, to: to.map(|t| t.chars().take(200).collect()), ..hello("n") };
+        fn round_trip(incarnation: u128, instance_id: u128, to: Option<String>) {
+            let sent = Hello { incarnation, instance_id, to: to.map(|t| t.chars().take(200).collect()), ..hello("n") };
             let bytes = sent.encode(EnvelopeKind::NetWelcome).unwrap();
             prop_assert_eq!(Hello::decode(EnvelopeKind::NetWelcome, &bytes).unwrap(), sent);
         }

@@ -64,8 +64,8 @@ pub use connection::{
 pub use datagram::{DATAGRAM_MAX, Datagrams, DropCounts, DropReason, UdpDatagrams};
 pub use frame::Method;
 pub use hello::{
-    Admission, ConnectionClass, ConnectionRefusal, Hello, PROTOCOL, PROTOCOL_MIN, Party, PartyRole,
-    RefusalReason,
+    Admission, ConnectionClass, ConnectionRejection, ConnectionRejectionReason, Hello, PROTOCOL,
+    PROTOCOL_MIN, Party, PartyRole,
 };
 pub use peer::{LinkState, Peer};
 pub use seal::{DatagramSealer, ENVELOPE};
@@ -118,7 +118,7 @@ pub struct NetSettings {
     /// revocation and expiry take effect.
     pub max_age: Duration,
     /// TLS only: interval at which the certificate files are checked for changes.
-    pub reload_every: Duration,
+    pub reload_interval: Duration,
     /// Total memory budget for the requests, responses and events buffered on incoming connections
     /// from non-members, in bytes.
     pub client_bytes: usize,
@@ -140,7 +140,7 @@ impl Default for NetSettings {
             backoff_min: Duration::from_millis(25),
             backoff_max: Duration::from_secs(1),
             max_age: Duration::from_secs(3600),
-            reload_every: Duration::from_secs(10),
+            reload_interval: Duration::from_secs(10),
             client_bytes: 64 << 20,
             secret: None,
             limits: ConnectionLimits::default(),
@@ -153,7 +153,7 @@ impl Default for NetSettings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AllowedParties {
     /// Nodes and clients.
-    Everybody,
+    All,
     /// Nodes only.
     Nodes,
     /// Clients only.
@@ -193,10 +193,10 @@ pub struct NetStatus {
     pub established: u64,
     /// Peers whose circuit breaker is open because they are unresponsive. Client requests to them
     /// fail fast until they respond again.
-    pub silent: Vec<String>,
+    pub unreachable: Vec<String>,
     /// Number of connections that this process rejected, or closed to enforce the memory budget, by
     /// reason.
-    pub refused: BTreeMap<String, u64>,
+    pub rejected: BTreeMap<String, u64>,
 }
 
 pub(crate) struct NetCore {
@@ -205,22 +205,22 @@ pub(crate) struct NetCore {
     hello: Mutex<Hello>,
     /// Includes every earlier incarnation from which the cluster was recovered. May also contain
     /// other values.
-    former: Mutex<BTreeSet<u128>>,
+    former_incarnations: Mutex<BTreeSet<u128>>,
     settings: NetSettings,
     service: Arc<dyn ConnectionHandler>,
     admission: Arc<dyn Admission>,
     rng: Mutex<Box<dyn Rng>>,
     runtime: Handle,
-    numbers: AtomicU64,
+    last_connection_id: AtomicU64,
     /// Total number of accepted connections, including those that failed the handshake.
     accepted: AtomicU64,
     budget: Arc<MemoryBudget>,
     /// Each node's client-only address, taken from its hello.
     client_addresses: Mutex<BTreeMap<String, String>>,
     connections: Mutex<BTreeMap<u64, Connection>>,
-    left: Notify,
+    connection_closed: Notify,
     peers: Mutex<Vec<Weak<peer::PeerCore>>>,
-    refused: Mutex<BTreeMap<RefusalReason, (u64, Instant)>>,
+    rejected: Mutex<BTreeMap<ConnectionRejectionReason, (u64, Instant)>>,
     reload_error: Mutex<Option<Error>>,
     closing: watch::Sender<bool>,
 }
@@ -234,20 +234,20 @@ fn now() -> Instant {
 /// Maximum number of cached client addresses. Larger than any cluster's member count.
 const ADDRESSES_MAX: usize = 1024;
 /// Minimum interval between log messages for the same rejection reason.
-const LOG_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 impl NetCore {
-    fn own(&self) -> Hello {
+    fn own_hello(&self) -> Hello {
         lock(&self.hello).clone()
     }
 
     /// Returns the hello to send in reply to `other`. If the peer is still on an incarnation from
     /// before a recovery, the reply uses that incarnation. This lets former members learn that they
     /// were removed, and lets clients keep working.
-    fn own_towards(&self, other: &Hello) -> Hello {
-        let own = self.own();
-        match lock(&self.former).contains(&other.lineage) {
-            true => Hello { lineage: other.lineage, ..own },
+    fn hello_for(&self, other: &Hello) -> Hello {
+        let own = self.own_hello();
+        match lock(&self.former_incarnations).contains(&other.incarnation) {
+            true => Hello { incarnation: other.incarnation, ..own },
             false => own,
         }
     }
@@ -261,33 +261,33 @@ impl NetCore {
         &self,
         offered: u128,
         member: &Hello,
-    ) -> std::result::Result<(), ConnectionRefusal> {
+    ) -> std::result::Result<(), ConnectionRejection> {
         let mut own = lock(&self.hello);
-        if member.lineage == own.lineage {
+        if member.incarnation == own.incarnation {
             return Ok(());
         }
         // If `offered` is stale, a concurrent handshake has pinned another incarnation, which this
         // member has not validated.
-        if member.lineage == 0 || offered != own.lineage {
+        if member.incarnation == 0 || offered != own.incarnation {
             let text = format!(
                 "{} does not belong to cluster incarnation {:032x}, to which this client is pinned",
-                member.party, own.lineage
+                member.party, own.incarnation
             );
-            return Err(ConnectionRefusal::new(RefusalReason::Lineage, text));
+            return Err(ConnectionRejection::new(ConnectionRejectionReason::Incarnation, text));
         }
-        own.lineage = member.lineage;
+        own.incarnation = member.incarnation;
         drop(own);
         self.close_where(
-            |hello| hello.lineage != member.lineage,
+            |hello| hello.incarnation != member.incarnation,
             "the cluster incarnation has changed",
         );
         Ok(())
     }
 
-    fn close_where(&self, is_affected: impl Fn(&Hello) -> bool, why: &'static str) {
+    fn close_where(&self, is_affected: impl Fn(&Hello) -> bool, reason: &'static str) {
         let connections: Vec<Connection> = lock(&self.connections).values().cloned().collect();
         for connection in connections.iter().filter(|c| is_affected(&c.remote().hello)) {
-            connection.close(Error::new(Status::Unavailable, why));
+            connection.close(Error::new(Status::Unavailable, reason));
         }
     }
 
@@ -295,7 +295,7 @@ impl NetCore {
         *self.closing.borrow()
     }
 
-    fn living_peers(&self) -> Vec<Arc<peer::PeerCore>> {
+    fn live_peers(&self) -> Vec<Arc<peer::PeerCore>> {
         lock(&self.peers).iter().filter_map(Weak::upgrade).collect()
     }
 
@@ -305,48 +305,53 @@ impl NetCore {
 
     fn backoff(&self, failures: u32) -> Duration {
         let settings = &self.settings;
-        let pause = settings
+        let delay = settings
             .backoff_min
             .saturating_mul(1 << failures.saturating_sub(1).min(20))
             .min(settings.backoff_max);
-        let half = pause.as_nanos() as u64 / 2;
+        let half = delay.as_nanos() as u64 / 2;
         Duration::from_nanos(half + lock(&self.rng).below(half.max(1)))
     }
 
     /// Returns a connection's maximum age: the configured limit or the remaining validity of the
     /// peer's certificate, whichever is shorter. Returns `None` without TLS.
-    fn age(&self, connection: &Connection) -> Option<Duration> {
+    fn max_age(&self, connection: &Connection) -> Option<Duration> {
         let TransportSecurity::Tls(tls) = &self.security else { return None };
         let certificate = connection.remote().certificate.as_ref();
-        Some(certificate.map_or(Duration::ZERO, |c| tls.good_for(c)).min(self.settings.max_age))
+        Some(
+            certificate
+                .map_or(Duration::ZERO, |c| tls.remaining_validity(c))
+                .min(self.settings.max_age),
+        )
     }
 
     /// Returns the age at which the dialler replaces a connection: 80% or 90% of the maximum age,
     /// so that the replacement happens before the acceptor closes the connection.
     fn dialler_age(&self, connection: &Connection) -> Duration {
         const FOREVER: Duration = Duration::from_secs(365 * 86_400);
-        self.age(connection).map_or(FOREVER, |age| age / 10 * (8 + lock(&self.rng).below(2) as u32))
+        self.max_age(connection)
+            .map_or(FOREVER, |age| age / 10 * (8 + lock(&self.rng).below(2) as u32))
     }
 
-    fn note_refusal(&self, refusal: &ConnectionRefusal, address: &str, by: &str) {
-        let mut refused = lock(&self.refused);
+    fn record_rejection(&self, rejection: &ConnectionRejection, address: &str, action: &str) {
+        let mut rejected = lock(&self.rejected);
         let now = now();
-        let (count, logged) = refused.entry(refusal.reason).or_insert((0, now));
+        let (count, logged) = rejected.entry(rejection.reason).or_insert((0, now));
         *count += 1;
-        if *count == 1 || now.duration_since(*logged) >= LOG_EVERY {
+        if *count == 1 || now.duration_since(*logged) >= LOG_INTERVAL {
             *logged = now;
-            tracing::warn!(reason = ?refusal.reason, address, count = *count, "{by}: {}", refusal.message);
+            tracing::warn!(reason = ?rejection.reason, address, count = *count, "{action}: {}", rejection.message);
         }
     }
 
     fn establish(
         self: &Arc<NetCore>,
-        wire: Box<dyn Duplex>,
+        stream: Box<dyn Duplex>,
         remote: RemoteIdentity,
         side: ConnectionSide,
         breaker: Option<Arc<CircuitBreaker>>,
     ) -> Connection {
-        let number = self.numbers.fetch_add(1, Relaxed) + 1;
+        let id = self.last_connection_id.fetch_add(1, Relaxed) + 1;
         let limits = self.settings.limits.clone();
         if let (Party::Node(name), address) = (&remote.hello.party, &remote.hello.address)
             && !address.is_empty()
@@ -356,10 +361,10 @@ impl NetCore {
                 known.insert(name.clone(), address.clone());
             }
         }
-        let budget = (side == ConnectionSide::Acceptor && !self.admission.is_known(&remote.hello))
+        let budget = (side == ConnectionSide::Acceptor && !self.admission.is_member(&remote.hello))
             .then(|| self.budget.clone());
         let core = connection::ConnectionCore::new(
-            number,
+            id,
             side,
             remote,
             limits,
@@ -368,24 +373,24 @@ impl NetCore {
             breaker,
         );
         let connection = Connection(core.clone());
-        lock(&self.connections).insert(number, connection.clone());
+        lock(&self.connections).insert(id, connection.clone());
         // Check after registering, so that a concurrent `Net::close` cannot miss this connection.
         if self.is_closing() {
             connection.close(Status::Closed.into());
         }
-        let entry = ConnectionRegistration { shared: self.clone(), number };
-        let age = self.age(&connection).filter(|_| side == ConnectionSide::Acceptor);
-        let (shared, held) = (self.clone(), connection.clone());
+        let entry = ConnectionRegistration { shared: self.clone(), id };
+        let age = self.max_age(&connection).filter(|_| side == ConnectionSide::Acceptor);
+        let (shared, task_connection) = (self.clone(), connection.clone());
         self.runtime.spawn(async move {
             let _entry = entry;
-            shared.service.opened(&held);
-            let driver = driver::ConnectionDriver::new(core, wire, BytesMut::new()).run();
+            shared.service.opened(&task_connection);
+            let driver = driver::ConnectionDriver::new(core, stream, BytesMut::new()).run();
             let Some(age) = age else { return driver.await };
             let mut driver = std::pin::pin!(driver);
             tokio::select! {
                 biased;
                 () = &mut driver => return,
-                () = sleep(age) => held.close(Error::new(Status::Unavailable, "the connection has reached its maximum age")),
+                () = sleep(age) => task_connection.close(Error::new(Status::Unavailable, "the connection has reached its maximum age")),
             }
             driver.await;
         });
@@ -395,13 +400,13 @@ impl NetCore {
 
 struct ConnectionRegistration {
     shared: Arc<NetCore>,
-    number: u64,
+    id: u64,
 }
 
 impl Drop for ConnectionRegistration {
     fn drop(&mut self) {
-        lock(&self.shared.connections).remove(&self.number);
-        self.shared.left.notify_waiters();
+        lock(&self.shared.connections).remove(&self.id);
+        self.shared.connection_closed.notify_waiters();
     }
 }
 
@@ -421,28 +426,29 @@ impl Net {
     /// # Errors
     /// [`Status::Misuse`] if called outside a tokio runtime, or the error from [`Hello::encode`] if
     /// the hello does not fit in a frame.
-    pub fn new(parts: NetSetup) -> Result<Net> {
-        let runtime = Handle::try_current()
-            .map_err(|_| Error::new(Status::Misuse, "cannot start networking outside a tokio runtime"))?;
-        parts.hello.encode(crate::base::codec::EnvelopeKind::NetHello)?;
+    pub fn new(setup: NetSetup) -> Result<Net> {
+        let runtime = Handle::try_current().map_err(|_| {
+            Error::new(Status::Misuse, "cannot start networking outside a tokio runtime")
+        })?;
+        setup.hello.encode(crate::base::codec::EnvelopeKind::NetHello)?;
         let shared = Arc::new(NetCore {
-            transport: parts.transport,
-            security: parts.security,
-            hello: Mutex::new(parts.hello),
-            former: Mutex::default(),
-            budget: Arc::new(MemoryBudget::new(parts.settings.client_bytes)),
-            settings: parts.settings,
-            service: parts.service,
-            admission: parts.admission,
-            rng: Mutex::new(parts.rng),
+            transport: setup.transport,
+            security: setup.security,
+            hello: Mutex::new(setup.hello),
+            former_incarnations: Mutex::default(),
+            budget: Arc::new(MemoryBudget::new(setup.settings.client_bytes)),
+            settings: setup.settings,
+            service: setup.service,
+            admission: setup.admission,
+            rng: Mutex::new(setup.rng),
             runtime,
-            numbers: AtomicU64::new(0),
+            last_connection_id: AtomicU64::new(0),
             accepted: AtomicU64::new(0),
             client_addresses: Mutex::default(),
             connections: Mutex::default(),
-            left: Notify::new(),
+            connection_closed: Notify::new(),
             peers: Mutex::default(),
-            refused: Mutex::default(),
+            rejected: Mutex::default(),
             reload_error: Mutex::default(),
             closing: watch::Sender::new(false),
         });
@@ -450,19 +456,19 @@ impl Net {
             shared.runtime.spawn(reload(
                 Arc::downgrade(&shared),
                 tls.clone(),
-                shared.settings.reload_every,
+                shared.settings.reload_interval,
             ));
         }
         shared.runtime.spawn(budget::enforce_budget(Arc::downgrade(&shared)));
-        shared.runtime.spawn(peer::reach(Arc::downgrade(&shared)));
+        shared.runtime.spawn(peer::ping_unreachable(Arc::downgrade(&shared)));
         Ok(Net(shared))
     }
 
     /// Sets the cluster incarnation to send in future hellos. Peers that are still on an
-    /// incarnation in `former` are also admitted.
-    pub fn set_lineage(&self, lineage: u128, former: BTreeSet<u128>) {
-        *lock(&self.0.former) = former;
-        if std::mem::replace(&mut lock(&self.0.hello).lineage, lineage) == 0 {
+    /// incarnation in `former_incarnations` are also admitted.
+    pub fn set_incarnation(&self, incarnation: u128, former_incarnations: BTreeSet<u128>) {
+        *lock(&self.0.former_incarnations) = former_incarnations;
+        if std::mem::replace(&mut lock(&self.0.hello).incarnation, incarnation) == 0 {
             // Clients learn the incarnation only during the handshake, so force them to reconnect.
             let is_client = |hello: &Hello| matches!(hello.party, Party::Client(_));
             self.0.close_where(is_client, "the member has joined its cluster");
@@ -481,7 +487,7 @@ impl Net {
     /// # Errors
     /// [`Status::InvalidArgument`] for a non-loopback address under
     /// [`TransportSecurity::Loopback`], or [`Status::Io`] if the address cannot be bound.
-    pub async fn listen(&self, address: &str, door: AllowedParties) -> Result<String> {
+    pub async fn listen(&self, address: &str, allowed: AllowedParties) -> Result<String> {
         let shared = &self.0;
         if matches!(shared.security, TransportSecurity::Loopback)
             && !shared.transport.is_local(address).await
@@ -496,7 +502,7 @@ impl Net {
         }
         let listener = shared.transport.listen(address).await?;
         let bound = listener.address();
-        shared.runtime.spawn(accept(shared.clone(), listener, door));
+        shared.runtime.spawn(accept(shared.clone(), listener, allowed));
         Ok(bound)
     }
 
@@ -545,9 +551,9 @@ impl Net {
         })
     }
 
-    /// Returns whether the port at `address` is closed. See [`Transport::is_refused`].
-    pub async fn is_refused(&self, address: &str) -> bool {
-        self.0.transport.is_refused(address).await
+    /// Returns whether the port at `address` is closed. See [`Transport::is_port_closed`].
+    pub async fn is_port_closed(&self, address: &str) -> bool {
+        self.0.transport.is_port_closed(address).await
     }
 
     /// Returns the current network status.
@@ -562,9 +568,13 @@ impl Net {
             },
             reload_error: lock(&shared.reload_error).as_ref().map(|e| e.message().to_owned()),
             connections: lock(&shared.connections).len(),
-            established: shared.numbers.load(Relaxed),
-            silent: shared.living_peers().iter().filter_map(|peer| peer.silent_name()).collect(),
-            refused: lock(&shared.refused)
+            established: shared.last_connection_id.load(Relaxed),
+            unreachable: shared
+                .live_peers()
+                .iter()
+                .filter_map(|peer| peer.unreachable_name())
+                .collect(),
+            rejected: lock(&shared.rejected)
                 .iter()
                 .map(|(reason, (count, _))| (format!("{reason:?}"), *count))
                 .collect(),
@@ -575,10 +585,10 @@ impl Net {
     pub async fn close(&self) {
         self.0.closing.send_replace(true);
         loop {
-            let left = self.0.left.notified();
-            let mut left = std::pin::pin!(left);
+            let connection_closed = self.0.connection_closed.notified();
+            let mut connection_closed = std::pin::pin!(connection_closed);
             // Register for the notification before reading the list, to avoid a lost wakeup.
-            left.as_mut().enable();
+            connection_closed.as_mut().enable();
             let open = self.connections();
             if open.is_empty() {
                 return;
@@ -586,31 +596,32 @@ impl Net {
             open.iter().for_each(|connection| {
                 connection.close(Error::new(Status::Closed, "the network was closed"))
             });
-            left.await;
+            connection_closed.await;
         }
     }
 }
 
-async fn reload(shared: Weak<NetCore>, tls: Arc<Tls>, every: Duration) {
+async fn reload(shared: Weak<NetCore>, tls: Arc<Tls>, interval: Duration) {
     loop {
-        sleep(every).await;
+        sleep(interval).await;
         let Some(shared) = shared.upgrade() else { return };
         let outcome = tls.reload();
         let mut known = lock(&shared.reload_error);
         if let Err(error) = &outcome
             && known.as_ref() != Some(error)
         {
-            tracing::warn!("cannot reload the TLS files; keeping the current certificates: {}", error.message());
+            tracing::warn!(
+                "cannot reload the TLS files; keeping the current certificates: {}",
+                error.message()
+            );
         }
         *known = outcome.err();
         drop(known);
         let open: Vec<Connection> = lock(&shared.connections).values().cloned().collect();
         for connection in open {
             if connection.remote().certificate.as_ref().is_some_and(|c| tls.is_revoked(c)) {
-                connection.close(Error::new(
-                    Status::Refused,
-                    "the peer's certificate has been revoked",
-                ));
+                connection
+                    .close(Error::new(Status::Refused, "the peer's certificate has been revoked"));
             }
         }
     }
@@ -620,7 +631,7 @@ async fn reload(shared: Weak<NetCore>, tls: Arc<Tls>, every: Duration) {
 const HANDSHAKE_MIN: Duration = Duration::from_millis(250);
 
 struct PendingHandshake {
-    number: u64,
+    id: u64,
     since: Instant,
     task: AbortHandle,
 }
@@ -631,19 +642,19 @@ type PendingHandshakes = Arc<Mutex<VecDeque<PendingHandshake>>>;
 /// Removes a handshake from the pending list when its task exits, for any reason.
 struct HandshakeGuard {
     handshakes: PendingHandshakes,
-    number: u64,
+    id: u64,
 }
 
 impl Drop for HandshakeGuard {
     fn drop(&mut self) {
-        lock(&self.handshakes).retain(|waiting| waiting.number != self.number);
+        lock(&self.handshakes).retain(|waiting| waiting.id != self.id);
     }
 }
 
 async fn accept(
     shared: Arc<NetCore>,
     mut listener: Box<dyn TransportListener>,
-    door: AllowedParties,
+    allowed: AllowedParties,
 ) {
     let (mut closing, handshakes) = (shared.closing.subscribe(), PendingHandshakes::default());
     loop {
@@ -653,9 +664,13 @@ async fn accept(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((wire, address)) => {
-                start_handshake(&shared, &handshakes, wire, address, (door, listener.is_short()))
-            }
+            Ok((stream, address)) => start_handshake(
+                &shared,
+                &handshakes,
+                stream,
+                address,
+                (allowed, listener.is_low_on_fds()),
+            ),
             Err(error) => {
                 // The usual cause is a lack of file descriptors or memory. Sleep to avoid a busy
                 // loop.
@@ -671,9 +686,9 @@ async fn accept(
 fn start_handshake(
     shared: &Arc<NetCore>,
     handshakes: &PendingHandshakes,
-    wire: Box<dyn Duplex>,
+    stream: Box<dyn Duplex>,
     address: String,
-    (door, short): (AllowedParties, bool),
+    (allowed, low_on_fds): (AllowedParties, bool),
 ) {
     let mut waiting = lock(handshakes);
     if waiting.len() >= shared.settings.max_handshakes {
@@ -685,23 +700,23 @@ fn start_handshake(
         }
         waiting.pop_front();
     }
-    let number = shared.accepted.fetch_add(1, Relaxed);
-    let handshake = HandshakeGuard { handshakes: handshakes.clone(), number };
+    let id = shared.accepted.fetch_add(1, Relaxed);
+    let handshake = HandshakeGuard { handshakes: handshakes.clone(), id };
     let shared = shared.clone();
     let task = shared.runtime.clone().spawn(async move {
-        let introduced = handshake::accept(&shared, wire, &address, (door, short));
-        let met = tokio::time::timeout(shared.settings.accept_timeout, introduced).await;
+        let handshaking = handshake::accept(&shared, stream, &address, (allowed, low_on_fds));
+        let result = tokio::time::timeout(shared.settings.accept_timeout, handshaking).await;
         drop(handshake);
-        match met {
-            Ok(Ok((wire, remote))) => {
+        match result {
+            Ok(Ok((stream, remote))) => {
                 let party = remote.hello.party.clone();
-                shared.establish(wire, remote, ConnectionSide::Acceptor, None);
-                if let Party::Node(id) = party {
-                    shared.living_peers().iter().for_each(|peer| peer.retry_now(&id));
+                shared.establish(stream, remote, ConnectionSide::Acceptor, None);
+                if let Party::Node(node) = party {
+                    shared.live_peers().iter().for_each(|peer| peer.retry_now(&node));
                 }
             }
-            Ok(Err(handshake::HandshakeError::Refused(refusal))) => {
-                shared.note_refusal(&refusal, &address, "rejected a connection")
+            Ok(Err(handshake::HandshakeError::Rejected(rejection))) => {
+                shared.record_rejection(&rejection, &address, "rejected a connection")
             }
             Ok(Err(handshake::HandshakeError::Failed(error))) => {
                 tracing::debug!(address, "{}", error.message())
@@ -709,7 +724,7 @@ fn start_handshake(
             Err(_) => tracing::debug!(address, "the handshake timed out"),
         }
     });
-    waiting.push_back(PendingHandshake { number, since: now(), task: task.abort_handle() });
+    waiting.push_back(PendingHandshake { id, since: now(), task: task.abort_handle() });
 }
 
 #[cfg(test)]

@@ -20,15 +20,15 @@ use super::now;
 use super::{NetCore, TransportSecurity};
 
 /// Grace period for in-flight requests on a connection that was replaced because of its age.
-const RETIRE: Duration = Duration::from_secs(30);
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// DNS lookup timeout. It allows for resolvers, which retry an unresponsive server after 5 s.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A link is idle after this long without a call. Idle links are redialled less often.
-const UNUSED: Duration = Duration::from_secs(60);
+const IDLE_AFTER: Duration = Duration::from_secs(60);
 /// Reconnect interval of an idle link. The next call triggers an immediate attempt.
-const REST: Duration = Duration::from_secs(30);
+const IDLE_RECONNECT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Connection state for one traffic class.
 #[derive(Clone, Debug)]
@@ -54,11 +54,11 @@ struct PeerTarget {
 struct ReconnectingLink {
     class: ConnectionClass,
     state: watch::Sender<LinkState>,
-    nudged: Notify,
+    wakeup: Notify,
     /// When the connection was last requested.
-    used: Mutex<Instant>,
+    last_used: Mutex<Instant>,
     /// Set while an idle link waits out its long reconnect interval.
-    rests: AtomicBool,
+    is_idle: AtomicBool,
     /// Only the client traffic class has a circuit breaker.
     breaker: Option<Arc<CircuitBreaker>>,
 }
@@ -87,27 +87,27 @@ impl PeerCore {
             self.links
                 .iter()
                 .filter_map(OnceLock::get)
-                .for_each(|(link, _)| link.nudged.notify_one());
+                .for_each(|(link, _)| link.wakeup.notify_one());
         }
     }
 
     /// Returns the link whose breaker is open, if any, and that breaker.
-    fn silent(&self) -> Option<(&ReconnectingLink, &CircuitBreaker)> {
+    fn open_breaker(&self) -> Option<(&ReconnectingLink, &CircuitBreaker)> {
         let links = self.links.iter().filter_map(OnceLock::get);
         let mut breakers = links.filter_map(|(link, _)| Some((&**link, link.breaker.as_deref()?)));
         breakers.find(|(_, breaker)| breaker.is_open())
     }
 
     /// Returns the peer's name, or else its addresses, if its breaker is open.
-    pub fn silent_name(&self) -> Option<String> {
+    pub fn unreachable_name(&self) -> Option<String> {
         let name = || self.target.node.as_ref().map(|node| node.as_str().to_owned());
-        self.silent().map(|_| name().unwrap_or_else(|| self.target.addresses.join(",")))
+        self.open_breaker().map(|_| name().unwrap_or_else(|| self.target.addresses.join(",")))
     }
 }
 
 /// Pings peers with an open breaker in round-robin order, to detect recovery even when no calls are
 /// made. A reply closes the breaker. Disconnected peers are redialled instead.
-pub(super) async fn reach(shared: Weak<NetCore>) {
+pub(super) async fn ping_unreachable(shared: Weak<NetCore>) {
     for round in 1.. {
         let Some((settings, mut closing)) =
             shared.upgrade().map(|s| (s.settings.breaker, s.closing.subscribe()))
@@ -117,16 +117,16 @@ pub(super) async fn reach(shared: Weak<NetCore>) {
         tokio::select! {
             biased;
             _ = closing.wait_for(|closing| *closing) => return,
-            () = sleep(settings.reach_interval) => {}
+            () = sleep(settings.probe_interval) => {}
         }
-        let Some(peers) = shared.upgrade().map(|shared| shared.living_peers()) else { return };
-        let mut silent: Vec<_> = peers.iter().filter_map(|peer| peer.silent()).collect();
-        silent.sort_by_key(|(_, breaker)| breaker.pinged.load(Relaxed));
-        for (link, breaker) in silent.into_iter().take(settings.reach_peers) {
-            breaker.pinged.store(round, Relaxed);
+        let Some(peers) = shared.upgrade().map(|shared| shared.live_peers()) else { return };
+        let mut unreachable: Vec<_> = peers.iter().filter_map(|peer| peer.open_breaker()).collect();
+        unreachable.sort_by_key(|(_, breaker)| breaker.last_ping_round.load(Relaxed));
+        for (link, breaker) in unreachable.into_iter().take(settings.probe_peers) {
+            breaker.last_ping_round.store(round, Relaxed);
             match &*link.state.borrow() {
                 LinkState::Up(connection) if connection.is_open() => connection.ping(),
-                _ => link.nudged.notify_one(),
+                _ => link.wakeup.notify_one(),
             }
         }
     }
@@ -159,20 +159,20 @@ impl Peer {
             let link = Arc::new(ReconnectingLink {
                 class,
                 state: watch::Sender::new(LinkState::Connecting),
-                nudged: Notify::new(),
-                used: Mutex::new(now()),
-                rests: AtomicBool::new(false),
+                wakeup: Notify::new(),
+                last_used: Mutex::new(now()),
+                is_idle: AtomicBool::new(false),
                 breaker: (class == ConnectionClass::Client)
                     .then(|| Arc::new(CircuitBreaker::new(self.0.shared.settings.breaker))),
             });
             let task = maintain(self.0.shared.clone(), self.0.target.clone(), link.clone());
             (link, self.0.shared.runtime.spawn(task).abort_handle())
         });
-        *lock(&link.used) = now();
-        if link.rests.swap(false, Relaxed) {
+        *lock(&link.last_used) = now();
+        if link.is_idle.swap(false, Relaxed) {
             // The last error is stale, so make calls wait for a new attempt.
             link.state.send_replace(LinkState::Connecting);
-            link.nudged.notify_one();
+            link.wakeup.notify_one();
         }
         link
     }
@@ -246,15 +246,15 @@ async fn attempt(
     shared: &Arc<NetCore>,
     target: &PeerTarget,
     link: &ReconnectingLink,
-    turn: usize,
+    address_index: usize,
 ) -> std::result::Result<Connection, HandshakeError> {
-    let Some(address) = target.addresses.get(turn % target.addresses.len().max(1)) else {
+    let Some(address) = target.addresses.get(address_index % target.addresses.len().max(1)) else {
         return Err(Error::new(Status::Unavailable, "the peer has no address").into());
     };
     let settings = &shared.settings;
     let lookup = shared.transport.resolve(address);
-    let what = format!("the DNS lookup of {address}");
-    let resolved = slow_step(shared, link, &what, LOOKUP_TIMEOUT, lookup).await??;
+    let step_name = format!("the DNS lookup of {address}");
+    let resolved = slow_step(shared, link, &step_name, LOOKUP_TIMEOUT, lookup).await??;
     if matches!(shared.security, TransportSecurity::Loopback) {
         for at in &resolved {
             if !shared.transport.is_local(at).await {
@@ -268,14 +268,14 @@ async fn attempt(
     }
     // Keep this timeout short: the kernel retransmits a lost SYN with exponential backoff.
     let limit = settings.connect_timeout;
-    let wire = timeout(limit, shared.transport.dial(&resolved)).await.map_err(|_| {
+    let stream = timeout(limit, shared.transport.dial(&resolved)).await.map_err(|_| {
         Error::new(Status::Unavailable, format!("cannot connect to {address} within {limit:?}"))
     })??;
-    let handshake = handshake::dial(shared, wire, address, target.node.as_ref(), link.class);
-    let what = format!("the handshake with {address}");
-    let (wire, remote) =
-        slow_step(shared, link, &what, settings.accept_timeout, handshake).await??;
-    Ok(shared.establish(wire, remote, super::ConnectionSide::Dialler, link.breaker.clone()))
+    let handshake = handshake::dial(shared, stream, address, target.node.as_ref(), link.class);
+    let step_name = format!("the handshake with {address}");
+    let (stream, remote) =
+        slow_step(shared, link, &step_name, settings.accept_timeout, handshake).await??;
+    Ok(shared.establish(stream, remote, super::ConnectionSide::Dialler, link.breaker.clone()))
 }
 
 /// Runs a potentially slow connection step for at most `limit`. After the connect timeout, calls
@@ -283,25 +283,27 @@ async fn attempt(
 async fn slow_step<T>(
     shared: &NetCore,
     link: &ReconnectingLink,
-    what: &str,
+    step_name: &str,
     limit: Duration,
     step: impl Future<Output = T>,
 ) -> Result<T> {
-    let late = |time| Error::new(Status::Unavailable, format!("{what} did not complete within {time:?}"));
-    let (mut step, first) = (std::pin::pin!(step), shared.settings.connect_timeout.min(limit));
-    if let Ok(result) = timeout(first, &mut step).await {
+    let timed_out = |time| {
+        Error::new(Status::Unavailable, format!("{step_name} did not complete within {time:?}"))
+    };
+    let (mut step, first_wait) = (std::pin::pin!(step), shared.settings.connect_timeout.min(limit));
+    if let Ok(result) = timeout(first_wait, &mut step).await {
         return Ok(result);
     }
     // While an old connection is being replaced, calls keep using it.
     if !matches!(&*link.state.borrow(), LinkState::Up(connection) if connection.is_open()) {
-        link.state.send_replace(LinkState::Down { error: late(first) });
+        link.state.send_replace(LinkState::Down { error: timed_out(first_wait) });
     }
-    timeout(limit - first, step).await.map_err(|_| late(limit))
+    timeout(limit - first_wait, step).await.map_err(|_| timed_out(limit))
 }
 
-/// Waits up to [`RETIRE`] for in-flight requests to finish, then closes the connection.
+/// Waits up to [`RETIRE_TIMEOUT`] for in-flight requests to finish, then closes the connection.
 async fn retire(connection: Connection) {
-    let deadline = now() + RETIRE;
+    let deadline = now() + RETIRE_TIMEOUT;
     while connection.is_open() && connection.in_flight() > 0 && now() < deadline {
         sleep(Duration::from_millis(100)).await;
     }
@@ -310,14 +312,14 @@ async fn retire(connection: Connection) {
 }
 
 async fn maintain(shared: Arc<NetCore>, target: Arc<PeerTarget>, link: Arc<ReconnectingLink>) {
-    let (mut failures, mut turn) = (0u32, 0usize);
+    let (mut failures, mut address_index) = (0u32, 0usize);
     let mut old: Option<Connection> = None;
     loop {
         if shared.is_closing() {
             link.state.send_replace(LinkState::Down { error: Status::Closed.into() });
             return;
         }
-        match attempt(&shared, &target, &link, turn).await {
+        match attempt(&shared, &target, &link, address_index).await {
             Ok(connection) => {
                 link.state.send_replace(LinkState::Up(connection.clone()));
                 if let Some(old) = old.take() {
@@ -337,27 +339,27 @@ async fn maintain(shared: Arc<NetCore>, target: Arc<PeerTarget>, link: Arc<Recon
                 failures =
                     if since.elapsed() < shared.settings.backoff_max { failures + 1 } else { 0 };
             }
-            Err(unmet) => {
+            Err(error) => {
                 failures = failures.saturating_add(1);
-                turn += 1;
+                address_index += 1;
                 if old.as_ref().is_none_or(|old| !old.is_open()) {
-                    link.state.send_replace(LinkState::Down { error: unmet.error() });
+                    link.state.send_replace(LinkState::Down { error: error.error() });
                 }
             }
         }
         if failures > 0 {
             let tries = u32::try_from(target.addresses.len().max(1)).unwrap_or(1);
             // The backoff doubles once per pass over all addresses, not once per address.
-            let mut pause = shared.backoff(failures.div_ceil(tries));
-            if lock(&link.used).elapsed() > UNUSED {
+            let mut delay = shared.backoff(failures.div_ceil(tries));
+            if lock(&link.last_used).elapsed() > IDLE_AFTER {
                 // The link is idle, for example because the member was removed.
-                link.rests.store(true, Relaxed);
-                pause = pause.max(REST);
+                link.is_idle.store(true, Relaxed);
+                delay = delay.max(IDLE_RECONNECT_INTERVAL);
             }
             tokio::select! {
                 biased;
-                () = link.nudged.notified() => {}
-                () = sleep(pause) => {}
+                () = link.wakeup.notified() => {}
+                () = sleep(delay) => {}
             }
         }
     }

@@ -5,7 +5,7 @@
 //! version u8 = 1 | key id u32 | instance ID u64 | counter u64 | sealed message | tag (16 bytes)
 //! ```
 //! Integers are little-endian. The cipher is AES-256-GCM. Each sender derives its own key with
-//! HKDF-SHA256 from the cluster key and `boot`, a random ID of the sending process. The nonce is
+//! HKDF-SHA256 from the cluster key and `instance_id`, a random ID of the sending process. The nonce is
 //! the sender's counter, a single sequence for all receivers, so no nonce repeats under a derived
 //! key. The associated data is the cleartext header, the cluster name and the receiver's name, so a
 //! datagram cannot be redirected. Receivers detect replays with a sliding window per sender.
@@ -21,10 +21,10 @@ use super::datagram::{DATAGRAM_MAX, DropReason};
 
 const VERSION: u8 = 1;
 /// Size of the cleartext header, in bytes.
-const CLEAR: usize = 1 + 4 + 8 + 8;
+const HEADER_BYTES: usize = 1 + 4 + 8 + 8;
 const TAG: usize = 16;
 /// Per-datagram overhead (header and tag), in bytes.
-pub const ENVELOPE: usize = CLEAR + TAG;
+pub const ENVELOPE: usize = HEADER_BYTES + TAG;
 /// Size of the replay window, in counter values. Older datagrams are rejected.
 const WINDOW: u64 = 1_024;
 /// Maximum number of tracked senders. Enough for every process in a cluster and a few restarts.
@@ -49,7 +49,7 @@ impl ReplayWindow {
         counter > self.highest || (self.highest - counter < WINDOW && self.seen[word] & bit == 0)
     }
 
-    fn note(&mut self, counter: u64) {
+    fn record(&mut self, counter: u64) {
         if counter > self.highest {
             // Clear the bits that the window reuses as it advances.
             let passed = (counter - self.highest).min(WINDOW);
@@ -71,25 +71,25 @@ struct KnownSender {
     /// ID of the cluster key that the sender last used, and the key derived from it.
     key: Option<(u32, LessSafeKey)>,
     /// Value of `opened` at the sender's latest datagram, for LRU eviction.
-    used: u64,
+    last_used: u64,
 }
 
 /// Encrypts a process's outgoing datagrams and decrypts its incoming ones.
 pub struct DatagramSealer {
     cluster: String,
     own: String,
-    boot: u64,
+    instance_id: u64,
     counter: u64,
     keys: Vec<(u32, [u8; 32])>,
     /// ID of the active cluster key, and the encryption key derived from it.
-    sealing: Option<(u32, LessSafeKey)>,
-    /// Keyed by the sender's `boot` ID.
+    sealing_key: Option<(u32, LessSafeKey)>,
+    /// Keyed by the sender's `instance_id` ID.
     senders: HashMap<u64, KnownSender>,
     opened: u64,
 }
 
-fn derive(key: &[u8; 32], boot: u64) -> Option<LessSafeKey> {
-    let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, &boot.to_le_bytes());
+fn derive(key: &[u8; 32], instance_id: u64) -> Option<LessSafeKey> {
+    let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, &instance_id.to_le_bytes());
     let derived = salt.extract(key);
     let derived = derived.expand(&[b"tenure datagram"], &AES_256_GCM).ok()?;
     Some(LessSafeKey::new(UnboundKey::from(derived)))
@@ -102,16 +102,16 @@ fn nonce(counter: u64) -> Nonce {
 }
 
 impl DatagramSealer {
-    /// Creates a sealer for the process named `own`. `boot` must be random: two processes with the
+    /// Creates a sealer for the process named `own`. `instance_id` must be random: two processes with the
     /// same value would derive the same key and reuse nonces.
-    pub fn new(cluster: &str, own: &str, boot: u64) -> DatagramSealer {
+    pub fn new(cluster: &str, own: &str, instance_id: u64) -> DatagramSealer {
         DatagramSealer {
             cluster: cluster.to_owned(),
             own: own.to_owned(),
-            boot,
+            instance_id,
             counter: 0,
             keys: Vec::new(),
-            sealing: None,
+            sealing_key: None,
             senders: HashMap::new(),
             opened: 0,
         }
@@ -119,19 +119,20 @@ impl DatagramSealer {
 
     /// Replaces the cluster keys. `in_use` is the ID of the key to encrypt with.
     pub fn set_keys(&mut self, keys: &[(u32, [u8; 32])], in_use: u32) {
-        if self.keys == keys && self.sealing.as_ref().is_some_and(|(id, _)| *id == in_use) {
+        if self.keys == keys && self.sealing_key.as_ref().is_some_and(|(id, _)| *id == in_use) {
             return;
         }
         self.keys = keys.to_vec();
-        self.sealing = self.derive_key(in_use, self.boot);
+        self.sealing_key = self.derive_key(in_use, self.instance_id);
         self.senders.values_mut().for_each(|sender| sender.key = None);
     }
 
-    /// Switches to a new random `boot` ID. Call this after the machine is restored from a snapshot,
+    /// Switches to a new random `instance_id` ID. Call this after the machine is restored from a snapshot,
     /// which may have rolled back the counter and would cause nonce reuse.
-    pub fn renew(&mut self, boot: u64) {
-        self.boot = boot;
-        self.sealing = self.sealing.as_ref().and_then(|(in_use, _)| self.derive_key(*in_use, boot));
+    pub fn set_instance_id(&mut self, instance_id: u64) {
+        self.instance_id = instance_id;
+        self.sealing_key =
+            self.sealing_key.as_ref().and_then(|(in_use, _)| self.derive_key(*in_use, instance_id));
     }
 
     /// Returns the IDs of the keys available for decryption.
@@ -141,25 +142,25 @@ impl DatagramSealer {
 
     /// Returns the ID of the encryption key, if there is one.
     pub fn key_in_use(&self) -> Option<u32> {
-        self.sealing.as_ref().map(|(id, _)| *id)
+        self.sealing_key.as_ref().map(|(id, _)| *id)
     }
 
-    fn derive_key(&self, id: u32, boot: u64) -> Option<(u32, LessSafeKey)> {
+    fn derive_key(&self, id: u32, instance_id: u64) -> Option<(u32, LessSafeKey)> {
         let (_, key) = self.keys.iter().find(|(known, _)| *known == id)?;
-        Some((id, derive(key, boot)?))
+        Some((id, derive(key, instance_id)?))
     }
 
     /// Builds the associated data, which the tag authenticates along with the message.
-    fn context(&self, clear: &[u8], receiver: &str) -> Vec<u8> {
+    fn associated_data(&self, header: &[u8], receiver: &str) -> Vec<u8> {
         // The length prefix makes the boundary between the two names unambiguous.
         let length = (self.cluster.len() as u32).to_le_bytes();
-        [clear, &length, self.cluster.as_bytes(), receiver.as_bytes()].concat()
+        [header, &length, self.cluster.as_bytes(), receiver.as_bytes()].concat()
     }
 
     /// Encrypts a message for the process named `to`. Returns `None` if there is no encryption key
     /// or the message is too large.
     pub fn seal(&mut self, to: &str, message: &[u8]) -> Option<Vec<u8>> {
-        let (id, key) = self.sealing.as_ref()?;
+        let (id, key) = self.sealing_key.as_ref()?;
         if message.len() > DATAGRAM_MAX - ENVELOPE {
             return None;
         }
@@ -167,15 +168,15 @@ impl DatagramSealer {
         let mut datagram = Vec::with_capacity(message.len() + ENVELOPE);
         datagram.push(VERSION);
         datagram.extend_from_slice(&id.to_le_bytes());
-        datagram.extend_from_slice(&self.boot.to_le_bytes());
+        datagram.extend_from_slice(&self.instance_id.to_le_bytes());
         datagram.extend_from_slice(&self.counter.to_le_bytes());
-        let context = self.context(&datagram, to);
+        let associated_data = self.associated_data(&datagram, to);
         datagram.extend_from_slice(message);
         let tag = key
             .seal_in_place_separate_tag(
                 nonce(self.counter),
-                Aad::from(context),
-                &mut datagram[CLEAR..],
+                Aad::from(associated_data),
+                &mut datagram[HEADER_BYTES..],
             )
             .ok()?;
         datagram.extend_from_slice(tag.as_ref());
@@ -193,39 +194,41 @@ impl DatagramSealer {
         if datagram.first().is_some_and(|version| *version != VERSION) {
             return Err(DropReason::Version);
         }
-        let (clear, sealed) =
-            datagram.split_first_chunk_mut::<CLEAR>().ok_or(DropReason::Malformed)?;
+        let (header, sealed) =
+            datagram.split_first_chunk_mut::<HEADER_BYTES>().ok_or(DropReason::Malformed)?;
         let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte));
-        let (id, boot, counter) =
-            (number(&clear[1..5]) as u32, number(&clear[5..13]), number(&clear[13..]));
-        let known = self.senders.get(&boot);
-        if known.is_some_and(|sender| !sender.window.is_new(counter)) && !mutant!("replay-accepted") {
+        let (id, instance_id, counter) =
+            (number(&header[1..5]) as u32, number(&header[5..13]), number(&header[13..]));
+        let known = self.senders.get(&instance_id);
+        if known.is_some_and(|sender| !sender.window.is_new(counter)) && !mutant!("replay-accepted")
+        {
             return Err(DropReason::Replay);
         }
-        let kept = known.and_then(|sender| sender.key.as_ref()).filter(|(kept, _)| *kept == id);
-        let derived = if kept.is_none() { self.derive_key(id, boot) } else { None };
-        let (_, key) = kept.or(derived.as_ref()).ok_or(DropReason::Key)?;
-        let context = Aad::from(self.context(clear, &self.own));
+        let cached =
+            known.and_then(|sender| sender.key.as_ref()).filter(|(cached, _)| *cached == id);
+        let derived = if cached.is_none() { self.derive_key(id, instance_id) } else { None };
+        let (_, key) = cached.or(derived.as_ref()).ok_or(DropReason::Key)?;
+        let associated_data = Aad::from(self.associated_data(header, &self.own));
         let message = key
-            .open_in_place(nonce(counter), context, sealed)
+            .open_in_place(nonce(counter), associated_data, sealed)
             .map_err(|ring::error::Unspecified| DropReason::Mac)?;
         // Record the counter only after authentication, so that a forgery cannot move the window.
-        self.note(boot, counter, derived);
+        self.record(instance_id, counter, derived);
         Ok(message)
     }
 
     /// Records an authenticated datagram, and caches the sender's key if it was newly derived.
-    fn note(&mut self, boot: u64, counter: u64, derived: Option<(u32, LessSafeKey)>) {
-        if self.senders.len() >= SENDERS_MAX && !self.senders.contains_key(&boot) {
-            let oldest = self.senders.iter().min_by_key(|(_, sender)| sender.used);
-            if let Some(oldest) = oldest.map(|(boot, _)| *boot) {
+    fn record(&mut self, instance_id: u64, counter: u64, derived: Option<(u32, LessSafeKey)>) {
+        if self.senders.len() >= SENDERS_MAX && !self.senders.contains_key(&instance_id) {
+            let oldest = self.senders.iter().min_by_key(|(_, sender)| sender.last_used);
+            if let Some(oldest) = oldest.map(|(instance_id, _)| *instance_id) {
                 self.senders.remove(&oldest);
             }
         }
         self.opened += 1;
-        let sender = self.senders.entry(boot).or_default();
-        sender.window.note(counter);
-        sender.used = self.opened;
+        let sender = self.senders.entry(instance_id).or_default();
+        sender.window.record(counter);
+        sender.last_used = self.opened;
         sender.key = derived.or(sender.key.take());
     }
 }
@@ -237,8 +240,8 @@ mod tests {
 
     const KEYS: [(u32, [u8; 32]); 2] = [(1, [7; 32]), (2, [8; 32])];
 
-    fn sealer(cluster: &str, own: &str, boot: u64) -> DatagramSealer {
-        let mut sealer = DatagramSealer::new(cluster, own, boot);
+    fn sealer(cluster: &str, own: &str, instance_id: u64) -> DatagramSealer {
+        let mut sealer = DatagramSealer::new(cluster, own, instance_id);
         sealer.set_keys(&KEYS, 1);
         sealer
     }
@@ -248,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_datagram_is_for_one_receiver_of_one_cluster() {
+    fn datagram_is_bound_to_receiver_and_cluster() {
         let mut a = sealer("c", "a", 1);
         let datagram = a.seal("b", b"hello").unwrap();
         assert_eq!(datagram.len(), 5 + ENVELOPE);
@@ -261,13 +264,13 @@ mod tests {
         for at in 0..datagram.len() {
             let mut changed = datagram.clone();
             changed[at] ^= 1;
-            let refused = open(&mut b, &changed).unwrap_err();
+            let rejected = open(&mut b, &changed).unwrap_err();
             let expected = match at {
                 0 => DropReason::Version,
                 1..5 => DropReason::Key,
                 _ => DropReason::Mac,
             };
-            assert_eq!(refused, expected, "byte {at}");
+            assert_eq!(rejected, expected, "byte {at}");
         }
         for length in 1..datagram.len() {
             assert!(open(&mut b, &datagram[..length]).is_err());
@@ -279,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn each_counter_counts_once_in_any_order_within_the_window() {
+    fn replay_window_accepts_each_counter_once() {
         let (mut a, mut b) = (sealer("c", "a", 1), sealer("c", "b", 2));
         let mut sent: Vec<_> = (0..3_000).map(|_| a.seal("b", b"x").unwrap()).collect();
         // The first thousand arrive out of order.
@@ -291,12 +294,12 @@ mod tests {
         assert_eq!(open(&mut b, &sent[2_999 - 1_024]), Err(DropReason::Replay));
         assert!(open(&mut b, &sent[2_999 - 1_023]).is_ok());
         sent.drain(..);
-        a.renew(5);
+        a.set_instance_id(5);
         assert!(open(&mut b, &a.seal("b", b"x").unwrap()).is_ok(), "after a restore");
     }
 
     #[test]
-    fn keys_change_while_datagrams_are_under_way() {
+    fn keys_rotate_with_datagrams_in_flight() {
         let (mut a, mut b) = (sealer("c", "a", 1), sealer("c", "b", 2));
         let [early, late, last] = [b"1", b"2", b"3"].map(|text| a.seal("b", text).unwrap());
         assert!(open(&mut b, &early).is_ok());

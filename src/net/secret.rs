@@ -33,15 +33,15 @@ pub(super) enum Prover {
 /// The acceptor's nonce, which the dialler's proof must cover.
 #[derive(Encode, Decode)]
 pub(super) struct Challenge {
-    pub number: u128,
+    pub nonce: u128,
 }
 
 /// Proof that the sender knows the secret.
 #[derive(Encode, Decode)]
 pub(super) struct Proof {
     /// The sender's nonce, which the other side's proof must cover.
-    pub number: u128,
-    code: [u8; 32],
+    pub nonce: u128,
+    mac: [u8; 32],
 }
 
 impl Secret {
@@ -57,34 +57,40 @@ impl Secret {
         Secret(hmac::Key::new(hmac::HMAC_SHA256, bytes))
     }
 
-    fn message(by: Prover, number: u128, hello: &[u8]) -> Vec<u8> {
-        let mut message = vec![by as u8];
-        message.extend_from_slice(&number.to_le_bytes());
+    fn message(prover: Prover, nonce: u128, hello: &[u8]) -> Vec<u8> {
+        let mut message = vec![prover as u8];
+        message.extend_from_slice(&nonce.to_le_bytes());
         message.extend_from_slice(hello);
         message
     }
 
-    /// Builds the proof frame for the peer's nonce `asked`. `hello` is this side's encoded hello,
-    /// and `number` is this side's nonce for the peer's proof.
+    /// Builds the proof frame for the peer's nonce `challenge`. `hello` is this side's encoded hello,
+    /// and `nonce` is this side's nonce for the peer's proof.
     ///
     /// # Errors
     /// Same as [`codec::encode`].
     pub(super) fn prove(
         &self,
-        by: Prover,
-        asked: u128,
+        prover: Prover,
+        challenge: u128,
         hello: &[u8],
-        number: u128,
+        nonce: u128,
     ) -> Result<Vec<u8>> {
-        let tag = hmac::sign(&self.0, &Secret::message(by, asked, hello));
-        let mut code = [0; 32];
-        code.copy_from_slice(tag.as_ref());
-        codec::encode(EnvelopeKind::NetProof, &Proof { number, code })
+        let tag = hmac::sign(&self.0, &Secret::message(prover, challenge, hello));
+        let mut mac = [0; 32];
+        mac.copy_from_slice(tag.as_ref());
+        codec::encode(EnvelopeKind::NetProof, &Proof { nonce, mac })
     }
 
-    /// Verifies the `proof` of side `by` against that side's `hello` and our nonce `asked`.
-    pub(super) fn holds(&self, by: Prover, asked: u128, hello: &[u8], proof: &Proof) -> bool {
-        hmac::verify(&self.0, &Secret::message(by, asked, hello), &proof.code).is_ok()
+    /// Verifies the `proof` of side `prover` against that side's `hello` and our nonce `challenge`.
+    pub(super) fn verify(
+        &self,
+        prover: Prover,
+        challenge: u128,
+        hello: &[u8],
+        proof: &Proof,
+    ) -> bool {
+        hmac::verify(&self.0, &Secret::message(prover, challenge, hello), &proof.mac).is_ok()
     }
 }
 
@@ -94,14 +100,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proof_is_good_for_one_side_one_number_and_one_hello() {
+    fn proof_is_bound_to_side_nonce_and_hello() {
         let secret = Secret::new(b"0123456789abcdef");
         let frame = secret.prove(Prover::Dialler, 7, b"hello", 9).unwrap();
         let proof: Proof = codec::decode(EnvelopeKind::NetProof, &frame, 4096).unwrap();
-        assert!(secret.holds(Prover::Dialler, 7, b"hello", &proof));
-        assert!(!secret.holds(Prover::Acceptor, 7, b"hello", &proof));
-        assert!(!secret.holds(Prover::Dialler, 8, b"hello", &proof));
-        assert!(!secret.holds(Prover::Dialler, 7, b"hullo", &proof));
-        assert!(!Secret::new(b"0123456789abcdeF").holds(Prover::Dialler, 7, b"hello", &proof));
+        assert!(secret.verify(Prover::Dialler, 7, b"hello", &proof));
+        assert!(!secret.verify(Prover::Acceptor, 7, b"hello", &proof));
+        assert!(!secret.verify(Prover::Dialler, 8, b"hello", &proof));
+        assert!(!secret.verify(Prover::Dialler, 7, b"hullo", &proof));
+        assert!(!Secret::new(b"0123456789abcdeF").verify(Prover::Dialler, 7, b"hello", &proof));
     }
 }

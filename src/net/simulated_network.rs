@@ -88,7 +88,7 @@ struct SimulatedNetworkState {
     pipes: BTreeMap<u64, Pipe>,
     next: u64,
     /// Connection attempts waiting for a partition to heal.
-    held: Vec<Waker>,
+    blocked_dials: Vec<Waker>,
     delivered: u64,
 }
 
@@ -97,19 +97,22 @@ impl SimulatedNetworkState {
         !self.cut.is_empty() && self.cut.contains(&(from.to_owned(), to.to_owned()))
     }
 
-    fn arrival(&mut self) -> Duration {
-        let rule = self.default;
-        let spread = rule.delay_max.saturating_sub(rule.delay_min).as_nanos() as u64;
-        let delay = rule.delay_min + Duration::from_nanos(self.rng.below(spread.saturating_add(1)));
-        if rule.loss_per_mille > 0 && self.rng.below(1000) < u64::from(rule.loss_per_mille) {
-            delay + rule.retransmit
+    fn next_delay(&mut self) -> Duration {
+        let conditions = self.default;
+        let spread = conditions.delay_max.saturating_sub(conditions.delay_min).as_nanos() as u64;
+        let delay =
+            conditions.delay_min + Duration::from_nanos(self.rng.below(spread.saturating_add(1)));
+        if conditions.loss_per_mille > 0
+            && self.rng.below(1000) < u64::from(conditions.loss_per_mille)
+        {
+            delay + conditions.retransmit
         } else {
             delay
         }
     }
 
-    fn changed(&mut self) {
-        self.held.drain(..).for_each(Waker::wake);
+    fn wake_all(&mut self) {
+        self.blocked_dials.drain(..).for_each(Waker::wake);
         self.pipes.values_mut().for_each(Pipe::wake);
     }
 }
@@ -120,8 +123,8 @@ pub struct SimulatedNetwork(Arc<Mutex<SimulatedNetworkState>>);
 
 impl fmt::Debug for SimulatedNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let world = self.world();
-        write!(f, "SimulatedNetwork({} pipes, cut {:?})", world.pipes.len(), world.cut)
+        let state = self.state();
+        write!(f, "SimulatedNetwork({} pipes, cut {:?})", state.pipes.len(), state.cut)
     }
 }
 
@@ -135,12 +138,12 @@ impl SimulatedNetwork {
             listeners: BTreeMap::new(),
             pipes: BTreeMap::new(),
             next: 0,
-            held: Vec::new(),
+            blocked_dials: Vec::new(),
             delivered: 0,
         })))
     }
 
-    fn world(&self) -> MutexGuard<'_, SimulatedNetworkState> {
+    fn state(&self) -> MutexGuard<'_, SimulatedNetworkState> {
         // A poisoned lock means that the simulation has already failed. The state is then read only
         // for the failure message.
         lock(&self.0)
@@ -148,17 +151,17 @@ impl SimulatedNetwork {
 
     /// Returns the transport for a machine. The machine's addresses have the form `name:anything`.
     pub fn host(&self, name: &str) -> Arc<dyn Transport> {
-        Arc::new(SimulatedHost { fabric: self.clone(), name: name.to_owned() })
+        Arc::new(SimulatedHost { network: self.clone(), name: name.to_owned() })
     }
 
     /// Sets the conditions of all links.
-    pub fn set_default(&self, rule: LinkConditions) {
-        self.world().default = rule;
+    pub fn set_default(&self, conditions: LinkConditions) {
+        self.state().default = conditions;
     }
 
     /// Blocks all traffic from `from` to `to` until healed. The opposite direction is unaffected.
     pub fn cut_one_way(&self, from: &str, to: &str) {
-        self.world().cut.insert((from.to_owned(), to.to_owned()));
+        self.state().cut.insert((from.to_owned(), to.to_owned()));
     }
 
     /// Blocks all data between two machines until healed.
@@ -169,17 +172,17 @@ impl SimulatedNetwork {
 
     /// Heals both directions between two machines.
     pub fn heal(&self, a: &str, b: &str) {
-        let mut world = self.world();
-        world.cut.remove(&(a.to_owned(), b.to_owned()));
-        world.cut.remove(&(b.to_owned(), a.to_owned()));
-        world.changed();
+        let mut state = self.state();
+        state.cut.remove(&(a.to_owned(), b.to_owned()));
+        state.cut.remove(&(b.to_owned(), a.to_owned()));
+        state.wake_all();
     }
 
     /// Heals every link.
     pub fn heal_all(&self) {
-        let mut world = self.world();
-        world.cut.clear();
-        world.changed();
+        let mut state = self.state();
+        state.cut.clear();
+        state.wake_all();
     }
 
     /// Resets every connection between two machines, as a firewall might.
@@ -193,21 +196,21 @@ impl SimulatedNetwork {
     pub fn crash(&self, host: &str) {
         self.break_where(|pipe| pipe.from == host || pipe.to == host);
         let mut unaccepted = Vec::new();
-        let mut world = self.world();
-        for (address, waiting) in &mut world.listeners {
+        let mut state = self.state();
+        for (address, queue) in &mut state.listeners {
             if host_of(address) == host {
-                waiting.listening = false;
-                unaccepted.append(&mut Vec::from(std::mem::take(&mut waiting.dialled)));
+                queue.listening = false;
+                unaccepted.append(&mut Vec::from(std::mem::take(&mut queue.dialled)));
             }
         }
-        world.changed();
+        state.wake_all();
         // Release the lock first, because dropping a connection acquires it.
-        drop(world);
+        drop(state);
         drop(unaccepted);
     }
 
-    fn break_where(&self, which: impl Fn(&Pipe) -> bool) {
-        for pipe in self.world().pipes.values_mut().filter(|pipe| which(pipe)) {
+    fn break_where(&self, is_affected: impl Fn(&Pipe) -> bool) {
+        for pipe in self.state().pipes.values_mut().filter(|pipe| is_affected(pipe)) {
             pipe.broken = true;
             pipe.wake();
         }
@@ -215,7 +218,7 @@ impl SimulatedNetwork {
 
     /// Returns the total bytes delivered. Tests check this to avoid passing vacuously.
     pub fn delivered(&self) -> u64 {
-        self.world().delivered
+        self.state().delivered
     }
 }
 
@@ -224,7 +227,7 @@ fn host_of(address: &str) -> &str {
 }
 
 struct SimulatedHost {
-    fabric: SimulatedNetwork,
+    network: SimulatedNetwork,
     name: String,
 }
 
@@ -233,14 +236,14 @@ impl SimulatedHost {
     /// partitioned.
     async fn handshake(&self, to: &str) {
         let delay = {
-            let mut world = self.fabric.world();
-            world.arrival() + world.arrival()
+            let mut state = self.network.state();
+            state.next_delay() + state.next_delay()
         };
         sleep(delay).await;
         poll_fn(|cx| {
-            let mut world = self.fabric.world();
-            if world.is_cut(&self.name, to) || world.is_cut(to, &self.name) {
-                world.held.push(cx.waker().clone());
+            let mut state = self.network.state();
+            if state.is_cut(&self.name, to) || state.is_cut(to, &self.name) {
+                state.blocked_dials.push(cx.waker().clone());
                 return Poll::Pending;
             }
             Poll::Ready(())
@@ -255,34 +258,34 @@ impl Transport for SimulatedHost {
         Box::pin(async move {
             let to = host_of(address);
             self.handshake(to).await;
-            let mut world = self.fabric.world();
+            let mut state = self.network.state();
             let mut pipe = |from: &str, to: &str| {
-                world.next += 1;
-                let number = world.next;
-                world.pipes.insert(
-                    number,
+                state.next += 1;
+                let id = state.next;
+                state.pipes.insert(
+                    id,
                     Pipe { from: from.to_owned(), to: to.to_owned(), ..Pipe::default() },
                 );
-                number
+                id
             };
-            let (there, back) = (pipe(&self.name, to), pipe(to, &self.name));
-            let duct = |input, output| SimulatedStream {
-                fabric: self.fabric.clone(),
+            let (outbound, inbound) = (pipe(&self.name, to), pipe(to, &self.name));
+            let stream = |input, output| SimulatedStream {
+                network: self.network.clone(),
                 input,
                 output,
                 timer: None,
             };
-            let (near, far) = (duct(back, there), duct(there, back));
-            let refused = match world.listeners.get_mut(address) {
-                Some(waiting) if waiting.listening => {
-                    waiting.dialled.push_back((far, self.name.clone()));
-                    waiting.acceptor.take().into_iter().for_each(Waker::wake);
+            let (near, far) = (stream(inbound, outbound), stream(outbound, inbound));
+            let unaccepted = match state.listeners.get_mut(address) {
+                Some(queue) if queue.listening => {
+                    queue.dialled.push_back((far, self.name.clone()));
+                    queue.acceptor.take().into_iter().for_each(Waker::wake);
                     None
                 }
                 _ => Some(far),
             };
-            drop(world);
-            match refused {
+            drop(state);
+            match unaccepted {
                 None => Ok(Box::new(near) as Box<dyn Duplex>),
                 Some(_) => Err(Error::new(
                     Status::Unavailable,
@@ -303,27 +306,27 @@ impl Transport for SimulatedHost {
                     format_args!("{address} is not an address of {}", self.name),
                 ));
             }
-            let mut world = self.fabric.world();
-            let entry = world.listeners.entry(address.to_owned());
-            let waiting = entry.or_insert_with(|| AcceptQueue {
+            let mut state = self.network.state();
+            let entry = state.listeners.entry(address.to_owned());
+            let queue = entry.or_insert_with(|| AcceptQueue {
                 listening: false,
                 dialled: VecDeque::new(),
                 acceptor: None,
             });
-            if std::mem::replace(&mut waiting.listening, true) {
+            if std::mem::replace(&mut queue.listening, true) {
                 return Err(Error::new(Status::Io, format!("{address} is in use")));
             }
             Ok(Box::new(SimulatedListener {
-                fabric: self.fabric.clone(),
+                network: self.network.clone(),
                 address: address.to_owned(),
             }) as Box<dyn TransportListener>)
         })
     }
 
-    fn is_refused<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool> {
+    fn is_port_closed<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool> {
         Box::pin(async move {
             self.handshake(host_of(address)).await;
-            !self.fabric.world().listeners.get(address).is_some_and(|waiting| waiting.listening)
+            !self.network.state().listeners.get(address).is_some_and(|queue| queue.listening)
         })
     }
 
@@ -333,15 +336,15 @@ impl Transport for SimulatedHost {
 }
 
 struct SimulatedListener {
-    fabric: SimulatedNetwork,
+    network: SimulatedNetwork,
     address: String,
 }
 
 impl Drop for SimulatedListener {
     fn drop(&mut self) {
-        let waiting = self.fabric.world().listeners.remove(&self.address);
+        let queue = self.network.state().listeners.remove(&self.address);
         // Drop outside the lock, because dropping an unaccepted connection acquires it.
-        drop(waiting);
+        drop(queue);
     }
 }
 
@@ -352,14 +355,16 @@ impl TransportListener for SimulatedListener {
 
     fn accept(&mut self) -> TransportFuture<'_, Result<(Box<dyn Duplex>, String)>> {
         Box::pin(poll_fn(|cx| {
-            let mut world = self.fabric.world();
-            let Some(waiting) = world.listeners.get_mut(&self.address) else {
+            let mut state = self.network.state();
+            let Some(queue) = state.listeners.get_mut(&self.address) else {
                 return Poll::Pending;
             };
-            match waiting.dialled.pop_front() {
-                Some((duct, from)) => Poll::Ready(Ok((Box::new(duct) as Box<dyn Duplex>, from))),
+            match queue.dialled.pop_front() {
+                Some((stream, from)) => {
+                    Poll::Ready(Ok((Box::new(stream) as Box<dyn Duplex>, from)))
+                }
                 None => {
-                    waiting.acceptor = Some(cx.waker().clone());
+                    queue.acceptor = Some(cx.waker().clone());
                     Poll::Pending
                 }
             }
@@ -369,7 +374,7 @@ impl TransportListener for SimulatedListener {
 
 /// One end of a connection.
 struct SimulatedStream {
-    fabric: SimulatedNetwork,
+    network: SimulatedNetwork,
     input: u64,
     output: u64,
     timer: Option<Pin<Box<Sleep>>>,
@@ -377,13 +382,13 @@ struct SimulatedStream {
 
 impl Drop for SimulatedStream {
     fn drop(&mut self) {
-        let mut world = self.fabric.world();
-        if let Some(output) = world.pipes.get_mut(&self.output) {
+        let mut state = self.network.state();
+        if let Some(output) = state.pipes.get_mut(&self.output) {
             output.finished = true;
             output.wake();
         }
         // From now on, the peer's writes fail.
-        if let Some(mut input) = world.pipes.remove(&self.input) {
+        if let Some(mut input) = state.pipes.remove(&self.input) {
             input.wake();
         }
     }
@@ -402,16 +407,16 @@ impl AsyncRead for SimulatedStream {
         let this = self.get_mut();
         loop {
             let due = {
-                let mut world = this.fabric.world();
-                let world = &mut *world;
-                let Some(pipe) = world.pipes.get_mut(&this.input) else {
+                let mut state = this.network.state();
+                let state = &mut *state;
+                let Some(pipe) = state.pipes.get_mut(&this.input) else {
                     return Poll::Ready(Err(reset()));
                 };
                 if pipe.broken {
                     return Poll::Ready(Err(reset()));
                 }
-                let cut = !world.cut.is_empty()
-                    && world.cut.contains(&(pipe.from.clone(), pipe.to.clone()));
+                let cut = !state.cut.is_empty()
+                    && state.cut.contains(&(pipe.from.clone(), pipe.to.clone()));
                 match pipe.segments.front_mut() {
                     None if pipe.finished && !cut => return Poll::Ready(Ok(())),
                     Some((due, bytes)) if !cut && *due <= now() => {
@@ -423,7 +428,7 @@ impl AsyncRead for SimulatedStream {
                             pipe.segments.pop_front();
                         }
                         pipe.bytes -= count;
-                        world.delivered += count as u64;
+                        state.delivered += count as u64;
                         pipe.writer.take().into_iter().for_each(Waker::wake);
                         return Poll::Ready(Ok(()));
                     }
@@ -449,16 +454,16 @@ impl AsyncWrite for SimulatedStream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let mut world = self.fabric.world();
-        let Some(pipe) = world.pipes.get(&self.output) else {
+        let mut state = self.network.state();
+        let Some(pipe) = state.pipes.get(&self.output) else {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         };
         if pipe.broken || pipe.finished {
             return Poll::Ready(Err(reset()));
         }
-        let room = WINDOW - pipe.bytes;
-        let due = if room == 0 { None } else { Some(now() + world.arrival()) };
-        let Some(pipe) = world.pipes.get_mut(&self.output) else {
+        let space = WINDOW - pipe.bytes;
+        let due = if space == 0 { None } else { Some(now() + state.next_delay()) };
+        let Some(pipe) = state.pipes.get_mut(&self.output) else {
             return Poll::Ready(Err(reset()));
         };
         let Some(due) = due else {
@@ -466,7 +471,7 @@ impl AsyncWrite for SimulatedStream {
             return Poll::Pending;
         };
         let due = pipe.last.map_or(due, |last| due.max(last));
-        let count = room.min(buf.len());
+        let count = space.min(buf.len());
         pipe.last = Some(due);
         pipe.segments.push_back((due, buf[..count].iter().copied().collect()));
         pipe.bytes += count;
@@ -479,7 +484,7 @@ impl AsyncWrite for SimulatedStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(pipe) = self.fabric.world().pipes.get_mut(&self.output) {
+        if let Some(pipe) = self.network.state().pipes.get_mut(&self.output) {
             pipe.finished = true;
             pipe.wake();
         }

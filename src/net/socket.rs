@@ -40,7 +40,7 @@ fn os_error(what: &str) -> Error {
 }
 
 /// Moves `fd` to a descriptor of 3 or higher, if necessary.
-fn raised(fd: OwnedFd) -> Result<OwnedFd> {
+fn move_above_stdio(fd: OwnedFd) -> Result<OwnedFd> {
     if fd.as_raw_fd() > libc::STDERR_FILENO {
         return Ok(fd);
     }
@@ -55,18 +55,18 @@ fn raised(fd: OwnedFd) -> Result<OwnedFd> {
 
 /// File descriptors reserved for the log, member connections and handshakes. Clients cannot use
 /// them.
-const DESCRIPTORS_KEPT: u64 = 192;
+const RESERVED_DESCRIPTORS: u64 = 192;
 
 /// Returns whether the process is close to its file descriptor limit. The kernel allocates the
 /// lowest free descriptor, so a high number means that nearly all are in use.
-pub(super) fn is_short(stream: &TcpStream) -> bool {
+pub(super) fn is_low_on_fds(stream: &TcpStream) -> bool {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer refers to a live `rlimit`.
     if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } != 0 {
         return false;
     }
-    let kept = DESCRIPTORS_KEPT.min(limit.rlim_cur / 2);
-    u64::try_from(stream.as_raw_fd()).is_ok_and(|fd| fd >= limit.rlim_cur - kept)
+    let reserved = RESERVED_DESCRIPTORS.min(limit.rlim_cur / 2);
+    u64::try_from(stream.as_raw_fd()).is_ok_and(|fd| fd >= limit.rlim_cur - reserved)
 }
 
 /// Creates a TCP socket for the address family of `address`.
@@ -80,7 +80,7 @@ pub(super) fn stream_socket(address: SocketAddr) -> Result<TcpSocket> {
         return Err(os_error("cannot create a socket"));
     }
     // SAFETY: `fd` is a new, open descriptor with no other owner.
-    let fd = raised(unsafe { OwnedFd::from_raw_fd(fd) })?;
+    let fd = move_above_stdio(unsafe { OwnedFd::from_raw_fd(fd) })?;
     Ok(TcpSocket::from_std_stream(std::net::TcpStream::from(fd)))
 }
 
@@ -89,7 +89,7 @@ pub(super) fn datagram_socket(address: SocketAddr) -> Result<UdpSocket> {
     let failed = |e: std::io::Error| Error::io(format!("cannot listen on {address}"), &e);
     let socket = UdpSocket::bind(address).map_err(failed)?;
     socket.set_nonblocking(true).map_err(failed)?;
-    Ok(raised(socket.into())?.into())
+    Ok(move_above_stdio(socket.into())?.into())
 }
 
 fn set(fd: RawFd, level: i32, option: i32, value: i32, what: &str) -> Result<()> {
@@ -111,9 +111,10 @@ pub(super) fn prepare(stream: TcpStream, options: &TcpOptions) -> Result<TcpStre
     let stream = if stream.as_raw_fd() > libc::STDERR_FILENO {
         stream
     } else {
-        let failed = |e: std::io::Error| Error::io("cannot move a socket off descriptors 0 to 2", &e);
-        let raised = raised(stream.into_std().map_err(failed)?.into())?;
-        TcpStream::from_std(raised.into()).map_err(failed)?
+        let failed =
+            |e: std::io::Error| Error::io("cannot move a socket off descriptors 0 to 2", &e);
+        let moved = move_above_stdio(stream.into_std().map_err(failed)?.into())?;
+        TcpStream::from_std(moved.into()).map_err(failed)?
     };
     let fd = stream.as_raw_fd();
     let seconds = i32::try_from(options.keepalive.as_secs()).unwrap_or(i32::MAX).max(1);
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn options_and_descriptors() {
+    fn sockets_have_options_and_avoid_stdio() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

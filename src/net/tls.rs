@@ -37,7 +37,7 @@ const ALPN: &[u8] = b"tenure/1";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
     /// CA certificates trusted for this cluster.
-    pub authorities: PathBuf,
+    pub ca: PathBuf,
     /// This process's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
     /// This process's private key. The file is rejected if it grants any permission to users other
@@ -140,30 +140,33 @@ impl ServerCertVerifier for ChainVerifier {
     }
 }
 
-fn read(path: &Path, secret: bool) -> Result<(Vec<u8>, FileStamp)> {
+fn read(path: &Path, is_private_key: bool) -> Result<(Vec<u8>, FileStamp)> {
     let failed = |e: std::io::Error| Error::io(format_args!("cannot read {}", path.display()), &e);
     let file = fs::File::open(path).map_err(failed)?;
-    let about = file.metadata().map_err(failed)?;
-    if secret && about.permissions().mode() & 0o007 != 0 {
+    let metadata = file.metadata().map_err(failed)?;
+    if is_private_key && metadata.permissions().mode() & 0o007 != 0 {
         return Err(Error::new(
             Status::Refused,
-            format!("cannot use the private key {}: other users have access to it; run chmod \
-                 600 on it", path.display()),
+            format!(
+                "cannot use the private key {}: other users have access to it; run chmod \
+                 600 on it",
+                path.display()
+            ),
         ));
     }
     let mut bytes = Vec::new();
     file.take(FILE_MAX).read_to_end(&mut bytes).map_err(failed)?;
-    Ok((bytes, stamp_of(&about)))
+    Ok((bytes, stamp_of(&metadata)))
 }
 
-fn stamp_of(about: &fs::Metadata) -> FileStamp {
-    (about.dev(), about.ino(), about.size(), about.mtime(), about.mtime_nsec())
+fn stamp_of(metadata: &fs::Metadata) -> FileStamp {
+    (metadata.dev(), metadata.ino(), metadata.size(), metadata.mtime(), metadata.mtime_nsec())
 }
 
 /// Parses one hexadecimal fingerprint per line. Colons are optional, and `#` starts a comment. On
 /// error, returns the number of the first invalid line.
 fn fingerprints(text: &[u8]) -> std::result::Result<HashSet<[u8; 32]>, usize> {
-    let mut found = HashSet::new();
+    let mut parsed = HashSet::new();
     for (number, line) in text.split(|b| *b == b'\n').enumerate() {
         let digits: Vec<u8> = line
             .iter()
@@ -175,8 +178,8 @@ fn fingerprints(text: &[u8]) -> std::result::Result<HashSet<[u8; 32]>, usize> {
             continue;
         }
         let value = |at: usize| digits.get(at).and_then(|b| char::from(*b).to_digit(16));
-        let mut print = [0; 32];
-        for (i, byte) in print.iter_mut().enumerate() {
+        let mut fingerprint = [0; 32];
+        for (i, byte) in fingerprint.iter_mut().enumerate() {
             let (Some(high), Some(low)) = (value(2 * i), value(2 * i + 1)) else {
                 return Err(number + 1);
             };
@@ -185,26 +188,26 @@ fn fingerprints(text: &[u8]) -> std::result::Result<HashSet<[u8; 32]>, usize> {
         if digits.len() != 64 {
             return Err(number + 1);
         }
-        found.insert(print);
+        parsed.insert(fingerprint);
     }
-    Ok(found)
+    Ok(parsed)
 }
 
 fn load_revoked(files: &TlsFiles) -> Result<(HashSet<[u8; 32]>, Option<FileStamp>)> {
     let Some(path) = &files.revoked else { return Ok((HashSet::new(), None)) };
     let (text, stamp) = read(path, false)?;
     let revoked = fingerprints(&text).map_err(|line| {
-        let what = "expected a SHA-256 fingerprint of 64 hexadecimal digits";
-        Error::new(Status::Refused, format!("cannot load {}: line {line}: {what}", path.display()))
+        let cause = "expected a SHA-256 fingerprint of 64 hexadecimal digits";
+        Error::new(Status::Refused, format!("cannot load {}: line {line}: {cause}", path.display()))
     })?;
     Ok((revoked, Some(stamp)))
 }
 
 fn load(files: &TlsFiles, clock: &Arc<dyn Clock>) -> Result<LoadedCertificates> {
-    let wrong = |path: &Path, what: &dyn fmt::Display| {
-        Error::new(Status::Refused, format!("cannot load {}: {what}", path.display()))
+    let invalid = |path: &Path, cause: &dyn fmt::Display| {
+        Error::new(Status::Refused, format!("cannot load {}: {cause}", path.display()))
     };
-    let (authorities, a) = read(&files.authorities, false)?;
+    let (ca, a) = read(&files.ca, false)?;
     let (chain, c) = read(&files.certificate, false)?;
     let (key, k) = read(&files.key, true)?;
     let mut stamps = vec![a, c, k];
@@ -212,36 +215,37 @@ fn load(files: &TlsFiles, clock: &Arc<dyn Clock>) -> Result<LoadedCertificates> 
     stamps.extend(stamp);
 
     let mut roots = RootCertStore::empty();
-    for root in CertificateDer::pem_slice_iter(&authorities) {
-        let root = root.map_err(|e| wrong(&files.authorities, &e))?;
-        roots.add(root).map_err(|e| wrong(&files.authorities, &e))?;
+    for root in CertificateDer::pem_slice_iter(&ca) {
+        let root = root.map_err(|e| invalid(&files.ca, &e))?;
+        roots.add(root).map_err(|e| invalid(&files.ca, &e))?;
     }
     if roots.is_empty() {
-        return Err(wrong(&files.authorities, &"the file contains no certificate"));
+        return Err(invalid(&files.ca, &"the file contains no certificate"));
     }
     let roots = Arc::new(roots);
     let chain = CertificateDer::pem_slice_iter(&chain)
         .collect::<std::result::Result<Vec<_>, _>>()
-        .map_err(|e| wrong(&files.certificate, &e))?;
+        .map_err(|e| invalid(&files.certificate, &e))?;
     let Some(leaf) = chain.first() else {
-        return Err(wrong(&files.certificate, &"the file contains no certificate"));
+        return Err(invalid(&files.certificate, &"the file contains no certificate"));
     };
-    let own = Certificate::of(leaf).map_err(|e| wrong(&files.certificate, &e.message()))?;
+    let own = Certificate::parse(leaf).map_err(|e| invalid(&files.certificate, &e.message()))?;
     // Omit the underlying error, so that no key material can end up in a log.
     let key = PrivateKeyDer::from_pem_slice(&key)
-        .map_err(|_| wrong(&files.key, &"the file contains no PEM private key"))?;
+        .map_err(|_| invalid(&files.key, &"the file contains no PEM private key"))?;
 
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let signer = provider
         .key_provider
         .load_private_key(key.clone_key())
-        .map_err(|_| wrong(&files.key, &"the private key is invalid or unsupported"))?;
+        .map_err(|_| invalid(&files.key, &"the private key is invalid or unsupported"))?;
     CertifiedKey::new(chain.clone(), signer)
         .keys_match()
-        .map_err(|_| wrong(&files.key, &"the private key does not match the certificate"))?;
+        .map_err(|_| invalid(&files.key, &"the private key does not match the certificate"))?;
 
     let now: Arc<dyn TimeProvider> = Arc::new(TlsClock(clock.clone()));
-    let failed = |e: &dyn fmt::Display| Error::new(Status::Refused, format!("cannot configure TLS: {e}"));
+    let failed =
+        |e: &dyn fmt::Display| Error::new(Status::Refused, format!("cannot configure TLS: {e}"));
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
         .build()
         .map_err(|e| failed(&e))?;
@@ -307,17 +311,23 @@ impl Tls {
     }
 
     fn check(&self, own: &Certificate) -> Result<()> {
-        let wrong = |what: String| {
-            Error::new(Status::Refused, format!("cannot load {}: {what}", self.files.certificate.display()))
+        let invalid = |cause: String| {
+            Error::new(
+                Status::Refused,
+                format!("cannot load {}: {cause}", self.files.certificate.display()),
+            )
         };
         if own.cluster != self.cluster || own.party != self.party {
-            return Err(wrong(format!(
+            return Err(invalid(format!(
                 "the certificate is for {own}, but this is {} of cluster {}",
                 self.party, self.cluster
             )));
         }
         if self.expires_in_s(own) <= 0 {
-            return Err(wrong(format!("the certificate expired {} s ago", -self.expires_in_s(own))));
+            return Err(invalid(format!(
+                "the certificate expired {} s ago",
+                -self.expires_in_s(own)
+            )));
         }
         Ok(())
     }
@@ -338,11 +348,11 @@ impl Tls {
     /// Same as [`Tls::open`].
     pub fn reload(&self) -> Result<bool> {
         let current = self.current();
-        let paths = [&self.files.authorities, &self.files.certificate, &self.files.key]
+        let paths = [&self.files.ca, &self.files.certificate, &self.files.key]
             .into_iter()
             .chain(&self.files.revoked);
         let changed = paths.zip(&current.stamps).any(|(path, stamp)| {
-            fs::metadata(path).map_or(true, |about| stamp_of(&about) != *stamp)
+            fs::metadata(path).map_or(true, |metadata| stamp_of(&metadata) != *stamp)
         });
         if changed {
             let loaded = load(&self.files, &self.clock)
@@ -381,7 +391,7 @@ impl Tls {
     }
 
     /// Returns the remaining validity of `certificate`, in whole seconds.
-    pub(super) fn good_for(&self, certificate: &Certificate) -> Duration {
+    pub(super) fn remaining_validity(&self, certificate: &Certificate) -> Duration {
         Duration::from_secs(u64::try_from(self.expires_in_s(certificate)).unwrap_or(0))
     }
 }

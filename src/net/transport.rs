@@ -43,7 +43,7 @@ pub trait Transport: Send + Sync + 'static {
     ) -> TransportFuture<'a, Result<Box<dyn TransportListener>>>;
     /// Returns whether the machine at `address` actively refuses connections because the port is
     /// closed. The caller enforces the timeout.
-    fn is_refused<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool>;
+    fn is_port_closed<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool>;
     /// Returns whether `address` is reachable only from this machine. Plaintext is restricted to
     /// such addresses unless the unsafe option `insecure` is set.
     fn is_local<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool>;
@@ -57,7 +57,7 @@ pub trait TransportListener: Send + 'static {
     /// does not lose a connection.
     fn accept(&mut self) -> TransportFuture<'_, Result<(Box<dyn Duplex>, String)>>;
     /// Returns whether the process was close to its file descriptor limit at the last accept.
-    fn is_short(&self) -> bool {
+    fn is_low_on_fds(&self) -> bool {
         false
     }
 }
@@ -71,13 +71,13 @@ async fn resolve(address: &str) -> Result<Vec<SocketAddr>> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
     }
-    let found = tokio::net::lookup_host(address).await.map_err(|e| {
+    let resolved = tokio::net::lookup_host(address).await.map_err(|e| {
         Error::new(
             Status::Unavailable,
-            format!("cannot resolve {} in DNS: {e}", super::hello::shown(address)),
+            format!("cannot resolve {} in DNS: {e}", super::hello::sanitized(address)),
         )
     })?;
-    Ok(found.collect())
+    Ok(resolved.collect())
 }
 
 impl Tcp {
@@ -139,17 +139,17 @@ impl Transport for Tcp {
             socket.set_reuseaddr(true).map_err(|e| Error::io(listening(), &e))?;
             socket.bind(at).map_err(|e| Error::io(listening(), &e))?;
             let listener = socket.listen(self.0.backlog).map_err(|e| Error::io(listening(), &e))?;
-            let kept = CloseOnFork::new(&listener);
+            let close_on_fork = CloseOnFork::new(&listener);
             Ok(Box::new(TcpAcceptor {
-                _kept: kept,
+                _close_on_fork: close_on_fork,
                 listener,
                 options: self.0.clone(),
-                short: false,
+                low_on_fds: false,
             }) as Box<dyn TransportListener>)
         })
     }
 
-    fn is_refused<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool> {
+    fn is_port_closed<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool> {
         Box::pin(async move {
             let all = resolve(address).await.unwrap_or_default();
             for at in &all {
@@ -176,13 +176,13 @@ impl Transport for Tcp {
 /// connection open, and the peer notices immediately when this process dies.
 struct TcpConnection {
     /// Must be the first field, so that it is dropped before the descriptor is closed.
-    _kept: CloseOnFork,
+    _close_on_fork: CloseOnFork,
     stream: TcpStream,
 }
 
 impl TcpConnection {
     fn new(stream: TcpStream) -> TcpConnection {
-        TcpConnection { _kept: CloseOnFork::new(&stream), stream }
+        TcpConnection { _close_on_fork: CloseOnFork::new(&stream), stream }
     }
 }
 
@@ -230,10 +230,10 @@ struct TcpAcceptor {
     /// Closes the descriptor in forked children. Otherwise a child that outlives this process would
     /// keep the port bound. Must be the first field, so that it is dropped before the descriptor is
     /// closed.
-    _kept: CloseOnFork,
+    _close_on_fork: CloseOnFork,
     listener: TcpListener,
     options: TcpOptions,
-    short: bool,
+    low_on_fds: bool,
 }
 
 impl TransportListener for TcpAcceptor {
@@ -249,13 +249,13 @@ impl TransportListener for TcpAcceptor {
                 .await
                 .map_err(|e| Error::io("cannot accept a connection", &e))?;
             let stream = socket::prepare(stream, &self.options)?;
-            self.short = socket::is_short(&stream);
+            self.low_on_fds = socket::is_low_on_fds(&stream);
             Ok((Box::new(TcpConnection::new(stream)) as Box<dyn Duplex>, from.to_string()))
         })
     }
 
-    fn is_short(&self) -> bool {
-        self.short
+    fn is_low_on_fds(&self) -> bool {
+        self.low_on_fds
     }
 }
 
@@ -265,21 +265,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_is_silent_does_not_hide_the_next_one() {
+    fn unresponsive_address_does_not_block_the_next() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             // A listener with a full backlog ignores further connection attempts.
             let socket = socket::stream_socket("127.0.0.1:0".parse().unwrap()).unwrap();
             socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
             let full = socket.listen(1).unwrap();
-            let silent = full.local_addr().unwrap();
+            let unresponsive = full.local_addr().unwrap();
             let _queued = [
-                TcpStream::connect(silent).await.unwrap(),
-                TcpStream::connect(silent).await.unwrap(),
+                TcpStream::connect(unresponsive).await.unwrap(),
+                TcpStream::connect(unresponsive).await.unwrap(),
             ];
             let good = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let wanted = good.local_addr().unwrap();
-            let stream = connect_any(vec![silent, wanted]).await.unwrap();
+            let stream = connect_any(vec![unresponsive, wanted]).await.unwrap();
             assert_eq!(stream.peer_addr().unwrap(), wanted);
         });
     }

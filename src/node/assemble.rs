@@ -6,65 +6,67 @@ use std::time::Duration;
 
 use super::Env;
 use crate::base::{Config, Error, NodeId, Result, SystemRng};
-use crate::engine::{Engine, EventSink, MemoryEngine, PluggedEngine, PluggedOptions};
+use crate::engine::{Engine, EventSink, LockServiceEngine, LockServiceEngineOptions, MemoryEngine};
 use crate::ledger::Params;
 use crate::plug::LockService;
 use crate::store::{DataDir, DirectoryOwner, create_files};
 
-fn params(config: &Config) -> Result<Params> {
-    let small = |name: &str| config.number(name).map(|n| u32::try_from(n).unwrap_or(u32::MAX));
+fn ledger_params(config: &Config) -> Result<Params> {
+    let number_u32 = |name: &str| config.number(name).map(|n| u32::try_from(n).unwrap_or(u32::MAX));
     Ok(Params {
         max_locks: config.number("max_locks")?,
         max_sessions: config.number("max_sessions")?,
-        max_waiters_per_key: small("max_waiters_per_key")?,
+        max_waiters_per_key: number_u32("max_waiters_per_key")?,
         ..Params::default()
     })
 }
 
-/// Opens the engine and returns it with the node ID: `named`, the ID stored in the data directory,
+/// Opens the engine and returns it with the node ID: `configured_id`, the ID stored in the data directory,
 /// or a generated one.
 pub(super) fn engine(
     config: &Config,
-    named: Option<NodeId>,
+    configured_id: Option<NodeId>,
     env: &mut Env,
     sink: Arc<dyn EventSink>,
 ) -> Result<(Engine, NodeId)> {
-    if let Some(opened) = external(config, named.as_ref(), env, sink.clone())? {
+    if let Some(opened) =
+        open_durable_or_cluster(config, configured_id.as_ref(), env, sink.clone())?
+    {
         return Ok(opened);
     }
-    let id = match named {
+    let id = match configured_id {
         Some(id) => id,
         None => NodeId::new(&format!("node-{:016x}", env.rng.next_u64()))?,
     };
-    Ok((Engine::Memory(memory(config, env, sink)?), id))
+    Ok((Engine::Memory(open_memory(config, env, sink)?), id))
 }
 
-fn memory(config: &Config, env: &Env, sink: Arc<dyn EventSink>) -> Result<MemoryEngine> {
+fn open_memory(config: &Config, env: &Env, sink: Arc<dyn EventSink>) -> Result<MemoryEngine> {
     let stripes = usize::try_from(config.number("memory_stripes")?).unwrap_or(1);
-    Ok(MemoryEngine::new(params(config)?, stripes, env.clock.clone(), sink))
+    Ok(MemoryEngine::new(ledger_params(config)?, stripes, env.clock.clone(), sink))
 }
 
 /// Opens a durable or cluster engine. Returns `None` if the settings select neither.
 #[cfg(feature = "cluster")]
-fn external(
+fn open_durable_or_cluster(
     config: &Config,
-    named: Option<&NodeId>,
+    configured_id: Option<&NodeId>,
     env: &mut Env,
     sink: Arc<dyn EventSink>,
 ) -> Result<Option<(Engine, NodeId)>> {
-    use super::member;
+    use super::cluster_settings;
     use crate::consensus::ElectionTiming;
     use crate::engine::{ClientEngine, RaftEngine, RaftOptions};
 
     if !config.get("connect")?.is_empty() {
-        let id = match named {
+        let id = match configured_id {
             Some(id) => id.clone(),
             None => NodeId::new(&format!("client-{:016x}", env.rng.next_u64()))?,
         };
-        let options = member::client(config, &id, env)?;
+        let options = cluster_settings::client(config, &id, env)?;
         return Ok(Some((Engine::boxed(ClientEngine::open(options, sink)?), id)));
     }
-    let is_member = member::is_member(config)?;
+    let is_member = cluster_settings::is_member(config)?;
     for name in ["advertise", "join_token", "tls_ca", "tls_cert", "tls_key"] {
         if !is_member && !config.get(name)?.is_empty() {
             return Err(Error::invalid(name, "requires the listen setting"));
@@ -72,18 +74,19 @@ fn external(
     }
     if is_member || !config.get("data_dir")?.is_empty() {
         // Validate first, so that invalid settings do not create a directory.
-        let member = is_member.then(|| member::options(config, named, &env.clock));
+        let member =
+            is_member.then(|| cluster_settings::options(config, configured_id, &env.clock));
         let (member, timing) = match member.transpose()? {
             Some((member, timing)) => (Some(member), timing),
             None => (None, ElectionTiming::default()),
         };
-        let (dir, id) = data_dir(config, named, env)?;
+        let (dir, id) = data_dir(config, configured_id, env)?;
         let options = RaftOptions {
             cluster: config.get("cluster_id")?.to_owned(),
             node: id.clone(),
             member,
             first_token: config.number("first_token")?,
-            params: params(config)?,
+            params: ledger_params(config)?,
             timing,
             timeout: Duration::from_millis(config.number("request_timeout_ms")?),
             segment_bytes: config.number("wal_segment_bytes")?,
@@ -112,15 +115,19 @@ fn external(
         return Ok(None);
     }
     let (dir, id) = data_dir(config, named, env)?;
-    let engine = crate::engine::EpochsOnlyEngine::open(dir, memory(config, env, sink)?)?;
+    let engine = crate::engine::EpochsOnlyEngine::open(dir, open_memory(config, env, sink)?)?;
     Ok(Some((Engine::boxed(engine), id)))
 }
 
 /// Opens or creates the data directory, and returns it with the node ID stored in it.
-fn data_dir(config: &Config, named: Option<&NodeId>, env: &mut Env) -> Result<(DataDir, NodeId)> {
+fn data_dir(
+    config: &Config,
+    configured_id: Option<&NodeId>,
+    env: &mut Env,
+) -> Result<(DataDir, NodeId)> {
     let owner = DirectoryOwner {
         cluster_id: config.get("cluster_id")?,
-        node_id: named,
+        node_id: configured_id,
         create: config.flag("data_dir_create")?,
     };
     let (path, segment_bytes) = (config.get("data_dir")?, config.number("wal_segment_bytes")?);
@@ -132,7 +139,7 @@ fn data_dir(config: &Config, named: Option<&NodeId>, env: &mut Env) -> Result<(D
 }
 
 /// Connects to the configured lock service, if any.
-pub(super) fn named_service(
+pub(super) fn configured_service(
     config: &Config,
     env: &mut Env,
 ) -> Result<Option<Arc<dyn LockService>>> {
@@ -143,11 +150,11 @@ pub(super) fn named_service(
         "" => format!("node-{:016x}", env.rng.next_u64()),
         id => id.to_owned(),
     };
-    etcd(config, &id).map(Some)
+    connect_etcd(config, &id).map(Some)
 }
 
 #[cfg(feature = "etcd")]
-fn etcd(config: &Config, id: &str) -> Result<Arc<dyn LockService>> {
+fn connect_etcd(config: &Config, id: &str) -> Result<Arc<dyn LockService>> {
     Ok(Arc::new(crate::plug::Etcd::connect(config, id)?))
 }
 
@@ -160,10 +167,10 @@ fn etcd(_config: &Config, _id: &str) -> Result<Arc<dyn LockService>> {
 }
 
 /// Opens an engine backed by a lock service, and returns it with the node ID from that service.
-pub(super) fn plugged(
+pub(super) fn open_on_lock_service(
     service: Arc<dyn LockService>,
     config: &Config,
-    named: Option<NodeId>,
+    configured_id: Option<NodeId>,
     env: &Env,
     sink: Arc<dyn EventSink>,
 ) -> Result<(Engine, NodeId)> {
@@ -175,13 +182,13 @@ pub(super) fn plugged(
             ));
         }
     }
-    let millis = |name: &str| config.number(name).map(Duration::from_millis);
-    let options = PluggedOptions {
-        params: params(config)?,
-        limit: millis("request_timeout_ms")?,
-        poll: millis("service_poll_ms")?,
+    let duration = |name: &str| config.number(name).map(Duration::from_millis);
+    let options = LockServiceEngineOptions {
+        params: ledger_params(config)?,
+        timeout: duration("request_timeout_ms")?,
+        poll_interval: duration("service_poll_ms")?,
     };
-    let engine = PluggedEngine::open(
+    let engine = LockServiceEngine::open(
         service,
         options,
         env.clock.clone(),
@@ -189,10 +196,11 @@ pub(super) fn plugged(
         sink,
     )?;
     let id = engine.node().clone();
-    match named {
-        Some(named) if named != id => {
-            Err(Error::invalid("node_id", format_args!("differs from the lock service's node ID, {id}")))
-        }
+    match configured_id {
+        Some(configured_id) if configured_id != id => Err(Error::invalid(
+            "node_id",
+            format_args!("differs from the lock service's node ID, {id}"),
+        )),
         _ => Ok((Engine::boxed(engine), id)),
     }
 }

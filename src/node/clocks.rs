@@ -18,16 +18,16 @@ use crate::base::{Clock, Config, Moment, Result};
 const MS: u64 = 1_000_000;
 /// A suspend is detected if BOOTTIME gains more than this on RAW between two checks, plus an eighth
 /// of the elapsed time. Slewing alone gains at most 10%.
-const SUSPEND_NS: u64 = 100 * MS;
+const SUSPEND_THRESHOLD_NS: u64 = 100 * MS;
 /// A wall clock jump is detected if REALTIME and BOOTTIME diverge by more than this between two
 /// checks, plus an eighth of the elapsed time.
-const JUMP_NS: u64 = 500 * MS;
+const JUMP_THRESHOLD_NS: u64 = 500 * MS;
 /// Interval on RAW over which the rate of BOOTTIME is measured.
-const RATE_NS: u64 = 5_000 * MS;
+const RATE_WINDOW_NS: u64 = 5_000 * MS;
 /// Interval at which the machine's identity is read.
-const MACHINE_NS: u64 = 1_000 * MS;
+const IDENTITY_POLL_INTERVAL_NS: u64 = 1_000 * MS;
 /// Maximum number of bytes read from an identity file.
-const IDENTITY_MAX: u64 = 4_096;
+const IDENTITY_BYTES_MAX: u64 = 4_096;
 
 /// Counters of clock and machine anomalies since the node was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -89,39 +89,40 @@ pub(super) struct ClockAnomalies {
 #[derive(Default)]
 struct ClockComparator {
     last: Option<ClockSample>,
-    rate_from: Option<ClockSample>,
+    rate_window_start: Option<ClockSample>,
     slewing: bool,
 }
 
 impl ClockComparator {
-    fn look(&mut self, clock: &dyn Clock) -> ClockAnomalies {
+    fn check(&mut self, clock: &dyn Clock) -> ClockAnomalies {
         let now = ClockSample {
             boottime: clock.boottime_ns(),
             raw: clock.raw_ns(),
             realtime: clock.realtime_ns(),
         };
         let Some(last) = self.last.replace(now) else {
-            self.rate_from = Some(now);
+            self.rate_window_start = Some(now);
             return ClockAnomalies::default();
         };
         let (boottime, raw) =
             (now.boottime.saturating_sub(last.boottime), now.raw.saturating_sub(last.raw));
-        let suspended = boottime.saturating_sub(raw) > SUSPEND_NS + raw / 8;
+        let suspended = boottime.saturating_sub(raw) > SUSPEND_THRESHOLD_NS + raw / 8;
         // Signed, because REALTIME can be set back.
         let realtime = now.realtime.wrapping_sub(last.realtime) as i64;
-        let wall_jumped = realtime < 0 || boottime.abs_diff(realtime as u64) > JUMP_NS + boottime / 8;
+        let wall_jumped =
+            realtime < 0 || boottime.abs_diff(realtime as u64) > JUMP_THRESHOLD_NS + boottime / 8;
         let mut slewed = false;
         if suspended {
-            self.rate_from = Some(now);
-        } else if let Some(from) = self.rate_from
-            && now.raw.saturating_sub(from.raw) >= RATE_NS
+            self.rate_window_start = Some(now);
+        } else if let Some(from) = self.rate_window_start
+            && now.raw.saturating_sub(from.raw) >= RATE_WINDOW_NS
         {
             let (boottime, raw) =
                 (now.boottime.saturating_sub(from.boottime), now.raw.saturating_sub(from.raw));
             let slewing = boottime.abs_diff(raw) > raw / 50;
             slewed = slewing && !std::mem::replace(&mut self.slewing, slewing);
             self.slewing = slewing;
-            self.rate_from = Some(now);
+            self.rate_window_start = Some(now);
         }
         ClockAnomalies { suspended, wall_jumped, slewed }
     }
@@ -136,9 +137,9 @@ struct MachineIdentity {
     read_ns: u64,
 }
 
-fn read(path: &str) -> Option<Vec<u8>> {
+fn read_identity_file(path: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path).ok()?.take(IDENTITY_MAX).read_to_end(&mut bytes).ok()?;
+    File::open(path).ok()?.take(IDENTITY_BYTES_MAX).read_to_end(&mut bytes).ok()?;
     (!bytes.is_empty()).then_some(bytes)
 }
 
@@ -166,7 +167,8 @@ impl ClockMonitor {
     ) -> Result<ClockMonitor> {
         let (boot_id_path, generation_path) =
             (config.get("boot_id_path")?.to_owned(), config.get("vmgenid_path")?.to_owned());
-        let (boot_id, generation) = (read(&boot_id_path), read(&generation_path));
+        let (boot_id, generation) =
+            (read_identity_file(&boot_id_path), read_identity_file(&generation_path));
         let restored = match (&generations, &generation) {
             (Some(generations), Some(generation)) => generations.replace(generation)?,
             _ => false,
@@ -183,21 +185,25 @@ impl ClockMonitor {
     }
 
     /// Returns the clock anomalies, and whether the machine was restored, cloned or live-migrated.
-    pub(super) fn look(&mut self, clock: &dyn Clock) -> (ClockAnomalies, bool) {
-        let signs = self.clocks.look(clock);
+    pub(super) fn check(&mut self, clock: &dyn Clock) -> (ClockAnomalies, bool) {
+        let anomalies = self.clocks.check(clock);
         let now = clock.boottime_ns();
-        let m = &mut self.machine;
-        if now.saturating_sub(m.read_ns) < MACHINE_NS && !signs.suspended {
-            return (signs, false);
+        let machine = &mut self.machine;
+        if now.saturating_sub(machine.read_ns) < IDENTITY_POLL_INTERVAL_NS && !anomalies.suspended {
+            return (anomalies, false);
         }
-        m.read_ns = now;
-        let (boot_id, generation) = (read(&m.boot_id_path), read(&m.generation_path));
-        let restored = changed(&m.boot_id, &boot_id) || changed(&m.generation, &generation);
+        machine.read_ns = now;
+        let (boot_id, generation) = (
+            read_identity_file(&machine.boot_id_path),
+            read_identity_file(&machine.generation_path),
+        );
+        let restored =
+            changed(&machine.boot_id, &boot_id) || changed(&machine.generation, &generation);
         if restored {
-            (m.boot_id, m.generation) =
-                (boot_id.or(m.boot_id.take()), generation.or(m.generation.take()));
+            (machine.boot_id, machine.generation) =
+                (boot_id.or(machine.boot_id.take()), generation.or(machine.generation.take()));
         }
-        (signs, restored)
+        (anomalies, restored)
     }
 
     /// Returns a job that stores the current generation ID, if there is a data directory.
@@ -212,12 +218,12 @@ impl ClockMonitor {
 }
 
 /// Number of past renewals that a new one is compared with.
-const SAMPLES: usize = 32;
+const SAMPLES_MAX: usize = 32;
 /// Number of clean renewals required after an anomaly before gates campaign again.
-const CLEAN: u32 = 3;
+const CLEAN_RENEWALS_REQUIRED: u32 = 3;
 /// Comparison tolerance. Both clocks are read in whole milliseconds, and the ledger clock advances
 /// only when an entry is timestamped.
-const GRAIN_MS: u64 = 10;
+const TOLERANCE_MS: u64 = 10;
 
 /// Compares the local clock with the ledger clock over recent renewals. The ledger clock runs at
 /// most 1% fast and never catches up on missed time. If it has advanced further than that allows,
@@ -226,29 +232,29 @@ const GRAIN_MS: u64 = 10;
 pub(super) struct LedgerClockCheck {
     samples: VecDeque<(Moment, u64)>,
     /// Number of renewals that must agree before the local clock is trusted again.
-    wanted: u32,
+    clean_renewals_needed: u32,
 }
 
 impl LedgerClockCheck {
     /// Records a renewal whose response carried the ledger time `clock_ms`. Returns true if the
     /// local clock is slow against the ledger clock.
-    pub(super) fn renewed(&mut self, sent: Moment, received: Moment, clock_ms: u64) -> bool {
-        let slow = |(from, then): &(Moment, u64)| {
+    pub(super) fn record_renewal(&mut self, sent: Moment, received: Moment, clock_ms: u64) -> bool {
+        let is_slow = |(from, sample_clock_ms): &(Moment, u64)| {
             // The span from sending the older renewal to receiving the newer one bounds the time
             // between the two ledger timestamps, so network latency causes no false alarm.
-            let own_ms = from.elapsed_ns(received) / MS;
-            let ledger_ms = clock_ms.saturating_sub(*then);
-            own_ms + GRAIN_MS < ledger_ms * 98 / 100
+            let local_ms = from.elapsed_ns(received) / MS;
+            let ledger_ms = clock_ms.saturating_sub(*sample_clock_ms);
+            local_ms + TOLERANCE_MS < ledger_ms * 98 / 100
         };
-        if self.samples.iter().any(slow) && !mutant!("slow-clock-ignored") {
+        if self.samples.iter().any(is_slow) && !mutant!("slow-clock-ignored") {
             self.samples.clear();
-            self.wanted = CLEAN;
+            self.clean_renewals_needed = CLEAN_RENEWALS_REQUIRED;
             return true;
         }
         if !self.samples.is_empty() {
-            self.wanted = self.wanted.saturating_sub(1);
+            self.clean_renewals_needed = self.clean_renewals_needed.saturating_sub(1);
         }
-        if self.samples.len() == SAMPLES {
+        if self.samples.len() == SAMPLES_MAX {
             self.samples.pop_front();
         }
         self.samples.push_back((sent, clock_ms));
@@ -256,8 +262,8 @@ impl LedgerClockCheck {
     }
 
     /// Returns whether the local clock is reliable enough to hold gate leases.
-    pub(super) fn trusted(&self) -> bool {
-        self.wanted == 0
+    pub(super) fn is_trusted(&self) -> bool {
+        self.clean_renewals_needed == 0
     }
 
     /// Discards the samples when the ledger session ends.
@@ -274,48 +280,61 @@ mod tests {
     const S: u64 = 1_000 * MS;
 
     #[test]
-    fn suspends_jumps_and_slews_are_told_apart() {
+    fn distinguishes_suspends_jumps_and_slews() {
         let clock = VirtualClock::new(S);
         let mut clocks = ClockComparator::default();
-        let mut look = |clock: &VirtualClock| clocks.look(clock);
-        assert_eq!(look(&clock), ClockAnomalies::default());
+        let mut check = |clock: &VirtualClock| clocks.check(clock);
+        assert_eq!(check(&clock), ClockAnomalies::default());
         clock.advance(S / 2);
-        assert_eq!(look(&clock), ClockAnomalies::default());
+        assert_eq!(check(&clock), ClockAnomalies::default());
         clock.suspend(S);
-        assert_eq!(look(&clock), ClockAnomalies { suspended: true, ..ClockAnomalies::default() });
+        assert_eq!(check(&clock), ClockAnomalies { suspended: true, ..ClockAnomalies::default() });
         clock.set_realtime(0);
-        assert_eq!(look(&clock), ClockAnomalies { wall_jumped: true, ..ClockAnomalies::default() });
+        assert_eq!(
+            check(&clock),
+            ClockAnomalies { wall_jumped: true, ..ClockAnomalies::default() }
+        );
         clock.set_realtime(u64::MAX / 4);
-        assert_eq!(look(&clock), ClockAnomalies { wall_jumped: true, ..ClockAnomalies::default() });
+        assert_eq!(
+            check(&clock),
+            ClockAnomalies { wall_jumped: true, ..ClockAnomalies::default() }
+        );
         // The kernel's maximum slew rate is not mistaken for a suspend, and is reported once.
-        let mut told = 0;
+        let mut slews_reported = 0;
         for _ in 0..40 {
             clock.slew(S / 2, S / 2 * 110 / 100);
-            let signs = look(&clock);
-            assert!(!signs.suspended && !signs.wall_jumped);
-            told += u32::from(signs.slewed);
+            let anomalies = check(&clock);
+            assert!(!anomalies.suspended && !anomalies.wall_jumped);
+            slews_reported += u32::from(anomalies.slewed);
         }
-        assert_eq!(told, 1);
+        assert_eq!(slews_reported, 1);
     }
 
     #[test]
-    fn a_slow_clock_is_caught_and_a_late_answer_is_not_taken_for_one() {
+    fn detects_slow_clock_but_tolerates_late_responses() {
         let at = |ms: u64| Moment { boottime_ns: ms * MS, raw_ns: ms * MS };
         let mut check = LedgerClockCheck::default();
         // Responses take up to 900 ms. The ledger clock is read halfway.
         for i in 0..100u64 {
             let (sent, delay) = (i * 1_000, i * 37 % 900);
-            assert!(!check.renewed(at(sent), at(sent + delay), 50_000 + sent + delay / 2), "{i}");
+            assert!(
+                !check.record_renewal(at(sent), at(sent + delay), 50_000 + sent + delay / 2),
+                "{i}"
+            );
         }
         // The local clock runs 5 % slow.
         let mut check = LedgerClockCheck::default();
-        let caught =
-            (0..30u64).find(|i| check.renewed(at(i * 950), at(i * 950 + 5), i * 1_000 + 5));
-        assert!(caught.is_some_and(|i| (1..=3).contains(&i)), "{caught:?}");
-        assert!(!check.trusted());
+        let detected_at =
+            (0..30u64).find(|i| check.record_renewal(at(i * 950), at(i * 950 + 5), i * 1_000 + 5));
+        assert!(detected_at.is_some_and(|i| (1..=3).contains(&i)), "{detected_at:?}");
+        assert!(!check.is_trusted());
         // 1 % is within the margin.
         let mut check = LedgerClockCheck::default();
-        assert!((0..100u64).all(|i| !check.renewed(at(i * 990), at(i * 990 + 5), i * 1_000 + 5)));
-        assert!(check.trusted());
+        assert!((0..100u64).all(|i| !check.record_renewal(
+            at(i * 990),
+            at(i * 990 + 5),
+            i * 1_000 + 5
+        )));
+        assert!(check.is_trusted());
     }
 }

@@ -4,16 +4,17 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::Node;
-use super::calls::{self, NodeCall};
 use super::cluster_status::{self, SurveyedMember};
 use super::delivery::check_may_block;
+use super::rpc::{self, NodeCall};
 use crate::base::{Error, NodeId, Result, SessionId, Status};
 use crate::client::Member;
 use crate::engine::{ClusterEngine, LedgerReader};
-use crate::ledger::gossip::{GOSSIP_KEYS_MAX, GossipKeyOp, GossipOp, GossipOutcome, GossipRefusal};
+use crate::ledger::gossip::{
+    GOSSIP_KEYS_MAX, GossipKeyOp, GossipOp, GossipOpRejection, GossipOutcome,
+};
 use crate::ledger::{
-    ClientUsage, ComponentOutcome, Outcome, RightsOp, RightsOutcome, RightsQuery,
-    RightsQueryResult, RightsTable,
+    AclOp, AclOutcome, AclQuery, AclQueryResult, AclTable, ClientUsage, ComponentOutcome, Outcome,
 };
 use crate::net::AdminCommand;
 
@@ -44,12 +45,14 @@ pub enum GossipKeyChange {
 /// Common administration errors: [`Status::Misuse`] if the node is neither a member nor a client of
 /// a cluster, and [`Status::WouldDeadlock`] inside a callback.
 impl Node {
-    pub(super) fn way(&self) -> Result<ClusterEngine<'_>> {
+    pub(super) fn cluster_engine(&self) -> Result<ClusterEngine<'_>> {
         check_may_block()?;
         let context = &self.0.context;
         context.check()?;
         let cluster = context.engine.as_cluster();
-        cluster.ok_or_else(|| Error::new(Status::Misuse, "this node is neither a member nor a client of a cluster"))
+        cluster.ok_or_else(|| {
+            Error::new(Status::Misuse, "this node is neither a member nor a client of a cluster")
+        })
     }
 
     /// Returns the members known to this node. The list is empty until the node has made contact
@@ -58,7 +61,7 @@ impl Node {
     /// # Errors
     /// The common administration errors.
     pub fn members(&self) -> Result<Vec<Member>> {
-        match self.way()? {
+        match self.cluster_engine()? {
             ClusterEngine::Member(engine) => {
                 Ok(cluster_status::cluster(self.0.context.id.as_str(), engine).members)
             }
@@ -71,16 +74,16 @@ impl Node {
     ///
     /// # Errors
     /// [`Status::Misuse`] unless the node is a client, and the common administration errors.
-    pub fn survey(&self, limit: Duration) -> Result<Vec<SurveyedMember>> {
-        match self.way()? {
+    pub fn survey(&self, timeout: Duration) -> Result<Vec<SurveyedMember>> {
+        match self.cluster_engine()? {
             ClusterEngine::Member(_) => Err(Error::new(
                 Status::Misuse,
                 "cannot survey the cluster from a member; connect as a client",
             )),
             ClusterEngine::Client(engine) => Ok(engine
-                .survey(calls::encode(&NodeCall::Report)?, limit)?
+                .survey(rpc::encode(&NodeCall::Report)?, timeout)?
                 .into_iter()
-                .map(|(address, seen)| SurveyedMember::new(address, seen))
+                .map(|(address, report)| SurveyedMember::new(address, report))
                 .collect()),
         }
     }
@@ -92,7 +95,7 @@ impl Node {
     /// [`Status::InvalidArgument`] if `to` is not a voter; [`Status::Misuse`] if there is no other
     /// voter; the common administration errors.
     pub fn transfer_leader(&self, to: Option<&str>) -> Result<()> {
-        self.way()?.admin(AdminCommand::TransferLeader(to.map(str::to_owned)))
+        self.cluster_engine()?.admin(AdminCommand::TransferLeader(to.map(str::to_owned)))
     }
 
     /// Permanently removes a member. The member is notified, and its data directory can no longer
@@ -103,20 +106,23 @@ impl Node {
     /// [`Status::InvalidArgument`] if there is no such member; [`Status::Misuse`] for the last
     /// voter; the common administration errors.
     pub fn remove_member(&self, name: &str) -> Result<()> {
-        self.way()?.admin(AdminCommand::RemoveMember(name.to_owned()))
+        self.cluster_engine()?.admin(AdminCommand::RemoveMember(name.to_owned()))
     }
 
-    /// Returns the client ACL exactly as it was passed to [`Node::set_rights`], or an empty string
+    /// Returns the client ACL exactly as it was passed to [`Node::set_acl`], or an empty string
     /// if none is set.
     ///
     /// # Errors
     /// [`Status::Forbidden`] unless a client has `admin`, or `read` on all names; the common
     /// administration errors.
-    pub fn rights(&self) -> Result<String> {
-        self.way()?;
-        match self.0.context.engine.rights(RightsQuery::Text)? {
-            RightsQueryResult::Text(text) => Ok(text),
-            other => Err(Error::new(Status::Internal, format!("unexpected result of an ACL query: {other:?}"))),
+    pub fn acl(&self) -> Result<String> {
+        self.cluster_engine()?;
+        match self.0.context.engine.query_acl(AclQuery::Text)? {
+            AclQueryResult::Text(text) => Ok(text),
+            other => Err(Error::new(
+                Status::Internal,
+                format!("unexpected result of an ACL query: {other:?}"),
+            )),
         }
     }
 
@@ -127,12 +133,12 @@ impl Node {
     /// # Errors
     /// [`Status::InvalidArgument`], naming the invalid line; [`Status::Forbidden`] if a client
     /// lacks `admin`; the common administration errors.
-    pub fn set_rights(&self, text: &str) -> Result<()> {
-        self.way()?;
-        RightsTable::parse(text)?;
-        let op = RightsOp::Set(text.to_owned());
+    pub fn set_acl(&self, text: &str) -> Result<()> {
+        self.cluster_engine()?;
+        AclTable::parse(text)?;
+        let op = AclOp::Set(text.to_owned());
         match self.0.context.engine.execute_op(SessionId(0), op)? {
-            Outcome::Component(ComponentOutcome::Rights(RightsOutcome::Set)) => Ok(()),
+            Outcome::Component(ComponentOutcome::Acl(AclOutcome::Set)) => Ok(()),
             other => Err(super::convert::unexpected(other)),
         }
     }
@@ -146,7 +152,7 @@ impl Node {
     /// [`Status::Limit`] if there are already 4 keys; [`Status::Forbidden`] if a client lacks
     /// `admin`; the common administration errors.
     pub fn gossip_key(&self, change: GossipKeyChange) -> Result<u32> {
-        self.way()?;
+        self.cluster_engine()?;
         let context = &self.0.context;
         let op = match change {
             GossipKeyChange::Install => GossipKeyOp::Install(context.gossip_secret()),
@@ -157,18 +163,20 @@ impl Node {
         let op = GossipOp::Keys(op);
         match context.engine.execute_op(SessionId(0), op)? {
             Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Key(id))) => Ok(id),
-            Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Refused(why))) => {
-                Err(match why {
-                    GossipRefusal::NoKey => Error::invalid("key", "no gossip key has this ID"),
-                    GossipRefusal::KeyInUse => Error::new(
+            Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Rejected(rejection))) => {
+                Err(match rejection {
+                    GossipOpRejection::NoKey => Error::invalid("key", "no gossip key has this ID"),
+                    GossipOpRejection::KeyInUse => Error::new(
                         Status::Unsafe,
                         "cannot remove the gossip key: it is in use; switch to another key and \
                          wait one minute",
                     ),
-                    GossipRefusal::Full => {
-                        let text = format!("cannot add a gossip key: the limit of {GOSSIP_KEYS_MAX} is \
-                                 reached; remove a key first");
-                        Error::new(Status::Limit, text)
+                    GossipOpRejection::Full => {
+                        let message = format!(
+                            "cannot add a gossip key: the limit of {GOSSIP_KEYS_MAX} is \
+                                 reached; remove a key first"
+                        );
+                        Error::new(Status::Limit, message)
                     }
                 })
             }
@@ -180,12 +188,15 @@ impl Node {
     /// the member's name.
     ///
     /// # Errors
-    /// See [`Node::rights`].
+    /// See [`Node::acl`].
     pub fn client_usage(&self) -> Result<Vec<ClientUsage>> {
-        self.way()?;
-        match self.0.context.engine.rights(RightsQuery::Usage)? {
-            RightsQueryResult::Usage(usage) => Ok(usage),
-            other => Err(Error::new(Status::Internal, format!("unexpected result of a usage query: {other:?}"))),
+        self.cluster_engine()?;
+        match self.0.context.engine.query_acl(AclQuery::Usage)? {
+            AclQueryResult::Usage(usage) => Ok(usage),
+            other => Err(Error::new(
+                Status::Internal,
+                format!("unexpected result of a usage query: {other:?}"),
+            )),
         }
     }
 
@@ -197,7 +208,7 @@ impl Node {
     /// [`Status::InvalidArgument`] for an invalid name or TTL; [`Status::Limit`] if too many tokens
     /// are outstanding; the common administration errors.
     pub fn join_token_create(&self, node_id: &str, ttl: Duration) -> Result<String> {
-        let way = self.way()?;
+        let engine = self.cluster_engine()?;
         NodeId::new(node_id)?;
         if ttl < JOIN_TOKEN_TTL_MIN || ttl > JOIN_TOKEN_TTL_MAX {
             return Err(Error::invalid(
@@ -210,7 +221,7 @@ impl Node {
             let _ = write!(token, "{:032x}", self.0.context.nonce());
         }
         let hash = crate::consensus::token_digest(&token);
-        way.admin(AdminCommand::CreateJoinToken {
+        engine.admin(AdminCommand::CreateJoinToken {
             hash,
             node: node_id.to_owned(),
             ttl_ms: ttl.as_millis() as u64,

@@ -22,28 +22,31 @@ pub struct SurveyedMember {
     /// Members of the cluster, according to the member.
     pub members: Vec<Member>,
     /// Whether the member completed a read that requires a quorum.
-    pub majority: bool,
+    pub quorum: bool,
     /// Why the member or the quorum was unreachable. Empty otherwise.
     pub error: String,
 }
 
 impl SurveyedMember {
-    pub(super) fn new(address: String, seen: crate::base::Result<MemberReport>) -> SurveyedMember {
-        match seen {
-            Ok(sight) => SurveyedMember {
+    pub(super) fn new(
+        address: String,
+        result: crate::base::Result<MemberReport>,
+    ) -> SurveyedMember {
+        match result {
+            Ok(report) => SurveyedMember {
                 address,
-                name: Some(sight.name),
-                term: sight.term,
-                members: sight.members,
-                majority: sight.counts.is_ok(),
-                error: sight.counts.err().map_or_else(String::new, |e| e.message().to_owned()),
+                name: Some(report.name),
+                term: report.term,
+                members: report.members,
+                quorum: report.counts.is_ok(),
+                error: report.counts.err().map_or_else(String::new, |e| e.message().to_owned()),
             },
             Err(e) => SurveyedMember {
                 address,
                 name: None,
                 term: 0,
                 members: Vec::new(),
-                majority: false,
+                quorum: false,
                 error: e.message().to_owned(),
             },
         }
@@ -67,7 +70,7 @@ pub struct PendingStatus {
     /// Operations waiting to be proposed.
     pub waiting: usize,
     /// Operations whose proposal is in progress.
-    pub under_way: usize,
+    pub in_progress: usize,
 }
 
 /// A member's or client's view of the cluster.
@@ -91,10 +94,10 @@ pub struct ClusterStatus {
     /// Operations that have not reached the log yet.
     pub pending: PendingStatus,
     /// Why other members reject this one, by their node ID. Normally empty.
-    pub refused: BTreeMap<String, String>,
+    pub rejected_by: BTreeMap<String, String>,
     /// For each node, the index after the last log entry that it is known to have persisted. A node
     /// that restarts with a shorter log has lost data and is rejected.
-    pub marked: BTreeMap<String, u64>,
+    pub persisted_log_ends: BTreeMap<String, u64>,
     /// Member that a client is connected to.
     pub connected_to: Option<String>,
     /// Network status. `security` is `tls`, `loopback` or the unsafe option `insecure`. `rejected`
@@ -104,7 +107,7 @@ pub struct ClusterStatus {
 
 pub(super) fn cluster(id: &str, engine: &RaftEngine) -> ClusterStatus {
     let status = engine.status();
-    let leads = |name: &str| status.leader.as_deref() == Some(name);
+    let is_leader = |name: &str| status.leader.as_deref() == Some(name);
     let members: Vec<Member> = status
         .members
         .iter()
@@ -112,20 +115,21 @@ pub(super) fn cluster(id: &str, engine: &RaftEngine) -> ClusterStatus {
             name: m.name.clone(),
             address: m.address.clone(),
             voter: m.voter,
-            leader: leads(&m.name),
+            leader: is_leader(&m.name),
             log_end: m.log_end,
         })
         .collect();
     let role = match members.iter().find(|m| m.name == id) {
-        _ if status.leads => "leader",
-        Some(me) if me.voter => "follower",
+        _ if status.is_leader => "leader",
+        Some(own) if own.voter => "follower",
         Some(_) => "learner",
         None => "none",
     };
     let mut net = engine.net();
     if let Some(net) = &mut net {
-        net.refused
-            .extend(status.turned_away.into_iter().map(|(why, count)| (why.to_owned(), count)));
+        net.rejected.extend(
+            status.rejected_messages.into_iter().map(|(reason, count)| (reason.to_owned(), count)),
+        );
     }
     ClusterStatus {
         cluster_id: engine.cluster().to_owned(),
@@ -139,9 +143,9 @@ pub(super) fn cluster(id: &str, engine: &RaftEngine) -> ClusterStatus {
             applied_end: status.applied_end,
             purged_end: status.purged_end,
         },
-        pending: PendingStatus { waiting: status.pending.0, under_way: status.pending.1 },
-        refused: status.refused,
-        marked: status.marked,
+        pending: PendingStatus { waiting: status.pending.0, in_progress: status.pending.1 },
+        rejected_by: status.rejections,
+        persisted_log_ends: status.recorded_progress,
         connected_to: None,
         net,
     }
@@ -158,11 +162,11 @@ fn client(engine: &ClientEngine) -> ClusterStatus {
         leader_changes: 0,
         members,
         log: LogStatus { end: 0, applied_end: 0, purged_end: 0 },
-        pending: link.as_ref().map_or(PendingStatus { waiting: 0, under_way: 0 }, |l| {
-            PendingStatus { waiting: l.waiting, under_way: l.under_way }
+        pending: link.as_ref().map_or(PendingStatus { waiting: 0, in_progress: 0 }, |l| {
+            PendingStatus { waiting: l.waiting, in_progress: l.in_flight }
         }),
-        refused: BTreeMap::new(),
-        marked: BTreeMap::new(),
+        rejected_by: BTreeMap::new(),
+        persisted_log_ends: BTreeMap::new(),
         connected_to: link.as_ref().and_then(|l| l.member.clone()).map(|(name, _)| name),
         net: link.map(|l| l.net),
     }
@@ -171,16 +175,16 @@ fn client(engine: &ClientEngine) -> ClusterStatus {
 /// Adds the cluster, gossip and permissions to the status of a member or client.
 pub(super) fn add_to(status: &mut NodeStatus, core: &NodeCore) {
     let context = &core.context;
-    let Some(engine) = context.engine.as_cluster().filter(|_| !context.forked()) else { return };
+    let Some(engine) = context.engine.as_cluster().filter(|_| !context.is_forked()) else { return };
     let cluster = match engine {
         ClusterEngine::Member(engine) => cluster(context.id.as_str(), engine),
         ClusterEngine::Client(engine) => client(engine),
     };
     if cluster.net.as_ref().is_some_and(|net| net.security == "insecure") {
-        status.weaker_modes.push("insecure=true: cluster traffic is not encrypted".to_owned());
+        status.unsafe_options.push("insecure=true: cluster traffic is not encrypted".to_owned());
     }
     status.cluster = Some(cluster);
     status.gossip = core.peers.get().map(|peers| peers.status());
-    let allows_all = engine.member().map(|member| member.client_rights().allows_all());
-    status.rights = allows_all.map(|all| if all { "all" } else { "by name" });
+    let allows_all = engine.member().map(|member| member.client_acl().allows_all());
+    status.acl = allows_all.map(|all| if all { "all" } else { "by name" });
 }

@@ -35,7 +35,7 @@ pub(super) struct NodeContext {
     pub(super) delivery: HostDelivery,
     pub(super) history: EventHistory,
     /// Latency of successful lock requests that were allowed to wait.
-    pub(super) acquire_times: TimeHistogram,
+    pub(super) acquire_latency: TimeHistogram,
     pub(super) wake: Arc<WakeSignal>,
     pub(super) epochs: Arc<dyn EpochStore>,
     pub(super) subsystems: SubsystemRegistry,
@@ -48,16 +48,16 @@ pub(super) struct NodeContext {
     /// Serial numbers of the sessions that the keeper must visit in its next round.
     pub(super) urgent_sessions: Mutex<BTreeSet<u64>>,
     /// Set while a shard host runs on this node.
-    pub(super) keeps_shards: AtomicBool,
+    pub(super) has_shard_host: AtomicBool,
     /// Set while the node is drained or closing. Gates do not campaign.
     pub(super) draining: AtomicBool,
-    /// Why the `ops_listen` endpoint is not serving probes, if it has failed.
-    pub(super) ops_listen: OnceLock<Arc<Mutex<Option<String>>>>,
+    /// Why the `ops_listen_error` endpoint is not serving probes, if it has failed.
+    pub(super) ops_listen_error: OnceLock<Arc<Mutex<Option<String>>>>,
     /// This node's state in the routing table, if it runs a shard host.
-    pub(super) shard_duty: Mutex<Option<NodeState>>,
+    pub(super) shard_node_state: Mutex<Option<NodeState>>,
     generation: u64,
-    life: AtomicU8,
-    poison: OnceLock<String>,
+    lifecycle: AtomicU8,
+    poison_reason: OnceLock<String>,
     rng: Mutex<Box<dyn Rng>>,
 }
 
@@ -94,7 +94,7 @@ impl NodeContext {
             engine: parts.engine,
             delivery: parts.delivery,
             history: EventHistory::default(),
-            acquire_times: TimeHistogram::default(),
+            acquire_latency: TimeHistogram::default(),
             wake: parts.wake,
             epochs: parts.epochs,
             subsystems: SubsystemRegistry::default(),
@@ -102,13 +102,13 @@ impl NodeContext {
             disk_jobs: (!parts.manual).then(|| WorkerPool::new("tenure-persist", 1)),
             workers: WorkerPool::unbounded("tenure-worker"),
             urgent_sessions: Mutex::default(),
-            keeps_shards: AtomicBool::new(false),
+            has_shard_host: AtomicBool::new(false),
             draining: AtomicBool::new(false),
-            ops_listen: OnceLock::new(),
-            shard_duty: Mutex::default(),
+            ops_listen_error: OnceLock::new(),
+            shard_node_state: Mutex::default(),
             generation: process::generation(),
-            life: AtomicU8::new(RUNNING),
-            poison: OnceLock::new(),
+            lifecycle: AtomicU8::new(RUNNING),
+            poison_reason: OnceLock::new(),
             rng: Mutex::new(parts.rng),
         }
     }
@@ -116,36 +116,36 @@ impl NodeContext {
     /// Returns whether the node accepts calls.
     #[inline]
     pub(super) fn is_running(&self) -> bool {
-        process::is_generation(self.generation) && self.life.load(SeqCst) == RUNNING
+        process::is_generation(self.generation) && self.lifecycle.load(SeqCst) == RUNNING
     }
 
     /// Fails unless the node accepts calls.
     pub(super) fn check(&self) -> Result<()> {
         process::check_generation(self.generation)?;
-        match self.life.load(SeqCst) {
+        match self.lifecycle.load(SeqCst) {
             RUNNING => Ok(()),
             CLOSED => Err(Error::new(Status::Closed, "the node has been closed")),
             _ => Err(Error::new(
                 Status::Poisoned,
-                format!("the node is poisoned: {}", self.poison_text()),
+                format!("the node is poisoned: {}", self.poison_message()),
             )),
         }
     }
 
     /// Delivers an event to the host and records it in the event history.
-    pub(super) fn tell(&self, event: Event) {
-        self.history.note(&event, self.clock.realtime_ns() / NS_PER_MS);
-        self.delivery.event(event);
+    pub(super) fn emit(&self, event: Event) {
+        self.history.record(&event, self.clock.realtime_ns() / NS_PER_MS);
+        self.delivery.queue_event(event);
     }
 
     /// Records a cluster change in the event history.
-    pub(super) fn note_change(&self, change: &str) {
-        self.history.note_change(change, self.clock.realtime_ns() / NS_PER_MS);
+    pub(super) fn record_cluster_change(&self, change: &str) {
+        self.history.record_cluster_change(change, self.clock.realtime_ns() / NS_PER_MS);
     }
 
     /// Explains why a session is not open yet: the unreachable members, the causes and a remedy.
     #[cold]
-    pub(super) fn explain_unopened(&self) -> String {
+    pub(super) fn explain_session_not_open(&self) -> String {
         #[cfg(feature = "cluster")]
         if let Some(cluster) = self.engine.as_cluster() {
             return cluster.explain_unavailable().unwrap_or_else(|| {
@@ -159,38 +159,38 @@ impl NodeContext {
 
     /// Returns the log's status, or `None` in a forked child, where its mutexes may never unlock.
     pub(super) fn storage(&self) -> Option<StorageStatus> {
-        if self.forked() { None } else { self.engine.storage() }
+        if self.is_forked() { None } else { self.engine.storage() }
     }
 
     pub(super) fn request_timeout(&self) -> Duration {
         self.config.number("request_timeout_ms").map_or(Duration::ZERO, Duration::from_millis)
     }
 
-    pub(super) fn forked(&self) -> bool {
+    pub(super) fn is_forked(&self) -> bool {
         process::check_generation(self.generation).is_err()
     }
 
     /// Marks the node as closed. Returns true for the first caller only.
     pub(super) fn begin_close(&self) -> bool {
-        self.life.swap(CLOSED, SeqCst) != CLOSED
+        self.lifecycle.swap(CLOSED, SeqCst) != CLOSED
     }
 
-    /// Marks the node as poisoned with the cause `why`. Returns false and changes nothing unless
+    /// Marks the node as poisoned with the cause `reason`. Returns false and changes nothing unless
     /// the node was running.
-    pub(super) fn begin_poison(&self, why: &str) -> bool {
-        let first = self.life.compare_exchange(RUNNING, POISONED, SeqCst, SeqCst).is_ok();
+    pub(super) fn begin_poison(&self, reason: &str) -> bool {
+        let first = self.lifecycle.compare_exchange(RUNNING, POISONED, SeqCst, SeqCst).is_ok();
         if first {
-            let _ = self.poison.set(why.to_owned());
+            let _ = self.poison_reason.set(reason.to_owned());
         }
         first
     }
 
-    pub(super) fn poison_text(&self) -> &str {
-        self.poison.get().map_or("", String::as_str)
+    pub(super) fn poison_message(&self) -> &str {
+        self.poison_reason.get().map_or("", String::as_str)
     }
 
-    pub(super) fn with_rng<R>(&self, use_it: impl FnOnce(&mut dyn Rng) -> R) -> R {
-        use_it(&mut **lock(&self.rng))
+    pub(super) fn with_rng<R>(&self, f: impl FnOnce(&mut dyn Rng) -> R) -> R {
+        f(&mut **lock(&self.rng))
     }
 
     /// Like [`NodeContext::with_rng`], for callers that may run for a long time between draws.
@@ -231,14 +231,14 @@ impl NodeContext {
         }
     }
 
-    /// Returns whether [`NodeContext::remember_secret`] writes to disk for this session.
+    /// Returns whether [`NodeContext::persist_secret`] writes to disk for this session.
     pub(super) fn stores_secret_of(&self, session: &str) -> bool {
         self.secrets.is_some() && session == self.id.as_str()
     }
 
     /// Persists the default session's secret if `take_over` is enabled, so that the next process
     /// can take the session over. Must be called before the session is opened with that secret.
-    pub(super) fn remember_secret(&self, session: &str, nonce: u128) -> Result<()> {
+    pub(super) fn persist_secret(&self, session: &str, nonce: u128) -> Result<()> {
         match &self.secrets {
             Some(secrets) if self.stores_secret_of(session) => secrets.put(nonce),
             _ => Ok(()),

@@ -8,26 +8,26 @@ use super::wake::Deadline;
 use crate::base::interrupt::{is_interrupted, slice};
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, Status, Token};
-use crate::ledger::{self, Outcome, Spec, WaitEnd};
+use crate::ledger::{self, Outcome, Spec, WaitAbortReason};
 
 /// Validates the options and returns whether the session must always track the grant's deadline
 /// locally. For other grants, that depends on the engine.
 #[inline]
-pub(super) fn tracked(terms: &LockTerms<'_>) -> Result<bool> {
+pub(super) fn needs_tracking(terms: &LockTerms<'_>) -> Result<bool> {
     terms.check()?;
     // The reentrancy count is kept with the tracked grant.
     Ok(terms.renew == Renew::Auto || terms.owner != 0)
 }
 
-pub(super) fn several(keys: &[&[u8]]) -> Result<Vec<Key>> {
+pub(super) fn parse_keys(keys: &[&[u8]]) -> Result<Vec<Key>> {
     if keys.is_empty() {
         return Err(Error::invalid("keys", "must not be empty"));
     }
-    keys.iter().map(|k| Key::of_host(k)).collect()
+    keys.iter().map(|k| Key::for_host(k)).collect()
 }
 
 #[inline]
-pub(super) fn spec(terms: &LockTerms<'_>) -> Spec {
+pub(super) fn lock_spec(terms: &LockTerms<'_>) -> Spec {
     Spec {
         mode: terms.mode,
         ttl_ms: terms.ttl_ms as u32,
@@ -42,17 +42,17 @@ pub(super) fn spec(terms: &LockTerms<'_>) -> Spec {
 }
 
 #[inline]
-pub(super) fn granted(outcome: Outcome) -> Result<Token> {
+pub(super) fn granted_token(outcome: Outcome) -> Result<Token> {
     match outcome {
         Outcome::Granted { token, .. } => Ok(token),
         Outcome::Held(o) if o.token.0 == 0 && o.delay_ms > 0 => Err(Status::LockDelay.into()),
         Outcome::Held(o) => Err(Error::from(Status::Busy).with_token(o.token.0)),
-        Outcome::WaitEnded(WaitEnd::Timeout) => Err(Status::Timeout.into()),
-        Outcome::WaitEnded(WaitEnd::Cancelled) => Err(Status::Cancelled.into()),
-        Outcome::WaitEnded(WaitEnd::SessionExpired) => {
+        Outcome::WaitEnded(WaitAbortReason::Timeout) => Err(Status::Timeout.into()),
+        Outcome::WaitEnded(WaitAbortReason::Cancelled) => Err(Status::Cancelled.into()),
+        Outcome::WaitEnded(WaitAbortReason::SessionExpired) => {
             Err(Error::new(Status::Expired, "the session expired while waiting for the lock"))
         }
-        Outcome::WaitEnded(WaitEnd::SessionClosed) => {
+        Outcome::WaitEnded(WaitAbortReason::SessionClosed) => {
             Err(Error::new(Status::Closed, "the session was closed while waiting for the lock"))
         }
         other => Err(unexpected(other)),
@@ -65,7 +65,7 @@ pub(super) fn not_holder(current: Token) -> Error {
 
 pub(super) fn unexpected(outcome: Outcome) -> Error {
     match outcome {
-        Outcome::Refused(refusal) => refusal.into(),
+        Outcome::Rejected(rejection) => rejection.into(),
         other => Error::new(Status::Internal, format!("unexpected ledger response: {other:?}")),
     }
 }
@@ -89,11 +89,12 @@ impl TokenSlot {
         let timeout = timeout.filter(|t| !t.is_zero()).unwrap_or(Duration::MAX);
         let deadline = Deadline::after(timeout);
         loop {
-            let left = deadline.left();
-            let empty = |r: &mut Option<Result<Token>>| r.is_none();
-            let waited = self.filled.wait_timeout_while(lock(&self.result), slice(left), empty);
+            let remaining = deadline.remaining();
+            let is_empty = |r: &mut Option<Result<Token>>| r.is_none();
+            let waited =
+                self.filled.wait_timeout_while(lock(&self.result), slice(remaining), is_empty);
             let result = waited.unwrap_or_else(PoisonError::into_inner).0.take();
-            if result.is_some() || left.is_zero() || is_interrupted() {
+            if result.is_some() || remaining.is_zero() || is_interrupted() {
                 return result;
             }
         }

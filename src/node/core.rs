@@ -6,8 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 #[cfg(feature = "cluster")]
-use super::calls::{self, NodeCall};
-#[cfg(feature = "cluster")]
 use super::catalog;
 use super::clocks::{ClockCounters, ClockMonitor};
 use super::context::NodeContext;
@@ -18,6 +16,8 @@ use super::keeper::SessionTimers;
 use super::peers::NodePeers;
 #[cfg(feature = "cluster")]
 use super::report;
+#[cfg(feature = "cluster")]
+use super::rpc::{self, NodeCall};
 use super::session::{Session, SessionObserver, SessionState, Takeover};
 use super::wake::WakeSignal;
 use crate::base::mutant::mutant;
@@ -27,14 +27,14 @@ use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::CallOrigin;
 use crate::engine::{EventSink, LocalRead};
 use crate::gate::DenialReason;
-use crate::ledger::{self, GrantId, GrantStatus, PAGE_MAX, Query, QueryResult, entries};
+use crate::ledger::{self, GrantId, GrantStatus, PAGE_MAX, Query, QueryResult, limit_to_usize};
 
 /// State shared by all handles of a node.
 pub(super) struct NodeCore {
     pub(super) context: Arc<NodeContext>,
     pub(super) gates: Arc<GateRegistry>,
     clock_monitor: Mutex<ClockMonitor>,
-    pub(super) clock_counts: ClockCounters,
+    pub(super) clock_counters: ClockCounters,
     /// Unset if gossip is disabled.
     #[cfg(feature = "cluster")]
     pub(super) peers: OnceLock<Arc<NodePeers>>,
@@ -49,12 +49,12 @@ pub(super) struct NodeCore {
 }
 
 impl NodeCore {
-    pub(super) fn new(context: NodeContext, watch: ClockMonitor) -> NodeCore {
+    pub(super) fn new(context: NodeContext, monitor: ClockMonitor) -> NodeCore {
         NodeCore {
             context: Arc::new(context),
-            gates: Arc::new(GateRegistry::new(watch.restored)),
-            clock_monitor: Mutex::new(watch),
-            clock_counts: ClockCounters::default(),
+            gates: Arc::new(GateRegistry::new(monitor.restored)),
+            clock_monitor: Mutex::new(monitor),
+            clock_counters: ClockCounters::default(),
             #[cfg(feature = "cluster")]
             peers: OnceLock::new(),
             open_sessions: RwLock::default(),
@@ -73,14 +73,14 @@ impl NodeCore {
     /// Opens the node's default session. `takeover` identifies the previous process's session,
     /// which is taken over if it is still alive. In a cluster, the keeper opens the session later,
     /// once a quorum is reachable.
-    pub(super) fn own_session(
+    pub(super) fn open_default_session(
         self: &Arc<Self>,
         ttl_ms: u32,
         takeover: Option<Takeover>,
     ) -> Result<Session> {
         let name = self.context.id.as_str().to_owned();
         if self.context.engine.needs_quorum() {
-            return Ok(self.keep_session(self.new_session(name, ttl_ms, takeover)));
+            return Ok(self.register_session(self.new_session(name, ttl_ms, takeover)));
         }
         match self.open_session(name.clone(), ttl_ms, takeover) {
             // The old session is gone, so there is nothing to take over.
@@ -100,7 +100,7 @@ impl NodeCore {
     ) -> Result<Session> {
         let state = self.new_session(name, ttl_ms, takeover);
         state.open()?;
-        Ok(self.keep_session(state))
+        Ok(self.register_session(state))
     }
 
     fn new_session(
@@ -115,7 +115,7 @@ impl NodeCore {
     }
 
     /// Registers a session with the keeper for renewal.
-    fn keep_session(&self, state: Arc<SessionState>) -> Session {
+    fn register_session(&self, state: Arc<SessionState>) -> Session {
         self.all_sessions
             .write()
             .unwrap_or_else(PoisonError::into_inner)
@@ -138,18 +138,18 @@ impl NodeCore {
 
     /// Poisons the node, so that every call except status and close fails. Closes the gates first,
     /// and notifies the host exactly once.
-    pub(super) fn poison(&self, why: &str) {
-        if !self.context.begin_poison(why) {
+    pub(super) fn poison(&self, reason: &str) {
+        if !self.context.begin_poison(reason) {
             return;
         }
-        for gate in self.gates.iter().filter(|_| !mutant!("poison-leaves-gates")) {
+        for gate in self.gates.iter().filter(|_| !mutant!("poison-skips-gates")) {
             gate.poison();
         }
-        tracing::error!(node = %self.context.id, why, "the node is poisoned");
+        tracing::error!(node = %self.context.id, reason, "the node is poisoned");
         for state in self.session_list() {
-            state.ended(state.id(), LossReason::Poisoned);
+            state.handle_termination(state.id(), LossReason::Poisoned);
         }
-        self.context.tell(Event::Poisoned { message: why.to_owned() });
+        self.context.emit(Event::Poisoned { message: reason.to_owned() });
     }
 
     /// Reports the losses that this member missed because it installed a snapshot.
@@ -157,7 +157,7 @@ impl NodeCore {
         for state in self.session_list() {
             let session = state.id();
             let grants = state.grants.list();
-            for page in grants.chunks(entries(PAGE_MAX)) {
+            for page in grants.chunks(limit_to_usize(PAGE_MAX)) {
                 let id = |(key, token): &(Key, Token)| GrantId {
                     session,
                     key: key.clone(),
@@ -172,7 +172,7 @@ impl NodeCore {
                 for ((key, token), status) in page.iter().zip(statuses) {
                     let is_lost = matches!(status, GrantStatus::Revoked | GrantStatus::Ended);
                     if is_lost && state.grants.any_ttl_ns(*token).is_some() {
-                        self.lost(session, key.clone(), *token, LossReason::Forced);
+                        self.grant_lost_in_ledger(session, key.clone(), *token, LossReason::Forced);
                     }
                 }
             }
@@ -183,21 +183,21 @@ impl NodeCore {
     fn grant_renewed(&self, session: SessionId, token: Token, ttl_ns: u64, sent: Moment) {
         let Some(state) = self.session(session) else { return };
         state.grants.grant_renewed(token, ttl_ns, sent);
-        self.gates.office_renewed(token);
+        self.gates.lease_renewed(token);
     }
 
-    fn lost(&self, session: SessionId, key: Key, token: Token, reason: LossReason) {
+    fn grant_lost_in_ledger(&self, session: SessionId, key: Key, token: Token, reason: LossReason) {
         let session_state = self.session(session);
         // Update the session's view first, so that a gate that is concurrently being granted this
         // lease sees the loss. Notify the host only if that view has not already reported it.
-        let untold = session_state.filter(|s| s.grants.lost(token));
+        let unnotified = session_state.filter(|s| s.grants.record_loss(token));
         if matches!(reason, LossReason::Forced | LossReason::Revoked) {
             // The ledger waits for this release before it reassigns a gate's lease.
             self.gates.close_and_release(token);
         }
-        self.gates.office_lost(token);
-        if let Some(state) = untold {
-            state.tell_lost(session, key, token, reason);
+        self.gates.lease_lost(token);
+        if let Some(state) = unnotified {
+            state.report_loss(session, key, token, reason);
         }
     }
 }
@@ -220,18 +220,18 @@ impl SessionObserver for NodeCore {
     }
 
     fn session_renewed(&self, session: SessionId) {
-        if !self.context.engine.counts_each_grant() {
+        if !self.context.engine.has_per_grant_deadlines() {
             self.gates.session_renewed(session);
         }
     }
 
     fn clock_is_slow(&self, session: SessionId) {
-        self.clock_counts.anomalies.fetch_add(1, Relaxed);
-        self.gates.distrust(DenialReason::Clock, Some(session));
+        self.clock_counters.anomalies.fetch_add(1, Relaxed);
+        self.gates.invalidate_leases(DenialReason::Clock, Some(session));
     }
 
     fn grant_lost(&self, token: Token) {
-        self.gates.office_lost(token);
+        self.gates.lease_lost(token);
     }
 
     fn is_gate_lease(&self, token: Token) -> bool {
@@ -242,16 +242,16 @@ impl SessionObserver for NodeCore {
         self.gates.close_and_release(token);
     }
 
-    fn offices(&self, session: SessionId) -> Option<HashSet<Token>> {
-        self.gates.offices(session)
+    fn gate_lease_tokens(&self, session: SessionId) -> Option<HashSet<Token>> {
+        self.gates.leases(session)
     }
 
-    fn host_silent(&self, session: SessionId) -> bool {
-        self.gates.host_silent(session)
+    fn is_watchdog_expired(&self, session: SessionId) -> bool {
+        self.gates.is_watchdog_expired(session)
     }
 
-    fn poison_node(&self, why: &str) {
-        self.poison(why);
+    fn poison_node(&self, reason: &str) {
+        self.poison(reason);
     }
 }
 
@@ -275,7 +275,7 @@ impl NodeEventSink {
     pub(super) fn connect(&self, core: &Arc<NodeCore>) {
         let mut early = lock(&self.early_changes);
         let _ = self.core.set(Arc::downgrade(core));
-        early.drain(..).for_each(|change| core.context.note_change(&change));
+        early.drain(..).for_each(|change| core.context.record_cluster_change(&change));
     }
 }
 
@@ -284,32 +284,32 @@ impl EventSink for NodeEventSink {
         // Until the sink is connected, events can only concern sessions of earlier processes.
         let Some(core) = self.core.get().and_then(Weak::upgrade) else { return };
         match event {
-            ledger::Event::Lost { session, key, token, why } => {
-                core.lost(session, key, token, why.into())
+            ledger::Event::Lost { session, key, token, reason } => {
+                core.grant_lost_in_ledger(session, key, token, reason.into())
             }
-            ledger::Event::SessionEnded { session, why } => {
+            ledger::Event::SessionEnded { session, reason } => {
                 if let Some(state) = core.session(session) {
-                    state.ended(session, why.into());
+                    state.handle_termination(session, reason.into());
                 }
             }
             ledger::Event::Wake { session } => core.context.subsystems.schedules_changed(session),
-            ledger::Event::OfficeOrdered { session } => {
-                if core.gates.note_order(session) {
+            ledger::Event::SwitchoverRequested { session } => {
+                if core.gates.notify_switchover(session) {
                     core.context.wake.raise();
                 }
             }
             // Local requests receive these outcomes through their completions.
             ledger::Event::Granted { .. } | ledger::Event::WaitEnded { .. } => {}
-            ledger::Event::RevokeRequested { session, key, token, by, why, force_after_ms } => {
+            ledger::Event::RevokeRequested { session, key, token, by, reason, force_after_ms } => {
                 // Every member receives this event, but only the holder's node notifies its host.
                 if core.session(session).is_some() {
                     let force_after = force_after_ms.map(Duration::from_millis);
-                    core.context.tell(Event::RevokeRequested {
+                    core.context.emit(Event::RevokeRequested {
                         session,
                         key,
                         token,
                         by,
-                        why,
+                        reason,
                         force_after,
                     });
                 }
@@ -336,7 +336,7 @@ impl EventSink for NodeEventSink {
         let core = self.core.get().and_then(Weak::upgrade);
         core.is_none_or(|core| {
             core.gates.iter().next().is_some()
-                || core.context.subsystems.are_open()
+                || core.context.subsystems.any_open()
                 || core.context.delivery.has_listeners()
         })
     }
@@ -346,7 +346,7 @@ impl EventSink for NodeEventSink {
         if let Some(core) = self.core.get().and_then(Weak::upgrade)
             && let Some(peers) = core.peers.get()
         {
-            peers.doubt(process);
+            peers.probe(process);
         }
     }
 
@@ -356,13 +356,13 @@ impl EventSink for NodeEventSink {
             None => early.push(change.to_owned()),
             Some(core) => {
                 if let Some(core) = core.upgrade() {
-                    core.context.note_change(change);
+                    core.context.record_cluster_change(change);
                 }
             }
         }
     }
 
-    fn ended(&self, cause: &Error) {
+    fn stopped(&self, cause: &Error) {
         // If the sink is not connected yet, opening the node fails anyway.
         if let Some(core) = self.core.get().and_then(Weak::upgrade) {
             core.poison(cause.message());
@@ -373,7 +373,7 @@ impl EventSink for NodeEventSink {
     fn handle_call(&self, origin: &CallOrigin, payload: &[u8]) -> Result<Vec<u8>> {
         let starting = || Error::new(Status::Unavailable, "the node is starting");
         let core = self.core.get().and_then(Weak::upgrade).ok_or_else(starting)?;
-        match calls::decode(payload)? {
+        match rpc::decode(payload)? {
             NodeCall::Report => report::handle_call(&core, origin),
             NodeCall::CheckChange { change, timeout_ms } => {
                 let timeout = Duration::from_millis(timeout_ms);
@@ -382,7 +382,7 @@ impl EventSink for NodeEventSink {
         }
     }
 
-    fn nearer_deadline(&self) {
+    fn earlier_deadline(&self) {
         if let Some(wake) = self.wake.get() {
             wake.raise();
         }

@@ -52,16 +52,16 @@ pub(super) fn check_may_block() -> Result<()> {
 /// # Errors
 /// The panic payload, if the callback panics.
 pub(super) fn run_callback<R>(run: impl FnOnce() -> R) -> std::thread::Result<R> {
-    let before = IN_CALLBACK.replace(true);
+    let was_in_callback = IN_CALLBACK.replace(true);
     let result = catch_unwind(AssertUnwindSafe(run));
-    IN_CALLBACK.set(before);
+    IN_CALLBACK.set(was_in_callback);
     result
 }
 
 /// Lets a thread disable a host listener and wait for its current invocation to return.
 #[derive(Default)]
-pub(super) struct ListenerGate {
-    has_ended: AtomicBool,
+pub(super) struct ListenerSwitch {
+    is_disabled: AtomicBool,
     /// Held while the listener runs.
     running: Mutex<()>,
     /// The thread that is running the listener.
@@ -69,35 +69,35 @@ pub(super) struct ListenerGate {
 }
 
 /// Guard for one invocation of a listener.
-pub(super) struct ListenerRun<'a> {
-    gate: &'a ListenerGate,
+pub(super) struct ListenerInvocation<'a> {
+    switch: &'a ListenerSwitch,
     _running: MutexGuard<'a, ()>,
 }
 
-impl ListenerGate {
+impl ListenerSwitch {
     /// Starts an invocation. Returns `None` if the listener is disabled.
-    pub(super) fn enter(&self) -> Option<ListenerRun<'_>> {
+    pub(super) fn enter(&self) -> Option<ListenerInvocation<'_>> {
         let running = lock(&self.running);
-        if self.has_ended.load(SeqCst) {
+        if self.is_disabled.load(SeqCst) {
             return None;
         }
         *lock(&self.thread) = Some(current().id());
-        Some(ListenerRun { gate: self, _running: running })
+        Some(ListenerInvocation { switch: self, _running: running })
     }
 
     /// Disables the listener and waits for a running invocation, unless called from within it.
-    pub(super) fn end(&self) {
-        self.has_ended.store(true, SeqCst);
-        let runs_here = *lock(&self.thread) == Some(current().id());
-        if !runs_here {
+    pub(super) fn disable(&self) {
+        self.is_disabled.store(true, SeqCst);
+        let is_current_thread = *lock(&self.thread) == Some(current().id());
+        if !is_current_thread {
             drop(lock(&self.running));
         }
     }
 }
 
-impl Drop for ListenerRun<'_> {
+impl Drop for ListenerInvocation<'_> {
     fn drop(&mut self) {
-        *lock(&self.gate.thread) = None;
+        *lock(&self.switch.thread) = None;
     }
 }
 
@@ -111,7 +111,7 @@ enum QueuedCallback {
 
 struct EventSubscription {
     id: u64,
-    gate: ListenerGate,
+    switch: ListenerSwitch,
     listener: EventListener,
 }
 
@@ -168,7 +168,7 @@ impl HostDelivery {
     }
 
     /// Queues an event if there are listeners.
-    pub(super) fn event(&self, event: Event) {
+    pub(super) fn queue_event(&self, event: Event) {
         if !lock(&self.shared.subscriptions).is_empty() {
             self.shared.push(QueuedCallback::Event(event));
         }
@@ -181,26 +181,29 @@ impl HostDelivery {
     pub(super) fn subscribe(&self, listener: EventListener) -> Result<u64> {
         self.start()?;
         let id = self.next_id.fetch_add(1, SeqCst);
-        let subscription = EventSubscription { id, gate: ListenerGate::default(), listener };
+        let subscription = EventSubscription { id, switch: ListenerSwitch::default(), listener };
         lock(&self.shared.subscriptions).push(Arc::new(subscription));
         Ok(id)
     }
 
     pub(super) fn unsubscribe(&self, id: u64) -> bool {
-        let found = {
+        let removed = {
             let mut list = lock(&self.shared.subscriptions);
             list.iter().position(|s| s.id == id).map(|at| list.remove(at))
         };
-        let Some(subscription) = found else { return false };
-        subscription.gate.end();
+        let Some(subscription) = removed else { return false };
+        subscription.switch.disable();
         true
     }
 
     pub(super) fn fd(&self) -> Result<RawFd> {
         match &self.shared.fd {
             Some(fd) => Ok(fd.raw()),
-            None => Err(Error::new(Status::Misuse, "cannot poll for events: the node was opened with delivery = thread; set \
-                     delivery = fd")),
+            None => Err(Error::new(
+                Status::Misuse,
+                "cannot poll for events: the node was opened with delivery = thread; set \
+                     delivery = fd",
+            )),
         }
     }
 
@@ -208,13 +211,13 @@ impl HostDelivery {
     pub(super) fn dispatch(&self, max: usize) -> Result<usize> {
         self.fd()?;
         check_may_block()?;
-        let mut done = 0;
-        while done < max {
+        let mut dispatched = 0;
+        while dispatched < max {
             let Some(item) = self.shared.take() else { break };
             self.shared.run_one(item);
-            done += 1;
+            dispatched += 1;
         }
-        Ok(done)
+        Ok(dispatched)
     }
 
     /// Closes the queue and runs the remaining callbacks: on the delivery thread, or on the calling
@@ -244,9 +247,9 @@ impl Drop for HostDelivery {
 
 impl CallbackDispatcher {
     fn push(&self, item: QueuedCallback) {
-        let given_back = self.queue.push(item, || self.fd.iter().for_each(EventFd::raise));
+        let pushed = self.queue.push(item, || self.fd.iter().for_each(EventFd::raise));
         // Every accepted request must complete exactly once, even after the queue has closed.
-        if let Err(item @ QueuedCallback::Completion(_)) = given_back {
+        if let Err(item @ QueuedCallback::Completion(_)) = pushed {
             self.run_one(item);
         }
     }
@@ -267,7 +270,7 @@ impl CallbackDispatcher {
             QueuedCallback::Event(event) => {
                 let listeners = lock(&self.subscriptions).clone();
                 for s in listeners {
-                    if let Some(_run) = s.gate.enter() {
+                    if let Some(_run) = s.switch.enter() {
                         (s.listener)(&event);
                     }
                 }
@@ -291,95 +294,96 @@ mod tests {
     }
 
     #[test]
-    fn events_arrive_in_order_and_a_panicking_listener_stops_nothing() {
-        let d = HostDelivery::new(DeliveryMode::Thread).unwrap();
+    fn events_arrive_in_order_despite_listener_panic() {
+        let delivery = HostDelivery::new(DeliveryMode::Thread).unwrap();
         let (tx, rx) = mpsc::channel();
-        d.subscribe(Box::new(move |e| {
-            assert!(in_callback());
-            tx.send(e.clone()).unwrap();
-            if *e == poisoned(0) {
-                panic!("host bug");
-            }
-        }))
-        .unwrap();
+        delivery
+            .subscribe(Box::new(move |e| {
+                assert!(in_callback());
+                tx.send(e.clone()).unwrap();
+                if *e == poisoned(0) {
+                    panic!("host bug");
+                }
+            }))
+            .unwrap();
         for n in 0..100 {
-            d.event(poisoned(n));
+            delivery.queue_event(poisoned(n));
         }
         for n in 0..100 {
             assert_eq!(rx.recv_timeout(*crate::waiting::LIMIT).unwrap(), poisoned(n));
         }
-        d.close();
+        delivery.close();
     }
 
     #[test]
-    fn after_unsubscribe_nothing_is_called() {
-        let d = HostDelivery::new(DeliveryMode::Thread).unwrap();
+    fn listener_is_not_called_after_unsubscribe() {
+        let delivery = HostDelivery::new(DeliveryMode::Thread).unwrap();
         let (tx, rx) = mpsc::sync_channel(0);
-        let id = d.subscribe(Box::new(move |_| _ = tx.send(()))).unwrap();
-        d.event(poisoned(0));
-        d.event(poisoned(1));
+        let id = delivery.subscribe(Box::new(move |_| _ = tx.send(()))).unwrap();
+        delivery.queue_event(poisoned(0));
+        delivery.queue_event(poisoned(1));
         rx.recv().unwrap();
         drop(rx);
-        assert!(d.unsubscribe(id));
-        assert!(!d.unsubscribe(id));
-        d.close();
+        assert!(delivery.unsubscribe(id));
+        assert!(!delivery.unsubscribe(id));
+        delivery.close();
     }
 
     /// The host may free the listener's data as soon as `unsubscribe` returns.
     #[test]
-    fn a_listener_ended_in_another_callback_no_longer_runs() {
-        let (one, two) = (
+    fn unsubscribe_from_another_callback_waits_for_listener() {
+        let (first, second) = (
             HostDelivery::new(DeliveryMode::Thread).unwrap(),
             Arc::new(HostDelivery::new(DeliveryMode::Thread).unwrap()),
         );
-        let (begun, has_begun) = mpsc::channel();
-        let runs = Arc::new(AtomicBool::new(false));
-        let inside = runs.clone();
-        let id = two
+        let (started, has_started) = mpsc::channel();
+        let running = Arc::new(AtomicBool::new(false));
+        let running_in_listener = running.clone();
+        let id = second
             .subscribe(Box::new(move |_| {
-                inside.store(true, SeqCst);
-                begun.send(()).unwrap();
+                running_in_listener.store(true, SeqCst);
+                started.send(()).unwrap();
                 std::thread::sleep(Duration::from_millis(50));
-                inside.store(false, SeqCst);
+                running_in_listener.store(false, SeqCst);
             }))
             .unwrap();
-        two.event(poisoned(0));
-        has_begun.recv().unwrap();
-        let (tell, told) = mpsc::channel();
-        let of = two.clone();
-        one.start().unwrap();
-        one.complete(Box::new(move || {
-            assert!(of.unsubscribe(id));
-            tell.send(runs.load(SeqCst)).unwrap();
+        second.queue_event(poisoned(0));
+        has_started.recv().unwrap();
+        let (sender, receiver) = mpsc::channel();
+        let other = second.clone();
+        first.start().unwrap();
+        first.complete(Box::new(move || {
+            assert!(other.unsubscribe(id));
+            sender.send(running.load(SeqCst)).unwrap();
         }));
-        assert!(!told.recv().unwrap(), "the listener is still running");
-        one.close();
-        two.close();
+        assert!(!receiver.recv().unwrap(), "the listener is still running");
+        first.close();
+        second.close();
     }
 
     #[test]
-    fn the_descriptor_is_readable_while_something_waits() {
-        let d = HostDelivery::new(DeliveryMode::Fd).unwrap();
-        assert!(!EventFd::is_readable(d.fd().unwrap()));
+    fn descriptor_is_readable_while_callbacks_are_queued() {
+        let delivery = HostDelivery::new(DeliveryMode::Fd).unwrap();
+        assert!(!EventFd::is_readable(delivery.fd().unwrap()));
         let (tx, rx) = mpsc::channel();
         for n in 0..3 {
             let tx = tx.clone();
-            d.complete(Box::new(move || tx.send(n).unwrap()));
+            delivery.complete(Box::new(move || tx.send(n).unwrap()));
         }
-        assert!(EventFd::is_readable(d.fd().unwrap()));
-        assert_eq!(d.dispatch(2).unwrap(), 2);
-        assert!(EventFd::is_readable(d.fd().unwrap()));
-        assert_eq!(d.dispatch(9).unwrap(), 1);
-        assert!(!EventFd::is_readable(d.fd().unwrap()));
+        assert!(EventFd::is_readable(delivery.fd().unwrap()));
+        assert_eq!(delivery.dispatch(2).unwrap(), 2);
+        assert!(EventFd::is_readable(delivery.fd().unwrap()));
+        assert_eq!(delivery.dispatch(9).unwrap(), 1);
+        assert!(!EventFd::is_readable(delivery.fd().unwrap()));
         assert_eq!(rx.try_iter().collect::<Vec<_>>(), [0, 1, 2]);
     }
 
     #[test]
-    fn a_completion_after_close_still_runs_once() {
-        let d = HostDelivery::new(DeliveryMode::Thread).unwrap();
-        d.close();
+    fn completion_after_close_runs_once() {
+        let delivery = HostDelivery::new(DeliveryMode::Thread).unwrap();
+        delivery.close();
         let (tx, rx) = mpsc::channel();
-        d.complete(Box::new(move || tx.send(()).unwrap()));
+        delivery.complete(Box::new(move || tx.send(()).unwrap()));
         rx.try_recv().unwrap();
         assert!(rx.try_recv().is_err());
     }

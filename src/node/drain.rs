@@ -11,14 +11,14 @@ use crate::base::{Error, Result, Status, interrupt};
 use crate::engine::ClusterEngine;
 
 /// Poll interval while waiting for a concurrent drain.
-const TURN: Duration = Duration::from_millis(10);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Result of [`Node::drain`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DrainReport {
     /// One message for each gate that still has in-flight writes or a lease, and one if Raft
     /// leadership could not be transferred. Empty if the drain is complete.
-    pub left: Vec<String>,
+    pub remaining: Vec<String>,
     /// Number of locks that the node's sessions still hold. Only the host can release them.
     pub locks: usize,
 }
@@ -41,23 +41,25 @@ impl Node {
         let deadline = Deadline::after(timeout);
         context.draining.store(true, SeqCst);
         // `lock` could deadlock: a signal handler may call this while its own thread is draining.
-        let _turn = loop {
-            match self.0.drains.try_lock() {
-                Ok(turn) => break turn,
+        let _guard = loop {
+            match self.0.drain_lock.try_lock() {
+                Ok(guard) => break guard,
                 Err(TryLockError::Poisoned(poisoned)) => break poisoned.into_inner(),
-                Err(TryLockError::WouldBlock) if deadline.left().is_zero() => {
-                    let text = "cannot drain the node: another drain is in progress";
-                    return Err(Error::new(Status::Timeout, text));
+                Err(TryLockError::WouldBlock) if deadline.remaining().is_zero() => {
+                    let message = "cannot drain the node: another drain is in progress";
+                    return Err(Error::new(Status::Timeout, message));
                 }
-                Err(TryLockError::WouldBlock) => interrupt::sleep(deadline.left().min(TURN))?,
+                Err(TryLockError::WouldBlock) => {
+                    interrupt::sleep(deadline.remaining().min(LOCK_POLL_INTERVAL))?
+                }
             }
         };
-        let mut left = core.gates.drain_all(context, &deadline);
-        if let Err(error) = self.leave_leadership() {
-            left.push(format!("Raft leadership: {}", error.message()));
+        let mut remaining = core.gates.drain_all(context, &deadline);
+        if let Err(error) = self.resign_raft_leadership() {
+            remaining.push(format!("Raft leadership: {}", error.message()));
         }
         let locks = core.session_list().iter().map(|session| session.grants.len()).sum();
-        Ok(DrainReport { left, locks })
+        Ok(DrainReport { remaining, locks })
     }
 
     /// Reverses [`Node::drain`]. Gates resume their campaigns, and those still draining admit
@@ -74,12 +76,12 @@ impl Node {
         Ok(())
     }
 
-    fn leave_leadership(&self) -> Result<()> {
+    fn resign_raft_leadership(&self) -> Result<()> {
         let Some(ClusterEngine::Member(engine)) = self.0.context.engine.as_cluster() else {
             return Ok(());
         };
         let status = engine.status();
         let voters = status.members.iter().filter(|member| member.voter).count();
-        if status.leads && voters > 1 { self.transfer_leader(None) } else { Ok(()) }
+        if status.is_leader && voters > 1 { self.transfer_leader(None) } else { Ok(()) }
     }
 }

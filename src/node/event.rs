@@ -103,7 +103,7 @@ pub enum Event {
         /// Name of the requesting session. Empty for an operator without a session.
         by: String,
         /// Reason given by the requester.
-        why: String,
+        reason: String,
         /// Time from the request until forced revocation, on the ledger clock. `None` if the
         /// release is voluntary.
         force_after: Option<Duration>,
@@ -122,7 +122,7 @@ pub enum Event {
         epoch: u64,
     },
     /// A shard migration was resumed or has ended. Reported on the source group's primary.
-    ShardMove {
+    ShardMigration {
         /// Migration ID.
         id: u64,
         /// `resumed`, `cleaned_up` or `aborted`.

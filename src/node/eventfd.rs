@@ -13,26 +13,26 @@ pub(super) struct EventFd(Descriptor);
 
 impl EventFd {
     pub(super) fn new() -> Result<EventFd> {
-        let ours = |fd: OwnedFd| {
+        let wrap = |fd: OwnedFd| {
             Descriptor::new(File::from(fd)).map(EventFd).map_err(|e| Error::io("eventfd", &e))
         };
-        let failed = || Error::io("eventfd", &std::io::Error::last_os_error());
+        let last_error = || Error::io("eventfd", &std::io::Error::last_os_error());
         // SAFETY: the call takes no pointers, and nothing else owns the returned descriptor.
         let fd = unsafe {
             let fd = libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK);
             if fd < 0 {
-                return Err(failed());
+                return Err(last_error());
             }
             OwnedFd::from_raw_fd(fd)
         };
         if fd.as_raw_fd() > 2 {
-            return ours(fd);
+            return wrap(fd);
         }
         // A host that daemonizes closes descriptors 0 to 2 and later reopens its own files there.
         // SAFETY: `fd` is open, and nothing else owns the duplicate (>= 3).
         unsafe {
-            let moved = libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3);
-            if moved < 0 { Err(failed()) } else { ours(OwnedFd::from_raw_fd(moved)) }
+            let duplicate = libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3);
+            if duplicate < 0 { Err(last_error()) } else { wrap(OwnedFd::from_raw_fd(duplicate)) }
         }
     }
 

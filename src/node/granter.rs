@@ -19,11 +19,13 @@ use super::options::{LockOptions, ttl_ms};
 use super::session::Session;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, NodeId, Result, SessionId, Status, Token};
-use crate::ledger::{self, ComponentOutcome, GranterLock, Outcome, PromiseOp, PromiseOutcome};
+use crate::ledger::{
+    self, ComponentOutcome, GranterLock, IssuedLeaseOp, IssuedLeaseOutcome, Outcome,
+};
 
 /// A lease grant to send to the holder, which passes it to [`super::Gate::heartbeat`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OfficeLease {
+pub struct LeaseGrant {
     /// The lease's epoch.
     pub epoch: u64,
     /// How long the holder may act, measured from when it issued the nonce.
@@ -34,33 +36,39 @@ pub struct OfficeLease {
     pub holder: String,
     /// Time from now during which the lease cannot be reassigned: the TTL plus a clock drift
     /// margin.
-    pub promised: Duration,
+    pub reserved: Duration,
 }
 
 /// An issued lease, as recorded in the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Promise {
+pub struct IssuedLease {
     /// Name of the lease.
-    #[serde(rename = "lease_key", serialize_with = "text")]
-    pub office: Key,
+    #[serde(rename = "lease_key", serialize_with = "serialize_key")]
+    pub key: Key,
     /// The lease's epoch.
     pub epoch: u64,
     /// Name of the holder.
     pub holder: String,
     /// Upper bound on how long the holder may still act.
-    #[serde(rename = "remaining_ms", serialize_with = "ms")]
+    #[serde(rename = "remaining_ms", serialize_with = "serialize_ms")]
     pub remaining: Duration,
     /// Set once the holder has confirmed that it stepped down.
-    pub settled: bool,
+    pub acknowledged: bool,
     /// Fencing token of the granter that issued the lease.
     pub term: Token,
 }
 
-pub(super) fn text<S: serde::Serializer>(key: &Key, s: S) -> std::result::Result<S::Ok, S::Error> {
+pub(super) fn serialize_key<S: serde::Serializer>(
+    key: &Key,
+    s: S,
+) -> std::result::Result<S::Ok, S::Error> {
     s.serialize_str(&String::from_utf8_lossy(key.as_bytes()))
 }
 
-fn ms<S: serde::Serializer>(time: &Duration, s: S) -> std::result::Result<S::Ok, S::Error> {
+fn serialize_ms<S: serde::Serializer>(
+    time: &Duration,
+    s: S,
+) -> std::result::Result<S::Ok, S::Error> {
     s.serialize_u64(time.as_millis() as u64)
 }
 
@@ -70,10 +78,10 @@ fn ms<S: serde::Serializer>(time: &Duration, s: S) -> std::result::Result<S::Ok,
 #[derive(Clone)]
 pub struct Granter {
     session: Session,
-    by: GranterLock,
+    granter_lock: GranterLock,
     /// Cached epoch and holder of each lease. Only this granter can change them while it holds its
     /// lock.
-    known: Arc<Mutex<HashMap<Key, (u64, String)>>>,
+    lease_cache: Arc<Mutex<HashMap<Key, (u64, String)>>>,
 }
 
 impl Granter {
@@ -91,51 +99,53 @@ impl Granter {
         };
         Ok(Granter {
             session,
-            by: GranterLock { key: Key::new(key)?, term },
-            known: Arc::default(),
+            granter_lock: GranterLock { key: Key::new(key)?, term },
+            lease_cache: Arc::default(),
         })
     }
 
     /// Poisons the granter's node. See [`super::Node::poison`].
-    pub fn poison_node(&self, why: &str) {
-        self.session.poison_node(why);
+    pub fn poison_node(&self, reason: &str) {
+        self.session.poison_node(reason);
     }
 
     /// Returns the fencing token of the granter's lock. A later granter has a higher token.
     pub fn term(&self) -> Token {
-        self.by.term
+        self.granter_lock.term
     }
 
     /// Returns whether the granter still holds its lock, in the holder's view.
-    pub fn in_office(&self) -> bool {
-        self.session.is_held(self.by.key.as_bytes(), self.by.term)
+    pub fn is_leader(&self) -> bool {
+        self.session.is_held(self.granter_lock.key.as_bytes(), self.granter_lock.term)
     }
 
-    fn ask(&self, op: PromiseOp) -> Result<PromiseOutcome> {
+    fn execute(&self, op: IssuedLeaseOp) -> Result<IssuedLeaseOutcome> {
         self.session.context.check()?;
         let session = match self.session.id() {
-            SessionId(0) => return Err(self.replaced(Token(0))),
+            SessionId(0) => return Err(self.fenced_error(Token(0))),
             id => id,
         };
         match self.session.context.engine.execute_op(session, op)? {
-            Outcome::Component(ComponentOutcome::Offices(PromiseOutcome::NotGranter {
-                current,
-            })) => Err(self.replaced(current)),
-            Outcome::Component(ComponentOutcome::Offices(promised)) => Ok(promised),
-            Outcome::Refused(ledger::Refusal::NoSession) => Err(self.replaced(Token(0))),
+            Outcome::Component(ComponentOutcome::IssuedLeases(
+                IssuedLeaseOutcome::NotGranter { current },
+            )) => Err(self.fenced_error(current)),
+            Outcome::Component(ComponentOutcome::IssuedLeases(outcome)) => Ok(outcome),
+            Outcome::Rejected(ledger::Rejection::NoSession) => Err(self.fenced_error(Token(0))),
             other => Err(unexpected(other)),
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<Key, (u64, String)>> {
+    fn lease_cache(&self) -> MutexGuard<'_, HashMap<Key, (u64, String)>> {
         // Mutex poisoning is harmless: no update leaves the map inconsistent.
-        lock(&self.known)
+        lock(&self.lease_cache)
     }
 
-    fn replaced(&self, current: Token) -> Error {
-        let text =
-            format!("the granter of term {} is no longer the leader: it has lost its lock", self.by.term);
-        Error::new(Status::Fenced, text).with_token(current.0)
+    fn fenced_error(&self, current: Token) -> Error {
+        let message = format!(
+            "the granter of term {} is no longer the leader: it has lost its lock",
+            self.granter_lock.term
+        );
+        Error::new(Status::Fenced, message).with_token(current.0)
     }
 
     /// Assigns the lease `key` to `holder` and returns the new epoch: `epoch` if given,
@@ -151,36 +161,39 @@ impl Granter {
     ///   node ID, or `epoch` does not exceed the previous epoch (which is then the error's token).
     /// - [`Status::Limit`] if the ledger cannot store another lease.
     /// - The common errors.
-    pub fn promote(&self, office: &[u8], holder: &str, epoch: Option<u64>) -> Result<u64> {
+    pub fn promote(&self, key: &[u8], holder: &str, epoch: Option<u64>) -> Result<u64> {
         NodeId::from_argument("holder", holder)?;
         if epoch == Some(0) {
             return Err(Error::invalid("epoch", "must be at least 1"));
         }
-        let op = PromiseOp::Promote {
-            by: self.by.clone(),
-            office: Key::of_host(office)?,
+        let op = IssuedLeaseOp::Promote {
+            by: self.granter_lock.clone(),
+            lease_key: Key::for_host(key)?,
             holder: holder.to_owned(),
             epoch: epoch.unwrap_or(0),
         };
-        match self.ask(op)? {
-            PromiseOutcome::Promoted { epoch } => {
-                self.known().insert(Key::new(office)?, (epoch, holder.to_owned()));
+        match self.execute(op)? {
+            IssuedLeaseOutcome::Promoted { epoch } => {
+                self.lease_cache().insert(Key::new(key)?, (epoch, holder.to_owned()));
                 Ok(epoch)
             }
-            PromiseOutcome::TooEarly { remaining_ms, epoch } => {
-                let text =
-                    format!("cannot promote yet: the lease of epoch {epoch} is valid for another \
-                             {remaining_ms} ms");
-                Err(Error::new(Status::TooEarly, text)
+            IssuedLeaseOutcome::TooEarly { remaining_ms, epoch } => {
+                let message = format!(
+                    "cannot promote yet: the lease of epoch {epoch} is valid for another \
+                             {remaining_ms} ms"
+                );
+                Err(Error::new(Status::TooEarly, message)
                     .with_token(epoch)
                     .with_retry_after(remaining_ms))
             }
-            PromiseOutcome::Stale { epoch } => Err(Error::invalid(
+            IssuedLeaseOutcome::Stale { epoch } => Err(Error::invalid(
                 "epoch",
-                format_args!("must be greater than the previous epoch, {epoch}, and less than 2^63"),
+                format_args!(
+                    "must be greater than the previous epoch, {epoch}, and less than 2^63"
+                ),
             )
             .with_token(epoch)),
-            other => Err(misfit(other)),
+            other => Err(unexpected_outcome(other)),
         }
     }
 
@@ -195,46 +208,45 @@ impl Granter {
     /// [`Status::Fenced`] if this granter has lost its lock; [`Status::NotHolder`] if the lease is
     /// unassigned or its holder has stepped down; [`Status::InvalidArgument`] for an invalid TTL or
     /// a missing nonce; the common errors.
-    pub fn heartbeat(
-        &self,
-        office: &[u8],
-        ttl: Duration,
-        nonce: Option<u64>,
-    ) -> Result<OfficeLease> {
+    pub fn heartbeat(&self, key: &[u8], ttl: Duration, nonce: Option<u64>) -> Result<LeaseGrant> {
         let context = &self.session.context;
         let ttl_ms = ttl_ms(ttl)?;
         if nonce.is_none() && !context.config.flag("granter_trust_receipt")? {
-            return Err(Error::invalid(
-                "nonce",
-                "is required unless granter_trust_receipt is set",
-            ));
+            return Err(Error::invalid("nonce", "is required unless granter_trust_receipt is set"));
         }
-        let key = Key::new(office)?;
-        let known = self.known().get(&key).cloned();
-        let (epoch, holder) = match known {
-            Some(known) => known,
+        let lease_key = Key::new(key)?;
+        let cached = self.lease_cache().get(&lease_key).cloned();
+        let (epoch, holder) = match cached {
+            Some(cached) => cached,
             None => {
-                let promise = self.promise(office)?.ok_or_else(|| {
-                    let text = format!("cannot extend lease {key}: no holder has been promoted");
-                    Error::new(Status::NotHolder, text)
+                let issued = self.issued_lease(key)?.ok_or_else(|| {
+                    let serialize_key =
+                        format!("cannot extend lease {lease_key}: no holder has been promoted");
+                    Error::new(Status::NotHolder, serialize_key)
                 })?;
-                self.known().insert(key.clone(), (promise.epoch, promise.holder.clone()));
-                (promise.epoch, promise.holder)
+                self.lease_cache().insert(lease_key.clone(), (issued.epoch, issued.holder.clone()));
+                (issued.epoch, issued.holder)
             }
         };
-        match self.ask(PromiseOp::Extend { by: self.by.clone(), office: key, epoch, ttl_ms })? {
-            PromiseOutcome::Extended { remaining_ms } => Ok(OfficeLease {
+        match self.execute(IssuedLeaseOp::Extend {
+            by: self.granter_lock.clone(),
+            lease_key,
+            epoch,
+            ttl_ms,
+        })? {
+            IssuedLeaseOutcome::Extended { remaining_ms } => Ok(LeaseGrant {
                 epoch,
                 ttl,
                 nonce,
                 holder,
-                promised: Duration::from_millis(remaining_ms),
+                reserved: Duration::from_millis(remaining_ms),
             }),
-            PromiseOutcome::Stale { epoch } => {
-                Err(Error::new(Status::NotHolder, "cannot extend the lease: its holder has stepped down or was replaced")
-                    .with_token(epoch))
-            }
-            other => Err(misfit(other)),
+            IssuedLeaseOutcome::Stale { epoch } => Err(Error::new(
+                Status::NotHolder,
+                "cannot extend the lease: its holder has stepped down or was replaced",
+            )
+            .with_token(epoch)),
+            other => Err(unexpected_outcome(other)),
         }
     }
 
@@ -244,19 +256,19 @@ impl Granter {
     /// # Errors
     /// [`Status::Fenced`] if this granter has lost its lock; [`Status::NotHolder`], with the
     /// current epoch, if `epoch` is not current.
-    pub fn acknowledge(&self, office: &[u8], epoch: u64) -> Result<()> {
-        match self.ask(PromiseOp::Settle {
-            by: self.by.clone(),
-            office: Key::new(office)?,
+    pub fn acknowledge(&self, key: &[u8], epoch: u64) -> Result<()> {
+        match self.execute(IssuedLeaseOp::Acknowledge {
+            by: self.granter_lock.clone(),
+            lease_key: Key::new(key)?,
             epoch,
         })? {
-            PromiseOutcome::Settled => Ok(()),
-            PromiseOutcome::Stale { epoch: current } => Err(Error::new(
+            IssuedLeaseOutcome::Acknowledged => Ok(()),
+            IssuedLeaseOutcome::Stale { epoch: current } => Err(Error::new(
                 Status::NotHolder,
                 format!("cannot acknowledge epoch {epoch}: the lease's current epoch is {current}"),
             )
             .with_token(current)),
-            other => Err(misfit(other)),
+            other => Err(unexpected_outcome(other)),
         }
     }
 
@@ -264,9 +276,11 @@ impl Granter {
     ///
     /// # Errors
     /// The common errors; see [`super::Node`].
-    pub fn promise(&self, office: &[u8]) -> Result<Option<Promise>> {
-        let key = Key::new(office)?;
-        Ok(promises(&self.session.context, office, 1)?.into_iter().find(|p| p.office == key))
+    pub fn issued_lease(&self, key: &[u8]) -> Result<Option<IssuedLease>> {
+        let lease_key = Key::new(key)?;
+        Ok(issued_leases(&self.session.context, key, 1)?
+            .into_iter()
+            .find(|lease| lease.key == lease_key))
     }
 
     /// Releases the granter lock, so that another granter can acquire it immediately. Recorded
@@ -275,30 +289,34 @@ impl Granter {
     /// # Errors
     /// [`Status::NotHolder`] if the lock was already lost, and the common errors.
     pub fn resign(&self) -> Result<()> {
-        self.session.release(self.by.key.as_bytes(), self.by.term)
+        self.session.release(self.granter_lock.key.as_bytes(), self.granter_lock.term)
     }
 
     /// Like [`Granter::resign`], but does not block or report errors. For use in destructors.
     pub fn resign_later(&self) {
-        self.session.release_later(self.by.key.as_bytes(), self.by.term);
+        self.session.release_later(self.granter_lock.key.as_bytes(), self.granter_lock.term);
     }
 }
 
-fn misfit(promised: PromiseOutcome) -> Error {
-    unexpected(Outcome::Component(ComponentOutcome::Offices(promised)))
+fn unexpected_outcome(outcome: IssuedLeaseOutcome) -> Error {
+    unexpected(Outcome::Component(ComponentOutcome::IssuedLeases(outcome)))
 }
 
 /// Lists up to `limit` issued leases whose names start with `prefix`, sorted by name.
-pub(super) fn promises(context: &NodeContext, prefix: &[u8], limit: usize) -> Result<Vec<Promise>> {
+pub(super) fn issued_leases(
+    context: &NodeContext,
+    prefix: &[u8],
+    limit: usize,
+) -> Result<Vec<IssuedLease>> {
     context.check()?;
-    let found = context.engine.promises(prefix, limit)?;
-    let promise = |p: ledger::PromiseInfo| Promise {
-        office: p.office,
-        epoch: p.epoch,
-        holder: p.holder,
-        remaining: Duration::from_millis(p.remaining_ms),
-        settled: p.settled,
-        term: p.term,
+    let leases = context.engine.issued_leases(prefix, limit)?;
+    let convert = |lease: ledger::IssuedLeaseInfo| IssuedLease {
+        key: lease.lease_key,
+        epoch: lease.epoch,
+        holder: lease.holder,
+        remaining: Duration::from_millis(lease.remaining_ms),
+        acknowledged: lease.acknowledged,
+        term: lease.term,
     };
-    Ok(found.into_iter().map(promise).collect())
+    Ok(leases.into_iter().map(convert).collect())
 }

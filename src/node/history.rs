@@ -11,7 +11,7 @@ use crate::gate::{DenialReason, GateEvent};
 
 const EVENTS_MAX: usize = 50;
 /// Lock losses with the same reason are merged into one event if they are less than this far apart.
-const LOSSES_MS: u64 = 1_000;
+const LOSS_MERGE_WINDOW_MS: u64 = 1_000;
 
 /// The scope of an event, used to merge the histories of several members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -40,20 +40,20 @@ pub struct RecentEvent {
 
 #[derive(Default)]
 struct EventHistoryState {
-    latest: VecDeque<RecentEvent>,
+    recent: VecDeque<RecentEvent>,
     /// Count of lost locks by reason.
-    lost: BTreeMap<&'static str, u64>,
+    loss_counts: BTreeMap<&'static str, u64>,
     last_loss: Option<(LossReason, u64)>,
 }
 
 impl EventHistoryState {
-    fn put(&mut self, event: RecentEvent) {
+    fn push(&mut self, event: RecentEvent) {
         // Deduplicate, so that a recurring event does not evict the others.
-        self.latest.retain(|before| before.text != event.text);
-        if self.latest.len() == EVENTS_MAX {
-            self.latest.pop_front();
+        self.recent.retain(|earlier| earlier.text != event.text);
+        if self.recent.len() == EVENTS_MAX {
+            self.recent.pop_front();
         }
-        self.latest.push_back(event);
+        self.recent.push_back(event);
     }
 }
 
@@ -61,34 +61,36 @@ impl EventHistoryState {
 pub(super) struct EventHistory(Mutex<EventHistoryState>);
 
 impl EventHistory {
-    pub(super) fn note(&self, event: &Event, now_ms: u64) {
+    pub(super) fn record(&self, event: &Event, now_ms: u64) {
         let mut state = lock(&self.0);
         if let Event::Lost { reason, .. } = event {
-            *state.lost.entry(reason.as_str()).or_default() += 1;
+            *state.loss_counts.entry(reason.as_str()).or_default() += 1;
             // A session can lose thousands of locks at once.
             let last = state.last_loss.replace((*reason, now_ms));
-            if last.is_some_and(|(r, at)| r == *reason && now_ms.saturating_sub(at) < LOSSES_MS) {
+            if last.is_some_and(|(r, at)| {
+                r == *reason && now_ms.saturating_sub(at) < LOSS_MERGE_WINDOW_MS
+            }) {
                 return;
             }
         }
         let Some((level, text)) = describe(event) else { return };
-        state.put(RecentEvent { at_ms: now_ms, level, text, scope: scope_of(event) });
+        state.push(RecentEvent { at_ms: now_ms, level, text, scope: scope_of(event) });
     }
 
     /// Records a leader or membership change.
-    pub(super) fn note_change(&self, change: &str, now_ms: u64) {
+    pub(super) fn record_cluster_change(&self, change: &str, now_ms: u64) {
         let (text, scope) = (change.to_owned(), EventScope::Cluster);
-        lock(&self.0).put(RecentEvent { at_ms: now_ms, level: "busy", text, scope });
+        lock(&self.0).push(RecentEvent { at_ms: now_ms, level: "busy", text, scope });
     }
 
     /// Returns the recent events, oldest first.
-    pub(super) fn latest(&self) -> Vec<RecentEvent> {
-        lock(&self.0).latest.iter().cloned().collect()
+    pub(super) fn recent(&self) -> Vec<RecentEvent> {
+        lock(&self.0).recent.iter().cloned().collect()
     }
 
     /// Returns the count of lost locks by reason.
-    pub(super) fn lost(&self) -> BTreeMap<&'static str, u64> {
-        lock(&self.0).lost.clone()
+    pub(super) fn loss_counts(&self) -> BTreeMap<&'static str, u64> {
+        lock(&self.0).loss_counts.clone()
     }
 }
 
@@ -139,11 +141,11 @@ fn describe(event: &Event) -> Option<(&'static str, String)> {
             GateEvent::SteppingDown { epoch } => {
                 ("busy", format!("Gate {name} is stepping down from epoch {epoch}."))
             }
-            GateEvent::Drained { .. } | GateEvent::ClockFallback | GateEvent::Refused(_) => {
+            GateEvent::Drained { .. } | GateEvent::ClockFallback | GateEvent::Rejected(_) => {
                 return None;
             }
         },
-        Event::ShardMove { id, event, note } => {
+        Event::ShardMigration { id, event, note } => {
             let level = if *event == "aborted" { "warning" } else { "busy" };
             let event = event.replace('_', " ");
             (level, format!("Migration {id}: {event}. {note}").trim_end().to_owned())
@@ -159,7 +161,7 @@ mod tests {
     use crate::base::{Key, SessionId, Token};
 
     #[test]
-    fn many_losses_are_one_event_and_are_all_counted() {
+    fn simultaneous_losses_are_merged_and_all_counted() {
         let history = EventHistory::default();
         let lost = |n: u64, reason| Event::Lost {
             session: SessionId(1),
@@ -168,15 +170,15 @@ mod tests {
             reason,
         };
         for n in 0..1_000 {
-            history.note(&lost(n, LossReason::NodeLost), 5);
+            history.record(&lost(n, LossReason::NodeLost), 5);
         }
-        history.note(&lost(7, LossReason::Closed), 6);
-        assert_eq!(history.latest().len(), 1);
-        assert_eq!(history.lost(), BTreeMap::from([("closed", 1), ("node_lost", 1_000)]));
+        history.record(&lost(7, LossReason::Closed), 6);
+        assert_eq!(history.recent().len(), 1);
+        assert_eq!(history.loss_counts(), BTreeMap::from([("closed", 1), ("node_lost", 1_000)]));
     }
 
     #[test]
-    fn the_history_is_bounded_and_repeats_nothing() {
+    fn history_is_bounded_and_deduplicated() {
         let history = EventHistory::default();
         let granted = |epoch| Event::Gate {
             phase: crate::gate::GatePhase::Open,
@@ -186,12 +188,12 @@ mod tests {
             event: GateEvent::Granted { epoch, remaining_ns: 1 },
         };
         for at in 0..200 {
-            history.note(&granted(at), at);
-            history.note(&granted(0), at);
+            history.record(&granted(at), at);
+            history.record(&granted(0), at);
         }
-        let latest = history.latest();
-        assert_eq!(latest.len(), EVENTS_MAX);
-        assert_eq!(latest.last().unwrap().text, "Gate g opened, epoch 0.");
-        assert_eq!(latest.iter().filter(|event| event.text.ends_with(" 0.")).count(), 1);
+        let recent = history.recent();
+        assert_eq!(recent.len(), EVENTS_MAX);
+        assert_eq!(recent.last().unwrap().text, "Gate g opened, epoch 0.");
+        assert_eq!(recent.iter().filter(|event| event.text.ends_with(" 0.")).count(), 1);
     }
 }

@@ -15,18 +15,18 @@ use super::wake::WakeSignal;
 use crate::base::clock::NS_PER_MS;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
-use crate::base::timekeeping::Timekeeping;
+use crate::base::timekeeping::TimingCriticalGuard;
 use crate::base::{Moment, work};
 use crate::gate::DenialReason;
 
 /// Maximum sleep between rounds. This also bounds the delay caused by a missed wakeup.
-const LONGEST_NS: u64 = 500_000_000;
+const SLEEP_MAX_NS: u64 = 500_000_000;
 
 /// Poll interval while a closed gate still has in-flight writes.
-const WRITES_NS: u64 = 5_000_000;
+const IN_FLIGHT_POLL_INTERVAL_NS: u64 = 5_000_000;
 
-/// The sweep interval grows by 1 ms for every this many sessions, up to [`LONGEST_NS`].
-const SWEPT_PER_MS: usize = 20;
+/// The sweep interval grows by 1 ms for every this many sessions, up to [`SLEEP_MAX_NS`].
+const SESSIONS_PER_SWEEP_MS: usize = 20;
 
 /// Decides which sessions a round visits.
 ///
@@ -42,23 +42,23 @@ pub(super) struct SessionTimers {
 
 /// Runs one round at `now`. Returns the time until the next one is due, in ns.
 pub(super) fn step(core: &Arc<NodeCore>, now: Moment) -> u64 {
-    let mut next = LONGEST_NS;
+    let mut next = SLEEP_MAX_NS;
     check_clocks(core);
     // Handle gates first, so that slow work below cannot delay closing an expired gate.
     for gate in core.gates.iter() {
-        next = next.min(gate.keep());
+        next = next.min(gate.maintain());
     }
     if core.context.check().is_err() {
         return next;
     }
-    core.gates.follow_orders(&core.context);
-    if !core.gates.leave_offices() {
-        next = next.min(WRITES_NS);
+    core.gates.poll_switchovers(&core.context);
+    if !core.gates.release_idle_leases() {
+        next = next.min(IN_FLIGHT_POLL_INTERVAL_NS);
     }
     if core.missed_events.swap(false, Relaxed) {
         core.verify_grants();
     }
-    next = next.min(keep_sessions(core, now));
+    next = next.min(maintain_sessions(core, now));
     match core.context.engine.tick() {
         Ok(()) => {
             next = next.min(
@@ -74,14 +74,14 @@ pub(super) fn step(core: &Arc<NodeCore>, now: Moment) -> u64 {
 }
 
 /// Visits the sessions that are due. Returns the time until the next one is due, in ns.
-fn keep_sessions(core: &NodeCore, now: Moment) -> u64 {
+fn maintain_sessions(core: &NodeCore, now: Moment) -> u64 {
     let now_ns = now.boottime_ns;
     let mut serials = std::mem::take(&mut *lock(&core.context.urgent_sessions));
     let mut timers = lock(&core.session_timers);
     let sessions = if now_ns >= timers.next_sweep_ns {
         let all = core.session_list();
-        let pause_ns = (all.len() / SWEPT_PER_MS) as u64 * NS_PER_MS;
-        timers.next_sweep_ns = now_ns + pause_ns.min(LONGEST_NS);
+        let interval_ns = (all.len() / SESSIONS_PER_SWEEP_MS) as u64 * NS_PER_MS;
+        timers.next_sweep_ns = now_ns + interval_ns.min(SLEEP_MAX_NS);
         timers.due.clear();
         all
     } else {
@@ -95,7 +95,7 @@ fn keep_sessions(core: &NodeCore, now: Moment) -> u64 {
     drop(timers);
     let visit = |session: &Arc<SessionState>| {
         work::count();
-        (now_ns.saturating_add(session.keep(now)), session.serial)
+        (now_ns.saturating_add(session.maintain(now)), session.serial)
     };
     let visited: Vec<(u64, u64)> = sessions.iter().map(visit).collect();
     let mut timers = lock(&core.session_timers);
@@ -105,44 +105,44 @@ fn keep_sessions(core: &NodeCore, now: Moment) -> u64 {
 
 /// Checks the clocks and the machine, and acts on anomalies.
 fn check_clocks(core: &NodeCore) {
-    let (signs, restored) = core.clock_monitor().look(&*core.context.clock);
-    let count = &core.clock_counts;
-    count.checks.fetch_add(1, Relaxed);
+    let (anomalies, restored) = core.clock_monitor().check(&*core.context.clock);
+    let counters = &core.clock_counters;
+    counters.checks.fetch_add(1, Relaxed);
     if restored && !mutant!("restored-machine-ignored") {
-        count.restores.fetch_add(1, Relaxed);
+        counters.restores.fetch_add(1, Relaxed);
         tracing::warn!(
             "the machine was restored, cloned or live-migrated; closing gates and abandoning \
              sessions"
         );
-        core.gates.distrust(DenialReason::Restored, None);
+        core.gates.invalidate_leases(DenialReason::Restored, None);
         for session in core.session_list() {
-            session.ended(session.id(), LossReason::Restored);
+            session.handle_termination(session.id(), LossReason::Restored);
         }
         #[cfg(feature = "cluster")]
         if let Some(peers) = core.peers.get() {
-            peers.renew_key();
+            peers.rekey();
         }
         let job = core.clock_monitor().store_generation();
         if let Some(Err(error)) = job.map(|job| core.context.run_disk_job(job)) {
             tracing::warn!(%error, "cannot store the machine's generation ID");
         }
-    } else if signs.suspended && !mutant!("suspend-ignored") {
-        count.suspends.fetch_add(1, Relaxed);
+    } else if anomalies.suspended && !mutant!("suspend-ignored") {
+        counters.suspends.fetch_add(1, Relaxed);
         tracing::warn!("the machine was suspended; closing gates until their leases are renewed");
-        core.gates.distrust(DenialReason::Suspended, None);
+        core.gates.invalidate_leases(DenialReason::Suspended, None);
     }
-    if signs.slewed {
-        count.slews.fetch_add(1, Relaxed);
+    if anomalies.slewed {
+        counters.slews.fetch_add(1, Relaxed);
         tracing::warn!("CLOCK_BOOTTIME is slewed by more than 2 %");
     }
-    if signs.wall_jumped {
-        count.wall_jumps.fetch_add(1, Relaxed);
+    if anomalies.wall_jumped {
+        counters.wall_jumps.fetch_add(1, Relaxed);
         tracing::info!(
             "CLOCK_REALTIME jumped; leases are unaffected, but are renewed as a precaution"
         );
     }
-    if signs.suspended || signs.wall_jumped {
-        core.session_list().iter().for_each(|s| s.hurry());
+    if anomalies.suspended || anomalies.wall_jumped {
+        core.session_list().iter().for_each(|s| s.renew_now());
     }
 }
 
@@ -153,7 +153,7 @@ pub(super) fn run(core: &Weak<NodeCore>, wake: &WakeSignal) {
         let next = {
             let Some(core) = core.upgrade() else { return };
             // Must drop before `core`: the last reference closes the engine, which calls fsync.
-            let _timekeeping = Timekeeping::enter();
+            let _timekeeping = TimingCriticalGuard::enter();
             step(&core, core.context.now())
         };
         if !wake.wait(Duration::from_nanos(next)) {

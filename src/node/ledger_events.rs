@@ -14,7 +14,7 @@ use crate::ledger::{
 
 /// If the offset between the wall clock and the ledger clock grows by this much, the ledger clock
 /// is assumed to have paused. Smaller increases reflect the age of the last log entry.
-const STOOD_STILL_MS: u64 = 10_000;
+const CLOCK_PAUSE_THRESHOLD_MS: u64 = 10_000;
 
 /// A cluster event recorded in the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -24,7 +24,7 @@ pub struct LedgerEvent {
     /// Time of the event, in Unix ms. The ledger clock pauses while there is no quorum, so an event
     /// that preceded an outage appears later than it was.
     pub at_ms: u64,
-    /// `lock_lost`, `run_failed`, `switchover_requested`, `handed_over` or `switchover_failed`.
+    /// `lock_lost`, `run_failed`, `switchover_requested`, `last_transfer_at` or `switchover_failed`.
     pub kind: &'static str,
     /// Name of the lock or of the schedule.
     pub name: String,
@@ -41,7 +41,7 @@ pub struct LedgerEvent {
     /// events.
     pub successor: String,
     /// Write downtime of a switchover, in microseconds. 0 for other events.
-    pub refused_us: u64,
+    pub downtime_us: u64,
 }
 
 /// Result of [`Node::ledger_events`].
@@ -72,53 +72,61 @@ impl Node {
     ) -> Result<LedgerEvents> {
         let page = match ledger.query(Query::Component(ComponentQuery::History(after)))? {
             QueryResult::Component(ComponentResult::History(page)) => page,
-            other => return Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
+            other => {
+                return Err(Error::new(
+                    Status::Internal,
+                    format!("unexpected query result: {other:?}"),
+                ));
+            }
         };
-        let ahead_ms = self.wall_ahead_ms(&page);
-        let events = page.entries.into_iter().map(|entry| event(entry, ahead_ms)).collect();
+        let offset_ms = self.wall_clock_offset_ms(&page);
+        let events =
+            page.entries.into_iter().map(|entry| convert_entry(entry, offset_ms)).collect();
         Ok(LedgerEvents { last: page.last, events })
     }
 
     /// Estimates wall clock time minus ledger time. A ledger timestamp is as old as the last log
     /// entry, so the smallest offset observed is the most accurate.
-    fn wall_ahead_ms(&self, page: &HistoryPage) -> u64 {
+    fn wall_clock_offset_ms(&self, page: &HistoryPage) -> u64 {
         let now_ms = self.clock().realtime_ns() / NS_PER_MS;
-        let seen_ms = now_ms.saturating_sub(page.clock_ms);
-        let mut known = lock(&self.0.operations.wall_ahead_ms);
-        let ahead_ms = match *known {
-            Some(known_ms) if seen_ms < known_ms + STOOD_STILL_MS => known_ms.min(seen_ms),
-            _ => seen_ms,
+        let observed_ms = now_ms.saturating_sub(page.clock_ms);
+        let mut cached = lock(&self.0.operations.wall_clock_offset_ms);
+        let offset_ms = match *cached {
+            Some(cached_ms) if observed_ms < cached_ms + CLOCK_PAUSE_THRESHOLD_MS => {
+                cached_ms.min(observed_ms)
+            }
+            _ => observed_ms,
         };
-        *known = Some(ahead_ms);
-        ahead_ms
+        *cached = Some(offset_ms);
+        offset_ms
     }
 }
 
-fn event(entry: HistoryEntry, ahead_ms: u64) -> LedgerEvent {
-    let (mut refused_us, mut reason) = (0, entry.event.note);
+fn convert_entry(entry: HistoryEntry, offset_ms: u64) -> LedgerEvent {
+    let (mut downtime_us, mut reason) = (0, entry.event.note);
     let kind = match entry.event.kind {
-        HistoryKind::LockLost(why) => {
-            reason = LossReason::from(why).as_str().to_owned();
+        HistoryKind::LockLost(cause) => {
+            reason = LossReason::from(cause).as_str().to_owned();
             "lock_lost"
         }
         HistoryKind::RunFailed => "run_failed",
-        HistoryKind::SwitchoverOrdered => "switchover_requested",
-        HistoryKind::HandedOver { refused_us: us } => {
-            refused_us = us;
+        HistoryKind::SwitchoverRequested => "switchover_requested",
+        HistoryKind::HandedOver { downtime_us: us } => {
+            downtime_us = us;
             "handed_over"
         }
         HistoryKind::SwitchoverFailed => "switchover_failed",
     };
     LedgerEvent {
-        number: entry.number,
-        at_ms: entry.clock_ms + ahead_ms,
+        number: entry.seq,
+        at_ms: entry.clock_ms + offset_ms,
         kind,
         name: String::from_utf8_lossy(entry.event.name.as_bytes()).into_owned(),
         holder: entry.event.holder,
         token: entry.event.token.0,
         reason,
-        more: entry.more,
+        more: entry.coalesced,
         successor: entry.event.successor,
-        refused_us,
+        downtime_us,
     }
 }

@@ -7,12 +7,12 @@
 
 mod assemble;
 #[cfg(feature = "cluster")]
-mod calls;
-#[cfg(feature = "cluster")]
 pub mod catalog;
 mod clocks;
 #[cfg(feature = "cluster")]
 mod cluster;
+#[cfg(feature = "cluster")]
+mod cluster_settings;
 #[cfg(feature = "cluster")]
 mod cluster_status;
 mod context;
@@ -21,8 +21,6 @@ mod core;
 mod delivery;
 #[cfg(feature = "cluster")]
 mod drain;
-#[cfg(feature = "cluster")]
-mod elected;
 mod event;
 mod eventfd;
 mod gate;
@@ -31,14 +29,14 @@ mod history;
 mod keeper;
 #[cfg(feature = "cluster")]
 mod ledger_events;
-#[cfg(feature = "cluster")]
-mod member;
 mod once;
 mod options;
 #[cfg(feature = "cluster")]
 pub mod orchestrator;
 #[cfg(feature = "cluster")]
 pub mod peers;
+#[cfg(feature = "cluster")]
+mod planner_election;
 mod queue;
 #[cfg(test)]
 mod queue_model_test;
@@ -48,6 +46,8 @@ mod reader;
 mod readiness;
 #[cfg(feature = "cluster")]
 mod report;
+#[cfg(feature = "cluster")]
+mod rpc;
 mod session;
 #[cfg(feature = "cluster")]
 pub mod shards;
@@ -72,7 +72,7 @@ pub use crate::client::Member;
 pub use crate::consensus::SurvivorStatus;
 #[cfg(feature = "cluster")]
 pub use crate::engine::{SurvivorReport, inspect_survivor, recover_survivor};
-pub use crate::ledger::{ClientUsage, LockMode, RIGHTS_MAX, WHY_MAX};
+pub use crate::ledger::{ACL_MAX, ClientUsage, LockMode, REVOKE_REASON_MAX};
 #[cfg(feature = "cluster")]
 pub use crate::membership::{PeerChange, PeerState};
 pub use clocks::ClockStatus;
@@ -85,7 +85,7 @@ pub use delivery::{EventListener, in_callback, set_in_callback};
 pub use drain::DrainReport;
 pub use event::{Event, LossReason};
 pub use gate::Gate;
-pub use granter::{Granter, OfficeLease, Promise};
+pub use granter::{Granter, IssuedLease, LeaseGrant};
 pub use history::{EventScope, RecentEvent};
 #[cfg(feature = "cluster")]
 pub use ledger_events::{LedgerEvent, LedgerEvents};
@@ -104,14 +104,14 @@ pub use readiness::NotReady;
 pub(crate) use report::next_ticks;
 #[cfg(feature = "cluster")]
 pub use report::{
-    BusyLock, GroupOverview, LedgerOverview, MemberAnswer, MoveOverview, NodeFigures, NodeReport,
-    RouteOverview, ScheduleOverview,
+    BusyLock, GroupOverview, LedgerOverview, MemberReportResult, MigrationOverview, NodeMetrics,
+    NodeReport, RouteOverview, ScheduleOverview,
 };
 pub use session::{AcquireId, Election, Grant, Leader, Leadership, Session};
 #[cfg(feature = "cluster")]
 pub use simulation::Simulation;
 pub use status::{LockServiceStatus, NodeStatus};
-pub use switchover::{GateOffice, Switchover};
+pub use switchover::{GateLease, Switchover};
 pub use watch::{Watch, WatchEvent, WatchListener, WatchedHolder};
 
 use std::any::Any;
@@ -176,9 +176,9 @@ struct OpenNode {
     core: Arc<NodeCore>,
     session: Session,
     keeper: Mutex<Option<JoinHandle<()>>>,
-    unanswered_claims: once::UnansweredClaims,
+    in_doubt_claims: once::InDoubtClaims,
     /// Serializes calls of [`Node::drain`].
-    drains: Mutex<()>,
+    drain_lock: Mutex<()>,
     /// Set by [`Node::attach`] and dropped when the node closes.
     companion: Mutex<Option<Box<dyn Any + Send>>>,
     #[cfg(feature = "cluster")]
@@ -217,13 +217,13 @@ impl OpenNode {
         core.gates.close_all();
         // Closing a session frees its leases for a successor, so in-flight writes must finish
         // first. If they do not finish in time, the sessions are left to expire.
-        let finished = context.check().is_err() || last_writes_end(core, &deadline);
+        let finished = context.check().is_err() || wait_for_gate_writes(core, &deadline);
         #[cfg(feature = "cluster")]
         if let Some(peers) = core.peers.get() {
             peers.close();
         }
         let recorded =
-            finished && (context.check().is_err() || end_sessions(core, deadline.left()));
+            finished && (context.check().is_err() || close_sessions(core, deadline.remaining()));
         let first = context.begin_close();
         context.wake.stop();
         let keeper = lock(&self.keeper).take();
@@ -242,9 +242,10 @@ impl OpenNode {
         drop(companion);
         match (finished, recorded) {
             (true, true) => Ok(()),
-            (true, false) => {
-                Err(Error::new(Status::Timeout, "timed out closing the sessions; they are left to expire"))
-            }
+            (true, false) => Err(Error::new(
+                Status::Timeout,
+                "timed out closing the sessions; they are left to expire",
+            )),
             (false, _) => Err(Error::new(
                 Status::Timeout,
                 "cannot release a gate's lease: writes are still in flight; its session is left \
@@ -256,7 +257,7 @@ impl OpenNode {
 
 impl Drop for OpenNode {
     fn drop(&mut self) {
-        if self.context.forked() {
+        if self.context.is_forked() {
             // A forked child has none of the node's threads and must not free the parent's locks.
             return;
         }
@@ -293,7 +294,7 @@ impl Node {
     /// # Errors
     /// See [`Node::open`].
     pub fn open_with(config: &Config, env: Env) -> Result<Node> {
-        Node::open_in(config, env, None)
+        Node::open_with_optional_service(config, env, None)
     }
 
     /// Opens a node backed by a host-provided lock service, which also supplies the node ID. See
@@ -304,43 +305,52 @@ impl Node {
     /// [`Status::InvalidArgument`] if `data_dir` or `listen` is set, `node_id` differs from the
     /// service's, or the capabilities are inconsistent; any error returned by the service.
     pub fn open_with_service(config: &Config, service: Arc<dyn LockService>) -> Result<Node> {
-        Node::open_in(config, Env::system()?, Some(service))
+        Node::open_with_optional_service(config, Env::system()?, Some(service))
     }
 
-    fn open_in(config: &Config, env: Env, service: Option<Arc<dyn LockService>>) -> Result<Node> {
-        let make = |env: &mut Env, sink: Arc<NodeEventSink>| {
-            let named = match config.get("node_id")? {
+    fn open_with_optional_service(
+        config: &Config,
+        env: Env,
+        service: Option<Arc<dyn LockService>>,
+    ) -> Result<Node> {
+        let open_engine = |env: &mut Env, sink: Arc<NodeEventSink>| {
+            let configured_id = match config.get("node_id")? {
                 "" => None,
                 name => Some(NodeId::new(name)?),
             };
-            let service = match (service, assemble::named_service(config, env)?) {
+            let service = match (service, assemble::configured_service(config, env)?) {
                 (Some(_), Some(_)) => {
-                    return Err(Error::invalid("etcd", "cannot be combined with a host-provided lock service"));
+                    return Err(Error::invalid(
+                        "etcd",
+                        "cannot be combined with a host-provided lock service",
+                    ));
                 }
-                (given, named) => given.or(named),
+                (passed, configured_id) => passed.or(configured_id),
             };
             match service {
-                Some(service) => assemble::plugged(service, config, named, env, sink),
-                None => assemble::engine(config, named, env, sink),
+                Some(service) => {
+                    assemble::open_on_lock_service(service, config, configured_id, env, sink)
+                }
+                None => assemble::engine(config, configured_id, env, sink),
             }
         };
-        process::with_enough_stack(|| Node::open_by(config, env, make))?
+        process::with_enough_stack(|| Node::build(config, env, open_engine))?
     }
 
     /// Opens a node on a test-supplied engine.
     #[cfg(test)]
-    pub(crate) fn open_over(
+    pub(crate) fn open_with_engine(
         config: &Config,
         env: Env,
-        make: impl FnOnce(Arc<dyn crate::engine::EventSink>) -> Result<(Engine, NodeId)>,
+        open_engine: impl FnOnce(Arc<dyn crate::engine::EventSink>) -> Result<(Engine, NodeId)>,
     ) -> Result<Node> {
-        Node::open_by(config, env, |_, sink| make(sink))
+        Node::build(config, env, |_, sink| open_engine(sink))
     }
 
-    fn open_by(
+    fn build(
         config: &Config,
         mut env: Env,
-        make: impl FnOnce(&mut Env, Arc<NodeEventSink>) -> Result<(Engine, NodeId)>,
+        open_engine: impl FnOnce(&mut Env, Arc<NodeEventSink>) -> Result<(Engine, NodeId)>,
     ) -> Result<Node> {
         process::watch_forks();
         #[cfg(feature = "cluster")]
@@ -350,15 +360,15 @@ impl Node {
         let delivery = HostDelivery::new(mode)?;
         let wake = Arc::new(WakeSignal::default());
         let sink = Arc::new(NodeEventSink::new(wake.clone()));
-        let (engine, id) = make(&mut env, sink.clone())?;
+        let (engine, id) = open_engine(&mut env, sink.clone())?;
         let epochs = stores::epochs(&engine);
-        let (heritage, secrets) = stores::take_over_policy(config, &engine, &*env.clock)?;
-        let watch = ClockMonitor::new(config, MachineGenerationStore::new(&engine))?;
-        let keep = heritage == TakeOverPolicy::Keep;
+        let (policy, secrets) = stores::take_over_policy(config, &engine, &*env.clock)?;
+        let clock_monitor = ClockMonitor::new(config, MachineGenerationStore::new(&engine))?;
+        let keep = policy == TakeOverPolicy::Keep;
         let mut takeover = secrets.as_ref().map_or(Ok(None), |store| store.takeover(keep))?;
         if let Some(takeover) = &mut takeover {
             // A cloned machine has the boot ID and the inodes of the original, which may still run.
-            takeover.predecessor_exited &= !watch.restored;
+            takeover.predecessor_exited &= !clock_monitor.restored;
         }
         let context = NodeContext::new(ContextParts {
             id,
@@ -372,11 +382,11 @@ impl Node {
             wake,
             manual: env.manual,
         });
-        let core = Arc::new(NodeCore::new(context, watch));
+        let core = Arc::new(NodeCore::new(context, clock_monitor));
         sink.connect(&core);
         let ttl_ms = u32::try_from(config.number("session_ttl_ms")?)
             .map_err(|_| Error::invalid("session_ttl_ms", "too long"))?;
-        let session = core.own_session(ttl_ms, takeover)?;
+        let session = core.open_default_session(ttl_ms, takeover)?;
         let keeper = if env.manual {
             None
         } else {
@@ -389,8 +399,8 @@ impl Node {
             core,
             session,
             keeper: Mutex::new(keeper),
-            unanswered_claims: once::UnansweredClaims::default(),
-            drains: Mutex::default(),
+            in_doubt_claims: once::InDoubtClaims::default(),
+            drain_lock: Mutex::default(),
             companion: Mutex::default(),
             #[cfg(feature = "cluster")]
             operations: OperationsState::default(),
@@ -432,7 +442,7 @@ impl Node {
     /// # Errors
     /// - [`Status::Timeout`]: the message lists the unreachable members.
     /// - [`Status::Forbidden`] if a client lacks permission, or [`Status::Limit`] if it has
-    ///   exhausted its session quota. See [`Node::set_rights`].
+    ///   exhausted its session quota. See [`Node::set_acl`].
     /// - [`Status::WouldDeadlock`] inside a callback.
     /// - [`Status::Poisoned`] if the cluster rejected this node. The message gives the reason.
     pub fn wait_ready(&self, timeout: Duration) -> Result<()> {
@@ -476,7 +486,7 @@ impl Node {
     ) -> Result<Session> {
         self.0.context.check()?;
         NodeId::from_argument("name", name)?;
-        let takeover = session::Takeover { secret, keep, predecessor_exited: false };
+        let takeover = session::Takeover { secret, keep_locks: keep, predecessor_exited: false };
         self.0.core.open_session(name.to_owned(), options::ttl_ms(ttl)?, Some(takeover))
     }
 
@@ -485,15 +495,15 @@ impl Node {
     /// # Errors
     /// [`Status::Misuse`] if a gate with this name is already open; [`Status::InvalidArgument`] for
     /// an invalid name or setting.
-    pub fn gate(&self, name: &str, over: &Config) -> Result<Gate> {
+    pub fn gate(&self, name: &str, overrides: &Config) -> Result<Gate> {
         self.0.context.check()?;
-        Gate::open(&self.0.core.gates, &self.0.session, name, over)
+        Gate::open(&self.0.core.gates, &self.0.session, name, overrides)
     }
 
     /// Returns the status of the named gate, or `None` if no such gate is open. Works in any node
     /// state.
     pub fn gate_status(&self, name: &str) -> Option<GateStatus> {
-        Some(self.0.core.gates.named(name)?.status())
+        Some(self.0.core.gates.by_name(name)?.status())
     }
 
     /// Makes this node a granter, which issues leases to other nodes. Waits up to `timeout` for the
@@ -512,8 +522,8 @@ impl Node {
     ///
     /// # Errors
     /// The common errors; see [`Node`].
-    pub fn promises(&self, prefix: &[u8], limit: usize) -> Result<Vec<Promise>> {
-        granter::promises(&self.0.context, prefix, limit)
+    pub fn issued_leases(&self, prefix: &[u8], limit: usize) -> Result<Vec<IssuedLease>> {
+        granter::issued_leases(&self.0.context, prefix, limit)
     }
 
     /// Opens an orchestrator on the node's default session.
@@ -531,8 +541,8 @@ impl Node {
 
     /// Sends a watchdog ping to every gate of this node; see the `gate.watchdog_timeout_ms`
     /// setting. Cheap and non-blocking.
-    pub fn beat(&self) {
-        self.0.core.gates.iter().for_each(|g| g.beat());
+    pub fn ping_watchdog(&self) {
+        self.0.core.gates.iter().for_each(|g| g.ping_watchdog());
     }
 
     /// Lists up to `limit` locks whose names start with `prefix`, sorted by name.
@@ -554,8 +564,8 @@ impl Node {
         limit: usize,
     ) -> Result<Vec<LockInfo>> {
         self.0.context.check()?;
-        let found = self.0.context.engine.locks(prefix, after, limit)?;
-        Ok(found
+        let locks = self.0.context.engine.locks(prefix, after, limit)?;
+        Ok(locks
             .into_iter()
             .map(|i| LockInfo { key: Key::clone(&i.key), holders: options::holders(i) })
             .collect())
@@ -575,7 +585,7 @@ impl Node {
     /// # Errors
     /// See [`Node::watch`].
     pub fn watch_prefix(&self, prefix: &[u8]) -> Result<Watch> {
-        self.watch_pattern(pattern(prefix)?)
+        self.watch_pattern(prefix_pattern(prefix)?)
     }
 
     fn watch_pattern(&self, pattern: KeyPattern) -> Result<Watch> {
@@ -593,9 +603,9 @@ impl Node {
     pub fn watch_with(&self, name: &[u8], prefix: bool, listener: WatchListener) -> Result<Watch> {
         let context = &self.0.context;
         context.check()?;
-        let pattern = if prefix { pattern(name)? } else { KeyPattern::Key(Key::new(name)?) };
+        let pattern = if prefix { prefix_pattern(name)? } else { KeyPattern::Key(Key::new(name)?) };
         context.delivery.start()?;
-        Ok(Watch::to(context, context.engine.watch(pattern)?, listener))
+        Ok(Watch::with_listener(context, context.engine.watch(pattern)?, listener))
     }
 
     /// Returns the node's status. Works in any node state.
@@ -637,7 +647,7 @@ impl Node {
     /// [`Status::Misuse`] unless the node was opened with `delivery = fd`;
     /// [`Status::WouldDeadlock`] inside a callback.
     pub fn dispatch(&self, max: usize) -> Result<usize> {
-        process_check(&self.0.context)?;
+        check_not_forked(&self.0.context)?;
         self.0.context.delivery.dispatch(max)
     }
 
@@ -655,8 +665,8 @@ impl Node {
 
     /// Poisons the node: its gates deny all writes, and every call except status and close fails.
     /// Use this if the host can no longer trust its own state. The C API calls it after a panic.
-    pub fn poison(&self, why: &str) {
-        self.0.core.poison(why);
+    pub fn poison(&self, reason: &str) {
+        self.0.core.poison(reason);
     }
 
     /// Shuts the node down. Idempotent.
@@ -669,13 +679,13 @@ impl Node {
     /// # Errors
     /// [`Status::WouldDeadlock`] inside a callback, [`Status::Timeout`], [`Status::Forked`].
     pub fn close(&self, timeout: Duration) -> Result<()> {
-        process_check(&self.0.context)?;
+        check_not_forked(&self.0.context)?;
         check_may_block()?;
         self.0.close(timeout)
     }
 }
 
-fn pattern(prefix: &[u8]) -> Result<KeyPattern> {
+fn prefix_pattern(prefix: &[u8]) -> Result<KeyPattern> {
     if prefix.len() > KEY_MAX {
         return Err(Error::invalid(
             "prefix",
@@ -685,15 +695,15 @@ fn pattern(prefix: &[u8]) -> Result<KeyPattern> {
     Ok(KeyPattern::Prefix(prefix.to_vec()))
 }
 
-fn process_check(context: &NodeContext) -> Result<()> {
-    if context.forked() { Err(Status::Forked.into()) } else { Ok(()) }
+fn check_not_forked(context: &NodeContext) -> Result<()> {
+    if context.is_forked() { Err(Status::Forked.into()) } else { Ok(()) }
 }
 
 /// Waits for the in-flight writes of every gate that holds a lease. Returns false on timeout or
 /// interruption.
-fn last_writes_end(core: &NodeCore, deadline: &wake::Deadline) -> bool {
-    while !core.gates.leave_offices() {
-        if deadline.left().is_zero() || is_interrupted() {
+fn wait_for_gate_writes(core: &NodeCore, deadline: &wake::Deadline) -> bool {
+    while !core.gates.release_idle_leases() {
+        if deadline.remaining().is_zero() || is_interrupted() {
             return false;
         }
         std::thread::sleep(Duration::from_millis(1));
@@ -702,7 +712,7 @@ fn last_writes_end(core: &NodeCore, deadline: &wake::Deadline) -> bool {
 }
 
 /// Closes all sessions concurrently. Returns false unless all responses arrive in time.
-fn end_sessions(core: &NodeCore, timeout: Duration) -> bool {
+fn close_sessions(core: &NodeCore, timeout: Duration) -> bool {
     let (tx, rx) = std::sync::mpsc::channel();
     let mut waiting = 0;
     let sessions = core.session_list();
@@ -711,10 +721,10 @@ fn end_sessions(core: &NodeCore, timeout: Duration) -> bool {
     sessions.iter().for_each(|s| s.cancel_all());
     for state in sessions {
         let tx = tx.clone();
-        if state.end(Box::new(move || _ = tx.send(()))) {
+        if state.close_async(Box::new(move || _ = tx.send(()))) {
             waiting += 1;
         }
     }
-    let wait = self::wake::Deadline::after(timeout);
-    (0..waiting).all(|_| receive_within(&rx, wait.left()).is_ok())
+    let deadline = self::wake::Deadline::after(timeout);
+    (0..waiting).all(|_| receive_within(&rx, deadline.remaining()).is_ok())
 }

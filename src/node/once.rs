@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::Node;
 use super::convert::unexpected;
-use super::granter::text;
+use super::granter::serialize_key;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, Status, Token};
@@ -20,13 +20,13 @@ use crate::ledger::{ClaimOp, ClaimOutcome, ComponentOutcome, Outcome};
 pub const TICK_AHEAD_MAX: Duration = Duration::from_secs(86_400);
 
 /// Maximum number of in-doubt claims that a node remembers.
-const UNANSWERED_MAX: usize = 1_024;
+const IN_DOUBT_CLAIMS_MAX: usize = 1_024;
 
 /// Last claimed tick of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct JobTick {
     /// Name of the job.
-    #[serde(serialize_with = "text")]
+    #[serde(serialize_with = "serialize_key")]
     pub job: Key,
     /// The tick, in Unix ms.
     pub tick_ms: i64,
@@ -41,16 +41,16 @@ pub struct JobTick {
 /// Nonces of claims whose responses were lost, by job and tick. Such a claim may have succeeded, so
 /// a retry reuses the nonce to get the same result.
 #[derive(Default)]
-pub(super) struct UnansweredClaims(Mutex<BTreeMap<(Key, i64), u128>>);
+pub(super) struct InDoubtClaims(Mutex<BTreeMap<(Key, i64), u128>>);
 
-impl UnansweredClaims {
+impl InDoubtClaims {
     fn take(&self, job: &Key, tick_ms: i64) -> Option<u128> {
         lock(&self.0).remove(&(job.clone(), tick_ms))
     }
 
     fn put(&self, job: Key, tick_ms: i64, nonce: u128) {
         let mut claims = lock(&self.0);
-        if claims.len() >= UNANSWERED_MAX {
+        if claims.len() >= IN_DOUBT_CLAIMS_MAX {
             claims.pop_first();
         }
         claims.insert((job, tick_ms), nonce);
@@ -79,27 +79,27 @@ impl Node {
     pub fn once(&self, job: &[u8], tick_ms: i64) -> Result<Token> {
         let context = &self.0.context;
         context.check()?;
-        let job = Key::of_host(job)
+        let job = Key::for_host(job)
             .map_err(|e| Error::new(e.status(), e.message().replacen("key", "job", 1)))?;
         let now_ms = (context.clock.realtime_ns() / NS_PER_MS) as i64;
         let latest_ms = now_ms.saturating_add(TICK_AHEAD_MAX.as_millis() as i64);
         if tick_ms > latest_ms {
-            let ahead = tick_ms.saturating_sub(now_ms) / 1000;
+            let ahead_s = tick_ms.saturating_sub(now_ms) / 1000;
             return Err(Error::invalid(
                 "tick",
-                format_args!("is {ahead} s ahead of this node's clock; the limit is one day"),
+                format_args!("is {ahead_s} s ahead of this node's clock; the limit is one day"),
             ));
         }
         let session = self.0.session.ready()?;
-        let unanswered = &self.0.unanswered_claims;
-        let nonce = unanswered.take(&job, tick_ms).unwrap_or_else(|| context.nonce());
+        let in_doubt = &self.0.in_doubt_claims;
+        let nonce = in_doubt.take(&job, tick_ms).unwrap_or_else(|| context.nonce());
         let op = ClaimOp::Claim { job: job.clone(), tick_ms, nonce };
         let outcome = match context.engine.execute_op(session, op) {
             Ok(Outcome::Component(ComponentOutcome::Claims(outcome))) => outcome,
             Ok(other) => return Err(unexpected(other)),
             Err(error) => {
                 if error.status() == Status::Unavailable {
-                    unanswered.put(job, tick_ms, nonce);
+                    in_doubt.put(job, tick_ms, nonce);
                 }
                 return Err(error);
             }
@@ -115,8 +115,9 @@ impl Node {
                          wrong; the job cannot run until then unless it is renamed"
                     );
                 }
-                let text = format!("cannot claim tick {tick_ms}: the last claimed tick is {last_ms}");
-                Err(Error::new(Status::Busy, text).with_token(token.0))
+                let message =
+                    format!("cannot claim tick {tick_ms}: the last claimed tick is {last_ms}");
+                Err(Error::new(Status::Busy, message).with_token(token.0))
             }
         }
     }

@@ -109,13 +109,13 @@ impl From<LockTerms<'_>> for LockOptions {
 #[inline]
 pub(super) fn ttl_ms(ttl: Duration) -> Result<u32> {
     if ttl < TTL_MIN || ttl > TTL_MAX {
-        return Err(wrong_ttl(ttl));
+        return Err(invalid_ttl(ttl));
     }
     Ok(ttl.as_millis() as u32)
 }
 
 #[cold]
-fn wrong_ttl(ttl: Duration) -> Error {
+fn invalid_ttl(ttl: Duration) -> Error {
     Error::invalid("ttl", format_args!("{ttl:?} is not in {TTL_MIN:?}..={TTL_MAX:?}"))
 }
 
@@ -141,21 +141,22 @@ impl LockTerms<'_> {
     /// [`crate::base::Status::InvalidArgument`], naming the invalid field.
     #[inline]
     pub(super) fn check(&self) -> Result<()> {
-        const TTLS: RangeInclusive<u64> = TTL_MIN.as_millis() as u64..=TTL_MAX.as_millis() as u64;
-        if !TTLS.contains(&self.ttl_ms) {
-            return Err(wrong_ttl(Duration::from_millis(self.ttl_ms)));
+        const TTL_RANGE_MS: RangeInclusive<u64> =
+            TTL_MIN.as_millis() as u64..=TTL_MAX.as_millis() as u64;
+        if !TTL_RANGE_MS.contains(&self.ttl_ms) {
+            return Err(invalid_ttl(Duration::from_millis(self.ttl_ms)));
         }
         if self.lock_delay_ms > LOCK_DELAY_MAX.as_millis() as u64 {
-            return Err(wrong_delay(Duration::from_millis(self.lock_delay_ms)));
+            return Err(invalid_lock_delay(Duration::from_millis(self.lock_delay_ms)));
         }
         if self.metadata.len() > METADATA_MAX {
-            return Err(too_much_metadata(self.metadata.len()));
+            return Err(metadata_too_large(self.metadata.len()));
         }
         match self.mode {
             LockMode::Exclusive => Ok(()),
             _ if self.owner != 0 => Err(not_reentrant()),
-            LockMode::Permits { count, limit } if count == 0 || count > limit => {
-                Err(wrong_permits(count, limit))
+            LockMode::Semaphore { units, limit } if units == 0 || units > limit => {
+                Err(invalid_units(units, limit))
             }
             _ => Ok(()),
         }
@@ -168,19 +169,19 @@ pub(super) fn not_reentrant() -> Error {
 }
 
 #[cold]
-fn wrong_delay(delay: Duration) -> Error {
+fn invalid_lock_delay(delay: Duration) -> Error {
     Error::invalid("lock_delay", format_args!("{delay:?} exceeds the limit of {LOCK_DELAY_MAX:?}"))
 }
 
 #[cold]
-fn too_much_metadata(len: usize) -> Error {
+fn metadata_too_large(len: usize) -> Error {
     Error::invalid("metadata", format_args!("{len} bytes exceed the limit of {METADATA_MAX}"))
 }
 
 #[cold]
-fn wrong_permits(count: u32, limit: u32) -> Error {
-    let why = format_args!("{count} must be between 1 and the limit, {limit}").to_string();
-    Error::invalid("units", why)
+fn invalid_units(units: u32, limit: u32) -> Error {
+    let message = format_args!("{units} must be between 1 and the limit, {limit}").to_string();
+    Error::invalid("units", message)
 }
 
 /// Holder of a lock.

@@ -20,23 +20,23 @@ mod sync {
 mod queue;
 use queue::CallbackQueue;
 
-const SOUND: u8 = 0;
+const NO_MUTANT: u8 = 0;
 /// Mutant: the closing thread does not dequeue the items left after the consumer exits.
-const NO_LAST_LOOK: u8 = 1;
+const NO_FINAL_DRAIN: u8 = 1;
 /// Mutant: an item rejected by the closed queue is dropped instead of run.
 const DROPPED: u8 = 2;
 /// Mutant: the descriptor is made readable after the mutex is released.
 const RAISED_LATE: u8 = 3;
-const PUSHERS: usize = 2;
+const PRODUCERS: usize = 2;
 
-struct QueueModel<const MISTAKE: u8> {
+struct QueueModel<const MUTANT: u8> {
     queue: CallbackQueue<usize>,
-    runs: [AtomicUsize; PUSHERS],
+    runs: [AtomicUsize; PRODUCERS],
     /// State of the descriptor: 1 while it is readable, else 0.
     readable: AtomicUsize,
 }
 
-impl<const MISTAKE: u8> QueueModel<MISTAKE> {
+impl<const MUTANT: u8> QueueModel<MUTANT> {
     fn new() -> Arc<Self> {
         let runs = [AtomicUsize::new(0), AtomicUsize::new(0)];
         Arc::new(QueueModel { queue: CallbackQueue::new(), runs, readable: AtomicUsize::new(0) })
@@ -50,12 +50,12 @@ impl<const MISTAKE: u8> QueueModel<MISTAKE> {
         let raise = || self.readable.store(1, SeqCst);
         let mut first = false;
         let pushed =
-            self.queue.push(item, || if MISTAKE == RAISED_LATE { first = true } else { raise() });
+            self.queue.push(item, || if MUTANT == RAISED_LATE { first = true } else { raise() });
         if first {
             raise();
         }
         if let Err(item) = pushed
-            && MISTAKE != DROPPED
+            && MUTANT != DROPPED
         {
             self.run(item);
         }
@@ -67,12 +67,12 @@ impl<const MISTAKE: u8> QueueModel<MISTAKE> {
     }
 }
 
-fn pushers<const MISTAKE: u8>(world: &Arc<QueueModel<MISTAKE>>) -> Vec<thread::JoinHandle<()>> {
-    let one = |item| {
-        let world = world.clone();
-        thread::spawn(move || world.push(item))
+fn producers<const MUTANT: u8>(model: &Arc<QueueModel<MUTANT>>) -> Vec<thread::JoinHandle<()>> {
+    let spawn = |item| {
+        let model = model.clone();
+        thread::spawn(move || model.push(item))
     };
-    (0..PUSHERS).map(one).collect()
+    (0..PRODUCERS).map(spawn).collect()
 }
 
 fn check(run: impl Fn() + Sync + Send + 'static) {
@@ -82,64 +82,64 @@ fn check(run: impl Fn() + Sync + Send + 'static) {
 }
 
 /// Checks that each item runs exactly once while the queue is closed concurrently.
-fn each_item_runs_once<const MISTAKE: u8>() {
+fn each_item_runs_once<const MUTANT: u8>() {
     check(|| {
-        let world = QueueModel::<MISTAKE>::new();
-        let runner = {
-            let world = world.clone();
+        let model = QueueModel::<MUTANT>::new();
+        let consumer = {
+            let model = model.clone();
             thread::spawn(move || {
-                if MISTAKE == NO_LAST_LOOK {
+                if MUTANT == NO_FINAL_DRAIN {
                     // Exit after one item instead of when the queue is closed and empty.
-                    return world.queue.wait().into_iter().for_each(|item| world.run(item));
+                    return model.queue.wait().into_iter().for_each(|item| model.run(item));
                 }
-                while let Some(item) = world.queue.wait() {
-                    world.run(item);
+                while let Some(item) = model.queue.wait() {
+                    model.run(item);
                 }
             })
         };
-        let pushers = pushers(&world);
-        world.queue.close();
-        runner.join().unwrap();
-        while MISTAKE != NO_LAST_LOOK && world.take() {}
-        pushers.into_iter().for_each(|t| t.join().unwrap());
+        let producers = producers(&model);
+        model.queue.close();
+        consumer.join().unwrap();
+        while MUTANT != NO_FINAL_DRAIN && model.take() {}
+        producers.into_iter().for_each(|t| t.join().unwrap());
         assert!(
-            world.runs.iter().all(|runs| runs.load(SeqCst) == 1),
+            model.runs.iter().all(|runs| runs.load(SeqCst) == 1),
             "each item runs once, whether it was queued or rejected"
         );
     });
 }
 
 /// Checks that the descriptor is readable if and only if items are queued.
-fn what_waits_is_readable<const MISTAKE: u8>() {
+fn readable_iff_items_are_queued<const MUTANT: u8>() {
     check(|| {
-        let world = QueueModel::<MISTAKE>::new();
-        let pushers = pushers(&world);
-        world.take();
-        world.take();
-        pushers.into_iter().for_each(|t| t.join().unwrap());
-        let waits = world.runs.iter().any(|runs| runs.load(SeqCst) == 0);
+        let model = QueueModel::<MUTANT>::new();
+        let producers = producers(&model);
+        model.take();
+        model.take();
+        producers.into_iter().for_each(|t| t.join().unwrap());
+        let has_queued = model.runs.iter().any(|runs| runs.load(SeqCst) == 0);
         assert_eq!(
-            world.readable.load(SeqCst) == 1,
-            waits,
+            model.readable.load(SeqCst) == 1,
+            has_queued,
             "readable if and only if items are queued"
         );
     });
 }
 
 #[test]
-fn sound_with_a_thread() {
-    each_item_runs_once::<SOUND>();
+fn thread_delivery_runs_each_item_once() {
+    each_item_runs_once::<NO_MUTANT>();
 }
 
 #[test]
-fn sound_with_a_descriptor() {
-    what_waits_is_readable::<SOUND>();
+fn descriptor_tracks_queue_state() {
+    readable_iff_items_are_queued::<NO_MUTANT>();
 }
 
 #[test]
-fn each_mistake_is_found() {
-    let found = |run: fn()| catch_unwind(AssertUnwindSafe(run)).is_err();
-    assert!(found(each_item_runs_once::<NO_LAST_LOOK>), "no final drain");
-    assert!(found(each_item_runs_once::<DROPPED>), "dropped");
-    assert!(found(what_waits_is_readable::<RAISED_LATE>), "raised late");
+fn each_mutant_is_detected() {
+    let is_detected = |run: fn()| catch_unwind(AssertUnwindSafe(run)).is_err();
+    assert!(is_detected(each_item_runs_once::<NO_FINAL_DRAIN>), "no final drain");
+    assert!(is_detected(each_item_runs_once::<DROPPED>), "dropped");
+    assert!(is_detected(readable_iff_items_are_queued::<RAISED_LATE>), "raised late");
 }

@@ -6,11 +6,11 @@ use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use super::Node;
-use super::report::{MoveOverview, move_overview};
+use super::report::{MigrationOverview, migration_overview};
 use super::table_feed::{TableUpdate, read_table};
 use crate::base::{Result, Token};
 use crate::engine::{Engine, LedgerReader};
-use crate::ledger::routes::{RouteTable, office_of};
+use crate::ledger::routes::{RouteTable, group_lock_key};
 use crate::ledger::{Query, QueryResult};
 use crate::shards::ReadLevel;
 
@@ -33,11 +33,11 @@ pub(crate) struct RangeOverview {
     /// Name of the group; empty for none.
     pub group: String,
     /// The group's primary and its lease token.
-    pub leader: Option<(String, Token)>,
+    pub primary: Option<(String, Token)>,
     /// The primary's address for database clients. Empty if unknown.
     pub address: String,
     /// Names of the group's replicas.
-    pub members: Vec<String>,
+    pub replicas: Vec<String>,
 }
 
 impl Node {
@@ -58,7 +58,7 @@ impl LedgerReader for LevelReader<'_> {
                 self.age.set(self.age.get().max(read.age));
                 Ok(read.value)
             }
-            (failed, None) => failed.map(|read| read.value),
+            (result, None) => result.map(|read| read.value),
             (_, Some(_)) => self.engine.query(query),
         }
     }
@@ -86,24 +86,26 @@ impl LevelReader<'_> {
     /// Any engine error.
     pub fn ranges(&self, shard: Option<u32>) -> Result<(u32, Vec<RangeOverview>)> {
         let (table, _) = self.routes()?;
-        let has = |first: u32, last: u32| shard.is_none_or(|shard| (first..=last).contains(&shard));
-        let mut leaders: BTreeMap<u32, Option<(String, Token)>> = BTreeMap::new();
+        let contains =
+            |first: u32, last: u32| shard.is_none_or(|shard| (first..=last).contains(&shard));
+        let mut primaries: BTreeMap<u32, Option<(String, Token)>> = BTreeMap::new();
         let mut ranges = Vec::new();
-        for (run, owner) in table.runs(0).filter(|(run, _)| has(run.first, run.last)) {
+        for (run, owner) in table.ranges(0).filter(|(run, _)| contains(run.first, run.last)) {
             let mut range =
                 RangeOverview { first: run.first, last: run.last, ..Default::default() };
             if let Some(group) = table.groups.get(&owner) {
                 range.group = group.name.clone();
-                range.members = group.members.iter().map(|member| member.node.clone()).collect();
-                if let Entry::Vacant(unknown) = leaders.entry(owner) {
-                    let lock =
-                        office_of(&group.name).map(|office| self.lock(&office)).transpose()?;
+                range.replicas = group.replicas.iter().map(|member| member.node.clone()).collect();
+                if let Entry::Vacant(vacant) = primaries.entry(owner) {
+                    let lock = group_lock_key(&group.name)
+                        .map(|lease_key| self.lock(&lease_key))
+                        .transpose()?;
                     let holder = lock.flatten().and_then(|lock| lock.holders.into_iter().next());
-                    unknown.insert(holder.map(|holder| (holder.name, holder.token)));
+                    vacant.insert(holder.map(|holder| (holder.name, holder.token)));
                 }
-                range.leader = leaders.get(&owner).cloned().flatten();
+                range.primary = primaries.get(&owner).cloned().flatten();
             }
-            if let Some(node) = range.leader.as_ref().and_then(|(name, _)| table.nodes.get(name)) {
+            if let Some(node) = range.primary.as_ref().and_then(|(name, _)| table.nodes.get(name)) {
                 range.address = node.address.clone();
             }
             ranges.push(range);
@@ -115,8 +117,8 @@ impl LevelReader<'_> {
     ///
     /// # Errors
     /// Any engine error.
-    pub fn moves(&self) -> Result<Vec<MoveOverview>> {
+    pub fn migrations(&self) -> Result<Vec<MigrationOverview>> {
         let (table, clock_ms) = self.routes()?;
-        Ok(table.moves.values().map(|row| move_overview(&table, row, clock_ms)).collect())
+        Ok(table.migrations.values().map(|row| migration_overview(&table, row, clock_ms)).collect())
     }
 }

@@ -11,7 +11,7 @@ use crate::ledger::routes::NodeState;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotReady {
     /// The node is closed or poisoned, or this process is a forked child.
-    Ended,
+    Closed,
     /// The node is draining, through [`Node::drain`] or an operator command.
     Draining,
     /// An operator is permanently removing the node, and its shard groups are migrating away.
@@ -19,7 +19,7 @@ pub enum NotReady {
     /// The member is still catching up and cannot vote yet.
     Learner,
     /// The node knows of no leader with a quorum, or the cluster is not responding.
-    NoMajority,
+    NoQuorum,
 }
 
 impl Node {
@@ -28,25 +28,29 @@ impl Node {
     pub fn not_ready(&self) -> Vec<NotReady> {
         let context = &self.0.context;
         if context.check().is_err() {
-            return vec![NotReady::Ended];
+            return vec![NotReady::Closed];
         }
-        let (is_learner, is_led) = match context.engine.as_cluster() {
+        let (is_learner, has_leader) = match context.engine.as_cluster() {
             Some(ClusterEngine::Member(engine)) => {
                 let status = engine.status();
-                let me = status.members.iter().find(|m| m.name == context.id.as_str());
-                (me.is_some_and(|m| !m.voter), status.is_led)
+                let own = status.members.iter().find(|m| m.name == context.id.as_str());
+                (own.is_some_and(|m| !m.voter), status.has_leader)
             }
             _ => (false, true),
         };
-        let duty = *lock(&context.shard_duty);
-        let is_draining = context.draining.load(SeqCst) || duty == Some(NodeState::Draining);
-        let answers = !context.engine.needs_quorum() || self.0.session.state.is_answered();
+        let shard_state = *lock(&context.shard_node_state);
+        let is_draining =
+            context.draining.load(SeqCst) || shard_state == Some(NodeState::Evacuating);
+        let is_responding = !context.engine.needs_quorum() || self.0.session.state.is_responding();
         let reasons = [
             (is_draining, NotReady::Draining),
-            (matches!(duty, Some(NodeState::Leaving | NodeState::Gone)), NotReady::Decommissioned),
+            (
+                matches!(shard_state, Some(NodeState::Decommissioning | NodeState::Decommissioned)),
+                NotReady::Decommissioned,
+            ),
             (is_learner, NotReady::Learner),
-            (!is_led || !answers, NotReady::NoMajority),
+            (!has_leader || !is_responding, NotReady::NoQuorum),
         ];
-        reasons.into_iter().filter_map(|(holds, reason)| holds.then_some(reason)).collect()
+        reasons.into_iter().filter_map(|(applies, reason)| applies.then_some(reason)).collect()
     }
 }

@@ -9,13 +9,13 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::Node;
-use super::calls::{self, NodeCall};
 use super::context::NodeContext;
 use super::core::NodeCore;
 use super::history::RecentEvent;
 use super::ledger_events::LedgerEvent;
 use super::options::{Contenders, contenders};
-use super::shards::format_runs;
+use super::rpc::{self, NodeCall};
+use super::shards::format_ranges;
 use super::status::{self, NodeStatus};
 use super::table_feed::{TableUpdate, read_table};
 use crate::base::clock::NS_PER_MS;
@@ -26,21 +26,21 @@ use crate::client::MemberReport;
 use crate::consensus::MemberResponse;
 use crate::engine::{CallOrigin, ClusterEngine, LedgerReader, LocalLedger};
 use crate::ledger::catalog::CatalogHostRow;
-use crate::ledger::routes::{MoveKind, MoveRow, RouteTable, office_of};
+use crate::ledger::routes::{Migration, MigrationKind, RouteTable, group_lock_key};
 use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};
-use crate::ledger::{BusiestLocks, PAGE_MAX, Query, QueryResult, Verb};
+use crate::ledger::{BusiestLocks, PAGE_MAX, Permission, Query, QueryResult};
 use crate::orchestrator::calendar::Calendar;
 
 /// Maximum number of gates in a report sent to another process.
-const GATES_SENT: usize = 500;
+const REPORT_GATES_MAX: usize = 500;
 /// Maximum number of schedules in an overview.
-const SCHEDULES_SHOWN: u32 = 200;
+const OVERVIEW_SCHEDULES_MAX: u32 = 200;
 /// Maximum number of history records per schedule.
-const RECORDS_SHOWN: u32 = 12;
+const OVERVIEW_RECORDS_MAX: u32 = 12;
 /// Maximum number of upcoming ticks per schedule, in addition to the next one.
-const TICKS_SHOWN: usize = 48;
+const OVERVIEW_TICKS_MAX: usize = 48;
 /// Maximum number of groups in an overview, and the maximum shard count for per-shard owners.
-const GROUPS_SHOWN: usize = 64;
+const OVERVIEW_GROUPS_MAX: usize = 64;
 const DAY_MS: i64 = 86_400_000;
 
 /// One process's report for operators.
@@ -55,7 +55,7 @@ pub struct NodeReport {
     pub fsync_p99_us: Option<u64>,
     /// Set while the disk has too little space for new sessions and locks.
     pub disk_full: bool,
-    /// Why the `ops_listen` endpoint is not serving probes, if it has failed.
+    /// Why the `ops_listen_error` endpoint is not serving probes, if it has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ops_listen_error: Option<String>,
     /// Catalog objects for which the host's change validation is taking longer than half of
@@ -65,9 +65,9 @@ pub struct NodeReport {
     pub events: Vec<RecentEvent>,
 }
 
-/// One member's response to [`Node::member_answers`].
+/// One member's response to [`Node::member_reports`].
 #[derive(Clone, Debug, Default)]
-pub struct MemberAnswer {
+pub struct MemberReportResult {
     /// The member's node ID. Empty if no responding member knows the address.
     pub name: String,
     /// Address that was queried.
@@ -83,7 +83,7 @@ pub struct MemberAnswer {
 
 /// Process statistics that are exposed only as metrics.
 #[derive(Clone, Debug, Default)]
-pub struct NodeFigures {
+pub struct NodeMetrics {
     /// Log fsync latency, or `None` if the node has no log.
     pub syncs: Option<DurationSummary>,
     /// Latency of successful lock requests that were allowed to wait.
@@ -114,9 +114,9 @@ pub struct ScheduleOverview {
     /// The latest history records, oldest first.
     pub records: Vec<HistoryRecord>,
     /// Up to 49 upcoming ticks in Unix ms: the next one, and any others within a day.
-    pub next: Vec<i64>,
+    pub next_ticks: Vec<i64>,
     /// Why no worker can execute this schedule's runs. Empty otherwise.
-    pub unable: String,
+    pub blocked_reason: String,
 }
 
 /// A group of nodes that replicate the same shards, in a [`RouteOverview`].
@@ -125,9 +125,9 @@ pub struct GroupOverview {
     /// Name of the group.
     pub name: String,
     /// The group's primary, if any.
-    pub leader: Option<String>,
+    pub primary: Option<String>,
     /// Names of the group's replicas.
-    pub members: Vec<String>,
+    pub replicas: Vec<String>,
     /// Target number of replicas.
     pub size: u32,
     /// Number of shards that the group owns.
@@ -136,7 +136,7 @@ pub struct GroupOverview {
 
 /// A shard or replica migration in a [`RouteOverview`].
 #[derive(Clone, Debug, Default)]
-pub struct MoveOverview {
+pub struct MigrationOverview {
     /// Migration ID.
     pub id: u64,
     /// The migrating shards, such as `0-4095`. Empty for a replica migration.
@@ -167,7 +167,7 @@ pub struct RouteOverview {
     /// The first 64 groups.
     pub groups: Vec<GroupOverview>,
     /// Migrations in progress.
-    pub moves: Vec<MoveOverview>,
+    pub migrations: Vec<MigrationOverview>,
 }
 
 /// An operator's summary of the ledger, read from the local replica, which may be stale.
@@ -199,12 +199,12 @@ pub(super) struct OperationsState {
     /// Copy of the routing table.
     routes: Mutex<RouteTable>,
     /// Wall clock time minus ledger time. `None` until first measured.
-    pub(super) wall_ahead_ms: Mutex<Option<u64>>,
+    pub(super) wall_clock_offset_ms: Mutex<Option<u64>>,
     /// Per-node state of higher layers, keyed by type.
     attached: Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
 }
 
-fn of(core: &NodeCore) -> NodeReport {
+fn build_report(core: &NodeCore) -> NodeReport {
     let context = &core.context;
     let storage = context.storage();
     NodeReport {
@@ -212,33 +212,33 @@ fn of(core: &NodeCore) -> NodeReport {
         now_ms: context.clock.realtime_ns() / NS_PER_MS,
         fsync_p99_us: storage.as_ref().and_then(|s| s.sync_times.recent_p99_us()),
         disk_full: storage.is_some_and(|s| s.is_full),
-        ops_listen_error: context.ops_listen.get().and_then(|failure| lock(failure).clone()),
+        ops_listen_error: context.ops_listen_error.get().and_then(|failure| lock(failure).clone()),
         hanging_checks: super::catalog::hanging_checks(context),
-        events: context.history.latest(),
+        events: context.history.recent(),
     }
 }
 
 /// Handles the report RPC.
 pub(super) fn handle_call(core: &NodeCore, origin: &CallOrigin) -> Result<Vec<u8>> {
-    if let CallOrigin::Client { name, rights } = origin {
-        rights.require(name.as_deref(), Verb::Read, b"")?;
+    if let CallOrigin::Client { name, acl } = origin {
+        acl.require(name.as_deref(), Permission::Read, b"")?;
     }
-    let mut report = of(core);
-    report.status.gates.truncate(GATES_SENT);
+    let mut report = build_report(core);
+    report.status.gates.truncate(REPORT_GATES_MAX);
     serde_json::to_vec(&report)
         .map_err(|e| Error::new(Status::Internal, format!("cannot encode the report: {e}")))
 }
 
 /// Operator reports.
 impl Node {
-    /// Registers the slot in which the `ops_listen` server records its failure.
+    /// Registers the slot in which the `ops_listen_error` server records its failure.
     pub(crate) fn report_ops_listen(&self, failure: Arc<Mutex<Option<String>>>) {
-        let _ = self.0.context.ops_listen.set(failure);
+        let _ = self.0.context.ops_listen_error.set(failure);
     }
 
     /// Returns this process's report. Contacts no other node, and works in any node state.
     pub fn report(&self) -> NodeReport {
-        of(&self.0.core)
+        build_report(&self.0.core)
     }
 
     /// Requests a report from each other member individually, waiting up to `timeout`. A client
@@ -247,27 +247,27 @@ impl Node {
     /// # Errors
     /// [`crate::base::Status::Misuse`] if the node is not part of a cluster;
     /// [`crate::base::Status::WouldDeadlock`] inside a callback.
-    pub fn member_answers(&self, limit: Duration) -> Result<Vec<MemberAnswer>> {
-        let call = calls::encode(&NodeCall::Report)?;
-        Ok(match self.way()? {
+    pub fn member_reports(&self, timeout: Duration) -> Result<Vec<MemberReportResult>> {
+        let call = rpc::encode(&NodeCall::Report)?;
+        Ok(match self.cluster_engine()? {
             ClusterEngine::Member(engine) => engine
                 .consensus()
-                .call(None, call, limit)?
+                .call(None, call, timeout)?
                 .into_iter()
-                .map(MemberAnswer::from)
+                .map(MemberReportResult::from)
                 .collect(),
-            ClusterEngine::Client(engine) => of_clients(engine.survey(call, limit)?),
+            ClusterEngine::Client(engine) => from_survey(engine.survey(call, timeout)?),
         })
     }
 
     /// Returns the statistics that are exposed only as metrics.
-    pub fn figures(&self) -> NodeFigures {
+    pub fn metrics(&self) -> NodeMetrics {
         let context = &self.0.context;
-        NodeFigures {
+        NodeMetrics {
             syncs: context.storage().map(|s| s.sync_times.summary()),
-            acquires: context.acquire_times.summary(),
+            acquires: context.acquire_latency.summary(),
             start_lags: context.subsystems.start_lags(),
-            lost: context.history.lost(),
+            lost: context.history.loss_counts(),
         }
     }
 
@@ -323,25 +323,30 @@ impl Node {
         if table.settings.shards == 0 {
             return Ok(None);
         }
-        let leader = |group: &str| {
-            let read = ledger.0.lock_local(&office_of(group)?).ok()?;
+        let primary = |group: &str| {
+            let read = ledger.0.lock_local(&group_lock_key(group)?).ok()?;
             read.value?.holders.into_iter().next().map(|holder| holder.name)
         };
-        let groups = table.groups.values().take(GROUPS_SHOWN).map(|group| GroupOverview {
+        let groups = table.groups.values().take(OVERVIEW_GROUPS_MAX).map(|group| GroupOverview {
             name: group.name.clone(),
-            leader: leader(&group.name),
-            members: group.members.iter().map(|member| member.node.clone()).collect(),
+            primary: primary(&group.name),
+            replicas: group.replicas.iter().map(|member| member.node.clone()).collect(),
             size: group.size,
             shards: table.owned(group.number),
         });
         let shards = table.settings.shards;
-        let place = |owner: u32| table.groups.keys().take(GROUPS_SHOWN).position(|n| *n == owner);
-        let each = if shards as usize <= GROUPS_SHOWN { 0..shards } else { 0..0 };
+        let group_index =
+            |owner: u32| table.groups.keys().take(OVERVIEW_GROUPS_MAX).position(|n| *n == owner);
+        let listed_shards = if shards as usize <= OVERVIEW_GROUPS_MAX { 0..shards } else { 0..0 };
         Ok(Some(RouteOverview {
             shards,
-            owners: each.map(|shard| table.owner(shard).and_then(place)).collect(),
+            owners: listed_shards.map(|shard| table.owner(shard).and_then(group_index)).collect(),
             groups: groups.collect(),
-            moves: table.moves.values().map(|row| move_overview(&table, row, clock_ms)).collect(),
+            migrations: table
+                .migrations
+                .values()
+                .map(|row| migration_overview(&table, row, clock_ms))
+                .collect(),
         }))
     }
 
@@ -357,22 +362,22 @@ impl Node {
     }
 }
 
-impl From<MemberResponse> for MemberAnswer {
-    fn from(peer: MemberResponse) -> MemberAnswer {
+impl From<MemberResponse> for MemberReportResult {
+    fn from(peer: MemberResponse) -> MemberReportResult {
         let (name, address) = (peer.name, peer.address);
         match peer.result {
-            Ok((report, round_trip)) => MemberAnswer {
+            Ok((report, round_trip)) => MemberReportResult {
                 name,
                 address,
                 round_trip: Some(round_trip),
                 report: serde_json::from_slice(&report).ok(),
                 error: String::new(),
             },
-            Err(error) => MemberAnswer {
+            Err(error) => MemberReportResult {
                 name,
                 address,
                 error: error.message().to_owned(),
-                ..MemberAnswer::default()
+                ..MemberReportResult::default()
             },
         }
     }
@@ -380,35 +385,36 @@ impl From<MemberResponse> for MemberAnswer {
 
 /// Converts a client's survey results. Unreachable members are named from the member list of the
 /// respondent with the highest term.
-fn of_clients(surveyed: Vec<(String, Result<MemberReport>)>) -> Vec<MemberAnswer> {
-    let latest = surveyed.iter().filter_map(|(_, seen)| seen.as_ref().ok()).max_by_key(|m| m.term);
+fn from_survey(surveyed: Vec<(String, Result<MemberReport>)>) -> Vec<MemberReportResult> {
+    let latest =
+        surveyed.iter().filter_map(|(_, result)| result.as_ref().ok()).max_by_key(|m| m.term);
     let names: BTreeMap<String, String> = latest
         .into_iter()
         .flat_map(|member| &member.members)
         .map(|member| (member.address.clone(), member.name.clone()))
         .collect();
-    let answer = |(address, seen): (String, Result<MemberReport>)| match seen {
-        Ok(member) => MemberAnswer {
+    let convert = |(address, result): (String, Result<MemberReport>)| match result {
+        Ok(member) => MemberReportResult {
             name: member.name,
             address,
             round_trip: Some(member.round_trip),
             report: member.report.and_then(|report| serde_json::from_slice(&report).ok()),
             error: String::new(),
         },
-        Err(error) => MemberAnswer {
+        Err(error) => MemberReportResult {
             name: names.get(&address).cloned().unwrap_or_default(),
             address,
             error: error.message().to_owned(),
-            ..MemberAnswer::default()
+            ..MemberReportResult::default()
         },
     };
-    surveyed.into_iter().map(answer).collect()
+    surveyed.into_iter().map(convert).collect()
 }
 
 fn busiest(ledger: &LocalLedger<'_>, prefix: &[u8], limit: usize) -> Result<(u64, Vec<BusyLock>)> {
-    let found = ledger
+    let result = ledger
         .query(Query::Busiest { prefix: prefix.to_vec(), limit: PAGE_MAX.min(limit as u64) })?;
-    let QueryResult::Busiest(BusiestLocks { waiting, locks }) = found else {
+    let QueryResult::Busiest(BusiestLocks { waiting, locks }) = result else {
         return Ok((0, Vec::new()));
     };
     let locks = locks.into_iter().map(|(view, ttl_ms)| BusyLock {
@@ -429,12 +435,14 @@ fn schedules(
     }
     let now_ms = (context.clock.realtime_ns() / NS_PER_MS) as i64;
     let overview = |state: ScheduleInfo| ScheduleOverview {
-        records: ledger.schedule_history(&state.definition.id, RECORDS_SHOWN).unwrap_or_default(),
-        next: next_ticks(&state.definition, now_ms),
-        unable: status.unable.get(&state.definition.id).cloned().unwrap_or_default(),
+        records: ledger
+            .schedule_history(&state.definition.id, OVERVIEW_RECORDS_MAX)
+            .unwrap_or_default(),
+        next_ticks: next_ticks(&state.definition, now_ms),
+        blocked_reason: status.unschedulable.get(&state.definition.id).cloned().unwrap_or_default(),
         state,
     };
-    ledger.list_schedules("", SCHEDULES_SHOWN).into_iter().flatten().map(overview).collect()
+    ledger.list_schedules("", OVERVIEW_SCHEDULES_MAX).into_iter().flatten().map(overview).collect()
 }
 
 /// Returns a schedule's next tick, and any others within a day.
@@ -443,26 +451,32 @@ pub(crate) fn next_ticks(schedule: &Schedule, now_ms: i64) -> Vec<i64> {
     let ticks = std::iter::successors(calendar.next(now_ms), |tick| {
         calendar.next(*tick).filter(|next| *next < now_ms + DAY_MS)
     });
-    ticks.take(TICKS_SHOWN + 1).collect()
+    ticks.take(OVERVIEW_TICKS_MAX + 1).collect()
 }
 
-pub(super) fn move_overview(table: &RouteTable, row: &MoveRow, clock_ms: u64) -> MoveOverview {
+pub(super) fn migration_overview(
+    table: &RouteTable,
+    row: &Migration,
+    clock_ms: u64,
+) -> MigrationOverview {
     let (shards, from, to) = match &row.kind {
-        MoveKind::Shards { runs, from, to } => {
+        MigrationKind::Shards { ranges: runs, from, to } => {
             let name = |group: &u32| table.group_name(*group).to_owned();
-            (format_runs(runs), name(from), name(to))
+            (format_ranges(runs), name(from), name(to))
         }
-        MoveKind::Member { node, replaces, .. } => (String::new(), replaces.clone(), node.clone()),
+        MigrationKind::Replica { node, replaces, .. } => {
+            (String::new(), replaces.clone(), node.clone())
+        }
     };
-    let since = |then_ms: u64| Duration::from_millis(clock_ms.saturating_sub(then_ms));
-    MoveOverview {
+    let since = |at_ms: u64| Duration::from_millis(clock_ms.saturating_sub(at_ms));
+    MigrationOverview {
         id: row.id,
         shards,
         from,
         to,
         step: row.step.as_str(),
         bytes: (row.bytes, row.total),
-        age: since(row.began_ms),
+        age: since(row.started_ms),
         idle: since(row.progress_ms),
         note: row.note.clone(),
     }

@@ -29,21 +29,21 @@ struct SimulatedNode {
     orchestrator: Orchestrator,
     tasks: Arc<Mutex<VecDeque<TaskContext>>>,
     /// Time at which the next [`Node::step`] is due.
-    upkeep_ns: AtomicU64,
+    next_step_ns: AtomicU64,
 }
 
 impl SimulatedNode {
-    /// Runs one round of the node and its orchestrator. Unless `enough` is then true, advances
+    /// Runs one round of the node and its orchestrator. Unless `is_done` is then true, advances
     /// the clock to the next round, at most to `until_ns`. Returns false once the clock has
     /// reached `until_ns`.
-    fn turn(&self, until_ns: u64, enough: &dyn Fn() -> bool) -> bool {
+    fn run_round(&self, until_ns: u64, is_done: &dyn Fn() -> bool) -> bool {
         let now = self.clock.realtime_ns();
-        if now >= self.upkeep_ns.load(SeqCst) {
+        if now >= self.next_step_ns.load(SeqCst) {
             self.node.step();
-            self.upkeep_ns.store(now + 3_600_000 * NS_PER_MS, SeqCst);
+            self.next_step_ns.store(now + 3_600_000 * NS_PER_MS, SeqCst);
         }
         let step = self.orchestrator.step();
-        if enough() {
+        if is_done() {
             return true;
         }
         if now >= until_ns {
@@ -51,7 +51,7 @@ impl SimulatedNode {
         }
         let next = now
             .saturating_add((step.as_nanos() as u64).max(NS_PER_MS))
-            .min(self.upkeep_ns.load(SeqCst))
+            .min(self.next_step_ns.load(SeqCst))
             .min(until_ns);
         self.clock.advance(next.saturating_sub(now));
         true
@@ -83,20 +83,20 @@ impl Simulation {
         let options =
             OrchestratorOptions { ramp_up: Duration::ZERO, ..OrchestratorOptions::default() };
         let orchestrator = node.orchestrator(options)?;
-        let world = Arc::new(SimulatedNode {
+        let simulated = Arc::new(SimulatedNode {
             node,
             clock,
             orchestrator,
             tasks: Arc::default(),
-            upkeep_ns: AtomicU64::new(0),
+            next_step_ns: AtomicU64::new(0),
         });
-        let weak = Arc::downgrade(&world);
-        world.orchestrator.let_pass(Arc::new(move |time, enough| {
-            let Some(world) = weak.upgrade() else { return };
-            let until_ns = world.clock.realtime_ns().saturating_add(time.as_nanos() as u64);
-            while !enough() && world.turn(until_ns, enough) {}
+        let weak = Arc::downgrade(&simulated);
+        simulated.orchestrator.set_clock_advancer(Arc::new(move |time, is_done| {
+            let Some(simulated) = weak.upgrade() else { return };
+            let until_ns = simulated.clock.realtime_ns().saturating_add(time.as_nanos() as u64);
+            while !is_done() && simulated.run_round(until_ns, is_done) {}
         }));
-        Ok(Simulation(world))
+        Ok(Simulation(simulated))
     }
 
     /// The simulated node's orchestrator.
@@ -124,7 +124,7 @@ impl Simulation {
     /// caller calls [`TaskContext::finish`].
     pub fn next_task(&self, until_ms: u64) -> Option<TaskContext> {
         let until_ns = until_ms.saturating_mul(NS_PER_MS);
-        let waiting = || !self.0.queue().is_empty();
+        let has_task = || !self.0.queue().is_empty();
         loop {
             if self.0.clock.realtime_ns() > until_ns {
                 return None;
@@ -132,7 +132,7 @@ impl Simulation {
             if let Some(task) = self.0.queue().pop_front() {
                 return Some(task);
             }
-            if !self.0.turn(until_ns, &waiting) {
+            if !self.0.run_round(until_ns, &has_task) {
                 return None;
             }
         }

@@ -24,13 +24,13 @@ pub struct NodeStatus {
     /// The node ID.
     pub node_id: String,
     /// Engine type: `memory`, `durable`, `raft` (cluster member), `client` or `lock_service`.
-    pub form: &'static str,
-    /// `running`, `poisoned`, `closed` or `forked`.
+    pub engine: &'static str,
+    /// `running`, `poisoned`, `closed` or `is_forked`.
     pub state: &'static str,
     /// Cause of the poisoning; empty for a node that was not poisoned.
     pub poisoned: String,
     /// Unsafe options in effect, ideally none. A gate's entries are prefixed with its name.
-    pub weaker_modes: Vec<String>,
+    pub unsafe_options: Vec<String>,
     /// Number of sessions in the ledger. A client counts only its own here and in the next three
     /// fields.
     pub sessions: u64,
@@ -47,7 +47,7 @@ pub struct NodeStatus {
     /// Client ACL mode: `all` if every client has full access, otherwise `by name`. Present only on
     /// members, which know it without an RPC.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub rights: Option<&'static str>,
+    pub acl: Option<&'static str>,
     /// Capabilities of the host's lock service, if the node uses one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lock_service: Option<LockServiceStatus>,
@@ -67,30 +67,37 @@ pub struct NodeStatus {
 pub(super) fn of(core: &NodeCore) -> NodeStatus {
     let context = &core.context;
     // A poisoned or forked node still has a status; its counts are 0.
-    let engine = Some(&context.engine).filter(|_| !context.forked());
+    let engine = Some(&context.engine).filter(|_| !context.is_forked());
     let counts = engine.and_then(|engine| engine.local_counts().ok()).unwrap_or_default();
     let gates: Vec<GateStatus> = core.gates.iter().map(|g| g.status()).collect();
     let storage = context.storage();
     let unmarked = storage.as_ref().is_some_and(|storage| !storage.is_marked);
-    let unmarked = unmarked
-        .then(|| "data_dir: unmarked, so a wiped directory would be mistaken for a new one".to_owned());
-    let unwiped = !gates.is_empty() && !is_wiped_by_kernel();
-    let unwiped = unwiped.then(|| "fork: gates stay open briefly in a child that the host creates with a raw clone(2)".to_owned());
-    let receipt = context.config.flag("granter_trust_receipt").unwrap_or(false);
-    let receipt = receipt.then(|| {
+    let unmarked = unmarked.then(|| {
+        "data_dir: unmarked, so a wiped directory would be mistaken for a new one".to_owned()
+    });
+    let no_wipe_on_fork = !gates.is_empty() && !is_wiped_by_kernel();
+    let no_wipe_on_fork = no_wipe_on_fork.then(|| {
+        "fork: gates stay open briefly in a child that the host creates with a raw clone(2)"
+            .to_owned()
+    });
+    let trust_receipt = context.config.flag("granter_trust_receipt").unwrap_or(false);
+    let trust_receipt = trust_receipt.then(|| {
         "granter_trust_receipt=true: a lease without a nonce can outlive its recorded expiry"
             .to_owned()
     });
-    let of_gates =
-        gates.iter().flat_map(|g| weaker_modes(g).map(move |m| format!("{}: {m}", g.name)));
-    let caps = context.engine.lock_service().copied();
-    let of_service = caps.into_iter().flat_map(|c| service_modes(context, c)).map(str::to_owned);
-    let weaker_modes = unmarked
+    let gate_options =
+        gates.iter().flat_map(|g| unsafe_options(g).map(move |m| format!("{}: {m}", g.name)));
+    let capabilities = context.engine.lock_service().copied();
+    let service_options = capabilities
         .into_iter()
-        .chain(unwiped)
-        .chain(receipt)
-        .chain(of_service)
-        .chain(of_gates)
+        .flat_map(|c| service_unsafe_options(context, c))
+        .map(str::to_owned);
+    let unsafe_options = unmarked
+        .into_iter()
+        .chain(no_wipe_on_fork)
+        .chain(trust_receipt)
+        .chain(service_options)
+        .chain(gate_options)
         .collect();
     let state = match context.check() {
         Ok(()) => "running",
@@ -101,10 +108,10 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
     #[cfg_attr(not(feature = "cluster"), expect(unused_mut))]
     let mut status = NodeStatus {
         version: env!("CARGO_PKG_VERSION"),
-        level: FeatureLevel::OWN.0,
+        level: FeatureLevel::CURRENT.0,
         ledger_level: storage.as_ref().map(|s| (s.ledger_level.0, s.ledger_level.release())),
         node_id: context.id.to_string(),
-        form: match context.engine.kind() {
+        engine: match context.engine.kind() {
             EngineKind::Memory => "memory",
             EngineKind::Standalone => "durable",
             EngineKind::Member => "raft",
@@ -112,17 +119,17 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
             EngineKind::Client => "client",
         },
         state,
-        poisoned: context.poison_text().to_owned(),
-        weaker_modes,
+        poisoned: context.poison_message().to_owned(),
+        unsafe_options,
         sessions: counts.sessions,
         keys: counts.keys,
         locks: counts.locks,
         last_token: counts.last_token,
         clock_clamped: counts.clamped,
         skipped_entries: storage.map_or(0, |storage| storage.skipped_entries),
-        rights: None,
-        lock_service: caps.map(|c| LockServiceStatus::of(&c)),
-        clock: core.clock_counts.status(),
+        acl: None,
+        lock_service: capabilities.map(|c| LockServiceStatus::of(&c)),
+        clock: core.clock_counters.status(),
         gates,
         #[cfg(feature = "cluster")]
         cluster: None,
@@ -148,42 +155,48 @@ pub struct LockServiceStatus {
 }
 
 impl LockServiceStatus {
-    fn of(caps: &Capabilities) -> LockServiceStatus {
+    fn of(capabilities: &Capabilities) -> LockServiceStatus {
         let ms = |d: std::time::Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
         LockServiceStatus {
-            fencing: caps.fencing,
-            renew: caps.renew,
-            wait: caps.wait,
-            fair: caps.fair,
-            linearizable_reads: caps.linearizable_reads,
-            ttl_granularity_ms: ms(caps.ttl_granularity),
-            ttl_min_ms: ms(caps.ttl_min),
-            ttl_max_ms: ms(caps.ttl_max),
+            fencing: capabilities.fencing,
+            renew: capabilities.renew,
+            wait: capabilities.wait,
+            fair: capabilities.fair,
+            linearizable_reads: capabilities.linearizable_reads,
+            ttl_granularity_ms: ms(capabilities.ttl_granularity),
+            ttl_min_ms: ms(capabilities.ttl_min),
+            ttl_max_ms: ms(capabilities.ttl_max),
         }
     }
 }
 
 /// Returns the unsafe options implied by a lock service's capabilities.
-fn service_modes(context: &NodeContext, caps: Capabilities) -> impl Iterator<Item = &'static str> {
+fn service_unsafe_options(
+    context: &NodeContext,
+    capabilities: Capabilities,
+) -> impl Iterator<Item = &'static str> {
     let unfenced_gates =
-        !caps.fencing && context.config.flag("service_unfenced_gates").unwrap_or(false);
-    let modes = [
-        (!caps.fencing, "lock_service: no fencing, tokens come from a process-local counter"),
-        (!caps.renew, "lock_service: no renewals, a grant expires after its TTL"),
-        (!caps.linearizable_reads, "lock_service: holder queries may be stale"),
+        !capabilities.fencing && context.config.flag("service_unfenced_gates").unwrap_or(false);
+    let options = [
+        (
+            !capabilities.fencing,
+            "lock_service: no fencing, tokens come from a process-local counter",
+        ),
+        (!capabilities.renew, "lock_service: no renewals, a grant expires after its TTL"),
+        (!capabilities.linearizable_reads, "lock_service: holder queries may be stale"),
         (unfenced_gates, "service_unfenced_gates=true"),
     ];
-    modes.into_iter().filter_map(|(on, name)| on.then_some(name))
+    options.into_iter().filter_map(|(enabled, name)| enabled.then_some(name))
 }
 
 /// Returns the unsafe options enabled by a gate's settings.
-fn weaker_modes(gate: &GateStatus) -> impl Iterator<Item = &'static str> {
-    let modes = [
+fn unsafe_options(gate: &GateStatus) -> impl Iterator<Item = &'static str> {
+    let options = [
         (gate.mode == GateMode::Disabled, "gate.mode=disabled"),
         (gate.mode == GateMode::LogOnly, "gate.mode=log-only"),
         (gate.start_open, "gate.start_open=true"),
         (gate.trust_receipt, "gate.trust_receipt=true"),
         (gate.clock == "tsc", "gate.clock=tsc"),
     ];
-    modes.into_iter().filter_map(|(on, name)| on.then_some(name))
+    options.into_iter().filter_map(|(enabled, name)| enabled.then_some(name))
 }

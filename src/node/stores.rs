@@ -26,14 +26,19 @@ impl SessionSecretStore {
     pub(super) fn takeover(&self, keep: bool) -> Result<Option<Takeover>> {
         let Some(stored) = self.values.get_meta(SECRET)? else { return Ok(None) };
         let Ok(bytes) = stored.try_into() else {
-            let text = "cannot take over the previous session: its stored secret is not 16 bytes";
-            return Err(Error::new(Status::DataCorrupt, text));
+            let message =
+                "cannot take over the previous session: its stored secret is not 16 bytes";
+            return Err(Error::new(Status::DataCorrupt, message));
         };
         // This process holds the directory's lock. That proves that the previous process has exited
         // only if it used the same directory, not a copy, during the same boot.
         let predecessor_exited = !self.location.is_empty()
             && self.values.get_meta(LOCATION)?.as_ref() == Some(&self.location);
-        Ok(Some(Takeover { secret: u128::from_le_bytes(bytes), keep, predecessor_exited }))
+        Ok(Some(Takeover {
+            secret: u128::from_le_bytes(bytes),
+            keep_locks: keep,
+            predecessor_exited,
+        }))
     }
 
     pub(super) fn put(&self, secret: u128) -> Result<()> {
@@ -42,9 +47,9 @@ impl SessionSecretStore {
 }
 
 fn location(data_dir: &str, clock: &dyn Clock) -> Vec<u8> {
-    match (std::fs::metadata(data_dir), clock.run_id()) {
-        (Ok(directory), boot @ 1..) => {
-            [boot, directory.dev(), directory.ino()].map(u64::to_le_bytes).concat()
+    match (std::fs::metadata(data_dir), clock.origin_id()) {
+        (Ok(directory), boot_id @ 1..) => {
+            [boot_id, directory.dev(), directory.ino()].map(u64::to_le_bytes).concat()
         }
         _ => Vec::new(),
     }
@@ -54,7 +59,7 @@ fn location(data_dir: &str, clock: &dyn Clock) -> Vec<u8> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TakeOverPolicy {
     /// Let the session expire.
-    Leave,
+    Expire,
     /// Terminate the session immediately. Its locks become available after their lock-delays.
     Release,
     /// Transfer the session's locks to the new process, under new tokens.
@@ -67,10 +72,10 @@ pub(super) fn take_over_policy(
     engine: &Engine,
     clock: &dyn Clock,
 ) -> Result<(TakeOverPolicy, Option<SessionSecretStore>)> {
-    let heritage = match config.get("take_over")? {
+    let policy = match config.get("take_over")? {
         "release" => TakeOverPolicy::Release,
         "keep" => TakeOverPolicy::Keep,
-        _ => return Ok((TakeOverPolicy::Leave, None)),
+        _ => return Ok((TakeOverPolicy::Expire, None)),
     };
     let Some(values) = engine.state_store() else {
         return Err(Error::invalid(
@@ -79,7 +84,7 @@ pub(super) fn take_over_policy(
         ));
     };
     let location = location(config.get("data_dir")?, clock);
-    Ok((heritage, Some(SessionSecretStore { values, location })))
+    Ok((policy, Some(SessionSecretStore { values, location })))
 }
 
 /// Persists the VM generation ID, to detect a restore or clone across restarts.
@@ -100,7 +105,7 @@ impl MachineGenerationStore {
         if stored.as_deref() != Some(generation) {
             self.0.put_meta(&[(GENERATION, generation)])?;
         }
-        Ok(stored.is_some_and(|before| before != generation))
+        Ok(stored.is_some_and(|previous| previous != generation))
     }
 }
 
@@ -108,7 +113,7 @@ impl MachineGenerationStore {
 struct DurableEpochs {
     values: Arc<RedbState>,
     /// Held from reading the stored epochs until the commit, so that no epoch can decrease.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 impl std::fmt::Debug for DurableEpochs {
@@ -136,7 +141,7 @@ impl EpochStore for DurableEpochs {
     }
 
     fn persist_all(&self, epochs: &[(&str, u64)]) -> Result<()> {
-        let _writing = lock(&self.writing);
+        let _guard = lock(&self.write_lock);
         let mut higher = Vec::new();
         for (gate, epoch) in epochs {
             if self.load(gate)?.is_none_or(|stored| *epoch > stored) {
@@ -159,7 +164,7 @@ impl EpochStore for DurableEpochs {
 /// Returns a durable epoch store if the node has a data directory, and otherwise an in-memory one.
 pub(super) fn epochs(engine: &Engine) -> Arc<dyn EpochStore> {
     match engine.state_store() {
-        Some(values) => Arc::new(DurableEpochs { values, writing: Mutex::default() }),
+        Some(values) => Arc::new(DurableEpochs { values, write_lock: Mutex::default() }),
         None => Arc::new(MemoryEpochs::default()),
     }
 }
@@ -171,19 +176,19 @@ mod tests {
     use crate::store::crash_disk::CrashDisk;
 
     #[test]
-    fn epochs_never_go_back_and_only_higher_ones_cost_a_commit() {
+    fn epochs_never_decrease_and_only_increases_commit() {
         let disk = CrashDisk::new(1);
         let values = Arc::new(RedbState::create(&disk, 1).unwrap());
-        let epochs = DurableEpochs { values, writing: Mutex::default() };
+        let epochs = DurableEpochs { values, write_lock: Mutex::default() };
         for (batch, commits) in [
             (&[("a", 5), ("b", 7)][..], true),
             (&[("a", 5), ("b", 6)], false),
             (&[("a", 4), ("b", 8), ("c", 1)], true),
             (&[], false),
         ] {
-            let before = disk.syncs("state.redb");
+            let previous = disk.syncs("state.redb");
             epochs.persist_all(batch).unwrap();
-            assert_eq!(disk.syncs("state.redb") > before, commits, "{batch:?}");
+            assert_eq!(disk.syncs("state.redb") > previous, commits, "{batch:?}");
         }
         assert_eq!(["a", "b", "c"].map(|gate| epochs.load(gate).unwrap()), [5, 8, 1].map(Some));
     }

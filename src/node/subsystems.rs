@@ -37,12 +37,12 @@ impl SubsystemRegistry {
     /// Registers a subsystem to be closed before the node.
     pub(super) fn add(&self, subsystem: Weak<dyn NodeSubsystem>) {
         let mut open = lock(&self.open);
-        open.retain(|owner| owner.strong_count() > 0);
+        open.retain(|entry| entry.strong_count() > 0);
         open.push(subsystem);
     }
 
     /// Returns whether any subsystem is open.
-    pub(super) fn are_open(&self) -> bool {
+    pub(super) fn any_open(&self) -> bool {
         lock(&self.open).iter().any(|subsystem| subsystem.strong_count() > 0)
     }
 
@@ -51,7 +51,7 @@ impl SubsystemRegistry {
         let open = std::mem::take(&mut *lock(&self.open));
         let deadline = Deadline::after(timeout);
         for subsystem in open.iter().filter_map(Weak::upgrade) {
-            if let Err(error) = subsystem.close(deadline.left()) {
+            if let Err(error) = subsystem.close(deadline.remaining()) {
                 tracing::warn!(%node, %error, "cannot close a subsystem during node shutdown");
             }
         }

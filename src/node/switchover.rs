@@ -18,31 +18,32 @@ use serde::Serialize;
 
 use super::Node;
 use super::delivery::check_may_block;
-use super::gate::{ask_of_gates, orders};
-use super::granter::text;
+use super::gate::{commands, execute_gate_op};
+use super::granter::serialize_key;
 use super::wake::Deadline;
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Key, NodeId, Result, Status, Token, interrupt};
 use crate::engine::LedgerReader;
-use crate::ledger::routes::{OFFICES, group_of};
+use crate::ledger::routes::{GROUP_LOCK_PREFIX, group_of};
 use crate::ledger::{
-    ComponentQuery, ComponentResult, GATES_WATCHED, GateObjection, GateOp, GateOutcome, GateQuery,
-    GateQueryResult, KeyPattern, LockView, Query, QueryResult, SwitchoverEnd, SwitchoverOrder,
+    ComponentQuery, ComponentResult, GATES_WATCH_KEY, GateOp, GateOutcome, GateQuery,
+    GateQueryResult, GateRejection, KeyPattern, LockView, Query, QueryResult, SwitchoverCommand,
+    SwitchoverResult,
 };
 
 /// Maximum number of leases that are searched for a gate name.
-const OFFICES_SHOWN: usize = 1_000;
+const LISTED_LEASES_MAX: usize = 1_000;
 /// Maximum interval between polls of a command's state.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A lease that gates campaign for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct GateOffice {
+pub struct GateLease {
     /// Name of the gate.
     pub gate: String,
     /// Name of the lease's lock.
-    #[serde(rename = "lease_key", serialize_with = "text")]
-    pub office: Key,
+    #[serde(rename = "lease_key", serialize_with = "serialize_key")]
+    pub key: Key,
     /// `held` or `free`.
     pub state: &'static str,
     /// Name of the node that holds the lease, if any.
@@ -59,14 +60,14 @@ pub struct GateOffice {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Switchover {
     /// Name of the lease's lock.
-    pub office: Key,
+    pub key: Key,
     /// Name of the current holder.
     pub holder: String,
     /// The current holder's epoch.
     pub epoch: u64,
     /// Write downtime: the time from the start of the drain until the successor held the lease.
     /// Zero if the target was already the holder.
-    pub refused: Duration,
+    pub downtime: Duration,
 }
 
 impl Node {
@@ -76,15 +77,15 @@ impl Node {
     ///
     /// # Errors
     /// The common errors; [`Status::Misuse`] on a lock service.
-    pub fn gate_offices(&self) -> Result<Vec<GateOffice>> {
+    pub fn gate_leases(&self) -> Result<Vec<GateLease>> {
         self.0.context.check()?;
         check_may_block()?;
         let engine = &self.0.context.engine;
         let mut rows = Vec::new();
-        for (office, gate) in self.find_offices(b"", usize::MAX)? {
-            rows.extend(engine.lock(&office)?.map(|lock| row(gate, lock)));
+        for (lease_key, gate) in self.find_leases(b"", usize::MAX)? {
+            rows.extend(engine.lock(&lease_key)?.map(|lock| row(gate, lock)));
         }
-        for lock in engine.locks(OFFICES, None, usize::MAX)? {
+        for lock in engine.locks(GROUP_LOCK_PREFIX, None, usize::MAX)? {
             let gate = group_of(&lock.key).map(|group| format!("g/{group}"));
             rows.push(row(gate.unwrap_or_default(), lock));
         }
@@ -122,146 +123,161 @@ impl Node {
         check_may_block()?;
         let session = self.session();
         session.ready()?;
-        let office = self.office_of_gate(gate)?;
-        let name = office.to_string();
-        let contenders = session.contenders(office.as_bytes())?;
+        let lease_key = self.resolve_lease_key(gate)?;
+        let name = lease_key.to_string();
+        let contenders = session.contenders(lease_key.as_bytes())?;
         let Some(holder) = contenders.holders.first() else {
             return Err(Error::invalid("gate", format_args!("lease {name} has no holder")));
         };
         if to == Some(holder.node.as_str()) {
             let (holder, epoch) = (holder.node.clone(), holder.token.0);
-            return Ok(Switchover { office, holder, epoch, refused: Duration::ZERO });
+            return Ok(Switchover { key: lease_key, holder, epoch, downtime: Duration::ZERO });
         }
         let mut candidates: Vec<&str> =
             contenders.waiters.iter().map(|w| w.node.as_str()).collect();
         candidates.retain(|node| *node != holder.node);
         match to {
             _ if candidates.is_empty() => {
-                let text = format!("cannot switch over {name}: it has no candidate; {} keeps the lease", holder.node);
-                return Err(Error::new(Status::Unsafe, text));
+                let message = format!(
+                    "cannot switch over {name}: it has no candidate; {} keeps the lease",
+                    holder.node
+                );
+                return Err(Error::new(Status::Unsafe, message));
             }
             Some(to) if !candidates.contains(&to) => {
                 NodeId::from_argument("to", to)?;
                 let others = candidates.join(", ");
-                let text = format_args!("{to} is not a candidate for {name}; candidates: {others}");
-                return Err(Error::invalid("to", text));
+                let message =
+                    format_args!("{to} is not a candidate for {name}; candidates: {others}");
+                return Err(Error::invalid("to", message));
             }
             _ => {}
         }
-        let end = self.order_switchover(&office, &holder.node, to.unwrap_or(""), timeout)?;
-        let refused = match end {
-            SwitchoverEnd::HandedOver { refused_us, .. } => Duration::from_micros(refused_us),
-            SwitchoverEnd::Failed(why) => {
-                let text = format!("{} could not transfer {name}: {why}", holder.node);
-                return Err(Error::new(Status::Cancelled, text));
+        let result =
+            self.request_switchover(&lease_key, &holder.node, to.unwrap_or(""), timeout)?;
+        let downtime = match result {
+            SwitchoverResult::HandedOver { downtime_us, .. } => Duration::from_micros(downtime_us),
+            SwitchoverResult::Failed(reason) => {
+                let message = format!("{} could not transfer {name}: {reason}", holder.node);
+                return Err(Error::new(Status::Cancelled, message));
             }
         };
-        let now = session.holder(office.as_bytes())?;
-        let (holder, epoch) = now.map_or((String::new(), Token(0)), |now| (now.node, now.token));
-        Ok(Switchover { office, holder, epoch: epoch.0, refused })
+        let current = session.holder(lease_key.as_bytes())?;
+        let (holder, epoch) =
+            current.map_or((String::new(), Token(0)), |current| (current.node, current.token));
+        Ok(Switchover { key: lease_key, holder, epoch: epoch.0, downtime })
     }
 
     /// Issues the command and waits for its outcome.
-    fn order_switchover(
+    fn request_switchover(
         &self,
-        office: &Key,
+        lease_key: &Key,
         holder: &str,
         to: &str,
         timeout: Duration,
-    ) -> Result<SwitchoverEnd> {
+    ) -> Result<SwitchoverResult> {
         let (context, session) = (&self.0.context, self.session());
-        let within_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+        let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let nonce = context.nonce();
         // Open the watch before issuing the command, so that no update is missed.
-        let changes = context.engine.watch(KeyPattern::Key(Key::new(GATES_WATCHED)?))?;
-        let op = GateOp::Switch { office: office.clone(), to: to.to_owned(), within_ms, nonce };
-        let number = match ask_of_gates(&session, op)? {
-            GateOutcome::Ordered { order } => order,
-            GateOutcome::Refused(GateObjection::Ordered) => {
-                let text = format!("another switchover of {office} is in progress");
-                return Err(Error::new(Status::Busy, text));
+        let changes = context.engine.watch(KeyPattern::Key(Key::new(GATES_WATCH_KEY)?))?;
+        let op = GateOp::Switchover {
+            lease_key: lease_key.clone(),
+            to: to.to_owned(),
+            timeout_ms,
+            nonce,
+        };
+        let number = match execute_gate_op(&session, op)? {
+            GateOutcome::Issued { command_id: command } => command,
+            GateOutcome::Rejected(GateRejection::InProgress) => {
+                let message = format!("another switchover of {lease_key} is in progress");
+                return Err(Error::new(Status::Busy, message));
             }
-            _ => return Err(self.not_a_gate(office.as_bytes())),
+            _ => return Err(self.unknown_gate_error(lease_key.as_bytes())),
         };
         // A holder that accepts in time may report its outcome after the deadline.
-        let latest = Deadline::after(timeout.saturating_add(session.request_timeout() * 2));
+        let deadline = Deadline::after(timeout.saturating_add(session.request_timeout() * 2));
         loop {
-            let found = orders(&context.engine, GateQuery::Order(office.clone()))?;
-            let order = found.into_iter().find(|order| order.number == number);
-            match order {
-                Some(SwitchoverOrder { end: Some(end), .. }) => return Ok(end),
-                Some(SwitchoverOrder { is_accepted: false, remaining_ms: 0, .. }) => {
-                    let text = format!(
-                        "cannot switch over {office}: {holder} did not respond within {} s and \
+            let entries = commands(&context.engine, GateQuery::Command(lease_key.clone()))?;
+            let command = entries.into_iter().find(|command| command.id == number);
+            match command {
+                Some(SwitchoverCommand { result: Some(result), .. }) => return Ok(result),
+                Some(SwitchoverCommand { is_accepted: false, remaining_ms: 0, .. }) => {
+                    let message = format!(
+                        "cannot switch over {lease_key}: {holder} did not respond within {} s and \
                          keeps the lease; the command has expired",
                         timeout.as_secs_f64()
                     );
-                    return Err(Error::new(Status::Timeout, text));
+                    return Err(Error::new(Status::Timeout, message));
                 }
-                Some(_) if !latest.left().is_zero() => {}
+                Some(_) if !deadline.remaining().is_zero() => {}
                 _ => {
-                    let text =
-                        format!("outcome unknown: {holder} has not reported the result of the \
-                                 switchover of {office}");
-                    return Err(Error::new(Status::Timeout, text));
+                    let message = format!(
+                        "outcome unknown: {holder} has not reported the result of the \
+                                 switchover of {lease_key}"
+                    );
+                    return Err(Error::new(Status::Timeout, message));
                 }
             }
-            changes.next(Some(LOOK))?;
+            changes.next(Some(POLL_INTERVAL))?;
             interrupt::check()?;
         }
     }
 
     /// Resolves a lease name or gate name to the lease's key.
-    fn office_of_gate(&self, name: &[u8]) -> Result<Key> {
+    fn resolve_lease_key(&self, name: &[u8]) -> Result<Key> {
         let key = Key::new(name)
             .map_err(|e| Error::new(e.status(), e.message().replace("key", "gate")))?;
         if let Some(group) = group_of(&key) {
-            let text = format!(
+            let message = format!(
                 "cannot switch over {key}: it is a shard group's lease; execute the shard command \
                  {{\"primary\": NODE, \"group\": \"{group}\"}} instead"
             );
-            return Err(Error::new(Status::Misuse, text));
+            return Err(Error::new(Status::Misuse, message));
         }
-        let mut found = self.find_offices(name, OFFICES_SHOWN)?;
-        if let Some(at) = found.iter().position(|(office, _)| *office == key) {
-            return Ok(found.swap_remove(at).0);
+        let mut entries = self.find_leases(name, LISTED_LEASES_MAX)?;
+        if let Some(at) = entries.iter().position(|(lease_key, _)| *lease_key == key) {
+            return Ok(entries.swap_remove(at).0);
         }
-        match found.as_slice() {
-            [(office, _)] => Ok(office.clone()),
+        match entries.as_slice() {
+            [(lease_key, _)] => Ok(lease_key.clone()),
             [(first, _), (second, _), ..] => {
-                let text = format_args!("{key} has the leases {first} and {second}; specify a lease key");
-                Err(Error::invalid("gate", text))
+                let message =
+                    format_args!("{key} has the leases {first} and {second}; specify a lease key");
+                Err(Error::invalid("gate", message))
             }
-            [] => Err(self.not_a_gate(name)),
+            [] => Err(self.unknown_gate_error(name)),
         }
     }
 
     /// Returns `(lease, gate name)` pairs in which either name matches `name`.
-    fn find_offices(&self, name: &[u8], limit: usize) -> Result<Vec<(Key, String)>> {
-        let query = GateQuery::Offices { name: name.to_vec(), after: None, limit: limit as u64 };
+    fn find_leases(&self, name: &[u8], limit: usize) -> Result<Vec<(Key, String)>> {
+        let query = GateQuery::Leases { name: name.to_vec(), after: None, limit: limit as u64 };
         match self.0.context.engine.query(Query::Component(ComponentQuery::Gates(query)))? {
-            QueryResult::Component(ComponentResult::Gates(GateQueryResult::Offices(found))) => {
-                Ok(found)
+            QueryResult::Component(ComponentResult::Gates(GateQueryResult::Leases(entries))) => {
+                Ok(entries)
             }
-            other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
+            other => {
+                Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}")))
+            }
         }
     }
 
-    fn not_a_gate(&self, name: &[u8]) -> Error {
+    fn unknown_gate_error(&self, name: &[u8]) -> Error {
         let name = String::from_utf8_lossy(name).escape_debug().to_string();
-        let found = self.find_offices(b"", OFFICES_SHOWN).unwrap_or_default();
-        let names = found.into_iter().flat_map(|(office, gate)| [gate, office.to_string()]);
+        let entries = self.find_leases(b"", LISTED_LEASES_MAX).unwrap_or_default();
+        let names = entries.into_iter().flat_map(|(lease_key, gate)| [gate, lease_key.to_string()]);
         let names: Vec<String> = names.collect();
         let hint = did_you_mean(&name, names.iter().map(String::as_str));
         Error::invalid("gate", format_args!("no gate or lease is named {name}{hint}"))
     }
 }
 
-fn row(gate: String, lock: LockView) -> GateOffice {
+fn row(gate: String, lock: LockView) -> GateLease {
     let holder = lock.holders.into_iter().next();
-    GateOffice {
+    GateLease {
         gate,
-        office: lock.key,
+        key: lock.key,
         state: if holder.is_some() { "held" } else { "free" },
         epoch: holder.as_ref().map_or(0, |holder| holder.token.0),
         remaining_ms: holder.as_ref().map_or(0, |holder| holder.remaining_ms),

@@ -9,7 +9,7 @@ use crate::ledger::{
 };
 
 /// Delay before a failed watch is reopened.
-const RETRY_US: u64 = 1_000_000;
+const REOPEN_DELAY_US: u64 = 1_000_000;
 
 /// A feed of changes to one lock or prefix, backed by a watch that is reopened when it fails.
 pub(super) struct LockFeed {
@@ -28,7 +28,7 @@ impl LockFeed {
 
     /// Creates a feed that never reports a change.
     #[cfg(test)]
-    pub(super) fn deaf() -> Result<LockFeed> {
+    pub(super) fn disconnected() -> Result<LockFeed> {
         let nothing = crate::base::Key::new(b"nothing")?;
         Ok(LockFeed::new(KeyPattern::Key(nothing), std::sync::Arc::new(|| {})))
     }
@@ -40,7 +40,7 @@ impl LockFeed {
             Some(watch) => watch,
             None if now_us < self.retry_us => return None,
             None => {
-                self.retry_us = now_us + RETRY_US;
+                self.retry_us = now_us + REOPEN_DELAY_US;
                 match self.open(engine) {
                     Ok(watch) => self.watch.insert(watch),
                     Err(error) => {
@@ -57,7 +57,7 @@ impl LockFeed {
                 Ok(None) => return Some(changes),
                 Err(error) => {
                     tracing::debug!(%error, "a ledger watch failed");
-                    (self.watch, self.retry_us) = (None, now_us + RETRY_US);
+                    (self.watch, self.retry_us) = (None, now_us + REOPEN_DELAY_US);
                     return None;
                 }
             }
@@ -65,7 +65,7 @@ impl LockFeed {
     }
 
     fn open(&self, engine: &Engine) -> Result<KeyWatch> {
-        let watch = match engine.watch_later(self.pattern.clone())? {
+        let watch = match engine.watch_async(self.pattern.clone())? {
             Some(watch) => watch,
             None => engine.watch(self.pattern.clone())?,
         };
@@ -124,7 +124,10 @@ pub(super) fn read_table<C: Default>(
     }
     let since = first.unwrap_or(0);
     let RouteQueryResult::Rows(mut page) = query_table(ledger, RouteQuery::Changes(since))? else {
-        return Err(Error::new(Status::Unavailable, "cannot read the routing table: it changes faster than it is read"));
+        return Err(Error::new(
+            Status::Unavailable,
+            "cannot read the routing table: it changes faster than it is read",
+        ));
     };
     std::mem::take(&mut page.rows).into_iter().for_each(|row| put(&mut copy, row));
     Ok(TableUpdate::Copy(copy, page))

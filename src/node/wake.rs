@@ -11,7 +11,7 @@ use crate::base::{Clock, SystemClock};
 #[derive(Default)]
 pub(super) struct WakeSignal {
     state: Mutex<WakeFlags>,
-    bell: Condvar,
+    condvar: Condvar,
 }
 
 #[derive(Default)]
@@ -23,22 +23,22 @@ struct WakeFlags {
 impl WakeSignal {
     pub(super) fn raise(&self) {
         lock(&self.state).raised = true;
-        self.bell.notify_all();
+        self.condvar.notify_all();
     }
 
     /// Signals the waiting thread to exit.
     pub(super) fn stop(&self) {
         lock(&self.state).stopped = true;
-        self.bell.notify_all();
+        self.condvar.notify_all();
     }
 
     /// Waits up to `timeout` for the signal. Returns false if the thread must exit.
     pub(super) fn wait(&self, timeout: Duration) -> bool {
         let state = lock(&self.state);
-        let quiet = |s: &mut WakeFlags| !s.raised && !s.stopped;
+        let is_idle = |s: &mut WakeFlags| !s.raised && !s.stopped;
         let (mut state, _) = self
-            .bell
-            .wait_timeout_while(state, timeout, quiet)
+            .condvar
+            .wait_timeout_while(state, timeout, is_idle)
             .unwrap_or_else(PoisonError::into_inner);
         state.raised = false;
         !state.stopped
@@ -58,7 +58,7 @@ impl Deadline {
         Deadline { clock: SystemClock, at_ns: now.saturating_add(ns) }
     }
 
-    pub(super) fn left(&self) -> Duration {
+    pub(super) fn remaining(&self) -> Duration {
         Duration::from_nanos(self.at_ns.saturating_sub(self.clock.monotonic_ns()))
     }
 
@@ -68,7 +68,7 @@ impl Deadline {
         let Some(thread) = thread.filter(|t| t.thread().id() != thread::current().id()) else {
             return;
         };
-        while !thread.is_finished() && !self.left().is_zero() && !is_interrupted() {
+        while !thread.is_finished() && !self.remaining().is_zero() && !is_interrupted() {
             thread::sleep(Duration::from_millis(1));
         }
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::context::NodeContext;
-use super::delivery::{ListenerGate, check_may_block};
+use super::delivery::{ListenerSwitch, check_may_block};
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::{Error, Key, Result, SessionId, Status, Token};
 use crate::engine;
@@ -37,7 +37,7 @@ pub struct WatchedHolder {
 
 impl From<HolderChange> for WatchEvent {
     fn from(change: HolderChange) -> WatchEvent {
-        let holder = change.holding.map(|h| WatchedHolder {
+        let holder = change.holder.map(|h| WatchedHolder {
             node: h.name,
             session: h.session,
             token: h.token,
@@ -92,21 +92,21 @@ impl WatchSource<WatchEvent> for engine::KeyWatch {
 pub struct Watch<E: 'static = WatchEvent> {
     context: Arc<NodeContext>,
     inner: Arc<dyn WatchSource<E>>,
-    push: Option<Arc<WatchSubscription<E>>>,
+    subscription: Option<Arc<WatchSubscription<E>>>,
 }
 
 /// Pushes a watch's events to a listener.
 struct WatchSubscription<E> {
-    gate: ListenerGate,
+    switch: ListenerSwitch,
     /// Set while a delivery batch is queued.
     queued: AtomicBool,
     listener: WatchListener<E>,
 }
 
 /// Calls its function if dropped during a panic.
-struct RingOnPanic<F: Fn()>(F);
+struct RunOnPanic<F: Fn()>(F);
 
-impl<F: Fn()> Drop for RingOnPanic<F> {
+impl<F: Fn()> Drop for RunOnPanic<F> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             (self.0)();
@@ -115,10 +115,10 @@ impl<F: Fn()> Drop for RingOnPanic<F> {
 }
 
 /// Maximum number of events per batch, so that one watch cannot starve other callbacks.
-const TURN: usize = 64;
+const BATCH_MAX: usize = 64;
 
 impl<E: 'static> WatchSubscription<E> {
-    fn ring(
+    fn schedule_batch(
         self: &Arc<WatchSubscription<E>>,
         context: &Weak<NodeContext>,
         watch: &Weak<dyn WatchSource<E>>,
@@ -127,11 +127,11 @@ impl<E: 'static> WatchSubscription<E> {
             return;
         }
         let Some(strong) = context.upgrade() else { return };
-        let (push, context, watch) = (self.clone(), context.clone(), watch.clone());
-        strong.delivery.complete(Box::new(move || push.turn(&context, &watch)));
+        let (subscription, context, watch) = (self.clone(), context.clone(), watch.clone());
+        strong.delivery.complete(Box::new(move || subscription.deliver_batch(&context, &watch)));
     }
 
-    fn turn(
+    fn deliver_batch(
         self: &Arc<WatchSubscription<E>>,
         context: &Weak<NodeContext>,
         watch: &Weak<dyn WatchSource<E>>,
@@ -140,14 +140,14 @@ impl<E: 'static> WatchSubscription<E> {
         self.queued.store(false, SeqCst);
         let Some(source) = watch.upgrade() else { return };
         // If the listener panics, schedule another batch for the remaining events.
-        let _next = RingOnPanic(|| self.ring(context, watch));
-        for _ in 0..TURN {
-            let Some(run) = self.gate.enter() else { return };
+        let _next = RunOnPanic(|| self.schedule_batch(context, watch));
+        for _ in 0..BATCH_MAX {
+            let Some(run) = self.switch.enter() else { return };
             let Ok(Some(event)) = source.try_next() else { return };
             (self.listener)(&event);
             drop(run);
         }
-        self.ring(context, watch);
+        self.schedule_batch(context, watch);
     }
 }
 
@@ -156,26 +156,26 @@ impl<E: 'static> Watch<E> {
         context: &Arc<NodeContext>,
         inner: impl WatchSource<E> + 'static,
     ) -> Watch<E> {
-        Watch { context: context.clone(), inner: Arc::new(inner), push: None }
+        Watch { context: context.clone(), inner: Arc::new(inner), subscription: None }
     }
 
     /// Creates a watch that passes its events, starting with the current state, to `listener` on
     /// the thread selected by the `delivery` setting.
-    pub(super) fn to(
+    pub(super) fn with_listener(
         context: &Arc<NodeContext>,
         inner: impl WatchSource<E> + 'static,
         listener: WatchListener<E>,
     ) -> Watch<E> {
         let inner: Arc<dyn WatchSource<E>> = Arc::new(inner);
-        let push = Arc::new(WatchSubscription {
-            gate: ListenerGate::default(),
+        let subscription = Arc::new(WatchSubscription {
+            switch: ListenerSwitch::default(),
             queued: AtomicBool::new(false),
             listener,
         });
-        let (ring, weak_context, weak_watch) =
-            (push.clone(), Arc::downgrade(context), Arc::downgrade(&inner));
-        inner.on_ready(Arc::new(move || ring.ring(&weak_context, &weak_watch)));
-        Watch { context: context.clone(), inner, push: Some(push) }
+        let (scheduler, weak_context, weak_watch) =
+            (subscription.clone(), Arc::downgrade(context), Arc::downgrade(&inner));
+        inner.on_ready(Arc::new(move || scheduler.schedule_batch(&weak_context, &weak_watch)));
+        Watch { context: context.clone(), inner, subscription: Some(subscription) }
     }
 
     /// Returns the next event, if any, without blocking.
@@ -206,10 +206,10 @@ impl<E: 'static> Watch<E> {
     }
 
     fn check(&self) -> Result<()> {
-        if self.context.forked() {
+        if self.context.is_forked() {
             return Err(Status::Forked.into());
         }
-        if self.push.is_some() {
+        if self.subscription.is_some() {
             return Err(Error::new(Status::Misuse, "cannot read from a watch that has a listener"));
         }
         Ok(())
@@ -219,12 +219,12 @@ impl<E: 'static> Watch<E> {
     /// returns, the listener is never called again, and is not running unless it made this call
     /// itself. Idempotent.
     pub fn close(&self) {
-        if self.context.forked() {
+        if self.context.is_forked() {
             return;
         }
         self.inner.close();
-        if let Some(push) = &self.push {
-            push.gate.end();
+        if let Some(subscription) = &self.subscription {
+            subscription.switch.disable();
         }
     }
 }

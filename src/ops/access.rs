@@ -24,16 +24,15 @@ pub(super) fn check(
     match (is_loopback, is_public) {
         (false, true) => None,
         (false, false) => check_token(settings, request),
-        (true, _) if request.host.is_none_or(is_no_site) => None,
-        (true, _) => Some(OpsResponse::text(
-            421,
-            "invalid Host header; use localhost or an IP address",
-        )),
+        (true, _) if request.host.is_none_or(is_localhost_or_ip) => None,
+        (true, _) => {
+            Some(OpsResponse::text(421, "invalid Host header; use localhost or an IP address"))
+        }
     }
 }
 
 /// Returns whether `Host` is `localhost` or an IP address, which an attacker's DNS cannot rebind.
-fn is_no_site(host: &str) -> bool {
+fn is_localhost_or_ip(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(v6) => v6.split(']').next(),
         None => host.split(':').next(),
@@ -55,15 +54,15 @@ pub(super) fn check_token(settings: &Config, request: &OpsRequest<'_>) -> Option
             return Some(OpsResponse::text(403, "cannot read ops_token_file; see the log"));
         }
     };
-    let shown = request.authorization.and_then(|text| text.split_once(' '));
-    let shown = shown.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    let presented = request.authorization.and_then(|text| text.split_once(' '));
+    let presented = presented.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     // Compare digests, so that the comparison's timing reveals nothing about the token.
-    let is_right = shown.is_some_and(|(_, shown)| {
-        digest(&SHA256, shown.trim().as_bytes()).as_ref() == digest(&SHA256, &token).as_ref()
+    let is_valid = presented.is_some_and(|(_, presented)| {
+        digest(&SHA256, presented.trim().as_bytes()).as_ref() == digest(&SHA256, &token).as_ref()
     });
-    (!is_right).then(|| {
+    (!is_valid).then(|| {
         let text = "expected `Authorization: Bearer` with the token from ops_token_file";
-        OpsResponse::text(401, text).with("WWW-Authenticate", "Bearer")
+        OpsResponse::text(401, text).with_header("WWW-Authenticate", "Bearer")
     })
 }
 
@@ -76,8 +75,8 @@ mod tests {
     use super::*;
 
     fn status(settings: &Config, lines: &str, target: &str, is_loopback: bool) -> u16 {
-        let request = OpsRequest::with_lines("GET", target, lines);
-        check(settings, &request, is_loopback).map_or(200, |refusal| refusal.status)
+        let request = OpsRequest::from_header_lines("GET", target, lines);
+        check(settings, &request, is_loopback).map_or(200, |rejection| rejection.status)
     }
 
     // F60.

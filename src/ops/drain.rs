@@ -12,14 +12,14 @@ const TIMEOUT: u64 = 30;
 const TIMEOUT_MAX: u64 = 3_600;
 
 /// Starts or undoes a drain. Always requires the bearer token.
-pub(super) fn answer(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
-    if let Some(refusal) = access::check_token(node.settings(), request) {
-        return refusal;
+pub(super) fn handle(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
+    if let Some(rejection) = access::check_token(node.settings(), request) {
+        return rejection;
     }
     if request.method == "DELETE" {
         return match node.undrain() {
             Ok(()) => OpsResponse::text(200, "drain cancelled"),
-            Err(error) => failed(&error),
+            Err(error) => error_response(&error),
         };
     }
     let seconds = request.parameter("timeout").map_or(Ok(TIMEOUT), |text| text.parse());
@@ -27,23 +27,20 @@ pub(super) fn answer(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
         return OpsResponse::text(400, &format!("timeout: expected seconds, 0 to {TIMEOUT_MAX}"));
     };
     match node.drain(Duration::from_secs(seconds)) {
-        Err(error) => failed(&error),
+        Err(error) => error_response(&error),
         Ok(report) => {
-            let mut lines = report.left;
+            let mut lines = report.remaining;
             let status = if lines.is_empty() { 200 } else { 503 };
             lines.insert(0, if status == 200 { "drained" } else { "remaining:" }.to_owned());
             if report.locks > 0 {
-                lines.push(format!(
-                    "locks that the application must release: {}",
-                    report.locks
-                ));
+                lines.push(format!("locks that the application must release: {}", report.locks));
             }
             OpsResponse::text(status, &lines.join("\n"))
         }
     }
 }
 
-fn failed(error: &Error) -> OpsResponse {
+fn error_response(error: &Error) -> OpsResponse {
     let status = if error.status() == Status::WouldDeadlock { 500 } else { 503 };
     OpsResponse::text(status, error.message())
 }

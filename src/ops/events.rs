@@ -9,12 +9,12 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::format::{count, format_duration};
 use super::reported::ReportedNode;
-use super::words::{count, span};
 use crate::node::{LedgerEvent, Node};
 
 /// Identical cluster-wide events within this many milliseconds are treated as duplicates.
-const SAME_CHANGE_MS: u64 = 60_000;
+const DEDUP_WINDOW_MS: u64 = 60_000;
 
 /// An event formatted for the status: Unix time in milliseconds, level and text.
 pub(super) type EventLine = (u64, String, String);
@@ -42,12 +42,12 @@ impl MemberEvent {
 
 /// Returns the events reported by members, oldest first. Omits events that the ledger records, and
 /// deduplicates cluster-wide events reported by several members.
-pub(super) fn of_members<'a>(
+pub(super) fn member_events<'a>(
     reports: impl Iterator<Item = (&'a str, &'a ReportedNode)>,
 ) -> Vec<MemberEvent> {
     let mut events: Vec<MemberEvent> = reports
         .flat_map(|(name, report)| {
-            let has_ledger = report.status.form != "lock_service";
+            let has_ledger = report.status.engine != "lock_service";
             let shown = report.events.iter().filter(move |e| e.scope != "ledger" || !has_ledger);
             shown.map(move |event| MemberEvent {
                 at_ms: event.at_ms,
@@ -58,12 +58,12 @@ pub(super) fn of_members<'a>(
         })
         .collect();
     events.sort_by_key(|event| event.at_ms);
-    let mut told: HashMap<String, u64> = HashMap::new();
+    let mut last_seen: HashMap<String, u64> = HashMap::new();
     events.retain(|event| {
         event.member.is_some()
-            || told
+            || last_seen
                 .insert(event.text.clone(), event.at_ms)
-                .is_none_or(|before| event.at_ms - before > SAME_CHANGE_MS)
+                .is_none_or(|before| event.at_ms - before > DEDUP_WINDOW_MS)
     });
     events
 }
@@ -84,10 +84,10 @@ pub(super) fn line(event: &LedgerEvent) -> EventLine {
             ("busy", format!("{by} requested a switchover of {name} from {holder} to {to}."))
         }
         "handed_over" => {
-            let refused = span(event.refused_us.div_ceil(1_000));
+            let downtime = format_duration(event.downtime_us.div_ceil(1_000));
             let text = format!(
                 "Switchover of {name} from {holder} to {successor} completed; writes were \
-                 rejected for {refused}."
+                 rejected for {downtime}."
             );
             ("ok", text)
         }
@@ -95,8 +95,8 @@ pub(super) fn line(event: &LedgerEvent) -> EventLine {
             ("warning", format!("Switchover of {name} from {holder} failed: {reason}."))
         }
         _ => {
-            let is_order = matches!(reason.as_str(), "forced" | "revoked" | "superseded");
-            let why = match reason.as_str() {
+            let is_requested = matches!(reason.as_str(), "forced" | "revoked" | "superseded");
+            let cause = match reason.as_str() {
                 "expired" => "it was not renewed in time",
                 "session_expired" => "its session expired",
                 "forced" => "an operator force-released it",
@@ -108,8 +108,8 @@ pub(super) fn line(event: &LedgerEvent) -> EventLine {
                 0 => String::new(),
                 more => format!(", and {}", count(more, "more lock")),
             };
-            let text = format!("{holder} lost the lock {name}, token {token}{more}: {why}.");
-            (if is_order { "busy" } else { "warning" }, text)
+            let text = format!("{holder} lost the lock {name}, token {token}{more}: {cause}.");
+            (if is_requested { "busy" } else { "warning" }, text)
         }
     };
     (event.at_ms, level.to_owned(), text)
@@ -125,25 +125,25 @@ pub(super) fn line(event: &LedgerEvent) -> EventLine {
 /// `last` is the sequence number of the latest ledger event. `error` is null, or the reason why the
 /// ledger's events could not be read.
 pub fn events(node: &Node, after: u64, limit: Duration) -> Value {
-    let own = ReportedNode::read(serde_json::to_value(node.report()).unwrap_or_default());
+    let own = ReportedNode::parse(serde_json::to_value(node.report()).unwrap_or_default());
     // A node outside a cluster has no members to query.
-    let answers = node.member_answers(limit).unwrap_or_default().into_iter();
-    let mut reports: Vec<(String, ReportedNode)> = answers
-        .filter_map(|answer| Some((answer.name, ReportedNode::read(answer.report?))))
+    let responses = node.member_reports(limit).unwrap_or_default().into_iter();
+    let mut reports: Vec<(String, ReportedNode)> = responses
+        .filter_map(|response| Some((response.name, ReportedNode::parse(response.report?))))
         .collect();
-    if own.status.form != "client" {
+    if own.status.engine != "client" {
         reports.push((own.status.node_id.clone(), own));
     }
-    let reported = of_members(reports.iter().map(|(name, report)| (name.as_str(), report)));
+    let reported = member_events(reports.iter().map(|(name, report)| (name.as_str(), report)));
     let mut rows: Vec<Value> = reported.iter().map(|event| json!(event)).collect();
     let (last, error) = match node.ledger_events(after) {
-        Ok(found) => {
-            rows.extend(found.events.iter().map(|event| {
+        Ok(page) => {
+            rows.extend(page.events.iter().map(|event| {
                 let (mut row, (_, level, text)) = (json!(event), line(event));
                 (row["level"], row["text"]) = (json!(level), json!(text));
                 row
             }));
-            (found.last, None)
+            (page.last, None)
         }
         Err(error) => (after, Some(error.message().to_owned())),
     };
@@ -156,17 +156,20 @@ mod tests {
     use super::*;
 
     fn report(events: Value) -> ReportedNode {
-        ReportedNode::read(json!({"events": events, "status": {"engine": "raft"}}))
+        ReportedNode::parse(json!({"events": events, "status": {"engine": "raft"}}))
     }
 
     #[test]
     fn cluster_change_is_listed_once() {
-        let leads = |at_ms: u64| json!({"at_ms": at_ms, "text": "c leads.", "scope": "cluster"});
+        let leader_event =
+            |at_ms: u64| json!({"at_ms": at_ms, "text": "c leads.", "scope": "cluster"});
         let lost = json!({"at_ms": 9, "text": "The lock k was lost.", "scope": "ledger"});
         let own = json!({"at_ms": 7, "text": "The gate g opened.", "scope": "node"});
-        let (a, b) =
-            (report(json!([leads(5), own, leads(900_000)])), report(json!([lost, leads(6)])));
-        let events = of_members([("a", &a), ("b", &b)].into_iter());
+        let (a, b) = (
+            report(json!([leader_event(5), own, leader_event(900_000)])),
+            report(json!([lost, leader_event(6)])),
+        );
+        let events = member_events([("a", &a), ("b", &b)].into_iter());
         let lines: Vec<_> = events.into_iter().map(|event| event.line(false)).collect();
         let shown: Vec<_> = lines.iter().map(|(at_ms, _, text)| (*at_ms, text.as_str())).collect();
         assert_eq!(shown, [(5, "c leads."), (7, "a: The gate g opened."), (900_000, "c leads.")]);

@@ -8,20 +8,22 @@ use crate::node::{Node, NotReady};
 /// names or addresses.
 fn line(reason: NotReady) -> &'static str {
     match reason {
-        NotReady::Ended => "stopped: the node is poisoned or closed; see its status for the cause",
+        NotReady::Closed => "stopped: the node is poisoned or closed; see its status for the cause",
         NotReady::Draining => "draining: the node is transferring its work to other nodes",
-        NotReady::Decommissioned => "decommissioned: the node has been permanently removed from service",
+        NotReady::Decommissioned => {
+            "decommissioned: the node has been permanently removed from service"
+        }
         NotReady::Learner => "learner: this member is catching up and cannot vote yet",
-        NotReady::NoMajority => "no_quorum: no known leader can reach a quorum",
+        NotReady::NoQuorum => "no_quorum: no known leader can reach a quorum",
     }
 }
 
 /// Readiness probe. With `quorum=any`, a missing quorum is ignored. This is needed when each
 /// member is started only after the previous one is ready, because the first has no quorum alone.
 pub(super) fn ready(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
-    let any_majority = request.parameter("quorum").as_deref() == Some("any");
+    let ignore_quorum = request.parameter("quorum").as_deref() == Some("any");
     let mut reasons = node.not_ready();
-    reasons.retain(|reason| !(any_majority && *reason == NotReady::NoMajority));
+    reasons.retain(|reason| !(ignore_quorum && *reason == NotReady::NoQuorum));
     if reasons.is_empty() {
         return OpsResponse::text(200, "ready");
     }
@@ -37,6 +39,6 @@ pub(super) fn gate(node: &Node, name: &str) -> OpsResponse {
     };
     let is_open = gate.phase == GatePhase::Open && gate.remaining_ms > 0;
     let (status, word) = if is_open { (200, "open") } else { (503, "closed") };
-    let response = OpsResponse::text(status, word).with("Tenure-Epoch", gate.epoch);
-    if is_open { response.with("Tenure-Remaining-Ms", gate.remaining_ms) } else { response }
+    let response = OpsResponse::text(status, word).with_header("Tenure-Epoch", gate.epoch);
+    if is_open { response.with_header("Tenure-Remaining-Ms", gate.remaining_ms) } else { response }
 }

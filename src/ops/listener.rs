@@ -21,24 +21,24 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::AbortHandle;
 
-use super::{OpsRequest, OpsResponse, access, answer_for};
+use super::{OpsRequest, OpsResponse, access, dispatch};
 use crate::base::close_on_fork::CloseOnFork;
 use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, process};
 use crate::node::{Node, WeakNode};
 
 /// Maximum number of concurrent connections. Further connections wait to be accepted.
-const CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 /// Maximum size of the request line and headers, in bytes.
 const HEAD_MAX: usize = 8 << 10;
 /// Timeout for reading the request head, and again for writing the response.
-const PATIENCE: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Backoff after `accept` fails, for example when file descriptors are exhausted.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Interval between attempts to bind an address that is in use.
-const AGAIN: Duration = Duration::from_secs(1);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Opens a node by calling `open`. If `ops_listen` is set to an address, the operations endpoint is
+/// Opens a node by calling `open`. If `ops_listen_error` is set to an address, the operations endpoint is
 /// served there from before `open` is called until the node is closed.
 ///
 /// If the address is in use, binding is retried in the background, so that a port conflict does not
@@ -76,17 +76,17 @@ struct OpsListener {
 }
 
 impl OpsListener {
-    /// Starts the listener. Returns `None` if `ops_listen` is `off`.
+    /// Starts the listener. Returns `None` if `ops_listen_error` is `off`.
     fn start(config: &Config) -> Result<Option<OpsListener>> {
         let address = config.get("ops_listen")?;
         if address == "off" {
             return Ok(None);
         }
-        let found: Vec<_> = address
+        let addresses: Vec<_> = address
             .to_socket_addrs()
             .map_err(|e| Error::invalid("ops_listen", format_args!("{address}: {e}")))?
             .collect();
-        let (bound, failure) = match bind(&found) {
+        let (bound, failure) = match bind(&addresses) {
             Ok(listener) => (Some(listener), None),
             Err(error) => {
                 tracing::warn!(%error, "cannot bind ops_listen address {address}; retrying");
@@ -97,16 +97,16 @@ impl OpsListener {
         let served = Arc::new(ServedNode {
             settings: config.clone(),
             node: OnceLock::new(),
-            is_loopback: found.iter().all(|address| address.ip().is_loopback()),
+            is_loopback: addresses.iter().all(|address| address.ip().is_loopback()),
         });
         let (stop, stopped) = oneshot::channel();
-        let (serving, known) = (served.clone(), failure.clone());
+        let (serving, bind_error) = (served.clone(), failure.clone());
         process::watch_forks();
         let thread = process::spawn("tenure-ops", move || {
             run(stopped, async {
                 let listener = match bound {
                     Some(listener) => listener,
-                    None => bind_later(&found, &known).await,
+                    None => retry_bind(&addresses, &bind_error).await,
                 };
                 accept(listener, &serving).await
             })
@@ -125,9 +125,9 @@ fn bind(addresses: &[SocketAddr]) -> std::io::Result<TcpListener> {
 }
 
 /// Retries binding until it succeeds.
-async fn bind_later(addresses: &[SocketAddr], failure: &Mutex<Option<String>>) -> TcpListener {
+async fn retry_bind(addresses: &[SocketAddr], failure: &Mutex<Option<String>>) -> TcpListener {
     loop {
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(BIND_RETRY_INTERVAL).await;
         if let Ok(listener) = bind(addresses) {
             *lock(failure) = None;
             tracing::info!("ops_listen address bound; serving requests");
@@ -157,7 +157,7 @@ fn run(stopped: oneshot::Receiver<()>, serve: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .thread_name("tenure-ops")
-        .max_blocking_threads(CONNECTIONS)
+        .max_blocking_threads(MAX_CONNECTIONS)
         .build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
@@ -178,28 +178,28 @@ async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "cannot serve ops_listen"),
     };
-    let _kept = CloseOnFork::new(&listener);
-    let places = Arc::new(Semaphore::new(CONNECTIONS));
+    let _fork_guard = CloseOnFork::new(&listener);
+    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     // Connections in order of arrival, each with a flag that is set once its request is complete.
     let mut open: VecDeque<(AbortHandle, Arc<AtomicBool>)> = VecDeque::new();
     loop {
-        match listener.accept().await.and_then(|(stream, _)| raised(stream)) {
+        match listener.accept().await.and_then(|(stream, _)| move_above_stdio(stream)) {
             Ok(stream) => {
                 open.retain(|(task, has_request)| {
                     !task.is_finished() && !has_request.load(Relaxed)
                 });
                 // Idle connections must not delay health probes, so the oldest one is evicted.
-                if places.available_permits() == 0
+                if slots.available_permits() == 0
                     && let Some((idle, _)) = open.pop_front()
                 {
                     idle.abort();
                 }
-                let Ok(place) = places.clone().acquire_owned().await else { return };
+                let Ok(slot) = slots.clone().acquire_owned().await else { return };
                 let (served, has_request) = (served.clone(), Arc::new(AtomicBool::new(false)));
                 let flag = has_request.clone();
                 let task = tokio::spawn(async move {
                     serve(served, stream, flag).await;
-                    drop(place);
+                    drop(slot);
                 });
                 open.push_back((task.abort_handle(), has_request));
                 // Let the new task read a request that has already arrived, so that it is not
@@ -208,14 +208,14 @@ async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot accept a connection on ops_listen");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
 /// Moves the connection to a descriptor above 2, away from the standard streams.
-fn raised(stream: tokio::net::TcpStream) -> std::io::Result<tokio::net::TcpStream> {
+fn move_above_stdio(stream: tokio::net::TcpStream) -> std::io::Result<tokio::net::TcpStream> {
     if stream.as_raw_fd() > libc::STDERR_FILENO {
         return Ok(stream);
     }
@@ -228,37 +228,37 @@ async fn serve(
     stream: tokio::net::TcpStream,
     has_request: Arc<AtomicBool>,
 ) {
-    let kept = CloseOnFork::new(&stream);
-    let answered = Arc::new(Notify::new());
-    let tell = answered.clone();
+    let fork_guard = CloseOnFork::new(&stream);
+    let responded = Arc::new(Notify::new());
+    let notify = responded.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         has_request.store(true, Relaxed);
-        let (served, tell) = (served.clone(), tell.clone());
+        let (served, notify) = (served.clone(), notify.clone());
         async move {
             let response = respond(served, request.into_parts().0).await;
-            tell.notify_one();
+            notify.notify_one();
             Ok::<_, Infallible>(response)
         }
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(PATIENCE).max_buf_size(HEAD_MAX);
+    http.timer(TokioTimer::new()).header_read_timeout(IO_TIMEOUT).max_buf_size(HEAD_MAX);
     http.keep_alive(false).half_close(true);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     // Rebound here so that it is dropped before the connection closes the descriptor.
-    let _kept = kept;
+    let _fork_guard = fork_guard;
     tokio::select! {
         _ = &mut connection => {}
-        () = answered.notified() => drop(tokio::time::timeout(PATIENCE, connection).await),
+        () = responded.notified() => drop(tokio::time::timeout(IO_TIMEOUT, connection).await),
     }
 }
 
 async fn respond(served: Arc<ServedNode>, head: Parts) -> Response<String> {
     let response = if head.uri.path().starts_with("/health") && head.method != "POST" {
-        served.answer(&head)
+        served.handle(&head)
     } else {
         // These routes may block, and health probes must stay responsive in the meantime.
-        let answered = tokio::task::spawn_blocking(move || served.answer(&head)).await;
-        answered.unwrap_or_else(|_| OpsResponse::text(500, "the request handler panicked"))
+        let result = tokio::task::spawn_blocking(move || served.handle(&head)).await;
+        result.unwrap_or_else(|_| OpsResponse::text(500, "the request handler panicked"))
     };
     let mut sent = Response::new(response.body);
     *sent.status_mut() = hyper::StatusCode::from_u16(response.status).unwrap_or_default();
@@ -271,7 +271,7 @@ async fn respond(served: Arc<ServedNode>, head: Parts) -> Response<String> {
 }
 
 impl ServedNode {
-    fn answer(&self, head: &Parts) -> OpsResponse {
+    fn handle(&self, head: &Parts) -> OpsResponse {
         // A non-text value becomes an empty string, which fails every access check.
         let header = |name| head.headers.get(name).map(|v| v.to_str().unwrap_or_default());
         let request = OpsRequest {
@@ -283,7 +283,7 @@ impl ServedNode {
         };
         access::check(&self.settings, &request, self.is_loopback).unwrap_or_else(|| {
             let node = self.node.get().and_then(WeakNode::upgrade);
-            answer_for(node.as_ref(), &request)
+            dispatch(node.as_ref(), &request)
         })
     }
 }
@@ -296,12 +296,12 @@ mod tests {
 
     use super::*;
 
-    fn ask(address: &str, target: &str) -> String {
+    fn get(address: &str, target: &str) -> String {
         let mut connection = TcpStream::connect(address).unwrap();
         write!(connection, "GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        connection.read_to_string(&mut answer).unwrap();
-        answer
+        let mut response = String::new();
+        connection.read_to_string(&mut response).unwrap();
+        response
     }
 
     #[test]
@@ -312,20 +312,20 @@ mod tests {
         let mut config = Config::new();
         config.set("ops_listen", &address).unwrap();
         let node = open(&config, || {
-            assert!(ask(&address, "/health/live").starts_with("HTTP/1.1 200 "));
-            let starting = ask(&address, "/health/ready");
+            assert!(get(&address, "/health/live").starts_with("HTTP/1.1 200 "));
+            let starting = get(&address, "/health/ready");
             assert!(starting.starts_with("HTTP/1.1 503 ") && starting.contains("starting"));
             Node::open(&config)
         })
         .unwrap();
-        assert!(ask(&address, "/health/ready").starts_with("HTTP/1.1 200 "));
+        assert!(get(&address, "/health/ready").starts_with("HTTP/1.1 200 "));
         node.close(*crate::waiting::LIMIT).unwrap();
         assert!(TcpStream::connect(&address).is_err());
-        let refused = open(&config, || Err(Error::invalid("node", "is invalid"))).unwrap_err();
-        assert!(refused.message().starts_with("node: "));
+        let error = open(&config, || Err(Error::invalid("node", "is invalid"))).unwrap_err();
+        assert!(error.message().starts_with("node: "));
         assert!(TcpStream::connect(&address).is_err());
         config.set("ops_listen", "nonsense").unwrap();
-        let refused = open(&config, || Node::open(&config)).unwrap_err();
-        assert!(refused.message().starts_with("ops_listen: nonsense"), "{refused}");
+        let error = open(&config, || Node::open(&config)).unwrap_err();
+        assert!(error.message().starts_with("ops_listen: nonsense"), "{error}");
     }
 }

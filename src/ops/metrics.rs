@@ -8,12 +8,12 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, 
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use super::attention::RULES;
+use super::alerts::RULES;
 use super::reported::ReportedNode;
 use super::status;
 use super::view::StatusView;
 use crate::base::histogram::DurationSummary;
-use crate::node::{Node, NodeFigures};
+use crate::node::{Node, NodeMetrics};
 
 /// The samples of one metric, each with its labels.
 type Series<T> = Vec<(Vec<(&'static str, String)>, T)>;
@@ -103,10 +103,10 @@ fn counter(encoder: &mut MetricEncoder<'_>, value: u64) -> fmt::Result {
 ///
 /// Alert metrics cover the whole cluster, so the call waits up to 500 ms for members to respond.
 pub fn metrics(node: &Node, open_metrics: bool) -> String {
-    let report = ReportedNode::read(serde_json::to_value(node.report()).unwrap_or_default());
-    let table = table(&report, &status::view(node, true), node.figures());
+    let report = ReportedNode::parse(serde_json::to_value(node.report()).unwrap_or_default());
+    let table = table(&report, &status::view(node, true), node.metrics());
     let text = encode(table);
-    if open_metrics { text } else { plain(&text) }
+    if open_metrics { text } else { to_text_format(&text) }
 }
 
 fn encode(table: MetricTable) -> String {
@@ -119,11 +119,11 @@ fn encode(table: MetricTable) -> String {
 
 /// Converts OpenMetrics to text format 0.0.4, where a counter's `HELP` and `TYPE` lines must also
 /// carry the `_total` suffix.
-fn plain(open_metrics: &str) -> String {
+fn to_text_format(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len());
     let mut lines = open_metrics.lines().filter(|line| *line != "# EOF").peekable();
     while let Some(line) = lines.next() {
-        let described = |line: &str| {
+        let metric_name = |line: &str| {
             let rest = line.strip_prefix("# HELP ").or(line.strip_prefix("# TYPE "))?;
             Some(rest.split(' ').next()?.to_owned())
         };
@@ -131,7 +131,7 @@ fn plain(open_metrics: &str) -> String {
         // A `HELP` line precedes its `TYPE` line, so look ahead for the type.
         let counts = is_counter(line)
             || line.starts_with("# HELP ") && lines.peek().is_some_and(|next| is_counter(next));
-        let line = match described(line).filter(|_| counts) {
+        let line = match metric_name(line).filter(|_| counts) {
             Some(name) => line.replacen(&name, &format!("{name}_total"), 1),
             None => line.to_owned(),
         };
@@ -144,9 +144,9 @@ fn flag(is_set: bool) -> f64 {
     f64::from(u8::from(is_set))
 }
 
-fn table(report: &ReportedNode, cluster: &StatusView, figures: NodeFigures) -> MetricTable {
+fn table(report: &ReportedNode, cluster: &StatusView, node_metrics: NodeMetrics) -> MetricTable {
     let (status, mut table) = (&report.status, MetricTable::default());
-    of_gates(&mut table, report);
+    add_gate_metrics(&mut table, report);
     let raft = status.cluster.as_ref();
     let member = raft.filter(|cluster| cluster.role != "client");
     table.gauge(
@@ -168,7 +168,7 @@ fn table(report: &ReportedNode, cluster: &StatusView, figures: NodeFigures) -> M
         "Replication lag of a member, in log entries.",
         behind.collect(),
     );
-    table.histogram("fsync_seconds", "Latency of write-ahead log fsync calls.", figures.syncs);
+    table.histogram("fsync_seconds", "Latency of write-ahead log fsync calls.", node_metrics.syncs);
     let counts = &cluster.counts;
     let number = |count: Option<u64>| count.map(|count| count as f64);
     table.gauge("locks_held", "Number of lock grants currently held.", number(counts.locks));
@@ -176,9 +176,10 @@ fn table(report: &ReportedNode, cluster: &StatusView, figures: NodeFigures) -> M
     table.histogram(
         "locks_acquire_seconds",
         "Latency of this process's blocking lock acquisitions.",
-        Some(figures.acquires),
+        Some(node_metrics.acquires),
     );
-    let lost = figures.lost.into_iter().map(|(why, n)| (vec![("reason", why.to_owned())], n));
+    let lost =
+        node_metrics.lost.into_iter().map(|(reason, n)| (vec![("reason", reason.to_owned())], n));
     table.counters("locks_lost", "Number of locks lost by this process.", lost.collect());
     table.gauge(
         "last_token",
@@ -190,32 +191,32 @@ fn table(report: &ReportedNode, cluster: &StatusView, figures: NodeFigures) -> M
     table.histogram(
         "schedule_start_lag_seconds",
         "Delay between the scheduled time and the start of a run in this process.",
-        figures.start_lags,
+        node_metrics.start_lags,
     );
     let net = raft.and_then(|cluster| cluster.net.as_ref());
     table.gauge(
         "certificate_expiry_seconds",
         "Time until this process's certificate expires.",
-        net.and_then(|net| net.certificate_expires_s).map(|left| left as f64),
+        net.and_then(|net| net.certificate_expires_s).map(|remaining| remaining as f64),
     );
-    let mut modes: Vec<&str> = status.weaker_modes.iter().map(|mode| mode_name(mode)).collect();
+    let mut modes: Vec<&str> = status.unsafe_options.iter().map(|mode| option_name(mode)).collect();
     modes.sort_unstable();
     modes.dedup();
     let modes = modes.into_iter().map(|name| (vec![("name", name.to_owned())], 1.0));
     table.gauges("unsafe_option", "1 for each unsafe option that is enabled.", modes.collect());
-    let attention = RULES.iter().map(|rule| {
-        let items = cluster.attention.iter().filter(|item| item.id == rule.id).count();
+    let alerts = RULES.iter().map(|rule| {
+        let items = cluster.alerts.iter().filter(|item| item.id == rule.id).count();
         (vec![("id", rule.id.to_owned())], items as f64)
     });
     table.gauges(
         "alerts",
         "Number of active alerts, by ID. See docs/operations.md.",
-        attention.collect(),
+        alerts.collect(),
     );
     table
 }
 
-fn of_gates(table: &mut MetricTable, report: &ReportedNode) {
+fn add_gate_metrics(table: &mut MetricTable, report: &ReportedNode) {
     let gates = &report.status.gates;
     let name = |gate: &super::reported::ReportedGate| vec![("gate", gate.name.clone())];
     let each = |value: fn(&super::reported::ReportedGate) -> Option<f64>| -> Series<f64> {
@@ -226,7 +227,11 @@ fn of_gates(table: &mut MetricTable, report: &ReportedNode) {
         "1 if the gate is admitting writes under a lease.",
         each(|gate| Some(flag(gate.phase == "open"))),
     );
-    table.gauges("gate_epoch", "Epoch of the most recent lease.", each(|gate| Some(gate.epoch as f64)));
+    table.gauges(
+        "gate_epoch",
+        "Epoch of the most recent lease.",
+        each(|gate| Some(gate.epoch as f64)),
+    );
     table.gauges(
         "gate_lease_remaining_seconds",
         "Time until the lease expires unless renewed.",
@@ -235,14 +240,14 @@ fn of_gates(table: &mut MetricTable, report: &ReportedNode) {
     table.gauges(
         "gate_min_remaining_seconds",
         "Minimum remaining lease time at any renewal.",
-        each(|gate| gate.least_remaining_us.map(|us| us as f64 / 1e6)),
+        each(|gate| gate.min_remaining_us.map(|us| us as f64 / 1e6)),
     );
-    let refused = gates.iter().flat_map(|gate| {
-        gate.refused.iter().map(move |(reason, count)| {
+    let rejected = gates.iter().flat_map(|gate| {
+        gate.rejected.iter().map(move |(reason, count)| {
             (vec![("gate", gate.name.clone()), ("reason", reason.clone())], *count)
         })
     });
-    table.counters("gate_rejected", "Number of rejected writes.", refused.collect());
+    table.counters("gate_rejected", "Number of rejected writes.", rejected.collect());
     table.counters(
         "gate_uncertain",
         "Number of writes that finished without a provably valid lease.",
@@ -256,7 +261,7 @@ fn of_gates(table: &mut MetricTable, report: &ReportedNode) {
 }
 
 /// Extracts an unsafe option's name, without the gate name and the explanation.
-fn mode_name(mode: &str) -> &str {
+fn option_name(mode: &str) -> &str {
     match mode.rsplit_once(": gate.") {
         Some((gate, _)) => &mode[gate.len() + 2..],
         None => mode.split(": ").next().unwrap_or(mode),

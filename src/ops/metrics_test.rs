@@ -15,7 +15,7 @@ fn example() -> MetricTable {
 }
 
 #[test]
-fn open_metrics_describe_the_family_of_a_counter() {
+fn open_metrics_names_the_counter_family() {
     let text = encode(example());
     assert!(text.contains("# TYPE tenure_gate_rejected counter\n"), "{text}");
     assert!(text.contains(r#"tenure_gate_rejected_total{gate="a\"b\\c\nd"} 7"#), "{text}");
@@ -23,8 +23,8 @@ fn open_metrics_describe_the_family_of_a_counter() {
 }
 
 #[test]
-fn the_plain_format_describes_the_samples_of_a_counter() {
-    let text = plain(&encode(example()));
+fn text_format_names_counters_with_total_suffix() {
+    let text = to_text_format(&encode(example()));
     assert!(text.contains("# HELP tenure_gate_rejected_total Rejected.\n"), "{text}");
     assert!(text.contains("# TYPE tenure_gate_rejected_total counter\n"), "{text}");
     assert!(text.contains("# HELP tenure_gate_open Open.\n"), "{text}");
@@ -34,7 +34,7 @@ fn the_plain_format_describes_the_samples_of_a_counter() {
 }
 
 #[test]
-fn names_of_weaker_modes_are_few() {
+fn unsafe_option_labels_have_low_cardinality() {
     let names = [
         ("orders: gate.mode=log-only", "gate.mode=log-only"),
         ("insecure=true: cluster traffic is not encrypted", "insecure=true"),
@@ -42,6 +42,6 @@ fn names_of_weaker_modes_are_few() {
         ("service_unfenced_gates=true", "service_unfenced_gates=true"),
     ];
     for (mode, name) in names {
-        assert_eq!(mode_name(mode), name);
+        assert_eq!(option_name(mode), name);
     }
 }

@@ -1,7 +1,7 @@
 //! Operations endpoint: HTTP routes for probes, load balancers and operators.
 //!
-//! [`answer`] maps a request to a response and is independent of the transport. Requests come from
-//! the built-in listener, which [`open`] starts on `ops_listen`, or from the host's own HTTP server
+//! [`handle`] maps a request to a response and is independent of the transport. Requests come from
+//! the built-in listener, which [`open`] starts on `ops_listen_error`, or from the host's own HTTP server
 //! (`tenure_node_ops` in C, `Node.ops` in Python). `docs/probes.md` lists the routes.
 //!
 //! | module | purpose |
@@ -16,9 +16,10 @@
 //! | `page` | status page |
 
 mod access;
-pub mod attention;
+pub mod alerts;
 mod drain;
 pub mod events;
+mod format;
 mod health;
 mod listener;
 pub mod metrics;
@@ -26,7 +27,6 @@ mod page;
 mod reported;
 pub mod status;
 pub mod view;
-mod words;
 
 pub use self::listener::open;
 
@@ -37,7 +37,7 @@ use percent_encoding::percent_decode_str;
 use crate::node::Node;
 
 /// Default `limit` for a lock search.
-const LOCKS: usize = 50;
+const DEFAULT_LOCK_LIMIT: usize = 50;
 
 /// The parts of an HTTP request that the endpoint uses.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,11 +56,11 @@ pub struct OpsRequest<'a> {
 
 impl<'a> OpsRequest<'a> {
     /// Builds a request from header lines of the form `Name: value`. Unused headers are ignored.
-    pub fn with_lines(method: &'a str, target: &'a str, lines: &'a str) -> OpsRequest<'a> {
+    pub fn from_header_lines(method: &'a str, target: &'a str, lines: &'a str) -> OpsRequest<'a> {
         let header = |wanted: &str| {
             let mut headers = lines.lines().filter_map(|line| line.split_once(':'));
-            let found = headers.find(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
-            found.map(|(_, value)| value.trim())
+            let matching = headers.find(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
+            matching.map(|(_, value)| value.trim())
         };
         OpsRequest {
             method,
@@ -84,7 +84,7 @@ impl<'a> OpsRequest<'a> {
 
     /// Returns a query parameter's decoded value, which is empty if the parameter has no `=`.
     fn parameter(&self, name: &str) -> Option<Cow<'a, str>> {
-        self.parameters().find(|(found, _)| *found == name).map(|(_, value)| decoded(value))
+        self.parameters().find(|(key, _)| *key == name).map(|(_, value)| decoded(value))
     }
 
     /// Returns the first query parameter that is repeated, or that the route does not accept.
@@ -131,7 +131,7 @@ impl OpsResponse {
         OpsResponse::new(status, "text/plain; charset=utf-8", format!("{lines}\n"))
     }
 
-    fn with(mut self, name: &'static str, value: impl ToString) -> OpsResponse {
+    fn with_header(mut self, name: &'static str, value: impl ToString) -> OpsResponse {
         self.headers.push((name, value.to_string()));
         self
     }
@@ -156,18 +156,19 @@ impl OpsResponse {
 ///
 /// The caller is responsible for access control, except that a drain always requires the token from
 /// `ops_token_file`.
-pub fn answer(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
-    answer_for(Some(node), request)
+pub fn handle(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
+    dispatch(Some(node), request)
 }
 
-/// Like [`answer`], but `node` is `None` while the node is still opening.
-fn answer_for(node: Option<&Node>, request: &OpsRequest<'_>) -> OpsResponse {
+/// Like [`handle`], but `node` is `None` while the node is still opening.
+fn dispatch(node: Option<&Node>, request: &OpsRequest<'_>) -> OpsResponse {
     let path = request.path();
     let methods: &[&str] =
         if path == "/health/drain" { &["POST", "DELETE"] } else { &["GET", "HEAD"] };
     if !methods.contains(&request.method) {
         let allowed = methods.join(", ");
-        return OpsResponse::text(405, &format!("{path} supports only {allowed}")).with("Allow", allowed);
+        return OpsResponse::text(405, &format!("{path} supports only {allowed}"))
+            .with_header("Allow", allowed);
     }
     if let Some(name) = request.unexpected_parameter() {
         return OpsResponse::text(400, &format!("{name}: unknown or repeated query parameter"));
@@ -177,14 +178,14 @@ fn answer_for(node: Option<&Node>, request: &OpsRequest<'_>) -> OpsResponse {
     }
     if let Some((content_type, text)) = page::file(path) {
         return OpsResponse::new(200, content_type, text)
-            .with("Content-Security-Policy", page::CONTENT_SECURITY_POLICY);
+            .with_header("Content-Security-Policy", page::CONTENT_SECURITY_POLICY);
     }
     let Some(node) = node else {
         return OpsResponse::text(503, "starting: the node is not open yet");
     };
     match path {
         "/health/ready" | "/healthz" | "/health" => health::ready(node, request),
-        "/health/drain" => drain::answer(node, request),
+        "/health/drain" => drain::handle(node, request),
         "/metrics" => metrics_page(node, request),
         "/status" => json(&status::status(node, request.parameter("cluster").is_some())),
         "/status/locks" => locks(node, request),
@@ -215,7 +216,7 @@ fn metrics_page(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
 /// Serves up to `limit` locks whose names start with the `prefix` parameter.
 fn locks(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     let prefix = request.parameter("prefix").unwrap_or_default();
-    match request.parameter("limit").map_or(Ok(LOCKS), |text| text.parse()) {
+    match request.parameter("limit").map_or(Ok(DEFAULT_LOCK_LIMIT), |text| text.parse()) {
         Ok(limit) => json(&status::locks(node, &prefix, limit)),
         Err(_) => OpsResponse::text(400, "limit: expected a number of locks"),
     }
@@ -227,9 +228,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_made_of_lines() {
+    fn request_parses_headers_and_query() {
         let lines = "host: a:1\r\nAUTHORIZATION:Bearer x:y\r\nno header\r\n";
-        let request = OpsRequest::with_lines("GET", "/p?a=1%20%2F&b=&c", lines);
+        let request = OpsRequest::from_header_lines("GET", "/p?a=1%20%2F&b=&c", lines);
         assert_eq!((request.path(), request.host), ("/p", Some("a:1")));
         assert_eq!((request.authorization, request.accept), (Some("Bearer x:y"), None));
         let values = ["a", "b", "c", "d"].map(|name| request.parameter(name));
@@ -241,12 +242,11 @@ mod tests {
 
     #[test]
     fn starting_node_is_live_but_not_ready() {
-        let ask = |target| {
-            answer_for(None, &OpsRequest { method: "GET", target, ..OpsRequest::default() })
-        };
-        assert_eq!(ask("/health/live").status, 200);
+        let get =
+            |target| dispatch(None, &OpsRequest { method: "GET", target, ..OpsRequest::default() });
+        assert_eq!(get("/health/live").status, 200);
         for path in ["/health/ready", "/healthz", "/health", "/health/gate/a", "/metrics"] {
-            let starting = ask(path);
+            let starting = get(path);
             assert_eq!(starting.status, 503);
             assert!(starting.body.starts_with("starting: "));
         }

@@ -35,9 +35,9 @@ pub(super) struct ReportedStatus {
     pub level: Option<u16>,
     pub ledger_level: Option<(u16, String)>,
     pub node_id: String,
-    pub form: String,
+    pub engine: String,
     pub poisoned: String,
-    pub weaker_modes: Vec<String>,
+    pub unsafe_options: Vec<String>,
     pub skipped_entries: u64,
     pub gates: Vec<ReportedGate>,
     pub cluster: Option<ReportedCluster>,
@@ -55,13 +55,13 @@ pub(super) struct ReportedGate {
     pub remaining_ms: u64,
     pub ttl_ms: u64,
     pub in_flight: u64,
-    pub refused: Vec<(String, u64)>,
-    pub refused_lately: u64,
-    pub refused_1h: u64,
-    pub passed_lately: u64,
+    pub rejected: Vec<(String, u64)>,
+    pub rejected_recent: u64,
+    pub rejected_1h: u64,
+    pub passed_recent: u64,
     pub uncertain: u64,
-    pub lately_remaining_us: Option<u64>,
-    pub least_remaining_us: Option<u64>,
+    pub recent_min_remaining_us: Option<u64>,
+    pub min_remaining_us: Option<u64>,
 }
 
 /// See [`crate::node::ClusterStatus`].
@@ -97,7 +97,7 @@ pub(super) struct ReportedNet {
 
 impl ReportedNode {
     /// Parses a report. A malformed report is treated as empty.
-    pub fn read(report: Value) -> ReportedNode {
+    pub fn parse(report: Value) -> ReportedNode {
         serde_json::from_value(report).unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot parse a member's report");
             ReportedNode::default()
@@ -105,7 +105,7 @@ impl ReportedNode {
     }
 
     /// Returns whether the node is the Raft leader.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.status.cluster.as_ref().is_some_and(|cluster| cluster.role == "leader")
     }
 }

@@ -7,26 +7,26 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::attention::{self, AttentionLevel, votes};
+use super::alerts::{self, AlertLevel, voter_counts};
 use super::events::{self, EventLine};
+use super::format::{count, format_duration, healthy_members};
 use super::reported::{ReportedGate, ReportedMember, ReportedNode};
 use super::view::{
     CountsRow, GateRow, HealthRow, LockRow, MemberRow, MigrationRow, NextTicks, RunRow, SCHEMA,
     ScheduleRow, ShardMap, StatusView,
 };
-use super::words::{answers, count, span};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::node::orchestrator::{RunScope, RunState};
 use crate::node::{
-    BusyLock, LedgerOverview, LockMode, MemberAnswer, MoveOverview, Node, RouteOverview,
+    BusyLock, LedgerOverview, LockMode, MemberReportResult, MigrationOverview, Node, RouteOverview,
     ScheduleOverview,
 };
 
 /// Timeout for collecting member reports.
-const ANSWER: Duration = Duration::from_millis(500);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a status is cached, which limits rebuilds to four per second.
-const FRESH_MS: u64 = 250;
+const CACHE_TTL_MS: u64 = 250;
 /// Maximum number of locks in a status.
 const LOCKS_SHOWN: usize = 50;
 /// Maximum number of locks in a search result.
@@ -38,26 +38,26 @@ const EVENTS_SHOWN: usize = 30;
 /// A schedule with more ticks per day than this is shown as an interval.
 const TICKS_SHOWN: usize = 48;
 /// A migration is reported as stuck after this long without progress.
-const STUCK: Duration = Duration::from_secs(60);
+const STALL_THRESHOLD: Duration = Duration::from_secs(60);
 const DAY_MS: i64 = 86_400_000;
 
 /// State carried over from earlier status requests.
 #[derive(Default)]
-struct PastLooks {
+struct StatusHistory {
     /// The cached status and its build time, in monotonic milliseconds.
-    last: Option<(u64, Arc<StatusView>)>,
+    cached: Option<(u64, Arc<StatusView>)>,
     /// For each member, the time of its last response in Unix milliseconds, and the gates that it
     /// had open at that time.
-    heard: BTreeMap<String, (u64, Vec<GateRow>)>,
+    last_seen: BTreeMap<String, (u64, Vec<GateRow>)>,
     /// When each active alert first appeared, in Unix milliseconds, keyed by rule ID and subject.
     since: BTreeMap<(&'static str, String), u64>,
 }
 
 /// Separate state for process status and cluster status.
 #[derive(Default)]
-struct StatusMemory {
-    own: Mutex<PastLooks>,
-    cluster: Mutex<PastLooks>,
+struct StatusCache {
+    own: Mutex<StatusHistory>,
+    cluster: Mutex<StatusHistory>,
 }
 
 /// Returns a [`StatusView`] as JSON, for this process or, if `whole_cluster` is set, for all
@@ -79,42 +79,42 @@ pub fn locks(node: &Node, prefix: &str, limit: usize) -> Value {
 
 /// Like [`status`], but returns the typed view instead of JSON.
 pub fn view(node: &Node, whole_cluster: bool) -> Arc<StatusView> {
-    let memory = node.attached::<StatusMemory>();
+    let cache = node.attached::<StatusCache>();
     // Hold the lock while building, so that concurrent requests share one result.
-    let mut past = lock(if whole_cluster { &memory.cluster } else { &memory.own });
+    let mut history = lock(if whole_cluster { &cache.cluster } else { &cache.own });
     let now_ms = || node.clock().monotonic_ns() / NS_PER_MS;
-    if let Some((made_ms, status)) = &past.last
-        && now_ms().saturating_sub(*made_ms) < FRESH_MS
+    if let Some((built_ms, status)) = &history.cached
+        && now_ms().saturating_sub(*built_ms) < CACHE_TTL_MS
     {
         return status.clone();
     }
-    let status = Arc::new(make(node, whole_cluster, &mut past));
-    past.last = Some((now_ms(), status.clone()));
+    let status = Arc::new(build(node, whole_cluster, &mut history));
+    history.cached = Some((now_ms(), status.clone()));
     status
 }
 
-fn make(node: &Node, whole_cluster: bool, past: &mut PastLooks) -> StatusView {
+fn build(node: &Node, whole_cluster: bool, history: &mut StatusHistory) -> StatusView {
     let report = node.report();
-    let own = ReportedNode::read(serde_json::to_value(&report).unwrap_or_default());
-    let asks = whole_cluster && own.status.cluster.is_some();
+    let own = ReportedNode::parse(serde_json::to_value(&report).unwrap_or_default());
+    let queries_members = whole_cluster && own.status.cluster.is_some();
     // Fails if the node has stopped or this runs in a callback. The status is then local only.
-    let answers = if asks { node.member_answers(ANSWER).ok() } else { None };
-    let mut status = of_members(&own, answers.as_deref(), past);
-    status.whole_cluster = whole_cluster && (answers.is_some() || !asks);
+    let responses = if queries_members { node.member_reports(REPORT_TIMEOUT).ok() } else { None };
+    let mut status = from_reports(&own, responses.as_deref(), history);
+    status.whole_cluster = whole_cluster && (responses.is_some() || !queries_members);
     // A client has no replica, so reading the ledger without a quorum would block.
     if status.leader.is_some()
-        && (asks || own.status.form != "client")
+        && (queries_members || own.status.engine != "client")
         && let Ok(overview) = node.ledger_overview(LOCKS_SHOWN)
     {
         add_ledger(&mut status, overview);
     }
-    status.attention = attention::items(&status);
-    let before = std::mem::take(&mut past.since);
-    for item in &mut status.attention {
+    status.alerts = alerts::active_alerts(&status);
+    let before = std::mem::take(&mut history.since);
+    for item in &mut status.alerts {
         let subject = (item.id, item.subject.clone());
         let since = before.get(&subject).copied().unwrap_or(status.now_ms);
         item.since = Some(since);
-        past.since.insert(subject, since);
+        history.since.insert(subject, since);
     }
     status.health = health(&status);
     status
@@ -122,18 +122,18 @@ fn make(node: &Node, whole_cluster: bool, past: &mut PastLooks) -> StatusView {
 
 /// Builds the member part of the status from member reports. `responses` is `None` if the other
 /// members were not queried.
-fn of_members(
+fn from_reports(
     own: &ReportedNode,
-    answers: Option<&[MemberAnswer]>,
-    past: &mut PastLooks,
+    responses: Option<&[MemberReportResult]>,
+    history: &mut StatusHistory,
 ) -> StatusView {
-    let is_client = own.status.form == "client";
+    let is_client = own.status.engine == "client";
     let mut reports: BTreeMap<String, (ReportedNode, Option<u64>)> = BTreeMap::new();
-    for answer in answers.unwrap_or_default() {
-        let Some(round_trip) = answer.round_trip else { continue };
-        let report = answer.report.clone().map(ReportedNode::read).unwrap_or_default();
+    for response in responses.unwrap_or_default() {
+        let Some(round_trip) = response.round_trip else { continue };
+        let report = response.report.clone().map(ReportedNode::parse).unwrap_or_default();
         let rtt_us = round_trip.as_micros().try_into().unwrap_or(u64::MAX);
-        reports.insert(answer.name.clone(), (report, Some(rtt_us)));
+        reports.insert(response.name.clone(), (report, Some(rtt_us)));
     }
     if !is_client {
         reports.insert(own.status.node_id.clone(), (own.clone(), Some(0)));
@@ -141,48 +141,53 @@ fn of_members(
     let cluster = own.status.cluster.as_ref();
     let leader = match cluster {
         None => Some(own.status.node_id.clone()),
-        Some(cluster) if answers.is_none() => cluster.leader.clone(),
+        Some(cluster) if responses.is_none() => cluster.leader.clone(),
         Some(cluster) => {
-            let leaders = reports.iter().filter(|(_, (report, _))| report.leads());
+            let leaders = reports.iter().filter(|(_, (report, _))| report.is_leader());
             let leader = leaders.max_by_key(|(_, (report, _))| term(report));
             // Members send no report to a client that lacks read permission. In that case, fall
             // back to the leader that the client knows.
-            let is_untold =
-                |answer: &MemberAnswer| answer.round_trip.is_some() && answer.report.is_none();
-            let untold = answers.unwrap_or_default().iter().any(is_untold);
+            let lacks_report = |response: &MemberReportResult| {
+                response.round_trip.is_some() && response.report.is_none()
+            };
+            let any_without_report = responses.unwrap_or_default().iter().any(lacks_report);
             leader
                 .map(|(name, _)| name.clone())
-                .or_else(|| cluster.leader.clone().filter(|_| untold))
+                .or_else(|| cluster.leader.clone().filter(|_| any_without_report))
         }
     };
-    let mut members = members(own, &reports, answers, leader.as_deref());
+    let mut members = members(own, &reports, responses, leader.as_deref());
     for member in &mut members {
-        if let Some((at_ms, _)) = past.heard.get(&member.name).filter(|_| member.is_silent()) {
-            member.silent_ms = Some(own.now_ms.saturating_sub(*at_ms));
+        if let Some((at_ms, _)) =
+            history.last_seen.get(&member.name).filter(|_| member.is_unreachable())
+        {
+            member.unreachable_ms = Some(own.now_ms.saturating_sub(*at_ms));
         }
     }
     let mut gates = Vec::new();
     for (name, (report, _)) in &reports {
         let rows: Vec<GateRow> = report.status.gates.iter().map(|g| gate_row(name, g)).collect();
         let open = rows.iter().filter(|gate| gate.is_open()).cloned().collect();
-        past.heard.insert(name.clone(), (own.now_ms, open));
+        history.last_seen.insert(name.clone(), (own.now_ms, open));
         gates.extend(rows);
     }
-    past.heard.retain(|name, _| members.iter().any(|member| member.name == *name));
-    gates.extend(members.iter().filter(|m| m.is_silent()).flat_map(|m| last_gates(m, past)));
-    drop_stand_bys(&mut gates);
+    history.last_seen.retain(|name, _| members.iter().any(|member| member.name == *name));
+    gates
+        .extend(members.iter().filter(|m| m.is_unreachable()).flat_map(|m| last_gates(m, history)));
+    remove_standbys(&mut gates);
     let levels = reports.values().filter_map(|(report, _)| report.status.ledger_level.clone());
     let oldest_release = levels.max_by_key(|(level, _)| *level);
-    let is_one = members.len() == 1;
+    let is_single_member = members.len() == 1;
     let reported = reports.iter().map(|(name, (report, _))| (name.as_str(), report));
-    let events = events::of_members(reported).into_iter().map(|event| event.line(is_one));
+    let events =
+        events::member_events(reported).into_iter().map(|event| event.line(is_single_member));
     StatusView {
         schema: SCHEMA,
         cluster_id: cluster.map_or(&own.status.node_id, |cluster| &cluster.cluster_id).clone(),
         node_id: own.status.node_id.clone(),
         version: own.status.version.clone(),
         oldest_release: oldest_release.map(|(_, release)| release),
-        form: own.status.form.clone(),
+        engine: own.status.engine.clone(),
         now_ms: own.now_ms,
         leader,
         members,
@@ -207,13 +212,13 @@ fn term(report: &ReportedNode) -> u64 {
 fn members(
     own: &ReportedNode,
     reports: &BTreeMap<String, (ReportedNode, Option<u64>)>,
-    answers: Option<&[MemberAnswer]>,
+    responses: Option<&[MemberReportResult]>,
     leader: Option<&str>,
 ) -> Vec<MemberRow> {
     // Take membership and replication progress from the leader, or else from the highest term.
     let known = reports.values().map(|(report, _)| report).chain([own]);
     let known = known.filter(|report| report.status.cluster.is_some());
-    let best = known.max_by_key(|report| (report.leads(), term(report)));
+    let best = known.max_by_key(|report| (report.is_leader(), term(report)));
     let listed: &[ReportedMember] =
         best.and_then(|report| report.status.cluster.as_ref()).map_or(&[], |c| &c.members);
     let newest = listed.iter().filter_map(|member| member.log_end).max();
@@ -242,13 +247,13 @@ fn members(
             role: role.to_owned(),
             ..MemberRow::default()
         };
-        let addresses = answers.unwrap_or_default().iter().map(|answer| MemberRow {
-            name: if answer.name.is_empty() { &answer.address } else { &answer.name }.clone(),
-            address: answer.address.clone(),
+        let addresses = responses.unwrap_or_default().iter().map(|response| MemberRow {
+            name: if response.name.is_empty() { &response.address } else { &response.name }.clone(),
+            address: response.address.clone(),
             role: "voter".to_owned(),
             ..MemberRow::default()
         });
-        rows = match (&own.status.cluster, own.status.form.as_str()) {
+        rows = match (&own.status.cluster, own.status.engine.as_str()) {
             (None, _) => vec![own_row("leader")],
             (Some(_), "client") => addresses.collect(),
             (Some(_), _) => vec![own_row("learner")],
@@ -256,8 +261,8 @@ fn members(
     }
     for row in &mut rows {
         let Some((report, rtt_us)) = reports.get(&row.name) else {
-            row.state = if answers.is_some() { "unreachable" } else { "unknown" }.to_owned();
-            if answers.is_some() {
+            row.state = if responses.is_some() { "unreachable" } else { "unknown" }.to_owned();
+            if responses.is_some() {
                 row.behind = None;
             }
             continue;
@@ -277,14 +282,14 @@ fn members(
         row.gates = status.gates.iter().filter(|gate| gate.phase == "open").count();
         row.poisoned = status.poisoned.clone();
         row.skipped_entries = status.skipped_entries;
-        row.weaker_modes = status.weaker_modes.clone();
+        row.unsafe_options = status.unsafe_options.clone();
     }
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     rows
 }
 
 fn gate_row(node: &str, gate: &ReportedGate) -> GateRow {
-    let least_ms = gate.lately_remaining_us.map(|us| us / 1_000);
+    let min_remaining_ms = gate.recent_min_remaining_us.map(|us| us / 1_000);
     let is_open = gate.phase == "open";
     GateRow {
         name: gate.name.clone(),
@@ -295,31 +300,33 @@ fn gate_row(node: &str, gate: &ReportedGate) -> GateRow {
         remaining_ms: gate.remaining_ms,
         ttl_ms: gate.ttl_ms,
         in_flight: Some(gate.in_flight),
-        refused_1h: Some(gate.refused_1h),
-        refused_lately: gate.refused_lately,
-        passed_lately: gate.passed_lately,
-        least_ms,
+        rejected_1h: Some(gate.rejected_1h),
+        rejected_recent: gate.rejected_recent,
+        passed_recent: gate.passed_recent,
+        min_remaining_ms,
         mode: gate.mode.clone(),
-        low: is_open && least_ms.is_some_and(|least| least < gate.ttl_ms / 3),
+        renewal_late: is_open && min_remaining_ms.is_some_and(|lowest| lowest < gate.ttl_ms / 3),
     }
 }
 
 /// Returns the gates that an unreachable member had open at its last response.
-fn last_gates(member: &MemberRow, past: &PastLooks) -> Vec<GateRow> {
-    let silent_ms = member.silent_ms.unwrap_or(0);
-    let open = past.heard.get(&member.name).map_or(&[][..], |(_, open)| open);
+fn last_gates(member: &MemberRow, history: &StatusHistory) -> Vec<GateRow> {
+    let unreachable_ms = member.unreachable_ms.unwrap_or(0);
+    let open = history.last_seen.get(&member.name).map_or(&[][..], |(_, open)| open);
     let aged = |gate: &GateRow| {
-        let remaining_ms = gate.remaining_ms.saturating_sub(silent_ms);
+        let remaining_ms = gate.remaining_ms.saturating_sub(unreachable_ms);
         GateRow {
             phase: "unknown".to_owned(),
-            reason: Some(if remaining_ms == 0 { "lease expired" } else { "unreachable" }.to_owned()),
+            reason: Some(
+                if remaining_ms == 0 { "lease expired" } else { "unreachable" }.to_owned(),
+            ),
             remaining_ms,
             in_flight: None,
-            refused_1h: None,
-            refused_lately: 0,
-            passed_lately: 0,
-            least_ms: None,
-            low: false,
+            rejected_1h: None,
+            rejected_recent: 0,
+            passed_recent: 0,
+            min_remaining_ms: None,
+            renewal_late: false,
             ..gate.clone()
         }
     };
@@ -327,7 +334,7 @@ fn last_gates(member: &MemberRow, past: &PastLooks) -> Vec<GateRow> {
 }
 
 /// Removes standby gates: those that are closed here and open on another server.
-fn drop_stand_bys(gates: &mut Vec<GateRow>) {
+fn remove_standbys(gates: &mut Vec<GateRow>) {
     let served: Vec<String> =
         gates.iter().filter(|g| g.phase != "closed").map(|g| g.name.clone()).collect();
     gates.retain(|gate| gate.phase != "closed" || !served.contains(&gate.name));
@@ -359,7 +366,7 @@ fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
     let now_ms = status.now_ms as i64;
     status.schedules = overview.schedules.into_iter().map(|s| schedule_row(s, now_ms)).collect();
     if let Some(routes) = overview.routes {
-        status.migrations = routes.moves.iter().map(migration_row).collect();
+        status.migrations = routes.migrations.iter().map(migration_row).collect();
         status.shards = Some(shard_map(&routes, &status.members));
     }
 }
@@ -382,9 +389,9 @@ fn lock_row(busy: &BusyLock) -> LockRow {
         mode: match first.mode {
             LockMode::Exclusive => "exclusive".to_owned(),
             LockMode::Shared => format!("shared by {}", holders.len()),
-            LockMode::Permits { limit, .. } => {
+            LockMode::Semaphore { limit, .. } => {
                 let permits = holders.iter().map(|holder| match holder.mode {
-                    LockMode::Permits { count, .. } => count,
+                    LockMode::Semaphore { units: count, .. } => count,
                     LockMode::Exclusive | LockMode::Shared => 1,
                 });
                 format!("semaphore {} of {limit}", permits.sum::<u32>())
@@ -398,11 +405,11 @@ fn lock_row(busy: &BusyLock) -> LockRow {
 }
 
 fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
-    let ScheduleOverview { state, records, next, unable } = overview;
+    let ScheduleOverview { state, records, next_ticks: next, blocked_reason: unable } = overview;
     let definition = state.definition;
     let fires = match (definition.cron.as_str(), definition.every_ms) {
         ("", 0) => "on demand".to_owned(),
-        ("", every_ms) => format!("every {}", span(every_ms)),
+        ("", every_ms) => format!("every {}", format_duration(every_ms)),
         (cron, _) => format!("{cron}, {}", definition.zone),
     };
     let scope = match definition.scope {
@@ -414,7 +421,7 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
     let run = state.runs.iter().find(|run| run.started_ms != 0 && run.state != RunState::Due);
     let started = records.iter().rev().find(|record| record.started_ms != 0);
     let last = records.last();
-    let trouble =
+    let last_failure =
         last.filter(|record| record.state != RunState::Succeeded && !record.reason.is_empty());
     let disabled = (!definition.enabled).then(|| "disabled in its definition".to_owned());
     let note = |note: String| if note.is_empty() { "by an operator".to_owned() } else { note };
@@ -424,10 +431,12 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
         tasks: definition.tasks.iter().map(|task| task.name()).collect::<Vec<_>>().join(", "),
         next,
         far_ms,
-        history: records.iter().map(|record| end_of(record.state).to_owned()).collect(),
+        history: records.iter().map(|record| history_label(record.state).to_owned()).collect(),
         last: started.map_or_else(
             || "–".to_owned(),
-            |record| span(u64::try_from(record.ended_ms - record.started_ms).unwrap_or(0)),
+            |record| {
+                format_duration(u64::try_from(record.ended_ms - record.started_ms).unwrap_or(0))
+            },
         ),
         run: run.map(|run| RunRow {
             node: run.node.clone(),
@@ -435,19 +444,19 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
             for_ms: u64::try_from(now_ms - run.started_ms).unwrap_or(0),
         }),
         paused: state.paused.map(|pause| note(pause.note)).or(disabled),
-        trouble: trouble.map(|record| {
+        error: last_failure.map(|record| {
             let on = if record.target.is_empty() { "" } else { " on " };
             let state = record.state.as_str().replace('_', " ");
             format!("{state}{on}{}: {}", record.target, record.reason)
         }),
-        ended: last.map(|record| record.state.as_str().to_owned()).unwrap_or_default(),
-        unable,
+        last_state: last.map(|record| record.state.as_str().to_owned()).unwrap_or_default(),
+        blocked_reason: unable,
         id: definition.id,
     }
 }
 
 /// Maps a final run state to the coarser label shown in the history.
-fn end_of(state: RunState) -> &'static str {
+fn history_label(state: RunState) -> &'static str {
     match state {
         RunState::TimedOut | RunState::Stuck => "failed",
         RunState::Cancelled => "skipped",
@@ -467,9 +476,9 @@ fn next_ticks(ticks: Vec<i64>, now_ms: i64) -> (NextTicks, Option<i64>) {
     }
 }
 
-fn migration_row(row: &MoveOverview) -> MigrationRow {
+fn migration_row(row: &MigrationOverview) -> MigrationRow {
     let (done, total) = row.bytes;
-    let is_stuck = row.idle >= STUCK;
+    let is_stuck = row.idle >= STALL_THRESHOLD;
     let shown = if total == 0 { String::new() } else { format!("{done} of {total} bytes copied") };
     let text = if row.note.is_empty() { shown } else { row.note.clone() };
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -493,10 +502,10 @@ fn migration_row(row: &MoveOverview) -> MigrationRow {
 }
 
 fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
-    let mut nodes: Vec<String> = routes.groups.iter().flat_map(|g| g.members.clone()).collect();
+    let mut nodes: Vec<String> = routes.groups.iter().flat_map(|g| g.replicas.clone()).collect();
     nodes.sort();
     nodes.dedup();
-    let place = |node: &String| nodes.binary_search(node).ok();
+    let index_of = |node: &String| nodes.binary_search(node).ok();
     // Each column's label and group index.
     let (columns, groups): (Vec<String>, Vec<Option<usize>>) = if routes.owners.is_empty() {
         let groups = routes.groups.iter().enumerate();
@@ -505,35 +514,36 @@ fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
         routes.owners.iter().enumerate().map(|(shard, at)| (shard.to_string(), *at)).unzip()
     };
     let group = |at: &Option<usize>| at.and_then(|at| routes.groups.get(at));
-    let owner = groups.iter().map(|at| place(group(at)?.leader.as_ref()?)).collect();
-    let replicas = groups
-        .iter()
-        .map(|at| group(at).map_or(Vec::new(), |g| g.members.iter().filter_map(place).collect()));
+    let owner = groups.iter().map(|at| index_of(group(at)?.primary.as_ref()?)).collect();
+    let replicas = groups.iter().map(|at| {
+        group(at).map_or(Vec::new(), |g| g.replicas.iter().filter_map(index_of).collect())
+    });
     let mut moving = BTreeMap::new();
-    for row in routes.moves.iter().filter(|row| !row.shards.is_empty()) {
+    for row in routes.migrations.iter().filter(|row| !row.shards.is_empty()) {
         let to = routes.groups.iter().find(|group| group.name == row.to);
-        let Some(to) = to.and_then(|group| place(group.leader.as_ref()?)) else { continue };
-        let is_moved = |column: &String| row.shards.split(',').any(|run| run_has(run, column));
+        let Some(to) = to.and_then(|group| index_of(group.primary.as_ref()?)) else { continue };
+        let is_moved =
+            |column: &String| row.shards.split(',').any(|run| range_contains(run, column));
         let moved = columns.iter().enumerate().filter(|(_, column)| {
             if routes.owners.is_empty() { **column == row.from } else { is_moved(column) }
         });
         moving.extend(moved.map(|(at, _)| (at, to)));
     }
-    let silent: Vec<&MemberRow> = members.iter().filter(|m| m.is_silent()).collect();
+    let unreachable: Vec<&MemberRow> = members.iter().filter(|m| m.is_unreachable()).collect();
     ShardMap {
         count: routes.shards,
         owner,
         replicas: replicas.collect(),
         copies: routes.groups.iter().map(|group| group.size).max().unwrap_or(0),
         moving,
-        lost: silent.into_iter().find_map(|member| place(&member.name)),
+        lost: unreachable.into_iter().find_map(|member| index_of(&member.name)),
         groups: routes.owners.is_empty().then_some(columns),
         members: nodes,
     }
 }
 
 /// Returns whether a shard range such as `7` or `0-4095` contains `shard`.
-fn run_has(run: &str, shard: &str) -> bool {
+fn range_contains(run: &str, shard: &str) -> bool {
     let (first, last) = run.split_once('-').unwrap_or((run, run));
     match (first.parse::<u32>(), last.parse::<u32>(), shard.parse::<u32>()) {
         (Ok(first), Ok(last), Ok(shard)) => (first..=last).contains(&shard),
@@ -543,30 +553,33 @@ fn run_has(run: &str, shard: &str) -> bool {
 
 /// Builds the human-readable health summary.
 fn health(status: &StatusView) -> HealthRow {
-    let (up, needed, all) = votes(status);
-    let has = |id: &str| status.attention.iter().any(|item| item.id == id);
+    let (up, quorum, all) = voter_counts(status);
+    let has = |id: &str| status.alerts.iter().any(|item| item.id == id);
     let open = status.gates.iter().filter(|gate| gate.is_open()).count();
-    let urgent = status.attention.iter().filter(|item| item.level >= AttentionLevel::Warn);
+    let urgent = status.alerts.iter().filter(|item| item.level >= AlertLevel::Warning);
     let row =
         |level, headline: &str, text| HealthRow { level, headline: headline.to_owned(), text };
     if has("no_quorum") {
-        let asked = status.whole_cluster && up < needed;
-        let text = if asked {
-            format!("{}; a quorum requires {needed}. Acknowledged data is safe.", answers(up, all))
+        let quorum_lost = status.whole_cluster && up < quorum;
+        let text = if quorum_lost {
+            format!(
+                "{}; a quorum requires {quorum}. Acknowledged data is safe.",
+                healthy_members(up, all)
+            )
         } else {
             "The cluster has no leader. Acknowledged data is safe.".to_owned()
         };
-        let headline = match (asked, open) {
+        let headline = match (quorum_lost, open) {
             (false, _) => "No leader.",
             (true, 0) => "No quorum. Gated writes have stopped.",
             (true, _) => "No quorum. Gates close when their leases expire.",
         };
-        return row(AttentionLevel::Bad, headline, text);
+        return row(AlertLevel::Critical, headline, text);
     }
-    let members = members_in_words(status);
+    let members = describe_members(status);
     match urgent.count() {
         0 if open == 0 && status.counts.locks.unwrap_or(0) == 0 => {
-            row(AttentionLevel::Ok, "Ready. No locks or leases are held.", members)
+            row(AlertLevel::Ok, "Ready. No locks or leases are held.", members)
         }
         0 => {
             let gates = match open {
@@ -574,31 +587,37 @@ fn health(status: &StatusView) -> HealthRow {
                 1 => "1 gate is open. ".to_owned(),
                 open => format!("{open} gates are open. "),
             };
-            row(AttentionLevel::Ok, "Healthy.", format!("{gates}{members}"))
+            row(AlertLevel::Ok, "Healthy.", format!("{gates}{members}"))
         }
-        needs => {
-            let refused = has("writes_rejected") || has("node_poisoned");
-            let level = if refused { AttentionLevel::Bad } else { AttentionLevel::Warn };
-            let writes = if refused { "Rejecting writes." } else { "Serving writes." };
-            row(level, &format!("{writes} {}.", count(needs as u64, "alert")), members)
+        alerts => {
+            let rejecting = has("writes_rejected") || has("node_poisoned");
+            let level = if rejecting { AlertLevel::Critical } else { AlertLevel::Warning };
+            let writes = if rejecting { "Rejecting writes." } else { "Serving writes." };
+            row(level, &format!("{writes} {}.", count(alerts as u64, "alert")), members)
         }
     }
 }
 
-fn members_in_words(status: &StatusView) -> String {
-    let (up, needed, all) = votes(status);
-    match (status.form.as_str(), &status.leader) {
+fn describe_members(status: &StatusView) -> String {
+    let (up, quorum, all) = voter_counts(status);
+    match (status.engine.as_str(), &status.leader) {
         ("memory", _) => "Standalone, in memory. State is lost when the process exits.".to_owned(),
         ("durable", _) => "Standalone, on disk.".to_owned(),
         ("lock_service", _) => "Locks are stored in an external lock service.".to_owned(),
         (_, Some(leader)) if all == 1 => format!("{leader} is the only member."),
         (_, Some(leader)) if !status.whole_cluster => format!("{leader} is the leader."),
-        (_, Some(leader)) if up <= needed => {
-            format!("{leader} is the leader. {}; a quorum requires all of them.", answers(up, all))
+        (_, Some(leader)) if up <= quorum => {
+            format!(
+                "{leader} is the leader. {}; a quorum requires all of them.",
+                healthy_members(up, all)
+            )
         }
         (_, Some(leader)) => {
-            let spare = count((up - needed) as u64, "more failure");
-            format!("{leader} is the leader. {}; the cluster can tolerate {spare}.", answers(up, all))
+            let spare = count((up - quorum) as u64, "more failure");
+            format!(
+                "{leader} is the leader. {}; the cluster can tolerate {spare}.",
+                healthy_members(up, all)
+            )
         }
         (_, None) => String::new(),
     }

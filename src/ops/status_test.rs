@@ -26,8 +26,8 @@ fn report(name: &str, role: &str, phase: &str) -> Value {
     })
 }
 
-fn answer(name: &str, report: Option<Value>) -> MemberAnswer {
-    MemberAnswer {
+fn response(name: &str, report: Option<Value>) -> MemberReportResult {
+    MemberReportResult {
         name: name.to_owned(),
         address: format!("{name}:1"),
         round_trip: report.as_ref().map(|_| Duration::from_micros(240)),
@@ -36,22 +36,22 @@ fn answer(name: &str, report: Option<Value>) -> MemberAnswer {
     }
 }
 
-fn look(answers: &[MemberAnswer], past: &mut PastLooks) -> StatusView {
-    let own = ReportedNode::read(report("b", "follower", "closed"));
-    let mut status = of_members(&own, Some(answers), past);
+fn build_status(responses: &[MemberReportResult], history: &mut StatusHistory) -> StatusView {
+    let own = ReportedNode::parse(report("b", "follower", "closed"));
+    let mut status = from_reports(&own, Some(responses), history);
     status.whole_cluster = true;
-    status.attention = attention::items(&status);
+    status.alerts = alerts::active_alerts(&status);
     status.health = health(&status);
     status
 }
 
 #[test]
-fn members_report_for_themselves() {
-    let answers = [
-        answer("a", Some(report("a", "leader", "open"))),
-        answer("c", Some(report("c", "follower", "closed"))),
+fn status_merges_member_reports() {
+    let responses = [
+        response("a", Some(report("a", "leader", "open"))),
+        response("c", Some(report("c", "follower", "closed"))),
     ];
-    let status = look(&answers, &mut PastLooks::default());
+    let status = build_status(&responses, &mut StatusHistory::default());
     assert_eq!((status.cluster_id.as_str(), status.leader.as_deref()), ("orders", Some("a")));
     let members: Vec<_> = status
         .members
@@ -64,8 +64,13 @@ fn members_report_for_themselves() {
         ("c", "voter", Some(240), Some(20), 0),
     ];
     assert_eq!(members, expected);
-    let [gate] = &status.gates[..] else { panic!("standby gates must be omitted: {:?}", status.gates) };
-    assert_eq!((gate.node.as_str(), gate.least_ms, gate.low), ("a", Some(500), true));
+    let [gate] = &status.gates[..] else {
+        panic!("standby gates must be omitted: {:?}", status.gates)
+    };
+    assert_eq!(
+        (gate.node.as_str(), gate.min_remaining_ms, gate.renewal_late),
+        ("a", Some(500), true)
+    );
     assert_eq!(status.events[0].2, "a: The gate g opened, epoch 3.");
     assert_eq!(status.oldest_release.as_deref(), Some("0.1.0"));
     assert_eq!(status.members[2].level, Some(1));
@@ -73,32 +78,38 @@ fn members_report_for_themselves() {
 }
 
 #[test]
-fn a_silent_leader_leaves_a_gate_that_may_be_over() {
-    let mut past = PastLooks::default();
-    look(&[answer("a", Some(report("a", "leader", "open"))), answer("c", None)], &mut past);
-    let status = look(&[answer("a", None), answer("c", None)], &mut past);
+fn gate_of_unreachable_member_is_unknown() {
+    let mut history = StatusHistory::default();
+    build_status(
+        &[response("a", Some(report("a", "leader", "open"))), response("c", None)],
+        &mut history,
+    );
+    let status = build_status(&[response("a", None), response("c", None)], &mut history);
     let states: Vec<&str> = status.members.iter().map(|m| m.state.as_str()).collect();
     assert_eq!(states, ["unreachable", "healthy", "unreachable"]);
-    assert_eq!(status.members[0].silent_ms, Some(0));
-    assert_eq!(status.members[2].silent_ms, None, "c has never responded");
+    assert_eq!(status.members[0].unreachable_ms, Some(0));
+    assert_eq!(status.members[2].unreachable_ms, None, "c has never responded");
     assert_eq!((status.gates[0].node.as_str(), status.gates[0].phase.as_str()), ("a", "unknown"));
-    assert_eq!(status.attention[0].id, "no_quorum");
+    assert_eq!(status.alerts[0].id, "no_quorum");
     let text = "1 of 3 members healthy; a quorum requires 2. Acknowledged data is safe.";
     assert_eq!(status.health.text, text);
 }
 
 #[test]
-fn a_member_of_another_version_still_counts_as_there() {
-    let mut other = answer("c", Some(json!({"status": 7})));
-    let leader = answer("a", Some(report("a", "leader", "open")));
-    assert!(look(&[leader.clone(), other.clone()], &mut PastLooks::default()).members[2].answers());
+fn member_with_unreadable_report_is_healthy() {
+    let mut other = response("c", Some(json!({"status": 7})));
+    let leader = response("a", Some(report("a", "leader", "open")));
+    assert!(
+        build_status(&[leader.clone(), other.clone()], &mut StatusHistory::default()).members[2]
+            .is_healthy()
+    );
     other.report = None;
-    let status = look(&[leader, other], &mut PastLooks::default());
-    assert!(status.members[2].answers() && status.members[2].version.is_none());
+    let status = build_status(&[leader, other], &mut StatusHistory::default());
+    assert!(status.members[2].is_healthy() && status.members[2].version.is_none());
 }
 
 #[test]
-fn many_ticks_are_an_interval() {
+fn frequent_ticks_are_shown_as_an_interval() {
     let every = |ms: i64| (1..=49).map(|n| n * ms).collect::<Vec<_>>();
     let (next, far_ms) = next_ticks(every(300_000), 0);
     assert!(matches!(next, NextTicks::Every { every_ms: 300_000 }) && far_ms.is_none());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::attention::{AttentionItem, AttentionLevel};
+use super::alerts::{Alert, AlertLevel};
 use crate::node::catalog::CatalogHostRow;
 
 /// Schema version.
@@ -23,7 +23,7 @@ pub struct StatusView {
     /// Library version of the responding process.
     pub version: String,
     /// Engine type: `memory`, `durable`, `raft`, `client` or `lock_service`.
-    pub form: String,
+    pub engine: String,
     /// Wall-clock time of the responding process, in Unix milliseconds.
     pub now_ms: u64,
     /// The oldest release that can read the ledger, and thus the oldest downgrade target. It
@@ -40,7 +40,7 @@ pub struct StatusView {
     /// Number of scheduled runs per final state, since the ledger was created.
     pub runs: BTreeMap<String, u64>,
     /// Active alerts, most severe first.
-    pub attention: Vec<AttentionItem>,
+    pub alerts: Vec<Alert>,
     /// Cluster members.
     pub members: Vec<MemberRow>,
     /// Gates, excluding closed gates that another server has open.
@@ -63,7 +63,7 @@ pub struct StatusView {
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct HealthRow {
     /// Severity of the headline.
-    pub level: AttentionLevel,
+    pub level: AlertLevel,
     /// One or two short sentences.
     pub headline: String,
     /// Explanation.
@@ -98,14 +98,14 @@ pub struct MemberRow {
     pub rtt_us: Option<u64>,
     /// Milliseconds since an unreachable member last responded.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub silent_ms: Option<u64>,
+    pub unreachable_ms: Option<u64>,
     /// Replication lag in log entries.
     pub behind: Option<u64>,
     /// See [`crate::node::NodeReport::fsync_p99_us`].
     pub fsync_p99_us: Option<u64>,
     /// Whether the member's disk is too full to accept new sessions and locks.
     pub disk_full: bool,
-    /// Why the member cannot listen on its `ops_listen` address.
+    /// Why the member cannot listen on its `ops_listen_error` address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ops_listen_error: Option<String>,
     /// See [`crate::node::NodeReport::hanging_checks`].
@@ -128,17 +128,17 @@ pub struct MemberRow {
     /// Number of log entries skipped because they could not be decoded.
     pub skipped_entries: u64,
     /// Unsafe options that are enabled.
-    pub weaker_modes: Vec<String>,
+    pub unsafe_options: Vec<String>,
 }
 
 impl MemberRow {
     /// Returns whether the member responded.
-    pub fn answers(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         self.state == "healthy"
     }
 
     /// Returns whether the member was queried and did not respond.
-    pub fn is_silent(&self) -> bool {
+    pub fn is_unreachable(&self) -> bool {
         self.state == "unreachable"
     }
 }
@@ -164,18 +164,18 @@ pub struct GateRow {
     /// Writes in flight.
     pub in_flight: Option<u64>,
     /// Writes rejected in the last hour.
-    pub refused_1h: Option<u64>,
+    pub rejected_1h: Option<u64>,
     /// Writes rejected in the last one to two minutes.
-    pub refused_lately: u64,
+    pub rejected_recent: u64,
     /// Writes admitted through a closed gate in the last one to two minutes.
-    pub passed_lately: u64,
+    pub passed_recent: u64,
     /// Minimum remaining lease time at renewal over the last one to two minutes, in milliseconds.
-    pub least_ms: Option<u64>,
+    pub min_remaining_ms: Option<u64>,
     /// `block-write`, or the name of an unsafe mode.
     pub mode: String,
     /// Whether a recent renewal arrived with less than a third of the TTL remaining.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub low: bool,
+    pub renewal_late: bool,
 }
 
 impl GateRow {
@@ -260,12 +260,12 @@ pub struct ScheduleRow {
     pub paused: Option<String>,
     /// The last run's error, if it did not succeed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub trouble: Option<String>,
+    pub error: Option<String>,
     /// Exact final state of the last run, such as `timed_out` or `stuck`. Empty if there is none.
-    pub ended: String,
+    pub last_state: String,
     /// Why no worker can execute the schedule's runs. Empty if one can.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub unable: String,
+    pub blocked_reason: String,
 }
 
 /// Shard primaries and replicas. Each column is one shard, or one group if there are more than 64

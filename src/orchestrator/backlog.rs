@@ -5,7 +5,7 @@
 //! cause no ledger traffic.
 //!
 //! Any start that fits may overtake a blocked one. To prevent starvation, a start that has waited
-//! for `PASSED_MS` reserves its budgets against all lower-ranked starts.
+//! for `STARVATION_MS` reserves its budgets against all lower-ranked starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,12 +17,12 @@ use super::proposals::RunProposal;
 
 /// Wait after which a start can no longer be overtaken by later starts that need the same budget,
 /// in ms. At one priority level per second, it then outranks any new start (priority 255 at most).
-const PASSED_MS: i64 = 256_000;
+const STARVATION_MS: i64 = 256_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum MissingResource {
     /// An eligible worker with free capacity.
-    Room,
+    Worker,
     /// Start quota: a newly elected driver limits its start rate during ramp-up.
     Start,
     /// Enough free units of the named budget.
@@ -37,7 +37,7 @@ type BacklogRank = (i64, String, u32);
 pub(super) struct AvailableCapacity {
     pub workers: Vec<Worker>,
     /// Free run slots per worker; `u32::MAX` for unlimited.
-    room: Vec<u32>,
+    free_slots: Vec<u32>,
     /// Assigned runs per worker.
     load: Vec<u32>,
     budgets: BTreeMap<String, RunBudget>,
@@ -51,19 +51,19 @@ impl AvailableCapacity {
         budgets: BTreeMap<String, RunBudget>,
         starts: usize,
     ) -> AvailableCapacity {
-        let room = workers
+        let free_slots = workers
             .iter()
             .map(|w| if w.capacity == 0 { u32::MAX } else { w.capacity.saturating_sub(w.running) })
             .collect();
         let load = workers.iter().map(|w| w.running).collect();
-        AvailableCapacity { workers, room, load, budgets, starts }
+        AvailableCapacity { workers, free_slots, load, budgets, starts }
     }
 
     /// Deducts a run's worker slot and budgets.
-    pub fn take(&mut self, definition: &Schedule, worker: SessionId) {
-        if let Some(at) = self.workers.iter().position(|w| w.session == worker) {
-            self.room[at] = take_one(self.room[at]);
-            self.load[at] += 1;
+    pub fn deduct(&mut self, definition: &Schedule, worker: SessionId) {
+        if let Some(index) = self.workers.iter().position(|w| w.session == worker) {
+            self.free_slots[index] = decrement_slots(self.free_slots[index]);
+            self.load[index] += 1;
         }
         for (name, amount) in &definition.budgets {
             if let Some(budget) = self.budgets.get_mut(name) {
@@ -73,15 +73,15 @@ impl AvailableCapacity {
     }
 
     /// Returns whether any worker is eligible for the run, ignoring capacity.
-    fn can(&self, wish: &RunProposal) -> bool {
-        let ask = wish.placement_request();
-        self.workers.iter().any(|worker| ask.suits(worker))
+    fn has_eligible_worker(&self, proposal: &RunProposal) -> bool {
+        let request = proposal.placement_request();
+        self.workers.iter().any(|worker| request.is_eligible(worker))
     }
 
     /// Chooses a worker with a free slot in `free_slots` and returns its index.
-    fn place(&self, wish: &RunProposal, room: &[u32]) -> Option<usize> {
-        place(&self.workers, &wish.placement_request(), |at| {
-            (room[at] > 0).then_some(self.load[at])
+    fn place(&self, proposal: &RunProposal, free_slots: &[u32]) -> Option<usize> {
+        place(&self.workers, &proposal.placement_request(), |index| {
+            (free_slots[index] > 0).then_some(self.load[index])
         })
     }
 
@@ -94,182 +94,188 @@ impl AvailableCapacity {
     }
 }
 
-fn take_one(room: u32) -> u32 {
-    if room == u32::MAX { room } else { room.saturating_sub(1) }
+fn decrement_slots(free_slots: u32) -> u32 {
+    if free_slots == u32::MAX { free_slots } else { free_slots.saturating_sub(1) }
 }
 
 /// Blocked proposals, indexed by the resource that they wait for.
 #[derive(Debug, Default)]
 pub(super) struct ProposalBacklog {
-    by_lack: BTreeMap<MissingResource, BTreeMap<BacklogRank, RunProposal>>,
-    of: BTreeMap<String, Vec<(MissingResource, BacklogRank)>>,
+    by_resource: BTreeMap<MissingResource, BTreeMap<BacklogRank, RunProposal>>,
+    by_schedule: BTreeMap<String, Vec<(MissingResource, BacklogRank)>>,
     /// Blocked proposals by every budget that they need, even if they wait for another resource.
-    by_need: BTreeMap<String, BTreeMap<BacklogRank, MissingResource>>,
+    by_budget: BTreeMap<String, BTreeMap<BacklogRank, MissingResource>>,
 }
 
 impl ProposalBacklog {
     /// Removes a schedule's blocked proposals so that they can be recomputed.
-    pub fn forget(&mut self, id: &str) {
-        for (lack, rank) in self.of.remove(id).unwrap_or_default() {
-            let Some(wish) = without(&mut self.by_lack, &lack, &rank) else { continue };
-            for name in wish.definition.budgets.keys() {
-                without(&mut self.by_need, name, &rank);
+    pub fn remove(&mut self, id: &str) {
+        for (resource, rank) in self.by_schedule.remove(id).unwrap_or_default() {
+            let Some(proposal) = remove_nested(&mut self.by_resource, &resource, &rank) else {
+                continue;
+            };
+            for name in proposal.definition.budgets.keys() {
+                remove_nested(&mut self.by_budget, name, &rank);
             }
         }
     }
 
     /// Returns whether a proposal waits for start quota, the only resource that refills with time.
-    pub fn for_starts(&self) -> bool {
-        self.by_lack.contains_key(&MissingResource::Start)
+    pub fn waits_for_start_quota(&self) -> bool {
+        self.by_resource.contains_key(&MissingResource::Start)
     }
 
     /// Returns the number of blocked proposals per resource.
     pub fn counts(&self) -> BTreeMap<String, usize> {
-        let word = |lack: &MissingResource| match lack {
-            MissingResource::Room => "worker".to_owned(),
+        let label = |resource: &MissingResource| match resource {
+            MissingResource::Worker => "worker".to_owned(),
             MissingResource::Start => "start".to_owned(),
             MissingResource::Budget(name) => format!("budget {name}"),
         };
-        self.by_lack.iter().map(|(lack, waiting)| (word(lack), waiting.len())).collect()
+        self.by_resource
+            .iter()
+            .map(|(resource, waiting)| (label(resource), waiting.len()))
+            .collect()
     }
 
-    fn put(&mut self, lack: MissingResource, wish: RunProposal) {
-        let of = self.of.entry(wish.definition.id.clone()).or_default();
-        let rank = (wish.rank, wish.definition.id.clone(), of.len() as u32);
-        of.push((lack.clone(), rank.clone()));
-        for name in wish.definition.budgets.keys() {
-            self.by_need.entry(name.clone()).or_default().insert(rank.clone(), lack.clone());
+    fn put(&mut self, resource: MissingResource, proposal: RunProposal) {
+        let entries = self.by_schedule.entry(proposal.definition.id.clone()).or_default();
+        let rank = (proposal.rank, proposal.definition.id.clone(), entries.len() as u32);
+        entries.push((resource.clone(), rank.clone()));
+        for name in proposal.definition.budgets.keys() {
+            self.by_budget.entry(name.clone()).or_default().insert(rank.clone(), resource.clone());
         }
-        self.by_lack.entry(lack).or_default().insert(rank, wish);
+        self.by_resource.entry(resource).or_default().insert(rank, proposal);
     }
 
     /// Allocates resources and returns the operation with its worker set. If a resource is
     /// unavailable, queues the proposal and returns `None`.
-    pub fn allot(
+    pub fn allocate(
         &mut self,
-        wish: RunProposal,
-        stock: &mut AvailableCapacity,
+        proposal: RunProposal,
+        capacity: &mut AvailableCapacity,
         now_ms: i64,
     ) -> Option<OrchOp> {
-        if stock.starts == 0 {
-            self.put(MissingResource::Start, wish);
+        if capacity.starts == 0 {
+            self.put(MissingResource::Start, proposal);
             return None;
         }
-        if !stock.can(&wish) {
-            self.put(MissingResource::Room, wish);
+        if !capacity.has_eligible_worker(&proposal) {
+            self.put(MissingResource::Worker, proposal);
             return None;
         }
-        let short = |(name, amount): &(&String, &u32)| {
-            stock.free(name) < **amount || self.reserved(name, &wish, stock, now_ms)
+        let is_unavailable = |(name, amount): &(&String, &u32)| {
+            capacity.free(name) < **amount || self.is_reserved(name, &proposal, capacity, now_ms)
         };
-        if let Some((name, _)) = wish.definition.budgets.iter().find(short) {
+        if let Some((name, _)) = proposal.definition.budgets.iter().find(is_unavailable) {
             let name = name.clone();
-            self.put(MissingResource::Budget(name), wish);
+            self.put(MissingResource::Budget(name), proposal);
             return None;
         }
-        let Some(at) = stock.place(&wish, &stock.room) else {
-            self.put(MissingResource::Room, wish);
+        let Some(index) = capacity.place(&proposal, &capacity.free_slots) else {
+            self.put(MissingResource::Worker, proposal);
             return None;
         };
-        let worker = stock.workers[at].session;
-        stock.starts -= 1;
-        stock.take(&wish.definition, worker);
-        Some(wish.given_to(worker))
+        let worker = capacity.workers[index].session;
+        capacity.starts -= 1;
+        capacity.deduct(&proposal.definition, worker);
+        Some(proposal.assign_to(worker))
     }
 
     /// Returns the best-ranked starving proposal that needs this budget, whichever resource it is
     /// blocked on. A proposal that needs several resources thus reserves the free ones until all
     /// are available.
-    fn first_owed(
+    fn first_starving(
         &self,
         name: &str,
-        stock: &AvailableCapacity,
+        capacity: &AvailableCapacity,
         now_ms: i64,
     ) -> Option<&BacklogRank> {
         // A rank never exceeds the time at which the wait started, so this range includes every
-        // proposal that has waited for `PASSED_MS`.
-        let before = (now_ms.saturating_sub(PASSED_MS).saturating_add(1), String::new(), 0);
-        let mut oldest = self.by_need.get(name)?.range(..before);
-        let owed = |(rank, lack): &(&BacklogRank, &MissingResource)| {
-            self.by_lack
-                .get(lack)
+        // proposal that has waited for `STARVATION_MS`.
+        let before = (now_ms.saturating_sub(STARVATION_MS).saturating_add(1), String::new(), 0);
+        let mut oldest = self.by_budget.get(name)?.range(..before);
+        let is_starving = |(rank, resource): &(&BacklogRank, &MissingResource)| {
+            self.by_resource
+                .get(resource)
                 .and_then(|waiting| waiting.get(*rank))
-                .is_some_and(|wish| wish.is_owed(stock, now_ms))
+                .is_some_and(|proposal| proposal.is_starving(capacity, now_ms))
         };
-        oldest.find(owed).map(|(rank, _)| rank)
+        oldest.find(is_starving).map(|(rank, _)| rank)
     }
 
     /// Returns whether a budget is reserved for a starving proposal that outranks `proposal`.
-    fn reserved(
+    fn is_reserved(
         &self,
         name: &str,
-        wish: &RunProposal,
-        stock: &AvailableCapacity,
+        proposal: &RunProposal,
+        capacity: &AvailableCapacity,
         now_ms: i64,
     ) -> bool {
-        self.first_owed(name, stock, now_ms)
-            .is_some_and(|first| *first < (wish.rank, wish.definition.id.clone(), 0))
+        self.first_starving(name, capacity, now_ms)
+            .is_some_and(|first| *first < (proposal.rank, proposal.definition.id.clone(), 0))
     }
 
     /// Returns, in rank order, the schedules whose blocked proposals can now start. Excludes the
     /// schedules in `seen`.
     pub fn ready(
         &self,
-        stock: &AvailableCapacity,
+        capacity: &AvailableCapacity,
         seen: &BTreeSet<String>,
         now_ms: i64,
     ) -> Vec<String> {
-        let mut found: Vec<&BacklogRank> = Vec::new();
-        for (lack, waiting) in &self.by_lack {
+        let mut ready: Vec<&BacklogRank> = Vec::new();
+        for (resource, waiting) in &self.by_resource {
             let waiting = waiting.iter().filter(|((_, id, _), _)| !seen.contains(id));
-            match lack {
+            match resource {
                 MissingResource::Start => {
-                    found.extend(waiting.take(stock.starts).map(|(rank, _)| rank))
+                    ready.extend(waiting.take(capacity.starts).map(|(rank, _)| rank))
                 }
                 MissingResource::Budget(name) => {
-                    let (mut free, owed) = (stock.free(name), self.first_owed(name, stock, now_ms));
-                    for (rank, wish) in waiting {
-                        if free == 0 || owed.is_some_and(|first| first < rank) {
+                    let (mut free, starving) =
+                        (capacity.free(name), self.first_starving(name, capacity, now_ms));
+                    for (rank, proposal) in waiting {
+                        if free == 0 || starving.is_some_and(|first| first < rank) {
                             break;
                         }
-                        let amount = wish.definition.budgets.get(name).copied().unwrap_or(0);
+                        let amount = proposal.definition.budgets.get(name).copied().unwrap_or(0);
                         if amount <= free {
-                            found.push(rank);
+                            ready.push(rank);
                             free -= amount;
                         }
                     }
                 }
-                MissingResource::Room => {
-                    let mut room = stock.room.clone();
-                    for (rank, wish) in waiting {
-                        if room.iter().all(|r| *r == 0) {
+                MissingResource::Worker => {
+                    let mut free_slots = capacity.free_slots.clone();
+                    for (rank, proposal) in waiting {
+                        if free_slots.iter().all(|r| *r == 0) {
                             break;
                         }
-                        if let Some(at) = stock.place(wish, &room) {
-                            room[at] = take_one(room[at]);
-                            found.push(rank);
+                        if let Some(index) = capacity.place(proposal, &free_slots) {
+                            free_slots[index] = decrement_slots(free_slots[index]);
+                            ready.push(rank);
                         }
                     }
                 }
             }
         }
-        found.sort_unstable();
-        found.into_iter().map(|(_, id, _)| id.clone()).collect()
+        ready.sort_unstable();
+        ready.into_iter().map(|(_, id, _)| id.clone()).collect()
     }
 }
 
 impl RunProposal {
     /// Returns whether the proposal is starving and may reserve budgets. It must also be
     /// satisfiable, or its reservation would block other runs forever.
-    fn is_owed(&self, stock: &AvailableCapacity, now_ms: i64) -> bool {
-        now_ms.saturating_sub(self.at_ms) >= PASSED_MS
-            && self.definition.budgets.iter().all(|(name, amount)| *amount <= stock.limit(name))
-            && stock.can(self)
+    fn is_starving(&self, capacity: &AvailableCapacity, now_ms: i64) -> bool {
+        now_ms.saturating_sub(self.at_ms) >= STARVATION_MS
+            && self.definition.budgets.iter().all(|(name, amount)| *amount <= capacity.limit(name))
+            && capacity.has_eligible_worker(self)
     }
 }
 
 /// Removes an entry from a map of maps, and the inner map if it becomes empty.
-fn without<K: Ord, R: Ord, V>(
+fn remove_nested<K: Ord, R: Ord, V>(
     maps: &mut BTreeMap<K, BTreeMap<R, V>>,
     key: &K,
     rank: &R,

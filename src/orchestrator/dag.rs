@@ -11,7 +11,7 @@ pub enum TaskStage {
     /// The task is running.
     Running,
     /// The task finished; true if it succeeded.
-    Ended(bool),
+    Finished(bool),
     /// The task will not start because a required dependency failed.
     UpstreamFailed,
 }
@@ -22,7 +22,7 @@ pub enum DagDecision {
     /// Start these tasks, possibly none. Running tasks continue.
     Start(Vec<usize>),
     /// The run is finished; true if all tasks succeeded.
-    Over(bool),
+    Finished(bool),
 }
 
 fn index(schedule: &Schedule, name: &str) -> Option<usize> {
@@ -31,56 +31,60 @@ fn index(schedule: &Schedule, name: &str) -> Option<usize> {
 
 /// Returns the next step and marks the tasks that can never start. If `stop` is set, no further
 /// task starts.
-pub fn advance(schedule: &Schedule, steps: &mut [TaskStage], stop: bool) -> DagDecision {
-    let failed = |s: &TaskStage| matches!(s, TaskStage::Ended(false) | TaskStage::UpstreamFailed);
+pub fn advance(schedule: &Schedule, stages: &mut [TaskStage], stop: bool) -> DagDecision {
+    let failed =
+        |s: &TaskStage| matches!(s, TaskStage::Finished(false) | TaskStage::UpstreamFailed);
     // Each pass propagates failures along at least one edge, so one pass per task is enough.
-    for _ in 0..steps.len() {
+    for _ in 0..stages.len() {
         for (at, task) in schedule.tasks.iter().enumerate() {
-            if steps[at] == TaskStage::Waiting
-                && task
-                    .after
-                    .iter()
-                    .any(|a| !a.done && index(schedule, &a.task).is_some_and(|i| failed(&steps[i])))
+            if stages[at] == TaskStage::Waiting
+                && task.after.iter().any(|a| {
+                    !a.allow_failure && index(schedule, &a.task).is_some_and(|i| failed(&stages[i]))
+                })
             {
-                steps[at] = TaskStage::UpstreamFailed;
+                stages[at] = TaskStage::UpstreamFailed;
             }
         }
     }
-    let halted = stop || (schedule.halt_on_failure && steps.iter().any(failed));
-    let running = steps.iter().filter(|s| **s == TaskStage::Running).count();
-    let over = |task: &Task| {
+    let halted = stop || (schedule.halt_on_failure && stages.iter().any(failed));
+    let running = stages.iter().filter(|s| **s == TaskStage::Running).count();
+    let dependencies_done = |task: &Task| {
         task.after.iter().all(|a| {
             index(schedule, &a.task).is_some_and(|i| {
-                matches!(steps[i], TaskStage::Ended(_) | TaskStage::UpstreamFailed)
+                matches!(stages[i], TaskStage::Finished(_) | TaskStage::UpstreamFailed)
             })
         })
     };
-    let room = if schedule.width == 0 {
+    let free_slots = if schedule.max_parallel_tasks == 0 {
         usize::MAX
     } else {
-        (schedule.width as usize).saturating_sub(running)
+        (schedule.max_parallel_tasks as usize).saturating_sub(running)
     };
-    let ready: Vec<usize> = (0..steps.len())
-        .filter(|at| steps[*at] == TaskStage::Waiting && over(&schedule.tasks[*at]))
+    let ready: Vec<usize> = (0..stages.len())
+        .filter(|at| stages[*at] == TaskStage::Waiting && dependencies_done(&schedule.tasks[*at]))
         .collect();
     if running == 0 && (halted || ready.is_empty()) {
-        return DagDecision::Over(steps.iter().all(|s| *s == TaskStage::Ended(true)));
+        return DagDecision::Finished(stages.iter().all(|s| *s == TaskStage::Finished(true)));
     }
-    DagDecision::Start(if halted { Vec::new() } else { ready.into_iter().take(room).collect() })
+    DagDecision::Start(if halted {
+        Vec::new()
+    } else {
+        ready.into_iter().take(free_slots).collect()
+    })
 }
 
 /// Returns the backoff before retry `n` (1-based), in ms. `random` determines the jitter.
-pub fn pause_ms(task: &Task, n: u32, lot: u64) -> u64 {
+pub fn backoff_ms(task: &Task, n: u32, random: u64) -> u64 {
     let retry = &task.retry;
     let full = u64::from(retry.base_ms)
         .saturating_mul(1 << (n.saturating_sub(1)).min(30))
         .min(u64::from(retry.cap_ms));
     let spread = full * u64::from(retry.jitter_percent.min(100)) / 100;
-    full - spread + if spread == 0 { 0 } else { lot % (spread + 1) }
+    full - spread + if spread == 0 { 0 } else { random % (spread + 1) }
 }
 
 /// Returns whether to retry a task that has run `tries` times and just failed with `message`.
-pub fn tries_again(task: &Task, tries: u32, message: &str) -> bool {
+pub fn should_retry(task: &Task, tries: u32, message: &str) -> bool {
     tries <= task.retry.max
         && (task.retry_on.is_empty()
             || task.retry_on.iter().any(|start| message.starts_with(start.as_str())))
@@ -94,7 +98,7 @@ mod tests {
     fn schedule(edges: &[(&str, &[(&str, bool)])], width: u32, halt: bool) -> Schedule {
         let after = |list: &[(&str, bool)]| {
             list.iter()
-                .map(|(t, done)| TaskDependency { task: (*t).to_owned(), done: *done })
+                .map(|(t, done)| TaskDependency { task: (*t).to_owned(), allow_failure: *done })
                 .collect()
         };
         let tasks = edges
@@ -105,11 +109,11 @@ mod tests {
                 ..Task::default()
             })
             .collect();
-        Schedule { tasks, width, halt_on_failure: halt, ..Schedule::default() }
+        Schedule { tasks, max_parallel_tasks: width, halt_on_failure: halt, ..Schedule::default() }
     }
 
     #[test]
-    fn a_failure_stops_what_needs_it_and_nothing_else() {
+    fn failure_blocks_only_dependent_tasks() {
         let s = schedule(
             &[
                 ("a", &[]),
@@ -121,31 +125,31 @@ mod tests {
             0,
             false,
         );
-        let mut steps = vec![TaskStage::Waiting; 5];
-        assert_eq!(advance(&s, &mut steps, false), DagDecision::Start(vec![0, 4]));
-        steps[0] = TaskStage::Ended(false);
-        steps[4] = TaskStage::Running;
-        assert_eq!(advance(&s, &mut steps, false), DagDecision::Start(vec![2]));
-        assert_eq!((steps[1], steps[3]), (TaskStage::UpstreamFailed, TaskStage::UpstreamFailed));
-        (steps[2], steps[4]) = (TaskStage::Ended(true), TaskStage::Ended(true));
-        assert_eq!(advance(&s, &mut steps, false), DagDecision::Over(false));
+        let mut stages = vec![TaskStage::Waiting; 5];
+        assert_eq!(advance(&s, &mut stages, false), DagDecision::Start(vec![0, 4]));
+        stages[0] = TaskStage::Finished(false);
+        stages[4] = TaskStage::Running;
+        assert_eq!(advance(&s, &mut stages, false), DagDecision::Start(vec![2]));
+        assert_eq!((stages[1], stages[3]), (TaskStage::UpstreamFailed, TaskStage::UpstreamFailed));
+        (stages[2], stages[4]) = (TaskStage::Finished(true), TaskStage::Finished(true));
+        assert_eq!(advance(&s, &mut stages, false), DagDecision::Finished(false));
     }
 
     #[test]
-    fn width_and_halt_bound_what_starts() {
+    fn width_and_halt_limit_task_starts() {
         let s = schedule(&[("a", &[]), ("b", &[]), ("c", &[])], 2, true);
-        let mut steps = vec![TaskStage::Waiting; 3];
-        assert_eq!(advance(&s, &mut steps, false), DagDecision::Start(vec![0, 1]));
-        (steps[0], steps[1]) = (TaskStage::Ended(false), TaskStage::Running);
-        assert_eq!(advance(&s, &mut steps, false), DagDecision::Start(vec![]));
-        steps[1] = TaskStage::Ended(true);
-        assert_eq!(advance(&s, &mut steps, false), DagDecision::Over(false));
-        let mut done = vec![TaskStage::Ended(true); 3];
-        assert_eq!(advance(&s, &mut done, false), DagDecision::Over(true));
+        let mut stages = vec![TaskStage::Waiting; 3];
+        assert_eq!(advance(&s, &mut stages, false), DagDecision::Start(vec![0, 1]));
+        (stages[0], stages[1]) = (TaskStage::Finished(false), TaskStage::Running);
+        assert_eq!(advance(&s, &mut stages, false), DagDecision::Start(vec![]));
+        stages[1] = TaskStage::Finished(true);
+        assert_eq!(advance(&s, &mut stages, false), DagDecision::Finished(false));
+        let mut done = vec![TaskStage::Finished(true); 3];
+        assert_eq!(advance(&s, &mut done, false), DagDecision::Finished(true));
     }
 
     #[test]
-    fn pauses_double_up_to_their_cap() {
+    fn backoff_doubles_up_to_cap() {
         let retry = crate::ledger::schedules::RetryPolicy {
             max: 9,
             base_ms: 100,
@@ -153,14 +157,14 @@ mod tests {
             jitter_percent: 0,
         };
         let mut task = Task { retry, ..Task::default() };
-        assert_eq!([1, 2, 3, 4].map(|n| pause_ms(&task, n, 7)), [100, 200, 350, 350]);
+        assert_eq!([1, 2, 3, 4].map(|n| backoff_ms(&task, n, 7)), [100, 200, 350, 350]);
         task.retry.jitter_percent = 50;
-        assert!((0..200).all(|lot| (50..=100).contains(&pause_ms(&task, 1, lot))));
+        assert!((0..200).all(|random| (50..=100).contains(&backoff_ms(&task, 1, random))));
         task.retry_on = vec!["io".to_owned()];
         assert!(
-            tries_again(&task, 1, "io: busy")
-                && !tries_again(&task, 1, "bug")
-                && !tries_again(&task, 10, "io")
+            should_retry(&task, 1, "io: busy")
+                && !should_retry(&task, 1, "bug")
+                && !should_retry(&task, 10, "io")
         );
     }
 }

@@ -4,9 +4,9 @@
 mod backlog;
 pub mod calendar;
 pub mod dag;
-pub mod due;
+pub mod misfire;
+pub mod parse;
 pub mod place;
 pub mod planner;
 mod proposals;
-pub mod read;
 pub mod themis;

@@ -15,16 +15,17 @@ pub struct PlacementRequest<'a> {
     /// Node or shard name; empty for a singleton.
     pub target: &'a str,
     /// Restricts the run to these nodes; `None` allows all nodes.
-    pub only: Option<&'a [String]>,
+    pub allowed_nodes: Option<&'a [String]>,
     /// Worker whose lease on this run expired. Other workers are preferred, because a failed worker
     /// stays registered until its session expires.
-    pub lost_by: Option<SessionId>,
+    pub failed_worker: Option<SessionId>,
 }
 
 impl PlacementRequest<'_> {
     /// Returns whether the worker is eligible for the run, ignoring capacity.
-    pub fn suits(&self, worker: &Worker) -> bool {
-        worker.can(self.schedule) && self.only.is_none_or(|names| names.contains(&worker.name))
+    pub fn is_eligible(&self, worker: &Worker) -> bool {
+        worker.is_eligible(self.schedule)
+            && self.allowed_nodes.is_none_or(|names| names.contains(&worker.name))
     }
 }
 
@@ -37,23 +38,27 @@ impl PlacementRequest<'_> {
 /// [`PlacementPolicy::LeastLoaded`], the lowest load wins and the score breaks ties.
 pub fn place(
     workers: &[Worker],
-    ask: &PlacementRequest<'_>,
+    request: &PlacementRequest<'_>,
     load: impl Fn(usize) -> Option<u32>,
 ) -> Option<usize> {
-    let able = workers
-        .iter()
-        .enumerate()
-        .filter_map(|(at, w)| load(at).filter(|_| ask.suits(w)).map(|load| (at, w, load)));
-    let counts =
-        |load: u32| if ask.schedule.placement == PlacementPolicy::LeastLoaded { load } else { 0 };
-    // A restarted worker may be registered twice. Prefer the newer session, which is the live one.
-    let share = |w: &Worker| {
-        (hash(&[ask.schedule.id.as_bytes(), ask.target.as_bytes(), w.name.as_bytes()]), w.session)
+    let eligible = workers.iter().enumerate().filter_map(|(at, w)| {
+        load(at).filter(|_| request.is_eligible(w)).map(|load| (at, w, load))
+    });
+    let effective_load = |load: u32| {
+        if request.schedule.placement == PlacementPolicy::LeastLoaded { load } else { 0 }
     };
-    able.max_by_key(|(_, w, load)| {
-        (Some(w.session) != ask.lost_by, Reverse(counts(*load)), share(w))
-    })
-    .map(|(at, ..)| at)
+    // A restarted worker may be registered twice. Prefer the newer session, which is the live one.
+    let score = |w: &Worker| {
+        (
+            hash(&[request.schedule.id.as_bytes(), request.target.as_bytes(), w.name.as_bytes()]),
+            w.session,
+        )
+    };
+    eligible
+        .max_by_key(|(_, w, load)| {
+            (Some(w.session) != request.failed_worker, Reverse(effective_load(*load)), score(w))
+        })
+        .map(|(at, ..)| at)
 }
 
 #[cfg(test)]
@@ -62,7 +67,7 @@ mod tests {
     use crate::ledger::schedules::Task;
 
     #[test]
-    fn a_lost_worker_moves_only_its_own() {
+    fn removing_a_worker_moves_only_its_runs() {
         let worker = |n: u64| Worker {
             session: SessionId(n),
             name: format!("node{n}"),
@@ -81,10 +86,11 @@ mod tests {
         };
         let at = |workers: &[Worker],
                   s: &Schedule,
-                  only: Option<&[String]>,
-                  lost_by: Option<SessionId>| {
-            let ask = PlacementRequest { schedule: s, target: "", only, lost_by };
-            place(workers, &ask, |_| Some(0)).map(|at| workers[at].session)
+                  allowed_nodes: Option<&[String]>,
+                  failed_worker: Option<SessionId>| {
+            let request =
+                PlacementRequest { schedule: s, target: "", allowed_nodes, failed_worker };
+            place(workers, &request, |_| Some(0)).map(|at| workers[at].session)
         };
         let mut counts = [0; 6];
         for n in 0..1000 {
@@ -98,25 +104,30 @@ mod tests {
         let first = at(&all, &schedule(0), None, None);
         let second = at(&all, &schedule(0), None, first);
         assert!(second.is_some() && second != first);
-        let alone: Vec<Worker> = all.iter().filter(|w| Some(w.session) == first).cloned().collect();
-        assert_eq!(at(&alone, &schedule(0), None, first), first);
+        let single: Vec<Worker> =
+            all.iter().filter(|w| Some(w.session) == first).cloned().collect();
+        assert_eq!(at(&single, &schedule(0), None, first), first);
         assert_eq!(at(&all, &Schedule { min_version: 2, ..schedule(0) }, None, None), None);
         assert_eq!(at(&all, &schedule(0), Some(&["node3".to_owned()]), None), Some(SessionId(3)));
         // If the preferred worker is at capacity, the next one gets the run.
         let full = all.iter().position(|w| Some(w.session) == first);
-        let ask =
-            PlacementRequest { schedule: &schedule(0), target: "", only: None, lost_by: None };
+        let request = PlacementRequest {
+            schedule: &schedule(0),
+            target: "",
+            allowed_nodes: None,
+            failed_worker: None,
+        };
         assert_eq!(
-            place(&all, &ask, |at| (Some(at) != full).then_some(0)).map(|at| all[at].session),
+            place(&all, &request, |at| (Some(at) != full).then_some(0)).map(|at| all[at].session),
             second
         );
-        assert_eq!(place(&all, &ask, |_| None), None);
+        assert_eq!(place(&all, &request, |_| None), None);
         // Load takes precedence over the score with `LeastLoaded` and is ignored otherwise.
         let busy = |at| Some(u32::from(Some(at) == full));
-        assert_eq!(place(&all, &ask, busy).map(|at| all[at].session), first);
+        assert_eq!(place(&all, &request, busy).map(|at| all[at].session), first);
         let least = Schedule { placement: PlacementPolicy::LeastLoaded, ..schedule(0) };
         assert_eq!(
-            place(&all, &PlacementRequest { schedule: &least, ..ask }, busy)
+            place(&all, &PlacementRequest { schedule: &least, ..request }, busy)
                 .map(|at| all[at].session),
             second
         );

@@ -15,21 +15,21 @@ use std::sync::Arc;
 
 use crate::base::SessionId;
 use crate::ledger::schedules::{
-    OrchAnswer, OrchOp, OrchestratorState, Pause, RunBudget, Schedule, ScheduleEntry, SkipReason,
+    OrchOp, OrchOutcome, OrchestratorState, Pause, RunBudget, Schedule, ScheduleEntry, SkipReason,
     Worker,
 };
 
 use super::backlog::{AvailableCapacity, ProposalBacklog};
 use super::calendar::Calendar;
 use super::proposals::{
-    NOBODY_MS, ScheduleCopy, ScheduleProposals, ShardLookup, schedule_proposals,
+    CachedSchedule, ScheduleProposals, ShardLookup, UNAVAILABLE_POLL_MS, schedule_proposals,
 };
 
 /// Backoff before retrying a rejected proposal, in ms. A change to its schedule cancels the
 /// backoff.
-const REST_MS: i64 = 250;
+const REJECTION_BACKOFF_MS: i64 = 250;
 /// Maximum number of schedules evaluated per planning round.
-const PLAN_MAX: usize = 4_096;
+const MAX_SCHEDULES_PER_ROUND: usize = 4_096;
 
 /// Changes to the orchestrator state since a given version.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ pub struct LedgerChanges {
     workers: Vec<Worker>,
     budgets: BTreeMap<String, RunBudget>,
     removed: Vec<String>,
-    schedules: Vec<ScheduleCopy>,
+    schedules: Vec<CachedSchedule>,
 }
 
 impl LedgerChanges {
@@ -63,7 +63,7 @@ impl LedgerChanges {
             budgets: state.budgets().clone(),
             removed: removed.cloned().collect(),
             schedules: changed
-                .map(|entry: &ScheduleEntry| ScheduleCopy::read(state, entry, clock, local_ms))
+                .map(|entry: &ScheduleEntry| CachedSchedule::read(state, entry, clock, local_ms))
                 .collect(),
         }
     }
@@ -89,27 +89,27 @@ pub struct Planner {
     paused: Option<Pause>,
     workers: Vec<Worker>,
     budgets: BTreeMap<String, RunBudget>,
-    copies: BTreeMap<String, ScheduleCopy>,
+    schedules: BTreeMap<String, CachedSchedule>,
     /// Schedule ID of each active run.
-    homes: BTreeMap<u64, String>,
+    run_schedules: BTreeMap<u64, String>,
     /// Timer queue: (next evaluation time, schedule ID). `timer_index` indexes the same entries by
     /// ID.
-    looks: BTreeSet<(i64, String)>,
-    look_at: BTreeMap<String, i64>,
+    timers: BTreeSet<(i64, String)>,
+    timer_index: BTreeMap<String, i64>,
     /// Proposals blocked on a resource.
-    waits: ProposalBacklog,
-    given: Vec<PendingAssignment>,
+    backlog: ProposalBacklog,
+    pending_assignments: Vec<PendingAssignment>,
     /// Schedules whose proposal was rejected for lack of a resource that the cache shows as free.
     /// They are re-evaluated on the next cache update.
-    misled: BTreeSet<String>,
+    stale_rejections: BTreeSet<String>,
     /// Maximum number of starts per planning round.
-    starts_max: usize,
+    max_starts: usize,
 }
 
 impl Planner {
     /// Creates a planner with an empty cache.
     pub fn new() -> Planner {
-        Planner { starts_max: usize::MAX, ..Planner::default() }
+        Planner { max_starts: usize::MAX, ..Planner::default() }
     }
 
     /// Returns the state version that the cache reflects.
@@ -118,8 +118,8 @@ impl Planner {
     }
 
     /// Limits the number of starts in each subsequent planning round.
-    pub fn bound_starts(&mut self, most: usize) {
-        self.starts_max = most;
+    pub fn set_max_starts(&mut self, limit: usize) {
+        self.max_starts = limit;
     }
 
     /// Returns the number of registered workers. A restarted worker counts once, even if its old
@@ -130,7 +130,7 @@ impl Planner {
 
     /// Returns the number of blocked starts per resource: `worker`, `start` or `budget NAME`.
     pub fn waiting(&self) -> BTreeMap<String, usize> {
-        self.waits.counts()
+        self.backlog.counts()
     }
 
     /// Returns the planning time, in Unix ms: the later of `wall_ms` and the last dispatch time.
@@ -139,7 +139,7 @@ impl Planner {
     }
 
     /// Applies ledger changes to the cache.
-    pub fn take(&mut self, changes: LedgerChanges) {
+    pub fn apply(&mut self, changes: LedgerChanges) {
         self.nominal_ms = changes.nominal_ms;
         if changes.version == self.version {
             return;
@@ -148,89 +148,91 @@ impl Planner {
         let paused = std::mem::replace(&mut self.paused, changes.paused);
         (self.workers, self.budgets) = (changes.workers, changes.budgets);
         for id in changes.removed {
-            self.forget(&id);
+            self.remove_schedule(&id);
         }
-        for mut copy in changes.schedules {
-            let id = copy.definition.id.clone();
-            let old = self.copies.remove(&id);
-            self.leave(old.as_ref());
+        for mut cached in changes.schedules {
+            let id = cached.definition.id.clone();
+            let old = self.schedules.remove(&id);
+            self.unindex_runs(old.as_ref());
             let (calendar, waited) = match old {
-                Some(old) => ((old.revision == copy.revision).then_some(old.calendar), old.waited),
+                Some(old) => {
+                    ((old.revision == cached.revision).then_some(old.calendar), old.waiting_since)
+                }
                 None => (None, BTreeMap::new()),
             };
-            copy.waited = waited;
+            cached.waiting_since = waited;
             // The definition may come from a node with different time zone data and fail to parse
             // here. Its ticks then wait for a driver that can parse it.
-            copy.calendar =
-                calendar.unwrap_or_else(|| Calendar::new(&copy.definition).ok().map(Arc::new));
-            self.given.retain(|(of, ..)| *of != id);
-            self.homes.extend(copy.runs.iter().map(|r| (r.run, id.clone())));
-            self.look(&id, i64::MIN);
-            self.copies.insert(id, copy);
+            cached.calendar =
+                calendar.unwrap_or_else(|| Calendar::new(&cached.definition).ok().map(Arc::new));
+            self.pending_assignments.retain(|(schedule_id, ..)| *schedule_id != id);
+            self.run_schedules.extend(cached.runs.iter().map(|r| (r.run, id.clone())));
+            self.set_timer(&id, i64::MIN);
+            self.schedules.insert(id, cached);
         }
-        for id in std::mem::take(&mut self.misled) {
-            if let Some(copy) = self.copies.get_mut(&id) {
-                copy.rests_until = i64::MIN;
-                self.look(&id, i64::MIN);
+        for id in std::mem::take(&mut self.stale_rejections) {
+            if let Some(cached) = self.schedules.get_mut(&id) {
+                cached.backoff_until_ms = i64::MIN;
+                self.set_timer(&id, i64::MIN);
             }
         }
         if paused != self.paused {
-            let all: Vec<String> = self.copies.keys().cloned().collect();
-            all.iter().for_each(|id| self.look(id, i64::MIN));
+            let all: Vec<String> = self.schedules.keys().cloned().collect();
+            all.iter().for_each(|id| self.set_timer(id, i64::MIN));
         }
     }
 
-    fn leave(&mut self, copy: Option<&ScheduleCopy>) {
-        for run in copy.into_iter().flat_map(|c| &c.runs) {
-            self.homes.remove(&run.run);
+    fn unindex_runs(&mut self, cached: Option<&CachedSchedule>) {
+        for run in cached.into_iter().flat_map(|c| &c.runs) {
+            self.run_schedules.remove(&run.run);
         }
     }
 
-    fn forget(&mut self, id: &str) {
-        let copy = self.copies.remove(id);
-        self.leave(copy.as_ref());
-        self.waits.forget(id);
-        self.given.retain(|(of, ..)| of != id);
-        if let Some(at) = self.look_at.remove(id) {
-            self.looks.remove(&(at, id.to_owned()));
+    fn remove_schedule(&mut self, id: &str) {
+        let cached = self.schedules.remove(id);
+        self.unindex_runs(cached.as_ref());
+        self.backlog.remove(id);
+        self.pending_assignments.retain(|(schedule_id, ..)| schedule_id != id);
+        if let Some(at) = self.timer_index.remove(id) {
+            self.timers.remove(&(at, id.to_owned()));
         }
     }
 
     /// Marks a schedule for evaluation in the next planning round.
-    pub fn look_again(&mut self, id: &str) {
-        if self.copies.contains_key(id) {
-            self.look(id, i64::MIN);
+    pub fn invalidate(&mut self, id: &str) {
+        if self.schedules.contains_key(id) {
+            self.set_timer(id, i64::MIN);
         }
     }
 
     /// Sets a schedule's next evaluation time to `at`, unless an earlier time is already set.
-    fn look(&mut self, id: &str, at: i64) {
-        if let Some(before) = self.look_at.get(id).copied() {
+    fn set_timer(&mut self, id: &str, at: i64) {
+        if let Some(before) = self.timer_index.get(id).copied() {
             if before <= at {
                 return;
             }
-            self.looks.remove(&(before, id.to_owned()));
+            self.timers.remove(&(before, id.to_owned()));
         }
-        self.look_at.insert(id.to_owned(), at);
-        self.looks.insert((at, id.to_owned()));
+        self.timer_index.insert(id.to_owned(), at);
+        self.timers.insert((at, id.to_owned()));
     }
 
     /// Runs a planning round. `wall_ms` is the caller's wall clock, in Unix ms. `local_ms` must
     /// come from the same clock as in [`LedgerChanges::read`].
     pub fn plan(&mut self, wall_ms: i64, local_ms: u64, topology: ShardLookup<'_>) -> Plan {
         let now_ms = self.now_ms(wall_ms);
-        let mut stock = AvailableCapacity::new(
+        let mut capacity = AvailableCapacity::new(
             std::mem::take(&mut self.workers),
             self.budgets.clone(),
-            self.starts_max,
+            self.max_starts,
         );
-        for (_, definition, worker) in &self.given {
-            stock.take(definition, *worker);
+        for (_, definition, worker) in &self.pending_assignments {
+            capacity.deduct(definition, *worker);
         }
         let (mut ops, mut seen) = (Vec::new(), BTreeSet::new());
-        while seen.len() < PLAN_MAX {
-            let mut ids = self.due(now_ms, PLAN_MAX - seen.len());
-            ids.extend(self.waits.ready(&stock, &seen, now_ms));
+        while seen.len() < MAX_SCHEDULES_PER_ROUND {
+            let mut ids = self.pop_due(now_ms, MAX_SCHEDULES_PER_ROUND - seen.len());
+            ids.extend(self.backlog.ready(&capacity, &seen, now_ms));
             if ids.is_empty() {
                 break;
             }
@@ -239,45 +241,48 @@ impl Planner {
                 if !seen.insert(id.clone()) {
                     continue;
                 }
-                let found = self.proposals_of(&id, &stock.workers, (now_ms, local_ms), topology);
-                if let Some(again) = found.again_ms {
-                    self.look(&id, again.max(now_ms + 1));
+                let evaluated = self.evaluate(&id, &capacity.workers, (now_ms, local_ms), topology);
+                if let Some(check_ms) = evaluated.next_check_ms {
+                    self.set_timer(&id, check_ms.max(now_ms + 1));
                 }
-                all.extend(found.all.into_iter().map(|wish| (wish, found.slots)));
+                all.extend(evaluated.all.into_iter().map(|proposal| (proposal, evaluated.slots)));
             }
             // Break rank ties by longest wait. Ranks include aging, so no proposal starves. The
             // sort must be stable: each watermark update expects the result of the previous one.
-            all.sort_by_key(|(wish, _)| (wish.rank, wish.at_ms));
-            let mut begun: BTreeMap<String, usize> = BTreeMap::new();
-            for (wish, slots) in all {
-                if !wish.is_start() || wish.meets {
-                    ops.push(wish.into_op());
+            all.sort_by_key(|(proposal, _)| (proposal.rank, proposal.at_ms));
+            let mut started: BTreeMap<String, usize> = BTreeMap::new();
+            for (proposal, slots) in all {
+                if !proposal.is_start() || proposal.overlaps {
+                    ops.push(proposal.into_op());
                     continue;
                 }
-                let begun = begun.entry(wish.definition.id.clone()).or_default();
+                let started = started.entry(proposal.definition.id.clone()).or_default();
                 // At the parallelism limit. The schedule is re-evaluated when a run finishes.
-                if *begun >= slots {
+                if *started >= slots {
                     continue;
                 }
-                if let Some(op) = self.waits.allot(wish, &mut stock, now_ms) {
-                    *begun += 1;
+                if let Some(op) = self.backlog.allocate(proposal, &mut capacity, now_ms) {
+                    *started += 1;
                     ops.push(op);
                 }
             }
         }
-        self.workers = stock.workers;
-        let starts = self.waits.for_starts().then_some(now_ms + REST_MS);
-        Plan { ops, next_ms: self.looks.first().map(|(at, _)| *at).into_iter().chain(starts).min() }
+        self.workers = capacity.workers;
+        let starts = self.backlog.waits_for_start_quota().then_some(now_ms + REJECTION_BACKOFF_MS);
+        Plan {
+            ops,
+            next_ms: self.timers.first().map(|(at, _)| *at).into_iter().chain(starts).min(),
+        }
     }
 
     /// Pops up to `limit` schedules whose evaluation time has arrived.
-    fn due(&mut self, now_ms: i64, most: usize) -> Vec<String> {
+    fn pop_due(&mut self, now_ms: i64, limit: usize) -> Vec<String> {
         let mut ids = Vec::new();
         while let Some((_, id)) =
-            self.looks.first().filter(|(at, _)| *at <= now_ms && ids.len() < most).cloned()
+            self.timers.first().filter(|(at, _)| *at <= now_ms && ids.len() < limit).cloned()
         {
-            self.looks.pop_first();
-            self.look_at.remove(&id);
+            self.timers.pop_first();
+            self.timer_index.remove(&id);
             ids.push(id);
         }
         ids
@@ -285,98 +290,103 @@ impl Planner {
 
     /// Recomputes a schedule's proposals and next evaluation time, discarding its blocked
     /// proposals.
-    fn proposals_of(
+    fn evaluate(
         &mut self,
         id: &str,
         workers: &[Worker],
         now: (i64, u64),
         topology: ShardLookup<'_>,
     ) -> ScheduleProposals {
-        self.waits.forget(id);
-        let all_paused = self.paused.as_ref().map(|p| p.until_ms);
-        self.copies
+        self.backlog.remove(id);
+        let global_pause_ms = self.paused.as_ref().map(|p| p.until_ms);
+        self.schedules
             .get_mut(id)
-            .map(|copy| schedule_proposals(copy, workers, all_paused, now, topology))
+            .map(|cached| schedule_proposals(cached, workers, global_pause_ms, now, topology))
             .unwrap_or_default()
     }
 
     /// Returns the schedule ID of a claim or assignment.
-    fn about(&self, op: &OrchOp) -> Option<String> {
+    fn schedule_id_of(&self, op: &OrchOp) -> Option<String> {
         match op {
             OrchOp::Claim(claim) => Some(claim.schedule.clone()),
-            OrchOp::Assign { run, .. } => self.homes.get(run).cloned(),
+            OrchOp::Assign { run, .. } => self.run_schedules.get(run).cloned(),
             _ => None,
         }
     }
 
     /// Backs off the schedule of a rejected proposal for `backoff_ms` and returns its ID.
-    fn refused(&mut self, op: &OrchOp, now_ms: i64, rest_ms: i64) -> Option<String> {
-        let id = self.about(op)?;
-        self.waits.forget(&id);
-        self.copies.get_mut(&id)?.rests_until = now_ms + rest_ms;
-        self.look(&id, now_ms + rest_ms);
+    fn back_off(&mut self, op: &OrchOp, now_ms: i64, backoff_ms: i64) -> Option<String> {
+        let id = self.schedule_id_of(op)?;
+        self.backlog.remove(&id);
+        self.schedules.get_mut(&id)?.backoff_until_ms = now_ms + backoff_ms;
+        self.set_timer(&id, now_ms + backoff_ms);
         Some(id)
     }
 
     /// Handles the ledger's response to a proposal. Returns a follow-up proposal, if any.
-    pub fn answered(&mut self, op: &OrchOp, answer: OrchAnswer, wall_ms: i64) -> Option<OrchOp> {
+    pub fn on_response(
+        &mut self,
+        op: &OrchOp,
+        response: OrchOutcome,
+        wall_ms: i64,
+    ) -> Option<OrchOp> {
         let now_ms = self.now_ms(wall_ms);
-        match (answer, op) {
-            (OrchAnswer::StaleRevision { current: 0 }, OrchOp::Claim(claim)) => {
-                self.forget(&claim.schedule)
+        match (response, op) {
+            (OrchOutcome::StaleRevision { current: 0 }, OrchOp::Claim(claim)) => {
+                self.remove_schedule(&claim.schedule)
             }
-            (OrchAnswer::Claimed { .. }, op) => self.note_assignment(op),
-            (OrchAnswer::Done | OrchAnswer::Busy { due: false, .. }, _) => {}
-            (OrchAnswer::Halted, OrchOp::Claim(claim)) => {
+            (OrchOutcome::Claimed { .. }, op) => self.record_assignment(op),
+            (OrchOutcome::Done | OrchOutcome::Busy { due: false, .. }, _) => {}
+            (OrchOutcome::Halted, OrchOp::Claim(claim)) => {
                 // The tick reached its failure limit, so skip it for this target.
                 return Some(OrchOp::Skip {
                     schedule: claim.schedule.clone(),
                     target: claim.target.clone(),
                     revision: claim.revision,
-                    from_ms: self.mark(&claim.schedule, &claim.target).unwrap_or(i64::MIN),
+                    from_ms: self.watermark(&claim.schedule, &claim.target).unwrap_or(i64::MIN),
                     upto_ms: claim.tick_ms,
                     count: 1,
                     reason: SkipReason::Halted,
                     now_ms,
                 });
             }
-            (OrchAnswer::NoEligibleNode | OrchAnswer::BudgetExhausted, op) => {
-                let id = self.refused(op, now_ms, NOBODY_MS);
-                self.misled.extend(id);
+            (OrchOutcome::NoEligibleNode | OrchOutcome::BudgetExhausted, op) => {
+                let id = self.back_off(op, now_ms, UNAVAILABLE_POLL_MS);
+                self.stale_rejections.extend(id);
             }
-            (_, op) => drop(self.refused(op, now_ms, REST_MS)),
+            (_, op) => drop(self.back_off(op, now_ms, REJECTION_BACKOFF_MS)),
         }
         None
     }
 
     /// Records an assignment so that planning accounts for it before the cache shows it.
-    fn note_assignment(&mut self, op: &OrchOp) {
-        let Some(id) = self.about(op) else { return };
-        let Some(copy) = self.copies.get_mut(&id) else { return };
+    fn record_assignment(&mut self, op: &OrchOp) {
+        let Some(id) = self.schedule_id_of(op) else { return };
+        let Some(cached) = self.schedules.get_mut(&id) else { return };
         match op {
             OrchOp::Claim(claim) => {
-                copy.waited.remove(&claim.target);
-                self.given.push((id, copy.definition.clone(), claim.worker));
+                cached.waiting_since.remove(&claim.target);
+                self.pending_assignments.push((id, cached.definition.clone(), claim.worker));
             }
             OrchOp::Assign { run, worker, .. } => {
-                let definition = copy
+                let definition = cached
                     .runs
                     .iter()
                     .find(|r| r.run == *run)
-                    .map_or(&copy.definition, |r| &r.definition);
-                self.given.push((id, definition.clone(), *worker));
+                    .map_or(&cached.definition, |r| &r.definition);
+                self.pending_assignments.push((id, definition.clone(), *worker));
             }
             _ => {}
         }
     }
 
     /// Handles a proposal that got no response. It is retried if the cache still shows it as due.
-    pub fn unanswered(&mut self, op: &OrchOp, wall_ms: i64) {
-        self.refused(op, self.now_ms(wall_ms), REST_MS);
+    pub fn on_no_response(&mut self, op: &OrchOp, wall_ms: i64) {
+        self.back_off(op, self.now_ms(wall_ms), REJECTION_BACKOFF_MS);
     }
 
     /// Returns the cached watermark of a target.
-    fn mark(&self, schedule: &str, target: &str) -> Option<i64> {
-        self.copies.get(schedule)?.marks.get(target).copied()
+    fn watermark(&self, schedule: &str, target: &str) -> Option<i64> {
+        self.schedules.get(schedule)?.watermarks.get(target).copied()
     }
 }

@@ -12,21 +12,21 @@ use crate::ledger::schedules::{
 };
 
 use super::calendar::Calendar;
-use super::due::judge;
+use super::misfire::due_ticks;
 use super::place::PlacementRequest;
 
 /// Poll interval for a schedule that is waiting for nodes, shards or workers, in ms.
-pub(super) const NOBODY_MS: i64 = 1_000;
+pub(super) const UNAVAILABLE_POLL_MS: i64 = 1_000;
 /// Placeholder for the worker until one is chosen.
-const NOBODY: SessionId = SessionId(0);
+const UNASSIGNED: SessionId = SessionId(0);
 
 /// Looks up a schedule's shards, each with the names of its nodes. Returns `None` if they are not
-/// known yet; the caller must call [`super::planner::Planner::look_again`] once they are.
+/// known yet; the caller must call [`super::planner::Planner::invalidate`] once they are.
 pub type ShardLookup<'a> = &'a dyn Fn(&Schedule) -> Option<Vec<(String, Vec<String>)>>;
 
 /// The parts of a run that planning needs.
 #[derive(Clone, Debug)]
-pub(super) struct RunCopy {
+pub(super) struct CachedRun {
     pub run: u64,
     target: String,
     /// True if the run is assigned to a worker.
@@ -37,14 +37,14 @@ pub(super) struct RunCopy {
     force: bool,
     since: u64,
     /// Last worker of a run whose lease has expired at least once.
-    lost_by: Option<SessionId>,
+    failed_worker: Option<SessionId>,
     /// The definition against which the ledger validates the run.
     pub definition: Arc<Schedule>,
 }
 
-impl RunCopy {
-    fn read(run: &Run, clock: u64, local_ms: u64) -> RunCopy {
-        RunCopy {
+impl CachedRun {
+    fn read(run: &Run, clock: u64, local_ms: u64) -> CachedRun {
+        CachedRun {
             run: run.id,
             target: run.target.clone(),
             running: run.token.0 != 0,
@@ -53,7 +53,7 @@ impl RunCopy {
             manual: run.manual,
             force: run.force,
             since: local_ms.saturating_sub(clock.saturating_sub(run.since)),
-            lost_by: (run.lost > 0).then_some(run.worker),
+            failed_worker: (run.lost > 0).then_some(run.worker),
             definition: run.definition.clone(),
         }
     }
@@ -61,46 +61,46 @@ impl RunCopy {
 
 /// The parts of a schedule that planning needs.
 #[derive(Debug)]
-pub(super) struct ScheduleCopy {
+pub(super) struct CachedSchedule {
     pub definition: Arc<Schedule>,
     pub revision: u64,
     created_ms: i64,
     paused: Option<Pause>,
-    pub marks: BTreeMap<String, i64>,
+    pub watermarks: BTreeMap<String, i64>,
     /// Ticks that were started early by a fast clock, by target.
     early: BTreeMap<String, BTreeSet<i64>>,
-    pub runs: Vec<RunCopy>,
+    pub runs: Vec<CachedRun>,
     pub calendar: Option<Arc<Calendar>>,
     /// End of the backoff after a rejected proposal, in Unix ms.
-    pub rests_until: i64,
+    pub backoff_until_ms: i64,
     /// Oldest tick that has waited since the last start, by target. A tick that supersedes a missed
     /// tick inherits its waiting time. Otherwise a frequent schedule would never gain priority.
-    pub waited: BTreeMap<String, i64>,
+    pub waiting_since: BTreeMap<String, i64>,
 }
 
-impl ScheduleCopy {
+impl CachedSchedule {
     pub fn read(
         state: &OrchestratorState,
         entry: &ScheduleEntry,
         clock: u64,
         local_ms: u64,
-    ) -> ScheduleCopy {
-        ScheduleCopy {
+    ) -> CachedSchedule {
+        CachedSchedule {
             definition: entry.definition.clone(),
             revision: entry.revision,
             created_ms: entry.created_ms,
             paused: entry.paused.clone(),
-            marks: entry.marks.clone(),
+            watermarks: entry.watermarks.clone(),
             early: state.early(&entry.definition.id),
             runs: entry
                 .active
                 .iter()
                 .filter_map(|id| state.run(*id))
-                .map(|r| RunCopy::read(r, clock, local_ms))
+                .map(|r| CachedRun::read(r, clock, local_ms))
                 .collect(),
             calendar: None,
-            rests_until: i64::MIN,
-            waited: BTreeMap::new(),
+            backoff_until_ms: i64::MIN,
+            waiting_since: BTreeMap::new(),
         }
     }
 
@@ -113,12 +113,12 @@ impl ScheduleCopy {
             Some(RunScope::EachShard { max_parallel }) => (max_parallel as usize, 0),
             Some(RunScope::Singleton) | None => (0, 0),
         };
-        let mut most = if parallel == 0 { usize::MAX } else { parallel };
+        let mut limit = if parallel == 0 { usize::MAX } else { parallel };
         if percent != 0 {
-            let able = workers.iter().filter(|w| w.can(&self.definition)).count();
-            most = most.min((able.saturating_mul(percent) / 100).max(1));
+            let eligible = workers.iter().filter(|w| w.is_eligible(&self.definition)).count();
+            limit = limit.min((eligible.saturating_mul(percent) / 100).max(1));
         }
-        most.saturating_sub(self.runs.iter().filter(|r| r.running).count())
+        limit.saturating_sub(self.runs.iter().filter(|r| r.running).count())
     }
 }
 
@@ -132,11 +132,11 @@ pub(super) struct RunProposal {
     /// The definition against which the ledger validates the run.
     pub definition: Arc<Schedule>,
     target: String,
-    only: Option<Vec<String>>,
-    lost_by: Option<SessionId>,
+    allowed_nodes: Option<Vec<String>>,
+    failed_worker: Option<SessionId>,
     /// True if the tick overlaps an active run of its target. The ledger applies the overlap policy
     /// immediately, which needs no worker or budget.
-    pub meets: bool,
+    pub overlaps: bool,
     op: OrchOp,
 }
 
@@ -149,12 +149,12 @@ impl RunProposal {
         PlacementRequest {
             schedule: &self.definition,
             target: &self.target,
-            only: self.only.as_deref(),
-            lost_by: self.lost_by,
+            allowed_nodes: self.allowed_nodes.as_deref(),
+            failed_worker: self.failed_worker,
         }
     }
 
-    pub fn given_to(mut self, session: SessionId) -> OrchOp {
+    pub fn assign_to(mut self, session: SessionId) -> OrchOp {
         match &mut self.op {
             OrchOp::Claim(claim) => claim.worker = session,
             OrchOp::Assign { worker, .. } => *worker = session,
@@ -174,122 +174,129 @@ pub(super) struct ScheduleProposals {
     /// Maximum number of these proposals that may start a run now.
     pub slots: usize,
     /// When to re-evaluate the schedule if nothing changes earlier, in Unix ms.
-    pub again_ms: Option<i64>,
+    pub next_check_ms: Option<i64>,
 }
 
 impl ScheduleProposals {
-    fn waiting_runs(&mut self, at_ms: i64) {
-        self.again_ms = Some(self.again_ms.map_or(at_ms, |before| before.min(at_ms)));
+    fn check_again_at(&mut self, at_ms: i64) {
+        self.next_check_ms = Some(self.next_check_ms.map_or(at_ms, |before| before.min(at_ms)));
     }
 }
 
 /// Computes the proposals of a schedule as of `now_ms`.
 pub(super) fn schedule_proposals(
-    copy: &mut ScheduleCopy,
+    cached: &mut CachedSchedule,
     workers: &[Worker],
-    all_paused: Option<i64>,
+    global_pause_ms: Option<i64>,
     (now_ms, local_ms): (i64, u64),
     topology: ShardLookup<'_>,
 ) -> ScheduleProposals {
-    let mut wishes = ScheduleProposals::default();
-    let Some(calendar) = copy.calendar.clone() else { return wishes };
-    let paused = [all_paused, copy.paused.as_ref().map(|p| p.until_ms)]
+    let mut proposals = ScheduleProposals::default();
+    let Some(calendar) = cached.calendar.clone() else { return proposals };
+    let paused = [global_pause_ms, cached.paused.as_ref().map(|p| p.until_ms)]
         .into_iter()
         .flatten()
         .max()
         .filter(|until| *until > now_ms);
     if let Some(until) = paused {
-        wishes.again_ms = (until != i64::MAX).then_some(until);
-        copy.waited.clear();
-        return wishes;
+        proposals.next_check_ms = (until != i64::MAX).then_some(until);
+        cached.waiting_since.clear();
+        return proposals;
     }
-    if copy.rests_until > now_ms {
-        wishes.waiting_runs(copy.rests_until);
-        return wishes;
+    if cached.backoff_until_ms > now_ms {
+        proposals.check_again_at(cached.backoff_until_ms);
+        return proposals;
     }
-    copy.rests_until = i64::MIN;
-    let view = calendar.view(now_ms);
-    let Some(targets) = targets(&copy.definition, workers, topology) else {
-        wishes.waiting_runs(now_ms + NOBODY_MS);
-        return wishes;
+    cached.backoff_until_ms = i64::MIN;
+    let window = calendar.window_status(now_ms);
+    let Some(targets) = targets(&cached.definition, workers, topology) else {
+        proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
+        return proposals;
     };
-    wishes.slots = copy.slots(workers);
-    again(copy, &targets, (now_ms, local_ms), view, &mut wishes);
-    let mut waited = BTreeMap::new();
-    if copy.definition.enabled {
+    proposals.slots = cached.slots(workers);
+    propose_assignments(cached, &targets, (now_ms, local_ms), window, &mut proposals);
+    let mut waiting_since = BTreeMap::new();
+    if cached.definition.enabled {
         for target in targets {
-            waited.extend(ticks(copy, &calendar, target, now_ms, view, &mut wishes));
+            waiting_since.extend(propose_ticks(
+                cached,
+                &calendar,
+                target,
+                now_ms,
+                window,
+                &mut proposals,
+            ));
         }
     }
-    copy.waited = waited;
-    if wishes.all.iter().any(RunProposal::is_start) {
-        if let WindowStatus::Open { until_ms } = view
+    cached.waiting_since = waiting_since;
+    if proposals.all.iter().any(RunProposal::is_start) {
+        if let WindowStatus::Open { until_ms } = window
             && until_ms != i64::MAX
         {
-            wishes.waiting_runs(until_ms);
+            proposals.check_again_at(until_ms);
         }
         // The parallelism limit can depend on the worker count. Worker changes do not mark the
         // schedule as changed, so poll.
-        if wishes.slots < wishes.all.len() {
-            wishes.waiting_runs(now_ms + NOBODY_MS);
+        if proposals.slots < proposals.all.len() {
+            proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
         }
     }
-    wishes
+    proposals
 }
 
 /// Proposes assignments for waiting runs: lost, postponed and manual runs, and runs created from
 /// buffered ticks.
-fn again(
-    copy: &ScheduleCopy,
+fn propose_assignments(
+    cached: &CachedSchedule,
     targets: &[ScheduleTarget],
     (now_ms, local_ms): (i64, u64),
-    view: WindowStatus,
-    wishes: &mut ScheduleProposals,
+    window: WindowStatus,
+    proposals: &mut ScheduleProposals,
 ) {
     let mut busy: BTreeMap<&str, usize> = BTreeMap::new();
-    for run in copy.runs.iter().filter(|r| r.running) {
+    for run in cached.runs.iter().filter(|r| r.running) {
         *busy.entry(&run.target).or_default() += 1;
     }
-    for run in &copy.runs {
-        let Some(due_at) = run.due_at.filter(|_| run.manual || copy.definition.enabled) else {
+    for run in &cached.runs {
+        let Some(due_at) = run.due_at.filter(|_| run.manual || cached.definition.enabled) else {
             continue;
         };
         if due_at > local_ms {
-            wishes.waiting_runs(now_ms + (due_at - local_ms) as i64);
+            proposals.check_again_at(now_ms + (due_at - local_ms) as i64);
             continue;
         }
         if let (false, WindowStatus::Outside { until_ms })
-        | (_, WindowStatus::Blackout { until_ms }) = (run.force, view)
+        | (_, WindowStatus::Blackout { until_ms }) = (run.force, window)
         {
-            wishes.waiting_runs(until_ms);
+            proposals.check_again_at(until_ms);
             continue;
         }
         // A run bound to a node or shard must wait until that target is available again.
         let target = targets.iter().find(|t| t.name == run.target);
         if target.is_none() && !run.target.is_empty() {
-            wishes.waiting_runs(now_ms + NOBODY_MS);
+            proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
             continue;
         }
         let busy = busy.entry(&run.target).or_default();
-        if *busy >= most(&run.definition) {
+        if *busy >= max_concurrent_runs(&run.definition) {
             continue;
         }
         *busy += 1;
         let at_ms = now_ms - local_ms.saturating_sub(run.since) as i64;
-        wishes.all.push(RunProposal {
-            rank: rank(&copy.definition, at_ms),
+        proposals.all.push(RunProposal {
+            rank: rank(&cached.definition, at_ms),
             at_ms,
             definition: run.definition.clone(),
             target: run.target.clone(),
-            only: target.and_then(|t| t.only.clone()),
-            lost_by: run.lost_by,
-            meets: false,
+            allowed_nodes: target.and_then(|t| t.allowed_nodes.clone()),
+            failed_worker: run.failed_worker,
+            overlaps: false,
             op: OrchOp::Assign {
                 run: run.run,
-                revision: copy.revision,
-                worker: NOBODY,
+                revision: cached.revision,
+                worker: UNASSIGNED,
                 now_ms,
-                view,
+                window,
             },
         });
     }
@@ -297,23 +304,23 @@ fn again(
 
 /// Proposes claims and skips for a target's due ticks. If a tick needs a worker, returns the target
 /// name and the time since which it has waited.
-fn ticks(
-    copy: &ScheduleCopy,
+fn propose_ticks(
+    cached: &CachedSchedule,
     calendar: &Calendar,
     target: ScheduleTarget,
     now_ms: i64,
-    view: WindowStatus,
-    wishes: &mut ScheduleProposals,
+    window: WindowStatus,
+    proposals: &mut ScheduleProposals,
 ) -> Option<(String, i64)> {
-    let definition = &copy.definition;
-    let mut mark = copy.marks.get(&target.name).copied();
-    let mut from = mark.unwrap_or(i64::MIN).max(copy.created_ms).max(target.since_ms);
-    let skip = |mark: Option<i64>, upto_ms: i64, count: u64, reason: SkipReason| {
+    let definition = &cached.definition;
+    let mut watermark = cached.watermarks.get(&target.name).copied();
+    let mut from = watermark.unwrap_or(i64::MIN).max(cached.created_ms).max(target.since_ms);
+    let skip = |watermark: Option<i64>, upto_ms: i64, count: u64, reason: SkipReason| {
         let op = OrchOp::Skip {
             schedule: definition.id.clone(),
             target: target.name.clone(),
-            revision: copy.revision,
-            from_ms: mark.unwrap_or(i64::MIN),
+            revision: cached.revision,
+            from_ms: watermark.unwrap_or(i64::MIN),
             upto_ms,
             count,
             reason,
@@ -325,21 +332,21 @@ fn ticks(
             at_ms: upto_ms,
             definition,
             target: name,
-            only: None,
-            lost_by: None,
-            meets: false,
+            allowed_nodes: None,
+            failed_worker: None,
+            overlaps: false,
             op,
         }
     };
     let mut end_ms = i64::MAX;
     // Step the watermark over ticks that were started early. Stop evaluating at the next such
     // tick, so that a skip range never includes a tick that ran.
-    if let Some(early) = copy.early.get(&target.name) {
+    if let Some(early) = cached.early.get(&target.name) {
         while let Some(tick) =
             calendar.next(from).filter(|tick| *tick <= now_ms && early.contains(tick))
         {
-            wishes.all.push(skip(mark, tick, 0, SkipReason::Misfire));
-            (mark, from) = (Some(tick), tick);
+            proposals.all.push(skip(watermark, tick, 0, SkipReason::Misfire));
+            (watermark, from) = (Some(tick), tick);
         }
         let mut ahead = early.range(from.saturating_add(1)..);
         end_ms = ahead
@@ -347,65 +354,65 @@ fn ticks(
             .copied()
             .unwrap_or(i64::MAX);
     }
-    let due = judge(definition, calendar, &target.name, from, end_ms, now_ms);
-    if let Some(at) = due.again_ms {
-        wishes.waiting_runs(at);
+    let due = due_ticks(definition, calendar, &target.name, from, end_ms, now_ms);
+    if let Some(at) = due.next_check_ms {
+        proposals.check_again_at(at);
     }
-    if let Some((upto, count, reason)) = due.leave_out {
-        wishes.all.push(skip(mark, upto, count, reason));
-        mark = Some(upto);
+    if let Some((upto, count, reason)) = due.skip {
+        proposals.all.push(skip(watermark, upto, count, reason));
+        watermark = Some(upto);
     }
-    let closed = match view {
+    let closed = match window {
         WindowStatus::Open { .. } => None,
         WindowStatus::Outside { .. } => Some(SkipReason::Window),
         WindowStatus::Blackout { .. } => Some(SkipReason::Blackout),
     };
     if let Some(reason) = closed {
         for tick_ms in due.start {
-            wishes.all.push(skip(mark, tick_ms, 1, reason));
-            mark = Some(tick_ms);
+            proposals.all.push(skip(watermark, tick_ms, 1, reason));
+            watermark = Some(tick_ms);
         }
         return None;
     }
     let tick_ms = due.start.first().copied()?;
     // Only the latest due tick is subject to the overlap policy. Catch-up ticks wait until the
     // target has no active run.
-    let going_on = copy.runs.iter().filter(|r| r.target == target.name).count();
-    if due.start.len() > 1 && going_on > 0 {
+    let active_runs = cached.runs.iter().filter(|r| r.target == target.name).count();
+    if due.start.len() > 1 && active_runs > 0 {
         return None;
     }
-    let meets = going_on >= most(definition);
-    let waited = copy
-        .waited
+    let overlaps = active_runs >= max_concurrent_runs(definition);
+    let waiting_since = cached
+        .waiting_since
         .get(&target.name)
         .copied()
-        .filter(|_| !meets)
-        .map_or(tick_ms, |since| since.max(copy.created_ms).min(tick_ms));
+        .filter(|_| !overlaps)
+        .map_or(tick_ms, |since| since.max(cached.created_ms).min(tick_ms));
     let claim = Claim {
         schedule: definition.id.clone(),
         target: target.name.clone(),
-        revision: copy.revision,
-        from_ms: mark.unwrap_or(i64::MIN),
+        revision: cached.revision,
+        from_ms: watermark.unwrap_or(i64::MIN),
         tick_ms: nominal(tick_ms, now_ms),
         now_ms,
-        view,
-        worker: NOBODY,
+        window,
+        worker: UNASSIGNED,
     };
-    wishes.all.push(RunProposal {
-        rank: rank(definition, waited),
-        at_ms: waited,
+    proposals.all.push(RunProposal {
+        rank: rank(definition, waiting_since),
+        at_ms: waiting_since,
         definition: definition.clone(),
         target: target.name.clone(),
-        only: target.only,
-        lost_by: None,
-        meets,
+        allowed_nodes: target.allowed_nodes,
+        failed_worker: None,
+        overlaps,
         op: OrchOp::Claim(Box::new(claim)),
     });
-    (!meets).then_some((target.name, waited))
+    (!overlaps).then_some((target.name, waiting_since))
 }
 
 /// Returns the maximum number of concurrent runs per target.
-fn most(definition: &Schedule) -> usize {
+fn max_concurrent_runs(definition: &Schedule) -> usize {
     if let OverlapPolicy::Allow(n) = definition.overlap { n as usize } else { 1 }
 }
 
@@ -420,7 +427,7 @@ fn nominal(tick_ms: i64, now_ms: i64) -> i64 {
 
 struct ScheduleTarget {
     name: String,
-    only: Option<Vec<String>>,
+    allowed_nodes: Option<Vec<String>>,
     since_ms: i64,
 }
 
@@ -432,22 +439,26 @@ fn targets(
     Some(match definition.scope {
         Some(RunScope::EachNode { .. }) => {
             let mut nodes: BTreeMap<&str, i64> = BTreeMap::new();
-            for worker in workers.iter().filter(|w| w.can(definition)) {
+            for worker in workers.iter().filter(|w| w.is_eligible(definition)) {
                 nodes.entry(&worker.name).or_insert(worker.since_ms);
             }
             let target = |(name, since_ms): (&str, i64)| ScheduleTarget {
                 name: name.to_owned(),
-                only: Some(vec![name.to_owned()]),
+                allowed_nodes: Some(vec![name.to_owned()]),
                 since_ms,
             };
             nodes.into_iter().map(target).collect()
         }
         Some(RunScope::EachShard { .. }) => topology(definition)?
             .into_iter()
-            .map(|(name, nodes)| ScheduleTarget { name, only: Some(nodes), since_ms: i64::MIN })
+            .map(|(name, nodes)| ScheduleTarget {
+                name,
+                allowed_nodes: Some(nodes),
+                since_ms: i64::MIN,
+            })
             .collect(),
         Some(RunScope::Singleton) | None => {
-            vec![ScheduleTarget { name: String::new(), only: None, since_ms: i64::MIN }]
+            vec![ScheduleTarget { name: String::new(), allowed_nodes: None, since_ms: i64::MIN }]
         }
     })
 }

@@ -80,26 +80,27 @@ pub fn lock_ttl_ms(lock_ttl_ms: i64, window_start_hour: i64, window_end_hour: i6
 /// Returns the run lock TTL of a schedule, in ms, as computed by [`lock_ttl_ms`]. A schedule
 /// without ThemisDB fields is treated as having a 24-hour window.
 pub fn ttl_of(schedule: &Schedule) -> i64 {
-    let own = attribute(schedule, "lock_ttl_ms").unwrap_or(0);
+    let configured = attribute(schedule, "lock_ttl_ms").unwrap_or(0);
     let (start, end) = window_of(schedule).unwrap_or((0, 0));
-    lock_ttl_ms(own, i64::from(start), i64::from(end))
+    lock_ttl_ms(configured, i64::from(start), i64::from(end))
 }
 
 /// Required margin between the longest recent run and the lock TTL, in ms.
-const SPARE_MS: i64 = 30_000;
+const REQUIRED_MARGIN_MS: i64 = 30_000;
 /// Number of recent runs to compare with the lock TTL.
-const LATEST: usize = 10;
+const RECENT_RUNS: usize = 10;
 
 /// Returns a warning if the run lock TTL is too short for the longest recent run.
-pub fn short_lock(entry: &ScheduleEntry) -> Option<String> {
+pub fn short_ttl_warning(entry: &ScheduleEntry) -> Option<String> {
     window_of(&entry.definition)?;
-    let runs = entry.history.iter().rev().filter(|line| line.started_ms != 0).take(LATEST);
-    let longest_ms = runs.map(|line| line.ended_ms - line.started_ms).max()?;
-    let (ttl_ms, least_ms) = (ttl_of(&entry.definition), longest_ms.saturating_add(SPARE_MS));
-    (ttl_ms < least_ms).then(|| {
+    let runs = entry.history.iter().rev().filter(|record| record.started_ms != 0).take(RECENT_RUNS);
+    let longest_ms = runs.map(|record| record.ended_ms - record.started_ms).max()?;
+    let (ttl_ms, min_ttl_ms) =
+        (ttl_of(&entry.definition), longest_ms.saturating_add(REQUIRED_MARGIN_MS));
+    (ttl_ms < min_ttl_ms).then(|| {
         format!(
             "schedule {}: lock_ttl_ms is {ttl_ms}, but a recent run took {longest_ms} ms, so a \
-             peer may start an overlapping run; set it to at least {least_ms}",
+             peer may start an overlapping run; set it to at least {min_ttl_ms}",
             entry.definition.id
         )
     })
@@ -124,16 +125,16 @@ fn hour(name: &str, hour: u16) -> Result<u16> {
 
 /// Converts a frequency to a cron expression that fires at `hour`. `custom` is the expression for a
 /// custom frequency.
-fn cron(frequency: &str, hour: u16, own: &str) -> Result<String> {
+fn cron(frequency: &str, hour: u16, custom: &str) -> Result<String> {
     Ok(match frequency {
         "daily" => format!("0 {hour} * * *"),
         "weekly" => format!("0 {hour} * * 0"),
         "monthly" => format!("0 {hour} 1 * *"),
         "quarterly" => format!("0 {hour} 1 1,4,7,10 *"),
-        "custom" if own.is_empty() => {
+        "custom" if custom.is_empty() => {
             return Err(Error::invalid("cron_expression", "is required if frequency is custom"));
         }
-        "custom" => own.to_owned(),
+        "custom" => custom.to_owned(),
         other => {
             return Err(Error::invalid(
                 "frequency",
@@ -163,7 +164,7 @@ impl ThemisSchedule {
                 let cause = format_args!("{task_type:?} is not a task of the schedule");
                 return Err(Error::invalid("task_dependencies", cause));
             };
-            let dependency = |task| TaskDependency { task, done: false };
+            let dependency = |task| TaskDependency { task, allow_failure: false };
             task.after.extend(depends_on.into_iter().map(dependency));
         }
         let attributes = [
@@ -219,7 +220,7 @@ impl ThemisSchedule {
             window_end_hour: Some(end),
             halt_on_task_failure: schedule.halt_on_failure,
             lock_ttl_ms: attribute(schedule, "lock_ttl_ms").unwrap_or(0),
-            max_schedule_changes_per_interval: changes_allowed(schedule),
+            max_schedule_changes_per_interval: change_limit(schedule),
             created_by: text("created_by").unwrap_or_default(),
             updated_by: text("updated_by").unwrap_or_default(),
             ..ThemisSchedule::default()
@@ -285,7 +286,7 @@ fn job_state(state: RunState) -> &'static str {
 }
 
 /// Returns the schedule's maximum number of changes per minute; 0 for no limit.
-pub fn changes_allowed(schedule: &Schedule) -> u32 {
+pub fn change_limit(schedule: &Schedule) -> u32 {
     attribute(schedule, CHANGE_LIMIT).unwrap_or(0)
 }
 
@@ -293,7 +294,7 @@ pub fn changes_allowed(schedule: &Schedule) -> u32 {
 ///
 /// # Errors
 /// As [`from_json`].
-pub fn replaced(old: &Schedule, new: &JsonObject) -> Result<Schedule> {
+pub fn parse_replacement(old: &Schedule, new: &JsonObject) -> Result<Schedule> {
     let created_by = attribute(old, "created_by").unwrap_or_default();
     ThemisSchedule { id: old.id.clone(), created_by, ..json::from_object(new)? }.import()
 }
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_changes_nothing() {
+    fn round_trip_is_lossless() {
         let schedule = from_json(&entry()).unwrap();
         let back = json!(ThemisSchedule::from_definition(&schedule));
         for (name, value) in entry().as_object().unwrap() {
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn frequencies_become_cron() {
+    fn frequencies_convert_to_cron() {
         for (frequency, cron) in [
             ("daily", "0 3 * * *"),
             ("weekly", "0 3 * * 0"),
@@ -374,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ttl_of_a_lock() {
+    fn lock_ttl_defaults_to_window_plus_margin() {
         assert_eq!(lock_ttl_ms(5_000, 2, 6), 5_000);
         assert_eq!(lock_ttl_ms(0, 2, 6), 4 * MS_PER_HOUR + 30_000);
         assert_eq!(lock_ttl_ms(0, 22, 4), 6 * MS_PER_HOUR + 30_000);
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_is_checked_as_a_whole() {
+    fn patched_schedule_is_validated() {
         let schedule = from_json(&entry()).unwrap();
         let patched =
             apply_patch(&schedule, &json!({"enabled": false, "frequency": "daily"})).unwrap();

@@ -30,7 +30,7 @@ use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, Status, process};
 
 /// Timeout for the initial connection. Also the slack added to the timeout of a blocking acquire.
-const FIRST_ANSWER: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A thread-safe lock service backed by etcd.
 pub struct Etcd {
@@ -52,7 +52,7 @@ impl std::fmt::Debug for Etcd {
     }
 }
 
-fn failed(what: &str, error: &etcd_client::Error) -> Error {
+fn etcd_error(what: &str, error: &etcd_client::Error) -> Error {
     let status = match error {
         etcd_client::Error::InvalidArgs(_) | etcd_client::Error::InvalidUri(_) => {
             Status::InvalidArgument
@@ -69,7 +69,7 @@ fn failed(what: &str, error: &etcd_client::Error) -> Error {
 }
 
 /// Returns whether `error` means that the lease does not exist (gRPC code 5 is NOT_FOUND).
-fn no_lease(error: &etcd_client::Error) -> bool {
+fn is_lease_not_found(error: &etcd_client::Error) -> bool {
     matches!(error, etcd_client::Error::GRpcStatus(status) if status.code() as i32 == 5)
         || matches!(error, etcd_client::Error::LeaseKeepAliveError(_))
 }
@@ -144,7 +144,7 @@ fn token(kv: &KeyValue) -> u64 {
     u64::try_from(kv.create_revision()).unwrap_or(0)
 }
 
-fn first_of() -> GetOptions {
+fn oldest_key_options() -> GetOptions {
     GetOptions::new().with_prefix().with_sort(SortTarget::Create, SortOrder::Ascend).with_limit(1)
 }
 
@@ -154,135 +154,148 @@ impl EtcdOperations {
         lock(&self.held)
     }
 
-    async fn first(&mut self, folder: &str) -> Result<Option<KeyValue>> {
-        let found =
-            self.client.get(folder, Some(first_of())).await.map_err(|e| failed("get", &e))?;
-        Ok(found.kvs().first().cloned())
+    async fn oldest_key(&mut self, key_prefix: &str) -> Result<Option<KeyValue>> {
+        let response = self
+            .client
+            .get(key_prefix, Some(oldest_key_options()))
+            .await
+            .map_err(|e| etcd_error("get", &e))?;
+        Ok(response.kvs().first().cloned())
     }
 
     /// Creates a key for this node under the lock's prefix, with a new lease. Returns the lease,
     /// the key, its create revision, and the oldest key under the prefix at that revision.
-    async fn enter(
+    async fn enqueue(
         &mut self,
-        folder: &str,
+        key_prefix: &str,
         ttl: i64,
     ) -> Result<(EtcdLease, String, i64, Option<KeyValue>)> {
-        let granted = self.client.lease_grant(ttl, None).await.map_err(|e| failed("lease", &e))?;
+        let granted =
+            self.client.lease_grant(ttl, None).await.map_err(|e| etcd_error("lease", &e))?;
         let lease = EtcdLease {
             client: self.client.clone(),
             id: granted.id(),
             ttl: granted.ttl(),
             kept: false,
         };
-        let name = format!("{folder}{:016x}", lease.id);
+        let name = format!("{key_prefix}{:016x}", lease.id);
         let put = TxnOp::put(
             name.clone(),
             self.node.clone(),
             Some(PutOptions::new().with_lease(lease.id)),
         );
-        let free = Compare::create_revision(name.clone(), CompareOp::Equal, 0);
-        let txn = Txn::new().when([free]).and_then([put, TxnOp::get(folder, Some(first_of()))]);
-        let answer = self.client.txn(txn).await.map_err(|e| failed("txn", &e))?;
-        let revision = answer.header().map_or(0, etcd_client::ResponseHeader::revision);
-        if !answer.succeeded() {
+        let is_absent = Compare::create_revision(name.clone(), CompareOp::Equal, 0);
+        let txn = Txn::new()
+            .when([is_absent])
+            .and_then([put, TxnOp::get(key_prefix, Some(oldest_key_options()))]);
+        let response = self.client.txn(txn).await.map_err(|e| etcd_error("txn", &e))?;
+        let revision = response.header().map_or(0, etcd_client::ResponseHeader::revision);
+        if !response.succeeded() {
             return Err(Error::new(
                 Status::ServiceFailed,
                 format!("etcd: cannot create key {name}: it already exists"),
             ));
         }
-        let first = answer.op_responses().into_iter().find_map(|op| match op {
+        let first = response.op_responses().into_iter().find_map(|op| match op {
             TxnOpResponse::Get(get) => oldest(get.kvs()).cloned(),
             _ => None,
         });
         Ok((lease, name, revision, first))
     }
 
-    fn keep(&self, mut lease: EtcdLease, name: String, revision: i64) -> AcquireOutcome {
+    fn record_grant(&self, mut lease: EtcdLease, name: String, revision: i64) -> AcquireOutcome {
         lease.kept = true;
         let token = u64::try_from(revision).unwrap_or(0);
         self.held().insert(token, EtcdGrant { name, lease: lease.id, ttl: lease.ttl });
         AcquireOutcome::Acquired { token }
     }
 
-    async fn try_acquire(mut self, folder: String, ttl: i64) -> Result<AcquireOutcome> {
+    async fn try_acquire(mut self, key_prefix: String, ttl: i64) -> Result<AcquireOutcome> {
         // Check for a holder first, to avoid creating a lease for an attempt that will fail.
-        if let Some(holder) = self.first(&folder).await? {
+        if let Some(holder) = self.oldest_key(&key_prefix).await? {
             return Ok(AcquireOutcome::Held { token: token(&holder) });
         }
-        let (lease, name, revision, first) = self.enter(&folder, ttl).await?;
+        let (lease, name, revision, first) = self.enqueue(&key_prefix, ttl).await?;
         match first {
             Some(first) if first.create_revision() != revision => {
                 Ok(AcquireOutcome::Held { token: token(&first) })
             }
-            _ => Ok(self.keep(lease, name, revision)),
+            _ => Ok(self.record_grant(lease, name, revision)),
         }
     }
 
-    async fn acquire(mut self, folder: String, ttl: i64, wait: Duration) -> Result<AcquireOutcome> {
-        let over = tokio::time::sleep(wait);
-        tokio::pin!(over);
-        let (lease, name, revision, _) = self.enter(&folder, ttl).await?;
-        let each = Duration::from_secs(u64::try_from(lease.ttl).unwrap_or(1).max(1)) / 3;
+    async fn acquire(
+        mut self,
+        key_prefix: String,
+        ttl: i64,
+        wait: Duration,
+    ) -> Result<AcquireOutcome> {
+        let timeout = tokio::time::sleep(wait);
+        tokio::pin!(timeout);
+        let (lease, name, revision, _) = self.enqueue(&key_prefix, ttl).await?;
+        let keep_alive_interval =
+            Duration::from_secs(u64::try_from(lease.ttl).unwrap_or(1).max(1)) / 3;
         loop {
             let before = GetOptions::new()
                 .with_prefix()
                 .with_max_create_revision(revision - 1)
                 .with_sort(SortTarget::Create, SortOrder::Descend)
                 .with_limit(1);
-            let found = self
+            let response = self
                 .client
-                .get(folder.clone(), Some(before))
+                .get(key_prefix.clone(), Some(before))
                 .await
-                .map_err(|e| failed("get", &e))?;
-            let Some(before) = found.kvs().first().cloned() else { break };
-            let seen = found.header().map_or(0, etcd_client::ResponseHeader::revision);
+                .map_err(|e| etcd_error("get", &e))?;
+            let Some(before) = response.kvs().first().cloned() else { break };
+            let read_revision = response.header().map_or(0, etcd_client::ResponseHeader::revision);
             // Watch from the revision after the read, so that a deletion in between is not missed.
-            let options = WatchOptions::new().with_start_revision(seen + 1);
+            let options = WatchOptions::new().with_start_revision(read_revision + 1);
             let mut watch = self
                 .client
                 .watch(before.key(), Some(options))
                 .await
-                .map_err(|e| failed("watch", &e))?;
+                .map_err(|e| etcd_error("watch", &e))?;
             loop {
                 tokio::select! {
-                    () = &mut over => return Ok(AcquireOutcome::Held { token: token(&before) }),
-                    () = tokio::time::sleep(each) => {
+                    () = &mut timeout => return Ok(AcquireOutcome::Held { token: token(&before) }),
+                    () = tokio::time::sleep(keep_alive_interval) => {
                         if !self.keep_alive(lease.id).await? {
                             let message = "etcd: the lease expired during the wait";
                             return Err(Error::new(Status::Unavailable, message));
                         }
                     }
                     // On any event for the predecessor's key, read the queue again.
-                    told = watch.message() => match told {
+                    message = watch.message() => match message {
                         Ok(_) => break,
-                        Err(error) => return Err(failed("watch", &error)),
+                        Err(error) => return Err(etcd_error("watch", &error)),
                     }
                 }
             }
         }
         // The lease may have expired during the wait.
-        let mine = self.client.get(name.clone(), None).await.map_err(|e| failed("get", &e))?;
-        match mine.kvs().first() {
-            Some(kv) if kv.create_revision() == revision => Ok(self.keep(lease, name, revision)),
+        let own_key =
+            self.client.get(name.clone(), None).await.map_err(|e| etcd_error("get", &e))?;
+        match own_key.kvs().first() {
+            Some(kv) if kv.create_revision() == revision => {
+                Ok(self.record_grant(lease, name, revision))
+            }
             _ => Err(Error::new(Status::Unavailable, "etcd: the lease expired during the wait")),
         }
     }
 
     /// Renews a lease. Returns false if the lease no longer exists.
     async fn keep_alive(&mut self, lease: i64) -> Result<bool> {
-        let (mut keeper, mut answers) = match self.client.lease_keep_alive(lease).await {
+        let (mut keeper, mut responses) = match self.client.lease_keep_alive(lease).await {
             Ok(opened) => opened,
-            Err(error) if no_lease(&error) => return Ok(false),
-            Err(error) => return Err(failed("keep-alive", &error)),
+            Err(error) if is_lease_not_found(&error) => return Ok(false),
+            Err(error) => return Err(etcd_error("keep-alive", &error)),
         };
-        keeper.keep_alive().await.map_err(|e| failed("keep-alive", &e))?;
-        match answers.message().await {
-            Ok(Some(answer)) => Ok(answer.ttl() > 0),
-            Ok(None) => {
-                Err(Error::new(Status::Unavailable, "etcd: no response to the keep-alive"))
-            }
-            Err(error) if no_lease(&error) => Ok(false),
-            Err(error) => Err(failed("keep-alive", &error)),
+        keeper.keep_alive().await.map_err(|e| etcd_error("keep-alive", &e))?;
+        match responses.message().await {
+            Ok(Some(response)) => Ok(response.ttl() > 0),
+            Ok(None) => Err(Error::new(Status::Unavailable, "etcd: no response to the keep-alive")),
+            Err(error) if is_lease_not_found(&error) => Ok(false),
+            Err(error) => Err(etcd_error("keep-alive", &error)),
         }
     }
 
@@ -295,14 +308,15 @@ impl EtcdOperations {
             return Ok(false);
         }
         // The lease exists, but an operator may have deleted the key.
-        let there = Txn::new().when([is_current(&held.name, token)]);
-        Ok(self.client.txn(there).await.map_err(|e| failed("txn", &e))?.succeeded())
+        let check = Txn::new().when([is_current(&held.name, token)]);
+        Ok(self.client.txn(check).await.map_err(|e| etcd_error("txn", &e))?.succeeded())
     }
 
     /// Attaches the key to a new lease, because the TTL of an etcd lease cannot be changed. The key
     /// keeps its name and create revision.
     async fn extend(&mut self, token: u64, held: EtcdGrant, ttl: i64) -> Result<bool> {
-        let granted = self.client.lease_grant(ttl, None).await.map_err(|e| failed("lease", &e))?;
+        let granted =
+            self.client.lease_grant(ttl, None).await.map_err(|e| etcd_error("lease", &e))?;
         let mut lease = EtcdLease {
             client: self.client.clone(),
             id: granted.id(),
@@ -315,7 +329,7 @@ impl EtcdOperations {
             Some(PutOptions::new().with_lease(lease.id)),
         );
         let txn = Txn::new().when([is_current(&held.name, token)]).and_then([put]);
-        if !self.client.txn(txn).await.map_err(|e| failed("txn", &e))?.succeeded() {
+        if !self.client.txn(txn).await.map_err(|e| etcd_error("txn", &e))?.succeeded() {
             return Ok(false);
         }
         lease.kept = true;
@@ -330,14 +344,14 @@ impl EtcdOperations {
         let txn = Txn::new()
             .when([is_current(&held.name, token)])
             .and_then([TxnOp::delete(held.name.clone(), None)]);
-        let deleted = self.client.txn(txn).await.map_err(|e| failed("txn", &e))?.succeeded();
+        let deleted = self.client.txn(txn).await.map_err(|e| etcd_error("txn", &e))?.succeeded();
         self.held().remove(&token);
         drop(EtcdLease { client: self.client.clone(), id: held.lease, ttl: held.ttl, kept: false });
         Ok(deleted)
     }
 
-    async fn holder(mut self, folder: String) -> Result<Option<ReportedHolder>> {
-        let Some(first) = self.first(&folder).await? else { return Ok(None) };
+    async fn holder(mut self, key_prefix: String) -> Result<Option<ReportedHolder>> {
+        let Some(first) = self.oldest_key(&key_prefix).await? else { return Ok(None) };
         let node = String::from_utf8_lossy(first.value()).into_owned();
         Ok(Some(ReportedHolder { node, token: token(&first), remaining: None }))
     }
@@ -371,22 +385,22 @@ impl Etcd {
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel::<()>();
         process::spawn("tenure-etcd", move || _ = runtime.block_on(stopped))?;
-        let mut options = ConnectOptions::new().with_connect_timeout(FIRST_ANSWER);
+        let mut options = ConnectOptions::new().with_connect_timeout(CONNECT_TIMEOUT);
         if let Some(tls) = tls {
             options = options.with_tls(tls);
         }
-        let client = run(&handle, FIRST_ANSWER, async move {
+        let client = run(&handle, CONNECT_TIMEOUT, async move {
             let mut client = Client::connect(addresses, Some(options))
                 .await
-                .map_err(|e| failed("connect", &e))?;
-            client.status().await.map_err(|e| failed("status", &e))?;
+                .map_err(|e| etcd_error("connect", &e))?;
+            client.status().await.map_err(|e| etcd_error("status", &e))?;
             Ok(client)
         })?;
         let (node, prefix) = (node.to_owned(), config.get("etcd_prefix")?.to_owned());
         Ok(Etcd { client, runtime: handle, node, prefix, held: Arc::default(), _stop: stop })
     }
 
-    fn locks(&self) -> EtcdOperations {
+    fn operations(&self) -> EtcdOperations {
         EtcdOperations {
             client: self.client.clone(),
             node: self.node.clone(),
@@ -396,36 +410,36 @@ impl Etcd {
 
     /// Returns a lock's key prefix. The name is hex-encoded so that no lock's prefix is a prefix of
     /// another's.
-    fn folder(&self, key: &[u8]) -> String {
-        let mut folder = self.prefix.clone();
+    fn key_prefix(&self, key: &[u8]) -> String {
+        let mut key_prefix = self.prefix.clone();
         for byte in key {
-            let _ = write!(folder, "{byte:02x}");
+            let _ = write!(key_prefix, "{byte:02x}");
         }
-        folder.push('/');
-        folder
+        key_prefix.push('/');
+        key_prefix
     }
 
     fn run<T: Send + 'static>(
         &self,
-        limit: Duration,
+        timeout: Duration,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
-        run(&self.runtime, limit, work)
+        run(&self.runtime, timeout, work)
     }
 }
 
-/// Runs `work` on the runtime thread. After `limit`, the future is dropped, which revokes any lease
+/// Runs `work` on the runtime thread. After `timeout`, the future is dropped, which revokes any lease
 /// that it has not kept.
 fn run<T: Send + 'static>(
     runtime: &Handle,
-    limit: Duration,
+    timeout: Duration,
     work: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
     let (tx, rx) = sync_channel(1);
     runtime.spawn(async move {
-        let late = || Error::new(Status::Unavailable, "etcd: the request timed out");
-        let ended = tokio::time::timeout(limit, work).await.unwrap_or_else(|_| Err(late()));
-        let _ = tx.send(ended);
+        let timed_out = || Error::new(Status::Unavailable, "etcd: the request timed out");
+        let result = tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(timed_out()));
+        let _ = tx.send(result);
     });
     rx.recv().map_err(|_| Error::from(Status::Closed))?
 }
@@ -449,26 +463,26 @@ impl LockService for Etcd {
         }
     }
 
-    fn try_acquire(&self, key: &[u8], ttl: Duration, limit: Duration) -> Result<AcquireOutcome> {
-        self.run(limit, self.locks().try_acquire(self.folder(key), seconds(ttl)))
+    fn try_acquire(&self, key: &[u8], ttl: Duration, timeout: Duration) -> Result<AcquireOutcome> {
+        self.run(timeout, self.operations().try_acquire(self.key_prefix(key), seconds(ttl)))
     }
 
-    fn release(&self, _key: &[u8], token: u64, limit: Duration) -> Result<bool> {
-        self.run(limit, self.locks().release(token))
+    fn release(&self, _key: &[u8], token: u64, timeout: Duration) -> Result<bool> {
+        self.run(timeout, self.operations().release(token))
     }
 
-    fn renew(&self, _key: &[u8], token: u64, ttl: Duration, limit: Duration) -> Result<bool> {
-        self.run(limit, self.locks().renew(token, seconds(ttl)))
+    fn renew(&self, _key: &[u8], token: u64, ttl: Duration, timeout: Duration) -> Result<bool> {
+        self.run(timeout, self.operations().renew(token, seconds(ttl)))
     }
 
-    fn holder(&self, key: &[u8], limit: Duration) -> Result<Option<ReportedHolder>> {
-        self.run(limit, self.locks().holder(self.folder(key)))
+    fn holder(&self, key: &[u8], timeout: Duration) -> Result<Option<ReportedHolder>> {
+        self.run(timeout, self.operations().holder(self.key_prefix(key)))
     }
 
     fn acquire(&self, key: &[u8], ttl: Duration, wait: Duration) -> Result<AcquireOutcome> {
         self.run(
-            wait.saturating_add(FIRST_ANSWER),
-            self.locks().acquire(self.folder(key), seconds(ttl), wait),
+            wait.saturating_add(CONNECT_TIMEOUT),
+            self.operations().acquire(self.key_prefix(key), seconds(ttl), wait),
         )
     }
 }

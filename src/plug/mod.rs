@@ -81,7 +81,7 @@ impl Capabilities {
     }
 
     /// Rounds `ttl` up to the service's minimum and granularity.
-    pub(crate) fn ttl(&self, ttl: Duration) -> Duration {
+    pub(crate) fn round_ttl(&self, ttl: Duration) -> Duration {
         let step = self.ttl_granularity.as_nanos().max(1);
         let rounded = ttl.max(self.ttl_min).as_nanos().div_ceil(step) * step;
         Duration::from_nanos(u64::try_from(rounded).unwrap_or(u64::MAX))
@@ -119,7 +119,7 @@ pub struct ReportedHolder {
 /// The library calls it concurrently from its own threads. Acquire, renew and release calls for the
 /// same key never overlap, unless an earlier call was abandoned.
 ///
-/// A call that cannot complete within `limit` should fail with [`Status::Unavailable`]. Otherwise
+/// A call that cannot complete within `timeout` should fail with [`Status::Unavailable`]. Otherwise
 /// the library abandons the call and its blocked thread, and returns [`Status::Unavailable`] to the
 /// caller. If an abandoned call later acquires a lock, the library releases it.
 ///
@@ -141,22 +141,22 @@ pub trait LockService: Send + Sync + 'static {
     /// # Errors
     /// [`Status::Unavailable`] if the outcome is unknown. Any other error aborts a wait for the
     /// lock.
-    fn try_acquire(&self, key: &[u8], ttl: Duration, limit: Duration) -> Result<AcquireOutcome>;
+    fn try_acquire(&self, key: &[u8], ttl: Duration, timeout: Duration) -> Result<AcquireOutcome>;
 
     /// Releases the lock. Returns false, with no effect, if `token` does not match the current
     /// grant.
     ///
     /// # Errors
     /// [`Status::Unavailable`]. The lock then expires with its TTL.
-    fn release(&self, key: &[u8], token: u64, limit: Duration) -> Result<bool>;
+    fn release(&self, key: &[u8], token: u64, timeout: Duration) -> Result<bool>;
 
     /// Extends the grant to `ttl` from now. Returns false, with no effect, if `token` does not
     /// match the current grant. Called only if [`Capabilities::renew`] is set.
     ///
     /// # Errors
     /// [`Status::Unavailable`]. The library retries.
-    fn renew(&self, key: &[u8], token: u64, ttl: Duration, limit: Duration) -> Result<bool> {
-        let _ = (key, token, ttl, limit);
+    fn renew(&self, key: &[u8], token: u64, ttl: Duration, timeout: Duration) -> Result<bool> {
+        let _ = (key, token, ttl, timeout);
         Err(unsupported("renew"))
     }
 
@@ -164,7 +164,7 @@ pub trait LockService: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Status::Unavailable`].
-    fn holder(&self, key: &[u8], limit: Duration) -> Result<Option<ReportedHolder>>;
+    fn holder(&self, key: &[u8], timeout: Duration) -> Result<Option<ReportedHolder>>;
 
     /// Acquires the lock, blocking a thread for up to `wait`. Returns [`AcquireOutcome::Held`] on
     /// timeout. Called only if [`Capabilities::wait`] is set.
@@ -178,8 +178,8 @@ pub trait LockService: Send + Sync + 'static {
 }
 
 /// Creates a [`Status::Unsupported`] error for an operation that the service does not implement.
-pub fn unsupported(verb: &str) -> Error {
-    Error::new(Status::Unsupported, format!("{verb}: not supported by the lock service"))
+pub fn unsupported(operation: &str) -> Error {
+    Error::new(Status::Unsupported, format!("{operation}: not supported by the lock service"))
 }
 
 #[cfg(test)]
@@ -188,19 +188,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ttl_is_never_rounded_down() {
+    fn ttl_is_never_rounded_down() {
         let caps = Capabilities {
             ttl_granularity: Duration::from_secs(1),
             ttl_min: Duration::from_secs(2),
             ..Capabilities::default()
         };
-        assert_eq!(caps.ttl(Duration::from_millis(100)), Duration::from_secs(2));
-        assert_eq!(caps.ttl(Duration::from_millis(2001)), Duration::from_secs(3));
-        assert_eq!(caps.ttl(Duration::from_secs(3)), Duration::from_secs(3));
+        assert_eq!(caps.round_ttl(Duration::from_millis(100)), Duration::from_secs(2));
+        assert_eq!(caps.round_ttl(Duration::from_millis(2001)), Duration::from_secs(3));
+        assert_eq!(caps.round_ttl(Duration::from_secs(3)), Duration::from_secs(3));
     }
 
     #[test]
-    fn claims_that_contradict_each_other_are_named() {
+    fn inconsistent_capabilities_are_rejected() {
         assert!(Capabilities::default().check().is_ok());
         let fair = Capabilities { fair: true, ..Capabilities::default() };
         assert!(fair.check().unwrap_err().message().starts_with("fair: "));

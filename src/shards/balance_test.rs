@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    BalancePlan, Balancer, GroupLeader, LoadReport, LoadWeights, NodeLoad, ShardLoad, ShardOptions,
+    BalancePlan, Balancer, GroupPrimary, LoadReport, LoadWeights, NodeLoad, ShardLoad, ShardOptions,
 };
 use crate::base::{Rng, SeededRng, SessionId, Token};
 use crate::ledger::routes::{
-    GroupMember, GroupRow, MoveEnd, MoveKind, MoveRecord, MoveRow, NodeRow, NodeState, Placement,
-    RouteOrder, RouteRow, RouteSettings, RouteTable, ShardRun,
+    FinishedMigration, GroupReplica, GroupRow, Migration, MigrationKind, MigrationOutcome, NodeRow,
+    NodeState, Placement, RouteCommand, RouteRow, RouteSettings, RouteTable, ShardRange,
 };
 
 /// Interval between rounds, in ms.
@@ -18,7 +18,7 @@ const ROUND: u64 = 30_000;
 /// A routing table whose primaries execute every command instantly.
 struct BalanceModel {
     table: RouteTable,
-    leaders: BTreeMap<String, GroupLeader>,
+    primaries: BTreeMap<String, GroupPrimary>,
     loads: BTreeMap<String, LoadReport>,
     balancer: Balancer,
     now_ms: u64,
@@ -34,7 +34,7 @@ impl BalanceModel {
         }));
         BalanceModel {
             table,
-            leaders: BTreeMap::new(),
+            primaries: BTreeMap::new(),
             loads: BTreeMap::new(),
             balancer: Balancer::new(ShardOptions::default()),
             now_ms: 1_000_000,
@@ -54,8 +54,8 @@ impl BalanceModel {
     fn stop(&mut self, name: &str) {
         self.node(name).session = SessionId(0);
         for group in self.table.groups.values_mut() {
-            for member in group.members.iter_mut().filter(|member| member.node == name) {
-                member.session = SessionId(0);
+            for replica in group.replicas.iter_mut().filter(|replica| replica.node == name) {
+                replica.session = SessionId(0);
             }
         }
         self.elect();
@@ -66,8 +66,8 @@ impl BalanceModel {
     }
 
     /// Creates the group `g{number}` with replicas on the nodes `replicas`.
-    fn group(&mut self, number: u32, members: &[u64], shards: std::ops::Range<u32>) {
-        let member = |number: &u64| GroupMember {
+    fn group(&mut self, number: u32, replicas: &[u64], shards: std::ops::Range<u32>) {
+        let replica = |number: &u64| GroupReplica {
             node: format!("n{number}"),
             session: SessionId(*number),
             in_sync: true,
@@ -76,13 +76,13 @@ impl BalanceModel {
         self.table.put(RouteRow::Group(GroupRow {
             number,
             name: format!("g{number}"),
-            members: members.iter().map(member).collect(),
-            size: members.len() as u32,
+            replicas: replicas.iter().map(replica).collect(),
+            size: replicas.len() as u32,
             min_in_sync: 1,
             ..GroupRow::default()
         }));
         if let Some(last) = shards.clone().last() {
-            self.table.set_owner(ShardRun { first: shards.start, last }, number);
+            self.table.set_owner(ShardRange { first: shards.start, last }, number);
         }
         self.elect();
     }
@@ -90,70 +90,76 @@ impl BalanceModel {
     /// Elects the first eligible replica in each group that has no eligible primary.
     fn elect(&mut self) {
         for group in self.table.groups.values() {
-            let may_lead = |node: &str| group.member(node).is_some_and(|m| self.table.may_lead(m));
-            if self.leaders.get(&group.name).is_some_and(|leader| may_lead(&leader.node)) {
+            let is_eligible = |node: &str| {
+                group.replica(node).is_some_and(|m| self.table.is_primary_candidate(m))
+            };
+            if self.primaries.get(&group.name).is_some_and(|primary| is_eligible(&primary.node)) {
                 continue;
             }
-            self.leaders.remove(&group.name);
-            if let Some(member) = group.members.iter().find(|member| may_lead(&member.node)) {
-                let leader = GroupLeader { node: member.node.clone(), epoch: Token(1) };
-                self.leaders.insert(group.name.clone(), leader);
+            self.primaries.remove(&group.name);
+            if let Some(replica) = group.replicas.iter().find(|replica| is_eligible(&replica.node))
+            {
+                let primary = GroupPrimary { node: replica.node.clone(), epoch: Token(1) };
+                self.primaries.insert(group.name.clone(), primary);
             }
         }
     }
 
     /// Plans a round, executes its commands and advances the clock.
     fn round(&mut self) -> BalancePlan {
-        let plan = self.balancer.plan(&self.table, &self.leaders, &self.loads, self.now_ms);
-        for order in &plan.orders {
-            let has_leader = match order {
-                RouteOrder::Move { to, .. } => self.leaders.contains_key(to),
+        let plan = self.balancer.plan(&self.table, &self.primaries, &self.loads, self.now_ms);
+        for command in &plan.commands {
+            let has_primary = match command {
+                RouteCommand::Migrate { to, .. } => self.primaries.contains_key(to),
                 _ => true,
             };
-            let after = self.table.after(order, has_leader, self.now_ms);
-            self.table = after.unwrap_or_else(|why| panic!("{order:?}: {why:?}"));
-            if let RouteOrder::Lead { group, node } = order {
-                let leader = GroupLeader { node: node.clone(), epoch: Token(2) };
-                self.leaders.insert(group.clone(), leader);
+            let after = self.table.dry_run(command, has_primary, self.now_ms);
+            self.table = after.unwrap_or_else(|reason| panic!("{command:?}: {reason:?}"));
+            if let RouteCommand::Switchover { group, node } = command {
+                let primary = GroupPrimary { node: node.clone(), epoch: Token(2) };
+                self.primaries.insert(group.clone(), primary);
             }
         }
         for group in self.table.groups.values_mut() {
             group.successor.clear();
         }
-        for row in std::mem::take(&mut self.table.moves).into_values() {
+        for row in std::mem::take(&mut self.table.migrations).into_values() {
             self.finish(row);
         }
         self.now_ms += ROUND;
         plan
     }
 
-    fn finish(&mut self, row: MoveRow) {
+    fn finish(&mut self, row: Migration) {
         match &row.kind {
-            MoveKind::Shards { runs, to, .. } => {
-                runs.iter().for_each(|run| self.table.set_owner(*run, *to));
+            MigrationKind::Shards { ranges, to, .. } => {
+                ranges.iter().for_each(|run| self.table.set_owner(*run, *to));
             }
-            MoveKind::Member { group, node, replaces } => {
+            MigrationKind::Replica { group, node, replaces } => {
                 let group = self.table.groups.get_mut(group).unwrap();
                 let name = group.name.clone();
-                let is_there = |node: &str| self.table.nodes[node].session.0 != 0;
-                if !self.leaders.contains_key(&name) || !(node.is_empty() || is_there(node)) {
+                let is_alive = |node: &str| self.table.nodes[node].session.0 != 0;
+                if !self.primaries.contains_key(&name) || !(node.is_empty() || is_alive(node)) {
                     // The migration is stuck: it has no primary, or its new node is down.
-                    return drop(self.table.moves.insert(row.id, row));
+                    return drop(self.table.migrations.insert(row.id, row));
                 }
-                group.members.retain(|member| member.node != *replaces);
-                for member in &mut group.members {
-                    (member.session, member.in_sync) =
-                        (self.table.nodes[&member.node].session, true);
+                group.replicas.retain(|replica| replica.node != *replaces);
+                for replica in &mut group.replicas {
+                    (replica.session, replica.in_sync) =
+                        (self.table.nodes[&replica.node].session, true);
                 }
                 let left = self.table.groups_of(replaces).next().is_none();
-                if left && !replaces.is_empty() && self.node(replaces).state == NodeState::Leaving {
-                    self.node(replaces).state = NodeState::Gone;
+                if left
+                    && !replaces.is_empty()
+                    && self.node(replaces).state == NodeState::Decommissioning
+                {
+                    self.node(replaces).state = NodeState::Decommissioned;
                 }
                 self.elect();
             }
         }
-        let (end, ended_ms) = (MoveEnd::Done, self.now_ms);
-        self.table.remember(MoveRecord { row, end, ended_ms });
+        let (end, ended_ms) = (MigrationOutcome::Done, self.now_ms);
+        self.table.add_to_history(FinishedMigration { row, end, ended_ms });
     }
 }
 
@@ -168,8 +174,8 @@ impl SteadyLoad {
         let mut load = SteadyLoad { loads: Vec::new(), rng: SeededRng::new(seed) };
         load.loads = (0..shards).map(|_| (skew * load.normal()).exp()).collect();
         // Cap each shard's load, or no balanced assignment would exist.
-        let most = load.loads.iter().sum::<f64>() / f64::from(nodes) / 3.0;
-        load.loads.iter_mut().for_each(|load| *load = load.min(most));
+        let cap = load.loads.iter().sum::<f64>() / f64::from(nodes) / 3.0;
+        load.loads.iter_mut().for_each(|load| *load = load.min(cap));
         load
     }
 
@@ -185,7 +191,7 @@ impl SteadyLoad {
             let group = &model.table.groups[&model.table.owner(shard).unwrap()].name;
             let measured = self.loads[shard as usize] * (1.0 + 0.3 * self.normal()).max(0.05);
             let load = ShardLoad { shard, bytes: 0, requests: (1_000.0 * measured) as u64 };
-            let report = model.loads.entry(model.leaders[group].node.clone()).or_default();
+            let report = model.loads.entry(model.primaries[group].node.clone()).or_default();
             report.hottest.push(load);
         }
     }
@@ -205,7 +211,7 @@ impl SteadyLoad {
 }
 
 /// Creates a rebalancer that measures load by request rate only.
-fn balancer_of_requests() -> Balancer {
+fn request_rate_balancer() -> Balancer {
     let weights = LoadWeights { bytes: 0.0, requests: 1.0, cpu: 0.0, count: 0.0 };
     Balancer::new(ShardOptions { balance_weights: weights, ..ShardOptions::default() })
 }
@@ -214,11 +220,11 @@ fn balancer_of_requests() -> Balancer {
 #[derive(Debug, Default, PartialEq)]
 struct SteadyRun {
     /// First round after which every group is within 20% of the mean.
-    even: Option<u32>,
+    balanced_round: Option<u32>,
     /// Number of times that a shard returned to a previous owner.
     returns: usize,
     /// Number of commands in the last 20 rounds.
-    late: usize,
+    late_commands: usize,
     plans: Vec<BalancePlan>,
 }
 
@@ -228,17 +234,17 @@ fn steady(before: u64, skew: f64, seed: u64) -> SteadyRun {
     let (shards, groups) = (600, 10);
     let (mut model, mut load) =
         (BalanceModel::new(shards), SteadyLoad::new(shards, groups, skew, seed));
-    model.balancer = balancer_of_requests();
+    model.balancer = request_rate_balancer();
     for number in 1..=groups {
         model.start(u64::from(number));
         model.group(number, &[u64::from(number)], 0..0);
     }
     for shard in 0..shards {
         let owner = (load.rng.next_u64() % before) as u32 + 1;
-        model.table.set_owner(ShardRun { first: shard, last: shard }, owner);
+        model.table.set_owner(ShardRange { first: shard, last: shard }, owner);
     }
     let mut run = SteadyRun::default();
-    let mut homes: BTreeSet<(u32, u32)> = BTreeSet::new();
+    let mut past_owners: BTreeSet<(u32, u32)> = BTreeSet::new();
     for round in 1..=100 {
         load.report(&mut model);
         let owners = |model: &BalanceModel| -> Vec<(u32, u32)> {
@@ -246,33 +252,33 @@ fn steady(before: u64, skew: f64, seed: u64) -> SteadyRun {
         };
         let before = owners(&model);
         let plan = model.round();
-        homes.extend(&before);
+        past_owners.extend(&before);
         let moved = owners(&model).into_iter().zip(before).filter(|(now, before)| now != before);
-        run.returns += moved.filter(|(now, _)| homes.contains(now)).count();
-        run.late += if round > 80 { plan.orders.len() } else { 0 };
+        run.returns += moved.filter(|(now, _)| past_owners.contains(now)).count();
+        run.late_commands += if round > 80 { plan.commands.len() } else { 0 };
         run.plans.push(plan);
         let (low, high) = load.extremes(&model.table);
         if low >= 0.8 && high <= 1.2 {
-            run.even.get_or_insert(round);
+            run.balanced_round.get_or_insert(round);
         }
     }
     run
 }
 
 #[test]
-fn planner_is_deterministic_and_returns_nothing() {
+fn planner_is_deterministic_and_does_not_oscillate() {
     let mut late = 0;
-    for (seed, (what, before, skew)) in (1..).zip([
+    for (seed, (scenario, before, skew)) in (1..).zip([
         ("random start", 10, 1.0),
         ("one group added", 9, 1.0),
         ("five groups doubled", 5, 1.0),
         ("few very hot shards", 10, 1.8),
     ]) {
         let run = steady(before, skew, seed);
-        let even = run.even.unwrap_or(u32::MAX);
-        assert!(even <= 25, "{what}: balanced after {even} rounds");
-        assert_eq!(run.returns, 0, "{what}: shards returned to a previous owner");
-        late += run.late;
+        let balanced_round = run.balanced_round.unwrap_or(u32::MAX);
+        assert!(balanced_round <= 25, "{scenario}: balanced after {balanced_round} rounds");
+        assert_eq!(run.returns, 0, "{scenario}: shards returned to a previous owner");
+        late += run.late_commands;
     }
     // Noise occasionally exceeds two standard deviations.
     assert!(late <= 1, "{late} commands in the last 20 rounds of 4 runs");
@@ -280,9 +286,9 @@ fn planner_is_deterministic_and_returns_nothing() {
 }
 
 #[test]
-fn two_hot_shards_of_one_group_part() {
+fn hot_shards_in_one_group_are_separated() {
     let mut model = BalanceModel::new(16);
-    model.balancer = balancer_of_requests();
+    model.balancer = request_rate_balancer();
     for number in 1..=2 {
         model.start(number);
     }
@@ -290,7 +296,7 @@ fn two_hot_shards_of_one_group_part() {
     model.group(2, &[2], 8..16);
     for _ in 0..20 {
         for (node, group) in [("n1", 1), ("n2", 2)] {
-            let shards = model.table.runs_of(group).into_iter().flat_map(|run| run.shards());
+            let shards = model.table.ranges_of(group).into_iter().flat_map(|run| run.shards());
             let load =
                 |shard| ShardLoad { shard, bytes: 10, requests: if shard < 2 { 900 } else { 1 } };
             let hottest = shards.map(load).collect();
@@ -302,7 +308,7 @@ fn two_hot_shards_of_one_group_part() {
 }
 
 #[test]
-fn stressed_target_skipped_stressed_source_sheds() {
+fn overloaded_node_sheds_load_and_receives_none() {
     let mut model = BalanceModel::new(48);
     for number in 1..=3 {
         model.start(number);
@@ -314,16 +320,16 @@ fn stressed_target_skipped_stressed_source_sheds() {
         model.loads.insert(node.into(), LoadReport { cpu: Some(cpu), ..LoadReport::default() });
     }
     let plan = model.round();
-    assert!(!plan.orders.is_empty());
-    for order in &plan.orders {
-        assert!(matches!(order, RouteOrder::Move { to, .. } if to == "g2"), "{order:?}");
+    assert!(!plan.commands.is_empty());
+    for command in &plan.commands {
+        assert!(matches!(command, RouteCommand::Migrate { to, .. } if to == "g2"), "{command:?}");
     }
     assert!(model.table.owned(1) < 40 && model.table.owned(3) == 0);
     assert!(plan.notes.iter().any(|note| note.contains("n3") && note.contains("0.93")));
 }
 
 #[test]
-fn a_node_that_answers_more_slowly_gets_no_load() {
+fn node_with_latency_spike_receives_no_load() {
     let mut model = BalanceModel::new(48);
     for number in 1..=2 {
         model.start(number);
@@ -334,30 +340,30 @@ fn a_node_that_answers_more_slowly_gets_no_load() {
         model.loads.insert("n2".into(), p95(1_000));
         model.round();
     }
-    model.table.set_owner(ShardRun { first: 0, last: 47 }, 1);
+    model.table.set_owner(ShardRange { first: 0, last: 47 }, 1);
     model.now_ms += 20 * ROUND;
     model.loads.insert("n2".into(), p95(9_000));
-    assert_eq!(model.round().orders, []);
+    assert_eq!(model.round().commands, []);
     model.loads.insert("n2".into(), p95(1_000));
-    assert_ne!(model.round().orders, []);
+    assert_ne!(model.round().commands, []);
 }
 
 #[test]
-fn shards_without_a_group_are_given_away_in_few_runs() {
+fn unowned_shards_are_assigned_in_contiguous_ranges() {
     let mut model = BalanceModel::new(16_384);
     for number in 1..=3 {
         model.start(number);
         model.group(number as u32, &[number], 0..0);
     }
-    assert_eq!(model.round().orders.len(), 3);
+    assert_eq!(model.round().commands.len(), 3);
     for group in 1..=3 {
-        assert_eq!(model.table.runs_of(group).len(), 1);
+        assert_eq!(model.table.ranges_of(group).len(), 1);
         assert!(model.table.owned(group).abs_diff(5_461) <= 1);
     }
 }
 
 #[test]
-fn repair_goes_before_balance() {
+fn repair_takes_priority_over_balancing() {
     let mut model = BalanceModel::new(64);
     for number in 1..=4 {
         model.start(number);
@@ -366,21 +372,27 @@ fn repair_goes_before_balance() {
     model.group(2, &[3, 1], 60..64);
     model.stop("n2");
     // The rebalancer waits for the node to return, and balances load in the meantime.
-    let plan = model.balancer.plan(&model.table, &model.leaders, &model.loads, model.now_ms);
-    let moves = |plan: &BalancePlan| {
-        plan.orders.iter().filter(|order| matches!(order, RouteOrder::Move { .. })).count()
+    let plan = model.balancer.plan(&model.table, &model.primaries, &model.loads, model.now_ms);
+    let migration_count = |plan: &BalancePlan| {
+        plan.commands
+            .iter()
+            .filter(|command| matches!(command, RouteCommand::Migrate { .. }))
+            .count()
     };
-    assert!(moves(&plan) > 0 && !plan.mends);
+    assert!(migration_count(&plan) > 0 && !plan.has_repairs);
     model.now_ms += 300_000;
-    let plan = model.balancer.plan(&model.table, &model.leaders, &model.loads, model.now_ms);
-    let repair =
-        RouteOrder::Member { group: "g1".into(), node: "n4".into(), replaces: "n2".into() };
-    assert_eq!(plan.orders.first(), Some(&repair));
-    assert!(plan.mends && moves(&plan) == 0, "the loaded group is being repaired");
+    let plan = model.balancer.plan(&model.table, &model.primaries, &model.loads, model.now_ms);
+    let repair = RouteCommand::ChangeReplica {
+        group: "g1".into(),
+        node: "n4".into(),
+        replaces: "n2".into(),
+    };
+    assert_eq!(plan.commands.first(), Some(&repair));
+    assert!(plan.has_repairs && migration_count(&plan) == 0, "the loaded group is being repaired");
 }
 
 #[test]
-fn a_new_node_gets_members_and_then_leads() {
+fn new_node_receives_replicas_then_primaries() {
     let mut model = BalanceModel::new(64);
     for number in 1..=2 {
         model.start(number);
@@ -388,26 +400,26 @@ fn a_new_node_gets_members_and_then_leads() {
     for group in 0..8 {
         model.group(group + 1, &[1, 2], 8 * group..8 * group + 8);
     }
-    let leads = |model: &BalanceModel, node: &str| {
-        model.leaders.values().filter(|leader| leader.node == node).count()
+    let primary_count = |model: &BalanceModel, node: &str| {
+        model.primaries.values().filter(|primary| primary.node == node).count()
     };
-    assert_eq!(leads(&model, "n1"), 8);
+    assert_eq!(primary_count(&model, "n1"), 8);
     model.round();
-    assert_eq!((leads(&model, "n1"), leads(&model, "n2")), (4, 4));
+    assert_eq!((primary_count(&model, "n1"), primary_count(&model, "n2")), (4, 4));
     model.start(3);
     for _ in 0..30 {
         model.round();
     }
-    let members = |node: &str| model.table.groups_of(node).count();
-    assert_eq!([members("n1"), members("n2"), members("n3")].iter().sum::<usize>(), 16);
-    assert!(["n1", "n2", "n3"].iter().all(|node| (5..=6).contains(&members(node))));
-    assert!(["n1", "n2", "n3"].iter().all(|node| (2..=3).contains(&leads(&model, node))));
+    let replicas = |node: &str| model.table.groups_of(node).count();
+    assert_eq!([replicas("n1"), replicas("n2"), replicas("n3")].iter().sum::<usize>(), 16);
+    assert!(["n1", "n2", "n3"].iter().all(|node| (5..=6).contains(&replicas(node))));
+    assert!(["n1", "n2", "n3"].iter().all(|node| (2..=3).contains(&primary_count(&model, node))));
 }
 
 /// Stops and decommissions nodes at random. Eventually every replica on such a node must be
 /// replaced, unless no node can take it.
 #[test]
-fn nodes_that_are_gone_have_no_members_left() {
+fn replicas_on_lost_and_decommissioned_nodes_are_replaced() {
     let mut replaced = 0;
     for seed in 0..60 {
         let mut rng = SeededRng::new(seed);
@@ -415,19 +427,19 @@ fn nodes_that_are_gone_have_no_members_left() {
         let mut model = BalanceModel::new(64);
         model.table.settings.balance = pick(2) == 0;
         let nodes = 4 + pick(8);
-        let (zones, room) = (pick(4), pick(2) * (2 + pick(3)));
+        let (zones, max_groups) = (pick(4), pick(2) * (2 + pick(3)));
         for number in 1..=nodes {
             let name = model.start(number);
-            model.node(&name).room = room as u32;
+            model.node(&name).max_groups = max_groups as u32;
             if zones > 0 {
                 let zone = format!("z{}", number % zones);
                 model.node(&name).labels.insert("zone".into(), zone);
             }
         }
         for group in 0..1 + pick(6) as u32 {
-            let members: BTreeSet<u64> = (0..1 + pick(3)).map(|_| 1 + pick(nodes)).collect();
-            let members: Vec<u64> = members.into_iter().collect();
-            model.group(group + 1, &members, 8 * group..8 * group + 8);
+            let replicas: BTreeSet<u64> = (0..1 + pick(3)).map(|_| 1 + pick(nodes)).collect();
+            let replicas: Vec<u64> = replicas.into_iter().collect();
+            model.group(group + 1, &replicas, 8 * group..8 * group + 8);
             if pick(3) == 0 {
                 model.table.groups.get_mut(&(group + 1)).unwrap().size += 1;
             }
@@ -437,36 +449,41 @@ fn nodes_that_are_gone_have_no_members_left() {
             match pick(8) {
                 0 if model.table.nodes.contains_key(&name) => model.stop(&name),
                 1 => {
-                    let leave = RouteOrder::Leave(vec![name]);
-                    if let Ok(table) = model.table.after(&leave, true, model.now_ms) {
+                    let decommission = RouteCommand::Decommission(vec![name]);
+                    if let Ok(table) = model.table.dry_run(&decommission, true, model.now_ms) {
                         model.table = table;
                     }
                 }
                 _ => {}
             }
-            replaced += model.round().orders.len();
+            replaced += model.round().commands.len();
         }
         (0..60).for_each(|_| drop(model.round()));
         let table = &model.table;
-        let goes = |node: &NodeRow| node.session.0 == 0 || node.state == NodeState::Leaving;
-        let going = || table.nodes.values().filter(|node| goes(node)).map(|node| &*node.name);
-        let placement = Placement::new(table, going());
-        for group in table.groups.values().filter(|group| model.leaders.contains_key(&group.name)) {
-            let stay = group.members.iter().filter(|member| !goes(&table.nodes[&member.node]));
-            let stay: Vec<&str> = stay.map(|member| member.node.as_str()).collect();
-            let left = group.members.len() - stay.len();
-            let next = placement.choose(group, &stay);
+        let is_departing =
+            |node: &NodeRow| node.session.0 == 0 || node.state == NodeState::Decommissioning;
+        let departing =
+            || table.nodes.values().filter(|node| is_departing(node)).map(|node| &*node.name);
+        let placement = Placement::new(table, departing());
+        for group in table.groups.values().filter(|group| model.primaries.contains_key(&group.name))
+        {
+            let remaining =
+                group.replicas.iter().filter(|replica| !is_departing(&table.nodes[&replica.node]));
+            let remaining: Vec<&str> = remaining.map(|replica| replica.node.as_str()).collect();
+            let left = group.replicas.len() - remaining.len();
+            let next = placement.choose(group, &remaining);
             assert!(left == 0 || next.is_none(), "seed {seed}: {group:?} could add {next:?}");
         }
         let left = |node: &&NodeRow| table.groups_of(&node.name).next().is_none();
-        let waits = table.nodes.values().filter(left).find(|n| n.state == NodeState::Leaving);
-        assert_eq!(waits, None, "seed {seed}: decommissioning did not complete");
+        let unfinished =
+            table.nodes.values().filter(left).find(|n| n.state == NodeState::Decommissioning);
+        assert_eq!(unfinished, None, "seed {seed}: decommissioning did not complete");
     }
     assert!(replaced > 150, "too few commands: {replaced}");
 }
 
 #[test]
-fn a_report_fits_into_the_metadata_of_a_lock() {
+fn load_report_fits_in_lock_metadata() {
     let load = |shard| ShardLoad { shard, bytes: 1 << 40, requests: 10 + u64::from(shard % 7) };
     let all = NodeLoad {
         cpu: Some(0.5),
@@ -474,14 +491,14 @@ fn a_report_fits_into_the_metadata_of_a_lock() {
         bytes: Some(3_000 << 40),
         shards: (0..1_000).map(load).collect(),
     };
-    let (led, followed) =
-        ([ShardRun { first: 0, last: 499 }], [ShardRun { first: 500, last: 1_999 }]);
-    let report = LoadReport::new(&all, &led, &followed);
+    let (primary_shards, replica_shards) =
+        ([ShardRange { first: 0, last: 499 }], [ShardRange { first: 500, last: 1_999 }]);
+    let report = LoadReport::new(&all, &primary_shards, &replica_shards);
     assert_eq!(LoadReport::decode(&report.encode().unwrap()).unwrap(), report);
     assert!(report.hottest.len() >= 40, "{}", report.hottest.len());
     assert!(report.hottest.iter().all(|load| load.shard < 500 && load.requests >= 15));
     let requests: u64 = report.hottest.iter().map(|load| load.requests).sum();
-    let led: u64 = (0..500).map(|shard| 10 + shard % 7).sum();
-    assert_eq!(requests + report.other_requests, led);
+    let primary_shards: u64 = (0..500).map(|shard| 10 + shard % 7).sum();
+    assert_eq!(requests + report.other_requests, primary_shards);
     assert_eq!(report.hottest.len() as u64 + (report.other_bytes >> 40), 500);
 }

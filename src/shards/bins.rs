@@ -1,8 +1,8 @@
 //! [`LoadBins`]: greedy load balancing between *bins*, which are nodes or groups.
 //!
 //! Load moves from the fullest bin to an emptier one. Three rules prevent oscillation:
-//! - Hysteresis: balancing starts when the imbalance exceeds `balance_begin`, and stops when it
-//!   falls to the lower threshold `balance_end`.
+//! - Hysteresis: balancing starts when the imbalance exceeds `balance_start`, and stops when it
+//!   falls to the lower threshold `balance_stop`.
 //! - A transfer never overshoots so far that it would justify a transfer back.
 //! - The imbalance is discounted by the measurement noise, so noise alone rarely moves anything.
 
@@ -10,63 +10,63 @@ use super::options::ShardOptions;
 use std::collections::BTreeSet;
 
 /// Number of standard deviations of noise subtracted from an imbalance.
-const DEVIATIONS: f64 = 2.0;
+const NOISE_STD_DEVS: f64 = 2.0;
 
 /// A node or group and its load.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LoadBin {
     pub(super) load: f64,
     /// Variance of `load`.
-    pub(super) noise: f64,
+    pub(super) variance: f64,
     /// Capacity relative to an ordinary bin; 0 excludes the bin from balancing.
     pub(super) capacity: f64,
     /// The node whose migration limit applies.
     pub(super) node: usize,
-    pub(super) gives: bool,
-    pub(super) takes: bool,
+    pub(super) is_source: bool,
+    pub(super) is_target: bool,
 }
 
 impl LoadBin {
-    pub(super) fn add(&mut self, load: f64, noise: f64) {
+    pub(super) fn add(&mut self, load: f64, variance: f64) {
         self.load = (self.load + load).max(0.0);
-        self.noise = (self.noise + noise).max(0.0);
+        self.variance = (self.variance + variance).max(0.0);
     }
 }
 
 /// A transfer of load to the bin `to`.
-pub(super) struct LoadShift {
+pub(super) struct LoadTransfer {
     pub(super) to: usize,
     pub(super) load: f64,
-    pub(super) noise: f64,
+    pub(super) variance: f64,
 }
 
 /// Counts each node's outgoing and incoming migrations against a limit.
 #[derive(Debug)]
-pub(super) struct NodeTraffic {
-    moves: Vec<(u32, u32)>,
-    most: u32,
+pub(super) struct MigrationLimiter {
+    counts: Vec<(u32, u32)>,
+    limit: u32,
 }
 
-impl NodeTraffic {
-    pub(super) fn new(nodes: usize, most: u32) -> NodeTraffic {
-        NodeTraffic { moves: vec![(0, 0); nodes], most }
+impl MigrationLimiter {
+    pub(super) fn new(nodes: usize, limit: u32) -> MigrationLimiter {
+        MigrationLimiter { counts: vec![(0, 0); nodes], limit }
     }
 
     pub(super) fn add(&mut self, from: Option<usize>, to: Option<usize>) {
         if let Some(from) = from {
-            self.moves[from].0 += 1;
+            self.counts[from].0 += 1;
         }
         if let Some(to) = to {
-            self.moves[to].1 += 1;
+            self.counts[to].1 += 1;
         }
     }
 
-    fn gives(&self, node: usize) -> bool {
-        self.moves[node].0 < self.most
+    fn can_send(&self, node: usize) -> bool {
+        self.counts[node].0 < self.limit
     }
 
-    pub(super) fn takes(&self, node: usize) -> bool {
-        self.moves[node].1 < self.most
+    pub(super) fn can_receive(&self, node: usize) -> bool {
+        self.counts[node].1 < self.limit
     }
 }
 
@@ -80,83 +80,86 @@ pub(super) struct LoadBins<'a> {
     mean: f64,
     sources: BTreeSet<LoadRank>,
     targets: BTreeSet<LoadRank>,
-    traffic: &'a mut NodeTraffic,
+    limiter: &'a mut MigrationLimiter,
 }
 
 impl LoadBins<'_> {
-    pub(super) fn new(bins: Vec<LoadBin>, traffic: &mut NodeTraffic) -> LoadBins<'_> {
-        let parts = bins.iter().filter(|bin| bin.capacity > 0.0);
-        let capacity: f64 = parts.clone().map(|bin| bin.capacity).sum();
-        let load: f64 = parts.map(|bin| bin.load).sum();
+    pub(super) fn new(bins: Vec<LoadBin>, limiter: &mut MigrationLimiter) -> LoadBins<'_> {
+        let active = bins.iter().filter(|bin| bin.capacity > 0.0);
+        let capacity: f64 = active.clone().map(|bin| bin.capacity).sum();
+        let load: f64 = active.map(|bin| bin.load).sum();
         let mean = if capacity > 0.0 { load / capacity } else { 0.0 };
         let (sources, targets) = (BTreeSet::new(), BTreeSet::new());
-        let mut all = LoadBins { bins, mean, sources, targets, traffic };
-        let ranks = |wanted: fn(&LoadBin) -> bool| {
-            let fits = |at: &usize| all.bins[*at].capacity > 0.0 && wanted(&all.bins[*at]);
-            (0..all.bins.len()).filter(fits).map(|at| all.rank(at)).collect()
+        let mut this = LoadBins { bins, mean, sources, targets, limiter };
+        let ranks = |predicate: fn(&LoadBin) -> bool| {
+            let matches =
+                |index: &usize| this.bins[*index].capacity > 0.0 && predicate(&this.bins[*index]);
+            (0..this.bins.len()).filter(matches).map(|index| this.rank(index)).collect()
         };
-        (all.sources, all.targets) = (ranks(|bin| bin.gives), ranks(|bin| bin.takes));
-        all
+        (this.sources, this.targets) = (ranks(|bin| bin.is_source), ranks(|bin| bin.is_target));
+        this
     }
 
-    fn rank(&self, at: usize) -> LoadRank {
-        (self.filled(at).to_bits(), at)
+    fn rank(&self, index: usize) -> LoadRank {
+        (self.utilization(index).to_bits(), index)
     }
 
     /// Returns a bin's utilization: its load divided by its capacity.
-    fn filled(&self, at: usize) -> f64 {
-        self.bins[at].load / self.bins[at].capacity
+    fn utilization(&self, index: usize) -> f64 {
+        self.bins[index].load / self.bins[index].capacity
     }
 
     /// Returns the bins that can accept load, emptiest first.
     pub(super) fn targets(&self) -> impl Iterator<Item = usize> {
-        let targets = self.targets.iter().map(|(_, at)| *at);
-        targets.filter(|at| self.traffic.takes(self.bins[*at].node))
+        let targets = self.targets.iter().map(|(_, index)| *index);
+        targets.filter(|index| self.limiter.can_receive(self.bins[*index].node))
     }
 
     /// Returns whether `load` can move between two bins. Their gap must exceed `min_gap`.
-    pub(super) fn fits(&self, from: usize, to: usize, load: f64, least: f64) -> bool {
+    pub(super) fn can_transfer(&self, from: usize, to: usize, load: f64, min_gap: f64) -> bool {
         load > 0.0
-            && self.bins[to].takes
-            && self.traffic.takes(self.bins[to].node)
-            && self.gap(from, to) > least
-            && load <= self.most(from, to, least)
+            && self.bins[to].is_target
+            && self.limiter.can_receive(self.bins[to].node)
+            && self.gap(from, to) > min_gap
+            && load <= self.max_transfer(from, to, min_gap)
     }
 
     /// Returns the difference in utilization between two bins, less the noise margin.
     pub(super) fn gap(&self, from: usize, to: usize) -> f64 {
-        let noise = |at: usize| self.bins[at].noise / self.bins[at].capacity.powi(2);
-        self.filled(from) - self.filled(to) - DEVIATIONS * (noise(from) + noise(to)).sqrt()
+        let variance = |index: usize| self.bins[index].variance / self.bins[index].capacity.powi(2);
+        self.utilization(from)
+            - self.utilization(to)
+            - NOISE_STD_DEVS * (variance(from) + variance(to)).sqrt()
     }
 
     /// Returns the largest transfer that leaves `to` fuller than `from` by at most `min_gap`.
-    pub(super) fn most(&self, from: usize, to: usize, least: f64) -> f64 {
-        let change = 1.0 / self.bins[from].capacity + 1.0 / self.bins[to].capacity;
-        (self.gap(from, to) + least) / change
+    pub(super) fn max_transfer(&self, from: usize, to: usize, min_gap: f64) -> f64 {
+        let slope = 1.0 / self.bins[from].capacity + 1.0 / self.bins[to].capacity;
+        (self.gap(from, to) + min_gap) / slope
     }
 
     /// Returns the largest transfer that takes neither `from` below the mean nor `to` above it.
     pub(super) fn surplus(&self, from: usize, to: usize) -> f64 {
-        let above = |at: usize| self.bins[at].load - self.mean * self.bins[at].capacity;
+        let above = |index: usize| self.bins[index].load - self.mean * self.bins[index].capacity;
         above(from).min(-above(to))
     }
 
     /// Adds load to the emptiest bin and returns its index.
-    pub(super) fn fill_emptiest(&mut self, load: f64) -> Option<usize> {
+    pub(super) fn add_to_emptiest(&mut self, load: f64) -> Option<usize> {
         let to = self.targets().next()?;
-        self.change(to, load, 0.0);
+        self.add_load(to, load, 0.0);
         Some(to)
     }
 
-    fn change(&mut self, at: usize, load: f64, noise: f64) {
-        let before = self.rank(at);
-        let (gives, takes) = (self.sources.remove(&before), self.targets.remove(&before));
-        self.bins[at].add(load, noise);
-        let after = self.rank(at);
-        if gives {
+    fn add_load(&mut self, index: usize, load: f64, variance: f64) {
+        let before = self.rank(index);
+        let (is_source, is_target) = (self.sources.remove(&before), self.targets.remove(&before));
+        self.bins[index].add(load, variance);
+        let after = self.rank(index);
+        if is_source {
             self.sources.insert(after);
         }
-        if takes {
+        if is_target {
             self.targets.insert(after);
         }
     }
@@ -164,30 +167,31 @@ impl LoadBins<'_> {
     /// Moves load out of the fullest bins. `is_active` carries the hysteresis state between rounds.
     /// `choose` chooses a transfer from the given bin to one that is emptier by more than the given
     /// gap.
-    pub(super) fn even_out(
+    pub(super) fn balance(
         mut self,
-        &ShardOptions { balance_begin: begin, balance_end: end, .. }: &ShardOptions,
-        has_begun: &mut bool,
-        mut find: impl FnMut(&LoadBins<'_>, usize, f64) -> Option<LoadShift>,
+        &ShardOptions { balance_start: start, balance_stop: stop, .. }: &ShardOptions,
+        is_active: &mut bool,
+        mut choose: impl FnMut(&LoadBins<'_>, usize, f64) -> Option<LoadTransfer>,
     ) {
         let extremes = self.sources.last().zip(self.targets.first());
-        let widest = extremes.map_or(0.0, |((_, from), (_, to))| self.gap(*from, *to));
-        *has_begun = widest > self.mean * if *has_begun { end } else { begin };
-        if !*has_begun {
+        let max_gap = extremes.map_or(0.0, |((_, from), (_, to))| self.gap(*from, *to));
+        *is_active = max_gap > self.mean * if *is_active { stop } else { start };
+        if !*is_active {
             return;
         }
-        let least = self.mean * end;
+        let min_gap = self.mean * stop;
         while let Some(fullest) = self.sources.last().copied() {
             let (_, from) = fullest;
             let node = self.bins[from].node;
-            let shift = if self.traffic.gives(node) { find(&self, from, least) } else { None };
-            let Some(LoadShift { to, load, noise }) = shift else {
+            let transfer =
+                if self.limiter.can_send(node) { choose(&self, from, min_gap) } else { None };
+            let Some(LoadTransfer { to, load, variance }) = transfer else {
                 self.sources.remove(&fullest);
                 continue;
             };
-            self.change(from, -load, -noise);
-            self.change(to, load, noise);
-            self.traffic.add(Some(node), Some(self.bins[to].node));
+            self.add_load(from, -load, -variance);
+            self.add_load(to, load, variance);
+            self.limiter.add(Some(node), Some(self.bins[to].node));
         }
     }
 }

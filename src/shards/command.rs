@@ -1,7 +1,9 @@
 //! Commands that the shard driver issues, and their results.
 
 use crate::base::{Error, Token};
-use crate::ledger::routes::{AbortReason, DriveOp, KeptData, MoveStep, RouteOutcome, ShardRun};
+use crate::ledger::routes::{
+    AbortReason, MigrationStep, PrimaryOp, RetainedData, RouteOutcome, ShardRange,
+};
 
 /// ID of a command that expects a result.
 pub type CallId = u64;
@@ -12,7 +14,7 @@ pub struct ShardCopy {
     /// Migration ID. Later migrations have higher IDs.
     pub id: u64,
     /// The shards to copy.
-    pub runs: Vec<ShardRun>,
+    pub ranges: Vec<ShardRange>,
     /// Name of the source group.
     pub from: String,
     /// Epoch of the source's primary, which sends the copy.
@@ -57,7 +59,7 @@ pub enum HostCall {
         /// The group.
         group: String,
         /// The group's primary.
-        leader: String,
+        primary: String,
         /// Address at which the host's clients reach the primary.
         address: String,
         /// The primary's epoch.
@@ -78,7 +80,7 @@ pub enum HostCall {
         /// The group.
         group: String,
         /// The replicas whose acknowledged positions to return.
-        members: Vec<String>,
+        replicas: Vec<String>,
     },
     /// Start or resume copying shards. Replaces an earlier copy with the same migration ID. Data
     /// that an earlier migration left on the target must not become part of the copy.
@@ -100,14 +102,14 @@ pub enum HostCall {
     /// Retry the requests that were parked while these shards were fenced.
     Unpark {
         /// The shards.
-        runs: Vec<ShardRun>,
+        ranges: Vec<ShardRange>,
     },
     /// Delete the data of shards that a group does not own.
     DropShards {
         /// The group.
         group: String,
         /// The shards.
-        runs: Vec<ShardRun>,
+        ranges: Vec<ShardRange>,
         /// Keep data copied by a migration whose ID is above this one.
         upto: u64,
     },
@@ -120,9 +122,9 @@ pub enum HostCall {
 
 /// A migration event, for logs and event subscribers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MoveEvent {
+pub enum MigrationEvent {
     /// A new primary has resumed the migration at this step.
-    Resumed(MoveStep),
+    Resumed(MigrationStep),
     /// The source has deleted its copy, which completes the migration.
     CleanedUp,
     /// The migration was aborted.
@@ -131,17 +133,17 @@ pub enum MoveEvent {
 
 /// Notification of a migration event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MoveNews {
+pub struct MigrationNotice {
     /// Migration ID.
     pub id: u64,
     /// The event.
-    pub event: MoveEvent,
+    pub event: MigrationEvent,
     /// Human-readable explanation; empty if none.
     pub note: String,
 }
 
 /// A command for the node to execute. The result of a command that has a [`CallId`] must be passed
-/// to [`super::ShardDriver::answer`].
+/// to [`super::ShardDriver::on_result`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DriverCommand {
     /// Campaign for a group's lock.
@@ -157,13 +159,13 @@ pub enum DriverCommand {
     /// Refresh the table with a linearizable read.
     Refresh(CallId),
     /// Register the node under its current session.
-    Join {
+    Register {
         /// Call ID.
         call: CallId,
         /// Table revision up to which the node has seen its replica assignments.
-        seen: u64,
+        seen_rev: u64,
         /// Groups whose data the host has.
-        data: KeptData,
+        data: RetainedData,
     },
     /// Notify a group's gate that another node is primary.
     Observe {
@@ -193,7 +195,7 @@ pub enum DriverCommand {
     /// Switchover: drain a group's gate and transfer the lease to another replica. Succeeds once
     /// this node no longer holds the lease, whoever acquires it. A timeout means that writes are
     /// still in flight, and the gate stays closed. After any other failure the gate remains open.
-    HandOver {
+    Switchover {
         /// Call ID.
         call: CallId,
         /// The group.
@@ -202,7 +204,7 @@ pub enum DriverCommand {
         to: String,
     },
     /// Wait for a grace period: until all writes currently in flight have finished.
-    Grace {
+    WaitGracePeriod {
         /// Call ID.
         call: CallId,
         /// The group.
@@ -221,22 +223,22 @@ pub enum DriverCommand {
         /// Epoch under which the change is proposed.
         epoch: Token,
         /// The change.
-        step: DriveOp,
+        op: PrimaryOp,
     },
     /// Notify the host of a migration event, and log it.
-    Report(MoveNews),
+    Report(MigrationNotice),
 }
 
 /// Result of a command.
 #[derive(Clone, Debug)]
-pub enum CallAnswer {
+pub enum CallResult {
     /// The command succeeded.
     Done,
     /// Result of [`HostCall::Replication`].
     Replication(Replication),
     /// Result of [`HostCall::CopyPoll`].
     Copy(CopyProgress),
-    /// Result of [`DriverCommand::Propose`] or [`DriverCommand::Join`].
+    /// Result of [`DriverCommand::Propose`] or [`DriverCommand::Register`].
     Proposed(RouteOutcome),
     /// The command failed.
     Failed(Error),

@@ -5,30 +5,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::command::{CallAnswer, CallId, DriverCommand, HostCall};
-use super::moving::MoveDuty;
-use super::office::GroupDuty;
+use super::command::{CallId, CallResult, DriverCommand, HostCall};
+use super::failover::ReplicaMachine;
+use super::migration::MigrationMachine;
 use super::options::ShardOptions;
 use crate::base::mutant::mutant;
 use crate::base::text::truncated;
 use crate::base::{Error, Result, SessionId, Status, Token};
 use crate::ledger::routes::{
-    DriveOp, GroupRow, KeptData, MISSING_MAX, MoveKind, MoveRow, MoveStep, NOTE_MAX,
-    RECOVERY_REVISIONS, RouteOutcome, RoutePage, RouteTable, ShardRun,
+    GroupRow, MISSING_MAX, Migration, MigrationKind, MigrationStep, NOTE_MAX, PrimaryOp,
+    RECOVERY_REVISIONS, RetainedData, RouteOutcome, RoutePage, RouteTable, ShardRange,
 };
 
 /// Backoff after a failed table read or `Unpark` call.
 const READ_RETRY_US: u64 = 50_000;
 /// Backoff after a failed registration.
-const JOIN_RETRY_US: u64 = 2_000_000;
+const REGISTER_RETRY_US: u64 = 2_000_000;
 /// Minimum interval between successful registrations.
-const JOIN_PAUSE_US: u64 = 200_000;
+const REGISTER_INTERVAL_US: u64 = 200_000;
 /// A call counts as failed once it has overrun its own timeout by this much.
-const OVERDUE_US: u64 = 1_000_000;
+const CALL_TIMEOUT_MARGIN_US: u64 = 1_000_000;
 
 /// A group's primary: the holder of the group's lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupLeader {
+pub struct GroupPrimary {
     /// Name of the node.
     pub node: String,
     /// The primary's epoch, which is the lock's fencing token.
@@ -39,9 +39,9 @@ pub struct GroupLeader {
 #[derive(Clone, Debug)]
 enum CallOwner {
     Table,
-    Node,
+    Registration,
     Group(String),
-    Move(u64),
+    Migration(u64),
     /// The `Unpark` call for this migration.
     Parked(u64),
 }
@@ -50,22 +50,22 @@ enum CallOwner {
 struct PendingCall {
     owner: CallOwner,
     /// Deadline after which the call counts as failed.
-    until_us: u64,
+    deadline_us: u64,
 }
 
 /// Shards that a migration has fenced, tracked until their parked requests have been retried.
 #[derive(Debug)]
 struct ParkedShards {
-    runs: Vec<ShardRun>,
+    ranges: Vec<ShardRange>,
     /// True if requests may have been parked since the last `Unpark` call was issued.
-    is_due: bool,
-    pace: DutyPace<()>,
+    needs_unpark: bool,
+    pacer: CallPacer<()>,
 }
 
 /// Flow control for a state machine: at most one call in flight, and no new call until the local
 /// table reflects the machine's last change. `K` identifies the kind of call.
 #[derive(Debug)]
-pub(super) struct DutyPace<K> {
+pub(super) struct CallPacer<K> {
     /// The call in flight. Its kind is `None` if the result is to be ignored.
     call: Option<(CallId, Option<K>)>,
     /// Revision that the local table must reach before the next call.
@@ -74,25 +74,25 @@ pub(super) struct DutyPace<K> {
     pub(super) retry_us: u64,
 }
 
-impl<K> Default for DutyPace<K> {
-    fn default() -> DutyPace<K> {
-        DutyPace { call: None, rev: 0, retry_us: 0 }
+impl<K> Default for CallPacer<K> {
+    fn default() -> CallPacer<K> {
+        CallPacer { call: None, rev: 0, retry_us: 0 }
     }
 }
 
-impl<K> DutyPace<K> {
+impl<K> CallPacer<K> {
     /// Returns the kind of the call in flight.
     pub(super) fn kind(&self) -> Option<&K> {
         self.call.as_ref().and_then(|(_, kind)| kind.as_ref())
     }
 
     /// Completes a call. Returns its kind, unless the result is to be ignored.
-    pub(super) fn answered(&mut self, call: CallId) -> Option<K> {
+    pub(super) fn complete(&mut self, call: CallId) -> Option<K> {
         self.call.take_if(|(id, _)| *id == call).and_then(|(_, kind)| kind)
     }
 
     /// Ignores the result of the call in flight. The next call still waits for it to complete.
-    pub(super) fn ignore_answer(&mut self) {
+    pub(super) fn ignore_result(&mut self) {
         if let Some((_, kind)) = &mut self.call {
             *kind = None;
         }
@@ -100,88 +100,97 @@ impl<K> DutyPace<K> {
 }
 
 /// Context of one poll: the state that the machines read, and the commands that they issue.
-pub(super) struct DriverView<'a> {
+pub(super) struct PollContext<'a> {
     pub(super) name: &'a str,
     pub(super) options: &'a ShardOptions,
     pub(super) table: &'a RouteTable,
-    pub(super) leaders: &'a BTreeMap<String, GroupLeader>,
+    pub(super) primaries: &'a BTreeMap<String, GroupPrimary>,
     pub(super) now_us: u64,
     /// Local estimate of the ledger clock.
     pub(super) clock_ms: u64,
     /// Number of switchovers in progress on this node.
-    pub(super) handovers: usize,
+    pub(super) switchovers: usize,
     pub(super) commands: Vec<DriverCommand>,
     /// The state machine that is currently running.
     owner: CallOwner,
     calls: &'a mut BTreeMap<CallId, PendingCall>,
     last_call: &'a mut CallId,
     /// ID of the last successful `Refresh` call.
-    read: CallId,
+    last_refresh: CallId,
     /// True if a state machine is waiting for a `Refresh`.
-    wants_table: bool,
+    needs_refresh: bool,
     /// Earliest wake-up time that any state machine has requested.
     wake_us: u64,
 }
 
-impl DriverView<'_> {
+impl PollContext<'_> {
     /// Returns whether a machine may issue a call now. Schedules a wake-up if it is backing off.
-    pub(super) fn is_free<K>(&mut self, pace: &DutyPace<K>) -> bool {
-        if pace.retry_us > self.now_us {
-            self.wake_at(pace.retry_us);
+    pub(super) fn can_call<K>(&mut self, pacer: &CallPacer<K>) -> bool {
+        if pacer.retry_us > self.now_us {
+            self.wake_at(pacer.retry_us);
             return false;
         }
-        pace.call.is_none() && pace.rev <= self.table.rev
+        pacer.call.is_none() && pacer.rev <= self.table.rev
     }
 
     /// Registers a call without a timeout and returns its ID.
-    pub(super) fn call<K>(&mut self, pace: &mut DutyPace<K>, kind: K) -> CallId {
-        self.call_until(pace, kind, u64::MAX)
+    pub(super) fn call<K>(&mut self, pacer: &mut CallPacer<K>, kind: K) -> CallId {
+        self.call_with_deadline(pacer, kind, u64::MAX)
     }
 
-    /// Like [`DriverView::call`], for a call that must complete within `timeout_ms`.
-    pub(super) fn call_within<K>(
+    /// Like [`PollContext::call`], for a call that must complete within `timeout_ms`.
+    pub(super) fn call_with_timeout<K>(
         &mut self,
-        pace: &mut DutyPace<K>,
+        pacer: &mut CallPacer<K>,
         kind: K,
         timeout_ms: u64,
     ) -> CallId {
-        self.call_until(pace, kind, self.now_us + timeout_ms * 1_000 + OVERDUE_US)
+        self.call_with_deadline(
+            pacer,
+            kind,
+            self.now_us + timeout_ms * 1_000 + CALL_TIMEOUT_MARGIN_US,
+        )
     }
 
-    fn call_until<K>(&mut self, pace: &mut DutyPace<K>, kind: K, until_us: u64) -> CallId {
+    fn call_with_deadline<K>(
+        &mut self,
+        pacer: &mut CallPacer<K>,
+        kind: K,
+        deadline_us: u64,
+    ) -> CallId {
         *self.last_call += 1;
-        self.calls.insert(*self.last_call, PendingCall { owner: self.owner.clone(), until_us });
-        pace.call = Some((*self.last_call, Some(kind)));
+        self.calls.insert(*self.last_call, PendingCall { owner: self.owner.clone(), deadline_us });
+        pacer.call = Some((*self.last_call, Some(kind)));
         *self.last_call
     }
 
-    pub(super) fn host<K>(&mut self, pace: &mut DutyPace<K>, kind: K, call: HostCall) {
-        let number = match call {
+    pub(super) fn call_host<K>(&mut self, pacer: &mut CallPacer<K>, kind: K, call: HostCall) {
+        let id = match call {
             HostCall::Lead { timeout_ms, .. } | HostCall::CopyFinish { timeout_ms, .. } => {
-                self.call_within(pace, kind, timeout_ms)
+                self.call_with_timeout(pacer, kind, timeout_ms)
             }
-            _ => self.call(pace, kind),
+            _ => self.call(pacer, kind),
         };
-        self.commands.push(DriverCommand::Host(number, call));
+        self.commands.push(DriverCommand::Host(id, call));
     }
 
     pub(super) fn propose<K>(
         &mut self,
-        pace: &mut DutyPace<K>,
+        pacer: &mut CallPacer<K>,
         kind: K,
         group: &str,
         epoch: Token,
-        step: DriveOp,
+        op: PrimaryOp,
     ) {
-        let (call, group) = (self.call(pace, kind), group.to_owned());
-        self.commands.push(DriverCommand::Propose { call, group, epoch, step });
+        let (call, group) = (self.call(pacer, kind), group.to_owned());
+        self.commands.push(DriverCommand::Propose { call, group, epoch, op });
     }
 
     /// Returns whether a `Refresh` issued after `call` has succeeded. If not, requests one.
-    pub(super) fn is_read_after(&mut self, call: CallId) -> bool {
-        let read = self.read > call || mutant!("lead-by-old-table");
-        self.wants_table |= !read;
-        read
+    pub(super) fn is_refreshed_after(&mut self, call: CallId) -> bool {
+        let is_refreshed = self.last_refresh > call || mutant!("primary-uses-stale-table");
+        self.needs_refresh |= !is_refreshed;
+        is_refreshed
     }
 
     /// Requests a poll no later than `at_us`.
@@ -190,8 +199,8 @@ impl DriverView<'_> {
     }
 
     /// Returns the number of groups whose primary is `node`.
-    pub(super) fn leads(&self, node: &str) -> usize {
-        self.leaders.values().filter(|leader| leader.node == node).count()
+    pub(super) fn primary_count(&self, node: &str) -> usize {
+        self.primaries.values().filter(|primary| primary.node == node).count()
     }
 }
 
@@ -205,25 +214,25 @@ pub struct ShardDriver {
     /// `None` until the first read.
     clock: Option<(u64, u64)>,
     /// Primaries, by group name.
-    leaders: BTreeMap<String, GroupLeader>,
-    groups: BTreeMap<String, GroupDuty>,
+    primaries: BTreeMap<String, GroupPrimary>,
+    groups: BTreeMap<String, ReplicaMachine>,
     /// Groups whose data this node has.
-    kept: BTreeSet<String>,
-    moves: BTreeMap<u64, MoveDuty>,
+    stored_groups: BTreeSet<String>,
+    migrations: BTreeMap<u64, MigrationMachine>,
     /// Shards that may have parked requests on this node, by migration ID.
     parked: BTreeMap<u64, ParkedShards>,
     /// Highest source epoch seen for each incoming migration.
-    sources: BTreeMap<u64, Token>,
+    source_epochs: BTreeMap<u64, Token>,
     calls: BTreeMap<CallId, PendingCall>,
     last_call: CallId,
     /// The node's session; 0 while none is open.
     session: SessionId,
     /// Session under which this driver last registered the node.
-    joined: SessionId,
-    joiner: DutyPace<SessionId>,
-    reader: DutyPace<()>,
+    registered_session: SessionId,
+    register_pacer: CallPacer<SessionId>,
+    refresh_pacer: CallPacer<()>,
     /// ID of the last successful `Refresh` call.
-    read: CallId,
+    last_refresh: CallId,
 }
 
 impl ShardDriver {
@@ -252,10 +261,10 @@ impl ShardDriver {
     /// than the current one.
     pub fn replace(&mut self, table: RouteTable, clock_ms: u64, now_us: u64) {
         if table.rev >= self.table.rev {
-            let raised = table.rev - self.table.rev;
-            if self.table.rev != 0 && raised > RECOVERY_REVISIONS / 2 {
+            let rev_delta = table.rev - self.table.rev;
+            if self.table.rev != 0 && rev_delta > RECOVERY_REVISIONS / 2 {
                 // A forced recovery, and its confirmation, happened since the last read.
-                self.groups.values_mut().for_each(GroupDuty::doubt_table);
+                self.groups.values_mut().for_each(ReplicaMachine::mark_table_suspect);
             }
             (self.table, self.clock) = (table, Some((clock_ms, now_us)));
         }
@@ -278,48 +287,48 @@ impl ShardDriver {
     ///
     /// The data is deleted if the group exists and no longer has a replica on this node. If the
     /// group does not exist, the data is kept, because it may belong to another ledger.
-    pub fn keep(&mut self, group: &str) {
-        self.groups.entry(group.to_owned()).or_insert_with(|| GroupDuty::new(group));
-        self.kept.insert(group.to_owned());
+    pub fn add_stored_group(&mut self, group: &str) {
+        self.groups.entry(group.to_owned()).or_insert_with(|| ReplicaMachine::new(group));
+        self.stored_groups.insert(group.to_owned());
     }
 
     /// Sets a group's current primary; `None` if it has none.
-    pub fn set_leader(&mut self, group: &str, leader: Option<GroupLeader>) {
-        match leader {
-            Some(leader) => drop(self.leaders.insert(group.to_owned(), leader)),
-            None => drop(self.leaders.remove(group)),
+    pub fn set_primary(&mut self, group: &str, primary: Option<GroupPrimary>) {
+        match primary {
+            Some(primary) => drop(self.primaries.insert(group.to_owned(), primary)),
+            None => drop(self.primaries.remove(group)),
         }
     }
 
     /// Returns the primaries known to this node, by group name.
-    pub fn leaders(&self) -> &BTreeMap<String, GroupLeader> {
-        &self.leaders
+    pub fn primaries(&self) -> &BTreeMap<String, GroupPrimary> {
+        &self.primaries
     }
 
     /// Returns a group's primary, if this node knows it.
     #[cfg(test)]
-    pub fn leader(&self, group: &str) -> Option<&GroupLeader> {
-        self.leaders.get(group)
+    pub fn primary(&self, group: &str) -> Option<&GroupPrimary> {
+        self.primaries.get(group)
     }
 
     /// Records that this node has acquired a group's lease. The gate is still closed.
-    pub fn elected(&mut self, group: &str, epoch: Token, now_us: u64) {
-        if let Some(duty) = self.groups.get_mut(group) {
-            duty.elected(epoch, self.last_call, now_us);
+    pub fn on_elected(&mut self, group: &str, epoch: Token, now_us: u64) {
+        if let Some(machine) = self.groups.get_mut(group) {
+            machine.on_elected(epoch, self.last_call, now_us);
         }
     }
 
     /// Records that this node has lost a group's lease.
-    pub fn lost(&mut self, group: &str, epoch: Token) {
-        if let Some(duty) = self.groups.get_mut(group) {
-            duty.lost(epoch);
+    pub fn on_lease_lost(&mut self, group: &str, epoch: Token) {
+        if let Some(machine) = self.groups.get_mut(group) {
+            machine.on_lease_lost(epoch);
         }
     }
 
     /// Returns this node's epoch as the group's primary, once the gate is open.
     #[cfg(test)]
-    pub fn office(&self, group: u32) -> Option<Token> {
-        self.groups.get(self.table.group_name(group)).and_then(GroupDuty::leads)
+    pub fn primary_epoch(&self, group: u32) -> Option<Token> {
+        self.groups.get(self.table.group_name(group)).and_then(ReplicaMachine::primary_epoch)
     }
 
     /// Returns the replicas that must acknowledge a write before the client is acknowledged: the
@@ -329,17 +338,18 @@ impl ShardDriver {
     /// A writer calls this after its write has a log position, and again while it waits.
     pub fn ack_set(&self, group: &str) -> Option<Vec<String>> {
         let row = self.table.group(group)?;
-        let duty = self.groups.get(group);
+        let machine = self.groups.get(group);
         // A primary that is still preparing acknowledges no writes, so the minimum does not apply.
-        let prepares = duty.is_some_and(GroupDuty::is_preparing);
-        if row.in_sync() < row.min_in_sync as usize && !prepares {
+        let is_preparing = machine.is_some_and(ReplicaMachine::is_preparing);
+        if row.in_sync() < row.min_in_sync as usize && !is_preparing {
             return None;
         }
-        let admitted = duty.and_then(GroupDuty::admitted);
-        let counts =
-            |node: &str, in_sync: bool| node != self.name && (in_sync || admitted == Some(node));
-        let members = row.members.iter().filter(|member| counts(&member.node, member.in_sync));
-        Some(members.map(|member| member.node.clone()).collect())
+        let admitting = machine.and_then(ReplicaMachine::admitting);
+        let must_ack =
+            |node: &str, in_sync: bool| node != self.name && (in_sync || admitting == Some(node));
+        let replicas =
+            row.replicas.iter().filter(|replica| must_ack(&replica.node, replica.in_sync));
+        Some(replicas.map(|replica| replica.node.clone()).collect())
     }
 
     /// Checks, on the target, a batch of copied data that the source primary sent under `epoch`.
@@ -352,11 +362,14 @@ impl ShardDriver {
     /// retry.
     pub fn may_copy(&mut self, id: u64, epoch: Token) -> Result<()> {
         let table = &self.table;
-        let fenced = |why: &str| {
-            Err(Error::new(Status::Fenced, format!("cannot accept data for migration {id}: {why}")))
+        let fenced = |reason: &str| {
+            Err(Error::new(
+                Status::Fenced,
+                format!("cannot accept data for migration {id}: {reason}"),
+            ))
         };
-        let Some(row) = table.moves.get(&id) else {
-            if table.last_move() >= id {
+        let Some(row) = table.migrations.get(&id) else {
+            if table.last_migration_id() >= id {
                 return fenced("it has finished");
             }
             return Err(Error::new(
@@ -364,53 +377,54 @@ impl ShardDriver {
                 format!("this node has not seen migration {id} yet; retry"),
             ));
         };
-        if !matches!(row.step, MoveStep::Copy | MoveStep::Fence) {
+        if !matches!(row.step, MigrationStep::Copy | MigrationStep::Fence) {
             return fenced("it has already cut over");
         }
-        let leader = self.leaders.get(table.group_name(row.group()));
-        let latest = self.sources.entry(id).or_default();
-        *latest = epoch.max(*latest).max(leader.map_or(Token(0), |leader| leader.epoch));
-        if epoch < *latest && !mutant!("former-source-copies") {
+        let primary = self.primaries.get(table.group_name(row.group()));
+        let latest = self.source_epochs.entry(id).or_default();
+        *latest = epoch.max(*latest).max(primary.map_or(Token(0), |primary| primary.epoch));
+        if epoch < *latest && !mutant!("deposed-source-copies") {
             return fenced("the source group has a newer primary");
         }
         Ok(())
     }
 
     /// Delivers the result of a call.
-    pub fn answer(&mut self, call: CallId, answer: CallAnswer, now_us: u64) {
+    pub fn on_result(&mut self, call: CallId, result: CallResult, now_us: u64) {
         match self.calls.remove(&call).map(|call| call.owner) {
             Some(CallOwner::Table) => {
-                self.reader.answered(call);
-                match answer {
-                    CallAnswer::Failed(_) => self.reader.retry_us = now_us + READ_RETRY_US,
-                    _ => self.read = call,
+                self.refresh_pacer.complete(call);
+                match result {
+                    CallResult::Failed(_) => self.refresh_pacer.retry_us = now_us + READ_RETRY_US,
+                    _ => self.last_refresh = call,
                 }
             }
-            Some(CallOwner::Node) => {
-                let session = self.joiner.answered(call).unwrap_or_default();
-                if let CallAnswer::Proposed(RouteOutcome::Done { rev }) = answer {
-                    (self.joined, self.joiner.rev) = (session, rev);
-                    self.joiner.retry_us = now_us + JOIN_PAUSE_US;
+            Some(CallOwner::Registration) => {
+                let session = self.register_pacer.complete(call).unwrap_or_default();
+                if let CallResult::Proposed(RouteOutcome::Done { rev }) = result {
+                    (self.registered_session, self.register_pacer.rev) = (session, rev);
+                    self.register_pacer.retry_us = now_us + REGISTER_INTERVAL_US;
                 } else {
-                    self.joiner.retry_us = now_us + JOIN_RETRY_US;
+                    self.register_pacer.retry_us = now_us + REGISTER_RETRY_US;
                 }
             }
             Some(CallOwner::Group(name)) => {
-                if let Some(duty) = self.groups.get_mut(&name) {
-                    duty.answer(call, answer, now_us);
+                if let Some(machine) = self.groups.get_mut(&name) {
+                    machine.on_result(call, result, now_us);
                 }
             }
-            Some(CallOwner::Move(id)) => {
-                if let Some(duty) = self.moves.get_mut(&id) {
-                    duty.answer(call, answer, now_us);
+            Some(CallOwner::Migration(id)) => {
+                if let Some(machine) = self.migrations.get_mut(&id) {
+                    machine.on_result(call, result, now_us);
                 }
             }
             Some(CallOwner::Parked(id)) => {
                 if let Some(parked) = self.parked.get_mut(&id) {
-                    parked.pace.answered(call);
-                    if let CallAnswer::Failed(_) = answer {
-                        (parked.is_due, parked.pace.retry_us) = (true, now_us + READ_RETRY_US);
-                    } else if !parked.is_due {
+                    parked.pacer.complete(call);
+                    if let CallResult::Failed(_) = result {
+                        (parked.needs_unpark, parked.pacer.retry_us) =
+                            (true, now_us + READ_RETRY_US);
+                    } else if !parked.needs_unpark {
                         self.parked.remove(&id);
                     }
                 }
@@ -424,133 +438,135 @@ impl ShardDriver {
     /// The caller must publish the current routing entries and acknowledgement sets before it
     /// executes the commands.
     pub fn poll(&mut self, now_us: u64) -> (Vec<DriverCommand>, u64) {
-        let overdue = self.calls.iter().filter(|(_, call)| call.until_us <= now_us);
+        let overdue = self.calls.iter().filter(|(_, call)| call.deadline_us <= now_us);
         for call in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
             let error = Error::new(Status::Timeout, "the host callback timed out");
-            self.answer(call, CallAnswer::Failed(error), now_us);
+            self.on_result(call, CallResult::Failed(error), now_us);
         }
         if self.table.settings.frozen {
-            self.groups.values_mut().for_each(GroupDuty::doubt_table);
-            let overdue_us = self.calls.values().map(|call| call.until_us).min();
+            self.groups.values_mut().for_each(ReplicaMachine::mark_table_suspect);
+            let overdue_us = self.calls.values().map(|call| call.deadline_us).min();
             return (Vec::new(), overdue_us.unwrap_or(u64::MAX));
         }
         let table = &self.table;
-        let dropping = self.groups.iter().filter(|(_, duty)| duty.drops());
-        dropping.for_each(|(name, _)| _ = self.kept.remove(name));
-        self.groups.retain(|_, duty| !duty.is_over());
-        self.moves.retain(|_, duty| !duty.is_over());
-        self.sources.retain(|id, _| table.moves.contains_key(id));
+        let dropping = self.groups.iter().filter(|(_, machine)| machine.is_dropping());
+        dropping.for_each(|(name, _)| _ = self.stored_groups.remove(name));
+        self.groups.retain(|_, machine| !machine.is_done());
+        self.migrations.retain(|_, machine| !machine.is_done());
+        self.source_epochs.retain(|id, _| table.migrations.contains_key(id));
         for group in table.groups_of(&self.name) {
             if !self.groups.contains_key(&group.name) {
-                self.groups.insert(group.name.clone(), GroupDuty::new(&group.name));
+                self.groups.insert(group.name.clone(), ReplicaMachine::new(&group.name));
             }
         }
-        if self.joined == self.session && self.session.0 != 0 {
+        if self.registered_session == self.session && self.session.0 != 0 {
             // From now on this process has the data, even if its session ends.
             let has_data = |group: &&GroupRow| {
-                let own = group.member(&self.name);
-                own.is_some_and(|member| member.in_sync && member.session == self.session)
+                let local = group.replica(&self.name);
+                local.is_some_and(|replica| replica.in_sync && replica.session == self.session)
             };
             let groups = table.groups_of(&self.name).filter(has_data);
-            self.kept.extend(groups.map(|group| group.name.clone()));
+            self.stored_groups.extend(groups.map(|group| group.name.clone()));
         }
         let clock_ms = self.clock_ms(now_us);
-        let mut view = DriverView {
+        let mut context = PollContext {
             name: &self.name,
             options: &self.options,
             table,
-            leaders: &self.leaders,
+            primaries: &self.primaries,
             now_us,
             clock_ms,
-            handovers: self.groups.values().filter(|duty| duty.is_handing_over()).count(),
+            switchovers: self.groups.values().filter(|machine| machine.is_switching_over()).count(),
             commands: Vec::new(),
             owner: CallOwner::Table,
             calls: &mut self.calls,
             last_call: &mut self.last_call,
-            read: self.read,
-            wants_table: false,
+            last_refresh: self.last_refresh,
+            needs_refresh: false,
             wake_us: u64::MAX,
         };
-        for (name, duty) in &mut self.groups {
-            view.owner = CallOwner::Group(name.clone());
-            if view.is_free(&duty.pace) {
-                duty.step(&mut view);
+        for (name, machine) in &mut self.groups {
+            context.owner = CallOwner::Group(name.clone());
+            if context.can_call(&machine.pacer) {
+                machine.step(&mut context);
             }
         }
-        let office_of = |group: u32| self.groups.get(table.group_name(group))?.leads();
-        for row in table.moves.values() {
-            if let MoveKind::Shards { from, .. } = row.kind
-                && let Some(epoch) = office_of(from)
+        let epoch_of = |group: u32| self.groups.get(table.group_name(group))?.primary_epoch();
+        for row in table.migrations.values() {
+            if let MigrationKind::Shards { from, .. } = row.kind
+                && let Some(epoch) = epoch_of(from)
             {
-                self.moves.entry(row.id).or_insert_with(|| MoveDuty::new(row, epoch));
+                self.migrations.entry(row.id).or_insert_with(|| MigrationMachine::new(row, epoch));
             }
         }
-        for (id, duty) in &mut self.moves {
-            view.owner = CallOwner::Move(*id);
-            if view.is_free(&duty.pace) {
-                duty.step(office_of(duty.group), &mut view);
+        for (id, machine) in &mut self.migrations {
+            context.owner = CallOwner::Migration(*id);
+            if context.can_call(&machine.pacer) {
+                machine.step(epoch_of(machine.group), &mut context);
             }
         }
-        let is_fenced = |row: &MoveRow| row.step == MoveStep::Fence;
-        for row in table.moves.values().filter(|row| is_fenced(row)) {
+        let is_fenced = |row: &Migration| row.step == MigrationStep::Fence;
+        for row in table.migrations.values().filter(|row| is_fenced(row)) {
             // Only replicas of the source group park requests.
             if self.groups.contains_key(table.group_name(row.group())) {
                 let parked = self.parked.entry(row.id).or_insert_with(|| ParkedShards {
-                    runs: row.runs().to_vec(),
-                    is_due: true,
-                    pace: DutyPace::default(),
+                    ranges: row.ranges().to_vec(),
+                    needs_unpark: true,
+                    pacer: CallPacer::default(),
                 });
-                parked.is_due = true;
+                parked.needs_unpark = true;
             }
         }
         for (id, parked) in &mut self.parked {
-            view.owner = CallOwner::Parked(*id);
-            if !table.moves.get(id).is_some_and(is_fenced) && view.is_free(&parked.pace) {
-                parked.is_due = false;
-                let call = HostCall::Unpark { runs: parked.runs.clone() };
-                view.host(&mut parked.pace, (), call);
+            context.owner = CallOwner::Parked(*id);
+            if !table.migrations.get(id).is_some_and(is_fenced) && context.can_call(&parked.pacer) {
+                parked.needs_unpark = false;
+                let call = HostCall::Unpark { ranges: parked.ranges.clone() };
+                context.call_host(&mut parked.pacer, (), call);
             }
         }
-        if self.session.0 != 0 && self.clock.is_some() && view.is_free(&self.joiner) {
+        if self.session.0 != 0 && self.clock.is_some() && context.can_call(&self.register_pacer) {
             let node = table.nodes.get(&self.name);
-            let own = table.groups_of(&self.name).flat_map(|group| &group.members);
-            let mut own = own.filter(|member| member.node == self.name);
-            let is_known = self.joined == self.session
+            let local = table.groups_of(&self.name).flat_map(|group| &group.replicas);
+            let mut local = local.filter(|replica| replica.node == self.name);
+            let is_registered = self.registered_session == self.session
                 && node.is_some_and(|node| node.session == self.session)
-                && own.all(|member| member.session == self.session);
+                && local.all(|replica| replica.session == self.session);
             // Activate a new replica only after the data of its predecessor on this node is
             // deleted.
-            let is_dropping = |duty: &GroupDuty| duty.drops_own(&self.name, table);
-            if !is_known && !self.groups.values().any(is_dropping) {
-                view.owner = CallOwner::Node;
-                let call = view.call(&mut self.joiner, self.session);
+            let is_dropping =
+                |machine: &ReplicaMachine| machine.is_dropping_previous_replica(&self.name, table);
+            if !is_registered && !self.groups.values().any(is_dropping) {
+                context.owner = CallOwner::Registration;
+                let call = context.call(&mut self.register_pacer, self.session);
                 let is_missing = |group: &&GroupRow| {
-                    let is_in_sync = group.member(&self.name).is_some_and(|member| member.in_sync);
-                    is_in_sync && !self.kept.contains(&group.name)
+                    let is_in_sync =
+                        group.replica(&self.name).is_some_and(|replica| replica.in_sync);
+                    is_in_sync && !self.stored_groups.contains(&group.name)
                 };
                 let missing = table.groups_of(&self.name).filter(is_missing);
                 let missing: Vec<u32> = missing.map(|group| group.number).collect();
                 let data = if missing.len() > MISSING_MAX {
-                    KeptData::Nothing
+                    RetainedData::Nothing
                 } else {
-                    KeptData::AllBut(missing)
+                    RetainedData::AllExcept(missing)
                 };
-                view.commands.push(DriverCommand::Join { call, seen: table.rev, data });
+                context.commands.push(DriverCommand::Register { call, seen_rev: table.rev, data });
             }
         }
-        if view.wants_table && view.is_free(&self.reader) {
-            view.owner = CallOwner::Table;
-            let call = view.call(&mut self.reader, ());
-            view.commands.push(DriverCommand::Refresh(call));
+        if context.needs_refresh && context.can_call(&self.refresh_pacer) {
+            context.owner = CallOwner::Table;
+            let call = context.call(&mut self.refresh_pacer, ());
+            context.commands.push(DriverCommand::Refresh(call));
         }
-        let (commands, wake_us) = (view.commands, view.wake_us);
-        let overdue_us = self.calls.values().map(|call| call.until_us).min();
+        let (commands, wake_us) = (context.commands, context.wake_us);
+        let overdue_us = self.calls.values().map(|call| call.deadline_us).min();
         (commands, wake_us.min(overdue_us.unwrap_or(u64::MAX)))
     }
 }
 
 /// Truncates a note to [`NOTE_MAX`] bytes.
-pub(super) fn clip(mut note: String) -> String {
+pub(super) fn truncate_note(mut note: String) -> String {
     note.truncate(truncated(&note, NOTE_MAX).len());
     note
 }
@@ -558,17 +574,17 @@ pub(super) fn clip(mut note: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ledger::routes::{GroupMember, RouteRow, RouteSettings};
+    use crate::ledger::routes::{GroupReplica, RouteRow, RouteSettings};
 
-    fn table(rev: u64, frozen: bool, member: &str) -> RouteTable {
+    fn table(rev: u64, frozen: bool, replica: &str) -> RouteTable {
         let mut table = RouteTable::default();
         let settings = RouteSettings { shards: 4, frozen, ..RouteSettings::default() };
         table.put(RouteRow::Settings(settings));
-        let member = GroupMember { node: member.into(), session: SessionId(1), in_sync: true };
+        let replica = GroupReplica { node: replica.into(), session: SessionId(1), in_sync: true };
         table.put(RouteRow::Group(GroupRow {
             number: 1,
             name: "g1".into(),
-            members: vec![member],
+            replicas: vec![replica],
             size: 1,
             min_in_sync: 1,
             ..GroupRow::default()
@@ -579,19 +595,19 @@ mod tests {
 
     // I-24.
     #[test]
-    fn a_table_that_was_frozen_deletes_nothing() {
+    fn recovered_table_does_not_delete_group_data() {
         for (rev, frozen) in [(2, true), (2 + RECOVERY_REVISIONS, false), (2, false)] {
             let was_recovered = frozen || rev > 2;
             let mut driver = ShardDriver::new("n1", ShardOptions::default());
             driver.replace(table(1, false, "n1"), 0, 0);
-            let campaigns = |c: &DriverCommand| matches!(c, DriverCommand::Campaign { .. });
-            assert!(driver.poll(1).0.iter().any(campaigns));
+            let is_campaign = |c: &DriverCommand| matches!(c, DriverCommand::Campaign { .. });
+            assert!(driver.poll(1).0.iter().any(is_campaign));
             driver.replace(table(rev, frozen, "n2"), 0, 0);
-            let deletes =
+            let is_drop =
                 |c: &DriverCommand| matches!(c, DriverCommand::Host(_, HostCall::DropGroup { .. }));
-            assert_eq!(driver.poll(2).0.iter().any(deletes), !was_recovered);
+            assert_eq!(driver.poll(2).0.iter().any(is_drop), !was_recovered);
             driver.replace(table(rev + 1, false, "n2"), 0, 0);
-            assert!(!driver.poll(3).0.iter().any(deletes), "no later or repeated deletion");
+            assert!(!driver.poll(3).0.iter().any(is_drop), "no later or repeated deletion");
         }
     }
 }

@@ -3,19 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use super::driver::GroupLeader;
+use super::driver::GroupPrimary;
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::{Error, Result, Status};
-use crate::ledger::routes::{RouteTable, ShardRun};
+use crate::ledger::routes::{RouteTable, ShardRange};
 
 /// Maximum size of an encoded [`LoadReport`], which is the size limit of lock metadata.
-const REPORT_BYTES: usize = 1_024;
+const MAX_REPORT_BYTES: usize = 1_024;
 /// Maximum size of a report excluding its per-shard entries, in bytes.
-const REPORT_HEAD: usize = 64;
+const MAX_REPORT_HEADER_BYTES: usize = 64;
 /// Minimum weight of a new sample in the moving average.
 const SMOOTHING: f32 = 0.1;
 /// Assumed standard deviation after the first sample, as a fraction of that sample.
-const FIRST_DEVIATION: f32 = 0.3;
+const INITIAL_DEVIATION: f32 = 0.3;
 
 /// Load of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -59,32 +59,42 @@ pub struct LoadReport {
 impl LoadReport {
     /// Summarizes the load of a node that is primary for `primary_shards` and a replica for
     /// `replica_shards`. Both lists must be sorted.
-    pub fn new(load: &NodeLoad, led: &[ShardRun], followed: &[ShardRun]) -> LoadReport {
-        let known: u64 = load.shards.iter().map(|shard| shard.bytes).sum();
-        let unknown = (count(led) + count(followed)).saturating_sub(load.shards.len() as u64);
-        let mut shards: Vec<ShardLoad> =
-            load.shards.iter().filter(|load| contains(led, load.shard)).copied().collect();
+    pub fn new(
+        load: &NodeLoad,
+        primary_shards: &[ShardRange],
+        replica_shards: &[ShardRange],
+    ) -> LoadReport {
+        let reported_bytes: u64 = load.shards.iter().map(|shard| shard.bytes).sum();
+        let unreported = (count(primary_shards) + count(replica_shards))
+            .saturating_sub(load.shards.len() as u64);
+        let mut shards: Vec<ShardLoad> = load
+            .shards
+            .iter()
+            .filter(|load| contains(primary_shards, load.shard))
+            .copied()
+            .collect();
         // The host may report only some shards plus a total. Spread the remainder evenly over the
         // rest.
-        let rest = load.bytes.unwrap_or(0).saturating_sub(known);
-        let unknown_led = count(led).saturating_sub(shards.len() as u64).min(unknown);
+        let unreported_bytes = load.bytes.unwrap_or(0).saturating_sub(reported_bytes);
+        let unreported_primary =
+            count(primary_shards).saturating_sub(shards.len() as u64).min(unreported);
         let mut report = LoadReport {
             cpu: load.cpu.map(|cpu| (cpu.clamp(0.0, 1.0) * 1_000.0) as u16),
             p95_us: load.p95_us,
             hottest: Vec::new(),
-            other_bytes: part(rest, unknown_led, unknown),
+            other_bytes: scale(unreported_bytes, unreported_primary, unreported),
             other_requests: 0,
         };
         let bytes: u64 = shards.iter().map(|shard| shard.bytes).sum();
         let requests: u64 = shards.iter().map(|shard| shard.requests).sum();
         let heat = |shard: &ShardLoad| {
-            part(1 << 20, shard.bytes, bytes) + part(1 << 20, shard.requests, requests)
+            scale(1 << 20, shard.bytes, bytes) + scale(1 << 20, shard.requests, requests)
         };
         shards.sort_by_key(|shard| (std::cmp::Reverse(heat(shard)), shard.shard));
-        let mut length = codec::HEADER + REPORT_HEAD;
+        let mut length = codec::HEADER + MAX_REPORT_HEADER_BYTES;
         for shard in shards {
             length += codec::length(&shard);
-            if length <= REPORT_BYTES {
+            if length <= MAX_REPORT_BYTES {
                 report.hottest.push(shard);
             } else {
                 report.other_bytes += shard.bytes;
@@ -100,12 +110,12 @@ impl LoadReport {
     /// [`Status::Internal`] if it cannot be encoded.
     pub fn encode(&self) -> Result<Vec<u8>> {
         let bytes = codec::encode(EnvelopeKind::Meta, self)?;
-        if bytes.len() > REPORT_BYTES {
-            let text = format!(
-                "a load report of {} bytes exceeds the limit of {REPORT_BYTES}",
+        if bytes.len() > MAX_REPORT_BYTES {
+            let message = format!(
+                "a load report of {} bytes exceeds the limit of {MAX_REPORT_BYTES}",
                 bytes.len()
             );
-            return Err(Error::new(Status::Internal, text));
+            return Err(Error::new(Status::Internal, message));
         }
         Ok(bytes)
     }
@@ -116,24 +126,24 @@ impl LoadReport {
     /// [`Status::DataVersion`] for a newer format version; [`Status::DataCorrupt`] for other
     /// invalid input.
     pub fn decode(bytes: &[u8]) -> Result<LoadReport> {
-        codec::decode(EnvelopeKind::Meta, bytes, REPORT_BYTES)
+        codec::decode(EnvelopeKind::Meta, bytes, MAX_REPORT_BYTES)
     }
 }
 
 /// Returns `value * numerator / denominator` without intermediate overflow. Treats a denominator of
 /// 0 as 1.
-fn part(value: u64, of: u64, all: u64) -> u64 {
-    (u128::from(value) * u128::from(of) / u128::from(all.max(1))) as u64
+fn scale(value: u64, numerator: u64, denominator: u64) -> u64 {
+    (u128::from(value) * u128::from(numerator) / u128::from(denominator.max(1))) as u64
 }
 
-fn count(runs: &[ShardRun]) -> u64 {
-    runs.iter().map(|run| u64::from(run.last - run.first) + 1).sum()
+fn count(ranges: &[ShardRange]) -> u64 {
+    ranges.iter().map(|range| u64::from(range.last - range.first) + 1).sum()
 }
 
 /// Returns whether the sorted ranges contain `shard`.
-fn contains(runs: &[ShardRun], shard: u32) -> bool {
-    let at = runs.partition_point(|run| run.last < shard);
-    runs.get(at).is_some_and(|run| run.first <= shard)
+fn contains(ranges: &[ShardRange], shard: u32) -> bool {
+    let index = ranges.partition_point(|range| range.last < shard);
+    ranges.get(index).is_some_and(|range| range.first <= shard)
 }
 
 /// Weights of the metrics that make up a shard's load. A metric that no node reports is ignored.
@@ -168,26 +178,30 @@ pub(super) struct LoadEstimate {
 
 impl LoadEstimate {
     pub(super) fn new(first: f32) -> LoadEstimate {
-        LoadEstimate { mean: first, variance: (first * FIRST_DEVIATION).powi(2), uncertainty: 1.0 }
+        LoadEstimate {
+            mean: first,
+            variance: (first * INITIAL_DEVIATION).powi(2),
+            uncertainty: 1.0,
+        }
     }
 
-    pub(super) fn add(&mut self, measured: f32) {
+    pub(super) fn add(&mut self, sample: f32) {
         // Weight the first samples equally (1/n), until the weight falls to `SMOOTHING`.
-        let part = (self.uncertainty / (1.0 + self.uncertainty)).max(SMOOTHING);
-        let difference = measured - self.mean;
-        self.mean += part * difference;
-        self.variance = (1.0 - part) * (self.variance + part * difference * difference);
-        self.uncertainty = (1.0 - part).powi(2) * self.uncertainty + part * part;
+        let alpha = (self.uncertainty / (1.0 + self.uncertainty)).max(SMOOTHING);
+        let difference = sample - self.mean;
+        self.mean += alpha * difference;
+        self.variance = (1.0 - alpha) * (self.variance + alpha * difference * difference);
+        self.uncertainty = (1.0 - alpha).powi(2) * self.uncertainty + alpha * alpha;
     }
 
     /// Returns the variance of the mean.
-    pub(super) fn noise(&self) -> f32 {
+    pub(super) fn mean_variance(&self) -> f32 {
         self.variance * self.uncertainty
     }
 
     /// Returns whether a sample is more than two standard deviations above the mean.
-    pub(super) fn is_exceeded_by(&self, measured: f32) -> bool {
-        measured - self.mean > 2.0 * self.variance.sqrt()
+    pub(super) fn is_exceeded_by(&self, sample: f32) -> bool {
+        sample - self.mean > 2.0 * self.variance.sqrt()
     }
 }
 
@@ -197,7 +211,7 @@ pub(super) struct ShardLoads(Vec<Option<LoadEstimate>>);
 
 impl ShardLoads {
     /// Returns a shard's load. A shard without samples is assumed to be average.
-    pub(super) fn of(&self, shard: u32) -> LoadEstimate {
+    pub(super) fn get(&self, shard: u32) -> LoadEstimate {
         let mean = LoadEstimate { mean: 1.0, variance: 0.0, uncertainty: 0.0 };
         self.0.get(shard as usize).copied().flatten().unwrap_or(mean)
     }
@@ -206,33 +220,33 @@ impl ShardLoads {
     pub(super) fn observe(
         &mut self,
         table: &RouteTable,
-        leaders: &BTreeMap<String, GroupLeader>,
+        primaries: &BTreeMap<String, GroupPrimary>,
         reports: &BTreeMap<String, LoadReport>,
         weights: &LoadWeights,
     ) {
-        let mut owned: BTreeMap<u32, Vec<ShardRun>> = BTreeMap::new();
-        table.runs(0).for_each(|(run, owner)| owned.entry(owner).or_default().push(run));
-        let mut led: BTreeMap<&str, Vec<ShardRun>> = BTreeMap::new();
-        for (owner, runs) in owned {
+        let mut owned: BTreeMap<u32, Vec<ShardRange>> = BTreeMap::new();
+        table.ranges(0).for_each(|(range, owner)| owned.entry(owner).or_default().push(range));
+        let mut primary_shards: BTreeMap<&str, Vec<ShardRange>> = BTreeMap::new();
+        for (owner, ranges) in owned {
             let group = table.groups.get(&owner);
-            if let Some(leader) = group.and_then(|group| leaders.get(&group.name)) {
-                led.entry(&leader.node).or_default().extend(runs);
+            if let Some(primary) = group.and_then(|group| primaries.get(&group.name)) {
+                primary_shards.entry(&primary.node).or_default().extend(ranges);
             }
         }
-        led.values_mut().for_each(|runs| runs.sort_unstable());
+        primary_shards.values_mut().for_each(|ranges| ranges.sort_unstable());
         // Each sample is [bytes, requests, CPU]. A node's CPU is attributed to shards by request
         // rate.
         let mut samples: Vec<Option<[f32; 3]>> = vec![None; table.settings.shards as usize];
-        for (node, runs) in &led {
+        for (node, ranges) in &primary_shards {
             let Some(report) = reports.get(*node) else { continue };
-            let hottest = report.hottest.iter().filter(|load| contains(runs, load.shard));
-            let others = count(runs).saturating_sub(hottest.clone().count() as u64).max(1) as f32;
+            let hottest = report.hottest.iter().filter(|load| contains(ranges, load.shard));
+            let others = count(ranges).saturating_sub(hottest.clone().count() as u64).max(1) as f32;
             let (bytes, requests) = (report.other_bytes as f32, report.other_requests as f32);
             let cpu = report.cpu.map_or(0.0, f32::from);
-            let all: u64 = hottest.clone().map(|load| load.requests).sum();
-            let for_each = cpu / (all as f32 + requests).max(1.0);
-            let sample = |bytes: f32, requests: f32| [bytes, requests, requests * for_each];
-            for shard in runs.iter().flat_map(|run| run.shards()) {
+            let hot_requests: u64 = hottest.clone().map(|load| load.requests).sum();
+            let cpu_per_request = cpu / (hot_requests as f32 + requests).max(1.0);
+            let sample = |bytes: f32, requests: f32| [bytes, requests, requests * cpu_per_request];
+            for shard in ranges.iter().flat_map(|range| range.shards()) {
                 samples[shard as usize] = Some(sample(bytes / others, requests / others));
             }
             for load in hottest {
@@ -240,15 +254,16 @@ impl ShardLoads {
                     Some(sample(load.bytes as f32, load.requests as f32));
             }
         }
-        let known = samples.iter().flatten().count().max(1) as f64;
+        let sample_count = samples.iter().flatten().count().max(1) as f64;
         let weights = [weights.bytes, weights.requests, weights.cpu, weights.count];
         let mut factors = [0.0; 3];
         let mut total = weights[3];
-        for (part, factor) in factors.iter_mut().enumerate() {
-            let mean = samples.iter().flatten().map(|s| f64::from(s[part])).sum::<f64>() / known;
+        for (metric, factor) in factors.iter_mut().enumerate() {
+            let mean =
+                samples.iter().flatten().map(|s| f64::from(s[metric])).sum::<f64>() / sample_count;
             if mean > 0.0 {
-                *factor = weights[part] / mean as f32;
-                total += weights[part];
+                *factor = weights[metric] / mean as f32;
+                total += weights[metric];
             }
         }
         if total <= 0.0 {
@@ -257,8 +272,9 @@ impl ShardLoads {
         self.0.resize(samples.len(), None);
         for (estimate, sample) in self.0.iter_mut().zip(samples) {
             let Some(sample) = sample else { continue };
-            let parts: f32 = sample.iter().zip(factors).map(|(value, factor)| value * factor).sum();
-            let load = (parts + weights[3]) / total;
+            let weighted: f32 =
+                sample.iter().zip(factors).map(|(value, factor)| value * factor).sum();
+            let load = (weighted + weights[3]) / total;
             match estimate {
                 Some(estimate) => estimate.add(load),
                 None => *estimate = Some(LoadEstimate::new(load)),

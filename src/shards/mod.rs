@@ -11,21 +11,21 @@ mod balance_test;
 mod bins;
 mod command;
 mod driver;
+mod explain;
+mod failover;
 mod load;
-mod moving;
-mod office;
+mod migration;
 mod options;
 mod reads;
-mod reasons;
 mod spread;
 
 pub use balance::{BalancePlan, Balancer};
 pub use command::{
-    CallAnswer, CallId, CopyProgress, DriverCommand, HostCall, MoveEvent, MoveNews, Replication,
-    ShardCopy,
+    CallId, CallResult, CopyProgress, DriverCommand, HostCall, MigrationEvent, MigrationNotice,
+    Replication, ShardCopy,
 };
-pub use driver::{GroupLeader, ShardDriver};
+pub use driver::{GroupPrimary, ShardDriver};
+pub use explain::explain;
 pub use load::{LoadReport, LoadWeights, NodeLoad, ShardLoad};
 pub use options::ShardOptions;
-pub use reads::{ReadDecision, ReadLevel, ReadPoints};
-pub use reasons::reasons;
+pub use reads::{ReadDecision, ReadIndexCache, ReadLevel};

@@ -15,12 +15,12 @@ pub struct ShardOptions {
     /// Relative capacity of this node; an ordinary node has 1000.
     pub weight: u32,
     /// Maximum number of groups with a replica on this node; 0 for no limit.
-    pub room: u32,
+    pub max_groups: u32,
     /// Groups for which the host already has data at startup. A group's data is deleted if the
     /// group no longer has a replica on this node.
     pub groups: Vec<String>,
     /// TTL of a primary's lease, in ms.
-    pub office_ttl_ms: u64,
+    pub lease_ttl_ms: u64,
     /// Maximum number of concurrent shard copies out of a group, and into a group.
     pub copies: usize,
     /// Copy lag at or below which a cutover may start, in bytes.
@@ -45,13 +45,13 @@ pub struct ShardOptions {
     pub balance_ms: u64,
     /// Imbalance above which load balancing starts: the difference between the highest and the
     /// lowest load, as a fraction of the mean load.
-    pub balance_begin: f64,
+    pub balance_start: f64,
     /// Imbalance at which load balancing stops. Must not exceed `balance_start`.
-    pub balance_end: f64,
+    pub balance_stop: f64,
     /// Maximum number of concurrent migrations from a node, and to a node.
-    pub balance_moves: u32,
+    pub balance_max_migrations: u32,
     /// Cooldown after a shard, replica or primary role has moved, in multiples of `balance_ms`.
-    pub balance_rest: u32,
+    pub balance_cooldown: u32,
     /// CPU utilization, from 0 to 1, above which a node receives no more load.
     pub balance_cpu: f32,
 }
@@ -62,9 +62,9 @@ impl Default for ShardOptions {
             address: String::new(),
             labels: BTreeMap::new(),
             weight: 1_000,
-            room: 0,
+            max_groups: 0,
             groups: Vec::new(),
-            office_ttl_ms: 2_000,
+            lease_ttl_ms: 2_000,
             copies: 2,
             lag_bytes: 1 << 20,
             pause_ms: 200,
@@ -76,10 +76,10 @@ impl Default for ShardOptions {
             replace_after_ms: 300_000,
             balance_weights: LoadWeights::default(),
             balance_ms: 30_000,
-            balance_begin: 0.20,
-            balance_end: 0.10,
-            balance_moves: 4,
-            balance_rest: 10,
+            balance_start: 0.20,
+            balance_stop: 0.10,
+            balance_max_migrations: 4,
+            balance_cooldown: 10,
             balance_cpu: 0.80,
         }
     }
@@ -87,12 +87,12 @@ impl Default for ShardOptions {
 
 impl ShardOptions {
     /// Returns the maximum write pause of any cutover attempt, which is at least that of the first.
-    pub(super) fn longest_pause_ms(&self) -> u64 {
+    pub(super) fn max_pause_ms(&self) -> u64 {
         self.pause_max_ms.max(self.pause_ms)
     }
 
     /// Returns the cooldown.
-    pub(super) fn rest_ms(&self) -> u64 {
-        u64::from(self.balance_rest) * self.balance_ms
+    pub(super) fn cooldown_ms(&self) -> u64 {
+        u64::from(self.balance_cooldown) * self.balance_ms
     }
 }

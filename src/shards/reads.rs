@@ -15,9 +15,9 @@ use crate::base::{Error, Result};
 
 /// Number of responses retained per group. With only the latest one, a replica that always lags
 /// slightly could never serve a read.
-const KEPT: usize = 8;
+const MAX_RESPONSES: usize = 8;
 /// Maximum staleness bound, in seconds.
-const BOUND_MAX_S: f64 = 86_400.0;
+const MAX_STALENESS_S: f64 = 86_400.0;
 
 /// Consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl ReadLevel {
     pub fn parse(text: &str) -> Result<ReadLevel> {
         let bound = || {
             let seconds: f64 = text.strip_prefix("bounded_staleness:")?.trim().parse().ok()?;
-            (seconds > 0.0 && seconds <= BOUND_MAX_S).then(|| Duration::from_secs_f64(seconds))
+            (seconds > 0.0 && seconds <= MAX_STALENESS_S).then(|| Duration::from_secs_f64(seconds))
         };
         match text {
             "strong" => Ok(ReadLevel::Strong),
@@ -70,16 +70,16 @@ pub enum ReadDecision {
     /// Serve the read after applying the log up to this position.
     Wait(u64),
     /// No read-index response is recent enough. Send a request, or wait for the next response.
-    Ask,
+    Request,
     /// Forward the read to the primary.
     Forward,
 }
 
 /// A read-index response from a primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ReadPoint {
+struct ReadIndexEntry {
     /// Send time of the request, on this replica's clock.
-    asked_us: u64,
+    sent_us: u64,
     position: u64,
     /// Revision of the primary's routing table. The response is usable only once the local table
     /// has reached it, because a shard may have migrated away.
@@ -88,19 +88,19 @@ struct ReadPoint {
 
 /// Recent read-index responses, by group ID.
 #[derive(Debug, Default)]
-pub struct ReadPoints {
-    points: BTreeMap<u32, VecDeque<ReadPoint>>,
+pub struct ReadIndexCache {
+    entries: BTreeMap<u32, VecDeque<ReadIndexEntry>>,
 }
 
-impl ReadPoints {
+impl ReadIndexCache {
     /// Records the primary's response to a read-index request sent at `sent_us`.
-    pub fn heard(&mut self, group: u32, asked_us: u64, position: u64, rev: u64) {
-        let points = self.points.entry(group).or_default();
+    pub fn record(&mut self, group: u32, sent_us: u64, position: u64, rev: u64) {
+        let entries = self.entries.entry(group).or_default();
         // Responses can arrive out of order.
-        let at = points.partition_point(|point| point.asked_us < asked_us);
-        points.insert(at, ReadPoint { asked_us, position, rev });
-        while points.len() > KEPT {
-            points.pop_front();
+        let index = entries.partition_point(|entry| entry.sent_us < sent_us);
+        entries.insert(index, ReadIndexEntry { sent_us, position, rev });
+        while entries.len() > MAX_RESPONSES {
+            entries.pop_front();
         }
     }
 
@@ -113,20 +113,20 @@ impl ReadPoints {
         &self,
         (group, gained_us): (u32, u64),
         level: ReadLevel,
-        (began_us, now_us): (u64, u64),
+        (started_us, now_us): (u64, u64),
         applied: u64,
         rev: u64,
     ) -> ReadDecision {
         let since_us = match level {
             ReadLevel::Eventual => return ReadDecision::Serve,
-            ReadLevel::Strong => began_us,
+            ReadLevel::Strong => started_us,
             ReadLevel::Bounded(bound) => now_us.saturating_sub(bound.as_micros() as u64),
         };
-        let points = self.points.get(&group).into_iter().flatten();
+        let entries = self.entries.get(&group).into_iter().flatten();
         let since_us = since_us.max(gained_us);
-        let mut recent = points.filter(|point| point.asked_us >= since_us && point.rev <= rev);
+        let mut recent = entries.filter(|entry| entry.sent_us >= since_us && entry.rev <= rev);
         // The oldest response that is recent enough has the lowest position.
-        let Some(first) = recent.next() else { return ReadDecision::Ask };
+        let Some(first) = recent.next() else { return ReadDecision::Request };
         if applied >= first.position {
             ReadDecision::Serve
         } else {
@@ -141,40 +141,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_are_read_and_others_are_refused_by_name() {
+    fn parses_read_levels_and_quotes_invalid_ones() {
         let bounded = ReadLevel::Bounded(Duration::from_millis(1_500));
         assert_eq!(ReadLevel::parse("bounded_staleness:1.5").unwrap(), bounded);
         assert_eq!(ReadLevel::parse("strong").unwrap(), ReadLevel::Strong);
-        for wrong in ["", "Strong", "bounded_staleness:", "bounded_staleness:-1", "session"] {
-            let error = ReadLevel::parse(wrong).unwrap_err();
-            assert!(error.message().contains(&format!("{wrong:?}")), "{error}");
+        for invalid in ["", "Strong", "bounded_staleness:", "bounded_staleness:-1", "session"] {
+            let error = ReadLevel::parse(invalid).unwrap_err();
+            assert!(error.message().contains(&format!("{invalid:?}")), "{error}");
         }
     }
 
     #[test]
-    fn a_member_serves_what_is_recent_enough() {
-        let mut points = ReadPoints::default();
+    fn replica_serves_reads_only_when_recent_enough() {
+        let mut entries = ReadIndexCache::default();
         let second = 1_000_000;
-        let decide = |points: &ReadPoints, level, now_us, applied, rev| {
-            points.decide((1, 0), level, (10 * second, now_us), applied, rev)
+        let decide = |entries: &ReadIndexCache, level, now_us, applied, rev| {
+            entries.decide((1, 0), level, (10 * second, now_us), applied, rev)
         };
         let bounded = ReadLevel::Bounded(Duration::from_secs(2));
-        assert_eq!(decide(&points, bounded, 10 * second, 99, 5), ReadDecision::Ask);
-        points.heard(1, 9 * second, 50, 5);
-        points.heard(1, 8 * second, 40, 5);
-        assert_eq!(decide(&points, bounded, 10 * second, 45, 5), ReadDecision::Serve);
+        assert_eq!(decide(&entries, bounded, 10 * second, 99, 5), ReadDecision::Request);
+        entries.record(1, 9 * second, 50, 5);
+        entries.record(1, 8 * second, 40, 5);
+        assert_eq!(decide(&entries, bounded, 10 * second, 45, 5), ReadDecision::Serve);
         assert_eq!(
-            decide(&points, bounded, 10 * second, 45, 4),
-            ReadDecision::Ask,
+            decide(&entries, bounded, 10 * second, 45, 4),
+            ReadDecision::Request,
             "stale routing table"
         );
-        assert_eq!(decide(&points, bounded, 11 * second, 45, 5), ReadDecision::Wait(50));
-        assert_eq!(decide(&points, ReadLevel::Strong, 11 * second, 99, 5), ReadDecision::Ask);
+        assert_eq!(decide(&entries, bounded, 11 * second, 45, 5), ReadDecision::Wait(50));
+        assert_eq!(decide(&entries, ReadLevel::Strong, 11 * second, 99, 5), ReadDecision::Request);
         let times = (10 * second, 10 * second);
-        let after_a_move = points.decide((1, 9 * second + 1), bounded, times, 99, 5);
-        assert_eq!(after_a_move, ReadDecision::Ask, "the response may predate the migrated data");
-        points.heard(1, 10 * second, 60, 5);
-        assert_eq!(decide(&points, ReadLevel::Strong, 12 * second, 60, 5), ReadDecision::Serve);
-        assert_eq!(decide(&points, ReadLevel::Eventual, 99 * second, 0, 0), ReadDecision::Serve);
+        let after_migration = entries.decide((1, 9 * second + 1), bounded, times, 99, 5);
+        assert_eq!(
+            after_migration,
+            ReadDecision::Request,
+            "the response may predate the migrated data"
+        );
+        entries.record(1, 10 * second, 60, 5);
+        assert_eq!(decide(&entries, ReadLevel::Strong, 12 * second, 60, 5), ReadDecision::Serve);
+        assert_eq!(decide(&entries, ReadLevel::Eventual, 99 * second, 0, 0), ReadDecision::Serve);
     }
 }

@@ -12,12 +12,13 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use super::balance::{BalancePlan, BalanceRound};
-use super::bins::{LoadBin, LoadBins, LoadShift, NodeTraffic};
-use super::driver::GroupLeader;
+use super::bins::{LoadBin, LoadBins, LoadTransfer, MigrationLimiter};
+use super::driver::GroupPrimary;
 use super::load::{LoadEstimate, LoadReport, ShardLoads};
 use super::options::ShardOptions;
 use crate::ledger::routes::{
-    GroupRow, MoveKind, MoveStep, NodeRow, NodeState, Placement, RUNS_MAX, RouteOrder, ShardRun,
+    GroupRow, MigrationKind, MigrationStep, NodeRow, NodeState, Placement, RANGES_MAX,
+    RouteCommand, ShardRange,
 };
 
 /// Load estimates and cooldowns, kept between rounds.
@@ -27,17 +28,17 @@ pub(super) struct LoadSpreader {
     /// Smoothed 95th percentile latency of each node, in microseconds.
     latencies: BTreeMap<String, LoadEstimate>,
     /// Overloaded nodes, which receive no more load, each with the reason.
-    stressed: BTreeMap<String, String>,
+    overloaded: BTreeMap<String, String>,
     /// Time at which the load reports were last sampled.
     observed_ms: Option<u64>,
     /// Cooldown expiry of each shard, in ms.
-    shard_rests: Vec<u64>,
+    shard_cooldowns: Vec<u64>,
     /// Cooldown expiry for replica migrations, by group ID, in ms.
-    member_rests: BTreeMap<u32, u64>,
+    replica_cooldowns: BTreeMap<u32, u64>,
     /// Cooldown expiry for switchovers, by group ID, in ms.
-    leader_rests: BTreeMap<u32, u64>,
+    switchover_cooldowns: BTreeMap<u32, u64>,
     /// Hysteresis state of each level: primary roles, shards, replicas.
-    begun: [bool; 3],
+    is_active: [bool; 3],
     /// Table revision in the previous round.
     rev: u64,
 }
@@ -46,14 +47,14 @@ pub(super) struct LoadSpreader {
 struct LoadedGroup<'a> {
     row: &'a GroupRow,
     load: f64,
-    noise: f64,
+    variance: f64,
     /// Shards that are not in cooldown.
-    free: Vec<u32>,
+    movable: Vec<u32>,
 }
 
 impl LoadedGroup<'_> {
-    fn shift(&self, to: usize) -> LoadShift {
-        LoadShift { to, load: self.load, noise: self.noise }
+    fn transfer_to(&self, to: usize) -> LoadTransfer {
+        LoadTransfer { to, load: self.load, variance: self.variance }
     }
 }
 
@@ -63,20 +64,21 @@ impl LoadSpreader {
         &mut self,
         options: &ShardOptions,
         round: &BalanceRound<'_>,
-        leaders: &BTreeMap<String, GroupLeader>,
+        primaries: &BTreeMap<String, GroupPrimary>,
         loads: &BTreeMap<String, LoadReport>,
     ) {
         let now_ms = round.now_ms;
-        let stress =
-            |(name, report)| Some((String::clone(name), self.stress(options, name, report)?));
-        self.stressed = loads.iter().filter_map(stress).collect();
-        self.note_rests(options, round);
+        let overload_reason = |(name, report)| {
+            Some((String::clone(name), self.overload_reason(options, name, report)?))
+        };
+        self.overloaded = loads.iter().filter_map(overload_reason).collect();
+        self.update_cooldowns(options, round);
         // An extra plan between two regular rounds would count the same samples twice.
         if self.observed_ms.is_some_and(|at_ms| now_ms < at_ms + options.balance_ms / 2) {
             return;
         }
         self.observed_ms = Some(now_ms);
-        self.loads.observe(round.table, leaders, loads, &options.balance_weights);
+        self.loads.observe(round.table, primaries, loads, &options.balance_weights);
         self.latencies.retain(|name, _| loads.contains_key(name));
         for (name, report) in loads {
             let Some(p95) = report.p95_us.map(|p95| p95 as f32) else { continue };
@@ -88,7 +90,12 @@ impl LoadSpreader {
     }
 
     /// Returns why a node is overloaded, if it is: high CPU utilization or a rise in latency.
-    fn stress(&self, options: &ShardOptions, name: &str, report: &LoadReport) -> Option<String> {
+    fn overload_reason(
+        &self,
+        options: &ShardOptions,
+        name: &str,
+        report: &LoadReport,
+    ) -> Option<String> {
         let cpu = report.cpu.map_or(0.0, |cpu| f32::from(cpu) / 1_000.0);
         if cpu > options.balance_cpu {
             return Some(format!(
@@ -97,83 +104,83 @@ impl LoadSpreader {
             ));
         }
         let (p95, before) = report.p95_us.zip(self.latencies.get(name))?;
-        let has_risen = before.is_exceeded_by(p95 as f32);
+        let has_spiked = before.is_exceeded_by(p95 as f32);
         let before = before.mean;
-        let text = || {
+        let message = || {
             format!(
                 "{name} is overloaded: p95 latency rose from {before:.0} to {p95} us, \
                  CPU {cpu:.2}"
             )
         };
-        has_risen.then(text)
+        has_spiked.then(message)
     }
 
     /// Starts a cooldown for everything that is migrating or has just migrated, including
     /// migrations started by an operator.
-    fn note_rests(&mut self, options: &ShardOptions, round: &BalanceRound<'_>) {
-        let (table, now_ms, rest_ms) = (round.table, round.now_ms, options.rest_ms());
+    fn update_cooldowns(&mut self, options: &ShardOptions, round: &BalanceRound<'_>) {
+        let (table, now_ms, cooldown_ms) = (round.table, round.now_ms, options.cooldown_ms());
         let ended = table.history.iter().filter(|ended| ended.row.rev > self.rev);
-        let ended = ended.map(|ended| (&ended.row, ended.ended_ms + rest_ms));
-        let moving = table.moves.values().map(|row| (row, now_ms + rest_ms));
-        self.shard_rests.resize(table.settings.shards as usize, 0);
-        for (row, until_ms) in ended.chain(moving) {
-            for shard in row.runs().iter().flat_map(|run| run.shards()) {
-                if let Some(rest) = self.shard_rests.get_mut(shard as usize) {
-                    *rest = until_ms.max(*rest);
+        let ended = ended.map(|ended| (&ended.row, ended.ended_ms + cooldown_ms));
+        let active = table.migrations.values().map(|row| (row, now_ms + cooldown_ms));
+        self.shard_cooldowns.resize(table.settings.shards as usize, 0);
+        for (row, until_ms) in ended.chain(active) {
+            for shard in row.ranges().iter().flat_map(|range| range.shards()) {
+                if let Some(expiry_ms) = self.shard_cooldowns.get_mut(shard as usize) {
+                    *expiry_ms = until_ms.max(*expiry_ms);
                 }
             }
-            if let MoveKind::Member { group, .. } = row.kind {
-                self.member_rests.insert(group, until_ms);
+            if let MigrationKind::Replica { group, .. } = row.kind {
+                self.replica_cooldowns.insert(group, until_ms);
             }
         }
-        self.member_rests.retain(|_, until_ms| *until_ms > now_ms);
-        self.leader_rests.retain(|_, until_ms| *until_ms > now_ms);
+        self.replica_cooldowns.retain(|_, until_ms| *until_ms > now_ms);
+        self.switchover_cooldowns.retain(|_, until_ms| *until_ms > now_ms);
         self.rev = table.rev;
     }
 
     /// Adds the load balancing commands to the plan.
     pub(super) fn spread(&mut self, options: &ShardOptions, round: &mut BalanceRound<'_>) {
-        round.plan.notes.extend(self.stressed.values().cloned());
+        round.plan.notes.extend(self.overloaded.values().cloned());
         let mut groups = self.loaded_groups(round);
-        if self.give_away(round, &groups) {
+        if self.assign_unowned(round, &groups) {
             return;
         }
-        self.spread_leaders(options, round, &groups);
-        let orders = round.plan.orders.len();
+        self.spread_primaries(options, round, &groups);
+        let planned_before = round.plan.commands.len();
         self.spread_shards(options, round, &mut groups);
         // Shard migrations change the group loads, so move replicas only in a round without any.
-        if round.plan.orders.len() == orders && !round.plan.mends {
-            self.spread_members(options, round, &groups);
+        if round.plan.commands.len() == planned_before && !round.plan.has_repairs {
+            self.spread_replicas(options, round, &groups);
         }
     }
 
     /// Returns the groups with their projected loads.
     fn loaded_groups<'a>(&self, round: &BalanceRound<'a>) -> Vec<LoadedGroup<'a>> {
         let table = round.table;
-        let new = |row| LoadedGroup { row, load: 0.0, noise: 0.0, free: Vec::new() };
+        let new = |row| LoadedGroup { row, load: 0.0, variance: 0.0, movable: Vec::new() };
         let mut groups: Vec<LoadedGroup<'a>> = table.groups.values().map(new).collect();
-        let places: BTreeMap<u32, usize> = table.groups.keys().copied().zip(0..).collect();
+        let indexes: BTreeMap<u32, usize> = table.groups.keys().copied().zip(0..).collect();
         let mut owners = vec![usize::MAX; table.settings.shards as usize];
-        let mut give = |run: ShardRun, group: u32| {
-            if let Some(place) = places.get(&group)
-                && let Some(owners) = owners.get_mut(run.first as usize..=run.last as usize)
+        let mut assign = |range: ShardRange, group: u32| {
+            if let Some(index) = indexes.get(&group)
+                && let Some(owners) = owners.get_mut(range.first as usize..=range.last as usize)
             {
-                owners.fill(*place);
+                owners.fill(*index);
             }
         };
-        table.runs(0).for_each(|(run, group)| give(run, group));
-        for row in table.moves.values().filter(|row| row.is_open()) {
-            if let MoveKind::Shards { runs, to, .. } = &row.kind {
-                runs.iter().for_each(|run| give(*run, *to));
+        table.ranges(0).for_each(|(range, group)| assign(range, group));
+        for row in table.migrations.values().filter(|row| row.is_abortable()) {
+            if let MigrationKind::Shards { ranges, to, .. } = &row.kind {
+                ranges.iter().for_each(|range| assign(*range, *to));
             }
         }
-        for ((shard, owner), rests_ms) in (0..).zip(owners).zip(&self.shard_rests) {
+        for ((shard, owner), cooldown_end_ms) in (0..).zip(owners).zip(&self.shard_cooldowns) {
             let Some(group) = groups.get_mut(owner) else { continue };
-            let load = self.loads.of(shard);
+            let load = self.loads.get(shard);
             group.load += f64::from(load.mean);
-            group.noise += f64::from(load.noise());
-            if *rests_ms <= round.now_ms {
-                group.free.push(shard);
+            group.variance += f64::from(load.mean_variance());
+            if *cooldown_end_ms <= round.now_ms {
+                group.movable.push(shard);
             }
         }
         groups
@@ -182,19 +189,20 @@ impl LoadSpreader {
     /// Returns one bin per group. A group's capacity is that of its weakest replica.
     fn group_bins(&self, round: &BalanceRound<'_>, groups: &[LoadedGroup<'_>]) -> Vec<LoadBin> {
         let bin = |group: &LoadedGroup<'_>| {
-            let members = group.row.members.iter().filter_map(|member| round.node(&member.node));
-            let members = members.map(|node| round.rows[node]);
-            let weight = members.clone().map(|node| node.weight.max(1)).min();
-            let gives = round.is_free(group.row);
+            let replicas =
+                group.row.replicas.iter().filter_map(|replica| round.node_index(&replica.node));
+            let replicas = replicas.map(|node| round.rows[node]);
+            let weight = replicas.clone().map(|node| node.weight.max(1)).min();
+            let is_source = round.is_available(group.row);
             LoadBin {
                 load: group.load,
-                noise: group.noise,
+                variance: group.variance,
                 capacity: f64::from(weight.unwrap_or(1_000)) / 1_000.0,
-                node: round.leader(group.row).unwrap_or(0),
-                gives,
-                takes: gives
+                node: round.primary_index(group.row).unwrap_or(0),
+                is_source,
+                is_target: is_source
                     && group.row.in_sync() >= group.row.min_in_sync as usize
-                    && members.clone().all(|node| !self.stressed.contains_key(&node.name)),
+                    && replicas.clone().all(|node| !self.overloaded.contains_key(&node.name)),
             }
         };
         groups.iter().map(bin).collect()
@@ -203,12 +211,12 @@ impl LoadSpreader {
     /// Returns one empty bin per node. Only active nodes with a session have capacity.
     fn node_bins(&self, round: &BalanceRound<'_>) -> Vec<LoadBin> {
         let bin = |(node, row): (usize, &&NodeRow)| {
-            let is_there = row.state == NodeState::Active && row.session.0 != 0;
+            let is_available = row.state == NodeState::Active && row.session.0 != 0;
             LoadBin {
-                capacity: if is_there { f64::from(row.weight.max(1)) / 1_000.0 } else { 0.0 },
+                capacity: if is_available { f64::from(row.weight.max(1)) / 1_000.0 } else { 0.0 },
                 node,
-                gives: is_there,
-                takes: is_there && !self.stressed.contains_key(&row.name),
+                is_source: is_available,
+                is_target: is_available && !self.overloaded.contains_key(&row.name),
                 ..LoadBin::default()
             }
         };
@@ -216,77 +224,78 @@ impl LoadSpreader {
     }
 
     /// Assigns unassigned shards to the emptiest groups. Returns whether any were assigned.
-    fn give_away(&self, round: &mut BalanceRound<'_>, groups: &[LoadedGroup<'_>]) -> bool {
-        let unowned = round.table.runs(0).filter(|(_, owner)| *owner == 0);
-        let unowned: Vec<u32> = unowned.flat_map(|(run, _)| run.shards()).collect();
+    fn assign_unowned(&self, round: &mut BalanceRound<'_>, groups: &[LoadedGroup<'_>]) -> bool {
+        let unowned = round.table.ranges(0).filter(|(_, owner)| *owner == 0);
+        let unowned: Vec<u32> = unowned.flat_map(|(range, _)| range.shards()).collect();
         // No data is copied, so the per-node migration limit does not apply.
-        let mut traffic = NodeTraffic::new(round.rows.len(), u32::MAX);
-        let mut bins = LoadBins::new(self.group_bins(round, groups), &mut traffic);
+        let mut limiter = MigrationLimiter::new(round.rows.len(), u32::MAX);
+        let mut bins = LoadBins::new(self.group_bins(round, groups), &mut limiter);
         let mut counts = vec![0; groups.len()];
         for shard in &unowned {
-            let Some(to) = bins.fill_emptiest(f64::from(self.loads.of(*shard).mean)) else {
+            let Some(to) = bins.add_to_emptiest(f64::from(self.loads.get(*shard).mean)) else {
                 return false;
             };
             counts[to] += 1;
         }
-        let mut rest = unowned.as_slice();
+        let mut remaining = unowned.as_slice();
         for (group, count) in groups.iter().zip(counts) {
-            let (given, others) = rest.split_at(count);
-            order_move(&mut round.plan, given, group.row);
-            rest = others;
+            let (assigned, others) = remaining.split_at(count);
+            plan_migration(&mut round.plan, assigned, group.row);
+            remaining = others;
         }
         !unowned.is_empty()
     }
 
     /// Plans switchovers to other in-sync replicas.
-    fn spread_leaders(
+    fn spread_primaries(
         &mut self,
         options: &ShardOptions,
         round: &mut BalanceRound<'_>,
         groups: &[LoadedGroup<'_>],
     ) {
         let mut bins = self.node_bins(round);
-        let mut led: Vec<Vec<usize>> = vec![Vec::new(); bins.len()];
-        for (place, group) in groups.iter().enumerate() {
+        let mut primary_groups: Vec<Vec<usize>> = vec![Vec::new(); bins.len()];
+        for (index, group) in groups.iter().enumerate() {
             // Count a pending switchover as complete.
-            let successor = round.node(&group.row.successor);
-            let Some(leader) = successor.or(round.leader(group.row)) else { continue };
-            bins[leader].add(group.load, group.noise);
+            let successor = round.node_index(&group.row.successor);
+            let Some(primary) = successor.or(round.primary_index(group.row)) else { continue };
+            bins[primary].add(group.load, group.variance);
             if successor.is_none()
                 && round.may_replace(group.row)
-                && !self.leader_rests.contains_key(&group.row.number)
+                && !self.switchover_cooldowns.contains_key(&group.row.number)
             {
-                led[leader].push(place);
+                primary_groups[primary].push(index);
             }
         }
-        let mut traffic = NodeTraffic::new(bins.len(), options.balance_moves);
+        let mut limiter = MigrationLimiter::new(bins.len(), options.balance_max_migrations);
         let mut chosen = Vec::new();
-        let find = |bins: &LoadBins<'_>, from: usize, least: f64| {
-            let heirs = led[from].iter().flat_map(|place| {
-                let members = groups[*place].row.members.iter();
-                let heirs = members.filter(|member| round.table.may_lead(member));
-                heirs.filter_map(|member| Some((*place, round.node(&member.node)?)))
+        let choose = |bins: &LoadBins<'_>, from: usize, min_gap: f64| {
+            let successors = primary_groups[from].iter().flat_map(|index| {
+                let replicas = groups[*index].row.replicas.iter();
+                let successors =
+                    replicas.filter(|replica| round.table.is_primary_candidate(replica));
+                successors.filter_map(|replica| Some((*index, round.node_index(&replica.node)?)))
             });
-            let fits = |(place, to): &(usize, usize)| {
-                *to != from && bins.fits(from, *to, groups[*place].load, least)
+            let fits = |(index, to): &(usize, usize)| {
+                *to != from && bins.can_transfer(from, *to, groups[*index].load, min_gap)
             };
             // Prefer the emptiest node, then the group with the highest load.
-            let order = |a: &(usize, usize), b: &(usize, usize)| -> Ordering {
+            let compare = |a: &(usize, usize), b: &(usize, usize)| -> Ordering {
                 let gaps = bins.gap(from, a.1).total_cmp(&bins.gap(from, b.1));
                 gaps.then(groups[a.0].load.total_cmp(&groups[b.0].load))
             };
-            let (place, to) = heirs.filter(fits).max_by(order)?;
-            led[from].retain(|other| *other != place);
-            chosen.push((place, to));
-            Some(groups[place].shift(to))
+            let (index, to) = successors.filter(fits).max_by(compare)?;
+            primary_groups[from].retain(|other| *other != index);
+            chosen.push((index, to));
+            Some(groups[index].transfer_to(to))
         };
-        LoadBins::new(bins, &mut traffic).even_out(options, &mut self.begun[0], find);
-        for (place, to) in chosen {
-            let group = groups[place].row;
+        LoadBins::new(bins, &mut limiter).balance(options, &mut self.is_active[0], choose);
+        for (index, to) in chosen {
+            let group = groups[index].row;
             let (name, node) = (group.name.clone(), round.rows[to].name.clone());
-            round.plan.orders.push(RouteOrder::Lead { group: name, node });
+            round.plan.commands.push(RouteCommand::Switchover { group: name, node });
             round.busy.insert(group.number);
-            self.leader_rests.insert(group.number, round.now_ms + options.rest_ms());
+            self.switchover_cooldowns.insert(group.number, round.now_ms + options.cooldown_ms());
         }
     }
 
@@ -298,31 +307,32 @@ impl LoadSpreader {
         groups: &mut [LoadedGroup<'_>],
     ) {
         let (bins, loads, mut chosen) = (self.group_bins(round, groups), &self.loads, Vec::new());
-        let find = |bins: &LoadBins<'_>, from: usize, least: f64| {
-            let to = bins.targets().next().filter(|to| bins.gap(from, *to) > least)?;
-            let (most, surplus) = (bins.most(from, to, least), bins.surplus(from, to));
-            let free = &mut groups[from].free;
-            let shards = choose_shards(loads, free, most, surplus);
+        let choose = |bins: &LoadBins<'_>, from: usize, min_gap: f64| {
+            let to = bins.targets().next().filter(|to| bins.gap(from, *to) > min_gap)?;
+            let (max_load, surplus) =
+                (bins.max_transfer(from, to, min_gap), bins.surplus(from, to));
+            let movable = &mut groups[from].movable;
+            let shards = choose_shards(loads, movable, max_load, surplus);
             if shards.is_empty() {
                 return None;
             }
-            free.retain(|shard| shards.binary_search(shard).is_err());
-            let (mut load, mut noise) = (0.0, 0.0);
-            for one in shards.iter().map(|shard| loads.of(*shard)) {
-                load += f64::from(one.mean);
-                noise += f64::from(one.noise());
+            movable.retain(|shard| shards.binary_search(shard).is_err());
+            let (mut load, mut variance) = (0.0, 0.0);
+            for estimate in shards.iter().map(|shard| loads.get(*shard)) {
+                load += f64::from(estimate.mean);
+                variance += f64::from(estimate.mean_variance());
             }
             chosen.push((shards, to));
-            Some(LoadShift { to, load, noise })
+            Some(LoadTransfer { to, load, variance })
         };
-        LoadBins::new(bins, &mut round.copies).even_out(options, &mut self.begun[1], find);
+        LoadBins::new(bins, &mut round.copies).balance(options, &mut self.is_active[1], choose);
         for (shards, to) in chosen {
-            order_move(&mut round.plan, &shards, groups[to].row);
+            plan_migration(&mut round.plan, &shards, groups[to].row);
         }
     }
 
     /// Plans replica migrations between nodes.
-    fn spread_members(
+    fn spread_replicas(
         &mut self,
         options: &ShardOptions,
         round: &mut BalanceRound<'_>,
@@ -330,107 +340,114 @@ impl LoadSpreader {
     ) {
         let mut bins = self.node_bins(round);
         // `hosted` lists the groups on each node, and `replicas` the nodes of each group.
-        let (mut kept, mut members) = (vec![Vec::new(); bins.len()], Vec::new());
-        for (place, group) in groups.iter().enumerate() {
-            let change = round.changes.get(&group.row.number);
-            let goes = match change.map(|row| (&row.kind, row.step)) {
-                Some((MoveKind::Member { node, .. }, MoveStep::Undo)) => node.as_str(),
-                Some((MoveKind::Member { replaces, .. }, _)) => replaces.as_str(),
+        let (mut hosted, mut replicas) = (vec![Vec::new(); bins.len()], Vec::new());
+        for (index, group) in groups.iter().enumerate() {
+            let change = round.replica_migrations.get(&group.row.number);
+            let removed = match change.map(|row| (&row.kind, row.step)) {
+                Some((MigrationKind::Replica { node, .. }, MigrationStep::Rollback)) => {
+                    node.as_str()
+                }
+                Some((MigrationKind::Replica { replaces, .. }, _)) => replaces.as_str(),
                 _ => "",
             };
-            let stay = group.row.members.iter().filter(|member| member.node != goes);
-            let stay: Vec<usize> = stay.filter_map(|member| round.node(&member.node)).collect();
-            for node in &stay {
-                bins[*node].add(group.load, group.noise);
-                kept[*node].push(place);
+            let remaining = group.row.replicas.iter().filter(|replica| replica.node != removed);
+            let remaining: Vec<usize> =
+                remaining.filter_map(|replica| round.node_index(&replica.node)).collect();
+            for node in &remaining {
+                bins[*node].add(group.load, group.variance);
+                hosted[*node].push(index);
             }
-            members.push(stay);
+            replicas.push(remaining);
         }
-        let rests = |group: &GroupRow| self.member_rests.contains_key(&group.number);
-        let can_move = |group: &LoadedGroup<'_>| round.may_replace(group.row) && !rests(group.row);
-        let mut free: Vec<bool> = groups.iter().map(can_move).collect();
+        let in_cooldown = |group: &GroupRow| self.replica_cooldowns.contains_key(&group.number);
+        let can_move =
+            |group: &LoadedGroup<'_>| round.may_replace(group.row) && !in_cooldown(group.row);
+        let mut movable: Vec<bool> = groups.iter().map(can_move).collect();
         let (rows, placement) = (&round.rows, Placement::new(round.table, []));
         let zones: Vec<&str> = rows.iter().map(|row| row.zone()).collect();
         let mut chosen = Vec::new();
-        let find = |bins: &LoadBins<'_>, from: usize, least: f64| {
-            let near = bins.targets().take_while(|to| bins.gap(from, *to) > least);
-            let has_room =
-                |to: &usize| rows[*to].room == 0 || kept[*to].len() < rows[*to].room as usize;
-            let (place, to) = near.filter(has_room).find_map(|to| {
-                let is_apart = |member: &usize| *member == from || zones[*member] != zones[to];
-                let fits = |place: &usize| {
-                    let (group, members) = (&groups[*place], &members[*place]);
-                    free[*place]
-                        && bins.fits(from, to, group.load, least)
-                        && !members.contains(&to)
+        let choose = |bins: &LoadBins<'_>, from: usize, min_gap: f64| {
+            let candidates = bins.targets().take_while(|to| bins.gap(from, *to) > min_gap);
+            let has_capacity = |to: &usize| {
+                rows[*to].max_groups == 0 || hosted[*to].len() < rows[*to].max_groups as usize
+            };
+            let (index, to) = candidates.filter(has_capacity).find_map(|to| {
+                let is_other_zone =
+                    |replica: &usize| *replica == from || zones[*replica] != zones[to];
+                let fits = |index: &usize| {
+                    let (group, replicas) = (&groups[*index], &replicas[*index]);
+                    movable[*index]
+                        && bins.can_transfer(from, to, group.load, min_gap)
+                        && !replicas.contains(&to)
                         && (zones[to].is_empty()
                             || !placement.is_zoned(group.row)
-                            || members.iter().all(is_apart))
+                            || replicas.iter().all(is_other_zone))
                 };
-                let fitting = kept[from].iter().copied().filter(fits);
+                let fitting = hosted[from].iter().copied().filter(fits);
                 let largest = fitting.max_by(|a, b| groups[*a].load.total_cmp(&groups[*b].load));
-                largest.map(|place| (place, to))
+                largest.map(|index| (index, to))
             })?;
-            free[place] = false;
-            kept[from].retain(|other| *other != place);
-            kept[to].push(place);
-            chosen.push((place, from, to));
-            Some(groups[place].shift(to))
+            movable[index] = false;
+            hosted[from].retain(|other| *other != index);
+            hosted[to].push(index);
+            chosen.push((index, from, to));
+            Some(groups[index].transfer_to(to))
         };
-        LoadBins::new(bins, &mut round.copies).even_out(options, &mut self.begun[2], find);
-        for (place, from, to) in chosen {
-            let group = groups[place].row.name.clone();
+        LoadBins::new(bins, &mut round.copies).balance(options, &mut self.is_active[2], choose);
+        for (index, from, to) in chosen {
+            let group = groups[index].row.name.clone();
             let (node, replaces) = (rows[to].name.clone(), rows[from].name.clone());
-            round.plan.orders.push(RouteOrder::Member { group, node, replaces });
+            round.plan.commands.push(RouteCommand::ChangeReplica { group, node, replaces });
         }
     }
 }
 
 /// Adds commands that migrate `shards`, which must be sorted, to a group.
-fn order_move(plan: &mut BalancePlan, shards: &[u32], to: &GroupRow) {
-    let mut runs: Vec<ShardRun> = Vec::new();
+fn plan_migration(plan: &mut BalancePlan, shards: &[u32], to: &GroupRow) {
+    let mut ranges: Vec<ShardRange> = Vec::new();
     for shard in shards {
-        match runs.last_mut() {
-            Some(run) if run.last + 1 == *shard => run.last = *shard,
-            _ => runs.push(ShardRun { first: *shard, last: *shard }),
+        match ranges.last_mut() {
+            Some(range) if range.last + 1 == *shard => range.last = *shard,
+            _ => ranges.push(ShardRange { first: *shard, last: *shard }),
         }
     }
-    for runs in runs.chunks(RUNS_MAX) {
-        let (runs, to) = (runs.to_vec(), to.name.clone());
-        plan.orders.push(RouteOrder::Move { runs, to, budget_ms: 0 });
+    for ranges in ranges.chunks(RANGES_MAX) {
+        let (ranges, to) = (ranges.to_vec(), to.name.clone());
+        plan.commands.push(RouteCommand::Migrate { ranges, to, budget_ms: 0 });
     }
 }
 
 /// Chooses shards to migrate from the sorted list `movable`: the largest shard with a load of at
 /// most `max_load`, then more shards while the total stays within both `surplus` and `max_load`.
-fn choose_shards(loads: &ShardLoads, free: &[u32], most: f64, surplus: f64) -> Vec<u32> {
-    let load = |shard: &u32| f64::from(loads.of(*shard).mean);
-    let mut largest: Vec<u32> = free.iter().filter(|shard| load(shard) <= most).copied().collect();
+fn choose_shards(loads: &ShardLoads, movable: &[u32], max_load: f64, surplus: f64) -> Vec<u32> {
+    let load = |shard: &u32| f64::from(loads.get(*shard).mean);
+    let mut largest: Vec<u32> =
+        movable.iter().filter(|shard| load(shard) <= max_load).copied().collect();
     largest.sort_by(|a, b| load(b).total_cmp(&load(a)));
-    let wanted = surplus.min(most);
-    let mut left = wanted;
+    let goal = surplus.min(max_load);
+    let mut unfilled = goal;
     let mut chosen = Vec::new();
     for shard in largest {
         let load = load(&shard);
-        if chosen.is_empty() || load <= left {
-            left -= load;
+        if chosen.is_empty() || load <= unfilled {
+            unfilled -= load;
             chosen.push(shard);
         }
-        if chosen.len() == RUNS_MAX {
+        if chosen.len() == RANGES_MAX {
             break;
         }
     }
-    if 2.0 * left > wanted {
+    if 2.0 * unfilled > goal {
         // The shards are too small to reach half the goal individually. Choose contiguous ranges
         // instead, because a command is limited in ranges, not in shards.
-        let mut runs = 0;
-        (chosen, left) = (Vec::new(), wanted);
-        for shard in free {
+        let mut range_count = 0;
+        (chosen, unfilled) = (Vec::new(), goal);
+        for shard in movable {
             let load = load(shard);
-            let follows = chosen.last().is_some_and(|last| last + 1 == *shard);
-            if load <= left && (follows || runs < RUNS_MAX) {
-                runs += usize::from(!follows);
-                left -= load;
+            let is_contiguous = chosen.last().is_some_and(|last| last + 1 == *shard);
+            if load <= unfilled && (is_contiguous || range_count < RANGES_MAX) {
+                range_count += usize::from(!is_contiguous);
+                unfilled -= load;
                 chosen.push(*shard);
             }
         }

@@ -22,8 +22,8 @@ use std::sync::Arc;
 use super::runs::seeds;
 use crate::base::{Rng, SeededRng, SessionId};
 use crate::ledger::catalog::{
-    CatalogEffect, CatalogObject, CatalogObjection, CatalogOp, CatalogOutcome, CatalogPosition,
-    CatalogQuery, CatalogQueryResult, CatalogRecord, CatalogStep, CatalogTable, FamilyVersion,
+    CatalogEffect, CatalogObject, CatalogOp, CatalogOutcome, CatalogPosition, CatalogQuery,
+    CatalogQueryResult, CatalogRecord, CatalogRejection, CatalogStep, CatalogTable, FamilyVersion,
     ObjectEdit, ObjectName,
 };
 use crate::ledger::{
@@ -33,35 +33,35 @@ use crate::ledger::{
 
 const HOSTS: usize = 4;
 /// Session TTL.
-const SESSION_US: u64 = 2_000_000;
-const RENEWAL_US: u64 = 500_000;
+const SESSION_TTL_US: u64 = 2_000_000;
+const RENEWAL_INTERVAL_US: u64 = 500_000;
 /// Duration of the fault injection phase.
-const TROUBLE_US: u64 = 20_000_000;
+const FAULT_PHASE_US: u64 = 20_000_000;
 /// The catalog's incarnation ID.
-const LINEAGE: u128 = 7;
+const INCARNATION: u128 = 7;
 
-type Action = Box<dyn FnOnce(&mut CatalogStory)>;
+type Action = Box<dyn FnOnce(&mut CatalogSim)>;
 
 /// Identifies a process by host index and start count.
 type HostPid = (usize, u32);
 
-/// A catalog host. `stopped_us` and `cut_us` are the end times of a pause and a partition.
+/// A catalog host. `paused_until_us` and `partitioned_until_us` are the end times of a pause and a partition.
 struct CatalogMachine {
     /// Clock rate, in thousandths of real time.
-    pace: u64,
-    starts: u32,
+    clock_rate: u64,
+    start_count: u32,
     process: Option<HostProcess>,
     /// The host's persisted definitions, as of `position`.
     table: CatalogTable,
     position: Option<CatalogPosition>,
     /// Whether the host supports the object kind `index`.
     is_upgraded: bool,
-    stopped_us: u64,
-    cut_us: u64,
+    paused_until_us: u64,
+    partitioned_until_us: u64,
 }
 
 /// A host's progress report: its applied schema version, and the older versions still in use.
-type SeenReport = (u64, Vec<FamilyVersion>);
+type ProgressReport = (u64, Vec<FamilyVersion>);
 
 #[derive(Default)]
 struct HostProcess {
@@ -73,16 +73,16 @@ struct HostProcess {
     /// Whether a registration request is in flight.
     is_registering: bool,
     must_reset: bool,
-    reported: Option<SeenReport>,
+    reported: Option<ProgressReport>,
     /// Catalog leases of running transactions: the session, and the family version in use.
     leases: BTreeMap<u64, (SessionId, FamilyVersion)>,
 }
 
-struct CatalogStory {
+struct CatalogSim {
     now_us: u64,
     queue: BTreeMap<(u64, u64), Action>,
     /// Shared ID counter for events, leases, requests and batches.
-    number: u64,
+    last_id: u64,
     rng: SeededRng,
     ledger: Ledger,
     /// A second replica, to check that applying the log is deterministic.
@@ -93,7 +93,7 @@ struct CatalogStory {
     /// Latest version of every family, including dropped ones.
     families: BTreeMap<u64, u64>,
     batches: BTreeSet<u128>,
-    is_troubled: bool,
+    is_injecting_faults: bool,
     counts: BTreeMap<&'static str, u64>,
 }
 
@@ -101,24 +101,24 @@ fn objects(table: &CatalogTable) -> Vec<Arc<CatalogObject>> {
     table.after(0).cloned().collect()
 }
 
-impl CatalogStory {
-    fn new(seed: u64) -> CatalogStory {
+impl CatalogSim {
+    fn new(seed: u64) -> CatalogSim {
         let mut rng = SeededRng::new(seed);
         let host = |_| CatalogMachine {
-            pace: 995 + rng.below(11),
-            starts: 0,
+            clock_rate: 995 + rng.below(11),
+            start_count: 0,
             process: None,
             table: CatalogTable::default(),
             position: None,
             is_upgraded: rng.below(2) == 0,
-            stopped_us: 0,
-            cut_us: 0,
+            paused_until_us: 0,
+            partitioned_until_us: 0,
         };
         let hosts = (0..HOSTS).map(host).collect();
-        let mut story = CatalogStory {
+        let mut sim = CatalogSim {
             now_us: 1_000_000,
             queue: BTreeMap::new(),
-            number: 0,
+            last_id: 0,
             rng,
             ledger: Ledger::new(Params::default()),
             replica: Ledger::new(Params::default()),
@@ -126,60 +126,65 @@ impl CatalogStory {
             tables: BTreeMap::from([(0, CatalogTable::default())]),
             families: BTreeMap::new(),
             batches: BTreeSet::new(),
-            is_troubled: true,
+            is_injecting_faults: true,
             counts: BTreeMap::new(),
         };
-        (0..HOSTS).for_each(|host| story.start(host));
-        story.tick();
-        story.change();
-        story
+        (0..HOSTS).for_each(|host| sim.start(host));
+        sim.tick();
+        sim.submit_random_change();
+        sim
     }
 
-    fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    fn count(&mut self, event: &'static str) {
+        *self.counts.entry(event).or_default() += 1;
     }
 
-    fn between(&mut self, from: u64, to: u64) -> u64 {
+    fn random_between(&mut self, from: u64, to: u64) -> u64 {
         from + self.rng.below(to - from)
     }
 
-    fn next_number(&mut self) -> u64 {
-        self.number += 1;
-        self.number
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
     // ---- time ----------------------------------------------------------------------------------
 
-    fn later(&mut self, delay_us: u64, act: impl FnOnce(&mut CatalogStory) + 'static) {
-        let number = self.next_number();
-        self.queue.insert((self.now_us + delay_us, number), Box::new(act));
+    fn schedule(&mut self, delay_us: u64, action: impl FnOnce(&mut CatalogSim) + 'static) {
+        let number = self.next_id();
+        self.queue.insert((self.now_us + delay_us, number), Box::new(action));
     }
 
     /// Schedules an action on a process. It is dropped if the process has exited, and deferred
     /// while the process is paused.
-    fn on(&mut self, pid: HostPid, delay_us: u64, act: impl FnOnce(&mut CatalogStory) + 'static) {
-        self.later(delay_us, move |s| {
+    fn schedule_on(
+        &mut self,
+        pid: HostPid,
+        delay_us: u64,
+        action: impl FnOnce(&mut CatalogSim) + 'static,
+    ) {
+        self.schedule(delay_us, move |s| {
             if s.process(pid).is_none() {
                 return;
             }
-            let left_us = s.hosts[pid.0].stopped_us.saturating_sub(s.now_us);
-            if left_us > 0 {
-                return s.on(pid, left_us, act);
+            let remaining_us = s.hosts[pid.0].paused_until_us.saturating_sub(s.now_us);
+            if remaining_us > 0 {
+                return s.schedule_on(pid, remaining_us, action);
             }
-            act(s);
+            action(s);
         });
     }
 
-    fn run(&mut self, us: u64) {
-        let end_us = self.now_us + us;
-        while let Some(((at_us, _), act)) = self
+    fn run_for(&mut self, duration_us: u64) {
+        let end_us = self.now_us + duration_us;
+        while let Some(((at_us, _), action)) = self
             .queue
             .first_entry()
             .filter(|first| first.key().0 <= end_us)
             .map(OccupiedEntry::remove_entry)
         {
             self.now_us = at_us;
-            act(self);
+            action(self);
         }
         self.now_us = end_us;
     }
@@ -187,26 +192,26 @@ impl CatalogStory {
     // ---- the ledger ----------------------------------------------------------------------------
 
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
-        let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
+        let log_id = LogId { term: 1, index: self.ledger.applied().index + 1 };
         let stamp = Stamp { term: 1, instance: 1, ticks_ms: self.now_us / 1_000 };
         let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
-        let (mut outcomes, mut others) = (Vec::new(), Vec::new());
-        self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
-        self.replica.apply(at, &entry, &mut others, &mut Vec::new());
-        assert_eq!(outcomes, others, "K1: replicas disagree");
+        let (mut outcomes, mut replica_outcomes) = (Vec::new(), Vec::new());
+        self.ledger.apply(log_id, &entry, &mut outcomes, &mut Vec::new());
+        self.replica.apply(log_id, &entry, &mut replica_outcomes, &mut Vec::new());
+        assert_eq!(outcomes, replica_outcomes, "K1: replicas disagree");
         outcomes[0]
     }
 
     fn tick(&mut self) {
         self.apply(SessionId(0), Op::Tick);
-        self.later(100_000, CatalogStory::tick);
+        self.schedule(100_000, CatalogSim::tick);
     }
 
-    fn catalog(&mut self, session: SessionId, op: CatalogOp) -> CatalogOutcome {
+    fn apply_catalog_op(&mut self, session: SessionId, op: CatalogOp) -> CatalogOutcome {
         match self.apply(session, Op::Component(ComponentOp::Catalog(op))) {
             Outcome::Component(ComponentOutcome::Catalog(outcome)) => outcome,
             // The session has expired.
-            _ => CatalogOutcome::Refused { step: 0, why: CatalogObjection::NotOpen },
+            _ => CatalogOutcome::Rejected { step: 0, reason: CatalogRejection::NotOpen },
         }
     }
 
@@ -222,38 +227,40 @@ impl CatalogStory {
     }
 
     /// Returns a one-way message delay between a host and the ledger, including any partition.
-    fn way_us(&mut self, host: usize) -> u64 {
-        self.hosts[host].cut_us.saturating_sub(self.now_us) + self.between(100, 5_000)
+    fn network_delay_us(&mut self, host: usize) -> u64 {
+        self.hosts[host].partitioned_until_us.saturating_sub(self.now_us)
+            + self.random_between(100, 5_000)
     }
 
-    /// Sends an operation in the process's session, and calls `then` with the response.
-    fn ask(
+    /// Sends an operation in the process's session, and calls `on_response` with the response.
+    fn request(
         &mut self,
         pid: HostPid,
         op: Op,
-        then: impl FnOnce(&mut CatalogStory, Outcome) + 'static,
+        on_response: impl FnOnce(&mut CatalogSim, Outcome) + 'static,
     ) {
         let session = self.process(pid).map_or(SessionId(0), |process| process.session);
-        let way_us = self.way_us(pid.0);
-        self.later(way_us, move |s| {
-            let (outcome, way_us) = (s.apply(session, op), s.way_us(pid.0));
-            s.on(pid, way_us, move |s| then(s, outcome));
+        let delay_us = self.network_delay_us(pid.0);
+        self.schedule(delay_us, move |s| {
+            let (outcome, delay_us) = (s.apply(session, op), s.network_delay_us(pid.0));
+            s.schedule_on(pid, delay_us, move |s| on_response(s, outcome));
         });
     }
 
     fn process(&mut self, (host, start): HostPid) -> Option<&mut HostProcess> {
         let host = &mut self.hosts[host];
-        host.process.as_mut().filter(|_| host.starts == start)
+        host.process.as_mut().filter(|_| host.start_count == start)
     }
 
     /// K4: a host that considers its session valid uses only the latest two versions of a family.
     fn check_versions(&self) {
-        for (at, host) in self.hosts.iter().enumerate() {
+        for (host_index, host) in self.hosts.iter().enumerate() {
             for (session, used) in host.process.iter().flat_map(|process| process.leases.values()) {
                 let latest = self.families[&used.family];
                 assert!(
-                    used.version + 1 >= latest || !self.believes(at, *session),
-                    "K4: host {at} uses {used:?}, and the latest version is {latest}"
+                    used.version + 1 >= latest
+                        || !self.considers_session_valid(host_index, *session),
+                    "K4: host {host_index} uses {used:?}, and the latest version is {latest}"
                 );
             }
         }
@@ -262,27 +269,28 @@ impl CatalogStory {
     // ---- changes -------------------------------------------------------------------------------
 
     /// Submits a random schema change and schedules the next one.
-    fn change(&mut self) {
-        let pause_us = self.between(5_000, 150_000);
-        self.later(pause_us, |s| {
-            if s.is_troubled {
-                s.change();
+    fn submit_random_change(&mut self) {
+        let delay_us = self.random_between(5_000, 150_000);
+        self.schedule(delay_us, |s| {
+            if s.is_injecting_faults {
+                s.submit_random_change();
             }
         });
-        let number = self.next_number();
+        let number = self.next_id();
         let table = &self.tables[&self.version()];
-        let all: Vec<_> = objects(table);
+        let existing: Vec<_> = objects(table);
         let payload: Arc<[u8]> = number.to_le_bytes().as_slice().into();
-        let fresh = |kind: &str, parent: Option<&ObjectName>| CatalogStep::Create {
+        let create = |kind: &str, parent: Option<&ObjectName>| CatalogStep::Create {
             name: ObjectName::new(kind, &format!("n{}", number % 20)),
             parent: parent.cloned(),
             payload: payload.clone(),
             if_not_exists: false,
         };
-        let Some(any) = all.get(self.rng.below(all.len().max(1) as u64) as usize) else {
-            return self.commit(vec![fresh("collection", None)], 0);
+        let Some(object) = existing.get(self.rng.below(existing.len().max(1) as u64) as usize)
+        else {
+            return self.commit(vec![create("collection", None)], 0);
         };
-        let name = any.name.clone();
+        let name = object.name.clone();
         let alter = |edit| CatalogStep::Alter {
             name: name.clone(),
             edit,
@@ -290,8 +298,8 @@ impl CatalogStory {
             if_exists: false,
         };
         let first = match self.rng.below(10) {
-            0 => fresh("collection", None),
-            1..=2 if any.parent == 0 => fresh("index", Some(&name)),
+            0 => create("collection", None),
+            1..=2 if object.parent == 0 => create("index", Some(&name)),
             3 => alter(ObjectEdit::Rename(format!("r{}", number % 20))),
             4 => CatalogStep::Drop { name: name.clone(), cascade: true, if_exists: false },
             _ => alter(ObjectEdit::Payload(payload.clone())),
@@ -303,30 +311,36 @@ impl CatalogStory {
     }
 
     fn commit(&mut self, steps: Vec<CatalogStep>, id: u128) {
-        let id = if id == 0 { self.next_number().into() } else { id };
-        let before = self.version();
-        let op = CatalogOp::Commit { id, steps: steps.clone(), seed: LINEAGE };
-        let outcome = self.catalog(SessionId(0), op);
-        self.look(before);
+        let id = if id == 0 { self.next_id().into() } else { id };
+        let previous_version = self.version();
+        let op = CatalogOp::Commit { id, steps: steps.clone(), seed: INCARNATION };
+        let outcome = self.apply_catalog_op(SessionId(0), op);
+        self.check_model(previous_version);
         match outcome {
             CatalogOutcome::Committed { version } => {
                 self.count("commit");
                 // Retry as if the response had been lost. The result must be the same.
-                self.later(200_000, move |s| {
-                    let op = CatalogOp::Commit { id, steps, seed: LINEAGE };
-                    let (before, again) = (s.version(), s.catalog(SessionId(0), op));
-                    assert_eq!(again, CatalogOutcome::Committed { version }, "K2: the retry returned a different result");
-                    s.look(before);
+                self.schedule(200_000, move |s| {
+                    let op = CatalogOp::Commit { id, steps, seed: INCARNATION };
+                    let (previous_version, retried) =
+                        (s.version(), s.apply_catalog_op(SessionId(0), op));
+                    assert_eq!(
+                        retried,
+                        CatalogOutcome::Committed { version },
+                        "K2: the retry returned a different result"
+                    );
+                    s.check_model(previous_version);
                 });
             }
-            CatalogOutcome::Refused {
-                why: CatalogObjection::Unsettled { .. } | CatalogObjection::NameTaken { .. },
+            CatalogOutcome::Rejected {
+                reason:
+                    CatalogRejection::NotConverged { .. } | CatalogRejection::NameReserved { .. },
                 ..
             } => {
                 self.count("wait");
                 // Occasionally stop retrying, so that other changes can proceed.
-                if !self.is_troubled || self.rng.below(8) > 0 {
-                    self.later(50_000, move |s| s.commit(steps, id));
+                if !self.is_injecting_faults || self.rng.below(8) > 0 {
+                    self.schedule(50_000, move |s| s.commit(steps, id));
                 }
             }
             _ => self.count("rejected"),
@@ -334,21 +348,22 @@ impl CatalogStory {
     }
 
     /// Checks the ledger against the model after a commit attempt.
-    fn look(&mut self, before: u64) {
-        let CatalogQueryResult::Batches(later) =
-            CatalogStory::query(&self.ledger, CatalogQuery::Batches(before))
+    fn check_model(&mut self, previous_version: u64) {
+        let CatalogQueryResult::Batches(batches) =
+            CatalogSim::query(&self.ledger, CatalogQuery::Batches(previous_version))
         else {
             panic!("the ledger has discarded the latest batch")
         };
-        let mut table = self.tables[&before].clone();
-        for record in &later.records {
+        let mut table = self.tables[&previous_version].clone();
+        for record in &batches.records {
             assert!(self.batches.insert(record.id), "K2: batch {} was applied twice", record.id);
-            let former = table.clone();
+            let previous = table.clone();
             table.apply(record);
             for object in table.after(0) {
-                let version = former.get(object.id).map_or(0, |former| former.version);
-                let rises = object.version == version + u64::from(object.changed == record.version);
-                assert!(rises, "K3: {object:?} after version {version}");
+                let version = previous.get(object.id).map_or(0, |previous| previous.version);
+                let is_monotonic =
+                    object.version == version + u64::from(object.changed == record.version);
+                assert!(is_monotonic, "K3: {object:?} after version {version}");
             }
             for changed in &record.families {
                 self.families.insert(changed.family, changed.version);
@@ -358,7 +373,7 @@ impl CatalogStory {
         }
         for ledger in [&self.ledger, &self.replica] {
             let CatalogQueryResult::Objects(page) =
-                CatalogStory::query(ledger, CatalogQuery::Objects(0))
+                CatalogSim::query(ledger, CatalogQuery::Objects(0))
             else {
                 panic!("the query returned no object page")
             };
@@ -374,10 +389,14 @@ impl CatalogStory {
             _ => false,
         };
         let has_index = record.effects.iter().any(is_index);
-        for (at, host) in self.hosts.iter().enumerate().filter(|_| has_index) {
+        for (host_index, host) in self.hosts.iter().enumerate().filter(|_| has_index) {
             let process = host.process.as_ref().filter(|process| process.registered.is_some());
-            let takes_part = process.is_some_and(|process| self.believes(at, process.session));
-            assert!(host.is_upgraded || !takes_part, "K6: host {at} does not support indexes");
+            let is_active = process
+                .is_some_and(|process| self.considers_session_valid(host_index, process.session));
+            assert!(
+                host.is_upgraded || !is_active,
+                "K6: host {host_index} does not support indexes"
+            );
         }
     }
 
@@ -385,35 +404,35 @@ impl CatalogStory {
 
     fn kill(&mut self, host: usize) {
         self.hosts[host].process = None;
-        self.hosts[host].stopped_us = 0;
+        self.hosts[host].paused_until_us = 0;
         self.count("killed");
     }
 
-    fn suffer(&mut self) {
-        let end_us = self.now_us + TROUBLE_US;
+    fn inject_faults(&mut self) {
+        let end_us = self.now_us + FAULT_PHASE_US;
         while self.now_us < end_us {
-            let host = self.between(0, HOSTS as u64) as usize;
-            let lasts_us = self.between(1_000, 4_000_000);
-            let until_us = self.now_us + lasts_us;
+            let host = self.random_between(0, HOSTS as u64) as usize;
+            let duration_us = self.random_between(1_000, 4_000_000);
+            let until_us = self.now_us + duration_us;
             match self.rng.below(3) {
                 0 => {
                     self.kill(host);
-                    self.hosts[host].is_upgraded |= lasts_us.is_multiple_of(2);
-                    self.later(lasts_us, move |s| s.start(host));
+                    self.hosts[host].is_upgraded |= duration_us.is_multiple_of(2);
+                    self.schedule(duration_us, move |s| s.start(host));
                 }
-                1 => self.hosts[host].stopped_us = until_us,
-                _ => self.hosts[host].cut_us = until_us,
+                1 => self.hosts[host].paused_until_us = until_us,
+                _ => self.hosts[host].partitioned_until_us = until_us,
             }
-            let pause_us = self.between(100_000, 1_500_000);
-            self.run(pause_us);
+            let delay_us = self.random_between(100_000, 1_500_000);
+            self.run_for(delay_us);
         }
     }
 
     /// K7: stops the faults, then checks that a permanently dead host delays schema changes by no
     /// more than its session TTL.
-    fn come_to_rest(&mut self) {
-        self.is_troubled = false;
-        self.run(3 * SESSION_US);
+    fn heal_and_check_liveness(&mut self) {
+        self.is_injecting_faults = false;
+        self.run_for(3 * SESSION_TTL_US);
         self.kill(0);
         let name = ObjectName::new("collection", "last");
         let create = CatalogStep::Create {
@@ -428,28 +447,34 @@ impl CatalogStory {
             let commits = self.counts["commit"];
             self.commit(vec![step], 0);
             // Add slack for the ledger's periodic expiry check and for other hosts' long leases.
-            self.run(SESSION_US + 3_500_000);
+            self.run_for(SESSION_TTL_US + 3_500_000);
             assert!(self.counts["commit"] > commits, "K7: a dead host delays a change");
         }
-        let waits = CatalogQuery::WaitsFor { version: 0, family: 0 };
-        let waits = CatalogStory::query(&self.ledger, waits);
-        assert_eq!(waits, CatalogQueryResult::Names(Vec::new()), "K7: changes did not converge");
+        let pending_hosts = CatalogQuery::WaitsFor { version: 0, family: 0 };
+        let pending_hosts = CatalogSim::query(&self.ledger, pending_hosts);
+        assert_eq!(
+            pending_hosts,
+            CatalogQueryResult::Names(Vec::new()),
+            "K7: changes did not converge"
+        );
     }
 }
 
 // Checks the catalog rules K1 to K7, listed in the module comment.
 #[test]
-fn two_neighbouring_versions_at_most() {
-    let (mut all, seeds) = (BTreeMap::<_, u64>::new(), seeds(0..10));
+fn hosts_use_at_most_two_adjacent_versions() {
+    let (mut totals, seeds) = (BTreeMap::<_, u64>::new(), seeds(0..10));
     for seed in seeds {
         println!("seed {seed}");
-        let mut story = CatalogStory::new(seed);
-        story.suffer();
-        story.come_to_rest();
-        println!("seed {seed}: {:?}", story.counts);
-        story.counts.into_iter().for_each(|(what, count)| *all.entry(what).or_default() += count);
+        let mut sim = CatalogSim::new(seed);
+        sim.inject_faults();
+        sim.heal_and_check_liveness();
+        println!("seed {seed}: {:?}", sim.counts);
+        sim.counts
+            .into_iter()
+            .for_each(|(event, count)| *totals.entry(event).or_default() += count);
     }
-    for what in ["transaction", "lease expired", "session lost", "reset", "wait", "rejected"] {
-        assert!(all.contains_key(what), "I-35: `{what}` never occurred: {all:?}");
+    for event in ["transaction", "lease expired", "session lost", "reset", "wait", "rejected"] {
+        assert!(totals.contains_key(event), "I-35: `{event}` never occurred: {totals:?}");
     }
 }

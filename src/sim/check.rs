@@ -10,19 +10,19 @@ pub mod linear;
 use std::process::ExitCode;
 
 /// Maximum number of search steps per key. Exhausting the budget counts as a failure.
-const BUDGET: u64 = 5_000_000;
+const SEARCH_BUDGET: u64 = 5_000_000;
 
 fn main() -> ExitCode {
     let mut failed = false;
     for file in std::env::args().skip(1) {
         let text = std::fs::read_to_string(&file).map_err(|e| e.to_string());
         match text
-            .and_then(|text| history::read(&text))
-            .and_then(|lines| history::judge(&lines, BUDGET))
+            .and_then(|text| history::parse(&text))
+            .and_then(|lines| history::check_all(&lines, SEARCH_BUDGET))
         {
             Ok(count) => println!("{file}: linearizable, {count} operations"),
-            Err(why) => {
-                eprintln!("{file}: {why}");
+            Err(reason) => {
+                eprintln!("{file}: {reason}");
                 failed = true;
             }
         }

@@ -8,9 +8,9 @@ use crate::base::Clock;
 
 /// Which of a machine's clocks are advancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stand {
+pub enum ClockMode {
     /// All clocks advance.
-    Runs,
+    Running,
     /// The machine is suspended: only CLOCK_BOOTTIME and the wall clock advance.
     Suspended,
     /// The virtual machine is frozen: all clocks stop, and the guest is not notified.
@@ -18,84 +18,84 @@ pub enum Stand {
 }
 
 #[derive(Debug)]
-struct Hands {
-    at: Instant,
+struct ClockState {
+    updated_at: Instant,
     /// BOOTTIME, RAW, MONOTONIC and REALTIME, in nanoseconds.
-    now: [u64; 4],
+    readings: [u64; 4],
     /// Identifies the machine that the clocks belong to.
-    run: u64,
+    run_id: u64,
     /// Clock rate, in millionths of real time.
     rate: u64,
-    stand: Stand,
+    mode: ClockMode,
 }
 
 /// Clocks of one machine. Clones share the same clocks.
 #[derive(Clone, Debug)]
-pub struct HostClock(Arc<Mutex<Hands>>);
+pub struct HostClock(Arc<Mutex<ClockState>>);
 
 impl HostClock {
-    /// Creates clocks with an uptime of `up_ns` and a wall-clock time of `wall_ns`.
-    pub fn new(up_ns: u64, wall_ns: u64) -> HostClock {
-        let hands = Hands {
-            at: Instant::now(),
-            now: [up_ns, up_ns, up_ns, wall_ns],
-            run: up_ns,
+    /// Creates clocks with an uptime of `uptime_ns` and a wall-clock time of `wall_ns`.
+    pub fn new(uptime_ns: u64, wall_ns: u64) -> HostClock {
+        let state = ClockState {
+            updated_at: Instant::now(),
+            readings: [uptime_ns, uptime_ns, uptime_ns, wall_ns],
+            run_id: uptime_ns,
             rate: 1_000_000,
-            stand: Stand::Runs,
+            mode: ClockMode::Running,
         };
-        HostClock(Arc::new(Mutex::new(hands)))
+        HostClock(Arc::new(Mutex::new(state)))
     }
 
-    fn hands(&self) -> MutexGuard<'_, Hands> {
-        let mut hands = self.0.lock().unwrap();
+    fn advance(&self) -> MutexGuard<'_, ClockState> {
+        let mut state = self.0.lock().unwrap();
         let now = Instant::now();
-        let passed = (u128::from(now.duration_since(hands.at).as_nanos() as u64)
-            * u128::from(hands.rate)
+        let elapsed_ns = (u128::from(now.duration_since(state.updated_at).as_nanos() as u64)
+            * u128::from(state.rate)
             / 1_000_000) as u64;
-        hands.at = now;
-        let moves = match hands.stand {
-            Stand::Runs => [true; 4],
-            Stand::Suspended => [true, false, false, true],
-            Stand::Frozen => [false; 4],
+        state.updated_at = now;
+        let advances = match state.mode {
+            ClockMode::Running => [true; 4],
+            ClockMode::Suspended => [true, false, false, true],
+            ClockMode::Frozen => [false; 4],
         };
-        for (hand, moves) in hands.now.iter_mut().zip(moves) {
-            *hand += if moves { passed } else { 0 };
+        for (reading, advances) in state.readings.iter_mut().zip(advances) {
+            *reading += if advances { elapsed_ns } else { 0 };
         }
-        hands
+        state
     }
 
     /// Sets the clock rate, in millionths of real time.
     pub fn set_rate(&self, rate: u64) {
-        self.hands().rate = rate;
+        self.advance().rate = rate;
     }
 
     /// Suspends, freezes or resumes the clocks.
-    pub fn set_stand(&self, stand: Stand) {
-        self.hands().stand = stand;
+    pub fn set_mode(&self, mode: ClockMode) {
+        self.advance().mode = mode;
     }
 
-    /// Steps the wall clock by `by_ms`.
-    pub fn set_wall(&self, by_ms: i64) {
-        let mut hands = self.hands();
-        hands.now[3] = hands.now[3].saturating_add_signed(by_ms * 1_000_000);
+    /// Steps the wall clock by `delta_ms`.
+    pub fn step_wall_clock(&self, delta_ms: i64) {
+        let mut state = self.advance();
+        state.readings[3] = state.readings[3].saturating_add_signed(delta_ms * 1_000_000);
     }
 }
 
 impl Clock for HostClock {
     fn boottime_ns(&self) -> u64 {
-        self.hands().now[0]
+        self.advance().readings[0]
     }
     fn raw_ns(&self) -> u64 {
-        self.hands().now[1]
+        self.advance().readings[1]
     }
     fn monotonic_ns(&self) -> u64 {
-        self.hands().now[2]
+        self.advance().readings[2]
     }
     fn realtime_ns(&self) -> u64 {
-        self.hands().now[3]
+        self.advance().readings[3]
     }
-    fn run_id(&self) -> u64 {
-        self.hands().run
+    fn origin_id(&self) -> u64 {
+        self.advance().run_id
     }
 }
 
@@ -106,24 +106,24 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn each_machine_has_its_own_time() {
+    async fn clocks_follow_rate_mode_and_steps() {
         let clock = HostClock::new(1_000, 5_000);
         let read = |c: &HostClock| [c.boottime_ns(), c.raw_ns(), c.monotonic_ns(), c.realtime_ns()];
-        let pass = async |ns| tokio::time::advance(Duration::from_nanos(ns)).await;
-        pass(1_000).await;
+        let advance = async |ns| tokio::time::advance(Duration::from_nanos(ns)).await;
+        advance(1_000).await;
         assert_eq!(read(&clock), [2_000, 2_000, 2_000, 6_000]);
         clock.set_rate(500_000);
-        pass(1_000).await;
+        advance(1_000).await;
         assert_eq!(read(&clock), [2_500, 2_500, 2_500, 6_500]);
         clock.set_rate(1_000_000);
-        clock.set_stand(Stand::Suspended);
-        pass(1_000).await;
-        clock.set_stand(Stand::Frozen);
-        pass(1_000).await;
-        clock.set_stand(Stand::Runs);
+        clock.set_mode(ClockMode::Suspended);
+        advance(1_000).await;
+        clock.set_mode(ClockMode::Frozen);
+        advance(1_000).await;
+        clock.set_mode(ClockMode::Running);
         assert_eq!(read(&clock), [3_500, 2_500, 2_500, 7_500]);
-        clock.set_wall(1);
-        pass(1).await;
+        clock.step_wall_clock(1);
+        advance(1).await;
         assert_eq!(read(&clock), [3_501, 2_501, 2_501, 1_007_501]);
     }
 }

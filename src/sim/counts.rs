@@ -19,15 +19,15 @@ pub enum Fault {
     /// A virtual machine is frozen, including all of its clocks.
     Freeze,
     /// A machine's clock rate changes.
-    Rate,
+    ClockRate,
     /// A wall clock is stepped.
-    Wall,
+    WallClockStep,
     /// The network is partitioned into two sides.
     Partition,
     /// One direction of a link is cut.
-    OneWay,
+    OneWayPartition,
     /// A message is lost because a link is cut.
-    Cut,
+    LinkDown,
     /// A message is delayed.
     Delay,
     /// A message is lost.
@@ -41,21 +41,21 @@ pub enum Fault {
     /// A disk is full.
     Enospc,
     /// A bit in the state store is flipped.
-    Flip,
+    StateCorruption,
     /// A bit in the log is flipped.
-    FlipOfLog,
+    LogCorruption,
     /// A second machine boots from a clone of a member's disk while the original is running.
-    Twin,
+    DiskClone,
     /// Raft leadership is transferred.
-    HandOver,
+    LeaderTransfer,
     /// A member is removed from the cluster.
-    Removal,
+    MemberRemoval,
     /// A machine with an empty disk joins the cluster and becomes a voter.
-    Joining,
+    MemberJoin,
     /// Each sync of a member's log takes hundreds of milliseconds.
     SlowDisk,
     /// All of a member's links have high latency.
-    Distance,
+    HighLatency,
     /// The link between two members is cut, but their other links work.
     PartialPartition,
     /// The gate's lease is forcibly revoked.
@@ -70,93 +70,93 @@ impl Fault {
         Fault::Pause,
         Fault::Suspend,
         Fault::Freeze,
-        Fault::Rate,
-        Fault::Wall,
+        Fault::ClockRate,
+        Fault::WallClockStep,
         Fault::Partition,
-        Fault::OneWay,
-        Fault::Cut,
+        Fault::OneWayPartition,
+        Fault::LinkDown,
         Fault::Delay,
         Fault::Loss,
         Fault::Duplicate,
         Fault::Reorder,
         Fault::Eio,
         Fault::Enospc,
-        Fault::Flip,
-        Fault::FlipOfLog,
-        Fault::Twin,
-        Fault::HandOver,
-        Fault::Removal,
-        Fault::Joining,
+        Fault::StateCorruption,
+        Fault::LogCorruption,
+        Fault::DiskClone,
+        Fault::LeaderTransfer,
+        Fault::MemberRemoval,
+        Fault::MemberJoin,
         Fault::SlowDisk,
-        Fault::Distance,
+        Fault::HighLatency,
         Fault::PartialPartition,
         Fault::Revocation,
     ];
 }
 
 #[derive(Clone, Debug, Default)]
-struct Counted {
+struct CounterValues {
     faults: BTreeMap<Fault, u64>,
-    done: BTreeMap<&'static str, u64>,
+    results: BTreeMap<&'static str, u64>,
     /// Minimum remaining lease time at any write acknowledgement.
-    margin_us: Option<u64>,
+    min_margin_us: Option<u64>,
 }
 
 /// Counters of a run. Clones share the same counters.
 #[derive(Clone, Debug, Default)]
-pub struct Counts(Arc<Mutex<Counted>>);
+pub struct Counts(Arc<Mutex<CounterValues>>);
 
 impl Counts {
-    pub fn add(&self, fault: Fault) {
+    pub fn record_fault(&self, fault: Fault) {
         *self.0.lock().unwrap().faults.entry(fault).or_default() += 1;
     }
 
     /// Counts one occurrence of a result.
-    pub fn done(&self, what: &'static str) {
-        *self.0.lock().unwrap().done.entry(what).or_default() += 1;
+    pub fn record(&self, result: &'static str) {
+        *self.0.lock().unwrap().results.entry(result).or_default() += 1;
     }
 
-    pub fn done_many(&self, what: &'static str, count: u64) {
-        *self.0.lock().unwrap().done.entry(what).or_default() += count;
+    pub fn record_many(&self, result: &'static str, count: u64) {
+        *self.0.lock().unwrap().results.entry(result).or_default() += count;
     }
 
     /// Records the remaining lease time at a write acknowledgement, in microseconds.
-    pub fn margin(&self, us: Option<u64>) {
-        let mut counted = self.0.lock().unwrap();
-        counted.margin_us = counted.margin_us.into_iter().chain(us).min();
+    pub fn record_margin(&self, margin_us: Option<u64>) {
+        let mut values = self.0.lock().unwrap();
+        values.min_margin_us = values.min_margin_us.into_iter().chain(margin_us).min();
     }
 
-    pub fn of(&self, fault: Fault) -> u64 {
+    pub fn fault_count(&self, fault: Fault) -> u64 {
         self.0.lock().unwrap().faults.get(&fault).copied().unwrap_or(0)
     }
 
-    pub fn of_done(&self, what: &str) -> u64 {
-        self.0.lock().unwrap().done.get(what).copied().unwrap_or(0)
+    pub fn result_count(&self, result: &str) -> u64 {
+        self.0.lock().unwrap().results.get(result).copied().unwrap_or(0)
     }
 
     /// Merges in the counts of another run.
-    pub fn take(&self, other: &Counts) {
+    pub fn merge(&self, other: &Counts) {
         let other = other.0.lock().unwrap().clone();
-        self.margin(other.margin_us);
-        let mut mine = self.0.lock().unwrap();
+        self.record_margin(other.min_margin_us);
+        let mut values = self.0.lock().unwrap();
         other
             .faults
             .into_iter()
-            .for_each(|(fault, count)| *mine.faults.entry(fault).or_default() += count);
+            .for_each(|(fault, count)| *values.faults.entry(fault).or_default() += count);
         other
-            .done
+            .results
             .into_iter()
-            .for_each(|(what, count)| *mine.done.entry(what).or_default() += count);
+            .for_each(|(result, count)| *values.results.entry(result).or_default() += count);
     }
 }
 
 impl std::fmt::Display for Counts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Counted { faults, done, margin_us } = &*self.0.lock().unwrap();
+        let CounterValues { faults, results, min_margin_us } = &*self.0.lock().unwrap();
         write!(
             f,
-            "results {done:?}; faults {faults:?}; minimum margin {} ms",
-            margin_us.map_or(0.0, |us| us as f64 / 1_000.0)
+            "results {results:?}; faults {faults:?}; minimum margin {} ms",
+            min_margin_us.map_or(0.0, |margin_us| margin_us as f64 / 1_000.0)
         )
     }
 }

@@ -11,16 +11,16 @@
 //! | `op`, `result` | the operation and its result, see below |
 //! | `call`, `ret` | invocation and response time in ns, on one clock; no `ret` if no response |
 //! | `token` | the grant's token or, for a read, the first holder's token |
-//! | `mode` | acquire mode: `exclusive` (the default), `shared` or `permits` |
-//! | `count`, `limit` | semaphore units requested, and the semaphore's capacity |
+//! | `mode` | acquire mode: `exclusive` (the default), `shared` or `semaphore` |
+//! | `units`, `limit` | semaphore units requested, and the semaphore's capacity |
 //! | `ttl` | TTL of a grant or renewal in ns; it may expire 2% early to allow for clock error |
 //!
 //! | `op` | `result` |
 //! |---|---|
-//! | `acquire` | `granted`, `refused` (immediately, due to contention), `unknown` |
+//! | `acquire` | `granted`, `rejected` (immediately, due to contention), `unknown` |
 //! | `release` | `released`, `stale`, `unknown` |
 //! | `renew` | `held`, `stale` |
-//! | `holder` | `read`: a read of the first holder |
+//! | `holder` | `parse`: a read of the first holder |
 //! | `held` | `held`: the holder considered the grant valid at time `call` |
 
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ use super::linear::{Call, Mode, Op, Verdict, check};
 /// One operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Line {
+pub struct HistoryRecord {
     /// Name of the lock.
     pub key: String,
     /// The calling session.
@@ -50,29 +50,29 @@ pub struct Line {
     /// Acquire mode.
     pub mode: Option<String>,
     /// Semaphore units requested.
-    pub count: Option<u32>,
+    pub units: Option<u32>,
     /// Semaphore capacity.
     pub limit: Option<u32>,
     /// TTL of the grant or renewal in nanoseconds.
     pub ttl: u64,
 }
 
-impl Line {
+impl HistoryRecord {
     fn mode(&self) -> Result<Mode, String> {
         Ok(match self.mode.as_deref() {
             None | Some("exclusive") => Mode::Exclusive,
             Some("shared") => Mode::Shared,
-            Some("permits") => Mode::Permits {
-                count: self.count.unwrap_or(1),
-                limit: self.limit.ok_or("no limit")?,
+            Some("semaphore") => Mode::Semaphore {
+                units: self.units.unwrap_or(1),
+                limit: self.limit.ok_or("missing field `limit`")?,
             },
-            Some(other) => return Err(format!("no mode is called {other}")),
+            Some(other) => return Err(format!("unknown mode {other}")),
         })
     }
 
     /// Converts the line to a checker operation. Returns `None` for a `held` line, which only
     /// extends the grant's known lifetime.
-    fn step(&self, lives: &BTreeMap<u64, u64>) -> Result<Option<Op>, String> {
+    fn to_op(&self, earliest_expiries: &BTreeMap<u64, u64>) -> Result<Option<Op>, String> {
         let token = self.token.ok_or("missing field `token`");
         Ok(Some(match (self.op.as_str(), self.result.as_str()) {
             ("acquire", "granted") => {
@@ -80,14 +80,14 @@ impl Line {
                 Op::Grant {
                     mode: self.mode()?,
                     token,
-                    lives_until: lives.get(&token).copied().unwrap_or(0),
+                    earliest_expiry: earliest_expiries.get(&token).copied().unwrap_or(0),
                 }
             }
-            ("acquire", "refused") => Op::Refused,
-            ("acquire", "unknown") => Op::Lost,
+            ("acquire", "rejected") => Op::Rejected,
+            ("acquire", "unknown") => Op::UnknownAcquire,
             ("release", "released") => Op::Release { token: token?, held: true },
             ("release", "stale") => Op::Release { token: token?, held: false },
-            ("release", "unknown") => Op::LostRelease { token: token? },
+            ("release", "unknown") => Op::UnknownRelease { token: token? },
             ("renew", "held") => Op::Renew { token: token?, held: true },
             ("renew", "stale") => Op::Renew { token: token?, held: false },
             ("holder", "read") => Op::Read { token: self.token },
@@ -101,10 +101,12 @@ impl Line {
 ///
 /// # Errors
 /// The number of the first invalid line, and the reason.
-pub fn read(text: &str) -> Result<Vec<Line>, String> {
+pub fn parse(text: &str) -> Result<Vec<HistoryRecord>, String> {
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
     lines
-        .map(|(at, line)| serde_json::from_str(line).map_err(|e| format!("line {}: {e}", at + 1)))
+        .map(|(index, line)| {
+            serde_json::from_str(line).map_err(|e| format!("line {}: {e}", index + 1))
+        })
         .collect()
 }
 
@@ -112,22 +114,22 @@ pub fn read(text: &str) -> Result<Vec<Line>, String> {
 ///
 /// # Errors
 /// The first invalid line, and the reason.
-pub fn by_key(lines: &[Line]) -> Result<BTreeMap<String, Vec<Call>>, String> {
+pub fn group_by_key(lines: &[HistoryRecord]) -> Result<BTreeMap<String, Vec<Call>>, String> {
     // For each token, the earliest time at which its lease can expire.
-    let mut lives: BTreeMap<u64, u64> = BTreeMap::new();
+    let mut earliest_expiries: BTreeMap<u64, u64> = BTreeMap::new();
     for line in lines {
-        let until = match (line.op.as_str(), line.result.as_str()) {
+        let valid_until = match (line.op.as_str(), line.result.as_str()) {
             ("acquire", "granted") | ("renew", "held") => line.call + line.ttl / 100 * 98,
             ("held", "held") => line.call,
             _ => continue,
         };
-        let known = lives.entry(line.token.unwrap_or(0)).or_default();
-        *known = (*known).max(until);
+        let expiry = earliest_expiries.entry(line.token.unwrap_or(0)).or_default();
+        *expiry = (*expiry).max(valid_until);
     }
     let mut owners: BTreeMap<&str, u64> = BTreeMap::new();
     let mut keys: BTreeMap<String, Vec<Call>> = BTreeMap::new();
     for line in lines {
-        let op = line.step(&lives).map_err(|why| format!("{why}: {line:?}"))?;
+        let op = line.to_op(&earliest_expiries).map_err(|reason| format!("{reason}: {line:?}"))?;
         let next = owners.len() as u64 + 1;
         let owner = *owners.entry(&line.by).or_insert(next);
         let calls = keys.entry(line.key.clone()).or_default();
@@ -146,15 +148,15 @@ pub fn by_key(lines: &[Line]) -> Result<BTreeMap<String, Vec<Call>>, String> {
 /// # Errors
 /// A line is invalid, a key's history is not linearizable, or the search for a key exceeded
 /// `budget`.
-pub fn judge(lines: &[Line], budget: u64) -> Result<usize, String> {
+pub fn check_all(lines: &[HistoryRecord], budget: u64) -> Result<usize, String> {
     let mut count = 0;
-    for (key, calls) in by_key(lines)? {
+    for (key, calls) in group_by_key(lines)? {
         count += calls.len();
         match check(&calls, budget) {
             Verdict::Linearizable => {}
-            Verdict::Refused(at) => {
+            Verdict::NotLinearizable(pending) => {
                 return Err(format!(
-                    "I-17: key {key} is not linearizable; the search is stuck at {at:#?}"
+                    "I-17: key {key} is not linearizable; the search is stuck at {pending:#?}"
                 ));
             }
             Verdict::Undecided => {
@@ -173,28 +175,41 @@ mod tests {
     use super::*;
 
     /// Both histories are synthetic. In the second, two sessions hold the same lock.
-    const GOOD: &str = include_str!("histories/good.jsonl");
-    const BAD: &str = include_str!("histories/bad.jsonl");
+    const LINEARIZABLE: &str = include_str!("histories/good.jsonl");
+    const NOT_LINEARIZABLE: &str = include_str!("histories/bad.jsonl");
 
     #[test]
-    fn a_good_history_is_accepted_and_a_bad_one_refused() {
-        assert_eq!(judge(&read(GOOD).unwrap(), 10_000), Ok(12));
-        let why = judge(&read(BAD).unwrap(), 10_000).unwrap_err();
-        assert!(why.contains("key b is not linearizable"), "{why}");
-        assert!(judge(&read(GOOD).unwrap(), 3).unwrap_err().contains("undecided"));
+    fn only_the_linearizable_history_is_accepted() {
+        assert_eq!(check_all(&parse(LINEARIZABLE).unwrap(), 10_000), Ok(12));
+        let reason = check_all(&parse(NOT_LINEARIZABLE).unwrap(), 10_000).unwrap_err();
+        assert!(reason.contains("key b is not linearizable"), "{reason}");
+        assert!(check_all(&parse(LINEARIZABLE).unwrap(), 3).unwrap_err().contains("undecided"));
     }
 
     #[test]
-    fn lines_that_make_no_sense_are_named() {
-        assert!(read("{}\n{").unwrap_err().starts_with("line 2: "));
-        assert!(read(r#"{"what": 1}"#).is_err());
-        let line = Line { op: "acquire".into(), result: "released".into(), ..Line::default() };
+    fn invalid_lines_are_reported() {
+        assert!(parse("{}\n{").unwrap_err().starts_with("line 2: "));
+        assert!(parse(r#"{"what": 1}"#).is_err());
+        let line = HistoryRecord {
+            op: "acquire".into(),
+            result: "released".into(),
+            ..HistoryRecord::default()
+        };
         assert!(
-            judge(&[line], 1).unwrap_err().starts_with("operation acquire cannot have result released")
+            check_all(&[line], 1)
+                .unwrap_err()
+                .starts_with("operation acquire cannot have result released")
         );
         assert!(
-            judge(&[Line { op: "acquire".into(), result: "granted".into(), ..Line::default() }], 1)
-                .is_err()
+            check_all(
+                &[HistoryRecord {
+                    op: "acquire".into(),
+                    result: "granted".into(),
+                    ..HistoryRecord::default()
+                }],
+                1
+            )
+            .is_err()
         );
     }
 }

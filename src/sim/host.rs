@@ -25,36 +25,36 @@ use crate::store::crash_disk::CrashDisk;
 use crate::store::{ClockMarkFile, RedbState, Wal};
 
 /// Log segment size in bytes. Kept small so that logs span many segments.
-const SEGMENT: u64 = 128 << 10;
+const SEGMENT_SIZE: u64 = 128 << 10;
 /// Request timeout.
-pub const TIMEOUT: Duration = Duration::from_millis(800);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_millis(800);
 /// TTL of a node's session.
 pub const SESSION_TTL: Duration = Duration::from_millis(3_000);
 /// Name of the lease that all gates compete for.
-pub const OFFICE: &str = "lease";
-pub const OFFICE_TTL: Duration = Duration::from_millis(2_000);
+pub const LEASE_KEY: &str = "lease";
+pub const LEASE_TTL: Duration = Duration::from_millis(2_000);
 /// Period during which a newly started orchestrator limits the number of runs that it starts.
 const RAMP_UP: Duration = Duration::from_millis(500);
 /// Maximum sleep between iterations of the node's background loop.
-const STEP: Duration = Duration::from_millis(10);
+const MAX_STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// A gap of this length between background iterations means that the machine was paused.
-const GAP_NS: u64 = 50_000_000;
+const PAUSE_THRESHOLD_NS: u64 = 50_000_000;
 
 /// Forwards engine events to the node, which is created after the engine.
 #[derive(Default)]
-struct LateSink {
+struct DeferredSink {
     sink: OnceLock<Arc<dyn EventSink>>,
-    ended: Arc<Mutex<Option<Error>>>,
+    stop_error: Arc<Mutex<Option<Error>>>,
 }
 
-impl EventSink for LateSink {
+impl EventSink for DeferredSink {
     fn event(&self, event: Event) {
         if let Some(sink) = self.sink.get() {
             sink.event(event);
         }
     }
 
-    fn nearer_deadline(&self) {}
+    fn earlier_deadline(&self) {}
 
     fn missed_events(&self) {
         if let Some(sink) = self.sink.get() {
@@ -62,16 +62,16 @@ impl EventSink for LateSink {
         }
     }
 
-    fn ended(&self, cause: &Error) {
-        self.ended.lock().unwrap().get_or_insert_with(|| cause.clone());
+    fn stopped(&self, cause: &Error) {
+        self.stop_error.lock().unwrap().get_or_insert_with(|| cause.clone());
         if let Some(sink) = self.sink.get() {
-            sink.ended(cause);
+            sink.stopped(cause);
         }
     }
 }
 
 /// A running node process.
-pub struct Up {
+pub struct NodeProcess {
     /// `a#3` is the third process on machine `a`. `a.2#1` is the first process on its second disk.
     pub name: String,
     pub machine: SimulatedMachine,
@@ -79,30 +79,32 @@ pub struct Up {
     pub orchestrator: Orchestrator,
     pub gate: Gate,
     clock: HostClock,
-    pub access: ConsensusHandle,
+    pub consensus: ConsensusHandle,
     /// Start time of the last background iteration by the machine's clocks, and the gap before it
     /// in nanoseconds.
-    round: Mutex<(Moment, u64)>,
+    last_iteration: Mutex<(Moment, u64)>,
     /// The error that stopped the member, if any.
-    pub ended: Arc<Mutex<Option<Error>>>,
+    pub stop_error: Arc<Mutex<Option<Error>>>,
 }
 
-impl Up {
+impl NodeProcess {
     /// Returns the machine's name, which is also the node's name.
     pub fn host(&self) -> &str {
         self.name.split(['#', '.']).next().unwrap()
     }
 
     /// Records the start of a background iteration.
-    fn begins(&self) {
-        let (now, mut round) = (Moment::now(&self.clock), self.round.lock().unwrap());
-        *round = (now, round.0.elapsed_ns(now));
+    fn record_iteration(&self) {
+        let (now, mut last_iteration) =
+            (Moment::now(&self.clock), self.last_iteration.lock().unwrap());
+        *last_iteration = (now, last_iteration.0.elapsed_ns(now));
     }
 
     /// Returns whether the background loop has been running without a recent pause.
-    pub fn has_run(&self) -> bool {
-        let round = self.round.lock().unwrap();
-        round.1.max(round.0.elapsed_ns(Moment::now(&self.clock))) < GAP_NS
+    pub fn is_running_steadily(&self) -> bool {
+        let last_iteration = self.last_iteration.lock().unwrap();
+        last_iteration.1.max(last_iteration.0.elapsed_ns(Moment::now(&self.clock)))
+            < PAUSE_THRESHOLD_NS
     }
 
     /// Returns the machine's wall-clock time in Unix milliseconds.
@@ -111,8 +113,8 @@ impl Up {
     }
 
     /// Returns whether the process is alive. A paused process counts as alive.
-    pub fn lives(&self) -> bool {
-        !self.machine.is_dead() && self.ended.lock().unwrap().is_none()
+    pub fn is_alive(&self) -> bool {
+        !self.machine.is_dead() && self.stop_error.lock().unwrap().is_none()
     }
 }
 
@@ -130,13 +132,13 @@ pub struct Host {
     pub disk: CrashDisk,
     disk_id: u128,
     /// Number of disks that the machine has had, including the current one.
-    disks: u64,
-    pub opens: u64,
+    disk_count: u64,
+    pub open_count: u64,
     pub clock: HostClock,
     rng: SeededRng,
-    pub up: Option<Arc<Up>>,
+    pub process: Option<Arc<NodeProcess>>,
     /// The startup error from a corrupted disk. Once this is set, the machine stays down.
-    pub lost: Option<Error>,
+    pub corruption_error: Option<Error>,
     pub timeouts: Timeouts,
 }
 
@@ -149,149 +151,160 @@ impl Host {
             address: name.to_owned(),
             disk: CrashDisk::new(rng.next_u64()),
             disk_id: rng.next_u128(),
-            disks: 1,
-            opens: 0,
+            disk_count: 1,
+            open_count: 0,
             clock: HostClock::new(
                 1_000_000_000 + rng.below(1 << 40),
                 wall_ms as u64 * 1_000_000 + rng.below(40_000_000),
             ),
             rng,
-            up: None,
-            lost: None,
-            timeouts: Timeouts { request: TIMEOUT, session_ttl: SESSION_TTL },
+            process: None,
+            corruption_error: None,
+            timeouts: Timeouts { request: REQUEST_TIMEOUT, session_ttl: SESSION_TTL },
         }
     }
 
     /// Creates a clone of this machine from a disk copy taken before the current process started.
-    pub fn twin(&mut self, disk: CrashDisk, wall_ms: i64) -> Host {
-        let twin = Host::new(&self.name, wall_ms, &mut self.rng);
+    pub fn clone_with_disk(&mut self, disk: CrashDisk, wall_ms: i64) -> Host {
+        let cloned = Host::new(&self.name, wall_ms, &mut self.rng);
         Host {
             address: format!("{}'", self.name),
             disk,
             disk_id: self.disk_id,
-            disks: self.disks,
-            opens: self.opens - 1,
-            ..twin
+            disk_count: self.disk_count,
+            open_count: self.open_count - 1,
+            ..cloned
         }
     }
 
     /// Replaces the machine's disk with an empty one, which makes its node a new member.
-    pub fn renew(&mut self) {
+    pub fn replace_disk(&mut self) {
         self.disk = CrashDisk::new(self.rng.next_u64());
         self.disk_id = self.rng.next_u128();
-        (self.disks, self.opens) = (self.disks + 1, 0);
+        (self.disk_count, self.open_count) = (self.disk_count + 1, 0);
     }
 
     /// Returns the member's name, which is unique per disk: `a`, then `a.2`.
-    pub fn member(&self) -> String {
-        match self.disks {
+    pub fn member_name(&self) -> String {
+        match self.disk_count {
             1 => self.address.clone(),
-            disks => format!("{}.{disks}", self.address),
+            disk_count => format!("{}.{disk_count}", self.address),
         }
     }
 
-    fn seeded(&mut self) -> Box<SeededRng> {
+    fn child_rng(&mut self) -> Box<SeededRng> {
         Box::new(SeededRng::new(self.rng.next_u64()))
     }
 
     /// Starts a real node on the simulated disk, clocks and network. On the machine's first disk,
     /// the node bootstraps the cluster with the other initial members. On later disks, it joins.
-    pub async fn boot(
+    pub async fn instance_id(
         &mut self,
-        founders: &[String],
+        initial_members: &[String],
         net: &Net,
         world: &Arc<World>,
-    ) -> Result<Arc<Up>> {
-        self.opens += 1;
+    ) -> Result<Arc<NodeProcess>> {
+        self.open_count += 1;
         let machine = SimulatedMachine::new(self.rng.next_u64());
-        let (rngs, boot) = ([self.seeded(), self.seeded(), self.seeded()], self.rng.next_u64() | 1);
-        let (mut founders, mut seeds) = (founders.to_vec(), Vec::new());
-        if self.disks > 1 {
-            std::mem::swap(&mut founders, &mut seeds);
+        let (rngs, instance_id) =
+            ([self.child_rng(), self.child_rng(), self.child_rng()], self.rng.next_u64() | 1);
+        let (mut initial_members, mut seeds) = (initial_members.to_vec(), Vec::new());
+        if self.disk_count > 1 {
+            std::mem::swap(&mut initial_members, &mut seeds);
             seeds.retain(|seed| *seed != self.name);
         }
         let options = ConsensusOptions {
             name: self.name.clone(),
             address: self.address.clone(),
-            disk: self.disk_id,
-            opens: self.opens,
-            boot,
-            founders: founders.iter().map(|n| (n.clone(), n.clone())).collect(),
+            disk_id: self.disk_id,
+            open_count: self.open_count,
+            instance_id,
+            initial_members: initial_members.iter().map(|n| (n.clone(), n.clone())).collect(),
             seeds,
             join_token: None,
             tokens_required: false,
             first_token: 0,
             params: Params {
-                slice: if world.short_logs { 1 } else { Params::default().slice },
+                expiry_batch_size: if world.short_logs {
+                    1
+                } else {
+                    Params::default().expiry_batch_size
+                },
                 ..Params::default()
             },
             timing: ElectionTiming::default(),
             timeout: self.timeouts.request,
             bounds: QueueBounds::default(),
-            snapshot_after: 48 << 10,
-            keep: if world.short_logs { 16 } else { 512 },
+            snapshot_threshold_bytes: 48 << 10,
+            retained_entries: if world.short_logs { 16 } else { 512 },
             inline: true,
         };
-        let first = self.disk.ops() == 0 && self.opens == 1;
-        let name = format!("{}#{}", self.member(), self.opens);
-        machine.watch(raft::witness(world, &name));
+        let is_first_boot = self.disk.ops() == 0 && self.open_count == 1;
+        let name = format!("{}#{}", self.member_name(), self.open_count);
+        machine.set_observer(raft::observer(world, &name));
         let opening = open(
             name,
             (options, self.timeouts.session_ttl),
             self.disk.clone(),
-            first,
+            is_first_boot,
             self.clock.clone(),
             rngs,
             net.clone(),
             machine.clone(),
         );
-        let up = Arc::new(machine.run(opening).await?);
-        let number = up.access.sight().map_or(0, |sight| sight.number);
-        world.raft.lock().unwrap().rises(&up.name, number, Arc::new(up.access.log_view()?));
-        let (told, to) = (up.name.clone(), world.clone());
-        up.node.subscribe(Box::new(move |event| listen(event, &told, &to)))?;
-        tasks::register(world, &up, SeededRng::new(self.rng.next_u64()))?;
-        let served = up.clone();
+        let process = Arc::new(machine.run(opening).await?);
+        let raft_id = process.consensus.observe().map_or(0, |observed| observed.raft_id);
+        world.raft.lock().unwrap().on_start(
+            &process.name,
+            raft_id,
+            Arc::new(process.consensus.log_view()?),
+        );
+        let (process_name, listener_world) = (process.name.clone(), world.clone());
+        process
+            .node
+            .subscribe(Box::new(move |event| on_event(event, &process_name, &listener_world)))?;
+        tasks::register(world, &process, SeededRng::new(self.rng.next_u64()))?;
+        let stepped = process.clone();
         drop(tokio::spawn(machine.run(async move {
             loop {
-                served.begins();
-                let next = served.node.step().min(STEP);
+                stepped.record_iteration();
+                let next = stepped.node.step().min(MAX_STEP_INTERVAL);
                 // Fails once the node has stopped.
-                let _ = served.node.dispatch(usize::MAX);
-                let next = served.orchestrator.step().min(next);
+                let _ = stepped.node.dispatch(usize::MAX);
+                let next = stepped.orchestrator.step().min(next);
                 sleep(next.max(Duration::from_micros(100))).await;
             }
         })));
-        self.up = Some(up.clone());
-        Ok(up)
+        self.process = Some(process.clone());
+        Ok(process)
     }
 
     /// Passes the disk contents of a stopped machine to the Raft checker.
-    pub fn read_disk(&self, world: &World) {
+    pub fn check_disk(&self, world: &World) {
         // Opening a disk writes to it, so read a copy. A separate RNG leaves the run's random
         // sequence unchanged.
         let (copy, rng) = (self.disk.copy(), Box::new(SeededRng::new(1)));
-        let read = Wal::open(Arc::new(copy.clone()), self.disk_id, SEGMENT, rng).and_then(
+        let contents = Wal::open(Arc::new(copy.clone()), self.disk_id, SEGMENT_SIZE, rng).and_then(
             |(log, recovery)| {
                 let state = RedbState::open(&copy, self.disk_id, !recovery.clean)?;
-                LogView::of_disk(Box::new(log), &state)
+                LogView::from_disk(Box::new(log), &state)
             },
         );
         // Ignore errors: corruption is reported when the machine boots.
-        if let Ok((log, snapshot)) = read {
-            world.raft.lock().unwrap().falls(&self.member(), Arc::new(log), snapshot);
+        if let Ok((log, snapshot)) = contents {
+            world.raft.lock().unwrap().on_crash(&self.member_name(), Arc::new(log), snapshot);
         }
     }
 
     /// Kills the process. Data that it had not yet written to the disk is lost.
     pub fn kill(&mut self, net: &Net) {
-        net.leave(&self.address);
-        if let Some(up) = self.up.take() {
-            up.machine.die();
+        net.unregister(&self.address);
+        if let Some(process) = self.process.take() {
+            process.machine.kill();
             // Poison the node too, so that dropping it does not block.
-            up.node.poison("killed");
-            up.access.end(&Status::Closed.into());
-            let _ = up.node.dispatch(usize::MAX);
+            process.node.poison("killed");
+            process.consensus.stop(&Status::Closed.into());
+            let _ = process.node.dispatch(usize::MAX);
         }
     }
 }
@@ -301,65 +314,76 @@ async fn open(
     name: String,
     (options, session_ttl): (ConsensusOptions, Duration),
     disk: CrashDisk,
-    first: bool,
+    is_first_boot: bool,
     clock: HostClock,
-    [salts, more, own]: [Box<SeededRng>; 3],
+    [create_rng, open_rng, node_rng]: [Box<SeededRng>; 3],
     net: Net,
     machine: SimulatedMachine,
-) -> Result<Up> {
-    let (id, shared, lone) =
-        (NodeId::new(&options.name)?, Arc::new(disk.clone()), options.founders.len() == 1);
-    if first {
-        drop(Wal::create(shared.clone(), options.disk, SEGMENT, salts)?);
-        drop(RedbState::create(&disk, options.disk)?);
+) -> Result<NodeProcess> {
+    let (id, shared, is_single_member) =
+        (NodeId::new(&options.name)?, Arc::new(disk.clone()), options.initial_members.len() == 1);
+    if is_first_boot {
+        drop(Wal::create(shared.clone(), options.disk_id, SEGMENT_SIZE, create_rng)?);
+        drop(RedbState::create(&disk, options.disk_id)?);
     }
-    let (log, recovery) = Wal::open(shared, options.disk, SEGMENT, more)?;
-    let state = RedbState::open(&disk, options.disk, !recovery.clean)?;
-    let (late, server) = (Arc::new(LateSink::default()), PeerServer::default());
-    let (ended, address) = (late.ended.clone(), options.address.clone());
-    let own_clock = clock.clone();
+    let (log, recovery) = Wal::open(shared, options.disk_id, SEGMENT_SIZE, open_rng)?;
+    let state = RedbState::open(&disk, options.disk_id, !recovery.clean)?;
+    let (deferred_sink, server) = (Arc::new(DeferredSink::default()), PeerServer::default());
+    let (stop_error, address) = (deferred_sink.stop_error.clone(), options.address.clone());
+    let host_clock = clock.clone();
     let clock: Arc<dyn crate::base::Clock> = Arc::new(clock);
     // Only a single-member cluster needs clock marks. On other members, writing them would absorb
     // disk faults meant for the log.
-    let marks = if lone { ClockMarkFile::open(&disk) } else { None };
-    let engine = RaftEngine::open_here(
+    let marks = if is_single_member { ClockMarkFile::open(&disk) } else { None };
+    let engine = RaftEngine::open_simulated(
         options,
         (log, state, marks),
         clock.clone(),
-        net.wire(&address),
+        net.transport(&address),
         server.clone(),
-        late.clone(),
+        deferred_sink.clone(),
     )
     .await?;
-    let access = engine.consensus().access();
+    let consensus = engine.consensus().handle();
     let mut config = Config::new();
     config.set("session_ttl_ms", &session_ttl.as_millis().to_string())?;
     config.set("delivery", "fd")?;
     config.set("boot_id_path", "/nowhere")?;
     config.set("vmgenid_path", "/nowhere")?;
-    let node = Node::open_over(&config, Env { clock, rng: own, manual: true }, |sink| {
-        drop(late.sink.set(sink));
-        Ok((Engine::boxed(engine), id))
-    })?;
+    let node =
+        Node::open_with_engine(&config, Env { clock, rng: node_rng, manual: true }, |sink| {
+            drop(deferred_sink.sink.set(sink));
+            Ok((Engine::boxed(engine), id))
+        })?;
     let gate = node.gate("gate", &Config::new())?;
-    gate.hold(OFFICE.as_bytes(), OFFICE_TTL)?;
-    net.serve(&address, server, &machine, ended.clone());
+    gate.hold(LEASE_KEY.as_bytes(), LEASE_TTL)?;
+    net.serve(&address, server, &machine, stop_error.clone());
     let options = OrchestratorOptions { ramp_up: RAMP_UP, ..OrchestratorOptions::default() };
     let orchestrator = node.orchestrator(options)?;
-    let round = Mutex::new((Moment::now(&own_clock), 0));
-    Ok(Up { name, machine, node, orchestrator, gate, clock: own_clock, access, round, ended })
+    let last_iteration = Mutex::new((Moment::now(&host_clock), 0));
+    Ok(NodeProcess {
+        name,
+        machine,
+        node,
+        orchestrator,
+        gate,
+        clock: host_clock,
+        consensus,
+        last_iteration,
+        stop_error,
+    })
 }
 
-fn listen(event: &node::Event, who: &str, world: &World) {
+fn on_event(event: &node::Event, process_name: &str, world: &World) {
     let counts = &world.counts;
-    world.trace.note(format_args!("{who} {event:?}"));
+    world.trace.record(format_args!("{process_name} {event:?}"));
     match event {
         node::Event::Gate { event: GateEvent::Drained { epoch, .. }, .. } => {
-            world.drained(who, *epoch)
+            world.check_drained(process_name, *epoch)
         }
-        node::Event::Gate { event: GateEvent::Granted { .. }, .. } => counts.done("gate opened"),
-        node::Event::Gate { event: GateEvent::Lost { .. }, .. } => counts.done("gate lost"),
-        node::Event::Lost { .. } => counts.done("grant lost"),
+        node::Event::Gate { event: GateEvent::Granted { .. }, .. } => counts.record("gate opened"),
+        node::Event::Gate { event: GateEvent::Lost { .. }, .. } => counts.record("gate lost"),
+        node::Event::Lost { .. } => counts.record("grant lost"),
         _ => {}
     }
 }

@@ -9,7 +9,7 @@
 //! checker.
 //!
 //! The model includes lease expiry. A lease may expire at any time from
-//! [`Op::Grant::lives_until`] onwards, or never. The search expires it only when an operation
+//! [`Op::Grant::earliest_expiry`] onwards, or never. The search expires it only when an operation
 //! requires that. An acquire with an unknown outcome may have held the lock temporarily, so it can
 //! explain a rejected acquire, but never a second holder.
 
@@ -24,9 +24,9 @@ pub enum Mode {
     /// Any number of shared holders.
     Shared,
     /// Units of a semaphore.
-    Permits {
+    Semaphore {
         /// Units held by the grant.
-        count: u32,
+        units: u32,
         /// Capacity of the semaphore.
         limit: u32,
     },
@@ -42,12 +42,12 @@ pub enum Op {
         /// Token of the grant.
         token: u64,
         /// Earliest time at which the lease may expire.
-        lives_until: u64,
+        earliest_expiry: u64,
     },
     /// An acquire that was rejected immediately, because the lock had other holders or waiters.
-    Refused,
+    Rejected,
     /// An acquire with an unknown outcome.
-    Lost,
+    UnknownAcquire,
     /// A release that received a response.
     Release {
         /// Token of the grant.
@@ -56,7 +56,7 @@ pub enum Op {
         held: bool,
     },
     /// A release with an unknown outcome.
-    LostRelease {
+    UnknownRelease {
         /// Token of the grant.
         token: u64,
     },
@@ -94,13 +94,13 @@ pub enum Verdict {
     Linearizable,
     /// No valid order exists. Contains the pending operations at the point where the longest
     /// partial order got stuck.
-    Refused(Vec<Call>),
+    NotLinearizable(Vec<Call>),
     /// The search exhausted its budget. This proves nothing and must not count as a success.
     Undecided,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Holding {
+struct ModelHolder {
     token: u64,
     owner: u64,
     mode: Mode,
@@ -109,9 +109,9 @@ struct Holding {
 /// Sequential model of the lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Lock {
-    holders: Vec<Holding>,
+    holders: Vec<ModelHolder>,
     /// Highest token granted so far (I-05).
-    last: u64,
+    last_token: u64,
 }
 
 impl Lock {
@@ -119,16 +119,16 @@ impl Lock {
         match mode {
             Mode::Exclusive => self.holders.is_empty(),
             Mode::Shared => self.holders.iter().all(|h| h.mode == Mode::Shared),
-            Mode::Permits { count, limit } => {
-                let taken = |h: &Holding| {
-                    if let Mode::Permits { count, .. } = h.mode { count } else { limit }
+            Mode::Semaphore { units, limit } => {
+                let units_held = |h: &ModelHolder| {
+                    if let Mode::Semaphore { units, .. } = h.mode { units } else { limit }
                 };
-                self.holders.iter().map(taken).sum::<u32>() + count <= limit
+                self.holders.iter().map(units_held).sum::<u32>() + units <= limit
             }
         }
     }
 
-    fn at(&self, token: u64) -> Option<usize> {
+    fn position(&self, token: u64) -> Option<usize> {
         self.holders.iter().position(|h| h.token == token)
     }
 }
@@ -136,25 +136,25 @@ impl Lock {
 struct Search {
     /// Sorted by invocation time.
     steps: Vec<Call>,
-    names: Vec<u128>,
+    step_hashes: Vec<u128>,
     /// Invocation time of the first acquire with an unknown outcome.
-    lost: u64,
+    first_unknown_acquire: u64,
     /// Tokens of the acknowledged grants.
-    told: BTreeSet<u64>,
+    granted_tokens: BTreeSet<u64>,
     /// For each token, the earliest time at which its grant may disappear implicitly, through
     /// expiry or a release with an unknown outcome.
-    ends: BTreeMap<u64, u64>,
+    earliest_expiries: BTreeMap<u64, u64>,
     /// For each token, the number of remaining steps that require the grant to be held.
-    owed: BTreeMap<u64, u32>,
-    seen: HashSet<u128>,
-    left: u64,
+    pending_uses: BTreeMap<u64, u32>,
+    visited: HashSet<u128>,
+    remaining_budget: u64,
     deepest: (usize, Vec<Call>),
 }
 
 /// Hashes a step index, so that a set of steps can be identified by the sum of their hashes.
-fn name(of: usize) -> u128 {
+fn step_hash(index: usize) -> u128 {
     let part = |salt: u64| {
-        let mut z = (of as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ salt;
+        let mut z = (index as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ salt;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         u128::from(z ^ (z >> 31))
@@ -173,92 +173,103 @@ fn digest(lock: &Lock) -> u128 {
 
 impl Search {
     fn new(calls: &[Call], budget: u64) -> Search {
-        let lost =
-            calls.iter().filter(|c| c.op == Op::Lost).map(|c| c.call).min().unwrap_or(u64::MAX);
-        let mut steps: Vec<Call> = calls.iter().copied().filter(|c| c.op != Op::Lost).collect();
+        let first_unknown_acquire = calls
+            .iter()
+            .filter(|c| c.op == Op::UnknownAcquire)
+            .map(|c| c.call)
+            .min()
+            .unwrap_or(u64::MAX);
+        let mut steps: Vec<Call> =
+            calls.iter().copied().filter(|c| c.op != Op::UnknownAcquire).collect();
         steps.sort_by_key(|c| (c.call, c.ret));
-        let mut told = BTreeSet::new();
-        let mut ends: BTreeMap<u64, u64> = BTreeMap::new();
+        let mut granted_tokens = BTreeSet::new();
+        let mut earliest_expiries: BTreeMap<u64, u64> = BTreeMap::new();
         for call in &steps {
-            if let Op::Grant { token, lives_until, .. } = call.op {
-                told.insert(token);
-                ends.insert(token, lives_until);
+            if let Op::Grant { token, earliest_expiry, .. } = call.op {
+                granted_tokens.insert(token);
+                earliest_expiries.insert(token, earliest_expiry);
             }
         }
         // A release with an unknown outcome is equivalent to an earlier possible expiry, so
         // it needs no step of its own.
         steps.retain(|call| match call.op {
-            Op::LostRelease { token } => {
-                ends.entry(token).and_modify(|until| *until = call.call.min(*until));
+            Op::UnknownRelease { token } => {
+                earliest_expiries.entry(token).and_modify(|until| *until = call.call.min(*until));
                 false
             }
             _ => true,
         });
-        let names = (0..steps.len()).map(name).collect();
+        let step_hashes = (0..steps.len()).map(step_hash).collect();
         let mut search = Search {
             steps,
-            names,
-            lost,
-            told,
-            ends,
-            owed: BTreeMap::new(),
-            seen: HashSet::new(),
-            left: budget,
+            step_hashes,
+            first_unknown_acquire,
+            granted_tokens,
+            earliest_expiries,
+            pending_uses: BTreeMap::new(),
+            visited: HashSet::new(),
+            remaining_budget: budget,
             deepest: (0, Vec::new()),
         };
-        for at in 0..search.steps.len() {
-            if let Some(token) = search.finds_held(at) {
-                *search.owed.entry(token).or_default() += 1;
+        for index in 0..search.steps.len() {
+            if let Some(token) = search.required_token(index) {
+                *search.pending_uses.entry(token).or_default() += 1;
             }
         }
         search
     }
 
     /// Returns the token that must be held for this step to be valid, if any.
-    fn finds_held(&self, at: usize) -> Option<u64> {
-        match self.steps[at].op {
+    fn required_token(&self, index: usize) -> Option<u64> {
+        match self.steps[index].op {
             Op::Release { token, held: true } | Op::Renew { token, held: true } => Some(token),
-            Op::Read { token: Some(token) } if self.told.contains(&token) => Some(token),
+            Op::Read { token: Some(token) } if self.granted_tokens.contains(&token) => Some(token),
             _ => None,
         }
     }
 
-    fn owed(&self, token: u64) -> u32 {
-        self.owed.get(&token).copied().unwrap_or(0)
+    fn pending_uses(&self, token: u64) -> u32 {
+        self.pending_uses.get(&token).copied().unwrap_or(0)
     }
 
-    /// Removes the holders that match `picked`. Returns whether that is valid: each may have
-    /// expired by `latest`, and no remaining step requires it to be held.
+    /// Removes the holders that match `should_expire`. Returns whether that is valid: each may have
+    /// expired by `deadline`, and no remaining step requires it to be held.
     ///
     /// Expiry is lazy: a holder stays until a step needs it gone. This misses no valid order,
     /// because a holder that may expire now may also expire later. Branching on every possible
     /// expiry time would make the search intractable.
-    fn gone(&self, lock: &mut Lock, latest: u64, picked: impl Fn(&Holding) -> bool) -> bool {
-        let may = |h: &Holding| {
-            self.ends.get(&h.token).is_some_and(|end| *end <= latest) && self.owed(h.token) == 0
+    fn expire(
+        &self,
+        lock: &mut Lock,
+        deadline: u64,
+        should_expire: impl Fn(&ModelHolder) -> bool,
+    ) -> bool {
+        let can_expire = |h: &ModelHolder| {
+            self.earliest_expiries.get(&h.token).is_some_and(|end| *end <= deadline)
+                && self.pending_uses(h.token) == 0
         };
-        let all = lock.holders.iter().filter(|h| picked(h)).all(may);
-        lock.holders.retain(|h| !picked(h));
-        all
+        let is_valid = lock.holders.iter().filter(|h| should_expire(h)).all(can_expire);
+        lock.holders.retain(|h| !should_expire(h));
+        is_valid
     }
 
     /// Expires holders until the lock can be granted in `mode`. Returns whether that is possible.
-    fn admit(&self, lock: &mut Lock, latest: u64, mode: Mode) -> bool {
+    fn admit(&self, lock: &mut Lock, deadline: u64, mode: Mode) -> bool {
         match mode {
-            Mode::Exclusive => self.gone(lock, latest, |_| true),
-            Mode::Shared => self.gone(lock, latest, |h| h.mode != Mode::Shared),
-            Mode::Permits { .. } => {
+            Mode::Exclusive => self.expire(lock, deadline, |_| true),
+            Mode::Shared => self.expire(lock, deadline, |h| h.mode != Mode::Shared),
+            Mode::Semaphore { .. } => {
                 // Remove the largest holder first. This leaves as many holders as possible to
                 // explain later rejections.
                 while !lock.admits(mode) {
-                    let may = |h: &&Holding| {
-                        self.gone(&mut lock.clone(), latest, |other| other.token == h.token)
+                    let can_expire = |h: &&ModelHolder| {
+                        self.expire(&mut lock.clone(), deadline, |other| other.token == h.token)
                     };
-                    let size = |h: &&Holding| {
-                        if let Mode::Permits { count, .. } = h.mode { count } else { u32::MAX }
+                    let size = |h: &&ModelHolder| {
+                        if let Mode::Semaphore { units, .. } = h.mode { units } else { u32::MAX }
                     };
                     let Some(largest) =
-                        lock.holders.iter().filter(may).max_by_key(size).map(|h| h.token)
+                        lock.holders.iter().filter(can_expire).max_by_key(size).map(|h| h.token)
                     else {
                         return false;
                     };
@@ -269,46 +280,49 @@ impl Search {
         }
     }
 
-    /// Applies a step to the model. Returns `None` if it cannot take effect by `latest`.
-    fn after(&self, lock: &Lock, at: usize, latest: u64) -> Option<Lock> {
+    /// Applies a step to the model. Returns `None` if it cannot take effect by `deadline`.
+    fn apply(&self, lock: &Lock, index: usize, deadline: u64) -> Option<Lock> {
         let mut next = lock.clone();
-        let call = self.steps[at];
+        let call = self.steps[index];
         let possible = match call.op {
             Op::Grant { mode, token, .. } => {
-                let possible = self.admit(&mut next, latest, mode) && token > lock.last;
-                next.last = next.last.max(token);
+                let possible = self.admit(&mut next, deadline, mode) && token > lock.last_token;
+                next.last_token = next.last_token.max(token);
                 // Keep holders sorted by token, so that equivalent states hash equally.
-                let place = next.holders.partition_point(|h| h.token < token);
-                next.holders.insert(place, Holding { token, owner: call.owner, mode });
+                let position = next.holders.partition_point(|h| h.token < token);
+                next.holders.insert(position, ModelHolder { token, owner: call.owner, mode });
                 possible
             }
-            Op::Refused => !lock.holders.is_empty() || self.lost < call.ret,
+            Op::Rejected => !lock.holders.is_empty() || self.first_unknown_acquire < call.ret,
             // A session cannot release another session's grant.
             Op::Release { token, held }
-                if lock.at(token).is_some_and(|h| lock.holders[h].owner != call.owner) =>
+                if lock.position(token).is_some_and(|h| lock.holders[h].owner != call.owner) =>
             {
                 !held
             }
             Op::Release { token, held: false } => {
-                self.gone(&mut next, latest, |h| h.token == token)
+                self.expire(&mut next, deadline, |h| h.token == token)
             }
             // After the release, no remaining step may require the grant.
             Op::Release { token, held: true } => {
-                next.holders.remove(lock.at(token)?);
-                self.owed(token) == 1
+                next.holders.remove(lock.position(token)?);
+                self.pending_uses(token) == 1
             }
-            Op::Renew { token, held: true } => lock.at(token).is_some(),
-            Op::Renew { token, held: false } => self.gone(&mut next, latest, |h| h.token == token),
-            Op::Read { token: None } => self.gone(&mut next, latest, |_| true),
-            Op::Read { token: Some(token) } if lock.at(token).is_some() => {
-                self.gone(&mut next, latest, |h| h.token < token)
+            Op::Renew { token, held: true } => lock.position(token).is_some(),
+            Op::Renew { token, held: false } => {
+                self.expire(&mut next, deadline, |h| h.token == token)
+            }
+            Op::Read { token: None } => self.expire(&mut next, deadline, |_| true),
+            Op::Read { token: Some(token) } if lock.position(token).is_some() => {
+                self.expire(&mut next, deadline, |h| h.token < token)
             }
             Op::Read { token: Some(token) } => {
                 // The holder may come from an acquire with an unknown outcome.
-                let unknown = !self.told.contains(&token) && self.lost < call.ret;
-                unknown && self.gone(&mut next, latest, |h| matches!(h.mode, Mode::Exclusive))
+                let unknown =
+                    !self.granted_tokens.contains(&token) && self.first_unknown_acquire < call.ret;
+                unknown && self.expire(&mut next, deadline, |h| matches!(h.mode, Mode::Exclusive))
             }
-            Op::Lost | Op::LostRelease { .. } => false,
+            Op::UnknownAcquire | Op::UnknownRelease { .. } => false,
         };
         possible.then_some(next)
     }
@@ -319,24 +333,25 @@ impl Search {
     /// A step that leaves the state unchanged is preferred, and needs no alternatives, because
     /// taking it immediately rules out no order. Otherwise this returns the first valid step whose
     /// index is at least `from`.
-    fn next(
+    fn choose_step(
         &self,
         lock: &Lock,
-        open: &[usize],
+        candidates: &[usize],
         from: usize,
-        latest: u64,
+        deadline: u64,
     ) -> Option<(usize, Lock, bool)> {
         if from == 0 {
-            let same = open
-                .iter()
-                .find(|at| self.after(lock, **at, latest).is_some_and(|next| next == *lock));
-            if let Some(at) = same {
-                return Some((*at, lock.clone(), true));
+            let no_op = candidates.iter().find(|index| {
+                self.apply(lock, **index, deadline).is_some_and(|next| next == *lock)
+            });
+            if let Some(index) = no_op {
+                return Some((*index, lock.clone(), true));
             }
         }
-        open.iter()
-            .filter(|at| **at >= from)
-            .find_map(|at| self.after(lock, *at, latest).map(|next| (*at, next, false)))
+        candidates
+            .iter()
+            .filter(|index| **index >= from)
+            .find_map(|index| self.apply(lock, *index, deadline).map(|next| (*index, next, false)))
     }
 
     fn run(&mut self) -> Verdict {
@@ -347,62 +362,67 @@ impl Search {
             /// Steps with a lower index have already been tried from this state.
             tried: usize,
         }
-        let needed = self.steps.len();
+        let total = self.steps.len();
         let mut done = vec![false; self.steps.len()];
-        let (mut count, mut sum, mut first) = (0, 0u128, 0);
+        let (mut linearized, mut sum, mut first) = (0, 0u128, 0);
         let mut frames = vec![Frame { lock: Lock::default(), chosen: None, tried: 0 }];
-        while count < needed {
+        while linearized < total {
             while first < done.len() && done[first] {
                 first += 1;
             }
             // The next step must take effect before the earliest response of any pending step.
-            let (mut latest, mut open) = (u64::MAX, Vec::new());
-            for (at, call) in self.steps.iter().enumerate().skip(first) {
-                if call.call > latest {
+            let (mut deadline, mut candidates) = (u64::MAX, Vec::new());
+            for (index, call) in self.steps.iter().enumerate().skip(first) {
+                if call.call > deadline {
                     break;
                 }
-                if !done[at] {
-                    latest = latest.min(call.ret);
-                    open.push(at);
+                if !done[index] {
+                    deadline = deadline.min(call.ret);
+                    candidates.push(index);
                 }
             }
-            open.retain(|at| self.steps[*at].call <= latest);
+            candidates.retain(|index| self.steps[*index].call <= deadline);
             let Some(frame) = frames.last_mut() else { break };
-            if let Some((at, next, only)) = self.next(&frame.lock, &open, frame.tried, latest) {
-                if self.left == 0 {
+            if let Some((index, next, is_only_choice)) =
+                self.choose_step(&frame.lock, &candidates, frame.tried, deadline)
+            {
+                if self.remaining_budget == 0 {
                     return Verdict::Undecided;
                 }
-                self.left -= 1;
-                frame.tried = if only { self.steps.len() } else { at + 1 };
-                let after = sum.wrapping_add(self.names[at]);
-                if self.seen.insert(after.wrapping_mul(3) ^ digest(&next)) {
-                    (done[at], sum) = (true, after);
-                    count += 1;
-                    self.owe(at, false);
-                    frames.push(Frame { lock: next, chosen: Some(at), tried: 0 });
+                self.remaining_budget -= 1;
+                frame.tried = if is_only_choice { self.steps.len() } else { index + 1 };
+                let next_sum = sum.wrapping_add(self.step_hashes[index]);
+                if self.visited.insert(next_sum.wrapping_mul(3) ^ digest(&next)) {
+                    (done[index], sum) = (true, next_sum);
+                    linearized += 1;
+                    self.update_pending_uses(index, false);
+                    frames.push(Frame { lock: next, chosen: Some(index), tried: 0 });
                 }
                 continue;
             }
             // Dead end. Remember the deepest one for the error report, then backtrack.
-            if count >= self.deepest.0 {
-                self.deepest = (count, open.iter().map(|at| self.steps[*at]).collect());
+            if linearized >= self.deepest.0 {
+                self.deepest =
+                    (linearized, candidates.iter().map(|index| self.steps[*index]).collect());
             }
-            let Some(Frame { chosen: Some(at), .. }) = frames.pop() else {
-                return Verdict::Refused(std::mem::take(&mut self.deepest.1));
+            let Some(Frame { chosen: Some(index), .. }) = frames.pop() else {
+                return Verdict::NotLinearizable(std::mem::take(&mut self.deepest.1));
             };
-            done[at] = false;
-            count -= 1;
-            sum = sum.wrapping_sub(self.names[at]);
-            self.owe(at, true);
-            first = first.min(at);
+            done[index] = false;
+            linearized -= 1;
+            sum = sum.wrapping_sub(self.step_hashes[index]);
+            self.update_pending_uses(index, true);
+            first = first.min(index);
         }
         Verdict::Linearizable
     }
 
-    /// Updates `owed` when a step is undone (`more` is true) or taken (`more` is false).
-    fn owe(&mut self, at: usize, more: bool) {
-        if let Some(owed) = self.finds_held(at).and_then(|token| self.owed.get_mut(&token)) {
-            *owed = if more { *owed + 1 } else { *owed - 1 };
+    /// Updates `pending_uses` when a step is undone (`is_undo` is true) or taken (`is_undo` is false).
+    fn update_pending_uses(&mut self, index: usize, is_undo: bool) {
+        if let Some(pending_uses) =
+            self.required_token(index).and_then(|token| self.pending_uses.get_mut(&token))
+        {
+            *pending_uses = if is_undo { *pending_uses + 1 } else { *pending_uses - 1 };
         }
     }
 }

@@ -18,75 +18,82 @@ use super::counts::{Counts, Fault};
 use super::trace::Trace;
 use crate::base::{Error, Result, Rng, SeededRng, Status};
 use crate::consensus::{
-    GoneFuture, MessageLane, PeerResponseFuture, PeerServer, PeerTransport, SimulatedMachine,
+    ExitProbeFuture, MessageLane, PeerResponseFuture, PeerServer, PeerTransport, SimulatedMachine,
 };
 
 /// Time for both endpoints to detect a broken connection.
-const NOTICED: Duration = Duration::from_millis(200);
+const FAILURE_DETECTION_DELAY: Duration = Duration::from_millis(200);
 
 /// One direction of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Way {
+pub struct LinkConfig {
     /// Whether all messages are dropped.
-    pub cut: bool,
+    pub is_cut: bool,
     /// Minimum and maximum delay in microseconds.
     pub delay: (u64, u64),
     /// Minimum and maximum extra delay for responses to forwarded requests, in microseconds. Does
     /// not affect elections.
-    pub answers: (u64, u64),
+    pub response_delay: (u64, u64),
     /// Messages dropped per thousand.
-    pub lost: u64,
+    pub loss_rate: u64,
     /// Messages duplicated per thousand.
-    pub doubled: u64,
+    pub duplicate_rate: u64,
     /// Messages per thousand that are delayed enough to be overtaken by other connections.
-    pub overtaken: u64,
+    pub reorder_rate: u64,
 }
 
-impl Default for Way {
-    fn default() -> Way {
-        Way { cut: false, delay: (100, 1_000), answers: (0, 0), lost: 0, doubled: 0, overtaken: 0 }
+impl Default for LinkConfig {
+    fn default() -> LinkConfig {
+        LinkConfig {
+            is_cut: false,
+            delay: (100, 1_000),
+            response_delay: (0, 0),
+            loss_rate: 0,
+            duplicate_rate: 0,
+            reorder_rate: 0,
+        }
     }
 }
 
 #[derive(Clone)]
-struct Served {
+struct Endpoint {
     server: PeerServer,
     machine: SimulatedMachine,
     /// Set when the member has stopped. It must send nothing afterwards.
-    ended: Arc<Mutex<Option<Error>>>,
+    stop_error: Arc<Mutex<Option<Error>>>,
 }
 
 /// Orders a message after its predecessor on the same connection.
 #[derive(Default)]
-struct Turn {
-    before: Option<oneshot::Receiver<()>>,
+struct DeliveryOrder {
+    predecessor: Option<oneshot::Receiver<()>>,
     /// Dropped when the receiver starts handling the message, or when the message is lost.
-    begin: Option<oneshot::Sender<()>>,
+    started_sender: Option<oneshot::Sender<()>>,
 }
 
 /// Delivers the response to the caller.
-type Tell = mpsc::UnboundedSender<Result<Bytes>>;
+type ResponseSender = mpsc::UnboundedSender<Result<Bytes>>;
 
 /// An ordered connection. Losing a message breaks it, and all later messages are also lost until
 /// the endpoints detect the failure and reconnect.
 #[derive(Default)]
 struct Connection {
     /// Arrival time of the last message. Later messages cannot arrive earlier.
-    last: Option<Instant>,
+    last_arrival: Option<Instant>,
     /// Closed when the receiver starts handling the last message. The next message waits for this,
     /// which preserves order even between messages with the same arrival time.
-    begun: Option<oneshot::Receiver<()>>,
-    broken: bool,
-    number: u64,
-    asking: Vec<Tell>,
+    started_receiver: Option<oneshot::Receiver<()>>,
+    is_broken: bool,
+    generation: u64,
+    pending: Vec<ResponseSender>,
 }
 
 struct State {
     rng: SeededRng,
-    ways: BTreeMap<(String, String), Way>,
-    served: BTreeMap<String, Served>,
+    links: BTreeMap<(String, String), LinkConfig>,
+    endpoints: BTreeMap<String, Endpoint>,
     connections: BTreeMap<(String, String, MessageLane), Connection>,
-    broken: Vec<String>,
+    violations: Vec<String>,
 }
 
 /// The network of a run. Clones share the same network.
@@ -101,17 +108,17 @@ impl Net {
     pub fn new(seed: u64, counts: Counts, trace: Trace) -> Net {
         let state = State {
             rng: SeededRng::new(seed),
-            ways: BTreeMap::new(),
-            served: BTreeMap::new(),
+            links: BTreeMap::new(),
+            endpoints: BTreeMap::new(),
             connections: BTreeMap::new(),
-            broken: Vec::new(),
+            violations: Vec::new(),
         };
         Net { state: Arc::new(Mutex::new(state)), counts, trace }
     }
 
     /// Returns the transport for member `name`.
-    pub fn wire(&self, name: &str) -> Arc<dyn PeerTransport> {
-        Arc::new(Wire { net: self.clone(), me: name.to_owned() })
+    pub fn transport(&self, name: &str) -> Arc<dyn PeerTransport> {
+        Arc::new(SimTransport { net: self.clone(), local_address: name.to_owned() })
     }
 
     /// Registers a process to serve requests at address `name`.
@@ -120,252 +127,263 @@ impl Net {
         name: &str,
         server: PeerServer,
         machine: &SimulatedMachine,
-        ended: Arc<Mutex<Option<Error>>>,
+        stop_error: Arc<Mutex<Option<Error>>>,
     ) {
-        let served = Served { server, machine: machine.clone(), ended };
-        self.state.lock().unwrap().served.insert(name.to_owned(), served);
+        let endpoint = Endpoint { server, machine: machine.clone(), stop_error };
+        self.state.lock().unwrap().endpoints.insert(name.to_owned(), endpoint);
     }
 
     /// Unregisters the process at this address. Its pending requests fail.
-    pub fn leave(&self, name: &str) {
+    pub fn unregister(&self, name: &str) {
         let mut state = self.state.lock().unwrap();
-        state.served.remove(name);
+        state.endpoints.remove(name);
         let connections = state.connections.iter_mut().filter(|((_, to, _), _)| to == name);
-        let asking: Vec<Tell> =
-            connections.flat_map(|(_, c)| std::mem::take(&mut c.asking)).collect();
+        let pending: Vec<ResponseSender> =
+            connections.flat_map(|(_, c)| std::mem::take(&mut c.pending)).collect();
         // Notify peers only half of the time: a machine that loses power closes no connections.
         let others: Vec<PeerServer> = match state.rng.below(2) {
             0 => Vec::new(),
-            _ => state.served.values().map(|other| other.server.clone()).collect(),
+            _ => state.endpoints.values().map(|other| other.server.clone()).collect(),
         };
         others.iter().for_each(PeerServer::connection_lost);
         drop(tokio::spawn(async move {
-            sleep(NOTICED).await;
-            fail(asking);
+            sleep(FAILURE_DETECTION_DELAY).await;
+            fail_pending(pending);
         }));
     }
 
     /// Changes one direction of a link.
-    pub fn set(&self, from: &str, to: &str, change: impl FnOnce(&mut Way)) {
+    pub fn update_link(&self, from: &str, to: &str, change: impl FnOnce(&mut LinkConfig)) {
         change(
-            self.state.lock().unwrap().ways.entry((from.to_owned(), to.to_owned())).or_default(),
+            self.state.lock().unwrap().links.entry((from.to_owned(), to.to_owned())).or_default(),
         );
     }
 
     /// Heals all network faults.
     pub fn heal(&self) {
-        self.state.lock().unwrap().ways.clear();
+        self.state.lock().unwrap().links.clear();
     }
 
     /// I-18: returns a description of each message that a member sent after it had stopped.
-    pub fn broken(&self) -> Vec<String> {
-        self.state.lock().unwrap().broken.clone()
+    pub fn violations(&self) -> Vec<String> {
+        self.state.lock().unwrap().violations.clone()
     }
 
     /// Records a violation if `from` sends a request after it has stopped.
-    fn hears(&self, from: &str, to: &str) {
+    fn check_sender_running(&self, from: &str, to: &str) {
         let mut state = self.state.lock().unwrap();
-        let ended = state.served.get(from).and_then(|served| served.ended.lock().unwrap().clone());
-        if let Some(why) = ended {
-            state.broken.push(format!("I-18: {from} sent a request to {to} after stopping: {why}"));
+        let stop_error = state
+            .endpoints
+            .get(from)
+            .and_then(|endpoint| endpoint.stop_error.lock().unwrap().clone());
+        if let Some(reason) = stop_error {
+            state
+                .violations
+                .push(format!("I-18: {from} sent a request to {to} after stopping: {reason}"));
         }
     }
 
-    fn way(&self, from: &str, to: &str) -> Way {
+    fn link(&self, from: &str, to: &str) -> LinkConfig {
         self.state
             .lock()
             .unwrap()
-            .ways
+            .links
             .get(&(from.to_owned(), to.to_owned()))
             .copied()
             .unwrap_or_default()
     }
 
     /// Decides whether to drop a message.
-    fn loses(&self, way: Way) -> bool {
-        if way.cut {
-            self.counts.add(Fault::Cut);
+    fn should_drop(&self, link: LinkConfig) -> bool {
+        if link.is_cut {
+            self.counts.record_fault(Fault::LinkDown);
             return true;
         }
-        let lost = way.lost > 0 && self.state.lock().unwrap().rng.below(1_000) < way.lost;
-        if lost {
-            self.counts.add(Fault::Loss);
+        let is_lost =
+            link.loss_rate > 0 && self.state.lock().unwrap().rng.below(1_000) < link.loss_rate;
+        if is_lost {
+            self.counts.record_fault(Fault::Loss);
         }
-        lost
+        is_lost
     }
 
-    fn delay(&self, (from, to): (u64, u64)) -> Duration {
+    fn random_delay(&self, (from, to): (u64, u64)) -> Duration {
         Duration::from_micros(from + self.state.lock().unwrap().rng.below(to - from + 1))
     }
 
     /// Breaks a connection that lost a message, and schedules the reconnect.
-    fn breaks(&self, connection: &(String, String, MessageLane), number: u64) {
+    fn break_connection(&self, connection: &(String, String, MessageLane), generation: u64) {
         {
             let mut state = self.state.lock().unwrap();
             let state = state.connections.entry(connection.clone()).or_default();
-            if state.number != number || std::mem::replace(&mut state.broken, true) {
+            if state.generation != generation || std::mem::replace(&mut state.is_broken, true) {
                 return;
             }
         }
         let (net, connection) = (self.clone(), connection.clone());
         drop(tokio::spawn(async move {
-            sleep(NOTICED).await;
-            let asking = {
+            sleep(FAILURE_DETECTION_DELAY).await;
+            let pending = {
                 let mut state = net.state.lock().unwrap();
-                if let Some(sender) = state.served.get(&connection.0) {
+                if let Some(sender) = state.endpoints.get(&connection.0) {
                     sender.server.connection_lost();
                 }
                 let state = state.connections.entry(connection).or_default();
-                (state.broken, state.last, state.begun, state.number) =
-                    (false, None, None, state.number + 1);
-                std::mem::take(&mut state.asking)
+                (state.is_broken, state.last_arrival, state.started_receiver, state.generation) =
+                    (false, None, None, state.generation + 1);
+                std::mem::take(&mut state.pending)
             };
-            fail(asking);
+            fail_pending(pending);
         }));
     }
 
     /// Returns the arrival time, connection generation and ordering of each copy of a request. The
     /// result is empty if the request is lost.
-    fn arrivals(
+    fn schedule_arrivals(
         &self,
         from: &str,
         to: &str,
         lane: MessageLane,
-        tell: &Tell,
-    ) -> Vec<(Instant, u64, Turn)> {
-        let (way, connection) = (self.way(from, to), (from.to_owned(), to.to_owned(), lane));
-        let (number, broken) = {
+        responder: &ResponseSender,
+    ) -> Vec<(Instant, u64, DeliveryOrder)> {
+        let (link, connection) = (self.link(from, to), (from.to_owned(), to.to_owned(), lane));
+        let (generation, is_broken) = {
             let mut state = self.state.lock().unwrap();
             let state = state.connections.entry(connection.clone()).or_default();
-            state.asking.retain(|tell| !tell.is_closed());
-            state.asking.push(tell.clone());
-            (state.number, state.broken)
+            state.pending.retain(|responder| !responder.is_closed());
+            state.pending.push(responder.clone());
+            (state.generation, state.is_broken)
         };
-        if broken || self.loses(way) {
-            self.breaks(&connection, number);
+        if is_broken || self.should_drop(link) {
+            self.break_connection(&connection, generation);
             return Vec::new();
         }
-        let mut at = Instant::now() + self.delay(way.delay);
+        let mut arrives_at = Instant::now() + self.random_delay(link.delay);
         let mut state = self.state.lock().unwrap();
-        if way.overtaken > 0 && state.rng.below(1_000) < way.overtaken {
-            self.counts.add(Fault::Reorder);
-            at += Duration::from_micros(5_000 + state.rng.below(30_000));
+        if link.reorder_rate > 0 && state.rng.below(1_000) < link.reorder_rate {
+            self.counts.record_fault(Fault::Reorder);
+            arrives_at += Duration::from_micros(5_000 + state.rng.below(30_000));
         }
         // Like a real connection, deliver messages in order and never duplicate client requests.
-        let doubled =
-            lane != MessageLane::Client && way.doubled > 0 && state.rng.below(1_000) < way.doubled;
-        let (begin, begun) = oneshot::channel();
+        let is_duplicated = lane != MessageLane::Client
+            && link.duplicate_rate > 0
+            && state.rng.below(1_000) < link.duplicate_rate;
+        let (started_sender, started_receiver) = oneshot::channel();
         let connection = state.connections.entry(connection).or_default();
-        at = connection.last.map_or(at, |last| at.max(last));
-        connection.last = Some(at);
-        let mut all = vec![(
-            at,
-            number,
-            Turn { before: connection.begun.replace(begun), begin: Some(begin) },
+        arrives_at = connection.last_arrival.map_or(arrives_at, |last| arrives_at.max(last));
+        connection.last_arrival = Some(arrives_at);
+        let mut copies = vec![(
+            arrives_at,
+            generation,
+            DeliveryOrder {
+                predecessor: connection.started_receiver.replace(started_receiver),
+                started_sender: Some(started_sender),
+            },
         )];
-        if doubled {
-            self.counts.add(Fault::Duplicate);
-            all.push((
-                at + Duration::from_micros(state.rng.below(50_000)),
-                number,
-                Turn::default(),
+        if is_duplicated {
+            self.counts.record_fault(Fault::Duplicate);
+            copies.push((
+                arrives_at + Duration::from_micros(state.rng.below(50_000)),
+                generation,
+                DeliveryOrder::default(),
             ));
         }
-        if at > Instant::now() + Duration::from_millis(5) {
-            self.counts.add(Fault::Delay);
+        if arrives_at > Instant::now() + Duration::from_millis(5) {
+            self.counts.record_fault(Fault::Delay);
         }
-        all
+        copies
     }
 
     /// Delivers one copy of a request and returns its response to the caller.
-    async fn carry(
+    async fn deliver(
         self,
         connection: (String, String, MessageLane),
-        (at, number, turn): (Instant, u64, Turn),
+        (arrives_at, generation, order): (Instant, u64, DeliveryOrder),
         body: Bytes,
-        tell: Tell,
+        responder: ResponseSender,
     ) {
         let (from, to, lane) = connection.clone();
-        sleep_until(at).await;
-        if let Some(before) = turn.before {
+        sleep_until(arrives_at).await;
+        if let Some(predecessor) = order.predecessor {
             // Resolves when the previous message is being handled or has been lost.
-            let _ = before.await;
+            let _ = predecessor.await;
         }
-        if self.way(&from, &to).cut {
-            self.counts.add(Fault::Cut);
-            return self.breaks(&connection, number);
+        if self.link(&from, &to).is_cut {
+            self.counts.record_fault(Fault::LinkDown);
+            return self.break_connection(&connection, generation);
         }
-        self.trace.note(format_args!("{from}>{to} {} {:08x}", body.len(), crc32c::crc32c(&body)));
-        let served = self.state.lock().unwrap().served.get(&to).cloned();
-        let answer = match served {
-            None => Err(Error::new(Status::Io, "connection refused")),
-            Some(served) => {
-                let ended = served.ended.lock().unwrap().clone();
-                let mut serving = pin!(served.machine.run(served.server.serve(None, body)));
-                let mut begin = turn.begin;
-                let answer = poll_fn(|cx| {
-                    let polled = serving.as_mut().poll(cx);
-                    drop(begin.take());
-                    polled
-                })
-                .await;
-                if answer.is_ok()
-                    && let Some(why) = ended
-                {
-                    self.state
-                        .lock()
-                        .unwrap()
-                        .broken
-                        .push(format!("I-18: {to} responded to {from} after stopping: {why}"));
+        self.trace.record(format_args!("{from}>{to} {} {:08x}", body.len(), crc32c::crc32c(&body)));
+        let endpoint = self.state.lock().unwrap().endpoints.get(&to).cloned();
+        let response =
+            match endpoint {
+                None => Err(Error::new(Status::Io, "connection refused")),
+                Some(endpoint) => {
+                    let stop_error = endpoint.stop_error.lock().unwrap().clone();
+                    let mut serving = pin!(endpoint.machine.run(endpoint.server.serve(None, body)));
+                    let mut started_sender = order.started_sender;
+                    let response = poll_fn(|cx| {
+                        let polled = serving.as_mut().poll(cx);
+                        drop(started_sender.take());
+                        polled
+                    })
+                    .await;
+                    if response.is_ok()
+                        && let Some(reason) = stop_error
+                    {
+                        self.state.lock().unwrap().violations.push(format!(
+                            "I-18: {to} responded to {from} after stopping: {reason}"
+                        ));
+                    }
+                    response
                 }
-                answer
-            }
-        };
-        let back = self.way(&to, &from);
-        if self.loses(back) {
-            return self.breaks(&connection, number);
+            };
+        let return_link = self.link(&to, &from);
+        if self.should_drop(return_link) {
+            return self.break_connection(&connection, generation);
         }
-        let mut delay = self.delay(back.delay);
-        if lane == MessageLane::Client && back.answers.1 > 0 {
-            self.counts.add(Fault::Delay);
-            delay += self.delay(back.answers);
+        let mut delay = self.random_delay(return_link.delay);
+        if lane == MessageLane::Client && return_link.response_delay.1 > 0 {
+            self.counts.record_fault(Fault::Delay);
+            delay += self.random_delay(return_link.response_delay);
         }
-        if back.overtaken > 0 && self.state.lock().unwrap().rng.below(1_000) < back.overtaken {
-            self.counts.add(Fault::Reorder);
+        if return_link.reorder_rate > 0
+            && self.state.lock().unwrap().rng.below(1_000) < return_link.reorder_rate
+        {
+            self.counts.record_fault(Fault::Reorder);
             delay += Duration::from_millis(20);
         }
         sleep(delay).await;
-        if self.way(&to, &from).cut {
-            self.counts.add(Fault::Cut);
-            return self.breaks(&connection, number);
+        if self.link(&to, &from).is_cut {
+            self.counts.record_fault(Fault::LinkDown);
+            return self.break_connection(&connection, generation);
         }
         // The caller may have timed out, or may already have a response to a duplicate.
-        drop(tell.send(answer));
+        drop(responder.send(response));
     }
 }
 
 /// Fails pending requests with a connection error.
-fn fail(asking: Vec<Tell>) {
-    for tell in asking {
+fn fail_pending(pending: Vec<ResponseSender>) {
+    for responder in pending {
         // Callers that already have a response have dropped their receiver.
-        let _ = tell.send(Err(Error::new(Status::Unavailable, "connection lost")));
+        let _ = responder.send(Err(Error::new(Status::Unavailable, "connection lost")));
     }
 }
 
-struct Wire {
+struct SimTransport {
     net: Net,
-    me: String,
+    local_address: String,
 }
 
-impl PeerTransport for Wire {
-    fn is_gone(&self, _: &str, address: &str) -> GoneFuture {
-        let (net, me, address) = (self.net.clone(), self.me.clone(), address.to_owned());
+impl PeerTransport for SimTransport {
+    fn has_exited(&self, _: &str, address: &str) -> ExitProbeFuture {
+        let (net, me, address) = (self.net.clone(), self.local_address.clone(), address.to_owned());
         Box::pin(async move {
-            let ways = [net.way(&me, &address), net.way(&address, &me)];
-            sleep(net.delay(ways[0].delay)).await;
+            let links = [net.link(&me, &address), net.link(&address, &me)];
+            sleep(net.random_delay(links[0].delay)).await;
             // Whatever cuts a link may also reject connections, so a live peer can appear dead.
-            ways.iter().all(|way| way.cut)
-                || !net.state.lock().unwrap().served.contains_key(&address)
+            links.iter().all(|link| link.is_cut)
+                || !net.state.lock().unwrap().endpoints.contains_key(&address)
         })
     }
 
@@ -375,26 +393,26 @@ impl PeerTransport for Wire {
         address: &str,
         lane: MessageLane,
         body: Vec<u8>,
-        limit: Duration,
+        request_timeout: Duration,
     ) -> PeerResponseFuture {
-        self.net.hears(&self.me, address);
+        self.net.check_sender_running(&self.local_address, address);
         let body = Bytes::from(body);
-        let (tell, mut told) = mpsc::unbounded_channel();
-        for arrival in self.net.arrivals(&self.me, address, lane, &tell) {
-            let connection = (self.me.clone(), address.to_owned(), lane);
-            drop(tokio::spawn(self.net.clone().carry(
+        let (responder, mut receiver) = mpsc::unbounded_channel();
+        for arrival in self.net.schedule_arrivals(&self.local_address, address, lane, &responder) {
+            let connection = (self.local_address.clone(), address.to_owned(), lane);
+            drop(tokio::spawn(self.net.clone().deliver(
                 connection,
                 arrival,
                 body.clone(),
-                tell.clone(),
+                responder.clone(),
             )));
         }
         Box::pin(async move {
             // Keep a sender alive, so that a lost message causes a timeout instead of an immediate
             // error.
-            let _tell = tell;
-            match timeout(limit, told.recv()).await {
-                Ok(Some(answer)) => answer,
+            let _responder = responder;
+            match timeout(request_timeout, receiver.recv()).await {
+                Ok(Some(response)) => response,
                 _ => Err(Error::new(Status::Unavailable, "request timed out")),
             }
         })

@@ -25,41 +25,42 @@ use std::sync::{Arc, Weak};
 use super::counts::Counts;
 use super::world::World;
 use crate::consensus::{
-    LogView, ObservedDisk, ObservedEntry, ObservedMember, ObservedPosition, ObservedVote, Witness,
+    LogView, MachineObserver, ObservedDisk, ObservedEntry, ObservedMember, ObservedPosition,
+    ObservedVote,
 };
 
 /// A log under inspection: either a real member's log or a test fixture.
-pub trait Entries: Send + Sync {
+pub trait InspectedLog: Send + Sync {
     /// Returns the state that is known to be durable.
-    fn held(&self) -> ObservedDisk;
+    fn durable_state(&self) -> ObservedDisk;
     /// Returns the entries starting at index `from`, or `None` if they cannot be read.
     fn entries(&self, from: u64) -> Option<Vec<ObservedEntry>>;
-    fn place(&self, index: u64) -> Option<ObservedPosition>;
+    fn position(&self, index: u64) -> Option<ObservedPosition>;
     /// Returns the index of the first entry.
-    fn start(&self) -> u64;
+    fn first_index(&self) -> u64;
 }
 
-impl Entries for LogView {
-    fn held(&self) -> ObservedDisk {
-        LogView::held(self)
+impl InspectedLog for LogView {
+    fn durable_state(&self) -> ObservedDisk {
+        LogView::durable_state(self)
     }
     fn entries(&self, from: u64) -> Option<Vec<ObservedEntry>> {
         LogView::entries(self, from)
     }
-    fn place(&self, index: u64) -> Option<ObservedPosition> {
-        LogView::place(self, index)
+    fn position(&self, index: u64) -> Option<ObservedPosition> {
+        LogView::position(self, index)
     }
-    fn start(&self) -> u64 {
+    fn first_index(&self) -> u64 {
         LogView::start(self)
     }
 }
 
-pub type Log = Arc<dyn Entries>;
+pub type Log = Arc<dyn InspectedLog>;
 
 /// A leader ID: term and Raft ID.
-type Leader = (u64, u64);
+type LeaderId = (u64, u64);
 
-fn of(vote: ObservedVote) -> Leader {
+fn leader_id(vote: ObservedVote) -> LeaderId {
     (vote.term, vote.node)
 }
 
@@ -70,147 +71,159 @@ type Voters = Vec<BTreeSet<u64>>;
 struct Entry {
     digest: u32,
     /// The leader that proposed the preceding entry.
-    before: Option<Leader>,
+    previous_leader: Option<LeaderId>,
 }
 
 /// Current state of a member's storage.
-enum Now {
+enum StorageState {
     /// The member has never been started.
-    Nothing,
+    Empty,
     /// The log of a running process, or the log that a dead process left on disk.
     Log(Log),
     /// The disk was corrupted, so the member may have lost any data.
-    Damaged,
+    Corrupted,
 }
 
 struct Member {
-    now: Now,
+    storage: StorageState,
     /// Raft ID, or 0 before the first start.
-    number: u64,
+    raft_id: u64,
     /// The last vote known to be durable. It never decreases, nor do `purged` and `snapshot`.
     vote: ObservedVote,
     purged: u64,
     snapshot: u64,
     /// One past the index of the last committed entry that the member has persisted.
-    had: u64,
+    committed_end: u64,
 }
 
 impl Member {
     fn new() -> Member {
         Member {
-            now: Now::Nothing,
-            number: 0,
+            storage: StorageState::Empty,
+            raft_id: 0,
             vote: ObservedVote::default(),
             purged: 0,
             snapshot: 0,
-            had: 0,
+            committed_end: 0,
         }
     }
 
     /// Returns whether the member has persisted an entry, in its log or in a snapshot. A corrupted
     /// member is assumed to have had it.
-    fn has(&self, at: ObservedPosition) -> bool {
-        match &self.now {
-            Now::Nothing => false,
-            Now::Damaged => true,
-            Now::Log(log) => {
+    fn has_persisted(&self, at: ObservedPosition) -> bool {
+        match &self.storage {
+            StorageState::Empty => false,
+            StorageState::Corrupted => true,
+            StorageState::Log(log) => {
                 // Entries before the log's start are covered by a snapshot. If the purge failed,
                 // they are also still in the log.
-                at.index < log.start()
-                    || (at.index < log.held().end && log.place(at.index) == Some(at))
+                at.index < log.first_index()
+                    || (at.index < log.durable_state().end && log.position(at.index) == Some(at))
             }
         }
     }
 
     fn has_voted(&self, vote: ObservedVote) -> bool {
-        match &self.now {
-            Now::Nothing => false,
-            Now::Damaged => true,
-            Now::Log(log) => log.held().vote >= vote,
+        match &self.storage {
+            StorageState::Empty => false,
+            StorageState::Corrupted => true,
+            StorageState::Log(log) => log.durable_state().vote >= vote,
         }
     }
 }
 
 /// A process's state at the previous check.
 #[derive(Default)]
-struct Shown {
-    sight: ObservedMember,
+struct LastProcessState {
+    observed: ObservedMember,
     /// Last entry of the process's log.
     last: Option<ObservedPosition>,
     /// Index of the entry that the process must apply next.
-    next: Option<u64>,
+    next_to_apply: Option<u64>,
     /// The process's commits have been checked up to this index.
     committed: u64,
     /// The process's leader ID, and the index up to which leader completeness has been checked.
-    complete: (Leader, u64),
+    completeness_checked: (LeaderId, u64),
 }
 
 /// Checks Raft's safety properties for one simulation run.
-pub struct Raft {
+pub struct RaftChecker {
     counts: Counts,
     members: BTreeMap<String, Member>,
     entries: BTreeMap<ObservedPosition, Entry>,
     /// Committed entries by index, each with the latest leader that may have committed it.
-    committed: BTreeMap<u64, (ObservedPosition, Leader)>,
+    committed: BTreeMap<u64, (ObservedPosition, LeaderId)>,
     /// The voters of each membership entry, keyed by the entry's index and leader.
-    changes: BTreeMap<(u64, Leader), Voters>,
+    memberships: BTreeMap<(u64, LeaderId), Voters>,
     /// Voter sets that a leader used for a commit before their membership entry reached any disk,
     /// with the index of that commit.
-    proposed: BTreeMap<Leader, (u64, Voters)>,
-    leaders: BTreeMap<Leader, String>,
-    shown: BTreeMap<String, Shown>,
+    proposed: BTreeMap<LeaderId, (u64, Voters)>,
+    leaders: BTreeMap<LeaderId, String>,
+    last_seen: BTreeMap<String, LastProcessState>,
 }
 
 /// Maps a process name to its member name: `a#3` to `a`, and `a.2#1` to `a.2`.
-fn member(who: &str) -> &str {
-    who.split('#').next().unwrap_or(who)
+fn member_of(process: &str) -> &str {
+    process.split('#').next().unwrap_or(process)
 }
 
-impl Raft {
-    pub fn new(names: impl IntoIterator<Item = String>, counts: Counts) -> Raft {
+impl RaftChecker {
+    pub fn new(names: impl IntoIterator<Item = String>, counts: Counts) -> RaftChecker {
         let members = names.into_iter().map(|name| (name, Member::new())).collect();
-        let (entries, committed, changes, proposed, leaders, shown) = Default::default();
-        Raft { counts, members, entries, committed, changes, proposed, leaders, shown }
+        let (entries, committed, changes, proposed, leaders, last_seen) = Default::default();
+        RaftChecker {
+            counts,
+            members,
+            entries,
+            committed,
+            memberships: changes,
+            proposed,
+            leaders,
+            last_seen,
+        }
     }
 
     /// Adds a member with an empty disk.
-    pub fn adds(&mut self, host: &str) {
+    pub fn add_member(&mut self, host: &str) {
         self.members.insert(host.to_owned(), Member::new());
     }
 
-    /// Records that a process has started. `number` is its Raft ID.
-    pub fn rises(&mut self, who: &str, number: u64, log: Log) {
-        if let Some(member) = self.members.get_mut(member(who)) {
-            (member.now, member.number) = (Now::Log(log), number);
+    /// Records that a process has started. `raft_id` is its Raft ID.
+    pub fn on_start(&mut self, process: &str, raft_id: u64, log: Log) {
+        if let Some(member) = self.members.get_mut(member_of(process)) {
+            (member.storage, member.raft_id) = (StorageState::Log(log), raft_id);
         }
     }
 
     /// Records that a machine's disk was corrupted. It may have lost any data, and may fail to
     /// start.
-    pub fn damaged(&mut self, host: &str) {
-        let number = self.members.get(host).map_or(0, |member| member.number);
-        self.members.insert(host.to_owned(), Member { now: Now::Damaged, number, ..Member::new() });
+    pub fn on_corruption(&mut self, host: &str) {
+        let raft_id = self.members.get(host).map_or(0, |member| member.raft_id);
+        self.members.insert(
+            host.to_owned(),
+            Member { storage: StorageState::Corrupted, raft_id, ..Member::new() },
+        );
     }
 
     /// Checks the log and snapshot that a dead process left on disk.
-    pub fn falls(&mut self, host: &str, log: Log, snapshot: u64) {
-        let (held, start) = (log.held(), log.start());
+    pub fn on_crash(&mut self, host: &str, log: Log, snapshot: u64) {
+        let (durable, start) = (log.durable_state(), log.first_index());
         let Some(member) = self.members.get_mut(host) else { return };
-        if matches!(member.now, Now::Damaged) {
+        if matches!(member.storage, StorageState::Corrupted) {
             return;
         }
-        member.now = Now::Log(log.clone());
+        member.storage = StorageState::Log(log.clone());
         assert!(
-            held.vote >= member.vote,
+            durable.vote >= member.vote,
             "I-15: {host} persisted vote {:?}, but its disk has {:?}",
             member.vote,
-            held.vote
+            durable.vote
         );
         assert!(
-            held.purged >= member.purged,
+            durable.purged >= member.purged,
             "I-15: {host} purged up to {}, but its disk has {}",
             member.purged,
-            held.purged
+            durable.purged
         );
         assert!(
             snapshot >= member.snapshot,
@@ -218,37 +231,42 @@ impl Raft {
             member.snapshot
         );
         assert!(
-            held.purged <= snapshot,
+            durable.purged <= snapshot,
             "I-15: {host} purged up to {}, beyond its snapshot at {snapshot}",
-            held.purged
+            durable.purged
         );
-        self.keeps(host);
+        self.check_no_committed_entry_lost(host);
         if let Some(entries) = log.entries(start) {
-            self.learn(host, None, &entries);
+            self.check_log_matching(host, None, &entries);
         }
-        self.counts.done("crashed disk checked");
+        self.counts.record("crashed disk checked");
     }
 
     /// Checks that a member has not lost any committed entry that it had persisted.
-    fn keeps(&self, host: &str) {
+    fn check_no_committed_entry_lost(&self, host: &str) {
         let Some(member) = self.members.get(host) else { return };
         if let Some((at, _)) =
-            member.had.checked_sub(1).and_then(|index| self.committed.get(&index))
+            member.committed_end.checked_sub(1).and_then(|index| self.committed.get(&index))
         {
-            let there = |log: &Log| (log.held(), log.start(), log.place(at.index));
-            let there = if let Now::Log(log) = &member.now { Some(there(log)) } else { None };
+            let log_state =
+                |log: &Log| (log.durable_state(), log.first_index(), log.position(at.index));
+            let log_state = if let StorageState::Log(log) = &member.storage {
+                Some(log_state(log))
+            } else {
+                None
+            };
             assert!(
-                member.has(*at),
-                "I-15: {host} lost committed entry {at:?} after persisting it: {there:?}"
+                member.has_persisted(*at),
+                "I-15: {host} lost committed entry {at:?} after persisting it: {log_state:?}"
             );
         }
     }
 
     /// Log matching: checks that each entry and its predecessor are the same in every log.
-    fn learn(
+    fn check_log_matching(
         &mut self,
-        who: &str,
-        mut before: Option<ObservedPosition>,
+        process: &str,
+        mut previous: Option<ObservedPosition>,
         entries: &[ObservedEntry],
     ) {
         for ObservedEntry { at, digest, voters } in entries {
@@ -257,272 +275,323 @@ impl Raft {
                 if let Some((after, next)) = self.proposed.get(&leader)
                     && at.index > *after
                 {
-                    assert_eq!(voters, next, "I-15: {who} has unexpected voters");
+                    assert_eq!(voters, next, "I-15: {process} has unexpected voters");
                     self.proposed.remove(&leader);
-                    self.counts.done("voters counted early");
+                    self.counts.record("voters counted early");
                 }
-                self.changes.insert((at.index, (at.term, at.leader)), voters.clone());
+                self.memberships.insert((at.index, (at.term, at.leader)), voters.clone());
             }
-            let prior = before.filter(|b| b.index + 1 == at.index).map(|b| (b.term, b.leader));
+            let prior = previous.filter(|b| b.index + 1 == at.index).map(|b| (b.term, b.leader));
             match self.entries.get_mut(at) {
                 Some(known) => {
                     assert_eq!(
                         known.digest, *digest,
-                        "I-15: {who} has a conflicting entry at {at:?}"
+                        "I-15: {process} has a conflicting entry at {at:?}"
                     );
-                    let same = known.before.is_none() || prior.is_none() || known.before == prior;
+                    let same = known.previous_leader.is_none()
+                        || prior.is_none()
+                        || known.previous_leader == prior;
                     assert!(
                         same,
-                        "I-15: on {who}, the entry before {at:?} is from leader {prior:?}, \
+                        "I-15: on {process}, the entry before {at:?} is from leader {prior:?}, \
                          but other logs have {:?}",
-                        known.before
+                        known.previous_leader
                     );
-                    known.before = known.before.or(prior);
-                    self.counts.done("entry compared");
+                    known.previous_leader = known.previous_leader.or(prior);
+                    self.counts.record("entry compared");
                 }
-                None => drop(self.entries.insert(*at, Entry { digest: *digest, before: prior })),
+                None => drop(
+                    self.entries.insert(*at, Entry { digest: *digest, previous_leader: prior }),
+                ),
             }
-            before = Some(*at);
+            previous = Some(*at);
         }
     }
 
     /// Returns whether the members that satisfy `agrees` form a majority of every voter set.
-    fn decides(&self, voters: &Voters, agrees: impl Fn(&Member) -> bool) -> bool {
+    fn has_quorum(&self, voters: &Voters, agrees: impl Fn(&Member) -> bool) -> bool {
         voters.iter().all(|set| {
-            let voters = self.members.values().filter(|m| set.contains(&m.number));
+            let voters = self.members.values().filter(|m| set.contains(&m.raft_id));
             voters.filter(|m| agrees(m)).count() * 2 > set.len()
         })
     }
 
     /// Returns whether a quorum has persisted an entry. The quorum may be from the membership in
     /// effect at that entry, or from a later one that the leader proposed before the commit.
-    fn is_on_a_majority(&self, at: ObservedPosition) -> bool {
-        let place = (at.index, (at.term, at.leader));
-        let is_before = |(index, by): &(u64, Leader)| match self.committed.get(index) {
-            Some((known, _)) => (known.term, known.leader) == *by,
-            None => (*index, *by) == place,
+    fn is_on_quorum(&self, at: ObservedPosition) -> bool {
+        let position = (at.index, (at.term, at.leader));
+        let is_before = |(index, proposer): &(u64, LeaderId)| match self.committed.get(index) {
+            Some((known, _)) => (known.term, known.leader) == *proposer,
+            None => (*index, *proposer) == position,
         };
-        let present = self.changes.range(..=place).rev().find(|(change, _)| is_before(change));
-        let later = self.changes.range((at.index + 1, (0, 0))..);
-        present.into_iter().chain(later).any(|(_, voters)| self.decides(voters, |m| m.has(at)))
+        let current =
+            self.memberships.range(..=position).rev().find(|(change, _)| is_before(change));
+        let later = self.memberships.range((at.index + 1, (0, 0))..);
+        current
+            .into_iter()
+            .chain(later)
+            .any(|(_, voters)| self.has_quorum(voters, |m| m.has_persisted(at)))
     }
 
     /// Returns whether the entry is on a quorum of a membership that the leader may have proposed
     /// but that is not on any disk yet: the new voter set of a committed joint configuration.
-    /// [`Raft::learn`] checks that the leader's next membership entry contains exactly that set.
-    fn is_on_the_next_majority(&mut self, at: ObservedPosition) -> bool {
+    /// [`RaftChecker::check_log_matching`] checks that the leader's next membership entry contains exactly that set.
+    fn is_on_proposed_quorum(&mut self, at: ObservedPosition) -> bool {
         let leader = (at.term, at.leader);
         // An earlier leader may have proposed the joint configuration and failed before leaving it.
-        let is_committed = |(index, by): &(u64, Leader)| {
-            self.committed.get(index).is_some_and(|(known, _)| (known.term, known.leader) == *by)
+        let is_committed = |(index, proposer): &(u64, LeaderId)| {
+            self.committed
+                .get(index)
+                .is_some_and(|(known, _)| (known.term, known.leader) == *proposer)
         };
-        let mut changes = self.changes.range(..(at.index, (0, 0))).rev();
+        let mut changes = self.memberships.range(..(at.index, (0, 0))).rev();
         let Some((_, joint)) = changes.find(|(change, _)| is_committed(change)) else {
             return false;
         };
         let [_, next] = &joint[..] else { return false };
         let next = vec![next.clone()];
-        let decides = self.decides(&next, |m| m.has(at));
-        if decides {
+        let has_quorum = self.has_quorum(&next, |m| m.has_persisted(at));
+        if has_quorum {
             self.proposed.insert(leader, (at.index, next));
         }
-        decides
+        has_quorum
     }
 
     /// Returns the voters that elected a leader: those of the last membership entry in its log that
     /// another leader proposed.
-    fn electorate(&self, leader: Leader, log: &Log) -> Option<&Voters> {
+    fn electorate(&self, leader: LeaderId, log: &Log) -> Option<&Voters> {
         let purged = |index: &u64| {
-            self.committed.get(index).map(|(at, _)| *at).filter(|at| at.index < log.start())
+            self.committed.get(index).map(|(at, _)| *at).filter(|at| at.index < log.first_index())
         };
-        let in_log = |(index, (term, by)): &(u64, Leader)| {
-            let at = ObservedPosition { term: *term, leader: *by, index: *index };
-            log.place(*index).or_else(|| purged(index)) == Some(at)
+        let in_log = |(index, (term, proposer)): &(u64, LeaderId)| {
+            let at = ObservedPosition { term: *term, leader: *proposer, index: *index };
+            log.position(*index).or_else(|| purged(index)) == Some(at)
         };
-        let mut changes = self.changes.iter().rev();
+        let mut changes = self.memberships.iter().rev();
         changes.find(|(at, _)| at.1 != leader && in_log(at)).map(|(_, voters)| voters)
     }
 
-    /// Checks an entry that a process considers committed. `by` is the latest leader that may have
+    /// Checks an entry that a process considers committed. `latest_leader` is the latest leader that may have
     /// committed it.
-    fn commit(&mut self, who: &str, at: ObservedPosition, by: Leader) {
+    fn check_commit(&mut self, process: &str, at: ObservedPosition, latest_leader: LeaderId) {
         if let Some((known, _)) = self.committed.get(&at.index) {
-            assert_eq!(*known, at, "I-15: {who} committed a conflicting entry");
-            return self.counts.done("commit compared");
+            assert_eq!(*known, at, "I-15: {process} committed a conflicting entry");
+            return self.counts.record("commit compared");
         }
-        let having: Vec<String> =
-            self.members.iter().filter(|(_, m)| m.has(at)).map(|(name, _)| name.clone()).collect();
+        let persisted_on: Vec<String> = self
+            .members
+            .iter()
+            .filter(|(_, m)| m.has_persisted(at))
+            .map(|(name, _)| name.clone())
+            .collect();
         assert!(
-            self.is_on_a_majority(at) || self.is_on_the_next_majority(at),
-            "I-15: {who} committed {at:?}, but only {having:?} persisted it"
+            self.is_on_quorum(at) || self.is_on_proposed_quorum(at),
+            "I-15: {process} committed {at:?}, but only {persisted_on:?} persisted it"
         );
-        for name in having {
+        for name in persisted_on {
             if let Some(member) =
-                self.members.get_mut(&name).filter(|m| matches!(m.now, Now::Log(_)))
+                self.members.get_mut(&name).filter(|m| matches!(m.storage, StorageState::Log(_)))
             {
-                member.had = member.had.max(at.index + 1);
+                member.committed_end = member.committed_end.max(at.index + 1);
             }
         }
-        self.committed.insert(at.index, (at, by));
-        self.counts.done("commit on quorum");
+        self.committed.insert(at.index, (at, latest_leader));
+        self.counts.record("commit on quorum");
     }
 
     /// Returns the latest leader from which a member may have learned of commits.
-    fn heard(&self, host: &str) -> Leader {
-        match self.members.get(host).map(|m| &m.now) {
-            Some(Now::Log(log)) => of(log.held().vote),
+    fn latest_known_leader(&self, host: &str) -> LeaderId {
+        match self.members.get(host).map(|m| &m.storage) {
+            Some(StorageState::Log(log)) => leader_id(log.durable_state().vote),
             _ => (u64::MAX, u64::MAX),
         }
     }
 
     /// Checks an entry that a process applies.
-    fn applies(&mut self, who: &str, entry: &ObservedEntry) {
+    fn check_apply(&mut self, process: &str, entry: &ObservedEntry) {
         let at = entry.at;
-        let next = &mut self.shown.entry(who.to_owned()).or_default().next;
+        let next = &mut self.last_seen.entry(process.to_owned()).or_default().next_to_apply;
         assert!(
             next.is_none_or(|next| next == at.index),
-            "I-15: {who} applied {at:?}, expected index {next:?}"
+            "I-15: {process} applied {at:?}, expected index {next:?}"
         );
         *next = Some(at.index + 1);
-        self.learn(who, None, std::slice::from_ref(entry));
-        self.commit(who, at, self.heard(member(who)));
+        self.check_log_matching(process, None, std::slice::from_ref(entry));
+        self.check_commit(process, at, self.latest_known_leader(member_of(process)));
     }
 
     /// Checks a snapshot that a process installs from the leader.
-    fn installs(&mut self, who: &str, at: ObservedPosition) {
-        let next = &mut self.shown.entry(who.to_owned()).or_default().next;
+    fn check_install(&mut self, process: &str, at: ObservedPosition) {
+        let next = &mut self.last_seen.entry(process.to_owned()).or_default().next_to_apply;
         assert!(
             next.is_none_or(|next| next <= at.index),
-            "I-15: {who} installed a stale snapshot at {at:?}, expected index {next:?}"
+            "I-15: {process} installed a stale snapshot at {at:?}, expected index {next:?}"
         );
         *next = Some(at.index + 1);
-        self.commit(who, at, self.heard(member(who)));
-        self.counts.done("snapshot installed");
+        self.check_commit(process, at, self.latest_known_leader(member_of(process)));
+        self.counts.record("snapshot installed");
     }
 
-    /// Checks a process. `works` is false if the process is paused or has stopped.
-    pub fn look(&mut self, who: &str, s: &ObservedMember, works: bool) {
-        let Some(Member { now: Now::Log(log), .. }) = self.members.get(member(who)) else {
+    /// Checks a process. `is_running` is false if the process is paused or has stopped.
+    pub fn check_process(&mut self, process: &str, observed: &ObservedMember, is_running: bool) {
+        let Some(Member { storage: StorageState::Log(log), .. }) =
+            self.members.get(member_of(process))
+        else {
             return;
         };
-        let (log, mut shown) = (log.clone(), self.shown.remove(who).unwrap_or_default());
-        let held = log.held();
-        self.forward(who, &shown.sight, s, held);
-        self.keeps(member(who));
-        self.follow(who, &log, &mut shown);
-        let start = log.start();
-        let there = s.applied <= start || log.place(s.applied - 1).is_some();
+        let (log, mut last_seen) =
+            (log.clone(), self.last_seen.remove(process).unwrap_or_default());
+        let durable = log.durable_state();
+        self.check_monotonicity(process, &last_seen.observed, observed, durable);
+        self.check_no_committed_entry_lost(member_of(process));
+        self.check_log_changes(process, &log, &mut last_seen);
+        let start = log.first_index();
+        let is_in_log = observed.applied <= start || log.position(observed.applied - 1).is_some();
         assert!(
-            there,
-            "I-15: {who} applied an entry that is not in its log, which starts at {start}: \
-             {s:?}"
+            is_in_log,
+            "I-15: {process} applied an entry that is not in its log, which starts at {start}: \
+             {observed:?}"
         );
-        shown.committed = shown.committed.max(start.min(s.committed));
+        last_seen.committed = last_seen.committed.max(start.min(observed.committed));
         // A paused or stopped process may have accepted the leader's entries without writing them
         // to its log yet.
-        while shown.committed < s.committed
-            && let Some(at) = log.place(shown.committed)
+        while last_seen.committed < observed.committed
+            && let Some(at) = log.position(last_seen.committed)
         {
-            self.commit(who, at, of(held.vote.max(s.vote)));
-            shown.committed += 1;
+            self.check_commit(process, at, leader_id(durable.vote.max(observed.vote)));
+            last_seen.committed += 1;
         }
-        let lacking = works && shown.committed < s.committed;
+        let is_missing = is_running && last_seen.committed < observed.committed;
         assert!(
-            !lacking,
-            "I-15: {who} committed entry {}, which is not in its log: {s:?}",
-            shown.committed
+            !is_missing,
+            "I-15: {process} committed entry {}, which is not in its log: {observed:?}",
+            last_seen.committed
         );
-        if s.leads && held.vote == (ObservedVote { node: s.number, won: true, ..held.vote }) {
-            self.leads(who, of(held.vote), &log, &mut shown);
+        if observed.is_leader
+            && durable.vote
+                == (ObservedVote { node: observed.raft_id, elected: true, ..durable.vote })
+        {
+            self.check_leader(process, leader_id(durable.vote), &log, &mut last_seen);
         }
         // By log matching, a log that contains a committed entry contains all earlier ones.
-        let known = self.committed.range(..held.end).next_back().map(|(_, (at, _))| *at);
-        if let (Some(at), Some(member)) = (known, self.members.get_mut(member(who))) {
-            let end = if log.place(at.index) == Some(at) {
+        let known = self.committed.range(..durable.end).next_back().map(|(_, (at, _))| *at);
+        if let (Some(at), Some(member)) = (known, self.members.get_mut(member_of(process))) {
+            let end = if log.position(at.index) == Some(at) {
                 at.index + 1
             } else {
-                held.end.min(s.committed)
+                durable.end.min(observed.committed)
             };
-            member.had = member.had.max(end);
+            member.committed_end = member.committed_end.max(end);
         }
-        shown.sight = *s;
-        self.shown.insert(who.to_owned(), shown);
+        last_seen.observed = *observed;
+        self.last_seen.insert(process.to_owned(), last_seen);
     }
 
     /// Checks that a process's term, vote and indexes are monotonic, that its indexes are ordered
     /// correctly, and that its vote is durable.
-    fn forward(&mut self, who: &str, was: &ObservedMember, s: &ObservedMember, held: ObservedDisk) {
-        let order = [s.purged, s.snapshot, s.applied, s.committed, s.end];
+    fn check_monotonicity(
+        &mut self,
+        process: &str,
+        previous: &ObservedMember,
+        observed: &ObservedMember,
+        durable: ObservedDisk,
+    ) {
+        let indexes = [
+            observed.purged,
+            observed.snapshot,
+            observed.applied,
+            observed.committed,
+            observed.end,
+        ];
         assert!(
-            order.is_sorted(),
-            "I-15: purged, snapshot, applied, committed, end of {who} are {order:?}"
+            indexes.is_sorted(),
+            "I-15: purged, snapshot, applied, committed, end of {process} are {indexes:?}"
         );
-        let before = [was.term, was.purged, was.snapshot, was.applied, was.committed];
-        let after = [s.term, s.purged, s.snapshot, s.applied, s.committed];
-        let back = before.iter().zip(&after).any(|(before, after)| after < before);
+        let before = [
+            previous.term,
+            previous.purged,
+            previous.snapshot,
+            previous.applied,
+            previous.committed,
+        ];
+        let after = [
+            observed.term,
+            observed.purged,
+            observed.snapshot,
+            observed.applied,
+            observed.committed,
+        ];
+        let regressed = before.iter().zip(&after).any(|(before, after)| after < before);
         assert!(
-            !back,
-            "I-15: term, purged, snapshot, applied, committed of {who} regressed \
+            !regressed,
+            "I-15: term, purged, snapshot, applied, committed of {process} regressed \
              from {before:?} to {after:?}"
         );
         assert!(
-            s.vote >= was.vote,
-            "I-15: the vote of {who} regressed from {:?} to {:?}",
-            was.vote,
-            s.vote
+            observed.vote >= previous.vote,
+            "I-15: the vote of {process} regressed from {:?} to {:?}",
+            previous.vote,
+            observed.vote
         );
         assert!(
-            s.vote.term == 0 || s.vote <= held.vote,
-            "I-15: {who} acts on vote {:?}, but has persisted only {:?}",
-            s.vote,
-            held.vote
+            observed.vote.term == 0 || observed.vote <= durable.vote,
+            "I-15: {process} acts on vote {:?}, but has persisted only {:?}",
+            observed.vote,
+            durable.vote
         );
-        let Some(member) = self.members.get_mut(member(who)) else { return };
+        let Some(member) = self.members.get_mut(member_of(process)) else { return };
         assert!(
-            held.vote >= member.vote,
-            "I-15: the persisted vote of {who} regressed from {:?} to {:?}",
+            durable.vote >= member.vote,
+            "I-15: the persisted vote of {process} regressed from {:?} to {:?}",
             member.vote,
-            held.vote
+            durable.vote
         );
         assert!(
-            held.purged >= member.purged,
-            "I-15: the purge index of {who} regressed from {} to {}",
+            durable.purged >= member.purged,
+            "I-15: the purge index of {process} regressed from {} to {}",
             member.purged,
-            held.purged
+            durable.purged
         );
-        (member.vote, member.purged) = (held.vote, held.purged);
-        member.snapshot = member.snapshot.max(s.snapshot);
+        (member.vote, member.purged) = (durable.vote, durable.purged);
+        member.snapshot = member.snapshot.max(observed.snapshot);
     }
 
     /// Checks the log's new entries, and that no truncated entry was committed.
-    fn follow(&mut self, who: &str, log: &Log, shown: &mut Shown) {
-        let mut at = shown.last;
-        while let Some(place) =
-            at.filter(|p| p.index >= log.start() && log.place(p.index) != Some(*p))
+    fn check_log_changes(&mut self, process: &str, log: &Log, last_seen: &mut LastProcessState) {
+        let mut at = last_seen.last;
+        while let Some(position) =
+            at.filter(|p| p.index >= log.first_index() && log.position(p.index) != Some(*p))
         {
-            let kept = self.committed.get(&place.index).is_none_or(|(known, _)| *known != place);
-            assert!(kept, "I-15: {who} truncated committed entry {place:?}");
-            let before = self.entries.get(&place).and_then(|entry| entry.before);
+            let may_truncate =
+                self.committed.get(&position.index).is_none_or(|(known, _)| *known != position);
+            assert!(may_truncate, "I-15: {process} truncated committed entry {position:?}");
+            let before = self.entries.get(&position).and_then(|entry| entry.previous_leader);
             at = before.map(|(term, leader)| ObservedPosition {
                 term,
                 leader,
-                index: place.index - 1,
+                index: position.index - 1,
             });
         }
-        let from = at.map_or(0, |p| p.index + 1).max(log.start());
+        let from = at.map_or(0, |p| p.index + 1).max(log.first_index());
         if let Some(entries) = log.entries(from) {
-            self.learn(who, at, &entries);
-            shown.last = entries.last().map(|entry| entry.at).or(at);
+            self.check_log_matching(process, at, &entries);
+            last_seen.last = entries.last().map(|entry| entry.at).or(at);
         }
     }
 
     /// Checks election safety and leader completeness for a process that is leader.
-    fn leads(&mut self, who: &str, leader: Leader, log: &Log, shown: &mut Shown) {
-        let known = self.leaders.entry(leader).or_insert_with(|| who.to_owned());
-        assert_eq!(known, who, "I-15, I-20: leader ID {leader:?} has two leaders");
-        if shown.complete.0 != leader {
-            shown.complete = (leader, 0);
-            let vote = ObservedVote { term: leader.0, node: leader.1, won: false };
+    fn check_leader(
+        &mut self,
+        process: &str,
+        leader: LeaderId,
+        log: &Log,
+        last_seen: &mut LastProcessState,
+    ) {
+        let known = self.leaders.entry(leader).or_insert_with(|| process.to_owned());
+        assert_eq!(known, process, "I-15, I-20: leader ID {leader:?} has two leaders");
+        if last_seen.completeness_checked.0 != leader {
+            last_seen.completeness_checked = (leader, 0);
+            let vote = ObservedVote { term: leader.0, node: leader.1, elected: false };
             let voters: Vec<&String> = self
                 .members
                 .iter()
@@ -531,52 +600,54 @@ impl Raft {
                 .collect();
             let electorate = self.electorate(leader, log);
             assert!(
-                electorate.is_some_and(|all| self.decides(all, |m| m.has_voted(vote))),
-                "I-15: {who} is leader {leader:?} with votes from only {voters:?}"
+                electorate.is_some_and(|all| self.has_quorum(all, |m| m.has_voted(vote))),
+                "I-15: {process} is leader {leader:?} with votes from only {voters:?}"
             );
-            self.counts.done("leader checked");
+            self.counts.record("leader checked");
         }
-        for (index, (at, by)) in self.committed.range(shown.complete.1.max(log.start())..) {
+        for (index, (at, latest_leader)) in
+            self.committed.range(last_seen.completeness_checked.1.max(log.first_index())..)
+        {
             // A stale leader may lack entries that a later leader committed.
-            if *by <= leader {
+            if *latest_leader <= leader {
                 assert_eq!(
-                    log.place(*index),
+                    log.position(*index),
                     Some(*at),
-                    "I-15: {who} is leader {leader:?} but lacks a committed entry"
+                    "I-15: {process} is leader {leader:?} but lacks a committed entry"
                 );
             }
-            shown.complete.1 = index + 1;
+            last_seen.completeness_checked.1 = index + 1;
         }
     }
 }
 
 /// Reports one process's applied entries and installed snapshots to the checker.
-struct Here {
+struct CheckerObserver {
     world: Weak<World>,
-    who: String,
+    process: String,
 }
 
-impl Here {
-    fn judge(&self, body: impl FnOnce(&mut Raft)) {
+impl CheckerObserver {
+    fn with_checker(&self, body: impl FnOnce(&mut RaftChecker)) {
         if let Some(world) = self.world.upgrade() {
             body(&mut world.raft.lock().unwrap());
         }
     }
 }
 
-impl Witness for Here {
-    fn applies(&self, entry: &ObservedEntry) {
-        self.judge(|raft| raft.applies(&self.who, entry));
+impl MachineObserver for CheckerObserver {
+    fn on_apply(&self, entry: &ObservedEntry) {
+        self.with_checker(|raft| raft.check_apply(&self.process, entry));
     }
-    fn installs(&self, at: ObservedPosition) {
-        self.judge(|raft| raft.installs(&self.who, at));
+    fn on_install(&self, at: ObservedPosition) {
+        self.with_checker(|raft| raft.check_install(&self.process, at));
     }
 }
 
-/// Returns an observer that reports process `who`'s applied entries and installed snapshots to the
+/// Returns an observer that reports process `process`'s applied entries and installed snapshots to the
 /// checker in `world`.
-pub fn witness(world: &Arc<World>, who: &str) -> Arc<dyn Witness> {
-    Arc::new(Here { world: Arc::downgrade(world), who: who.to_owned() })
+pub fn observer(world: &Arc<World>, process: &str) -> Arc<dyn MachineObserver> {
+    Arc::new(CheckerObserver { world: Arc::downgrade(world), process: process.to_owned() })
 }
 
 #[path = "raft_test.rs"]

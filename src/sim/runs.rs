@@ -14,83 +14,110 @@ use super::counts::{Counts, Fault};
 use super::{restarts, run};
 
 /// Minimum number of completed operations per simulation run.
-const ANSWERED: u64 = 80;
+const MIN_OPERATIONS: u64 = 80;
 /// Minimum number of orchestrator runs started per simulation run.
-const BEGUN: u64 = 12;
+const MIN_RUNS_STARTED: u64 = 12;
 /// I-37: minimum number of grants whose remaining TTL is checked on receipt.
-const USED: u64 = 20;
+const MIN_GRANTS_CHECKED: u64 = 20;
 /// I-15: minimum number of Raft checks per simulation run.
-const COMPARED: [(&str, u64); 4] = [
+const MIN_RAFT_CHECKS: [(&str, u64); 4] = [
     ("entry compared", 2_000),
     ("commit compared", 1_000),
     ("commit on quorum", 200),
     ("leader checked", 1),
 ];
 /// Results that must occur at least once across all seeds.
-const SEEN: [&str; 2] = ["crashed disk checked", "snapshot installed"];
+const REQUIRED_RESULTS: [&str; 2] = ["crashed disk checked", "snapshot installed"];
 
-/// Returns the seeds from `TENURE_SEEDS`, or `usual` if it is not set.
-pub fn seeds(usual: Range<u64>) -> Range<u64> {
+/// Returns the seeds from `TENURE_SEEDS`, or `default_seeds` if it is not set.
+pub fn seeds(default_seeds: Range<u64>) -> Range<u64> {
     match std::env::var("TENURE_SEEDS")
         .ok()
         .as_deref()
         .map(|s| s.split_once("..").map(|(a, b)| (a.parse(), b.parse())))
     {
-        None => usual,
+        None => default_seeds,
         Some(Some((Ok(from), Ok(to)))) => from..to,
         Some(_) => panic!("cannot parse TENURE_SEEDS: expected FROM..TO"),
     }
 }
 
 /// Runs each seed and checks its coverage. Some seeds run twice, to check determinism.
-fn sweep(usual: Range<u64>, members: usize, calm: bool, kinds: &[Fault]) {
-    let asked = std::env::var_os("TENURE_SEEDS").is_some();
-    let seeds = seeds(usual);
+fn sweep(
+    default_seeds: Range<u64>,
+    members: usize,
+    bounded_drift: bool,
+    required_faults: &[Fault],
+) {
+    let seeds_overridden = std::env::var_os("TENURE_SEEDS").is_some();
+    let seeds = seeds(default_seeds);
     let runs = seeds.end - seeds.start;
-    let (all, mut time, mut twice) = (Counts::default(), Duration::ZERO, 0);
+    let (totals, mut virtual_time, mut replayed) = (Counts::default(), Duration::ZERO, 0);
     for seed in seeds {
         println!("seed {seed}, {members} members");
-        let told = run(seed, members, calm);
-        println!("seed {seed}: {:016x} of {} events; {}", told.hash.0, told.hash.1, told.counts);
-        let answered = told.counts.of_done("granted") + told.counts.of_done("read");
-        assert!(answered >= ANSWERED, "I-35: only {answered} operations completed");
-        let used = told.counts.of_done("grant TTL checked");
-        assert!(used >= USED, "I-35: only {used} grants were checked on receipt");
-        let begun = told.counts.of_done("run started");
-        assert!(begun >= BEGUN, "I-35: only {begun} orchestrator runs started");
+        let result = run(seed, members, bounded_drift);
+        println!(
+            "seed {seed}: {:016x} of {} events; {}",
+            result.hash.0, result.hash.1, result.counts
+        );
+        let completed = result.counts.result_count("granted") + result.counts.result_count("read");
+        assert!(completed >= MIN_OPERATIONS, "I-35: only {completed} operations completed");
+        let grants_checked = result.counts.result_count("grant TTL checked");
+        assert!(
+            grants_checked >= MIN_GRANTS_CHECKED,
+            "I-35: only {grants_checked} grants were checked on receipt"
+        );
+        let runs_started = result.counts.result_count("run started");
+        assert!(
+            runs_started >= MIN_RUNS_STARTED,
+            "I-35: only {runs_started} orchestrator runs started"
+        );
         // Each member's entries are compared once when read and once when applied. Losing a member
         // to corruption reduces the number of comparisons, but not the number of commits.
-        let lost = told.counts.of(Fault::Flip) + told.counts.of(Fault::FlipOfLog) > 0;
-        let (whole, rest) = (2 * members as u64 - 1, 2 * members as u64 - 3);
-        for (what, least) in COMPARED {
-            let fewer = lost && what.ends_with("compared");
-            let (count, least) =
-                (told.counts.of_done(what), if fewer { least * rest / whole } else { least });
-            assert!(count >= least, "I-35: {what}: only {count}");
+        let was_corrupted = result.counts.fault_count(Fault::StateCorruption)
+            + result.counts.fault_count(Fault::LogCorruption)
+            > 0;
+        let (all_comparisons, remaining_comparisons) =
+            (2 * members as u64 - 1, 2 * members as u64 - 3);
+        for (counter, minimum) in MIN_RAFT_CHECKS {
+            let is_reduced = was_corrupted && counter.ends_with("compared");
+            let (count, minimum) = (
+                result.counts.result_count(counter),
+                if is_reduced {
+                    minimum * remaining_comparisons / all_comparisons
+                } else {
+                    minimum
+                },
+            );
+            assert!(count >= minimum, "I-35: {counter}: only {count}");
         }
-        if seed % 8 == 0 || (asked && runs == 1) {
-            let again = run(seed, members, calm);
-            assert_eq!(told.hash, again.hash, "I-36: seed {seed} is not deterministic");
-            twice += 1;
+        if seed % 8 == 0 || (seeds_overridden && runs == 1) {
+            let replay = run(seed, members, bounded_drift);
+            assert_eq!(result.hash, replay.hash, "I-36: seed {seed} is not deterministic");
+            replayed += 1;
         }
-        time += told.virtual_time;
-        all.take(&told.counts);
+        virtual_time += result.virtual_time;
+        totals.merge(&result.counts);
     }
     println!(
-        "{runs} seeds of {members} members, {:.2} virtual hours, {twice} replayed; {all}",
-        time.as_secs_f64() / 3_600.0
+        "{runs} seeds of {members} members, {:.2} virtual hours, {replayed} replayed; {totals}",
+        virtual_time.as_secs_f64() / 3_600.0
     );
     if runs > 1 {
         // A large sweep must cover every kind of fault, except those that need unbounded clock
         // error.
-        let kinds = if runs < 100 {
-            kinds.to_vec()
+        let required_faults = if runs < 100 {
+            required_faults.to_vec()
         } else {
-            Fault::ALL.into_iter().filter(|kind| *kind != Fault::Freeze || !calm).collect()
+            Fault::ALL.into_iter().filter(|kind| *kind != Fault::Freeze || !bounded_drift).collect()
         };
-        let missing: Vec<_> = kinds.iter().filter(|kind| all.of(**kind) == 0).collect();
+        let missing: Vec<_> =
+            required_faults.iter().filter(|kind| totals.fault_count(**kind) == 0).collect();
         assert!(missing.is_empty(), "I-35: these faults were never injected: {missing:?}");
-        let unseen: Vec<_> = SEEN.into_iter().filter(|what| all.of_done(what) == 0).collect();
+        let unseen: Vec<_> = REQUIRED_RESULTS
+            .into_iter()
+            .filter(|counter| totals.result_count(counter) == 0)
+            .collect();
         assert!(unseen.is_empty(), "I-35: these results never occurred: {unseen:?}");
     }
 }
@@ -106,25 +133,28 @@ fn three_members() {
 
 // I-12, I-38.
 #[test]
-fn a_lone_member_restarts_faster_than_leases_run_out() {
+fn single_member_restarts_faster_than_leases_expire() {
     let seeds = seeds(3_001..3_004);
-    let (runs, mut held) = (seeds.end - seeds.start, 0);
+    let (runs, mut blocked_starts) = (seeds.end - seeds.start, 0);
     for seed in seeds {
         println!("seed {seed}, single member");
-        let told = restarts::run(seed);
-        println!("seed {seed}: {:016x} of {} events; {}", told.hash.0, told.hash.1, told.counts);
-        held += told.counts.of_done("blocked by dead holder");
+        let result = restarts::run(seed);
+        println!(
+            "seed {seed}: {:016x} of {} events; {}",
+            result.hash.0, result.hash.1, result.counts
+        );
+        blocked_starts += result.counts.result_count("blocked by dead holder");
         if seed % 8 == 1 {
             assert_eq!(
-                told.hash,
+                result.hash,
                 restarts::run(seed).hash,
                 "I-36: seed {seed} is not deterministic"
             );
         }
     }
     assert!(
-        held >= runs,
-        "I-35: only {held} processes started while a dead process held the lock"
+        blocked_starts >= runs,
+        "I-35: only {blocked_starts} processes started while a dead process held the lock"
     );
 }
 
@@ -138,6 +168,6 @@ fn five_members() {
 /// C2, C10: clocks run at 0.5 to 1.5 times real time, and freeze without notice. Lease deadlines
 /// are then meaningless, but all other invariants must hold.
 #[test]
-fn clocks_that_run_wild() {
+fn unbounded_clock_drift() {
     sweep(2_001..2_003, 3, false, &[]);
 }

@@ -6,27 +6,27 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::host::{TIMEOUT, Up};
-use super::load::Client;
+use super::host::{NodeProcess, REQUEST_TIMEOUT};
+use super::workload::Client;
 use super::world::World;
 use crate::base::{Result, Rng, SeededRng, SessionId};
 use crate::ledger::schedules::{
-    MisfirePolicy, OrchAnswer, OrchOp, OverlapPolicy, RetryPolicy, RunScope, Schedule, Task,
+    MisfirePolicy, OrchOp, OrchOutcome, OverlapPolicy, RetryPolicy, RunScope, Schedule, Task,
     TimeWindow, WindowClosePolicy,
 };
 use crate::ledger::{ComponentOutcome, Op, Outcome, Request};
 use crate::node::orchestrator::{Handler, Stop, TaskContext};
 
 /// The task kind used by all schedules.
-const KIND: &str = "work";
+const TASK_KIND: &str = "work";
 /// ID of the schedule that runs only when triggered manually.
-pub const ASKED: &str = "manual";
+pub const MANUAL: &str = "manual";
 /// ID of the schedule with a time window.
 pub const WINDOWED: &str = "windowed";
 /// Triggers within the same interval of this length share an idempotency key, and thus a run.
-const ASKED_EVERY_NS: u64 = 2_000_000_000;
+const TRIGGER_KEY_INTERVAL_NS: u64 = 2_000_000_000;
 /// The error that causes a task to be retried under the same claim.
-const AGAIN: &str = "retry";
+const RETRYABLE_ERROR: &str = "retry";
 
 fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -43,9 +43,9 @@ pub fn schedules(wall_ms: i64) -> Vec<Schedule> {
         scope: Some(RunScope::Singleton),
         lost_retries: Some(2),
         tasks: vec![Task {
-            kind: KIND.to_owned(),
+            kind: TASK_KIND.to_owned(),
             retry: RetryPolicy { max: 2, base_ms: 100, ..RetryPolicy::default() },
-            retry_on: vec![AGAIN.to_owned()],
+            retry_on: vec![RETRYABLE_ERROR.to_owned()],
             ..Task::default()
         }],
         ..Schedule::default()
@@ -72,23 +72,25 @@ pub fn schedules(wall_ms: i64) -> Vec<Schedule> {
         },
         Schedule {
             windows: vec![window],
-            on_close: WindowClosePolicy::Cancel,
+            on_window_close: WindowClosePolicy::Cancel,
             overlap: OverlapPolicy::Buffer(1),
             ..schedule(WINDOWED, 1_300, 1_200)
         },
-        Schedule { overlap: OverlapPolicy::Allow(20), ..schedule(ASKED, 0, 1_500) },
+        Schedule { overlap: OverlapPolicy::Allow(20), ..schedule(MANUAL, 0, 1_500) },
     ]
 }
 
 impl Client {
     /// Defines these schedules in the ledger.
-    pub async fn put(&mut self, schedules: Vec<Schedule>) {
+    pub async fn define_schedules(&mut self, schedules: Vec<Schedule>) {
         for schedule in schedules {
             let now_ms = self.world.wall_ms();
-            self.world.ticks.lock().unwrap().hears(now_ms);
+            self.world.schedule_checker.lock().unwrap().observe_wall_clock(now_ms);
             let op = OrchOp::Define { now_ms, schedule: Box::new(schedule), expected: Some(0) };
-            match self.asks(op).await {
-                Outcome::Component(ComponentOutcome::Schedules(OrchAnswer::Written { .. })) => {}
+            match self.execute_orchestrator_op(op).await {
+                Outcome::Component(ComponentOutcome::Schedules(OrchOutcome::Written {
+                    ..
+                })) => {}
                 other => panic!("cannot define the schedule: {other:?}"),
             }
         }
@@ -96,67 +98,81 @@ impl Client {
 }
 
 /// Registers this process's task handler.
-pub fn register(world: &Arc<World>, up: &Arc<Up>, rng: SeededRng) -> Result<()> {
-    let (world, weak, rng): (_, Weak<Up>, _) = (world.clone(), Arc::downgrade(up), Mutex::new(rng));
+pub fn register(world: &Arc<World>, process: &Arc<NodeProcess>, rng: SeededRng) -> Result<()> {
+    let (world, weak, rng): (_, Weak<NodeProcess>, _) =
+        (world.clone(), Arc::downgrade(process), Mutex::new(rng));
     let handler = move |context: TaskContext| {
-        let Some(up) = weak.upgrade() else { return };
+        let Some(process) = weak.upgrade() else { return };
         let rng = SeededRng::new(rng.lock().unwrap().next_u64());
-        let machine = up.machine.clone();
-        drop(tokio::spawn(machine.run(work(world.clone(), up, context, rng))));
+        let machine = process.machine.clone();
+        drop(tokio::spawn(machine.run(run_task(world.clone(), process, context, rng))));
     };
-    up.orchestrator.register(KIND, Handler::Deferred(Arc::new(handler)))
+    process.orchestrator.register(TASK_KIND, Handler::Deferred(Arc::new(handler)))
 }
 
 /// Executes one try of a task: writes to a resource that checks fencing tokens, until the task
 /// finishes or is cancelled. Some tries ignore cancellation and write without checking their claim.
 /// Some never report a result.
-async fn work(world: Arc<World>, up: Arc<Up>, context: TaskContext, mut rng: SeededRng) {
-    world.ticks.lock().unwrap().begins(&world, &up, &context);
-    let takes = if rng.below(10) == 0 { 1_000 + rng.below(3_000) } else { rng.below(500) };
-    let (until, deaf) = (world.trace.now() + takes * 1_000_000, rng.below(4) == 0);
-    while world.trace.now() < until && (deaf || context.stop() == Stop::No) {
+async fn run_task(
+    world: Arc<World>,
+    process: Arc<NodeProcess>,
+    context: TaskContext,
+    mut rng: SeededRng,
+) {
+    world.schedule_checker.lock().unwrap().on_try_start(&world, &process, &context);
+    let duration_ms = if rng.below(10) == 0 { 1_000 + rng.below(3_000) } else { rng.below(500) };
+    let (deadline, ignores_cancellation) =
+        (world.trace.now() + duration_ms * 1_000_000, rng.below(4) == 0);
+    while world.trace.now() < deadline && (ignores_cancellation || context.stop() == Stop::No) {
         sleep(ms(10 + rng.below(80))).await;
-        if deaf || context.check().is_ok() {
+        if ignores_cancellation || context.check().is_ok() {
             // The claim can expire while the write is in flight.
             sleep(ms(rng.below(6))).await;
-            world.ticks.lock().unwrap().writes(&world, &up, &context);
+            world.schedule_checker.lock().unwrap().check_write(&world, &process, &context);
         }
     }
-    world.ticks.lock().unwrap().ends(&context);
+    world.schedule_checker.lock().unwrap().on_try_finish(&context);
     match rng.below(16) {
-        0 => world.counts.done("task vanished"),
+        0 => world.counts.record("task vanished"),
         1 => context.finish(Err("failed".to_owned())),
-        2 => context.finish(Err(AGAIN.to_owned())),
+        2 => context.finish(Err(RETRYABLE_ERROR.to_owned())),
         _ => context.finish(Ok(())),
     }
 }
 
-async fn ask(up: &Up, op: OrchOp) -> Option<OrchAnswer> {
-    let (tell, told) = oneshot::channel();
+async fn submit(process: &NodeProcess, op: OrchOp) -> Option<OrchOutcome> {
+    let (sender, receiver) = oneshot::channel();
     let request = Request { session: SessionId(0), seq: 0, op: Op::from(op) };
-    up.access.submit_early(request, TIMEOUT, Box::new(move |answer| drop(tell.send(answer))));
-    match timeout(TIMEOUT + ms(500), told).await {
-        Ok(Ok(Ok(Outcome::Component(ComponentOutcome::Schedules(answer))))) => Some(answer),
+    process.consensus.submit_early(
+        request,
+        REQUEST_TIMEOUT,
+        Box::new(move |response| drop(sender.send(response))),
+    );
+    match timeout(REQUEST_TIMEOUT + ms(500), receiver).await {
+        Ok(Ok(Ok(Outcome::Component(ComponentOutcome::Schedules(response))))) => Some(response),
         _ => None,
     }
 }
 
 /// Host workload: triggers runs concurrently with other hosts, and updates and pauses schedules.
-pub async fn asker(world: Arc<World>, up: Arc<Up>, mut rng: SeededRng) {
-    while !world.is_over() {
+pub async fn run_operator(world: Arc<World>, process: Arc<NodeProcess>, mut rng: SeededRng) {
+    while !world.is_stopped() {
         sleep(ms(200 + rng.below(1_200))).await;
-        let now_ms = up.wall_ms();
+        let now_ms = process.wall_ms();
         match rng.below(8) {
             0 => {
                 // Change only the priority, so that the tick times stay the same.
-                let mut all = schedules(world.began_ms);
+                let mut all = schedules(world.started_ms);
                 let mut schedule = all.swap_remove(rng.below(4) as usize);
                 schedule.priority = rng.below(4) as u8;
-                if ask(&up, OrchOp::Define { schedule: Box::new(schedule), expected: None, now_ms })
-                    .await
-                    .is_some()
+                if submit(
+                    &process,
+                    OrchOp::Define { schedule: Box::new(schedule), expected: None, now_ms },
+                )
+                .await
+                .is_some()
                 {
-                    world.counts.done("schedule changed");
+                    world.counts.record("schedule changed");
                 }
             }
             1 => {
@@ -165,13 +181,13 @@ pub async fn asker(world: Arc<World>, up: Arc<Up>, mut rng: SeededRng) {
                     note: String::new(),
                     until_ms: now_ms + 800,
                 };
-                if ask(&up, op).await.is_some() {
-                    world.counts.done("schedule paused");
+                if submit(&process, op).await.is_some() {
+                    world.counts.record("schedule paused");
                 }
             }
             _ => {
-                let key = format!("k{}", world.trace.now() / ASKED_EVERY_NS);
-                let (schedule, target) = (ASKED.to_owned(), String::new());
+                let key = format!("k{}", world.trace.now() / TRIGGER_KEY_INTERVAL_NS);
+                let (schedule, target) = (MANUAL.to_owned(), String::new());
                 let op = OrchOp::Trigger {
                     schedule,
                     target,
@@ -181,8 +197,8 @@ pub async fn asker(world: Arc<World>, up: Arc<Up>, mut rng: SeededRng) {
                     params: None,
                     now_ms,
                 };
-                if let Some(OrchAnswer::Triggered { run, .. }) = ask(&up, op).await {
-                    world.ticks.lock().unwrap().asked_for(&world, &key, run);
+                if let Some(OrchOutcome::Triggered { run, .. }) = submit(&process, op).await {
+                    world.schedule_checker.lock().unwrap().check_trigger(&world, &key, run);
                 }
             }
         }

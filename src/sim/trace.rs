@@ -39,9 +39,9 @@ impl Trace {
     }
 
     /// Records an event.
-    pub fn note(&self, what: Arguments<'_>) {
+    pub fn record(&self, event: Arguments<'_>) {
         let mut state = self.0.lock().unwrap();
-        let line = format!("{} {what}", state.start.elapsed().as_nanos());
+        let line = format!("{} {event}", state.start.elapsed().as_nanos());
         // FNV-1a.
         state.hash =
             line.bytes().fold(state.hash, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));

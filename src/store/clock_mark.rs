@@ -21,8 +21,8 @@ const SLOTS: u64 = 2;
 /// A reading of the system clocks, paired with the elapsed time that the process had counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockMark {
-    /// Identifies the current boot of the machine. See [`crate::base::Clock::run_id`].
-    pub run: u64,
+    /// Identifies the current boot of the machine. See [`crate::base::Clock::origin_id`].
+    pub boot_id: u64,
     /// Random ID of the process. Its log timestamps carry the same ID.
     pub instance: u64,
     /// Elapsed time counted since the process started, in nanoseconds. Its log timestamps carry the
@@ -30,7 +30,7 @@ pub struct ClockMark {
     pub sum_ns: u64,
     /// Time from before the process started that its log timestamps did not yet include, in
     /// nanoseconds.
-    pub owed_ns: u64,
+    pub uncounted_ns: u64,
     /// `CLOCK_MONOTONIC`, in nanoseconds.
     pub monotonic_ns: u64,
     /// `CLOCK_MONOTONIC_RAW`, in nanoseconds.
@@ -40,10 +40,16 @@ pub struct ClockMark {
 impl ClockMark {
     fn encode(&self) -> [u8; SIZE] {
         let mut bytes = [0; SIZE];
-        let numbers =
-            [self.run, self.instance, self.sum_ns, self.owed_ns, self.monotonic_ns, self.raw_ns];
-        for (place, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-            place.copy_from_slice(&number.to_le_bytes());
+        let fields = [
+            self.boot_id,
+            self.instance,
+            self.sum_ns,
+            self.uncounted_ns,
+            self.monotonic_ns,
+            self.raw_ns,
+        ];
+        for (chunk, field) in bytes.chunks_exact_mut(8).zip(fields) {
+            chunk.copy_from_slice(&field.to_le_bytes());
         }
         let crc = crc32c::crc32c(&bytes[..SIZE - 4]);
         bytes[SIZE - 4..].copy_from_slice(&crc.to_le_bytes());
@@ -51,14 +57,14 @@ impl ClockMark {
     }
 
     fn decode(bytes: &[u8; SIZE]) -> Option<ClockMark> {
-        let (numbers, crc) = bytes.split_at(SIZE - 4);
-        let mut numbers = numbers.as_chunks::<8>().0.iter().map(|n| u64::from_le_bytes(*n));
-        let mut next = || numbers.next();
+        let (fields, crc) = bytes.split_at(SIZE - 4);
+        let mut fields = fields.as_chunks::<8>().0.iter().map(|n| u64::from_le_bytes(*n));
+        let mut next = || fields.next();
         let mark = ClockMark {
-            run: next()?,
+            boot_id: next()?,
             instance: next()?,
             sum_ns: next()?,
-            owed_ns: next()?,
+            uncounted_ns: next()?,
             monotonic_ns: next()?,
             raw_ns: next()?,
         };
@@ -70,7 +76,7 @@ impl ClockMark {
 #[derive(Debug)]
 pub struct ClockMarkFile {
     file: Arc<dyn DiskFile>,
-    found: [Option<ClockMark>; SLOTS as usize],
+    marks: [Option<ClockMark>; SLOTS as usize],
     slot: u64,
 }
 
@@ -83,22 +89,22 @@ impl ClockMarkFile {
             file.read_at(slot * SIZE as u64, &mut bytes).ok()?;
             ClockMark::decode(&bytes)
         };
-        let found = [read(0), read(1)];
-        Some(ClockMarkFile { file, found, slot: 0 })
+        let marks = [read(0), read(1)];
+        Some(ClockMarkFile { file, marks, slot: 0 })
     }
 
-    /// Returns the last mark written by the process with the ID `boot`. Later calls to
-    /// [`ClockMarkFile::put`] use the other slot, which preserves that mark.
-    pub fn of(&mut self, boot: u64) -> Option<ClockMark> {
+    /// Returns the last mark written by the process with the ID `instance_id`. Later calls to
+    /// [`ClockMarkFile::write`] use the other slot, which preserves that mark.
+    pub fn mark_of(&mut self, instance_id: u64) -> Option<ClockMark> {
         let (slot, mark) = (0..)
-            .zip(self.found)
-            .find_map(|(slot, mark)| Some((slot, mark.filter(|m| m.instance == boot)?)))?;
+            .zip(self.marks)
+            .find_map(|(slot, mark)| Some((slot, mark.filter(|m| m.instance == instance_id)?)))?;
         self.slot = SLOTS - 1 - slot;
         Some(mark)
     }
 
     /// Replaces this process's mark.
-    pub fn put(&self, mark: &ClockMark) {
+    pub fn write(&self, mark: &ClockMark) {
         // A failed write leaves a stale or torn mark. The next process detects and ignores both.
         let _ = self.file.write_at(self.slot * SIZE as u64, &mark.encode());
     }
@@ -110,39 +116,49 @@ mod tests {
     use super::*;
     use crate::store::crash_disk::CrashDisk;
 
-    fn mark(boot: u64, sum_ns: u64) -> ClockMark {
-        ClockMark { run: 3, instance: boot, sum_ns, owed_ns: 4, monotonic_ns: 5, raw_ns: 6 }
+    fn mark(instance_id: u64, sum_ns: u64) -> ClockMark {
+        ClockMark {
+            boot_id: 3,
+            instance: instance_id,
+            sum_ns,
+            uncounted_ns: 4,
+            monotonic_ns: 5,
+            raw_ns: 6,
+        }
     }
 
     #[test]
-    fn the_mark_of_the_process_before_stays_while_the_next_one_writes() {
+    fn previous_mark_survives_writes_by_the_next_process() {
         let disk = CrashDisk::new(1);
-        assert_eq!(ClockMarkFile::open(&disk).unwrap().of(0), None);
-        for boot in 1..5 {
+        assert_eq!(ClockMarkFile::open(&disk).unwrap().mark_of(0), None);
+        for instance_id in 1..5 {
             let mut marks = ClockMarkFile::open(&disk).unwrap();
-            assert_eq!(marks.of(boot - 1), (boot > 1).then(|| mark(boot - 1, 20)));
-            marks.put(&mark(boot, 10));
-            marks.put(&mark(boot, 20));
+            assert_eq!(
+                marks.mark_of(instance_id - 1),
+                (instance_id > 1).then(|| mark(instance_id - 1, 20))
+            );
+            marks.write(&mark(instance_id, 10));
+            marks.write(&mark(instance_id, 20));
             let mut next = ClockMarkFile::open(&disk).unwrap();
             assert_eq!(
-                next.of(boot - 1),
-                (boot > 1).then(|| mark(boot - 1, 20)),
+                next.mark_of(instance_id - 1),
+                (instance_id > 1).then(|| mark(instance_id - 1, 20)),
                 "the next process's timestamps may not have reached the log"
             );
         }
     }
 
     #[test]
-    fn a_damaged_mark_is_none() {
+    fn corrupt_mark_is_ignored() {
         let disk = CrashDisk::new(1);
-        ClockMarkFile::open(&disk).unwrap().put(&mark(1, 10));
+        ClockMarkFile::open(&disk).unwrap().write(&mark(1, 10));
         for bit in 0..SIZE as u64 * 8 {
-            disk.flip(FILE, bit);
-            assert_eq!(ClockMarkFile::open(&disk).unwrap().found, [None, None], "bit {bit}");
-            disk.flip(FILE, bit);
+            disk.flip_bit(FILE, bit);
+            assert_eq!(ClockMarkFile::open(&disk).unwrap().marks, [None, None], "bit {bit}");
+            disk.flip_bit(FILE, bit);
         }
         disk.put(FILE, b"short");
-        assert_eq!(ClockMarkFile::open(&disk).unwrap().found, [None, None]);
-        assert_eq!(ClockMarkFile::open(&disk.power_cycle()).unwrap().of(1), None);
+        assert_eq!(ClockMarkFile::open(&disk).unwrap().marks, [None, None]);
+        assert_eq!(ClockMarkFile::open(&disk.power_cycle()).unwrap().mark_of(1), None);
     }
 }

@@ -30,7 +30,7 @@ struct Inode {
 }
 
 impl Inode {
-    fn change(bytes: &mut Vec<u8>, change: &FileChange) {
+    fn apply(bytes: &mut Vec<u8>, change: &FileChange) {
         match change {
             FileChange::Write(at, data) => {
                 let end = *at as usize + data.len();
@@ -43,31 +43,31 @@ impl Inode {
         }
     }
 
-    fn settle(&mut self) {
+    fn sync(&mut self) {
         for change in self.pending.drain(..) {
-            Inode::change(&mut self.durable, &change);
+            Inode::apply(&mut self.durable, &change);
         }
     }
 }
 
 #[derive(Debug, Clone)]
 enum DirectoryChange {
-    Put(String, usize),
-    Move(String, String),
-    Drop(String),
+    Create(String, usize),
+    Rename(String, String),
+    Remove(String),
 }
 
-fn name_change(names: &mut BTreeMap<String, usize>, change: &DirectoryChange) {
+fn apply_directory_change(names: &mut BTreeMap<String, usize>, change: &DirectoryChange) {
     match change {
-        DirectoryChange::Put(name, inode) => {
+        DirectoryChange::Create(name, inode) => {
             names.insert(name.clone(), *inode);
         }
-        DirectoryChange::Move(from, to) => {
+        DirectoryChange::Rename(from, to) => {
             if let Some(inode) = names.remove(from) {
                 names.insert(to.clone(), inode);
             }
         }
-        DirectoryChange::Drop(name) => {
+        DirectoryChange::Remove(name) => {
             names.remove(name);
         }
     }
@@ -93,8 +93,8 @@ struct CrashDiskState {
     rng: SeededRng,
     ops: u64,
     faults: BTreeMap<u64, DiskFault>,
-    off: bool,
-    hits: u64,
+    powered_off: bool,
+    faults_fired: u64,
     capacity: u64,
     /// `None` unless the disk is stalled.
     stalled_syncs: Option<u64>,
@@ -110,7 +110,7 @@ struct CrashFile {
     inode: usize,
 }
 
-fn power_is_off() -> io::Error {
+fn power_loss_error() -> io::Error {
     io::Error::other("simulated power loss")
 }
 
@@ -125,8 +125,8 @@ impl CrashDisk {
             rng: SeededRng::new(seed),
             ops: 0,
             faults: BTreeMap::new(),
-            off: false,
-            hits: 0,
+            powered_off: false,
+            faults_fired: 0,
             capacity: u64::MAX,
             stalled_syncs: None,
         })))
@@ -158,20 +158,20 @@ impl CrashDisk {
     }
 
     /// Schedules a fault for the `n`-th mutating operation from now, counting from 0.
-    pub fn plan(&self, n: u64, fault: DiskFault) {
+    pub fn schedule_fault(&self, n: u64, fault: DiskFault) {
         let mut s = self.state();
         let at = s.ops + n;
         s.faults.insert(at, fault);
     }
 
     /// Cancels all scheduled faults.
-    pub fn forget_plans(&self) {
+    pub fn clear_faults(&self) {
         self.state().faults.clear();
     }
 
     /// Returns the number of scheduled faults that have fired.
-    pub fn hits(&self) -> u64 {
-        self.state().hits
+    pub fn faults_fired(&self) -> u64 {
+        self.state().faults_fired
     }
 
     /// Sets the disk capacity, in bytes.
@@ -189,12 +189,12 @@ impl CrashDisk {
     /// unsynced sectors, and a random prefix of the unsynced directory changes.
     pub fn power_cycle(&self) -> CrashDisk {
         let mut s = self.state();
-        s.off = true;
+        s.powered_off = true;
         let mut rng = SeededRng::new(s.rng.next_u64());
         let mut names = s.durable_names.clone();
         let kept = rng.below(s.pending_names.len() as u64 + 1) as usize;
         for change in &s.pending_names[..kept] {
-            name_change(&mut names, change);
+            apply_directory_change(&mut names, change);
         }
         // Unlinked files can no longer be opened, so skip copying them.
         let mut inodes = vec![Inode::default(); s.inodes.len()];
@@ -210,7 +210,7 @@ impl CrashDisk {
                         while from < data.len() {
                             let to = data.len().min(from + SECTOR - (at as usize + from) % SECTOR);
                             if keep_all || rng.below(2) == 0 {
-                                Inode::change(
+                                Inode::apply(
                                     &mut inode.durable,
                                     &FileChange::Write(at + from as u64, data[from..to].to_vec()),
                                 );
@@ -219,7 +219,7 @@ impl CrashDisk {
                         }
                     }
                     length if keep_all || rng.below(2) == 0 => {
-                        Inode::change(&mut inode.durable, &length)
+                        Inode::apply(&mut inode.durable, &length)
                     }
                     FileChange::Length(_) => {}
                 }
@@ -238,7 +238,7 @@ impl CrashDisk {
     }
 
     /// Simulates a power failure that loses all unsynced data.
-    pub fn only_synced(&self) -> CrashDisk {
+    pub fn power_cycle_synced_only(&self) -> CrashDisk {
         {
             let mut s = self.state();
             s.pending_names.clear();
@@ -248,7 +248,7 @@ impl CrashDisk {
     }
 
     /// Reseeds the disk's RNG.
-    pub fn with_chances(self, seed: u64) -> CrashDisk {
+    pub fn with_seed(self, seed: u64) -> CrashDisk {
         self.state().rng = SeededRng::new(seed);
         self
     }
@@ -257,7 +257,7 @@ impl CrashDisk {
     /// through the old disk's open files fails.
     pub fn kill_process(&self) -> CrashDisk {
         let mut s = self.state();
-        s.off = true;
+        s.powered_off = true;
         let next = CrashDisk::new(s.rng.next_u64());
         {
             let mut n = next.state();
@@ -299,63 +299,63 @@ impl CrashDisk {
     }
 
     /// Removes a file, durably.
-    pub fn take(&self, name: &str) {
+    pub fn delete(&self, name: &str) {
         let mut s = self.state();
         s.names.remove(name);
         s.durable_names.remove(name);
     }
 
     /// Durably flips one bit of a file.
-    pub fn flip(&self, name: &str, bit: u64) {
+    pub fn flip_bit(&self, name: &str, bit: u64) {
         let mut bytes = self.content(name);
         bytes[(bit / 8) as usize] ^= 1 << (bit % 8);
         self.put(name, &bytes);
     }
 
     /// Counts a mutating operation. Returns the errno scheduled for it, if any.
-    fn strike(s: &mut CrashDiskState) -> io::Result<Option<i32>> {
-        if s.off {
-            return Err(power_is_off());
+    fn begin_operation(s: &mut CrashDiskState) -> io::Result<Option<i32>> {
+        if s.powered_off {
+            return Err(power_loss_error());
         }
         let at = s.ops;
         s.ops += 1;
         match s.faults.remove(&at) {
             None => Ok(None),
             Some(DiskFault::Errno(errno)) => {
-                s.hits += 1;
+                s.faults_fired += 1;
                 Ok(Some(errno))
             }
             Some(DiskFault::PowerCut) => {
-                s.hits += 1;
-                s.off = true;
+                s.faults_fired += 1;
+                s.powered_off = true;
                 // With probability 1/2, the operation reaches the disk before the power fails.
-                if s.rng.below(2) == 0 { Err(power_is_off()) } else { Ok(None) }
+                if s.rng.below(2) == 0 { Err(power_loss_error()) } else { Ok(None) }
             }
         }
     }
 
     /// Returns the result of an operation that took effect. If power failed during the operation,
     /// the caller still gets an error.
-    fn answer(s: &CrashDiskState) -> io::Result<()> {
-        if s.off { Err(power_is_off()) } else { Ok(()) }
+    fn finish_operation(s: &CrashDiskState) -> io::Result<()> {
+        if s.powered_off { Err(power_loss_error()) } else { Ok(()) }
     }
 
-    fn naming(&self, change: DirectoryChange) -> io::Result<()> {
+    fn change_directory(&self, change: DirectoryChange) -> io::Result<()> {
         let mut s = self.state();
-        if let Some(errno) = CrashDisk::strike(&mut s)? {
+        if let Some(errno) = CrashDisk::begin_operation(&mut s)? {
             return Err(io::Error::from_raw_os_error(errno));
         }
-        name_change(&mut s.names, &change);
+        apply_directory_change(&mut s.names, &change);
         s.pending_names.push(change);
-        CrashDisk::answer(&s)
+        CrashDisk::finish_operation(&s)
     }
 }
 
 impl Disk for CrashDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let s = self.state();
-        if s.off {
-            return Err(power_is_off());
+        if s.powered_off {
+            return Err(power_loss_error());
         }
         let inode = *s.names.get(name).ok_or(ErrorKind::NotFound)?;
         Ok(Arc::new(CrashFile { disk: self.clone(), inode }))
@@ -370,7 +370,7 @@ impl Disk for CrashDisk {
             s.inodes.push(Inode::default());
             s.inodes.len() - 1
         };
-        self.naming(DirectoryChange::Put(name.to_owned(), inode))?;
+        self.change_directory(DirectoryChange::Create(name.to_owned(), inode))?;
         Ok(Arc::new(CrashFile { disk: self.clone(), inode }))
     }
 
@@ -378,14 +378,14 @@ impl Disk for CrashDisk {
         if !self.state().names.contains_key(from) {
             return Err(ErrorKind::NotFound.into());
         }
-        self.naming(DirectoryChange::Move(from.to_owned(), to.to_owned()))
+        self.change_directory(DirectoryChange::Rename(from.to_owned(), to.to_owned()))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         if !self.state().names.contains_key(name) {
             return Err(ErrorKind::NotFound.into());
         }
-        self.naming(DirectoryChange::Drop(name.to_owned()))
+        self.change_directory(DirectoryChange::Remove(name.to_owned()))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -394,12 +394,12 @@ impl Disk for CrashDisk {
 
     fn sync_dir(&self) -> io::Result<()> {
         let mut s = self.state();
-        if let Some(errno) = CrashDisk::strike(&mut s)? {
+        if let Some(errno) = CrashDisk::begin_operation(&mut s)? {
             return Err(io::Error::from_raw_os_error(errno));
         }
         s.durable_names = s.names.clone();
         s.pending_names.clear();
-        CrashDisk::answer(&s)
+        CrashDisk::finish_operation(&s)
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
@@ -408,9 +408,9 @@ impl Disk for CrashDisk {
     }
 
     fn path(&self) -> &Path {
-        static PLACE: std::sync::LazyLock<PathBuf> =
+        static PATH: std::sync::LazyLock<PathBuf> =
             std::sync::LazyLock::new(|| PathBuf::from("/crash-disk"));
-        &PLACE
+        &PATH
     }
 }
 
@@ -418,7 +418,7 @@ impl CrashFile {
     fn apply(&self, change: FileChange) -> io::Result<()> {
         let used = self.disk.used();
         let mut s = self.disk.state();
-        if let Some(errno) = CrashDisk::strike(&mut s)? {
+        if let Some(errno) = CrashDisk::begin_operation(&mut s)? {
             return Err(io::Error::from_raw_os_error(errno));
         }
         let len = s.inodes[self.inode].current.len() as u64;
@@ -430,9 +430,9 @@ impl CrashFile {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
         let inode = &mut s.inodes[self.inode];
-        Inode::change(&mut inode.current, &change);
+        Inode::apply(&mut inode.current, &change);
         inode.pending.push(change);
-        CrashDisk::answer(&s)
+        CrashDisk::finish_operation(&s)
     }
 }
 
@@ -443,8 +443,8 @@ impl DiskFile for CrashFile {
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let s = self.disk.state();
-        if s.off {
-            return Err(power_is_off());
+        if s.powered_off {
+            return Err(power_loss_error());
         }
         let end = offset as usize + into.len();
         into.copy_from_slice(
@@ -472,15 +472,15 @@ impl DiskFile for CrashFile {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
         let mut s = self.disk.state();
-        if let Some(errno) = CrashDisk::strike(&mut s)? {
+        if let Some(errno) = CrashDisk::begin_operation(&mut s)? {
             // As on ext4, a failed sync marks the pages clean, so a retry succeeds without writing
             // them.
             s.inodes[self.inode].pending.clear();
             return Err(io::Error::from_raw_os_error(errno));
         }
-        s.inodes[self.inode].settle();
+        s.inodes[self.inode].sync();
         s.inodes[self.inode].syncs += 1;
-        CrashDisk::answer(&s)
+        CrashDisk::finish_operation(&s)
     }
 }
 
@@ -490,7 +490,7 @@ mod tests {
     use crate::store::disk::{read_all, replace};
 
     #[test]
-    fn what_is_synced_survives_and_a_name_needs_its_directory() {
+    fn synced_data_survives_but_file_creation_needs_a_directory_sync() {
         let mut lost = 0;
         for seed in 0..40 {
             let disk = CrashDisk::new(seed);
@@ -499,7 +499,7 @@ mod tests {
             file.sync().unwrap();
             let after = disk.power_cycle();
             lost += u32::from(after.open("a").is_err());
-            disk.0.lock().unwrap().off = false;
+            disk.0.lock().unwrap().powered_off = false;
             disk.sync_dir().unwrap();
             file.write_at(0, &[8; 2000]).unwrap();
             let after = disk.power_cycle();
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_file_is_whole_at_every_power_cut() {
+    fn replace_is_atomic_under_power_loss() {
         let total = {
             let disk = CrashDisk::new(1);
             replace(&disk, "n", b"old").unwrap();
@@ -525,25 +525,28 @@ mod tests {
             for seed in 0..20 {
                 let disk = CrashDisk::new(seed);
                 replace(&disk, "n", b"old").unwrap();
-                disk.plan(cut, DiskFault::PowerCut);
+                disk.schedule_fault(cut, DiskFault::PowerCut);
                 assert!(replace(&disk, "n", b"newer").is_err());
-                let found = read_all(&disk.power_cycle(), "n", 10).unwrap();
-                assert!(found == b"old" || found == b"newer", "cut {cut}, seed {seed}: {found:?}");
+                let content = read_all(&disk.power_cycle(), "n", 10).unwrap();
+                assert!(
+                    content == b"old" || content == b"newer",
+                    "cut {cut}, seed {seed}: {content:?}"
+                );
             }
         }
     }
 
     #[test]
-    fn faults_strike_where_planned() {
+    fn faults_fire_as_scheduled() {
         let disk = CrashDisk::new(1);
         let file = disk.create("a").unwrap();
-        disk.plan(1, DiskFault::Errno(libc::EIO));
+        disk.schedule_fault(1, DiskFault::Errno(libc::EIO));
         file.write_at(0, b"x").unwrap();
         assert_eq!(file.sync().unwrap_err().raw_os_error(), Some(libc::EIO));
-        assert_eq!(disk.hits(), 1);
+        assert_eq!(disk.faults_fired(), 1);
         disk.set_capacity(2);
         assert_eq!(file.write_at(1, b"xy").unwrap_err().raw_os_error(), Some(libc::ENOSPC));
-        disk.flip("a", 0);
+        disk.flip_bit("a", 0);
         assert_eq!(disk.content("a"), [b'x' ^ 1]);
     }
 }

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use super::disk::{Disk, OsDisk, read_all, replace};
 use super::in_file;
 use super::overlay::DiskOverlay;
-use super::reserve::{BALLAST, is_space};
+use super::reserve::{BALLAST, is_out_of_space};
 use crate::base::close_on_fork::CloseOnFork;
 use crate::base::codec::{self, Decode, Encode};
 use crate::base::{Error, NodeId, Result, Rng, Status, SystemRng, process};
@@ -55,7 +55,7 @@ pub struct DirectoryIdentity {
     /// Always 0. The ledger keeps its own recovery count.
     pub generation: u64,
     /// Number of times that the directory has been opened.
-    pub opens: u64,
+    pub open_count: u64,
     /// Whether all of the directory's initial files have been created.
     pub complete: bool,
 }
@@ -76,7 +76,7 @@ struct DirectoryLock {
     /// Closes the descriptor in forked children, which would otherwise keep the directory
     /// locked after this process is killed. Must be the first field, so that it is dropped
     /// before the descriptor is closed.
-    _kept: CloseOnFork,
+    _close_on_fork: CloseOnFork,
     disk: OsDisk,
     generation: u64,
 }
@@ -87,8 +87,9 @@ impl DirectoryLock {
         // files in the directory are still open.
         let disk = OsDisk::open(path)
             .map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))?;
-        let locking = |e: &std::io::Error| Error::io(format_args!("cannot lock {}", path.display()), e);
-        let kept = CloseOnFork::new(disk.dir().map_err(|e| locking(&e))?);
+        let lock_error =
+            |e: &std::io::Error| Error::io(format_args!("cannot lock {}", path.display()), e);
+        let close_on_fork = CloseOnFork::new(disk.dir().map_err(|e| lock_error(&e))?);
         match disk.dir().map_err(std::fs::TryLockError::Error).and_then(std::fs::File::try_lock) {
             Ok(()) => {}
             Err(std::fs::TryLockError::WouldBlock) => {
@@ -101,9 +102,9 @@ impl DirectoryLock {
                     ),
                 ));
             }
-            Err(std::fs::TryLockError::Error(e)) => return Err(locking(&e)),
+            Err(std::fs::TryLockError::Error(e)) => return Err(lock_error(&e)),
         }
-        Ok(DirectoryLock { _kept: kept, disk, generation: process::generation() })
+        Ok(DirectoryLock { _close_on_fork: close_on_fork, disk, generation: process::generation() })
     }
 }
 
@@ -135,39 +136,40 @@ pub type DirectoryCreationHook<'a> = &'a mut dyn FnMut(&Arc<dyn Disk>, u128) -> 
 
 impl DataDir {
     /// Opens and locks the data directory at `path`. If the directory has never existed and
-    /// `owner.create` is set, creates it and calls `fill` to populate it.
+    /// `owner.create` is set, creates it and calls `populate` to populate it.
     ///
     /// # Errors
     /// - [`Status::DataLost`], [`Status::DataCorrupt`], [`Status::DataForeign`] or
     ///   [`Status::DataVersion`], each naming the file.
     /// - [`Status::DataLocked`] if another process or node has the directory open.
     /// - [`Status::InvalidArgument`] for an unusable path or unsafe permissions.
-    /// - [`Status::Io`], or an error from `fill`.
+    /// - [`Status::Io`], or an error from `populate`.
     pub fn open(
         path: &Path,
         owner: &DirectoryOwner<'_>,
         rng: &mut dyn Rng,
-        fill: DirectoryCreationHook<'_>,
+        populate: DirectoryCreationHook<'_>,
     ) -> Result<DataDir> {
         let (parent, name) = locate(path)?;
         let path = parent.join(&name);
-        let beside: Arc<dyn Disk> = Arc::new(
+        let parent_dir: Arc<dyn Disk> = Arc::new(
             OsDisk::open(&parent)
                 .map_err(|e| Error::io(format_args!("cannot open {}", parent.display()), &e))?,
         );
         if !path.exists() {
-            may_create(beside.as_ref(), &name, &path, owner, "does not exist")?;
+            check_may_create(parent_dir.as_ref(), &name, &path, owner, "does not exist")?;
             std::fs::DirBuilder::new()
                 .mode(0o700)
                 .create(&path)
-                .and_then(|()| beside.sync_dir())
+                .and_then(|()| parent_dir.sync_dir())
                 .map_err(|e| Error::io(format_args!("cannot create {}", path.display()), &e))?;
         }
         let disk = OsDisk::open(&path)
             .map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))?;
         check_permissions(&disk)?;
         let lock = DirectoryLock::new(&path)?;
-        let opened = DataDir::open_on(Arc::new(disk), beside.as_ref(), &name, owner, rng, fill)?;
+        let opened =
+            DataDir::open_on(Arc::new(disk), parent_dir.as_ref(), &name, owner, rng, populate)?;
         Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
@@ -181,8 +183,8 @@ impl DataDir {
         let (parent, name) = locate(path)?;
         let path = parent.join(&name);
         if !path.exists() {
-            let why = format!("{}: does not exist", path.display());
-            return Err(Error::new(Status::DataLost, why));
+            let reason = format!("{}: does not exist", path.display());
+            return Err(Error::new(Status::DataLost, reason));
         }
         let overlay = |path: &Path| {
             OsDisk::open(path)
@@ -190,26 +192,32 @@ impl DataDir {
                 .map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))
         };
         let lock = DirectoryLock::new(&path)?;
-        let (disk, beside) = (overlay(&path)?, overlay(&parent)?);
-        let known = read_identity(&disk, IDENTITY)
+        let (disk, parent_dir) = (overlay(&path)?, overlay(&parent)?);
+        let stored = read_identity(&disk, IDENTITY)
             .map_err(|e| in_file(path.join(IDENTITY).display(), &e))?;
-        let owner = DirectoryOwner { cluster_id: &known.cluster_id, node_id: None, create: false };
-        let mut never = |_: &Arc<dyn Disk>, _: u128| Err(Error::from(Status::Internal));
+        let owner = DirectoryOwner { cluster_id: &stored.cluster_id, node_id: None, create: false };
+        let mut never_populate = |_: &Arc<dyn Disk>, _: u128| Err(Error::from(Status::Internal));
         let mut rng = SystemRng::new()?;
-        let opened =
-            DataDir::open_on(Arc::new(disk), &beside, &name, &owner, &mut rng, &mut never)?;
+        let opened = DataDir::open_on(
+            Arc::new(disk),
+            &parent_dir,
+            &name,
+            &owner,
+            &mut rng,
+            &mut never_populate,
+        )?;
         Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
-    /// Implements [`DataDir::open`] for a directory that already exists and is locked. `beside` is
+    /// Implements [`DataDir::open`] for a directory that already exists and is locked. `parent_dir` is
     /// the parent directory, which holds the marker.
     pub(super) fn open_on(
         disk: Arc<dyn Disk>,
-        beside: &dyn Disk,
+        parent_dir: &dyn Disk,
         name: &str,
         owner: &DirectoryOwner<'_>,
         rng: &mut dyn Rng,
-        fill: DirectoryCreationHook<'_>,
+        populate: DirectoryCreationHook<'_>,
     ) -> Result<DataDir> {
         if owner.cluster_id.is_empty() || owner.cluster_id.len() > CLUSTER_ID_MAX {
             return Err(Error::invalid(
@@ -221,38 +229,39 @@ impl DataDir {
         let names = disk
             .list()
             .map_err(|e| Error::io(format_args!("cannot list {}", disk.path().display()), &e))?;
-        let known = if names.iter().any(|n| n == IDENTITY) {
+        let stored = if names.iter().any(|n| n == IDENTITY) {
             Some(read_identity(disk.as_ref(), IDENTITY).map_err(|e| in_file(at(IDENTITY), &e))?)
         } else {
             None
         };
-        if let Some(identity) = &known {
+        if let Some(identity) = &stored {
             check_owner(identity, owner).map_err(|e| in_file(at(IDENTITY), &e))?;
         }
-        let marker = read_marker(beside, name)?;
-        let marker_at = || beside.path().join(marker_name(name)).display().to_string();
-        let mut identity = match known {
+        let marker = read_marker(parent_dir, name)?;
+        let marker_at = || parent_dir.path().join(marker_name(name)).display().to_string();
+        let mut identity = match stored {
             Some(identity) if identity.complete => {
                 if let Some(marker) = &marker {
                     if marker.disk_id != identity.disk_id {
-                        let why = format!(
+                        let reason = format!(
                             "{}: disk ID does not match the marker file {}; the data \
                              directory was replaced",
                             at(IDENTITY),
                             marker_at()
                         );
-                        return Err(Error::new(Status::DataForeign, why));
+                        return Err(Error::new(Status::DataForeign, reason));
                     }
-                    if (marker.opens > identity.opens || marker.generation > identity.generation)
+                    if (marker.open_count > identity.open_count
+                        || marker.generation > identity.generation)
                         && !mutant!("old-copy-accepted")
                     {
-                        let why = format!(
+                        let reason = format!(
                             "{}: older than the marker file {}; the data directory may have \
                              been restored from a backup",
                             at(IDENTITY),
                             marker_at()
                         );
-                        return Err(Error::new(Status::DataLost, why));
+                        return Err(Error::new(Status::DataLost, reason));
                     }
                 }
                 identity
@@ -261,26 +270,32 @@ impl DataDir {
             // interrupted creation. It then holds no data and can be initialized from scratch.
             unfinished => {
                 if unfinished.is_none()
-                    && let Some(stranger) = names.iter().find(|n| !is_scrap(n))
+                    && let Some(existing) = names.iter().find(|n| !is_ignored(n))
                 {
-                    let (status, why) = if is_ours(stranger) {
-                        (Status::DataLost, format!("{}: missing, although {stranger} exists", at(IDENTITY)))
+                    let (status, reason) = if is_data_file(existing) {
+                        (
+                            Status::DataLost,
+                            format!("{}: missing, although {existing} exists", at(IDENTITY)),
+                        )
                     } else {
                         (
                             Status::DataForeign,
-                            format!("{}: unexpected file; a new data directory must be empty", at(stranger)),
+                            format!(
+                                "{}: unexpected file; a new data directory must be empty",
+                                at(existing)
+                            ),
                         )
                     };
-                    return Err(Error::new(status, why));
+                    return Err(Error::new(status, reason));
                 }
-                may_create(beside, name, disk.path(), owner, "is empty")?;
-                for file in names.iter().filter(|n| is_ours(n) && *n != IDENTITY) {
+                check_may_create(parent_dir, name, disk.path(), owner, "is empty")?;
+                for file in names.iter().filter(|n| is_data_file(n) && *n != IDENTITY) {
                     disk.remove(file)
                         .map_err(|e| Error::io(format_args!("cannot remove {}", at(file)), &e))?;
                 }
                 let node_id = match (owner.node_id, &unfinished) {
                     (Some(given), _) => given.to_string(),
-                    (None, Some(begun)) => begun.node_id.clone(),
+                    (None, Some(partial)) => partial.node_id.clone(),
                     (None, None) => format!("node-{:016x}", rng.next_u64()),
                 };
                 let fresh = DirectoryIdentity {
@@ -288,18 +303,18 @@ impl DataDir {
                     node_id,
                     disk_id: rng.next_u128(),
                     generation: 0,
-                    opens: 0,
+                    open_count: 0,
                     complete: false,
                 };
                 write_identity(disk.as_ref(), IDENTITY, &fresh)?;
-                fill(&disk, fresh.disk_id)?;
+                populate(&disk, fresh.disk_id)?;
                 DirectoryIdentity { complete: true, ..fresh }
             }
         };
-        identity.opens += 1;
+        identity.open_count += 1;
         if let Err(error) = write_identity(disk.as_ref(), IDENTITY, &identity) {
             // A node must be able to restart on a full disk, so free the ballast and retry.
-            if !is_space(error.os_errno()) || disk.remove(BALLAST).is_err() {
+            if !is_out_of_space(error.os_errno()) || disk.remove(BALLAST).is_err() {
                 return Err(error);
             }
             tracing::warn!(
@@ -311,7 +326,7 @@ impl DataDir {
         }
         // Write the marker after the identity file. A crash in between leaves an older marker,
         // which is accepted. A newer marker would look like a rollback.
-        let marked = match write_identity(beside, &marker_name(name), &identity) {
+        let marked = match write_identity(parent_dir, &marker_name(name), &identity) {
             Ok(()) => true,
             Err(e)
                 if marker.is_none()
@@ -324,7 +339,7 @@ impl DataDir {
                 );
                 false
             }
-            Err(e) if marker.is_some() && is_space(e.os_errno()) => {
+            Err(e) if marker.is_some() && is_out_of_space(e.os_errno()) => {
                 tracing::warn!(
                     directory = %disk.path().display(),
                     error = %e,
@@ -359,41 +374,52 @@ fn marker_name(name: &str) -> String {
 }
 
 /// Returns whether `name` is one of the files that Tenure keeps in a data directory.
-fn is_ours(name: &str) -> bool {
+fn is_data_file(name: &str) -> bool {
     [IDENTITY, super::state::FILE, BALLAST, super::clock_mark::FILE].contains(&name)
         || name.starts_with("wal")
 }
 
 /// Returns whether `name` is ignored when deciding if a directory is empty: `lost+found`, or an
 /// initial identity file that was never renamed into place.
-fn is_scrap(name: &str) -> bool {
+fn is_ignored(name: &str) -> bool {
     name == "lost+found" || name == format!("{IDENTITY}.new")
 }
 
 /// Splits `path` into its canonical parent directory and its final component.
 fn locate(path: &Path) -> Result<(PathBuf, String)> {
-    let not_usable =
-        |why: &str| Error::invalid("data_dir", format_args!("{}: {why}", path.display()));
-    let whole = match path.canonicalize() {
-        Ok(whole) => whole,
+    let invalid =
+        |reason: &str| Error::invalid("data_dir", format_args!("{}: {reason}", path.display()));
+    let canonical = match path.canonicalize() {
+        Ok(canonical) => canonical,
         Err(e) if e.kind() == ErrorKind::NotFound => {
-            let name = path.file_name().ok_or_else(|| not_usable("the path has no final component"))?;
+            let name =
+                path.file_name().ok_or_else(|| invalid("the path has no final component"))?;
             let parent = match path.parent() {
                 Some(parent) if parent != Path::new("") => parent,
                 _ => Path::new("."),
             };
             parent
                 .canonicalize()
-                .map_err(|e| Error::io(format_args!("data_dir: cannot access parent directory {}", parent.display()), &e))?
+                .map_err(|e| {
+                    Error::io(
+                        format_args!(
+                            "data_dir: cannot access parent directory {}",
+                            parent.display()
+                        ),
+                        &e,
+                    )
+                })?
                 .join(name)
         }
-        Err(e) => return Err(Error::io(format_args!("data_dir: cannot open {}", path.display()), &e)),
+        Err(e) => {
+            return Err(Error::io(format_args!("data_dir: cannot open {}", path.display()), &e));
+        }
     };
-    let name = whole
+    let name = canonical
         .file_name()
         .and_then(|n| n.to_str())
-        .ok_or_else(|| not_usable("the directory name is missing or not valid UTF-8"))?;
-    let parent = whole.parent().ok_or_else(|| not_usable("the path has no parent directory"))?;
+        .ok_or_else(|| invalid("the directory name is missing or not valid UTF-8"))?;
+    let parent = canonical.parent().ok_or_else(|| invalid("the path has no parent directory"))?;
     Ok((parent.to_owned(), name.to_owned()))
 }
 
@@ -403,36 +429,42 @@ fn check_permissions(disk: &OsDisk) -> Result<()> {
     let failed = |e: std::io::Error| {
         Error::io(format_args!("cannot read the permissions of {}", disk.path().display()), &e)
     };
-    let found = disk.dir().and_then(std::fs::File::metadata).map_err(failed)?;
-    let refuse = |why: String| {
-        Err(Error::invalid("data_dir", format_args!("{}: {why}", disk.path().display())))
+    let metadata = disk.dir().and_then(std::fs::File::metadata).map_err(failed)?;
+    let reject = |reason: String| {
+        Err(Error::invalid("data_dir", format_args!("{}: {reason}", disk.path().display())))
     };
-    if found.mode() & 0o022 != 0 {
-        return refuse(format!("mode {:03o} is group- or world-writable; run chmod go-w on it", found.mode() & 0o777));
+    if metadata.mode() & 0o022 != 0 {
+        return reject(format!(
+            "mode {:03o} is group- or world-writable; run chmod go-w on it",
+            metadata.mode() & 0o777
+        ));
     }
     // In any user namespace, `/proc/self` has the same owner as the files this process creates.
-    let us = std::fs::metadata("/proc/self")
+    let current_uid = std::fs::metadata("/proc/self")
         .map_err(|e| Error::io("cannot read /proc/self, which must be mounted", &e))?
         .uid();
-    if found.uid() != us && found.uid() != 0 {
-        return refuse(format!("owned by user {}, but the process runs as user {us}; run it as the owner", found.uid()));
+    if metadata.uid() != current_uid && metadata.uid() != 0 {
+        return reject(format!(
+            "owned by user {}, but the process runs as user {current_uid}; run it as the owner",
+            metadata.uid()
+        ));
     }
     Ok(())
 }
 
-fn may_create(
-    beside: &dyn Disk,
+fn check_may_create(
+    parent_dir: &dyn Disk,
     name: &str,
     path: &Path,
     owner: &DirectoryOwner<'_>,
-    how: &str,
+    condition: &str,
 ) -> Result<()> {
-    if read_marker(beside, name)?.is_some() && !mutant!("create-on-open") {
-        let marker = beside.path().join(marker_name(name));
+    if read_marker(parent_dir, name)?.is_some() && !mutant!("create-on-open") {
+        let marker = parent_dir.path().join(marker_name(name));
         return Err(Error::new(
             Status::DataLost,
             format!(
-                "{}: {how}, but the marker file {} shows that it was initialized; mount its \
+                "{}: {condition}, but the marker file {} shows that it was initialized; mount its \
                  disk or, if the data is lost, remove the member from the cluster, delete the \
                  marker file and rejoin",
                 path.display(),
@@ -443,7 +475,7 @@ fn may_create(
     if !owner.create {
         return Err(Error::new(
             Status::DataLost,
-            format!("{}: {how}, and data_dir_create is off", path.display()),
+            format!("{}: {condition}, and data_dir_create is off", path.display()),
         ));
     }
     Ok(())
@@ -457,10 +489,10 @@ fn check_owner(identity: &DirectoryIdentity, owner: &DirectoryOwner<'_>) -> Resu
         ));
     }
     if owner.node_id.is_some_and(|n| n.as_str() != identity.node_id) {
-        let ours = owner.node_id.map_or("", NodeId::as_str);
+        let expected = owner.node_id.map_or("", NodeId::as_str);
         return Err(Error::new(
             Status::DataForeign,
-            format!("belongs to node {:?}, not {ours:?}", identity.node_id),
+            format!("belongs to node {:?}, not {expected:?}", identity.node_id),
         ));
     }
     Ok(())
@@ -484,20 +516,21 @@ fn read_identity(disk: &dyn Disk, name: &str) -> Result<DirectoryIdentity> {
     Ok(identity)
 }
 
-fn read_marker(beside: &dyn Disk, name: &str) -> Result<Option<DirectoryIdentity>> {
+fn read_marker(parent_dir: &dyn Disk, name: &str) -> Result<Option<DirectoryIdentity>> {
     let marker = marker_name(name);
-    match beside.open(&marker) {
+    match parent_dir.open(&marker) {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
-        _ => read_identity(beside, &marker)
+        _ => read_identity(parent_dir, &marker)
             .map(Some)
-            .map_err(|e| in_file(beside.path().join(&marker).display(), &e)),
+            .map_err(|e| in_file(parent_dir.path().join(&marker).display(), &e)),
     }
 }
 
 fn write_identity(disk: &dyn Disk, name: &str, identity: &DirectoryIdentity) -> Result<()> {
     let bytes = codec::encode(codec::EnvelopeKind::Identity, identity)?;
-    replace(disk, name, &bytes)
-        .map_err(|e| Error::io(format_args!("cannot write {}", disk.path().join(name).display()), &e))
+    replace(disk, name, &bytes).map_err(|e| {
+        Error::io(format_args!("cannot write {}", disk.path().join(name).display()), &e)
+    })
 }
 
 #[cfg(test)]
@@ -513,15 +546,16 @@ mod tests {
         DirectoryOwner { cluster_id: "c", node_id: None, create: true }
     }
 
-    fn fill(disk: &Arc<dyn Disk>, _: u128) -> Result<()> {
-        replace(disk.as_ref(), "wal-1", b"log").map_err(|e| Error::io("cannot populate the directory", &e))
+    fn populate(disk: &Arc<dyn Disk>, _: u128) -> Result<()> {
+        replace(disk.as_ref(), "wal-1", b"log")
+            .map_err(|e| Error::io("cannot populate the directory", &e))
     }
 
     fn open(path: &Path, owner: &DirectoryOwner<'_>) -> Result<DataDir> {
-        DataDir::open(path, owner, &mut SeededRng::new(1), &mut fill)
+        DataDir::open(path, owner, &mut SeededRng::new(1), &mut populate)
     }
 
-    fn refused(path: &Path, owner: &DirectoryOwner<'_>, status: Status, names: &str) {
+    fn assert_rejected(path: &Path, owner: &DirectoryOwner<'_>, status: Status, names: &str) {
         let before = std::fs::read_dir(path).map(|d| d.count()).ok();
         let e = open(path, owner).unwrap_err();
         assert_eq!(e.status(), status, "{e}");
@@ -530,68 +564,73 @@ mod tests {
     }
 
     #[test]
-    fn it_is_made_once_and_remembered() {
+    fn directory_is_created_once_and_keeps_its_identity() {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path().join("data");
-        refused(&path, &DirectoryOwner { create: false, ..owner() }, Status::DataLost, "data");
-        let made = open(&path, &owner()).unwrap();
-        assert!(made.is_marked());
+        assert_rejected(
+            &path,
+            &DirectoryOwner { create: false, ..owner() },
+            Status::DataLost,
+            "data",
+        );
+        let created = open(&path, &owner()).unwrap();
+        assert!(created.is_marked());
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
-        let id = made.identity().clone();
-        assert_eq!((id.opens, id.complete), (1, true));
-        refused(&path, &owner(), Status::DataLocked, "data");
-        drop(made);
+        let id = created.identity().clone();
+        assert_eq!((id.open_count, id.complete), (1, true));
+        assert_rejected(&path, &owner(), Status::DataLocked, "data");
+        drop(created);
         let again = open(&path, &DirectoryOwner { create: false, ..owner() }).unwrap();
-        assert_eq!(*again.identity(), DirectoryIdentity { opens: 2, ..id });
+        assert_eq!(*again.identity(), DirectoryIdentity { open_count: 2, ..id });
     }
 
     #[test]
-    fn a_wiped_directory_is_not_made_anew() {
+    fn wiped_directory_is_not_recreated() {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path().join("data");
         drop(open(&path, &owner()).unwrap());
         let identity = path.join("identity");
         std::fs::remove_file(&identity).unwrap();
-        refused(&path, &owner(), Status::DataLost, "identity");
+        assert_rejected(&path, &owner(), Status::DataLost, "identity");
         std::fs::remove_file(path.join("wal-1")).unwrap();
-        refused(&path, &owner(), Status::DataLost, ".data.tenure");
+        assert_rejected(&path, &owner(), Status::DataLost, ".data.tenure");
         std::fs::remove_dir(&path).unwrap();
-        refused(&path, &owner(), Status::DataLost, ".data.tenure");
+        assert_rejected(&path, &owner(), Status::DataLost, ".data.tenure");
     }
 
     #[test]
-    fn what_is_not_ours_is_left_alone() {
+    fn foreign_directory_is_rejected_unchanged() {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path().join("data");
         let (a, b) = (NodeId::new("a").unwrap(), NodeId::new("b").unwrap());
         drop(open(&path, &DirectoryOwner { node_id: Some(&a), ..owner() }).unwrap());
-        refused(
+        assert_rejected(
             &path,
             &DirectoryOwner { node_id: Some(&b), ..owner() },
             Status::DataForeign,
             "identity",
         );
-        refused(
+        assert_rejected(
             &path,
             &DirectoryOwner { cluster_id: "other", ..owner() },
             Status::DataForeign,
             "identity",
         );
 
-        let strange = temporary.path().join("strange");
-        std::fs::create_dir(&strange).unwrap();
-        std::fs::set_permissions(&strange, PermissionsExt::from_mode(0o700)).unwrap();
-        std::fs::write(strange.join("thesis.tex"), b"").unwrap();
-        refused(&strange, &owner(), Status::DataForeign, "thesis.tex");
+        let unrelated = temporary.path().join("strange");
+        std::fs::create_dir(&unrelated).unwrap();
+        std::fs::set_permissions(&unrelated, PermissionsExt::from_mode(0o700)).unwrap();
+        std::fs::write(unrelated.join("thesis.tex"), b"").unwrap();
+        assert_rejected(&unrelated, &owner(), Status::DataForeign, "thesis.tex");
 
         std::fs::set_permissions(&path, PermissionsExt::from_mode(0o770)).unwrap();
-        refused(&path, &owner(), Status::InvalidArgument, "770");
-        refused(&temporary.path().join("no/such"), &owner(), Status::Io, "no");
-        refused(Path::new("/"), &owner(), Status::InvalidArgument, "data_dir");
+        assert_rejected(&path, &owner(), Status::InvalidArgument, "770");
+        assert_rejected(&temporary.path().join("no/such"), &owner(), Status::Io, "no");
+        assert_rejected(Path::new("/"), &owner(), Status::InvalidArgument, "data_dir");
     }
 
     #[test]
-    fn an_older_or_another_copy_is_refused() {
+    fn stale_or_foreign_copy_is_rejected() {
         let temporary = tempfile::tempdir().unwrap();
         let (path, copy, other) = (
             temporary.path().join("data"),
@@ -602,11 +641,11 @@ mod tests {
         std::fs::copy(path.join("identity"), &copy).unwrap();
         drop(open(&path, &owner()).unwrap());
         std::fs::copy(&copy, path.join("identity")).unwrap();
-        refused(&path, &owner(), Status::DataLost, "identity");
+        assert_rejected(&path, &owner(), Status::DataLost, "identity");
 
-        DataDir::open(&other, &owner(), &mut SeededRng::new(2), &mut fill).unwrap();
+        DataDir::open(&other, &owner(), &mut SeededRng::new(2), &mut populate).unwrap();
         std::fs::copy(other.join("identity"), path.join("identity")).unwrap();
-        refused(&path, &owner(), Status::DataForeign, "identity");
+        assert_rejected(&path, &owner(), Status::DataForeign, "identity");
         // A directory that is moved intact is accepted, and gets a marker at its new location.
         let moved = temporary.path().join("moved");
         std::fs::rename(&other, &moved).unwrap();
@@ -614,7 +653,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_or_empty_identity_is_refused() {
+    fn corrupt_or_empty_identity_is_rejected() {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path().join("data");
         drop(open(&path, &owner()).unwrap());
@@ -625,63 +664,63 @@ mod tests {
                 let mut bad = good.clone();
                 bad[bit / 8] ^= 1 << (bit % 8);
                 std::fs::write(&file, bad).unwrap();
-                refused(&path, &owner(), Status::DataCorrupt, name);
+                assert_rejected(&path, &owner(), Status::DataCorrupt, name);
             }
             std::fs::write(&file, b"").unwrap();
-            refused(&path, &owner(), Status::DataLost, name);
+            assert_rejected(&path, &owner(), Status::DataLost, name);
             std::fs::write(&file, vec![0; 5000]).unwrap();
-            refused(&path, &owner(), Status::DataCorrupt, name);
+            assert_rejected(&path, &owner(), Status::DataCorrupt, name);
             std::fs::write(&file, good).unwrap();
         }
         open(&path, &owner()).unwrap();
     }
 
     #[test]
-    fn a_full_disk_opens_with_the_reserve() {
-        let (disk, beside) = (CrashDisk::new(1), CrashDisk::new(2));
+    fn full_disk_opens_by_freeing_the_ballast() {
+        let (disk, parent_dir) = (CrashDisk::new(1), CrashDisk::new(2));
         let open = || {
             let (disk, mut rng): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), SeededRng::new(1));
-            DataDir::open_on(disk, &beside, "data", &owner(), &mut rng, &mut fill)
+            DataDir::open_on(disk, &parent_dir, "data", &owner(), &mut rng, &mut populate)
         };
         let first = open().unwrap().identity().clone();
         replace(&disk, BALLAST, &[0; 4096]).unwrap();
         disk.set_capacity(disk.used());
-        beside.set_capacity(beside.used());
-        assert_eq!(open().unwrap().identity().opens, first.opens + 1);
+        parent_dir.set_capacity(parent_dir.used());
+        assert_eq!(open().unwrap().identity().open_count, first.open_count + 1);
         assert!(!disk.list().unwrap().contains(&BALLAST.to_owned()));
         // The space freed from the ballast also suffices for the next start.
-        assert_eq!(open().unwrap().identity().opens, first.opens + 2);
+        assert_eq!(open().unwrap().identity().open_count, first.open_count + 2);
     }
 
     // F26.
     #[test]
-    fn making_it_may_be_cut_short_anywhere() {
-        let open = |disk: &CrashDisk, beside: &CrashDisk| {
+    fn creation_survives_power_loss_at_every_step() {
+        let open = |disk: &CrashDisk, parent_dir: &CrashDisk| {
             let (disk, mut rng): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), SeededRng::new(1));
-            DataDir::open_on(disk, beside, "data", &owner(), &mut rng, &mut fill)
+            DataDir::open_on(disk, parent_dir, "data", &owner(), &mut rng, &mut populate)
         };
-        let mut made_again = 0;
+        let mut recreated = 0;
         for seed in 0..20 {
             for cut in 0.. {
-                let (disk, beside) = (CrashDisk::new(seed), CrashDisk::new(seed + 1));
+                let (disk, parent_dir) = (CrashDisk::new(seed), CrashDisk::new(seed + 1));
                 let at_parent = cut >= 100;
                 if at_parent {
-                    beside.plan(cut - 100, DiskFault::PowerCut)
+                    parent_dir.schedule_fault(cut - 100, DiskFault::PowerCut)
                 } else {
-                    disk.plan(cut, DiskFault::PowerCut)
+                    disk.schedule_fault(cut, DiskFault::PowerCut)
                 }
-                let first = open(&disk, &beside);
-                let hits = disk.hits() + beside.hits();
-                let (disk, beside) = (disk.power_cycle(), beside.power_cycle());
-                let second =
-                    open(&disk, &beside).unwrap_or_else(|e| panic!("seed {seed}, cut {cut}: {e}"));
+                let first = open(&disk, &parent_dir);
+                let hits = disk.faults_fired() + parent_dir.faults_fired();
+                let (disk, parent_dir) = (disk.power_cycle(), parent_dir.power_cycle());
+                let second = open(&disk, &parent_dir)
+                    .unwrap_or_else(|e| panic!("seed {seed}, cut {cut}: {e}"));
                 assert!(
                     second.identity().complete
                         && disk.list().unwrap().contains(&"wal-1".to_owned())
                 );
-                made_again += u32::from(first.is_err() && second.identity().opens == 1);
+                recreated += u32::from(first.is_err() && second.identity().open_count == 1);
                 // Once complete, the directory is never recreated.
-                let third = open(&disk.power_cycle(), &beside.power_cycle()).unwrap();
+                let third = open(&disk.power_cycle(), &parent_dir.power_cycle()).unwrap();
                 assert_eq!(third.identity().disk_id, second.identity().disk_id);
                 if hits == 0 {
                     if at_parent {
@@ -692,6 +731,6 @@ mod tests {
                 assert!(cut < 150, "the number of operations is bounded");
             }
         }
-        assert!(made_again > 20);
+        assert!(recreated > 20);
     }
 }

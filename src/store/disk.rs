@@ -160,7 +160,7 @@ impl OsDisk {
         let name = c_string(path.as_os_str().as_bytes())?;
         let flags = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_NOFOLLOW | libc::O_CLOEXEC;
         // SAFETY: `name` is NUL-terminated and outlives the call.
-        let dir = unsafe { take(libc::open(name.as_ptr(), flags)) }?;
+        let dir = unsafe { own_descriptor(libc::open(name.as_ptr(), flags)) }?;
         Ok(OsDisk { dir: Descriptor::new(File::from(dir))?, path: path.to_owned() })
     }
 
@@ -182,16 +182,13 @@ impl OsDisk {
 
     fn file(&self, name: &str, flags: libc::c_int) -> io::Result<File> {
         if name.contains('/') {
-            return Err(io::Error::new(
-                ErrorKind::InvalidInput,
-                "file name contains a slash",
-            ));
+            return Err(io::Error::new(ErrorKind::InvalidInput, "file name contains a slash"));
         }
         let c_name = c_string(name.as_bytes())?;
         let flags = flags | libc::O_RDWR | libc::O_NOFOLLOW | libc::O_CLOEXEC | libc::O_NONBLOCK;
         // SAFETY: the directory is open and the name NUL-terminated.
         let file = File::from(unsafe {
-            take(libc::openat(self.dir()?.as_raw_fd(), c_name.as_ptr(), flags, 0o600))
+            own_descriptor(libc::openat(self.dir()?.as_raw_fd(), c_name.as_ptr(), flags, 0o600))
         }?);
         if !file.metadata()?.is_file() {
             return Err(io::Error::new(ErrorKind::InvalidInput, "not a regular file"));
@@ -210,7 +207,7 @@ fn c_string(bytes: &[u8]) -> io::Result<CString> {
 ///
 /// # Safety
 /// `fd` must be negative with `errno` set, or an open descriptor with no other owner.
-unsafe fn take(fd: libc::c_int) -> io::Result<OwnedFd> {
+unsafe fn own_descriptor(fd: libc::c_int) -> io::Result<OwnedFd> {
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
@@ -230,7 +227,7 @@ unsafe fn take(fd: libc::c_int) -> io::Result<OwnedFd> {
 }
 
 /// Converts the result of a system call that returns 0 or -1.
-fn done(code: libc::c_int) -> io::Result<()> {
+fn check_return_code(code: libc::c_int) -> io::Result<()> {
     if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
@@ -247,13 +244,13 @@ impl Disk for OsDisk {
         let (from, to, dir) =
             (c_string(from.as_bytes())?, c_string(to.as_bytes())?, self.dir()?.as_raw_fd());
         // SAFETY: both names are NUL-terminated, the directory is open.
-        done(unsafe { libc::renameat(dir, from.as_ptr(), dir, to.as_ptr()) })
+        check_return_code(unsafe { libc::renameat(dir, from.as_ptr(), dir, to.as_ptr()) })
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let (name, dir) = (c_string(name.as_bytes())?, self.dir()?.as_raw_fd());
         // SAFETY: the name is NUL-terminated, the directory is open.
-        done(unsafe { libc::unlinkat(dir, name.as_ptr(), 0) })
+        check_return_code(unsafe { libc::unlinkat(dir, name.as_ptr(), 0) })
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -272,13 +269,13 @@ impl Disk for OsDisk {
 
     fn free_bytes(&self) -> io::Result<u64> {
         let dir = self.dir()?.as_raw_fd();
-        let mut found = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: the directory is open and `found` is writable; it is read only after success.
-        let found = unsafe {
-            done(libc::fstatvfs(dir, found.as_mut_ptr()))?;
-            found.assume_init()
+        let mut stats = std::mem::MaybeUninit::<libc::statvfs>::uninit();
+        // SAFETY: the directory is open and `stats` is writable; it is read only after success.
+        let stats = unsafe {
+            check_return_code(libc::fstatvfs(dir, stats.as_mut_ptr()))?;
+            stats.assume_init()
         };
-        Ok((found.f_bavail as u64).saturating_mul(found.f_frsize as u64))
+        Ok((stats.f_bavail as u64).saturating_mul(stats.f_frsize as u64))
     }
 
     fn path(&self) -> &Path {
@@ -308,11 +305,11 @@ impl DiskFile for OsFile {
         if len > old {
             // Preallocate the blocks, so that a full disk is reported now and not by a later write.
             // SAFETY: the descriptor is open.
-            match done(unsafe {
+            match check_return_code(unsafe {
                 libc::fallocate(file.as_raw_fd(), 0, old as libc::off_t, (len - old) as libc::off_t)
             }) {
                 Err(e) if e.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
-                answer => return answer,
+                result => return result,
             }
         }
         file.set_len(len)
@@ -320,7 +317,7 @@ impl DiskFile for OsFile {
 
     fn sync(&self) -> io::Result<()> {
         assert_may_sync();
-        self.0.get_named()?.sync_data()
+        self.0.get_linked()?.sync_data()
     }
 }
 
@@ -331,7 +328,7 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     #[test]
-    fn files_are_private_and_no_link_is_followed() {
+    fn files_are_private_and_symlinks_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let disk = OsDisk::open(dir.path()).unwrap();
         disk.create("a").unwrap().write_at(3, b"x").unwrap();
@@ -348,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn replacing_leaves_one_whole_file() {
+    fn replace_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let disk = OsDisk::open(dir.path()).unwrap();
         disk.create("n.new").unwrap();
@@ -360,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn descriptors_of_the_host_are_not_taken() {
+    fn standard_descriptors_are_never_used() {
         // Use a child process, so that the test process keeps its own descriptors.
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_owned();

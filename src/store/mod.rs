@@ -74,15 +74,15 @@ pub trait LogStore: Send {
     /// Same as [`LogStore::append`].
     fn purge_upto(&mut self, index: u64) -> Result<()>;
 
-    /// Calls `each` for every record in `range`, in order.
+    /// Calls `visit` for every record in `range`, in order.
     ///
     /// # Errors
     /// [`crate::base::Status::Internal`] if part of the range is outside the log,
-    /// [`crate::base::Status::DataCorrupt`], [`crate::base::Status::Io`], or an error from `each`.
+    /// [`crate::base::Status::DataCorrupt`], [`crate::base::Status::Io`], or an error from `visit`.
     fn read(
         &self,
         range: RangeInclusive<u64>,
-        each: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
+        visit: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
     ) -> Result<()>;
 
     /// Returns the index of the oldest record, or the next index to append if the log is empty.
@@ -100,7 +100,7 @@ pub trait LogStore: Send {
     /// Returns a task that preallocates the next segment, or `None` if that segment is ready or
     /// already being created. The task may run on another thread while the log is in use. If an
     /// append needs the segment first, the append creates it.
-    fn upkeep(&mut self) -> Option<wal::SegmentPreparation>;
+    fn preallocation_task(&mut self) -> Option<wal::SegmentPreparation>;
 
     /// Closes the log and records a clean shutdown. Later appends fail.
     ///
@@ -120,14 +120,14 @@ pub struct SnapshotHead {
 
 /// Stores the latest snapshot and small key-value metadata. Thread-safe.
 pub trait StateStore: Send + Sync {
-    /// Calls `each` for every chunk of the latest snapshot, in order. Returns the snapshot's log
+    /// Calls `visit` for every chunk of the latest snapshot, in order. Returns the snapshot's log
     /// position, or `None` if there is no snapshot.
     ///
     /// # Errors
-    /// [`crate::base::Status::DataCorrupt`], [`crate::base::Status::Io`], or an error from `each`.
+    /// [`crate::base::Status::DataCorrupt`], [`crate::base::Status::Io`], or an error from `visit`.
     fn load_snapshot(
         &self,
-        each: &mut dyn FnMut(&[u8]) -> Result<()>,
+        visit: &mut dyn FnMut(&[u8]) -> Result<()>,
     ) -> Result<Option<SnapshotHead>>;
 
     /// Replaces the snapshot and stores `values`, in one transaction. Durable on return. On error

@@ -18,32 +18,32 @@ type OverlayNames = BTreeMap<String, Option<Arc<OverlayFile>>>;
 /// A copy-on-write view of a directory. Changes are discarded on drop.
 #[derive(Debug)]
 pub struct DiskOverlay {
-    below: Arc<dyn Disk>,
+    base: Arc<dyn Disk>,
     names: Mutex<OverlayNames>,
 }
 
 impl DiskOverlay {
-    /// Creates an overlay of the files currently in `below`.
+    /// Creates an overlay of the files currently in `base`.
     ///
     /// # Errors
     /// Any OS error from listing the directory.
-    pub fn new(below: Arc<dyn Disk>) -> io::Result<DiskOverlay> {
-        let names = below.list()?.into_iter().map(|name| (name, None)).collect();
-        Ok(DiskOverlay { below, names: Mutex::new(names) })
+    pub fn new(base: Arc<dyn Disk>) -> io::Result<DiskOverlay> {
+        let names = base.list()?.into_iter().map(|name| (name, None)).collect();
+        Ok(DiskOverlay { base, names: Mutex::new(names) })
     }
 
     fn file(&self, names: &mut OverlayNames, name: &str) -> io::Result<Arc<OverlayFile>> {
-        let Some(known) = names.get_mut(name) else {
+        let Some(entry) = names.get_mut(name) else {
             return Err(io::Error::new(ErrorKind::NotFound, format!("{name}: no such file")));
         };
-        if let Some(file) = known {
+        if let Some(file) = entry {
             return Ok(file.clone());
         }
-        let below = self.below.open(name)?;
-        let length = below.len()?;
-        let content = OverlayContent { length, kept: length, pages: BTreeMap::new() };
-        let file = Arc::new(OverlayFile { below: Some(below), content: Mutex::new(content) });
-        Ok(known.insert(file).clone())
+        let base = self.base.open(name)?;
+        let length = base.len()?;
+        let content = OverlayContent { length, base_len: length, pages: BTreeMap::new() };
+        let file = Arc::new(OverlayFile { base: Some(base), content: Mutex::new(content) });
+        Ok(entry.insert(file).clone())
     }
 }
 
@@ -55,9 +55,12 @@ impl Disk for DiskOverlay {
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut names = lock(&self.names);
         if names.contains_key(name) {
-            return Err(io::Error::new(ErrorKind::AlreadyExists, format!("{name}: already exists")));
+            return Err(io::Error::new(
+                ErrorKind::AlreadyExists,
+                format!("{name}: already exists"),
+            ));
         }
-        let file = Arc::new(OverlayFile { below: None, content: Mutex::default() });
+        let file = Arc::new(OverlayFile { base: None, content: Mutex::default() });
         names.insert(name.to_owned(), Some(file.clone()));
         Ok(file)
     }
@@ -86,11 +89,11 @@ impl Disk for DiskOverlay {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        self.below.free_bytes()
+        self.base.free_bytes()
     }
 
     fn path(&self) -> &Path {
-        self.below.path()
+        self.base.path()
     }
 }
 
@@ -98,7 +101,7 @@ impl Disk for DiskOverlay {
 struct OverlayContent {
     length: u64,
     /// Length of the prefix of the underlying file that is still visible after truncations.
-    kept: u64,
+    base_len: u64,
     /// Modified pages, by page number.
     pages: BTreeMap<u64, Box<[u8; PAGE]>>,
 }
@@ -106,25 +109,25 @@ struct OverlayContent {
 #[derive(Debug)]
 struct OverlayFile {
     /// `None` for a file that was created in the overlay.
-    below: Option<Arc<dyn DiskFile>>,
+    base: Option<Arc<dyn DiskFile>>,
     content: Mutex<OverlayContent>,
 }
 
 impl OverlayFile {
-    /// Reads the underlying file at `offset`. Bytes at or beyond `kept` read as zero.
-    fn read_below(&self, kept: u64, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        let there = kept.saturating_sub(offset).min(into.len() as u64) as usize;
-        let (known, rest) = into.split_at_mut(there);
+    /// Reads the underlying file at `offset`. Bytes at or beyond `base_len` read as zero.
+    fn read_base(&self, base_len: u64, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        let visible = base_len.saturating_sub(offset).min(into.len() as u64) as usize;
+        let (from_base, rest) = into.split_at_mut(visible);
         rest.fill(0);
-        match &self.below {
-            Some(below) if !known.is_empty() => below.read_at(offset, known),
+        match &self.base {
+            Some(base) if !from_base.is_empty() => base.read_at(offset, from_base),
             _ => Ok(()),
         }
     }
 }
 
 /// Returns the page number of `offset`, the offset within that page, and the bytes left in it.
-fn place(offset: u64) -> (u64, usize, usize) {
+fn page_position(offset: u64) -> (u64, usize, usize) {
     let within = (offset % PAGE as u64) as usize;
     (offset / PAGE as u64, within, PAGE - within)
 }
@@ -142,12 +145,12 @@ impl DiskFile for OverlayFile {
         let mut done = 0;
         while done < into.len() {
             let at = offset + done as u64;
-            let (page, within, left) = place(at);
+            let (page, within, left) = page_position(at);
             let end = into.len().min(done + left);
             let piece = &mut into[done..end];
             match content.pages.get(&page) {
                 Some(bytes) => piece.copy_from_slice(&bytes[within..within + piece.len()]),
-                None => self.read_below(content.kept, at, piece)?,
+                None => self.read_base(content.base_len, at, piece)?,
             }
             done = end;
         }
@@ -158,11 +161,11 @@ impl DiskFile for OverlayFile {
         let mut content = lock(&self.content);
         let mut done = 0;
         while done < bytes.len() {
-            let (page, within, left) = place(offset + done as u64);
+            let (page, within, left) = page_position(offset + done as u64);
             let piece = &bytes[done..bytes.len().min(done + left)];
             if !content.pages.contains_key(&page) {
                 let mut fresh = Box::new([0; PAGE]);
-                self.read_below(content.kept, page * PAGE as u64, &mut fresh[..])?;
+                self.read_base(content.base_len, page * PAGE as u64, &mut fresh[..])?;
                 content.pages.insert(page, fresh);
             }
             if let Some(changed) = content.pages.get_mut(&page) {
@@ -177,13 +180,13 @@ impl DiskFile for OverlayFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut content = lock(&self.content);
         if len < content.length {
-            let (page, within, _) = place(len);
+            let (page, within, _) = page_position(len);
             drop(content.pages.split_off(&(page + u64::from(within != 0))));
             if let Some(last) = content.pages.get_mut(&page) {
                 last[within..].fill(0);
             }
         }
-        content.kept = content.kept.min(len);
+        content.base_len = content.base_len.min(len);
         content.length = len;
         Ok(())
     }
@@ -201,12 +204,12 @@ mod tests {
     use crate::store::crash_disk::CrashDisk;
 
     #[test]
-    fn it_reads_as_it_was_written_and_nothing_below_changes() {
+    fn reads_see_writes_and_the_base_is_unchanged() {
         let mut rng = SeededRng::new(1);
         for _ in 0..50 {
             let disk = CrashDisk::new(1);
-            let mut wanted: Vec<u8> = (0..rng.below(20_000)).map(|n| n as u8 | 1).collect();
-            disk.put("f", &wanted);
+            let mut expected: Vec<u8> = (0..rng.below(20_000)).map(|n| n as u8 | 1).collect();
+            disk.put("f", &expected);
             let (before, ops) = (disk.content("f"), disk.ops());
             let overlay = DiskOverlay::new(Arc::new(disk.clone())).unwrap();
             let file = overlay.open("f").unwrap();
@@ -214,24 +217,24 @@ mod tests {
                 let at = rng.below(24_000) as usize;
                 if rng.below(4) == 0 {
                     file.set_len(at as u64).unwrap();
-                    wanted.resize(at, 0);
+                    expected.resize(at, 0);
                 } else {
                     let bytes = vec![step | 1; rng.below(9_000) as usize];
                     file.write_at(at as u64, &bytes).unwrap();
-                    wanted.resize(wanted.len().max(at + bytes.len()), 0);
-                    wanted[at..at + bytes.len()].copy_from_slice(&bytes);
+                    expected.resize(expected.len().max(at + bytes.len()), 0);
+                    expected[at..at + bytes.len()].copy_from_slice(&bytes);
                 }
-                let mut found = vec![9; wanted.len()];
-                file.read_at(0, &mut found).unwrap();
-                assert!(found == wanted, "after step {step}");
-                assert!(file.read_at(1, &mut found).is_err() || found.is_empty());
+                let mut actual = vec![9; expected.len()];
+                file.read_at(0, &mut actual).unwrap();
+                assert!(actual == expected, "after step {step}");
+                assert!(file.read_at(1, &mut actual).is_err() || actual.is_empty());
             }
             assert_eq!((disk.content("f"), disk.ops()), (before, ops));
         }
     }
 
     #[test]
-    fn names_change_only_here() {
+    fn directory_changes_stay_in_the_overlay() {
         let disk = CrashDisk::new(1);
         disk.put("a", b"1");
         disk.put("b", b"2");
@@ -241,9 +244,9 @@ mod tests {
         overlay.create("c").unwrap().write_at(0, b"3").unwrap();
         overlay.remove("c").unwrap();
         assert!(overlay.remove("c").is_err());
-        let mut found = [0];
-        overlay.open("b").unwrap().read_at(0, &mut found).unwrap();
-        assert_eq!((overlay.list().unwrap(), found), (vec!["b".to_owned()], *b"1"));
+        let mut actual = [0];
+        overlay.open("b").unwrap().read_at(0, &mut actual).unwrap();
+        assert_eq!((overlay.list().unwrap(), actual), (vec!["b".to_owned()], *b"1"));
         assert_eq!(disk.list().unwrap(), ["a", "b"]);
     }
 }

@@ -20,14 +20,14 @@ pub(super) const FILE: &str = "state.redb";
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const SNAPSHOT: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("snapshot");
 /// Key of the snapshot manifest. It sorts after every chunk key.
-const HEAD: u64 = u64::MAX;
+const MANIFEST_KEY: u64 = u64::MAX;
 const DISK_ID: &str = "disk_id";
 /// Key of the version and feature level that last opened the state store, such as `0.1.0 1`.
 const RELEASE: &str = "release";
 /// redb cache size, in bytes. redb's default is a gigabyte.
-const CACHE: usize = 2 << 20;
+const CACHE_BYTES: usize = 2 << 20;
 /// Maximum size of the snapshot manifest, in bytes, including the envelope header.
-const HEAD_CAP: usize = 256;
+const MANIFEST_CAP: usize = 256;
 
 /// A snapshot's log position, and the chunk count, total size and checksum used to verify it.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
@@ -75,8 +75,8 @@ pub struct RedbState {
 enum DatabaseState {
     Open(Database),
     /// A write ran out of space, after which redb must be reopened. The next call reopens it.
-    Shut,
-    Dead(Error),
+    NeedsReopen,
+    Poisoned(Error),
 }
 
 impl RedbState {
@@ -86,12 +86,15 @@ impl RedbState {
     /// [`Status::Limit`] if the disk is full, or [`Status::Io`].
     pub fn create(disk: &dyn Disk, disk_id: u128) -> Result<RedbState> {
         let path = disk.path().join(FILE).display().to_string();
-        let file = disk.create(FILE).map_err(|e| Error::io(format_args!("cannot create {path}"), &e))?;
-        let db = guarded(|| database(&file)).map_err(|e| in_file(&path, &e))?;
+        let file =
+            disk.create(FILE).map_err(|e| Error::io(format_args!("cannot create {path}"), &e))?;
+        let db = catch_redb_panic(|| open_database(&file)).map_err(|e| in_file(&path, &e))?;
         let inner = Mutex::new(DatabaseState::Open(db));
         let state = RedbState { path, file, inner, failure: OnceLock::new() };
-        state
-            .put_meta(&[(DISK_ID, &disk_id.to_le_bytes()), (RELEASE, own_release().as_bytes())])?;
+        state.put_meta(&[
+            (DISK_ID, &disk_id.to_le_bytes()),
+            (RELEASE, current_release().as_bytes()),
+        ])?;
         disk.sync_dir()
             .map_err(|e| Error::io(format_args!("cannot sync {}", disk.path().display()), &e))?;
         Ok(state)
@@ -116,11 +119,12 @@ impl RedbState {
         }
         // A killed process may have left data only in the page cache. Make that data durable before
         // acting on it.
-        let safe = if rewrite { write_again(file.as_ref()) } else { Ok(()) };
-        safe.and_then(|()| file.sync())
+        let rewritten = if rewrite { rewrite_file(file.as_ref()) } else { Ok(()) };
+        rewritten
+            .and_then(|()| file.sync())
             .map_err(|e| Error::io(format_args!("cannot sync {path}"), &e))?;
-        let checked = guarded(|| {
-            let mut db = database(&file)?;
+        let checked = catch_redb_panic(|| {
+            let mut db = open_database(&file)?;
             if db.check_integrity().map_err(|e| Error::new(Status::DataCorrupt, e.to_string()))? {
                 Ok(db)
             } else {
@@ -132,16 +136,17 @@ impl RedbState {
         let state = RedbState { path, file, inner, failure: OnceLock::new() };
         match state.get_meta(DISK_ID)? {
             Some(id) if id == disk_id.to_le_bytes() => {
-                state.note_release()?;
+                state.record_release()?;
                 Ok(state)
             }
             Some(_) => Err(Error::new(
                 Status::DataForeign,
                 format!("{}: the file is from another data directory", state.path),
             )),
-            None => {
-                Err(Error::new(Status::DataLost, format!("{}: the stored disk ID is missing", state.path)))
-            }
+            None => Err(Error::new(
+                Status::DataLost,
+                format!("{}: the stored disk ID is missing", state.path),
+            )),
         }
     }
 
@@ -157,38 +162,41 @@ impl RedbState {
     }
 
     /// Records this release as the last one to open the state store.
-    fn note_release(&self) -> Result<()> {
-        let (before, now) = (self.get_meta(RELEASE)?, own_release());
-        if before.as_deref() == Some(now.as_bytes()) {
+    fn record_release(&self) -> Result<()> {
+        let (previous, current) = (self.get_meta(RELEASE)?, current_release());
+        if previous.as_deref() == Some(current.as_bytes()) {
             return Ok(());
         }
-        let before = before.map(|text| String::from_utf8_lossy(&text).into_owned());
+        let previous = previous.map(|text| String::from_utf8_lossy(&text).into_owned());
         tracing::info!(
             file = %self.path,
-            before,
-            now,
+            previous,
+            current,
             "the data directory was last opened by a different release"
         );
-        match self.put_meta(&[(RELEASE, now.as_bytes())]) {
+        match self.put_meta(&[(RELEASE, current.as_bytes())]) {
             // A node must be able to start on a full disk.
             Err(error) if error.status() == Status::Limit => Ok(()),
-            noted => noted,
+            result => result,
         }
     }
 
     /// Runs `body` on the state store, reopening it if necessary. An I/O error poisons the store,
     /// but a full disk does not.
-    fn with<T>(&self, body: impl FnOnce(&Database) -> Result<T>) -> Result<T> {
+    fn with_database<T>(&self, body: impl FnOnce(&Database) -> Result<T>) -> Result<T> {
         let mut inner = lock(&self.inner);
-        if matches!(*inner, DatabaseState::Shut) {
+        if matches!(*inner, DatabaseState::NeedsReopen) {
             *inner = DatabaseState::Open(
-                guarded(|| database(&self.file)).map_err(|e| in_file(&self.path, &e))?,
+                catch_redb_panic(|| open_database(&self.file))
+                    .map_err(|e| in_file(&self.path, &e))?,
             );
         }
-        let answer = match &*inner {
-            DatabaseState::Open(db) => guarded(|| body(db)).map_err(|e| in_file(&self.path, &e)),
-            DatabaseState::Shut => Err(Error::from(Status::Internal)),
-            DatabaseState::Dead(cause) => {
+        let result = match &*inner {
+            DatabaseState::Open(db) => {
+                catch_redb_panic(|| body(db)).map_err(|e| in_file(&self.path, &e))
+            }
+            DatabaseState::NeedsReopen => Err(Error::from(Status::Internal)),
+            DatabaseState::Poisoned(cause) => {
                 return Err(Error::new(
                     Status::Poisoned,
                     format!("the state store is unusable: {}", cause.message()),
@@ -196,18 +204,18 @@ impl RedbState {
                 .with_errno(cause.os_errno()));
             }
         };
-        match &answer {
-            Err(e) if e.status() == Status::Limit => *inner = DatabaseState::Shut,
+        match &result {
+            Err(e) if e.status() == Status::Limit => *inner = DatabaseState::NeedsReopen,
             Err(e) if e.status() == Status::Io => {
-                *inner = DatabaseState::Dead(self.failure.get_or_init(|| e.clone()).clone());
+                *inner = DatabaseState::Poisoned(self.failure.get_or_init(|| e.clone()).clone());
             }
             _ => {}
         }
-        answer
+        result
     }
 
     fn write(&self, body: impl FnOnce(&redb::WriteTransaction) -> Result<()>) -> Result<()> {
-        self.with(|db| {
+        self.with_database(|db| {
             let mut transaction = db.begin_write().map_err(error)?;
             // Quick repair enables two-phase commit, so that two crashes cannot lose a commit. It
             // also persists the allocator state, which makes crash recovery fast.
@@ -218,11 +226,11 @@ impl RedbState {
     }
 }
 
-fn own_release() -> String {
-    format!("{} {}", env!("CARGO_PKG_VERSION"), FeatureLevel::OWN.0)
+fn current_release() -> String {
+    format!("{} {}", env!("CARGO_PKG_VERSION"), FeatureLevel::CURRENT.0)
 }
 
-fn write_again(file: &dyn DiskFile) -> io::Result<()> {
+fn rewrite_file(file: &dyn DiskFile) -> io::Result<()> {
     let len = file.len()?;
     let mut buffer = vec![0; (len as usize).min(1 << 20)];
     let mut at = 0;
@@ -235,15 +243,15 @@ fn write_again(file: &dyn DiskFile) -> io::Result<()> {
     Ok(())
 }
 
-fn database(file: &Arc<dyn DiskFile>) -> Result<Database> {
+fn open_database(file: &Arc<dyn DiskFile>) -> Result<Database> {
     Builder::new()
-        .set_cache_size(CACHE)
+        .set_cache_size(CACHE_BYTES)
         .create_with_backend(RedbBackend(file.clone()))
         .map_err(error)
 }
 
 /// Runs `body` and converts a panic to [`Status::DataCorrupt`]: redb panics on some corrupt files.
-fn guarded<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
+fn catch_redb_panic<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(body))
         .unwrap_or_else(|_| Err(Error::new(Status::DataCorrupt, "the database is corrupt")))
 }
@@ -281,14 +289,14 @@ fn checksum(table: &str, key: &[u8], value: &[u8]) -> u32 {
     crc32c::crc32c_append(crc, value)
 }
 
-fn wrap(table: &str, key: &[u8], value: &[u8]) -> Vec<u8> {
+fn with_checksum(table: &str, key: &[u8], value: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(4 + value.len());
     out.extend_from_slice(&checksum(table, key, value).to_le_bytes());
     out.extend_from_slice(value);
     out
 }
 
-fn verified<'a>(table: &str, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8]> {
+fn verify<'a>(table: &str, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8]> {
     match stored.split_first_chunk::<4>() {
         Some((crc, value))
             if mutant!("state-without-checksum")
@@ -296,10 +304,7 @@ fn verified<'a>(table: &str, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8]> {
         {
             Ok(value)
         }
-        _ => Err(Error::new(
-            Status::DataCorrupt,
-            format!("checksum mismatch in table {table}"),
-        )),
+        _ => Err(Error::new(Status::DataCorrupt, format!("checksum mismatch in table {table}"))),
     }
 }
 
@@ -309,7 +314,7 @@ fn put_values(transaction: &redb::WriteTransaction, values: &[(&str, &[u8])]) ->
     }
     let mut table = transaction.open_table(META).map_err(error)?;
     for (key, value) in values {
-        let stored = wrap("meta", key.as_bytes(), value);
+        let stored = with_checksum("meta", key.as_bytes(), value);
         table.insert(*key, stored.as_slice()).map_err(error)?;
     }
     Ok(())
@@ -324,22 +329,22 @@ impl Drop for RedbState {
 impl StateStore for RedbState {
     fn load_snapshot(
         &self,
-        each: &mut dyn FnMut(&[u8]) -> Result<()>,
+        visit: &mut dyn FnMut(&[u8]) -> Result<()>,
     ) -> Result<Option<SnapshotHead>> {
-        self.with(|db| {
+        self.with_database(|db| {
             let transaction = db.begin_read().map_err(error)?;
             let table = match transaction.open_table(SNAPSHOT) {
                 Ok(table) => table,
                 Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
                 Err(e) => return Err(error(e)),
             };
-            let Some(head) = table.get(HEAD).map_err(error)? else {
+            let Some(head) = table.get(MANIFEST_KEY).map_err(error)? else {
                 return Err(Error::new(Status::DataCorrupt, "the snapshot manifest is missing"));
             };
             let head: SnapshotManifest = codec::decode(
                 codec::EnvelopeKind::Snapshot,
-                verified("snapshot", &HEAD.to_le_bytes(), head.value())?,
-                HEAD_CAP,
+                verify("snapshot", &MANIFEST_KEY.to_le_bytes(), head.value())?,
+                MANIFEST_CAP,
             )?;
             let (mut bytes, mut crc) = (0u64, 0u32);
             for part in 0..head.parts {
@@ -349,16 +354,13 @@ impl StateStore for RedbState {
                         format!("snapshot part {part} of {} is missing", head.parts),
                     ));
                 };
-                let value = verified("snapshot", &part.to_le_bytes(), stored.value())?;
+                let value = verify("snapshot", &part.to_le_bytes(), stored.value())?;
                 bytes += value.len() as u64;
                 crc = crc32c::crc32c_append(crc, value);
-                each(value)?;
+                visit(value)?;
             }
             if (bytes, crc) != (head.bytes, head.checksum) {
-                return Err(Error::new(
-                    Status::DataCorrupt,
-                    "snapshot checksum mismatch",
-                ));
+                return Err(Error::new(Status::DataCorrupt, "snapshot checksum mismatch"));
             }
             Ok(Some(SnapshotHead { index: head.index, clock_ms: head.clock_ms }))
         })
@@ -378,18 +380,18 @@ impl StateStore for RedbState {
             let mut head = SnapshotManifest { index, clock_ms, parts: 0, bytes: 0, checksum: 0 };
             for part in parts {
                 let part = part?;
-                let stored = wrap("snapshot", &head.parts.to_le_bytes(), &part);
+                let stored = with_checksum("snapshot", &head.parts.to_le_bytes(), &part);
                 table.insert(head.parts, stored.as_slice()).map_err(error)?;
                 head.parts += 1;
                 head.bytes += part.len() as u64;
                 head.checksum = crc32c::crc32c_append(head.checksum, &part);
             }
-            let stored = wrap(
+            let stored = with_checksum(
                 "snapshot",
-                &HEAD.to_le_bytes(),
+                &MANIFEST_KEY.to_le_bytes(),
                 &codec::encode(codec::EnvelopeKind::Snapshot, &head)?,
             );
-            table.insert(HEAD, stored.as_slice()).map_err(error)?;
+            table.insert(MANIFEST_KEY, stored.as_slice()).map_err(error)?;
             Ok(())
         })
     }
@@ -405,9 +407,9 @@ impl StateStore for RedbState {
                 Err(e) => return Err(error(e)),
             };
             let Some(stored) = table.get(key).map_err(error)? else { return Ok(None) };
-            verified("meta", key.as_bytes(), stored.value()).map(|v| Some(v.to_vec()))
+            verify("meta", key.as_bytes(), stored.value()).map(|v| Some(v.to_vec()))
         };
-        process::with_enough_stack(|| self.with(read))?
+        process::with_enough_stack(|| self.with_database(read))?
     }
 
     fn put_meta(&self, values: &[(&str, &[u8])]) -> Result<()> {
@@ -415,8 +417,8 @@ impl StateStore for RedbState {
     }
 
     fn close(&self) {
-        let ended = DatabaseState::Dead(Error::new(Status::Closed, "already closed"));
-        let before = std::mem::replace(&mut *lock(&self.inner), ended);
+        let closed = DatabaseState::Poisoned(Error::new(Status::Closed, "already closed"));
+        let before = std::mem::replace(&mut *lock(&self.inner), closed);
         if let DatabaseState::Open(db) = before {
             // Dropping the state store writes to it, which needs a large stack. If no thread can be
             // spawned, the destructor runs on the current thread.
@@ -443,20 +445,20 @@ mod tests {
     }
 
     fn load(state: &RedbState) -> Result<Option<u64>> {
-        let mut found = Vec::new();
+        let mut actual = Vec::new();
         let head = state.load_snapshot(&mut |p| {
-            found.push(p.to_vec());
+            actual.push(p.to_vec());
             Ok(())
         })?;
         Ok(head.map(|h| {
-            assert_eq!((h, found), snapshot(h.index));
+            assert_eq!((h, actual), snapshot(h.index));
             h.index
         }))
     }
 
     // I-20, F25.
     #[test]
-    fn values_and_snapshots_survive_any_power_cut() {
+    fn values_and_snapshots_survive_power_loss() {
         let mut cuts = 0;
         for seed in 0..30 {
             let mut rng = SeededRng::new(seed);
@@ -464,17 +466,17 @@ mod tests {
             let mut state = RedbState::create(&disk, 5).unwrap();
             let (mut epoch, mut index): (Option<u64>, Option<u64>) = (None, None);
             for _ in 0..3 {
-                disk.plan(rng.below(40), DiskFault::PowerCut);
+                disk.schedule_fault(rng.below(40), DiskFault::PowerCut);
                 let (mut next_epoch, mut next_index) = (epoch, index);
                 for _ in 0..30 {
-                    let done = if rng.below(2) == 0 {
+                    let result = if rng.below(2) == 0 {
                         next_epoch = Some(epoch.unwrap_or(0) + 1);
                         state.put_meta(&[("gate.a", &next_epoch.unwrap().to_le_bytes())])
                     } else {
                         next_index = Some(index.unwrap_or(0) + 1);
                         save(&state, next_index.unwrap())
                     };
-                    if done.is_err() {
+                    if result.is_err() {
                         cuts += 1;
                         break;
                     }
@@ -483,27 +485,27 @@ mod tests {
                 disk = disk.power_cycle();
                 state =
                     RedbState::open(&disk, 5, true).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
-                let found = state
+                let actual = state
                     .get_meta("gate.a")
                     .unwrap()
                     .map(|v| u64::from_le_bytes(v.try_into().unwrap()));
                 assert!(
-                    found == epoch || found == next_epoch,
-                    "seed {seed}: {found:?}, {epoch:?} was acknowledged"
+                    actual == epoch || actual == next_epoch,
+                    "seed {seed}: {actual:?}, {epoch:?} was acknowledged"
                 );
                 let loaded = load(&state).unwrap();
                 assert!(
                     loaded == index || loaded == next_index,
                     "seed {seed}: {loaded:?}, {index:?} was acknowledged"
                 );
-                (epoch, index) = (found, loaded);
+                (epoch, index) = (actual, loaded);
             }
         }
         assert!(cuts > 50, "only {cuts} power losses were injected");
     }
 
     #[test]
-    fn no_flipped_bit_gives_another_value() {
+    fn bit_flip_never_yields_a_wrong_value() {
         let disk = CrashDisk::new(1);
         {
             let state = RedbState::create(&disk, 5).unwrap();
@@ -512,7 +514,7 @@ mod tests {
         }
         let bits = disk.content(FILE).len() as u64 * 8;
         let mut rng = SeededRng::new(2);
-        let mut refused = 0;
+        let mut rejected = 0;
         for _ in 0..150 {
             // Pick a nonzero byte, because most of the file is unused.
             let bit = loop {
@@ -521,13 +523,13 @@ mod tests {
                     break bit;
                 }
             };
-            let hurt = disk.copy();
-            hurt.flip(FILE, bit);
-            match RedbState::open(&hurt, 5, false)
+            let corrupted = disk.copy();
+            corrupted.flip_bit(FILE, bit);
+            match RedbState::open(&corrupted, 5, false)
                 .and_then(|s| Ok((s.get_meta("gate.a")?, load(&s)?)))
             {
-                Ok(found) => {
-                    assert_eq!(found, (Some(7u64.to_le_bytes().to_vec()), Some(4)), "bit {bit}")
+                Ok(actual) => {
+                    assert_eq!(actual, (Some(7u64.to_le_bytes().to_vec()), Some(4)), "bit {bit}")
                 }
                 Err(e) => {
                     assert!(
@@ -541,27 +543,27 @@ mod tests {
                         "bit {bit}: {e}"
                     );
                     assert!(e.message().contains(FILE), "{e}");
-                    refused += 1;
+                    rejected += 1;
                 }
             }
         }
-        assert!(refused > 15, "only {refused} of 150 bit flips hit live data");
+        assert!(rejected > 15, "only {rejected} of 150 bit flips hit live data");
     }
 
     #[test]
-    fn a_value_is_bound_to_its_key() {
-        let stored = wrap("meta", b"gate.a", b"12345678");
-        assert_eq!(verified("meta", b"gate.a", &stored).unwrap(), b"12345678");
+    fn checksum_covers_table_and_key() {
+        let stored = with_checksum("meta", b"gate.a", b"12345678");
+        assert_eq!(verify("meta", b"gate.a", &stored).unwrap(), b"12345678");
         for (table, key) in [("meta", &b"gate.b"[..]), ("snapshot", b"gate.a"), ("meta", b"gate.")]
         {
-            assert_eq!(verified(table, key, &stored).unwrap_err().status(), Status::DataCorrupt);
+            assert_eq!(verify(table, key, &stored).unwrap_err().status(), Status::DataCorrupt);
         }
-        assert!(verified("meta", b"gate.a", &stored[..3]).is_err());
+        assert!(verify("meta", b"gate.a", &stored[..3]).is_err());
         for bit in 0..stored.len() * 8 {
             let mut bad = stored.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(
-                verified("meta", b"gate.a", &bad).unwrap_err().status(),
+                verify("meta", b"gate.a", &bad).unwrap_err().status(),
                 Status::DataCorrupt,
                 "bit {bit}"
             );
@@ -569,26 +571,26 @@ mod tests {
     }
 
     #[test]
-    fn missing_empty_and_foreign_are_refused_by_name() {
+    fn missing_empty_or_foreign_file_is_rejected_by_name() {
         let disk = CrashDisk::new(1);
         drop(RedbState::create(&disk, 5).unwrap());
-        let refused = |disk: &CrashDisk, id, status| {
+        let assert_rejected = |disk: &CrashDisk, id, status| {
             let e = RedbState::open(disk, id, true).unwrap_err();
             assert_eq!(e.status(), status, "{e}");
             assert!(e.message().contains(FILE), "{e}");
         };
-        refused(&disk, 6, Status::DataForeign);
+        assert_rejected(&disk, 6, Status::DataForeign);
         disk.put(FILE, b"");
-        refused(&disk, 5, Status::DataLost);
+        assert_rejected(&disk, 5, Status::DataLost);
         disk.put(FILE, &[b'x'; 5_000]);
-        refused(&disk, 5, Status::DataCorrupt);
-        disk.take(FILE);
-        refused(&disk, 5, Status::DataLost);
+        assert_rejected(&disk, 5, Status::DataCorrupt);
+        disk.delete(FILE);
+        assert_rejected(&disk, 5, Status::DataLost);
         assert!(disk.list().unwrap().is_empty());
     }
 
     #[test]
-    fn lack_of_space_is_no_end_and_an_input_output_error_is() {
+    fn io_error_poisons_the_store_but_a_full_disk_does_not() {
         let disk = CrashDisk::new(1);
         let state = RedbState::create(&disk, 5).unwrap();
         save(&state, 3).unwrap();
@@ -600,7 +602,7 @@ mod tests {
         disk.set_capacity(u64::MAX);
         save(&state, 4).unwrap();
 
-        disk.plan(0, DiskFault::Errno(libc::EIO));
+        disk.schedule_fault(0, DiskFault::Errno(libc::EIO));
         let e = state.put_meta(&[("a", b"b")]).unwrap_err();
         assert_eq!((e.status(), e.os_errno()), (Status::Io, libc::EIO), "{e}");
         assert_eq!(state.put_meta(&[("a", b"b")]).unwrap_err().status(), Status::Poisoned);

@@ -9,7 +9,7 @@ use crate::base::{Clock, SystemClock};
 const MINUTE_NS: u64 = 60_000_000_000;
 /// Number of slowest syncs that are always discarded as outliers. Even a healthy disk has a few,
 /// especially at node startup.
-const EXCEPTIONS: u64 = 4;
+const MIN_OUTLIERS: u64 = 4;
 
 /// Sync latency histogram for one log, since it was opened.
 #[derive(Debug, Default)]
@@ -21,9 +21,9 @@ pub struct SyncTimes {
 /// Snapshots of the histogram at the start of the current and the previous one-minute window.
 #[derive(Debug, Default)]
 struct RecentSyncs {
-    began_ns: u64,
-    present: DurationSummary,
-    before: DurationSummary,
+    window_start_ns: u64,
+    current: DurationSummary,
+    previous: DurationSummary,
 }
 
 impl SyncTimes {
@@ -32,27 +32,27 @@ impl SyncTimes {
         let start_ns = SystemClock.monotonic_ns();
         let result = sync();
         let end_ns = SystemClock.monotonic_ns();
-        self.turn(end_ns);
-        self.all.add(end_ns.saturating_sub(start_ns) / 1_000);
+        self.rotate(end_ns);
+        self.all.record(end_ns.saturating_sub(start_ns) / 1_000);
         result
     }
 
     /// Rotates the windows if the current minute has elapsed.
-    fn turn(&self, now_ns: u64) {
+    fn rotate(&self, now_ns: u64) {
         let mut recent = lock(&self.recent);
-        let minutes = now_ns.saturating_sub(recent.began_ns) / MINUTE_NS;
+        let minutes = now_ns.saturating_sub(recent.window_start_ns) / MINUTE_NS;
         if minutes > 0 {
             let now = self.all.summary();
-            let former = std::mem::replace(&mut recent.present, now.clone());
-            recent.before = if minutes == 1 { former } else { now };
-            recent.began_ns += minutes * MINUTE_NS;
+            let former = std::mem::replace(&mut recent.current, now.clone());
+            recent.previous = if minutes == 1 { former } else { now };
+            recent.window_start_ns += minutes * MINUTE_NS;
         }
     }
 
     /// Returns the sync latencies of the last one to two minutes.
     fn recent(&self, now_ns: u64) -> DurationSummary {
-        self.turn(now_ns);
-        self.all.summary().since(&lock(&self.recent).before)
+        self.rotate(now_ns);
+        self.all.summary().since(&lock(&self.recent).previous)
     }
 
     /// Returns the latencies of all syncs since the log was opened.
@@ -66,7 +66,7 @@ impl SyncTimes {
     pub fn recent_p99_us(&self) -> Option<u64> {
         let recent = self.recent(SystemClock.monotonic_ns());
         let all = recent.count();
-        let counted = all - EXCEPTIONS.max(all / 100).min(all);
+        let counted = all - MIN_OUTLIERS.max(all / 100).min(all);
         let longest_s = recent.nth_s(counted).filter(|_| counted > 0)?;
         Some((longest_s * 1e6) as u64)
     }
@@ -77,11 +77,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_long_syncs_do_not_make_a_disk_slow() {
+    fn outliers_do_not_raise_the_p99() {
         let times = SyncTimes::default();
-        times.turn(SystemClock.monotonic_ns());
+        times.rotate(SystemClock.monotonic_ns());
         let add = |count, us| {
-            (0..count).for_each(|_| times.all.add(us));
+            (0..count).for_each(|_| times.all.record(us));
             times.recent_p99_us()
         };
         assert_eq!(add(4, 400_000), None);
@@ -92,11 +92,11 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_minutes_count_as_recent() {
+    fn old_syncs_leave_the_recent_window() {
         let times = SyncTimes::default();
         let now_ns = SystemClock.monotonic_ns();
-        times.turn(now_ns);
-        times.all.add(400);
+        times.rotate(now_ns);
+        times.all.record(400);
         let recent = |later_ns| times.recent(now_ns + later_ns);
         assert_eq!(recent(0).quantile_s(0.99), Some(0.0005));
         assert_eq!(recent(MINUTE_NS).quantile_s(0.99), Some(0.0005));

@@ -115,7 +115,7 @@ int main(void) {
   tenure_schedule each = singleton("shards", "work", &task);
   each.scope = TENURE_RUN_SCOPE_EACH_TARGET, each.every_ms = 1000, each.max_parallel = 1;
   OK(tenure_orchestrator_put(orchestrator, &each, 0, NULL, err));
-  WAIT_UNTIL(says("status", 0, "this node has no topology") &&
+  WAIT_UNTIL(says("status", 0, "no topology callback is set") &&
              says("health", 0, "degraded"));
   OK(tenure_orchestrator_set_topology(orchestrator, shards, &topology, gone, err));
   WAIT_UNTIL(value(&ran[1]) >= 2 && value(&ran[2]) >= 2);

@@ -94,7 +94,7 @@ static void asks(tenure_orchestrator x) {
   tenure_test_inject(0, 1);
   OK(tenure_orchestrator_run_now(x, text("s"), NULL, &run, err));
   /* Each try replaces the message of the one before, so each poll injects a panic again. */
-  WAIT_UNTIL((tenure_test_inject(0, 1), says(x, "run", run, "a gate panicked")));
+  WAIT_UNTIL((tenure_test_inject(0, 1), says(x, "run", run, "a precondition panicked")));
   tenure_test_inject(0, 0);
   OK(tenure_orchestrator_cancel(x, run, text(""), err));
   panicking = 1;
@@ -108,7 +108,7 @@ static void asks(tenure_orchestrator x) {
   WAIT_UNTIL(says(x, "status", 0, "panic while adding a target"));
   panicking = 0;
   WAIT_UNTIL(says(x, "status", 0, "{\"count\":1,\"failure\":null}"));
-  WAIT_UNTIL((tenure_test_inject(0, 1), says(x, "status", 0, "the topology panicked")));
+  WAIT_UNTIL((tenure_test_inject(0, 1), says(x, "status", 0, "the topology callback panicked")));
   tenure_test_inject(0, 0);
   OK(tenure_orchestrator_remove(x, text("e"), TENURE_ANY_REVISION, err));
 }

@@ -154,7 +154,7 @@ class MemoryHost final : public tenure::ShardHost {
 };
 
 int main() {
-  auto node = tenure::Node::open({{"node_id", "c++"}, {"gate.leash_ms", "10000"},
+  auto node = tenure::Node::open({{"node_id", "c++"}, {"gate.refresh_window_ms", "10000"},
                                   {"session_ttl_ms", "60000"}});
   CHECK(node);
   MemoryHost host;

@@ -11,8 +11,8 @@ use tenure::node::{LockOptions, Node};
 
 use crate::waiting::{LIMIT, wait_until};
 
-const DIRECTORY: &str = "TENURE_TEST_DIRECTORY";
-const NAME: &str = "crash_recovery::a_killed_process_loses_no_grant_and_no_token_is_given_twice";
+const DIRECTORY_VAR: &str = "TENURE_TEST_DIRECTORY";
+const TEST_NAME: &str = "crash_recovery::crash_loses_no_grant_and_reuses_no_token";
 const THREADS: u64 = 4;
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -27,14 +27,14 @@ fn key(n: u64) -> Vec<u8> {
     format!("key-{n}").into_bytes()
 }
 
-fn say(line: &str) {
+fn report(line: &str) {
     // One write per line keeps the output of different threads from interleaving. A write error
     // means that the parent is about to kill this process.
     let _ = std::io::stdout().lock().write_all(format!("@{line}\n").as_bytes());
 }
 
 /// Runs in the child process. Reports each grant before sending the next request.
-fn victim(path: &Path) {
+fn run_child(path: &Path) {
     let node = node(path).unwrap();
     let session = node.open_session("victim", HOUR).unwrap();
     let options = LockOptions { ttl: HOUR, ..LockOptions::default() };
@@ -45,9 +45,9 @@ fn victim(path: &Path) {
                 for n in (thread * 100..thread * 100 + 25).cycle() {
                     match session.try_acquire_token(&key(n), options) {
                         Ok(token) => {
-                            say(&format!("granted {n} {token}"));
+                            report(&format!("granted {n} {token}"));
                             if n % 5 != 0 {
-                                say(&format!("releasing {n} {token}"));
+                                report(&format!("releasing {n} {token}"));
                                 session.release(&key(n), token).unwrap();
                             }
                         }
@@ -59,17 +59,17 @@ fn victim(path: &Path) {
     });
 }
 
-/// Runs the test [`NAME`] in a child process, kills it after `lines` lines of output, and returns
+/// Runs the test [`TEST_NAME`] in a child process, kills it after `lines` lines of output, and returns
 /// the parsed lines.
-fn run_victim(path: &Path, lines: u64) -> Vec<(String, u64, u64)> {
+fn spawn_and_kill(path: &Path, lines: u64) -> Vec<(String, u64, u64)> {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", NAME, "--nocapture"])
-        .env(DIRECTORY, path)
+        .args(["--exact", TEST_NAME, "--nocapture"])
+        .env(DIRECTORY_VAR, path)
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let mut said = Vec::new();
+    let mut reports = Vec::new();
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         let line = line.unwrap();
         // Skip harness output and lines truncated by the kill.
@@ -77,43 +77,47 @@ fn run_victim(path: &Path, lines: u64) -> Vec<(String, u64, u64)> {
         else {
             continue;
         };
-        let [what, n, token] = words[..] else { continue };
-        said.push((what.to_owned(), n.parse().unwrap(), token.parse().unwrap()));
-        if said.len() as u64 == lines {
+        let [action, n, token] = words[..] else { continue };
+        reports.push((action.to_owned(), n.parse().unwrap(), token.parse().unwrap()));
+        if reports.len() as u64 == lines {
             child.kill().unwrap();
         }
     }
     assert!(!child.wait().unwrap().success());
-    assert!(said.len() as u64 >= lines, "the child exited on its own after {} lines", said.len());
-    said
+    assert!(
+        reports.len() as u64 >= lines,
+        "the child exited on its own after {} lines",
+        reports.len()
+    );
+    reports
 }
 
 #[test]
-fn a_killed_process_loses_no_grant_and_no_token_is_given_twice() {
-    if let Some(path) = std::env::var_os(DIRECTORY) {
-        return victim(Path::new(&path));
+fn crash_loses_no_grant_and_reuses_no_token() {
+    if let Some(path) = std::env::var_os(DIRECTORY_VAR) {
+        return run_child(Path::new(&path));
     }
-    let temporary = tempfile::tempdir().unwrap();
-    let path = temporary.path().join("data");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("data");
     let seed = 20_261_121;
     println!("seed {seed}");
     let mut rng = SeededRng::new(seed);
     let mut held: BTreeMap<u64, u64> = BTreeMap::new();
     let mut tokens = BTreeSet::new();
     let (mut highest, mut grants) = (0, 0);
-    for life in 0..12 {
+    for round in 0..12 {
         let before = highest;
-        for (what, n, token) in run_victim(&path, 1 + rng.below(700)) {
-            match what.as_str() {
+        for (action, n, token) in spawn_and_kill(&path, 1 + rng.below(700)) {
+            match action.as_str() {
                 "granted" => {
                     assert!(
                         token > before && tokens.insert(token),
-                        "round {life}: token {token} was reused; the previous maximum is {before}"
+                        "round {round}: token {token} was reused; the previous maximum is {before}"
                     );
                     assert_eq!(
                         held.insert(n, token),
                         None,
-                        "round {life}: key {n} granted while held"
+                        "round {round}: key {n} granted while held"
                     );
                     highest = highest.max(token);
                     grants += 1;
@@ -126,7 +130,7 @@ fn a_killed_process_loses_no_grant_and_no_token_is_given_twice() {
         let node = node(&path).unwrap();
         for (n, token) in &held {
             let holder = node.session().holder(&key(*n)).unwrap().map(|holder| holder.token.0);
-            assert_eq!(holder, Some(*token), "round {life}: lost the grant of key {n}");
+            assert_eq!(holder, Some(*token), "round {round}: lost the grant of key {n}");
         }
         let last_token = node.status().last_token;
         assert!(last_token >= highest);
@@ -147,9 +151,9 @@ fn a_killed_process_loses_no_grant_and_no_token_is_given_twice() {
 }
 
 #[test]
-fn a_node_finds_its_name_its_locks_and_its_epochs_again() {
-    let temporary = tempfile::tempdir().unwrap();
-    let path = temporary.path().join("data");
+fn restart_restores_node_id_locks_and_epochs() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("data");
     let first = node(&path).unwrap();
     let (id, other) =
         (first.id().clone(), first.open_session("other", Duration::from_secs(3_600)).unwrap());
@@ -164,9 +168,9 @@ fn a_node_finds_its_name_its_locks_and_its_epochs_again() {
     let epoch = wait_until("the gate opens", || gate.check().ok());
     // The next segment and the ballast file are created in the background. Wait for them, so that
     // the copy below does not include a partial file.
-    let made = |name: &str| path.join(name).exists();
+    let exists = |name: &str| path.join(name).exists();
     wait_until("the preallocated files", || {
-        made("ballast") && made("wal-0000000000000002") && !made("wal.new")
+        exists("ballast") && exists("wal-0000000000000002") && !exists("wal.new")
     });
     // Copying the directory of a running node simulates a crash.
     let killed = path.with_extension("killed");
@@ -180,17 +184,17 @@ fn a_node_finds_its_name_its_locks_and_its_epochs_again() {
     drop((gate, other));
     first.close(*LIMIT).unwrap();
 
-    let again = node(&killed).unwrap();
-    assert_eq!(again.id(), &id);
-    let holder = again.session().holder(b"k").unwrap().unwrap();
+    let restarted = node(&killed).unwrap();
+    assert_eq!(restarted.id(), &id);
+    let holder = restarted.session().holder(b"k").unwrap().unwrap();
     assert_eq!((holder.token, holder.node.as_str()), (token, "other"));
-    let gate = again.gate("g", &Config::new()).unwrap();
+    let gate = restarted.gate("g", &Config::new()).unwrap();
     assert!(gate.check().is_err(), "a gate starts closed");
     let stale: Error = gate.check_epoch(epoch - 1).unwrap_err();
     assert_eq!(stale.status(), Status::Fenced);
-    let next = again.session().try_acquire_token(b"new", &LockOptions::default()).unwrap();
+    let next = restarted.session().try_acquire_token(b"new", &LockOptions::default()).unwrap();
     assert!(next.0 > epoch && next > token);
-    again.close(*LIMIT).unwrap();
+    restarted.close(*LIMIT).unwrap();
     // The directory can be reopened immediately after a graceful close. A deleted directory is not
     // recreated.
     node(&killed).unwrap().close(*LIMIT).unwrap();

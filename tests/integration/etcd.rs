@@ -71,28 +71,28 @@ fn manual(seconds: u64) -> LockOptions {
 
 #[test]
 #[ignore = "needs etcd; run by make test-etcd"]
-fn locks_in_etcd_are_locks() {
+fn locks_are_exclusive_and_tokens_increase() {
     let server = Server::start();
     let (a, b) = (server.node("a").unwrap(), server.node("b").unwrap());
-    assert_eq!(a.status().form, "plugged");
-    assert!(a.status().weaker_modes.is_empty(), "{:?}", a.status().weaker_modes);
+    assert_eq!(a.status().engine, "lock_service");
+    assert!(a.status().unsafe_options.is_empty(), "{:?}", a.status().unsafe_options);
     let (one, two) = (a.session(), b.session());
     let options = LockOptions::default();
     let mut last = 0;
     for _ in 0..5 {
-        for (mine, theirs) in [(&one, &two), (&two, &one)] {
-            let token = mine.try_acquire_token(b"k\x00\xff", &options).unwrap();
+        for (owner, rival) in [(&one, &two), (&two, &one)] {
+            let token = owner.try_acquire_token(b"k\x00\xff", &options).unwrap();
             assert!(token.0 > last, "{token} after {last}");
             last = token.0;
             assert_eq!(
-                theirs.try_acquire_token(b"k\x00\xff", &options).unwrap_err().status(),
+                rival.try_acquire_token(b"k\x00\xff", &options).unwrap_err().status(),
                 Status::Busy
             );
-            let holder = theirs.holder(b"k\x00\xff").unwrap().unwrap();
-            assert_eq!((holder.node.as_str(), holder.token), (mine.name(), token));
-            mine.release(b"k\x00\xff", token).unwrap();
-            assert_eq!(theirs.holder(b"k\x00\xff").unwrap(), None);
-            assert_eq!(mine.release(b"k\x00\xff", token).unwrap_err().status(), Status::NotHolder);
+            let holder = rival.holder(b"k\x00\xff").unwrap().unwrap();
+            assert_eq!((holder.node.as_str(), holder.token), (owner.name(), token));
+            owner.release(b"k\x00\xff", token).unwrap();
+            assert_eq!(rival.holder(b"k\x00\xff").unwrap(), None);
+            assert_eq!(owner.release(b"k\x00\xff", token).unwrap_err().status(), Status::NotHolder);
         }
     }
     // Keys that share a prefix are independent locks.
@@ -106,43 +106,43 @@ fn locks_in_etcd_are_locks() {
 
 #[test]
 #[ignore = "needs etcd; run by make test-etcd"]
-fn a_grant_is_renewed_while_its_node_lives_and_runs_out_afterwards() {
+fn automatic_grant_is_renewed_and_manual_grant_expires() {
     let server = Server::start();
     let (a, b) = (server.node("a").unwrap(), server.node("b").unwrap());
     let (one, two) = (a.session(), b.session());
     let options = LockOptions { ttl: scaled(Duration::from_secs(8)), ..LockOptions::default() };
-    let kept = one.acquire_token(b"kept", &options, Some(*LIMIT)).unwrap();
-    let told = Arc::new(Mutex::new(Vec::new()));
-    let tell = told.clone();
+    let renewed = one.acquire_token(b"kept", &options, Some(*LIMIT)).unwrap();
+    let losses = Arc::new(Mutex::new(Vec::new()));
+    let sink = losses.clone();
     a.subscribe(Box::new(move |event| {
         if let Event::Lost { token, .. } = event {
-            tell.lock().unwrap().push(*token);
+            sink.lock().unwrap().push(*token);
         }
     }))
     .unwrap();
-    let left = one.acquire_token(b"left", &manual(5), Some(*LIMIT)).unwrap();
+    let expiring = one.acquire_token(b"left", &manual(5), Some(*LIMIT)).unwrap();
     assert!(
-        one.renew(b"left", left, scaled(Duration::from_secs(10))).unwrap()
+        one.renew(b"left", expiring, scaled(Duration::from_secs(10))).unwrap()
             > scaled(Duration::from_secs(5)),
         "the renewal extends the lease"
     );
     let later = two.acquire_token(b"left", &options, Some(*LIMIT)).unwrap();
-    assert!(later > left);
-    assert!(!one.is_held(b"left", left), "two holders at once");
-    wait_until("the loss is reported", || *told.lock().unwrap() == [left]);
-    assert_eq!(one.release(b"left", left).unwrap_err().status(), Status::NotHolder);
+    assert!(later > expiring);
+    assert!(!one.is_held(b"left", expiring), "two holders at once");
+    wait_until("the loss is reported", || *losses.lock().unwrap() == [expiring]);
+    assert_eq!(one.release(b"left", expiring).unwrap_err().status(), Status::NotHolder);
     assert!(two.is_held(b"left", later), "a stale release freed another holder's lock");
-    assert!(one.is_held(b"kept", kept), "an automatically renewed grant was lost");
+    assert!(one.is_held(b"kept", renewed), "an automatically renewed grant was lost");
     assert_eq!(two.try_acquire_token(b"kept", &options).unwrap_err().status(), Status::Busy);
     a.close(*LIMIT).unwrap();
     let freed = two.acquire_token(b"kept", &options, Some(*LIMIT)).unwrap();
-    assert!(freed > kept, "closing the node releases the lock");
+    assert!(freed > renewed, "closing the node releases the lock");
     b.close(*LIMIT).unwrap();
 }
 
 #[test]
 #[ignore = "needs etcd; run by make test-etcd"]
-fn waiters_of_three_nodes_are_served_in_order_and_one_at_a_time() {
+fn waiters_on_three_nodes_are_served_in_order() {
     let server = Server::start();
     let nodes: Vec<Node> = ["a", "b", "c"].iter().map(|id| server.node(id).unwrap()).collect();
     let options = LockOptions::default();
@@ -157,7 +157,7 @@ fn waiters_of_three_nodes_are_served_in_order_and_one_at_a_time() {
             session.release(b"k", token).unwrap();
         }));
         // Each waiter has its own etcd key next to the holder's.
-        wait_until("the waiter is queued", || keys(&server) == i as i64 + 1);
+        wait_until("the waiter is queued", || count_keys(&server) == i as i64 + 1);
     }
     nodes[0].session().release(b"k", held).unwrap();
     for waiter in waiters {
@@ -167,17 +167,17 @@ fn waiters_of_three_nodes_are_served_in_order_and_one_at_a_time() {
     assert_eq!(served.iter().map(|(i, _)| *i).collect::<Vec<_>>(), [1, 2]);
     assert!(held < served[0].1 && served[0].1 < served[1].1);
 
-    let (inside, most, turns) =
+    let (inside, max_inside, turns) =
         (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let workers: Vec<_> = nodes
         .iter()
         .map(|node| {
             let (session, options) = (node.session(), options.clone());
-            let (inside, most, turns) = (inside.clone(), most.clone(), turns.clone());
+            let (inside, max_inside, turns) = (inside.clone(), max_inside.clone(), turns.clone());
             thread::spawn(move || {
                 for _ in 0..10 {
                     let token = session.acquire_token(b"busy", &options, Some(*LIMIT)).unwrap();
-                    most.fetch_max(inside.fetch_add(1, SeqCst) + 1, SeqCst);
+                    max_inside.fetch_max(inside.fetch_add(1, SeqCst) + 1, SeqCst);
                     turns.fetch_add(1, SeqCst);
                     inside.fetch_sub(1, SeqCst);
                     session.release(b"busy", token).unwrap();
@@ -188,15 +188,15 @@ fn waiters_of_three_nodes_are_served_in_order_and_one_at_a_time() {
     for worker in workers {
         worker.join().unwrap();
     }
-    assert_eq!((most.load(SeqCst), turns.load(SeqCst)), (1, 30));
-    wait_until("all etcd keys are deleted", || keys(&server) == 0);
+    assert_eq!((max_inside.load(SeqCst), turns.load(SeqCst)), (1, 30));
+    wait_until("all etcd keys are deleted", || count_keys(&server) == 0);
     for node in &nodes {
         node.close(*LIMIT).unwrap();
     }
 }
 
 /// Counts the lock keys in etcd.
-fn keys(server: &Server) -> i64 {
+fn count_keys(server: &Server) -> i64 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut client = etcd_client::Client::connect([&server.address], None).await.unwrap();
@@ -207,7 +207,7 @@ fn keys(server: &Server) -> i64 {
 
 #[test]
 #[ignore = "needs etcd; run by make test-etcd"]
-fn a_gate_is_closed_in_time_when_etcd_is_gone() {
+fn gate_closes_within_its_ttl_when_etcd_dies() {
     let mut server = Server::start();
     let node = server.node("a").unwrap();
     let gate = node.gate("writes", &Config::new()).unwrap();
@@ -217,19 +217,19 @@ fn a_gate_is_closed_in_time_when_etcd_is_gone() {
     assert_eq!(node.session().holder(b"lease").unwrap().unwrap().token.0, epoch);
     server.process.kill().unwrap();
     server.process.wait().unwrap();
-    let gone = Instant::now();
+    let killed_at = Instant::now();
     // The time is read before each check, so that a pause of this thread cannot inflate it.
-    let mut open = gone;
+    let mut open = killed_at;
     wait_until("the gate closes", || {
-        let looked = Instant::now();
+        let checked_at = Instant::now();
         let closed = gate.check().is_err();
         if !closed {
-            open = looked;
+            open = checked_at;
         }
         closed
     });
-    let late = open - gone;
-    assert!(late < ttl + Duration::from_secs(1), "the gate was still open after {late:?}");
+    let open_for = open - killed_at;
+    assert!(open_for < ttl + Duration::from_secs(1), "the gate was still open after {open_for:?}");
     let error = node.session().try_acquire_token(b"other", &LockOptions::default()).unwrap_err();
     assert_eq!(error.status(), Status::Unavailable);
     let _ = node.close(Duration::from_secs(1));
@@ -237,7 +237,7 @@ fn a_gate_is_closed_in_time_when_etcd_is_gone() {
 
 #[test]
 #[ignore = "needs etcd; run by make test-etcd"]
-fn a_server_that_is_not_there_is_named() {
+fn unreachable_server_is_reported() {
     let mut config = Config::new();
     config.set("etcd", &unique_url()).unwrap();
     let error = Node::open(&config).err().unwrap();

@@ -25,12 +25,12 @@ fn folders(parent: &str) -> BTreeSet<String> {
     folders.map(|entry| entry.file_name().into_string().unwrap()).collect()
 }
 
-fn files(dir: &Path, ending: &str, out: &mut Vec<PathBuf>) {
+fn files(dir: &Path, extension: &str, out: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            files(&path, ending, out);
-        } else if path.extension().is_some_and(|e| e == ending) {
+            files(&path, extension, out);
+        } else if path.extension().is_some_and(|e| e == extension) {
             out.push(path);
         }
     }
@@ -57,7 +57,7 @@ fn layer(path: &Path) -> Option<String> {
 }
 
 /// Returns the names that follow `crate::`, ignoring comments.
-fn used(text: &str) -> BTreeSet<String> {
+fn used_layers(text: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for line in text.lines().filter(|l| !l.trim_start().starts_with("//")) {
         for part in line.split("crate::").skip(1) {
@@ -99,22 +99,22 @@ fn thread_table_lists_the_thread_names_in_the_source() {
 }
 
 #[test]
-fn arrows_point_down_only() {
+fn layers_use_only_their_listed_dependencies() {
     let layers: BTreeMap<&str, Vec<&str>> =
         table("| layer |").into_iter().map(|row| (row[0][0], row[2].clone())).collect();
     let mut seen = BTreeSet::new();
     for (path, text) in source() {
-        let Some(here) = layer(&path) else { continue };
-        let may = &layers[here.as_str()];
-        for there in used(&text) {
-            assert_ne!(there, "sim", "{} depends on the simulator", path.display());
-            if there != here && layers.contains_key(there.as_str()) {
+        let Some(from_layer) = layer(&path) else { continue };
+        let allowed = &layers[from_layer.as_str()];
+        for to_layer in used_layers(&text) {
+            assert_ne!(to_layer, "sim", "{} depends on the simulator", path.display());
+            if to_layer != from_layer && layers.contains_key(to_layer.as_str()) {
                 assert!(
-                    may.contains(&there.as_str()),
-                    "{}: {here} may not use {there}",
+                    allowed.contains(&to_layer.as_str()),
+                    "{}: {from_layer} may not use {to_layer}",
                     path.display()
                 );
-                seen.insert((here.clone(), there));
+                seen.insert((from_layer.clone(), to_layer));
             }
         }
     }
@@ -131,7 +131,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("membership::", &["src/membership/", "src/node/mod.rs", "src/node/peers/", "src/fuzz.rs"]),
     ("Datagrams", &["src/net/", "src/node/peers/"]),
     ("NodePeers", &["src/node/core.rs", "src/node/mod.rs", "src/node/peers/", "src/node/shards/"]),
-    (".masks(", &["src/node/shards/answers.rs", "src/node/shards/mod.rs"]),
+    (".masks(", &["src/node/shards/views.rs", "src/node/shards/mod.rs"]),
 ];
 
 #[test]
@@ -156,7 +156,7 @@ fn restricted_names_stay_in_their_modules() {
 const SHARED_NAMES: &[&str] = &["Event"];
 
 #[test]
-fn a_type_name_is_used_once_in_the_crate() {
+fn type_names_are_unique() {
     let mut defined: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
     for (path, text) in source() {
         for line in text.lines() {

@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 use tenure::base::Config;
 use tenure::gate::Heartbeat;
 use tenure::node::{LockOptions, Node};
-use tenure::ops::attention::RULES;
+use tenure::ops::alerts::RULES;
 use tenure::ops::metrics::metrics;
 use tenure::ops::status::{locks, status};
 
 use crate::real_time::{stall_tolerant, unique_address};
-use crate::virtual_node::Virtual;
+use crate::virtual_node::VirtualNode;
 use crate::waiting::{LIMIT, wait_until};
 
 const MS: u64 = 1_000_000;
@@ -39,23 +39,23 @@ fn promtool(arguments: &[&str], input: &str) -> Option<String> {
 }
 
 /// Returns the IDs of the warning and critical alerts. Informational alerts depend on the machine.
-fn ids(status: &Value) -> Vec<&str> {
-    let items = status["attention"].as_array().unwrap().iter();
-    items.filter(|i| i["level"] != "off").map(|i| i["id"].as_str().unwrap()).collect()
+fn alert_ids(status: &Value) -> Vec<&str> {
+    let items = status["alerts"].as_array().unwrap().iter();
+    items.filter(|i| i["level"] != "info").map(|i| i["id"].as_str().unwrap()).collect()
 }
 
-fn beat(gate: &tenure::node::Gate, epoch: u64) {
+fn heartbeat(gate: &tenure::node::Gate, epoch: u64) {
     let nonce = Some(gate.next_nonce().unwrap());
     gate.heartbeat(&Heartbeat { epoch, ttl_ns: 9_000 * MS, nonce }).unwrap();
 }
 
 #[test]
-fn a_node_in_memory_tells_what_it_holds() {
-    let v = Virtual::new();
+fn status_lists_locks_gates_and_events() {
+    let v = VirtualNode::new();
     let first = status(&v.node, true);
     assert_eq!(first["schema"], 1);
     assert_eq!(first["health"]["headline"], "Ready. No locks or leases are held.");
-    assert_eq!(first["members"][0]["state"], "answers");
+    assert_eq!(first["members"][0]["state"], "healthy");
     assert_eq!(first["shards"], Value::Null);
 
     let ttl = Duration::from_secs(60);
@@ -66,7 +66,7 @@ fn a_node_in_memory_tells_what_it_holds() {
     let wait = Box::new(|_| {});
     other.submit_acquire(b"busy", &options, None, wait).unwrap();
     let gate = v.node.gate("orders", &Config::new()).unwrap();
-    beat(&gate, 7);
+    heartbeat(&gate, 7);
 
     // The status is cached for 250 ms.
     assert_eq!(status(&v.node, true), first);
@@ -87,41 +87,41 @@ fn a_node_in_memory_tells_what_it_holds() {
     );
     assert_eq!(later["events"][0][2], "Gate orders opened, epoch 7.");
 
-    let found = locks(&v.node, "al", 10);
-    assert_eq!(found["locks"].as_array().unwrap().len(), 1);
-    assert_eq!(found["locks"][0]["key"], "alone");
+    let matches = locks(&v.node, "al", 10);
+    assert_eq!(matches["locks"].as_array().unwrap().len(), 1);
+    assert_eq!(matches["locks"][0]["key"], "alone");
 }
 
 #[test]
-fn a_refusing_gate_needs_somebody_until_it_opens() {
-    let v = Virtual::new();
+fn rejecting_gate_raises_an_alert_until_it_opens() {
+    let v = VirtualNode::new();
     let gate = v.node.gate("orders", &Config::new()).unwrap();
     assert!(gate.enter().is_err());
-    let refused = status(&v.node, false);
-    assert_eq!(ids(&refused), ["writes_refused"]);
-    assert_eq!(refused["health"]["headline"], "Rejecting writes. 1 alert.");
-    let since = &refused["attention"][0]["since"];
-    assert_eq!(since, &refused["now_ms"]);
+    let snapshot = status(&v.node, false);
+    assert_eq!(alert_ids(&snapshot), ["writes_rejected"]);
+    assert_eq!(snapshot["health"]["headline"], "Rejecting writes. 1 alert.");
+    let since = &snapshot["alerts"][0]["since"];
+    assert_eq!(since, &snapshot["now_ms"]);
     v.clock.advance(300 * MS);
-    assert_eq!(&status(&v.node, false)["attention"][0]["since"], since, "the start time is stable");
-    beat(&gate, 1);
+    assert_eq!(&status(&v.node, false)["alerts"][0]["since"], since, "the start time is stable");
+    heartbeat(&gate, 1);
     v.clock.advance(300 * MS);
-    assert_eq!(ids(&status(&v.node, false)), [] as [&str; 0]);
+    assert_eq!(alert_ids(&status(&v.node, false)), [] as [&str; 0]);
 }
 
 #[test]
 fn metrics_have_descriptions_and_escaped_labels() {
-    let v = Virtual::new();
+    let v = VirtualNode::new();
     let gate = v.node.gate(r#"a"b\c"#, &Config::new()).unwrap();
     assert!(gate.enter().is_err());
-    beat(&gate, 1);
+    heartbeat(&gate, 1);
     v.node.session().try_acquire_token(b"secret-name", &LockOptions::default()).unwrap();
     let text = metrics(&v.node, false);
     for line in [
         r#"tenure_gate_open{gate="a\"b\\c"} 1.0"#,
-        r#"tenure_gate_refused_total{gate="a\"b\\c",reason="never_granted"} 1"#,
+        r#"tenure_gate_rejected_total{gate="a\"b\\c",reason="never_granted"} 1"#,
         "tenure_locks_held 1.0",
-        "tenure_attention{id=\"no_majority\"} 0.0",
+        "tenure_alerts{id=\"no_quorum\"} 0.0",
     ] {
         assert!(text.lines().any(|l| l == line), "{line} is missing in\n{text}");
     }
@@ -136,14 +136,14 @@ fn metrics_have_descriptions_and_escaped_labels() {
     for line in text.lines().filter(|line| line.ends_with(" counter")) {
         assert!(line.ends_with("_total counter"), "{line}");
     }
-    if let Some(complaints) = promtool(&["check", "metrics"], &text) {
-        assert_eq!(complaints, "");
+    if let Some(warnings) = promtool(&["check", "metrics"], &text) {
+        assert_eq!(warnings, "");
     }
     assert!(metrics(&v.node, true).ends_with("# EOF\n"));
 }
 
 #[test]
-fn alerts_and_runbook_have_each_row_of_the_table() {
+fn every_alert_has_a_prometheus_rule_and_a_runbook_section() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let rows: Vec<&str> = RULES.iter().map(|rule| rule.id).collect();
     let guide = fs::read_to_string(root.join("docs/operations.md")).unwrap();
@@ -156,19 +156,19 @@ fn alerts_and_runbook_have_each_row_of_the_table() {
     assert_eq!(linked.collect::<Vec<_>>(), rows, "deploy/alerts.yml");
     promtool(&["check", "rules", "alerts.yml"], "");
     promtool(&["test", "rules", "alerts_test.yml"], "");
-    let board = fs::read_to_string(root.join("deploy/grafana.json")).unwrap();
-    let board: Value = serde_json::from_str(&board).unwrap();
-    assert!(board["panels"].as_array().unwrap().len() > 5);
+    let dashboard = fs::read_to_string(root.join("deploy/grafana.json")).unwrap();
+    let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
+    assert!(dashboard["panels"].as_array().unwrap().len() > 5);
 }
 
-fn member(place: &Path, addresses: &[String], i: usize) -> Node {
+fn member(dir: &Path, addresses: &[String], i: usize) -> Node {
     let peers: Vec<String> = (0..3).map(|i| format!("n{i}={}", addresses[i])).collect();
     let mut config = stall_tolerant();
     for (name, value) in [
         ("node_id", format!("n{i}")),
         ("listen", addresses[i].clone()),
         ("peers", peers.join(",")),
-        ("data_dir", place.join(format!("n{i}")).to_string_lossy().into_owned()),
+        ("data_dir", dir.join(format!("n{i}")).to_string_lossy().into_owned()),
         ("data_dir_create", "true".to_owned()),
     ] {
         config.set(name, &value).unwrap();
@@ -187,9 +187,9 @@ fn states(status: &Value) -> Vec<&str> {
 
 #[test]
 fn members_and_clients_report_unreachable_members() {
-    let place = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let addresses = [(); 3].map(|()| unique_address());
-    let mut members: Vec<Node> = (0..3).map(|i| member(place.path(), &addresses, i)).collect();
+    let mut members: Vec<Node> = (0..3).map(|i| member(dir.path(), &addresses, i)).collect();
     members.iter().for_each(|node| node.wait_ready(*LIMIT).unwrap());
     let gate = members[1].gate("orders", &Config::new()).unwrap();
     gate.hold(b"orders", *LIMIT).unwrap();
@@ -201,7 +201,7 @@ fn members_and_clients_report_unreachable_members() {
         let all = wait_for_status(node, "all members are healthy and the gate is open", |status| {
             let has_leader =
                 status["members"].as_array().unwrap().iter().any(|m| m["role"] == "leader");
-            states(status) == ["answers"; 3] && has_leader && status["gates"][0]["phase"] == "open"
+            states(status) == ["healthy"; 3] && has_leader && status["gates"][0]["phase"] == "open"
         });
         assert_eq!(
             (&all["gates"][0]["node"], &all["gates"][0]["name"]),
@@ -211,27 +211,27 @@ fn members_and_clients_report_unreachable_members() {
         assert_eq!(all["cluster_id"], "tenure");
     }
 
-    let gone = members.remove(1);
+    let stopped = members.remove(1);
     drop(gate);
-    gone.close(*LIMIT).unwrap();
+    stopped.close(*LIMIT).unwrap();
     for node in [&members[0], &client] {
-        let less = wait_for_status(node, "one member is unreachable", |status| {
-            states(status) == ["answers", "silent", "answers"]
+        let degraded = wait_for_status(node, "one member is unreachable", |status| {
+            states(status) == ["healthy", "unreachable", "healthy"]
                 && status["leader"].is_string()
-                && ids(status).starts_with(&["member_silent", "none_may_fail"])
+                && alert_ids(status).starts_with(&["member_unreachable", "no_fault_tolerance"])
         });
-        assert_eq!(less["attention"][0]["title"], "n1 is unreachable");
+        assert_eq!(degraded["alerts"][0]["title"], "n1 is unreachable");
     }
 
     members.remove(1).close(*LIMIT).unwrap();
     for node in [&members[0], &client] {
         let alone = wait_for_status(node, "there is no leader", |status| {
-            states(status) == ["answers", "silent", "silent"]
+            states(status) == ["healthy", "unreachable", "unreachable"]
                 && status["leader"].is_null()
-                && ids(status).starts_with(&["no_majority", "member_silent"])
+                && alert_ids(status).starts_with(&["no_quorum", "member_unreachable"])
         });
         assert_eq!(alone["counts"]["locks"], Value::Null);
-        assert_eq!(alone["health"]["level"], "bad");
+        assert_eq!(alone["health"]["level"], "critical");
     }
     // Without quorum the session cannot be closed, so ignore the error.
     let _ = members.remove(0).close(Duration::from_millis(100));

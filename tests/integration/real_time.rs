@@ -13,7 +13,7 @@ pub fn stall_tolerant() -> Config {
     config.set("session_ttl_ms", &scaled_ms(60_000).to_string()).unwrap();
     config.set("request_timeout_ms", &scaled_ms(30_000).min(600_000).to_string()).unwrap();
     // The largest permitted value.
-    config.set("gate.leash_ms", "10000").unwrap();
+    config.set("gate.refresh_window_ms", "10000").unwrap();
     config
 }
 

@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex};
 use tenure::base::{Config, SeededRng, VirtualClock};
 use tenure::node::{Env, Event, Node};
 
-pub struct Virtual {
+pub struct VirtualNode {
     pub node: Node,
     pub clock: VirtualClock,
     events: Arc<Mutex<Vec<Event>>>,
 }
 
-impl Virtual {
-    pub fn new() -> Virtual {
+impl VirtualNode {
+    pub fn new() -> VirtualNode {
         let clock = VirtualClock::new(1_000_000_000_000);
         let mut config = Config::new();
         config
@@ -20,7 +20,7 @@ impl Virtual {
             .unwrap()
             .set("node_id", "n1")
             .unwrap()
-            .set("memory_shards", "4")
+            .set("memory_stripes", "4")
             .unwrap();
         let env =
             Env { clock: Arc::new(clock.clone()), rng: Box::new(SeededRng::new(7)), manual: true };
@@ -28,11 +28,11 @@ impl Virtual {
         let events = Arc::new(Mutex::new(Vec::new()));
         let seen = events.clone();
         node.subscribe(Box::new(move |e| seen.lock().unwrap().push(e.clone()))).unwrap();
-        Virtual { node, clock, events }
+        VirtualNode { node, clock, events }
     }
 
     /// Advances the clock in 10 ms increments, and steps the node after each.
-    pub fn pass(&self, total_ms: u64) {
+    pub fn advance(&self, total_ms: u64) {
         for _ in 0..total_ms.div_ceil(10) {
             self.freeze(10);
             self.node.step();
@@ -45,7 +45,7 @@ impl Virtual {
     }
 
     /// Returns the events delivered since the last call.
-    pub fn told(&self) -> Vec<Event> {
+    pub fn take_events(&self) -> Vec<Event> {
         self.node.dispatch(1_000).unwrap();
         std::mem::take(&mut *self.events.lock().unwrap())
     }

@@ -135,7 +135,7 @@ def node() -> Iterator[tenure.Node]:
 
     Its gates have the maximum refresh window, because load delays the background thread.
     """
-    with tenure.Node(node_id="n1", gate_leash=10.0) as node:
+    with tenure.Node(node_id="n1", gate_refresh_window=10.0) as node:
         yield node
 
 

@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::stats::{self, Load};
-use super::{Res, ports, wrong};
+use super::stats::{self, WorkloadStats};
+use super::{BenchResult, bench_error, free_ports};
 
 /// Configuration preset for the members.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum Preset {
     Default,
     /// Short election timeouts, for lightly loaded machines.
     Tuned,
     /// A session TTL long enough to survive a restart.
-    Patient,
+    LongSessionTtl,
     /// In-memory files with a simulated sync latency.
     OwnDisk {
         sync: Duration,
@@ -24,27 +24,27 @@ pub enum Kind {
 
 struct Member {
     child: Child,
-    answers: BufReader<std::process::ChildStdout>,
+    stdout: BufReader<std::process::ChildStdout>,
 }
 
 impl Member {
-    fn tell(&mut self, line: &str) -> Res<()> {
-        let input = self.child.stdin.as_mut().ok_or_else(|| wrong("stdin is not piped"))?;
+    fn send(&mut self, line: &str) -> BenchResult<()> {
+        let input = self.child.stdin.as_mut().ok_or_else(|| bench_error("stdin is not piped"))?;
         writeln!(input, "{line}")?;
         Ok(input.flush()?)
     }
 
-    fn answer(&mut self) -> Res<Vec<String>> {
+    fn receive(&mut self) -> BenchResult<Vec<String>> {
         let mut line = String::new();
-        if self.answers.read_line(&mut line)? == 0 {
-            return Err(wrong("a member exited; see its output above"));
+        if self.stdout.read_line(&mut line)? == 0 {
+            return Err(bench_error("a member exited; see its output above"));
         }
         Ok(line.split_whitespace().map(str::to_owned).collect())
     }
 
-    fn ask(&mut self, line: &str) -> Res<Vec<String>> {
-        self.tell(line)?;
-        self.answer()
+    fn request(&mut self, line: &str) -> BenchResult<Vec<String>> {
+        self.send(line)?;
+        self.receive()
     }
 }
 
@@ -59,43 +59,43 @@ impl Drop for Member {
 pub struct Members {
     members: Vec<Member>,
     commands: Vec<Vec<String>>,
-    kind: Kind,
+    preset: Preset,
     /// Index of the Raft leader, whose process also generates the load.
     leader: usize,
 }
 
 impl Members {
-    pub fn start(count: usize, dir: &Path, kind: Kind) -> Res<Members> {
+    pub fn start(count: usize, dir: &Path, preset: Preset) -> BenchResult<Members> {
         std::fs::create_dir_all(dir)?;
-        let ports = ports(count)?;
+        let ports = free_ports(count)?;
         let peers: Vec<String> =
             ports.iter().enumerate().map(|(i, p)| format!("n{i}=127.0.0.1:{p}")).collect();
         let settings = |i: usize| -> Vec<String> {
-            let home: PathBuf = dir.join(format!("n{i}"));
-            let mut all = vec![
+            let data_dir: PathBuf = dir.join(format!("n{i}"));
+            let mut args = vec![
                 format!("node_id=n{i}"),
-                format!("data_dir={}", home.display()),
+                format!("data_dir={}", data_dir.display()),
                 format!("listen=127.0.0.1:{}", ports[i]),
                 format!("peers={}", peers.join(",")),
                 "cluster_id=bench".to_owned(),
             ];
-            match kind {
-                Kind::Default | Kind::OwnDisk { .. } => {}
-                Kind::Tuned => all.extend(
+            match preset {
+                Preset::Default | Preset::OwnDisk { .. } => {}
+                Preset::Tuned => args.extend(
                     ["heartbeat_ms=16", "election_min_ms=50", "election_max_ms=100"]
                         .map(String::from),
                 ),
-                Kind::Patient => all.push("session_ttl_ms=600000".to_owned()),
+                Preset::LongSessionTtl => args.push("session_ttl_ms=600000".to_owned()),
             }
-            all
+            args
         };
         let mut members = Members {
             members: Vec::new(),
             commands: (0..count).map(settings).collect(),
-            kind,
+            preset,
             leader: 0,
         };
-        members.start_again()?;
+        members.restart()?;
         Ok(members)
     }
 
@@ -103,10 +103,10 @@ impl Members {
         self.members.clear();
     }
 
-    pub fn start_again(&mut self) -> Res<()> {
+    pub fn restart(&mut self) -> BenchResult<()> {
         for command in &self.commands {
             let mut member = Command::new(std::env::current_exe()?);
-            if let Kind::OwnDisk { sync } = self.kind {
+            if let Preset::OwnDisk { sync } = self.preset {
                 let library = std::env::var_os("TENURE_BENCH_OWN_DISK")
                     .ok_or("TENURE_BENCH_OWN_DISK is not set; use bench/run.py")?;
                 member.env("LD_PRELOAD", library).env("SYNC_NS", sync.as_nanos().to_string());
@@ -117,151 +117,165 @@ impl Members {
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .spawn()?;
-            let answers = BufReader::new(child.stdout.take().ok_or_else(|| wrong("stdout is not piped"))?);
-            self.members.push(Member { child, answers });
+            let stdout = BufReader::new(
+                child.stdout.take().ok_or_else(|| bench_error("stdout is not piped"))?,
+            );
+            self.members.push(Member { child, stdout });
         }
         for member in &mut self.members {
-            member.ask("ready")?;
+            member.request("ready")?;
         }
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(60) {
             for (i, member) in self.members.iter_mut().enumerate() {
-                if member.ask("is-leader")?.first().is_some_and(|l| l == "true") {
+                if member.request("is-leader")?.first().is_some_and(|l| l == "true") {
                     self.leader = i;
                     return Ok(());
                 }
             }
             std::thread::sleep(Duration::from_millis(5));
         }
-        Err(wrong("timed out waiting for a leader"))
+        Err(bench_error("timed out waiting for a leader"))
     }
 
     /// Performs `count` switchovers. Returns the microseconds from each old holder's last
     /// acknowledged write to the new holder's first write.
-    pub fn switches(&mut self, count: usize) -> Res<Vec<u64>> {
-        let number = |words: Vec<String>| -> Res<u64> {
-            Ok(words.first().ok_or_else(|| wrong("empty response from a member"))?.parse()?)
+    pub fn switchover_gaps(&mut self, count: usize) -> BenchResult<Vec<u64>> {
+        let parse_time = |words: Vec<String>| -> BenchResult<u64> {
+            Ok(words.first().ok_or_else(|| bench_error("empty response from a member"))?.parse()?)
         };
-        let all = self.members.len();
-        self.members[0].ask("campaign bench/lease")?;
-        number(self.members[0].ask("await-write")?)?;
+        let size = self.members.len();
+        self.members[0].request("campaign bench/lease")?;
+        parse_time(self.members[0].request("await-write")?)?;
         for member in &mut self.members[1..] {
-            member.ask("campaign bench/lease")?;
+            member.request("campaign bench/lease")?;
         }
         let mut gaps = Vec::new();
         for i in 0..count {
-            let (from, to) = (i % all, (i + 1) % all);
-            self.members[from].ask(&format!("queued bench/lease {}", all - 1))?;
-            self.members[to].tell("await-write")?;
-            let last = number(self.members[from].ask(&format!("resign n{to} bench/lease"))?)?;
-            let first = number(self.members[to].answer()?)?;
-            gaps.push(first.checked_sub(last).ok_or_else(|| wrong("two lease holders overlapped"))?);
+            let (from, to) = (i % size, (i + 1) % size);
+            self.members[from].request(&format!("queued bench/lease {}", size - 1))?;
+            self.members[to].send("await-write")?;
+            let last =
+                parse_time(self.members[from].request(&format!("resign n{to} bench/lease"))?)?;
+            let first = parse_time(self.members[to].receive()?)?;
+            gaps.push(
+                first
+                    .checked_sub(last)
+                    .ok_or_else(|| bench_error("two lease holders overlapped"))?,
+            );
         }
         Ok(gaps)
     }
 
-    fn processes(&self) -> Vec<u32> {
+    fn pids(&self) -> Vec<u32> {
         self.members.iter().map(|m| m.child.id()).collect()
     }
 
-    pub fn cpu_us(&self) -> Res<u64> {
-        Ok(stats::cpu_us(&self.processes())?)
+    pub fn cpu_us(&self) -> BenchResult<u64> {
+        Ok(stats::cpu_us(&self.pids())?)
     }
 
-    pub fn memory(&self) -> Res<u64> {
-        Ok(stats::memory(&self.processes())?)
+    pub fn memory(&self) -> BenchResult<u64> {
+        Ok(stats::memory(&self.pids())?)
     }
 
-    fn numbers(&mut self, line: &str) -> Res<Vec<f64>> {
+    fn request_numbers(&mut self, line: &str) -> BenchResult<Vec<f64>> {
         let leader = self.leader;
-        Ok(self.members[leader].ask(line)?.iter().filter_map(|w| w.parse().ok()).collect())
+        Ok(self.members[leader].request(line)?.iter().filter_map(|w| w.parse().ok()).collect())
     }
 
-    pub fn pairs(&mut self, clients: usize, seconds: f64) -> Res<Load> {
+    pub fn pairs(&mut self, clients: usize, seconds: f64) -> BenchResult<WorkloadStats> {
         let before = self.cpu_us()?;
-        let [rate, p50, p99] = self.numbers(&format!("pairs {clients} {seconds}"))?[..] else {
-            return Err(wrong("malformed response from a member"));
+        let [rate, p50, p99] = self.request_numbers(&format!("pairs {clients} {seconds}"))?[..]
+        else {
+            return Err(bench_error("malformed response from a member"));
         };
-        Ok(Load { rate, p50, p99, cpu: (self.cpu_us()? - before) as f64 / (rate * seconds) })
+        Ok(WorkloadStats {
+            rate,
+            p50,
+            p99,
+            cpu: (self.cpu_us()? - before) as f64 / (rate * seconds),
+        })
     }
 
-    pub fn handoff(&mut self, waiters: usize, count: u64) -> Res<Load> {
-        let [p50, p99] = self.numbers(&format!("handoff {waiters} {count}"))?[..] else {
-            return Err(wrong("malformed response from a member"));
+    pub fn handoff(&mut self, waiters: usize, count: u64) -> BenchResult<WorkloadStats> {
+        let [p50, p99] = self.request_numbers(&format!("handoff {waiters} {count}"))?[..] else {
+            return Err(bench_error("malformed response from a member"));
         };
-        Ok(Load { p50, p99, ..Load::default() })
+        Ok(WorkloadStats { p50, p99, ..WorkloadStats::default() })
     }
 
-    pub fn renewals(&mut self, clients: usize, seconds: f64) -> Res<f64> {
-        let [rate] = self.numbers(&format!("renewals {clients} {seconds}"))?[..] else {
-            return Err(wrong("malformed response from a member"));
+    pub fn renewals(&mut self, clients: usize, seconds: f64) -> BenchResult<f64> {
+        let [rate] = self.request_numbers(&format!("renewals {clients} {seconds}"))?[..] else {
+            return Err(bench_error("malformed response from a member"));
         };
         Ok(rate)
     }
 
     /// Acquires all locks on the first member, so that the holder's memory cost can be measured
     /// separately from that of replication.
-    pub fn fill(&mut self, locks: u64) -> Res<()> {
-        self.members[0].ask(&format!("fill 0 {locks}")).map(drop)
+    pub fn fill(&mut self, locks: u64) -> BenchResult<()> {
+        self.members[0].request(&format!("fill 0 {locks}")).map(drop)
     }
 
     /// Acquires the locks on a follower, then kills it. Returns the seconds from the first expiry
     /// to the last, and the renewal latency on the leader during that time.
-    pub fn expire(&mut self, locks: u64) -> Res<(f64, Load)> {
+    pub fn expire(&mut self, locks: u64) -> BenchResult<(f64, WorkloadStats)> {
         let (leader, holder) = (self.leader, (self.leader + 1) % self.members.len());
-        self.members[holder].ask(&format!("fill 0 {locks}"))?;
-        self.members[leader].tell(&format!("expire {locks}"))?;
-        send("KILL", self.members[holder].child.id())?;
-        let said: Vec<f64> =
-            self.members[leader].answer()?.iter().filter_map(|w| w.parse().ok()).collect();
-        let [took, p50, p99] = said[..] else {
-            return Err(wrong("malformed response from a member"));
+        self.members[holder].request(&format!("fill 0 {locks}"))?;
+        self.members[leader].send(&format!("expire {locks}"))?;
+        send_signal("KILL", self.members[holder].child.id())?;
+        let values: Vec<f64> =
+            self.members[leader].receive()?.iter().filter_map(|w| w.parse().ok()).collect();
+        let [seconds, p50, p99] = values[..] else {
+            return Err(bench_error("malformed response from a member"));
         };
-        Ok((took, Load { p50, p99, ..Load::default() }))
+        Ok((seconds, WorkloadStats { p50, p99, ..WorkloadStats::default() }))
     }
 
     /// Returns the memory of the first member, which holds the locks, and the total of the others.
-    pub fn memories(&self) -> Res<(u64, u64)> {
-        let all = self.processes();
-        Ok((stats::memory(&all[..1])?, stats::memory(&all[1..])?))
+    pub fn memory_by_role(&self) -> BenchResult<(u64, u64)> {
+        let pids = self.pids();
+        Ok((stats::memory(&pids[..1])?, stats::memory(&pids[1..])?))
     }
 
     /// Checks with a linearizable read that the last of the `locks` locks is still held.
-    pub fn count(&mut self, locks: u64) -> Res<()> {
-        match self.members[0].ask(&format!("held held-lock-{:09}", locks - 1))?.first() {
+    pub fn check_held(&mut self, locks: u64) -> BenchResult<()> {
+        match self.members[0].request(&format!("held held-lock-{:09}", locks - 1))?.first() {
             Some(held) if held == "true" => Ok(()),
-            _ => Err(wrong("a lock was lost in the restart")),
+            _ => Err(bench_error("a lock was lost in the restart")),
         }
     }
 
-    /// Returns [`Members::memories`] once it is stable, that is, after the last snapshot.
-    pub fn settled(&self) -> Res<(u64, u64)> {
-        let (mut last, mut same) = (self.memories()?, 0);
-        while same < 3 {
+    /// Returns [`Members::memory_by_role`] once it is stable, that is, after the last snapshot.
+    pub fn stable_memory(&self) -> BenchResult<(u64, u64)> {
+        let (mut last, mut stable_samples) = (self.memory_by_role()?, 0);
+        while stable_samples < 3 {
             std::thread::sleep(Duration::from_secs(1));
-            let now = self.memories()?;
-            same = if now.1.abs_diff(last.1) < last.1 / 100 { same + 1 } else { 0 };
+            let now = self.memory_by_role()?;
+            stable_samples =
+                if now.1.abs_diff(last.1) < last.1 / 100 { stable_samples + 1 } else { 0 };
             last = now;
         }
         Ok(last)
     }
 
     /// Sends `signal` to the leader. Returns the milliseconds until another member acquires a lock.
-    pub fn outage(&mut self, signal: &str) -> Res<f64> {
-        let (leader, other) = (self.leader, (self.leader + 1) % self.members.len());
+    pub fn failover_ms(&mut self, signal: &str) -> BenchResult<f64> {
+        let (leader, follower) = (self.leader, (self.leader + 1) % self.members.len());
         for i in 0..20 {
-            self.members[other].ask(&format!("grant warm-{i}"))?;
+            self.members[follower].request(&format!("grant warm-{i}"))?;
         }
         std::thread::sleep(Duration::from_millis(500));
         let start = Instant::now();
-        send(signal, self.members[leader].child.id())?;
-        self.members[other].ask("grant after")?;
+        send_signal(signal, self.members[leader].child.id())?;
+        self.members[follower].request("grant after")?;
         Ok(start.elapsed().as_secs_f64() * 1000.0)
     }
 }
 
 /// Sends a signal to a child process.
-pub fn send(signal: &str, process: u32) -> Res<()> {
-    let sent = Command::new("kill").args([&format!("-{signal}"), &process.to_string()]).status()?;
-    if sent.success() { Ok(()) } else { Err(wrong("cannot send signal: `kill` failed")) }
+pub fn send_signal(signal: &str, pid: u32) -> BenchResult<()> {
+    let status = Command::new("kill").args([&format!("-{signal}"), &pid.to_string()]).status()?;
+    if status.success() { Ok(()) } else { Err(bench_error("cannot send signal: `kill` failed")) }
 }

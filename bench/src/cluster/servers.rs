@@ -5,18 +5,18 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::stats;
-use super::{Res, ports, wrong};
+use super::{BenchResult, bench_error, free_ports};
 
 /// A cluster of three server processes. Dropping it kills them.
 pub trait Servers {
-    fn processes(&self) -> Vec<u32>;
+    fn pids(&self) -> Vec<u32>;
 
-    fn cpu_us(&self) -> Res<u64> {
-        Ok(stats::cpu_us(&self.processes())?)
+    fn cpu_us(&self) -> BenchResult<u64> {
+        Ok(stats::cpu_us(&self.pids())?)
     }
 
-    fn memory(&self) -> Res<u64> {
-        Ok(stats::memory(&self.processes())?)
+    fn memory(&self) -> BenchResult<u64> {
+        Ok(stats::memory(&self.pids())?)
     }
 }
 
@@ -27,12 +27,12 @@ struct Server {
 }
 
 impl Server {
-    fn start(program: &str, args: Vec<String>, log: PathBuf) -> Res<Server> {
+    fn start(program: &str, args: Vec<String>, log: PathBuf) -> BenchResult<Server> {
         let child = Server::spawn(program, &args, &log)?;
         Ok(Server { child, command: (program.to_owned(), args), log })
     }
 
-    fn spawn(program: &str, args: &[String], log: &Path) -> Res<Child> {
+    fn spawn(program: &str, args: &[String], log: &Path) -> BenchResult<Child> {
         let out = std::fs::OpenOptions::new().create(true).append(true).open(log)?;
         Ok(Command::new(program)
             .args(args)
@@ -42,12 +42,12 @@ impl Server {
             .spawn()?)
     }
 
-    fn end(&mut self) {
+    fn kill(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());
     }
 
-    fn again(&mut self) -> Res<()> {
+    fn restart(&mut self) -> BenchResult<()> {
         self.child = Server::spawn(&self.command.0, &self.command.1, &self.log)?;
         Ok(())
     }
@@ -55,7 +55,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.end();
+        self.kill();
     }
 }
 
@@ -66,14 +66,14 @@ pub struct Etcd {
 }
 
 impl Servers for Etcd {
-    fn processes(&self) -> Vec<u32> {
+    fn pids(&self) -> Vec<u32> {
         self.servers.iter().map(|s| s.child.id()).collect()
     }
 }
 
 impl Etcd {
     /// `timing` is the heartbeat interval and the election timeout, in milliseconds.
-    pub async fn start(dir: &Path, timing: (u32, u32)) -> Res<Etcd> {
+    pub async fn start(dir: &Path, timing: (u32, u32)) -> BenchResult<Etcd> {
         std::fs::create_dir_all(dir)?;
         let output = Command::new("etcd").arg("--version").output()?;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -82,16 +82,16 @@ impl Etcd {
             .find_map(|l| l.strip_prefix("etcd Version: "))
             .unwrap_or("(unknown version)")
             .to_owned();
-        let ports = ports(6)?;
+        let ports = free_ports(6)?;
         let url = |i: usize| format!("http://127.0.0.1:{}", ports[i]);
         let cluster: Vec<String> = (0..3).map(|i| format!("n{i}={}", url(i + 3))).collect();
         let mut servers = Vec::new();
         for i in 0..3 {
-            let home = dir.join(format!("n{i}"));
+            let data_dir = dir.join(format!("n{i}"));
             let mut args: Vec<String> = Vec::new();
             let settings = [
                 ("name", format!("n{i}")),
-                ("data-dir", home.display().to_string()),
+                ("data-dir", data_dir.display().to_string()),
                 ("listen-client-urls", url(i)),
                 ("advertise-client-urls", url(i)),
                 ("listen-peer-urls", url(i + 3)),
@@ -114,17 +114,17 @@ impl Etcd {
             addresses: (0..3).map(url).collect(),
             version: format!("etcd {version}"),
         };
-        super::etcd::wait(&etcd).await?;
+        super::etcd::wait_ready(&etcd).await?;
         Ok(etcd)
     }
 
     pub fn kill(&mut self) {
-        self.servers.iter_mut().for_each(Server::end);
+        self.servers.iter_mut().for_each(Server::kill);
     }
 
-    pub async fn start_again(&mut self) -> Res<()> {
-        self.servers.iter_mut().try_for_each(Server::again)?;
-        super::etcd::wait(self).await
+    pub async fn restart(&mut self) -> BenchResult<()> {
+        self.servers.iter_mut().try_for_each(Server::restart)?;
+        super::etcd::wait_ready(self).await
     }
 }
 
@@ -135,7 +135,7 @@ pub struct Zookeeper {
 }
 
 impl Servers for Zookeeper {
-    fn processes(&self) -> Vec<u32> {
+    fn pids(&self) -> Vec<u32> {
         self.servers.iter().map(|s| s.child.id()).collect()
     }
 }
@@ -144,7 +144,7 @@ impl Zookeeper {
     const JAR: &str = "/usr/share/java/zookeeper.jar";
 
     /// Returns `None` if ZooKeeper is not installed.
-    pub async fn start(dir: &Path) -> Res<Option<Zookeeper>> {
+    pub async fn start(dir: &Path) -> BenchResult<Option<Zookeeper>> {
         if !Path::new(Zookeeper::JAR).exists() {
             eprintln!(
                 "skipping ZooKeeper: cannot find {}; install the Debian package zookeeper",
@@ -153,29 +153,29 @@ impl Zookeeper {
             return Ok(None);
         }
         // The same directory has the JAR under a versioned name.
-        let numbered = |name: &str| {
+        let parse_version = |name: &str| {
             name.strip_prefix("zookeeper-")?
                 .strip_suffix(".jar")
                 .filter(|v| v.starts_with(char::is_numeric))
                 .map(str::to_owned)
         };
         let files = std::fs::read_dir(
-            Path::new(Zookeeper::JAR).parent().ok_or_else(|| wrong("invalid JAR path"))?,
+            Path::new(Zookeeper::JAR).parent().ok_or_else(|| bench_error("invalid JAR path"))?,
         )?;
         let version = files
             .filter_map(Result::ok)
-            .find_map(|f| numbered(&f.file_name().to_string_lossy()))
+            .find_map(|f| parse_version(&f.file_name().to_string_lossy()))
             .unwrap_or_default();
-        let ports = ports(9)?;
+        let ports = free_ports(9)?;
         let mut servers = Vec::new();
         for i in 0..3 {
-            let home = dir.join(format!("n{i}"));
-            std::fs::create_dir_all(&home)?;
+            let data_dir = dir.join(format!("n{i}"));
+            std::fs::create_dir_all(&data_dir)?;
             let mut lines = vec![
                 "tickTime=2000".to_owned(),
                 "initLimit=10".to_owned(),
                 "syncLimit=5".to_owned(),
-                format!("dataDir={}", home.display()),
+                format!("dataDir={}", data_dir.display()),
                 format!("clientPort={}", ports[i]),
                 "clientPortAddress=127.0.0.1".to_owned(),
                 "maxClientCnxns=0".to_owned(),
@@ -187,17 +187,17 @@ impl Zookeeper {
                     format!("server.{}=127.0.0.1:{}:{}", k + 1, ports[k + 3], ports[k + 6])
                 }),
             );
-            let settings = home.join("zoo.cfg");
+            let settings = data_dir.join("zoo.cfg");
             std::fs::write(&settings, lines.join("\n"))?;
-            std::fs::write(home.join("myid"), (i + 1).to_string())?;
+            std::fs::write(data_dir.join("myid"), (i + 1).to_string())?;
             let log = "log4j.rootLogger=ERROR, C\n\
                        log4j.appender.C=org.apache.log4j.ConsoleAppender\n\
                        log4j.appender.C.layout=org.apache.log4j.SimpleLayout\n";
-            std::fs::write(home.join("log4j.properties"), log)?;
+            std::fs::write(data_dir.join("log4j.properties"), log)?;
             let args = [
                 "-Xmx1000m",
                 "-cp",
-                &format!("{}:{}", home.display(), Zookeeper::JAR),
+                &format!("{}:{}", data_dir.display(), Zookeeper::JAR),
                 "org.apache.zookeeper.server.quorum.QuorumPeerMain",
                 &settings.display().to_string(),
             ];
@@ -208,12 +208,12 @@ impl Zookeeper {
             )?);
         }
         let addresses: Vec<String> = ports[..3].iter().map(|p| format!("127.0.0.1:{p}")).collect();
-        let (start, mut up) = (Instant::now(), 0);
-        while up < addresses.len() {
-            match super::zk::mode(&addresses[up]).await.as_deref() {
-                Ok("leader" | "follower") => up += 1,
+        let (start, mut ready) = (Instant::now(), 0);
+        while ready < addresses.len() {
+            match super::zk::mode(&addresses[ready]).await.as_deref() {
+                Ok("leader" | "follower") => ready += 1,
                 _ if start.elapsed() > Duration::from_secs(60) => {
-                    return Err(wrong("timed out waiting for ZooKeeper to start"));
+                    return Err(bench_error("timed out waiting for ZooKeeper to start"));
                 }
                 _ => tokio::time::sleep(Duration::from_millis(50)).await,
             }

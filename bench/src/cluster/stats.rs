@@ -5,14 +5,14 @@ use tenure_bench::report::{Reference, median, report};
 /// Result of a workload: acquire-release pairs per second, and the latency and server CPU time per
 /// pair, in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Load {
+pub struct WorkloadStats {
     pub rate: f64,
     pub p50: f64,
     pub p99: f64,
     pub cpu: f64,
 }
 
-impl Load {
+impl WorkloadStats {
     /// Returns the name, unit and value of each metric.
     pub fn metrics(&self) -> [(&'static str, &'static str, f64); 4] {
         [
@@ -50,24 +50,33 @@ impl Medians {
     }
 
     /// Adds every metric of a workload. The name of the metric replaces `{}` in `name`.
-    pub fn load(&mut self, name: &str, ours: &Load, theirs: &Load, label: &str) {
-        for ((metric, unit, us), (.., them)) in ours.metrics().into_iter().zip(theirs.metrics()) {
-            self.add(&name.replace("{}", metric), unit, us, Some((label, them)));
+    pub fn add_workload(
+        &mut self,
+        name: &str,
+        ours: &WorkloadStats,
+        theirs: &WorkloadStats,
+        label: &str,
+    ) {
+        for ((metric, unit, our_value), (.., their_value)) in
+            ours.metrics().into_iter().zip(theirs.metrics())
+        {
+            self.add(&name.replace("{}", metric), unit, our_value, Some((label, their_value)));
         }
     }
 
     pub fn print(self) {
         for Series { name, unit, mut ours, mut reference } in self.0 {
-            let reference = reference.as_mut().map(|(label, all)| (label.as_str(), median(all)));
+            let reference =
+                reference.as_mut().map(|(label, samples)| (label.as_str(), median(samples)));
             report(&name, unit, median(&mut ours), reference, ours.len());
         }
     }
 }
 
 /// Returns the total CPU time of the processes, in microseconds.
-pub fn cpu_us(processes: &[u32]) -> std::io::Result<u64> {
+pub fn cpu_us(pids: &[u32]) -> std::io::Result<u64> {
     let mut sum = 0;
-    for pid in processes {
+    for pid in pids {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
         let fields: Vec<&str> =
             stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
@@ -83,9 +92,9 @@ pub fn cpu_us(processes: &[u32]) -> std::io::Result<u64> {
 }
 
 /// Returns the total anonymous resident memory of the processes, in bytes.
-pub fn memory(processes: &[u32]) -> std::io::Result<u64> {
+pub fn memory(pids: &[u32]) -> std::io::Result<u64> {
     let mut sum = 0;
-    for pid in processes {
+    for pid in pids {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         let line = status.lines().find_map(|l| l.strip_prefix("RssAnon:"));
         sum +=

@@ -8,56 +8,57 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use super::servers::{Servers, Zookeeper};
-use super::stats::Load;
-use super::{Res, latencies, wrong};
+use super::stats::WorkloadStats;
+use super::{BenchResult, bench_error, latencies};
 
 const CREATE: i32 = 1;
 const DELETE: i32 = 2;
 const EPHEMERAL: i32 = 1;
-const ALREADY_THERE: i32 = -110;
+const NODE_EXISTS: i32 = -110;
 
 struct Connection {
     stream: BufReader<TcpStream>,
-    number: i32,
+    xid: i32,
 }
 
-fn text(out: &mut Vec<u8>, bytes: &[u8]) {
+fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend((bytes.len() as i32).to_be_bytes());
     out.extend(bytes);
 }
 
-fn word(bytes: &[u8], at: usize) -> Res<i32> {
-    let four = bytes.get(at..at + 4).ok_or_else(|| wrong("truncated ZooKeeper response"))?;
-    Ok(i32::from_be_bytes(four.try_into()?))
+fn i32_at(bytes: &[u8], offset: usize) -> BenchResult<i32> {
+    let field =
+        bytes.get(offset..offset + 4).ok_or_else(|| bench_error("truncated ZooKeeper response"))?;
+    Ok(i32::from_be_bytes(field.try_into()?))
 }
 
 impl Connection {
-    async fn open(address: &str) -> Res<Connection> {
+    async fn open(address: &str) -> BenchResult<Connection> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        let mut connection = Connection { stream: BufReader::new(stream), number: 0 };
-        let mut hello = Vec::new();
-        hello.extend(0i32.to_be_bytes());
-        hello.extend(0i64.to_be_bytes());
-        hello.extend(40_000i32.to_be_bytes());
-        hello.extend(0i64.to_be_bytes());
-        text(&mut hello, &[0; 16]);
-        hello.push(0);
-        connection.send(&hello).await?;
-        let answer = connection.frame().await?;
-        if word(&answer, 4)? <= 0 {
-            return Err(wrong("ZooKeeper rejected the session"));
+        let mut connection = Connection { stream: BufReader::new(stream), xid: 0 };
+        let mut connect_request = Vec::new();
+        connect_request.extend(0i32.to_be_bytes());
+        connect_request.extend(0i64.to_be_bytes());
+        connect_request.extend(40_000i32.to_be_bytes());
+        connect_request.extend(0i64.to_be_bytes());
+        put_bytes(&mut connect_request, &[0; 16]);
+        connect_request.push(0);
+        connection.send(&connect_request).await?;
+        let response = connection.read_frame().await?;
+        if i32_at(&response, 4)? <= 0 {
+            return Err(bench_error("ZooKeeper rejected the session"));
         }
         Ok(connection)
     }
 
-    async fn send(&mut self, body: &[u8]) -> Res<()> {
+    async fn send(&mut self, body: &[u8]) -> BenchResult<()> {
         let mut frame = Vec::new();
-        text(&mut frame, body);
+        put_bytes(&mut frame, body);
         Ok(self.stream.get_mut().write_all(&frame).await?)
     }
 
-    async fn frame(&mut self) -> Res<Vec<u8>> {
+    async fn read_frame(&mut self) -> BenchResult<Vec<u8>> {
         let length = self.stream.read_i32().await?;
         let mut bytes = vec![0; usize::try_from(length)?];
         self.stream.read_exact(&mut bytes).await?;
@@ -65,55 +66,59 @@ impl Connection {
     }
 
     /// Sends a request. Returns the error code of the response; 0 means success.
-    async fn ask(&mut self, what: i32, rest: &[u8]) -> Res<i32> {
-        self.number += 1;
+    async fn request(&mut self, opcode: i32, payload: &[u8]) -> BenchResult<i32> {
+        self.xid += 1;
         let mut body = Vec::new();
-        body.extend(self.number.to_be_bytes());
-        body.extend(what.to_be_bytes());
-        body.extend(rest);
+        body.extend(self.xid.to_be_bytes());
+        body.extend(opcode.to_be_bytes());
+        body.extend(payload);
         self.send(&body).await?;
         loop {
-            let answer = self.frame().await?;
-            if word(&answer, 0)? == self.number {
-                return word(&answer, 12);
+            let response = self.read_frame().await?;
+            if i32_at(&response, 0)? == self.xid {
+                return i32_at(&response, 12);
             }
         }
     }
 
-    async fn create(&mut self, path: &str, flags: i32) -> Res<i32> {
-        let mut rest = Vec::new();
-        text(&mut rest, path.as_bytes());
-        text(&mut rest, b"owner-00");
-        rest.extend(1i32.to_be_bytes());
-        rest.extend(31i32.to_be_bytes());
-        text(&mut rest, b"world");
-        text(&mut rest, b"anyone");
-        rest.extend(flags.to_be_bytes());
-        self.ask(CREATE, &rest).await
+    async fn create(&mut self, path: &str, flags: i32) -> BenchResult<i32> {
+        let mut payload = Vec::new();
+        put_bytes(&mut payload, path.as_bytes());
+        put_bytes(&mut payload, b"owner-00");
+        payload.extend(1i32.to_be_bytes());
+        payload.extend(31i32.to_be_bytes());
+        put_bytes(&mut payload, b"world");
+        put_bytes(&mut payload, b"anyone");
+        payload.extend(flags.to_be_bytes());
+        self.request(CREATE, &payload).await
     }
 
-    async fn delete(&mut self, path: &str) -> Res<i32> {
-        let mut rest = Vec::new();
-        text(&mut rest, path.as_bytes());
-        rest.extend((-1i32).to_be_bytes());
-        self.ask(DELETE, &rest).await
+    async fn delete(&mut self, path: &str) -> BenchResult<i32> {
+        let mut payload = Vec::new();
+        put_bytes(&mut payload, path.as_bytes());
+        payload.extend((-1i32).to_be_bytes());
+        self.request(DELETE, &payload).await
     }
 }
 
 /// Returns the server's role, which is `leader` or `follower` once it has joined the quorum.
-pub async fn mode(address: &str) -> Res<String> {
+pub async fn mode(address: &str) -> BenchResult<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"srvr").await?;
-    let mut answer = String::new();
-    tokio::time::timeout(Duration::from_secs(2), stream.read_to_string(&mut answer)).await??;
-    answer
+    let mut response = String::new();
+    tokio::time::timeout(Duration::from_secs(2), stream.read_to_string(&mut response)).await??;
+    response
         .lines()
         .find_map(|l| l.strip_prefix("Mode: "))
         .map(str::to_owned)
-        .ok_or_else(|| wrong("ZooKeeper reported no mode"))
+        .ok_or_else(|| bench_error("ZooKeeper reported no mode"))
 }
 
-pub async fn pairs(zookeeper: &Zookeeper, clients: usize, seconds: f64) -> Res<Load> {
+pub async fn pairs(
+    zookeeper: &Zookeeper,
+    clients: usize,
+    seconds: f64,
+) -> BenchResult<WorkloadStats> {
     let mut connections = Vec::new();
     for i in 0..clients {
         connections.push(Connection::open(&zookeeper.addresses[i % 3]).await?);
@@ -121,35 +126,35 @@ pub async fn pairs(zookeeper: &Zookeeper, clients: usize, seconds: f64) -> Res<L
     for path in ["/bench".to_owned()].into_iter().chain((0..clients).map(|i| format!("/bench/{i}")))
     {
         match connections[0].create(&path, 0).await? {
-            0 | ALREADY_THERE => {}
-            error => return Err(wrong(format!("cannot create znode {path}: error {error}"))),
+            0 | NODE_EXISTS => {}
+            error => return Err(bench_error(format!("cannot create znode {path}: error {error}"))),
         }
     }
     let before = zookeeper.cpu_us()?;
-    let (start, time) = (Instant::now(), Duration::from_secs_f64(seconds));
+    let (start, duration) = (Instant::now(), Duration::from_secs_f64(seconds));
     let mut tasks = JoinSet::new();
     for (i, mut connection) in connections.into_iter().enumerate() {
         tasks.spawn(async move {
-            let (path, mut ns) = (format!("/bench/{i}/lock"), Vec::new());
-            while start.elapsed() < time {
-                let one = Instant::now();
+            let (path, mut latencies_ns) = (format!("/bench/{i}/lock"), Vec::new());
+            while start.elapsed() < duration {
+                let pair_start = Instant::now();
                 if connection.create(&path, EPHEMERAL).await? != 0
                     || connection.delete(&path).await? != 0
                 {
-                    return Err(wrong("cannot create or delete the lock znode"));
+                    return Err(bench_error("cannot create or delete the lock znode"));
                 }
-                ns.push(one.elapsed().as_nanos() as u64);
+                latencies_ns.push(pair_start.elapsed().as_nanos() as u64);
             }
-            Res::Ok(ns)
+            BenchResult::Ok(latencies_ns)
         });
     }
-    let mut ns = Vec::new();
-    while let Some(done) = tasks.join_next().await {
-        ns.append(&mut done??);
+    let mut latencies_ns = Vec::new();
+    while let Some(result) = tasks.join_next().await {
+        latencies_ns.append(&mut result??);
     }
     let (rate, cpu) = (
-        ns.len() as f64 / start.elapsed().as_secs_f64(),
-        (zookeeper.cpu_us()? - before) as f64 / ns.len() as f64,
+        latencies_ns.len() as f64 / start.elapsed().as_secs_f64(),
+        (zookeeper.cpu_us()? - before) as f64 / latencies_ns.len() as f64,
     );
-    Ok(Load { rate, cpu, ..latencies(ns) })
+    Ok(WorkloadStats { rate, cpu, ..latencies(latencies_ns) })
 }

@@ -10,10 +10,10 @@ pub mod tables;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
 
-use tables::{Cpp, Ours, RustMap, Table, Work};
+use tables::{Cpp, Ours, RustMap, Table, Workload};
 use tenure_bench::report::{median, report, target};
 
-use crate::Res;
+use crate::BenchResult;
 
 fn pin(cpu: usize) {
     // SAFETY: `set` is a valid, zeroed `cpu_set_t`. A failure only leaves the thread unpinned.
@@ -31,13 +31,13 @@ fn summarize(samples: &mut [f64]) -> f64 {
 }
 
 /// Acquire-release pairs per slice.
-const PAIRS: usize = 400;
+const PAIRS_PER_SLICE: usize = 400;
 
 /// Returns the nanoseconds per pair of each table, with one thread and with two.
 fn measure(tables: &[&dyn Table], rounds: usize) -> Vec<(f64, f64)> {
-    let (bar, ready, stop) = (Barrier::new(2), AtomicU32::new(0), AtomicBool::new(false));
-    let (which, other) = (AtomicU32::new(0), AtomicU64::new(0));
-    let go = || {
+    let (barrier, ready, stop) = (Barrier::new(2), AtomicU32::new(0), AtomicBool::new(false));
+    let (current, second_ns) = (AtomicU32::new(0), AtomicU64::new(0));
+    let start_together = || {
         ready.fetch_add(1, SeqCst);
         while ready.load(SeqCst) < 2 {
             std::hint::spin_loop();
@@ -49,32 +49,32 @@ fn measure(tables: &[&dyn Table], rounds: usize) -> Vec<(f64, f64)> {
             pin(1);
             let mut seed = 0x0123_4567_89ab_cdef;
             loop {
-                bar.wait();
+                barrier.wait();
                 if stop.load(SeqCst) {
                     return;
                 }
-                let table = tables[which.load(SeqCst) as usize];
-                go();
-                other.store(table.slice(1, &mut seed, PAIRS).to_bits(), SeqCst);
-                bar.wait();
+                let table = tables[current.load(SeqCst) as usize];
+                start_together();
+                second_ns.store(table.slice(1, &mut seed, PAIRS_PER_SLICE).to_bits(), SeqCst);
+                barrier.wait();
             }
         });
         pin(0);
         let mut seed = 0x0fed_cba9_8765_4321;
         for _ in 0..rounds {
-            for (at, table) in tables.iter().enumerate() {
-                times[at].0.push(table.slice(0, &mut seed, PAIRS));
+            for (index, table) in tables.iter().enumerate() {
+                times[index].0.push(table.slice(0, &mut seed, PAIRS_PER_SLICE));
                 ready.store(0, SeqCst);
-                which.store(at as u32, SeqCst);
-                bar.wait();
-                go();
-                let mine = table.slice(0, &mut seed, PAIRS);
-                bar.wait();
-                times[at].1.push((mine + f64::from_bits(other.load(SeqCst))) / 2.0);
+                current.store(index as u32, SeqCst);
+                barrier.wait();
+                start_together();
+                let main_ns = table.slice(0, &mut seed, PAIRS_PER_SLICE);
+                barrier.wait();
+                times[index].1.push((main_ns + f64::from_bits(second_ns.load(SeqCst))) / 2.0);
             }
         }
         stop.store(true, SeqCst);
-        bar.wait();
+        barrier.wait();
     });
     times.iter_mut().map(|(one, two)| (summarize(one), summarize(two))).collect()
 }
@@ -86,13 +86,13 @@ fn resident_bytes() -> u64 {
 }
 
 /// Measures memory per lock, and latency when cache misses dominate.
-fn million(rounds: usize) {
-    let work = Work::new(1_000_000);
+fn million_keys(rounds: usize) {
+    let work = Workload::new(1_000_000);
     // Measure memory before the reference tables are allocated.
     let before = resident_bytes();
     let ours = Ours::new(&work);
-    let each = (resident_bytes() - before) as f64 / work.held.len() as f64;
-    report("memory per held lock, 1 M locks, 16-byte names", "B", each, target(160.0), 1);
+    let bytes_per_lock = (resident_bytes() - before) as f64 / work.held.len() as f64;
+    report("memory per held lock, 1 M locks, 16-byte names", "B", bytes_per_lock, target(160.0), 1);
     let (rust, cpp) = (RustMap::new(&work), Cpp::new(&work, 64));
     let times = measure(&[&ours, &rust, &cpp], rounds);
     report(
@@ -112,11 +112,11 @@ fn million(rounds: usize) {
     );
 }
 
-fn thousand(rounds: usize) {
-    let work = Work::new(1_000);
-    let (ours, rust, one, many) =
+fn thousand_keys(rounds: usize) {
+    let work = Workload::new(1_000);
+    let (ours, rust, single, striped) =
         (Ours::new(&work), RustMap::new(&work), Cpp::new(&work, 1), Cpp::new(&work, 64));
-    let times = measure(&[&ours, &rust, &one, &many], rounds);
+    let times = measure(&[&ours, &rust, &single, &striped], rounds);
     report(
         "lock acquire + release, 1 000 keys, 1 thread",
         "ns",
@@ -140,15 +140,15 @@ fn thousand(rounds: usize) {
     );
 }
 
-pub fn run(mode: &str, rounds: usize) -> Res<()> {
+pub fn run(mode: &str, rounds: usize) -> BenchResult<()> {
     if !matches!(mode, "all" | "1m" | "1k" | "scale") {
         return Err(crate::USAGE.into());
     }
     if matches!(mode, "all" | "1m") {
-        million(rounds);
+        million_keys(rounds);
     }
     if matches!(mode, "all" | "1k") {
-        thousand(rounds * 10);
+        thousand_keys(rounds * 10);
     }
     if matches!(mode, "all" | "scale") {
         scale::restore();

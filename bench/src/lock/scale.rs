@@ -10,7 +10,7 @@ use tenure::ledger::{
 };
 use tenure_bench::report::{report, target};
 
-use super::tables::Deaf;
+use super::tables::NullSink;
 
 const LOCKS: u64 = 1_000_000;
 const SESSIONS: u64 = 1_000;
@@ -23,7 +23,7 @@ fn open(nonce: u64, ttl_ms: u32) -> Request {
     Request {
         session: SessionId(0),
         seq: 0,
-        op: Op::OpenSession { nonce: u128::from(nonce), name: format!("s{nonce}"), ttl_ms },
+        op: Op::OpenSession { secret: u128::from(nonce), name: format!("s{nonce}"), ttl_ms },
     }
 }
 
@@ -73,18 +73,18 @@ pub fn restore() {
     }
     let mut bytes = Vec::new();
     let start = Instant::now();
-    let written = ledger.snapshot(&mut |piece| {
-        bytes.extend_from_slice(piece);
+    let written = ledger.snapshot(&mut |chunk| {
+        bytes.extend_from_slice(chunk);
         Ok(())
     });
     let write = start.elapsed();
     assert!(written.is_ok());
     let start = Instant::now();
     let mut restore = Restore::new();
-    let taken = bytes.chunks(1 << 20).try_for_each(|piece| restore.push(piece));
-    let copy = taken.and_then(|()| restore.finish()).expect("snapshot is valid");
+    let pushed = bytes.chunks(1 << 20).try_for_each(|chunk| restore.push(chunk));
+    let restored = pushed.and_then(|()| restore.finish()).expect("snapshot is valid");
     let read = start.elapsed();
-    assert_eq!(copy.counts().locks, LOCKS);
+    assert_eq!(restored.counts().locks, LOCKS);
     report(
         "snapshot of 1 M locks written to memory",
         "ms",
@@ -108,13 +108,12 @@ fn ms(d: Duration) -> f64 {
 /// Expires a million locks in the same millisecond, first by their own TTLs and then with their
 /// sessions. Expiry runs in slices, so that other requests can proceed.
 pub fn expire() {
-    for (what, renew) in [
-        ("per-lock TTLs", RenewalMode::Manual),
-        ("1 000 sessions", RenewalMode::Session),
-    ] {
+    for (label, renew) in
+        [("per-lock TTLs", RenewalMode::Manual), ("1 000 sessions", RenewalMode::Session)]
+    {
         let clock = VirtualClock::new(0);
         let shared: Arc<dyn Clock> = Arc::new(clock.clone());
-        let engine = MemoryEngine::new(Params::default(), 0, shared, Arc::new(Deaf));
+        let engine = MemoryEngine::new(Params::default(), 0, shared, Arc::new(NullSink));
         let ttl_ms = if renew == RenewalMode::Manual { 3_600_000 } else { 10_000 };
         let id = |request| engine.execute(&request).map(session).expect("engine is open");
         let sessions: Vec<SessionId> = (0..SESSIONS).map(|n| id(open(n, ttl_ms))).collect();
@@ -133,12 +132,12 @@ pub fn expire() {
             let renewed = engine.execute(&Request { session: alive, seq: 0, op: Op::RenewSession });
             assert!(matches!(renewed, Ok(Outcome::Renewed { .. })));
         }
-        let took = start.elapsed();
+        let elapsed = start.elapsed();
         assert_eq!(engine.counts().expect("engine is open").locks, 0);
-        report(&format!("expiry of 1 M locks, {what}"), "ms", ms(took), target(5_000.0), 1);
-        let slice = ms(took) / f64::from(slices);
+        report(&format!("expiry of 1 M locks, {label}"), "ms", ms(elapsed), target(5_000.0), 1);
+        let slice = ms(elapsed) / f64::from(slices);
         report(
-            &format!("expiry of 1 M locks, mean slice, {what}"),
+            &format!("expiry of 1 M locks, mean slice, {label}"),
             "ms",
             slice,
             Some(("renewal target", 50.0)),

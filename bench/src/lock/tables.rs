@@ -18,7 +18,7 @@ pub trait Table: Sync {
 }
 
 /// Lock names: `held` stay locked, and `names` are acquired and released.
-pub struct Work {
+pub struct Workload {
     pub held: Vec<Name>,
     pub names: Vec<Name>,
 }
@@ -30,11 +30,11 @@ fn rng(s: &mut u64) -> u64 {
     *s
 }
 
-impl Work {
-    pub fn new(keys: usize) -> Work {
+impl Workload {
+    pub fn new(keys: usize) -> Workload {
         let mut seed = 88_172_645_463_325_252;
         let mut name = || [rng(&mut seed), rng(&mut seed)];
-        Work {
+        Workload {
             held: (0..keys).map(|_| name()).collect(),
             names: (0..keys).map(|_| name()).collect(),
         }
@@ -56,11 +56,11 @@ fn timed(
     pairs: usize,
     mut pair: impl FnMut(&Name),
 ) -> f64 {
-    let at = now_ns();
+    let start = now_ns();
     for _ in 0..pairs {
         pair(&names[rng(seed) as usize % (names.len() / 2) * 2 + id]);
     }
-    (now_ns() - at) as f64 / pairs as f64
+    (now_ns() - start) as f64 / pairs as f64
 }
 
 /// Tenure's in-memory engine. The timing includes converting each name to a `Key`.
@@ -72,11 +72,11 @@ pub struct Ours {
 }
 
 /// Discards all events.
-pub struct Deaf;
+pub struct NullSink;
 
-impl EventSink for Deaf {
+impl EventSink for NullSink {
     fn event(&self, _: Event) {}
-    fn nearer_deadline(&self) {}
+    fn earlier_deadline(&self) {}
 }
 
 fn key(name: &Name) -> Key {
@@ -87,12 +87,16 @@ fn key(name: &Name) -> Key {
 }
 
 impl Ours {
-    pub fn new(work: &Work) -> Ours {
-        let shards = std::env::var("STRIPES").ok().and_then(|s| s.parse().ok()).unwrap_or(0);
-        let engine =
-            MemoryEngine::new(Params::default(), shards, Arc::new(SystemClock), Arc::new(Deaf));
+    pub fn new(workload: &Workload) -> Ours {
+        let stripes = std::env::var("STRIPES").ok().and_then(|s| s.parse().ok()).unwrap_or(0);
+        let engine = MemoryEngine::new(
+            Params::default(),
+            stripes,
+            Arc::new(SystemClock),
+            Arc::new(NullSink),
+        );
         let open = |nonce, name: &str| {
-            let op = Op::OpenSession { nonce, name: name.to_owned(), ttl_ms: 3_600_000 };
+            let op = Op::OpenSession { secret: nonce, name: name.to_owned(), ttl_ms: 3_600_000 };
             match engine.execute(&Request { session: SessionId(0), seq: 0, op }) {
                 Ok(Outcome::Session { id, .. }) => id,
                 other => panic!("{other:?}"),
@@ -100,11 +104,11 @@ impl Ours {
         };
         let (others, session) = (open(1, "others"), open(2, "bench"));
         let spec = Spec { ttl_ms: 3_600_000, ..Spec::default() };
-        for name in &work.held {
+        for name in &workload.held {
             let granted = engine.try_acquire(others, &key(name), &spec, 0);
             assert!(matches!(granted, Ok(Outcome::Granted { .. })), "{granted:?}");
         }
-        Ours { engine, session, names: work.names.clone(), spec }
+        Ours { engine, session, names: workload.names.clone(), spec }
     }
 }
 
@@ -137,9 +141,9 @@ pub struct RustMap {
 }
 
 impl RustMap {
-    pub fn new(work: &Work) -> RustMap {
-        let map = RustMap { table: parking_lot::Mutex::default(), names: work.names.clone() };
-        for name in &work.held {
+    pub fn new(workload: &Workload) -> RustMap {
+        let map = RustMap { table: parking_lot::Mutex::default(), names: workload.names.clone() };
+        for name in &workload.held {
             assert_ne!(map.acquire(name, 1, 1_000_000_000_000), 0);
         }
         map
@@ -187,9 +191,9 @@ impl Table for RustMap {
 #[link(name = "stdc++")]
 unsafe extern "C" {
     fn reference_new(
-        shards: usize,
+        stripes: usize,
         held: *const Name,
-        work: *const Name,
+        workload: *const Name,
         keys: usize,
     ) -> *mut c_void;
     fn reference_free(table: *mut c_void);
@@ -203,10 +207,15 @@ pub struct Cpp(*mut c_void);
 unsafe impl Sync for Cpp {}
 
 impl Cpp {
-    pub fn new(work: &Work, shards: usize) -> Cpp {
+    pub fn new(workload: &Workload, stripes: usize) -> Cpp {
         // SAFETY: both arrays have `work.held.len()` names, which the function copies.
         Cpp(unsafe {
-            reference_new(shards, work.held.as_ptr(), work.names.as_ptr(), work.held.len())
+            reference_new(
+                stripes,
+                workload.held.as_ptr(),
+                workload.names.as_ptr(),
+                workload.held.len(),
+            )
         })
     }
 }

@@ -142,7 +142,9 @@ pub fn lock_options(
         }
     }
     options.mode = match (mode.as_str(), units, limit) {
-        ("semaphore", units, Some(limit)) => LockMode::Permits { count: units.unwrap_or(1), limit },
+        ("semaphore", units, Some(limit)) => {
+            LockMode::Semaphore { units: units.unwrap_or(1), limit }
+        }
         ("semaphore", _, None) => return Err(invalid(py, "limit", "required for a semaphore")),
         ("exclusive", None, None) => LockMode::Exclusive,
         ("shared", None, None) => LockMode::Shared,

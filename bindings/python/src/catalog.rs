@@ -328,7 +328,7 @@ impl CatalogChange {
 
     /// Returns whether a commit may have happened.
     fn may_have_happened(&self, py: Python<'_>) -> PyResult<bool> {
-        self.call(py, |c| Ok(c.may_have_happened()))
+        self.call(py, |c| Ok(c.may_have_committed()))
     }
 
     /// Commits the steps: the fields of `CommittedChange`. `checked`: the host of this process
@@ -342,12 +342,12 @@ impl CatalogChange {
         let wait = args::duration("wait", wait)?;
         let commit = |change: &mut catalog::CatalogChange| {
             if checked {
-                change.note_checked();
+                change.mark_checked();
             }
             change.commit(wait)
         };
         let done = self.call(py, commit)?;
-        Ok((PyBytes::new(py, &done.position.to_bytes()), done.settled, done.waits_for))
+        Ok((PyBytes::new(py, &done.position.to_bytes()), done.converged, done.waits_for))
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use tenure::base::interrupt::{CallerAnswer, interruptible};
+use tenure::base::interrupt::{InterruptPoll, interruptible};
 use tenure::base::{Error, Result, Status};
 
 static FROM_STATUS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
@@ -51,16 +51,16 @@ thread_local! {
 
 /// Runs the handlers of signals that have arrived. The call ends if one of them has raised an
 /// exception, as that of Ctrl-C does. Python runs handlers on its main thread only.
-fn run_signal_handlers() -> CallerAnswer {
+fn run_signal_handlers() -> InterruptPoll {
     Python::try_attach(|py| match py.check_signals().and_then(|()| gets_signals(py)) {
-        Ok(true) => CallerAnswer::GoOn,
-        Ok(false) => CallerAnswer::NeverStops,
+        Ok(true) => InterruptPoll::Continue,
+        Ok(false) => InterruptPoll::Uninterruptible,
         Err(raised) => {
             RAISED.set(Some(raised));
-            CallerAnswer::Stop
+            InterruptPoll::Stop
         }
     })
-    .unwrap_or(CallerAnswer::GoOn)
+    .unwrap_or(InterruptPoll::Continue)
 }
 
 /// Returns whether Python runs the handlers of signals on this thread. An error may be the exception

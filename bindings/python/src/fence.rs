@@ -93,7 +93,7 @@ impl EpochFence {
 #[pyclass(frozen, module = "tenure.fence")]
 pub struct EpochPass {
     epoch: u64,
-    inner: Mutex<Option<fence::FencePass>>,
+    inner: Mutex<Option<fence::FenceGuard>>,
 }
 
 #[pymethods]

@@ -108,7 +108,7 @@ impl Gate {
             lease.epoch,
             Duration::from_nanos(lease.remaining_ns).as_secs_f64(),
             reply.next_nonce,
-            lease.refusal.map(gate::HeartbeatRefusal::name),
+            lease.rejection.map(gate::HeartbeatRejection::name),
             lease.closed.map(DenialReason::name),
         ))
     }
@@ -125,7 +125,7 @@ impl Gate {
 
     /// Reports that the host is alive.
     fn ping_watchdog(&self, py: Python<'_>) -> PyResult<()> {
-        self.0.object.get(py)?.beat();
+        self.0.object.get(py)?.ping_watchdog();
         Ok(())
     }
 
@@ -338,8 +338,8 @@ pub fn event_fields(fields: &Bound<'_, PyDict>, name: &str, event: &GateEvent) -
             fields.set_item("took", seconds(*took_ns))
         }
         GateEvent::ClockFallback => fields.set_item("kind", "gate_clock_fallback"),
-        GateEvent::Refused(counts) => {
-            fields.set_item("kind", "gate_refused")?;
+        GateEvent::Rejected(counts) => {
+            fields.set_item("kind", "gate_rejected")?;
             let refused = PyDict::new(fields.py());
             for (reason, count) in &counts.by_reason {
                 refused.set_item(reason.name(), count)?;

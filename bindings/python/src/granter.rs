@@ -17,13 +17,13 @@ type OrderFields = (u64, f64, Option<u64>, String, f64);
 /// The fields of `tenure.granter.IssuedLease`, in its order.
 pub type PromiseFields = (Vec<u8>, u64, String, f64, bool, u64);
 
-pub fn promise_fields(p: node::Promise) -> PromiseFields {
+pub fn promise_fields(p: node::IssuedLease) -> PromiseFields {
     (
-        p.office.as_bytes().to_vec(),
+        p.key.as_bytes().to_vec(),
         p.epoch,
         p.holder,
         p.remaining.as_secs_f64(),
-        p.settled,
+        p.acknowledged,
         p.term.0,
     )
 }
@@ -38,7 +38,7 @@ impl Granter {
 
     /// Returns whether the granter holds its lock.
     fn is_leader(&self, py: Python<'_>) -> PyResult<bool> {
-        self.0.call(py, |g| Ok(g.in_office()))
+        self.0.call(py, |g| Ok(g.is_leader()))
     }
 
     /// Gives an office to a holder; returns the new epoch.
@@ -63,7 +63,7 @@ impl Granter {
     ) -> PyResult<OrderFields> {
         let (key, ttl): (_, Duration) = (args::bytes("key", key)?, args::duration("ttl", ttl)?);
         let o = self.0.call(py, |g| g.heartbeat(key, ttl, nonce))?;
-        Ok((o.epoch, o.ttl.as_secs_f64(), o.nonce, o.holder, o.promised.as_secs_f64()))
+        Ok((o.epoch, o.ttl.as_secs_f64(), o.nonce, o.holder, o.reserved.as_secs_f64()))
     }
 
     /// Records that the holder has stepped down.
@@ -79,7 +79,7 @@ impl Granter {
         key: &Bound<'_, PyAny>,
     ) -> PyResult<Option<PromiseFields>> {
         let key = args::bytes("key", key)?;
-        Ok(self.0.call(py, |g| g.promise(key))?.map(promise_fields))
+        Ok(self.0.call(py, |g| g.issued_lease(key))?.map(promise_fields))
     }
 
     /// Releases the granter's lock.

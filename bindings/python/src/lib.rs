@@ -96,7 +96,7 @@ fn version() -> &'static str {
 /// Every setting: name, default, description.
 #[pyfunction]
 fn settings() -> Vec<(&'static str, &'static str, &'static str)> {
-    SETTINGS.iter().map(|s| (s.name, s.default, s.text)).collect()
+    SETTINGS.iter().map(|s| (s.name, s.default, s.description)).collect()
 }
 
 /// Passes on log records of this level of `logging` and above.

@@ -88,7 +88,7 @@ impl Node {
         };
         let open = || ops::open(&config, open);
         let node = guard(py, |_| (), || py.detach(open))?;
-        let form = node.status().form;
+        let form = node.status().engine;
         Ok(Node { inner: ForkSafe::new(node), number, form, watched: AtomicBool::new(false) })
     }
 
@@ -146,7 +146,7 @@ impl Node {
 
     /// The offices for which gates campaign, as JSON.
     fn gate_leases(&self, py: Python<'_>) -> PyResult<String> {
-        let offices = self.call(py, |n| n.gate_offices())?;
+        let offices = self.call(py, |n| n.gate_leases())?;
         to_json(py, &offices)
     }
 
@@ -160,8 +160,8 @@ impl Node {
     ) -> PyResult<(Bound<'py, PyBytes>, String, u64, f64)> {
         let (gate, timeout) = (args::bytes("gate", gate)?, args::duration("timeout", timeout)?);
         let done = self.call(py, |n| n.switchover(gate, to.as_deref(), timeout))?;
-        let office = PyBytes::new(py, done.office.as_bytes());
-        Ok((office, done.holder, done.epoch, done.refused.as_secs_f64()))
+        let office = PyBytes::new(py, done.key.as_bytes());
+        Ok((office, done.holder, done.epoch, done.downtime.as_secs_f64()))
     }
 
     /// Transfers the leadership of the cluster to a member.
@@ -187,12 +187,12 @@ impl Node {
 
     /// The rights of the cluster's clients.
     fn acl(&self, py: Python<'_>) -> PyResult<String> {
-        self.call(py, |n| n.rights())
+        self.call(py, |n| n.acl())
     }
 
     /// Replaces the rights of the cluster's clients.
     fn set_acl(&self, py: Python<'_>, text: String) -> PyResult<()> {
-        self.call(py, |n| n.set_rights(&text))
+        self.call(py, |n| n.set_acl(&text))
     }
 
     /// The use that each client makes of the cluster, as JSON.
@@ -272,7 +272,7 @@ impl Node {
     ) -> PyResult<Vec<PromiseFields>> {
         let prefix = args::bytes("prefix", prefix)?;
         Ok(self
-            .call(py, |n| n.promises(prefix, usize::MAX))?
+            .call(py, |n| n.issued_leases(prefix, usize::MAX))?
             .into_iter()
             .map(promise_fields)
             .collect())
@@ -388,8 +388,8 @@ impl Node {
         target: &str,
         headers: &str,
     ) -> PyResult<ResponseFields> {
-        let request = OpsRequest::with_lines(method, target, headers);
-        let response = self.call(py, |n| Ok(ops::answer(n, &request)))?;
+        let request = OpsRequest::from_header_lines(method, target, headers);
+        let response = self.call(py, |n| Ok(ops::handle(n, &request)))?;
         Ok((response.status, response.headers, response.body))
     }
 
@@ -454,7 +454,7 @@ pub fn event_fields<'py>(py: Python<'py>, event: &Event) -> PyResult<Bound<'py, 
             set_grant("lost", session, key, token)?;
             fields.set_item("reason", reason.as_str())?;
         }
-        Event::RevokeRequested { session, key, token, by, why, force_after } => {
+        Event::RevokeRequested { session, key, token, by, reason: why, force_after } => {
             set_grant("revoke_requested", session, key, token)?;
             fields.set_item("by", by)?;
             fields.set_item("reason", why)?;
@@ -466,7 +466,7 @@ pub fn event_fields<'py>(py: Python<'py>, event: &Event) -> PyResult<Bound<'py, 
             fields.set_item("epoch", epoch)?;
             crate::gate::event_fields(&fields, name, event)?;
         }
-        Event::ShardMove { id, event, note } => {
+        Event::ShardMigration { id, event, note } => {
             fields.set_item("kind", format!("shard_migration_{event}"))?;
             fields.set_item("token", id)?;
             fields.set_item("reason", note)?;

@@ -31,7 +31,7 @@ pub fn due_tick(
     at_ms: i64,
 ) -> PyResult<Option<i64>> {
     let timetable = Schedule { cron, zone, every_ms, ..Schedule::default() };
-    let calendar = Calendar::of_new(&timetable).map_err(|e| raise(py, &e))?;
+    let calendar = Calendar::new_strict(&timetable).map_err(|e| raise(py, &e))?;
     Ok(calendar.due(at_ms))
 }
 
@@ -120,7 +120,7 @@ impl Orchestrator {
             Some(HostAnswer::Gate(said)) => said,
             _ => Some("a gate went away without an answer".to_owned()),
         };
-        self.call(py, |o| o.add_gate(Arc::new(ask)))
+        self.call(py, |o| o.add_precondition(Arc::new(ask)))
     }
 
     /// Sets the topology, or none. Its questions arrive in the inbox under this tag.
@@ -147,7 +147,7 @@ impl Orchestrator {
 
     /// Answers a query with JSON.
     fn ask(&self, py: Python<'_>, what: &str, name: &str, number: u64) -> PyResult<String> {
-        self.call(py, |o| o.ask_about(what, name, number)).map(|v| v.to_string())
+        self.call(py, |o| o.query_json(what, name, number)).map(|v| v.to_string())
     }
 
     /// Requests a run; returns its number.

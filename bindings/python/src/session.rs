@@ -109,7 +109,8 @@ impl Session {
                 session.cancel(op);
             }
         }
-        let timeout = timeout.map(|t| if t.is_zero() { t } else { t.max(session.shortest_wait()) });
+        let timeout =
+            timeout.map(|t| if t.is_zero() { t } else { t.max(session.min_response_wait()) });
         let mut look = SIGNAL_CHECK;
         loop {
             let left =
@@ -175,7 +176,7 @@ impl Session {
     fn not_acquired(&self, py: Python<'_>, keys: &[Key], error: Error) -> PyErr {
         match error.status() {
             Status::Busy | Status::LockDelay | Status::Timeout => {
-                raise(py, &py.detach(|| self.inner.not_free(keys, true)))
+                raise(py, &py.detach(|| self.inner.timeout_error(keys, true)))
             }
             _ => raise(py, &error),
         }
@@ -269,7 +270,7 @@ impl Session {
         py: Python<'py>,
         keys: &Bound<'py, PyAny>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let error = self.inner.get(py)?.not_free(&args::keys(keys)?, false);
+        let error = self.inner.get(py)?.timeout_error(&args::keys(keys)?, false);
         Ok(raise(py, &error).into_value(py).into_bound(py).into_any())
     }
 
@@ -431,12 +432,12 @@ impl Session {
         minimum: &Bound<'_, PyAny>,
     ) -> PyResult<f64> {
         let (name, left) = (args::bytes("key", key)?, args::duration("minimum", minimum)?);
-        self.call(py, |s| s.ensure(name, Token(token), left).map(|left| left.as_secs_f64()))
+        self.call(py, |s| s.require_ttl(name, Token(token), left).map(|left| left.as_secs_f64()))
     }
 
     /// Reason for which a grant was lost; `None` while it is held.
     fn loss_reason(&self, token: u64) -> Option<&'static str> {
-        self.inner.loss(Token(token)).map(node::LossReason::as_str)
+        self.inner.loss_reason(Token(token)).map(node::LossReason::as_str)
     }
 
     /// Holders and waiters of a lock, as the fields of `tenure.Holder` and `Waiter`, and
@@ -539,7 +540,7 @@ fn mode_fields(mode: LockMode) -> (&'static str, u32, u32) {
     match mode {
         LockMode::Exclusive => ("exclusive", 1, 1),
         LockMode::Shared => ("shared", 1, 0),
-        LockMode::Permits { count, limit } => ("semaphore", count, limit),
+        LockMode::Semaphore { units: count, limit } => ("semaphore", count, limit),
     }
 }
 

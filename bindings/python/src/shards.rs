@@ -11,7 +11,7 @@ use tenure::gate::{RouteDenial, RouteRef};
 use tenure::node;
 use tenure::node::shards::{
     CopyProgress, NodeLoad, ReadDecision, ReadLevel, ReadTicket, ShardCommand, ShardCopy,
-    ShardHost, ShardLoad, ShardOptions, ShardRun, Shards as Core,
+    ShardHost, ShardLoad, ShardOptions, ShardRange, Shards as Core,
 };
 
 use crate::args::{self, HostText};
@@ -74,13 +74,13 @@ impl PythonShardHost {
 /// The fields of `ShardCopy`.
 fn copy_fields(copy: &ShardCopy) -> Value {
     json!({
-        "id": copy.id, "shards": run_pairs(&copy.runs), "source": copy.from, "epoch": copy.epoch.0,
+        "id": copy.id, "shards": run_pairs(&copy.ranges), "source": copy.from, "epoch": copy.epoch.0,
         "to": copy.to, "target": copy.target, "address": copy.address,
         "target_epoch": copy.target_epoch.0,
     })
 }
 
-fn run_pairs(runs: &[ShardRun]) -> Value {
+fn run_pairs(runs: &[ShardRange]) -> Value {
     runs.iter().map(|run| json!([run.first, run.last])).collect()
 }
 
@@ -120,11 +120,11 @@ impl ShardHost for PythonShardHost {
         self.done("copy_cancel", json!([copy_fields(copy)]))
     }
 
-    fn unpark(&self, shards: &[ShardRun]) -> Result<()> {
+    fn unpark(&self, shards: &[ShardRange]) -> Result<()> {
         self.done("unpark", json!([run_pairs(shards)]))
     }
 
-    fn drop_shards(&self, group: &str, shards: &[ShardRun], upto: u64) -> Result<()> {
+    fn drop_shards(&self, group: &str, shards: &[ShardRange], upto: u64) -> Result<()> {
         self.done("drop_shards", json!([group, run_pairs(shards), upto]))
     }
 
@@ -280,12 +280,12 @@ impl Shards {
 
     /// Answers a question with JSON.
     fn ask(&self, py: Python<'_>, what: &str, name: &str, number: u64) -> PyResult<String> {
-        self.inner.call(py, |s| s.ask(what, name, number))
+        self.inner.call(py, |s| s.query(what, name, number))
     }
 
     /// Place to which requests for a shard go: the fields of `ShardLocation`.
     fn location(&self, py: Python<'_>, shard: u32) -> PyResult<(String, String, String, u64)> {
-        let found = self.inner.call(py, |s| s.location(shard))?;
+        let found = self.inner.call(py, |s| s.locate(shard))?;
         Ok((found.group, found.node, found.address, found.epoch))
     }
 
@@ -303,7 +303,7 @@ impl Shards {
     fn enter(&self, py: Python<'_>, shard: u32, others: Vec<u32>) -> PyResult<Permit> {
         let permit = self.routes(py)?.enter(shard).map_err(|reason| refused(py, shard, reason))?;
         for other in others {
-            permit.also(other).map_err(|reason| refused(py, other, reason))?;
+            permit.extend(other).map_err(|reason| refused(py, other, reason))?;
         }
         Ok(Permit::new(permit.into_gate_permit()))
     }
@@ -327,7 +327,7 @@ impl Shards {
 
     /// Time of this node's clock at which a read begins, after the check of its level.
     fn begin_read(&self, py: Python<'_>, level: &str) -> PyResult<u64> {
-        self.inner.call(py, |s| s.begin_read(level)).map(|read| read.began_us)
+        self.inner.call(py, |s| s.begin_read(level)).map(|read| read.started_us)
     }
 
     /// Decides whether this member may answer a read: the fields of `ReadDecision`.
@@ -340,32 +340,32 @@ impl Shards {
         applied: u64,
     ) -> PyResult<(&'static str, u64)> {
         let decided = self.inner.call(py, |s| {
-            let read = ReadTicket { began_us, level: ReadLevel::parse(level)? };
+            let read = ReadTicket { started_us: began_us, level: ReadLevel::parse(level)? };
             s.may_read(&read, shard, applied)
         })?;
         Ok(match decided {
             ReadDecision::Serve => ("serve", 0),
             ReadDecision::Wait(position) => ("wait", position),
-            ReadDecision::Ask => ("ask", 0),
+            ReadDecision::Request => ("ask", 0),
             ReadDecision::Forward => ("forward", 0),
         })
     }
 
     /// Question to a leader.
     fn ask_reads(&self, py: Python<'_>, peer: &str) -> PyResult<Py<PyBytes>> {
-        let question = self.inner.call(py, |s| s.ask_reads(peer))?;
+        let question = self.inner.call(py, |s| s.read_index_request(peer))?;
         Ok(PyBytes::new(py, &question).unbind())
     }
 
     /// Answer of a leader.
     fn answer_reads(&self, py: Python<'_>, question: &[u8]) -> PyResult<Py<PyBytes>> {
-        let answer = self.inner.call(py, |s| s.answer_reads(question))?;
+        let answer = self.inner.call(py, |s| s.read_index_respond(question))?;
         Ok(PyBytes::new(py, &answer).unbind())
     }
 
     /// Takes the answer of a leader.
     fn hear_reads(&self, py: Python<'_>, answer: &[u8]) -> PyResult<()> {
-        self.inner.call(py, |s| s.hear_reads(answer))
+        self.inner.call(py, |s| s.read_index_receive(answer))
     }
 
     /// Time up to which a group has no write in flight, UTC ms.

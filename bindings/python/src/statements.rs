@@ -26,9 +26,11 @@ type ColumnFields = (&'static str, &'static str, &'static str);
 pub fn tables() -> Vec<(&'static str, &'static str, Vec<ColumnFields>)> {
     let columns = |table: &Table| {
         let columns = table.columns().iter();
-        columns.map(|column| (column.name, column.column_type.as_str(), column.text)).collect()
+        columns
+            .map(|column| (column.name, column.column_type.as_str(), column.description))
+            .collect()
     };
-    Table::ALL.iter().map(|table| (table.name(), table.text(), columns(table))).collect()
+    Table::ALL.iter().map(|table| (table.name(), table.description(), columns(table))).collect()
 }
 
 #[pymethods]

@@ -118,7 +118,7 @@ impl PeerWatch {
     ) -> PyResult<Option<PeerChangeFields>> {
         let fields = |change: PeerChange| {
             let old = change.old.map(|old| old.as_str());
-            (change.name, old, change.now.as_str(), change.incarnation)
+            (change.name, old, change.new.as_str(), change.incarnation)
         };
         Ok(self.0.next(py, timeout)?.map(fields))
     }

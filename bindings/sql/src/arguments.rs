@@ -24,7 +24,7 @@ Serves a cluster's tables to psql, PostgreSQL drivers and Grafana.
   --version, --help";
 
 /// Default listen address, one port above PostgreSQL's.
-const LISTEN: &str = "127.0.0.1:5433";
+const DEFAULT_LISTEN: &str = "127.0.0.1:5433";
 
 /// The action that the command line selects.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Command, String>
         _ => vec![argument],
     });
     let mut connect = std::env::var("TENURE_CONNECT").unwrap_or_default();
-    let (mut listen, mut options) = (LISTEN.to_owned(), ServerOptions::default());
+    let (mut listen, mut options) = (DEFAULT_LISTEN.to_owned(), ServerOptions::default());
     let (mut certificate, mut key) = (None, None);
     let (mut config, mut settings) = (Config::new(), Vec::new());
     while let Some(name) = arguments.next() {
@@ -89,8 +89,8 @@ pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Command, String>
         }
     }
     for setting in settings {
-        let wrong = || format!("--set {setting}: expected KEY=VALUE");
-        let (name, value) = setting.split_once('=').ok_or_else(wrong)?;
+        let invalid = || format!("--set {setting}: expected KEY=VALUE");
+        let (name, value) = setting.split_once('=').ok_or_else(invalid)?;
         config.set(name.trim(), value.trim()).map_err(|e| format!("--set: {}", e.message()))?;
     }
     if connect.is_empty() {
@@ -107,11 +107,11 @@ pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Command, String>
 
 fn new_user(text: &str) -> Result<NewUser, String> {
     let parts = text.split_once(':').filter(|(name, _)| !name.is_empty() && !name.starts_with('#'));
-    let named = parts.and_then(|(name, class)| {
+    let user = parts.and_then(|(name, class)| {
         let class = UserClass::ALL.iter().copied().find(|known| known.as_str() == class)?;
         Some(NewUser { name: name.to_owned(), class })
     });
-    let wrong =
+    let invalid =
         || format!("--add-user {text}: expected NAME:viewer, NAME:operator or NAME:owner");
-    named.ok_or_else(wrong)
+    user.ok_or_else(invalid)
 }

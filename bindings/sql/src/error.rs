@@ -31,13 +31,14 @@ impl SqlError {
 }
 
 impl From<StatementError> for SqlError {
-    fn from(failed: StatementError) -> SqlError {
-        SqlError::new(failed.sqlstate.code(), failed.error.message())
+    fn from(error: StatementError) -> SqlError {
+        SqlError::new(error.sqlstate.code(), error.error.message())
     }
 }
 
 /// Rejects SQL that this server does not implement.
-pub fn unsupported<T>(what: impl Display) -> Result<T> {
-    let message = format!("cannot execute statement: {:.200} is not supported", what.to_string());
+pub fn unsupported<T>(feature: impl Display) -> Result<T> {
+    let message =
+        format!("cannot execute statement: {:.200} is not supported", feature.to_string());
     Err(SqlError::new(UNSUPPORTED, message))
 }

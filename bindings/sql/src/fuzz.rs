@@ -70,7 +70,7 @@ fn sample_rows(table: Table) -> Vec<Vec<SqlValue>> {
         ColumnType::Integer => SqlValue::Integer(i64::MAX),
         ColumnType::Real => SqlValue::Real(0.5),
         ColumnType::Text => SqlValue::Text("orders/é".to_owned()),
-        ColumnType::Instant => SqlValue::Instant(1_767_225_600_000),
+        ColumnType::Timestamp => SqlValue::Timestamp(1_767_225_600_000),
     });
     vec![values.collect(), vec![SqlValue::Null; table.columns().len()]]
 }

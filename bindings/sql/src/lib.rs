@@ -20,6 +20,6 @@ use std::io::{self, Write};
 pub use wire::{Listener, ServerOptions, Verifier};
 
 /// Logs a line to standard error, ignoring write errors.
-pub fn report(text: fmt::Arguments<'_>) {
+pub fn log(text: fmt::Arguments<'_>) {
     let _ = writeln!(io::stderr(), "tenure-sql: {text}");
 }

@@ -10,7 +10,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tenure::base::{Rng, SystemRng};
 use tenure::node::Node;
-use tenure_sql::{Listener, Verifier, report};
+use tenure_sql::{Listener, Verifier, log};
 
 use arguments::{Command, HELP, NewUser, ServeArguments};
 
@@ -20,21 +20,21 @@ const EX_USAGE: u8 = 64;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
-    let done = match arguments::parse(std::env::args().skip(1)) {
+    let result = match arguments::parse(std::env::args().skip(1)) {
         Ok(Command::Help) => writeln!(io::stdout(), "{HELP}").map_err(|e| e.to_string()),
         Ok(Command::Version) => writeln!(io::stdout(), "tenure-sql {}", env!("CARGO_PKG_VERSION"))
             .map_err(|e| e.to_string()),
         Ok(Command::AddUser(user)) => add_user(&user),
         Ok(Command::Serve(arguments)) => serve(*arguments),
         Err(error) => {
-            report(format_args!("{error}; see --help"));
+            log(format_args!("{error}; see --help"));
             return ExitCode::from(EX_USAGE);
         }
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            report(format_args!("{error}"));
+            log(format_args!("{error}"));
             ExitCode::FAILURE
         }
     }
@@ -64,8 +64,8 @@ fn add_user(user: &NewUser) -> Result<(), String> {
     if password.is_empty() || !password.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
         return Err("cannot add user: the password must be non-empty printable ASCII".to_owned());
     }
-    let mut system = SystemRng::new().map_err(|error| error.message().to_owned())?;
-    let verifier = Verifier::new(password, &system.next_u128().to_be_bytes());
+    let mut rng = SystemRng::new().map_err(|error| error.message().to_owned())?;
+    let verifier = Verifier::new(password, &rng.next_u128().to_be_bytes());
     writeln!(io::stdout(), "{}:{}:{verifier}", user.name, user.class.as_str())
         .map_err(|error| error.to_string())
 }

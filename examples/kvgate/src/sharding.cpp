@@ -51,10 +51,10 @@ SlotRange slots_of(const Json& range) {
 // this is a member that may become one: requests wait there. Clients want all slots to be
 // somewhere.
 std::string master_of(const Json& group) {
-  if (!group["leader"].is_null()) return group["leader"].text();
+  if (!group["primary"].is_null()) return group["primary"].text();
   std::string any;
-  for (const Json& member : group["members"].items()) {
-    const bool answers = member["alive"].flag() && !member["silent"].flag();
+  for (const Json& member : group["replicas"].items()) {
+    const bool answers = member["alive"].flag() && !member["unreachable"].flag();
     if (answers && member["in_sync"].flag()) return member["node"].text();
     if (any.empty()) any = member["node"].text();
   }
@@ -64,7 +64,7 @@ std::string master_of(const Json& group) {
 // Applies the setting shards-options. Returns false for an option that it cannot apply.
 bool apply_options(const Json& given, tenure::ShardOptions& options, std::string& error) {
   const std::map<std::string, uint64_t*> numbers = {
-      {"office_ttl_ms", &options.lease_ttl_ms},    {"lag_ms", &options.lag_ms},
+      {"lease_ttl_ms", &options.lease_ttl_ms},    {"lag_ms", &options.lag_ms},
       {"lag_bytes", &options.lag_bytes},           {"lead_ms", &options.lead_ms},
       {"pause_ms", &options.pause_ms},             {"pause_max_ms", &options.pause_max_ms},
       {"abort_after_ms", &options.abort_after_ms}, {"unreachable_ms", &options.unreachable_ms},
@@ -141,7 +141,7 @@ bool Sharding::in_sync() const {
   if (!groups) return false;
   for (const Json& group : Json::parse(*groups).items()) {
     if (group["name"].text() != mine) continue;
-    for (const Json& member : group["members"].items()) {
+    for (const Json& member : group["replicas"].items()) {
       if (member["node"].text() == server_.gate().node_id()) in_sync_ = member["in_sync"].flag();
     }
   }
@@ -160,9 +160,9 @@ SlotLeader Sharding::leader_of(int slot) {
       shards_->route(static_cast<uint32_t>(slot));
   if (!answer) return leader;
   const Json route = Json::parse(*answer);
-  if (route["leader"].text() == server_.gate().node_id()) return leader;
+  if (route["primary"].text() == server_.gate().node_id()) return leader;
   leader.address = route["address"].text();
-  leader.moving_here = mover_.receives(route["move"].number());
+  leader.moving_here = mover_.receives(route["migration"].number());
   return leader;
 }
 
@@ -199,7 +199,7 @@ Topology Sharding::topology() const {
     if (master == places.end()) continue;
     masters[group["name"].text()] = master->second;
     topology.version = std::max(topology.version, static_cast<int64_t>(group["epoch"].number()));
-    for (const Json& member : group["members"].items()) {
+    for (const Json& member : group["replicas"].items()) {
       const auto place = places.find(member["node"].text());
       // A member that is not in sync answers no reads: clients see a node without slots.
       if (place == places.end() || place == master || !member["in_sync"].flag()) continue;

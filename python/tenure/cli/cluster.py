@@ -32,14 +32,14 @@ _SUGGESTION_CANDIDATES = 1000
 _ANSWER = 1.0
 """Default time for a member to answer, in seconds."""
 _ALL_ALLOWED = (
-    "no rights are set: every client may do everything, unless the setting `rights` of its member "
+    "no rights are set: every client may do everything, unless the setting `acl_file` of its member "
     "says otherwise"
 )
 _EXIT = (
     "Exit status 0: all members answer; 1: some do not; 69: there is no majority, or nobody "
     "answers."
 )
-_SURVEYED = ("no_majority", "member_silent")
+_SURVEYED = ("no_quorum", "member_unreachable")
 """Items of attention that the survey of the members tells with more detail."""
 
 _MEMBER_COLUMNS = ("name", "address", "role", "state", "behind")
@@ -141,11 +141,11 @@ def status(given: argparse.Namespace, out: Output) -> int:
         told = json.loads(client.ops("/status?cluster").body)
         attention = [
             item
-            for item in told["attention"]
+            for item in told["alerts"]
             if item["id"] not in _SURVEYED
-            and (item["level"] != "off" or item["id"] == "versions_differ")
+            and (item["level"] != "info" or item["id"] == "version_skew")
         ]
-        modes = client.status()["weaker_modes"]
+        modes = client.status()["unsafe_options"]
         # Without a majority nobody can tell, and the rest is shown all the same.
         usage = client.admin.client_usage() if given.clients and seen.majority else []
     releases = {m["name"]: m["version"] for m in told["members"] if m["version"]}
@@ -158,12 +158,12 @@ def status(given: argparse.Namespace, out: Output) -> int:
         "members": seen.rows,
         "releases": releases,
         "oldest_release": oldest,
-        "weaker_modes": modes,
-        "attention": attention,
+        "unsafe_options": modes,
+        "alerts": attention,
         **({"clients": clients if seen.majority else None} if given.clients else {}),
     }
     text = f"leader {seen.leader or 'not known'}, term {seen.term}, {seen.answers}"
-    needed = any(item["level"] == "bad" for item in attention)
+    needed = any(item["level"] == "critical" for item in attention)
     if out.as_json:
         out.value(value, "")
         return seen.judge(out) or int(needed)
@@ -307,7 +307,7 @@ class _Survey:
         if not out.as_json:
             for row in silent:
                 out.error(
-                    "silent",
+                    "unreachable",
                     (
                         f"{row['name'] or row['address']} is silent: "
                         f"{row['error'] or 'it was not reached'}"
@@ -346,7 +346,7 @@ def _survey(client: tenure.Node, timeout: float) -> _Survey:
     # The leader's view is the best one. Without a leader it is that of the member with the
     # latest term.
     best = max(answers.values(), key=lambda one: (one["term"], _leads(one)))
-    majority = any(one["majority"] for one in answers.values())
+    majority = any(one["quorum"] for one in answers.values())
     leader = next((m["name"] for m in best["members"] if m["leader"] and majority), None)
     newest = max((m["log_end"] for m in best["members"] if m["log_end"] is not None), default=None)
     rows = []
@@ -367,7 +367,7 @@ def _survey(client: tenure.Node, timeout: float) -> _Survey:
 def _state(answers: bool, behind: int | None, error: str) -> dict[str, Any]:
     return {
         "answers": answers,
-        "state": "answers" if answers else "silent",
+        "state": "healthy" if answers else "unreachable",
         "behind": behind,
         "error": error,
     }

@@ -60,7 +60,7 @@ def _lock() -> str:
 
 def _gate() -> str:
     # A pause of this process must not look like a fault of the gate.
-    with _private_node() as node, node.gate("doctor", leash=10.0) as gate:
+    with _private_node() as node, node.gate("doctor", refresh_window=10.0) as gate:
         if gate.check():
             raise tenure.errors.InternalError("a gate without a lease is open")
         reply = gate.heartbeat(1, ttl=10.0, nonce=gate.next_nonce())

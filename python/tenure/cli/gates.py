@@ -77,7 +77,7 @@ def _lead(client: tenure.Node, given: argparse.Namespace, out: Output) -> int:
     if to is None:
         raise tenure.errors.UnsafeError(f"nobody waits for {given.gate}")
     with client.shards() as shards:
-        shards.execute(lead=to, group=group)
+        shards.execute(primary=to, group=group)
     while not any(holder.node == to for holder in found.holders):
         if time.monotonic() > end:
             raise tenure.OperationTimeout(

@@ -40,10 +40,10 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _lines(found: recovery.Survivor) -> list[str]:
-    applied = found["applied_end"] - 1 if found["applied_end"] else "none"
+    applied = found["committed_end"] - 1 if found["committed_end"] else "none"
     return [
         f"node {printable(found['node'])} of cluster {printable(found['cluster'])}, "
-        f"lineage {found['lineage']}",
+        f"incarnation {found['incarnation']}",
         f"last entry: term {found['last_term']}, index {found['log_end'] - 1} (applied: {applied})",
         f"last token: {found['last_token']}",
         f"members: {printable(' '.join(found['members']))}",

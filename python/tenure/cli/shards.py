@@ -50,7 +50,7 @@ def arguments(parser: argparse.ArgumentParser, shared: Sequence[argparse.Argumen
         metavar="JSON",
         nargs="?",
         default="{}",
-        help='such as \'{"leave": ["n1"]}\' (default: none; what it would do now)',
+        help='such as \'{"decommission": ["n1"]}\' (default: none; what it would do now)',
     )
     define = add("define", _define, "set the number of shards, once for all")
     define.add_argument("number", type=int, help="1 to 1048576; 16384 for the slots of Redis")
@@ -81,7 +81,7 @@ def arguments(parser: argparse.ArgumentParser, shared: Sequence[argparse.Argumen
     assign.add_argument("group", metavar="GROUP", help="the group that has their data")
     add("confirm", _confirm, "after a recovery: let the groups go on by the table as it is")
     order = add("order", _order, "carry out any order of docs/shards.md")
-    order.add_argument("order", metavar="JSON", help='such as \'{"lead": "n2", "group": "g1"}\'')
+    order.add_argument("order", metavar="JSON", help='such as \'{"primary": "n2", "group": "g1"}\'')
 
 
 def move_arguments(parser: argparse.ArgumentParser) -> None:
@@ -178,8 +178,8 @@ def _list(_given: argparse.Namespace, shards: tenure.shards.Shards, out: Output)
     rows = [
         {
             "group": group["name"],
-            "leader": group["leader"],
-            "members": " ".join(map(_member, group["members"])),
+            "leader": group["primary"],
+            "members": " ".join(map(_member, group["replicas"])),
             "shards": group["shards"],
             "ranges": ",".join(runs.get(group["name"], ())),
         }
@@ -195,7 +195,7 @@ def _list(_given: argparse.Namespace, shards: tenure.shards.Shards, out: Output)
     if free:
         out.value(None, printable(_clipped(f"in no group: {', '.join(free)}", _WIDTH)))
     resting = [f"{node['name']} is {node['state']}" for node in nodes if node["state"] != "active"]
-    reasons = [f"{reason['about']}: {reason['reason']}" for reason in why]
+    reasons = [f"{reason['subject']}: {reason['reason']}" for reason in why]
     if resting or reasons:
         out.value(None, ["", *map(printable, resting + reasons)])
     return 0
@@ -219,7 +219,7 @@ def _moved(move: dict[str, Any]) -> dict[str, Any]:
         runs = ",".join(_run(run["first"], run["last"]) for run in move["shards"])
         return {**row, "shards": _clipped(runs, 40), "from": move["from"], "to": move["to"]}
     place = f"a place in {move['group']}"
-    return {**row, "shards": place, "from": move["replaces"] or None, "to": move["member"] or None}
+    return {**row, "shards": place, "from": move["replaces"] or None, "to": move["replica"] or None}
 
 
 def _clipped(text: str, width: int) -> str:
@@ -243,7 +243,7 @@ def _why(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -
         raise Usage(f"there is no group and no node {printable(given.name)}{hint}")
     reasons = shards.explain(given.name)
     for reason in reasons:
-        out.value(reason, printable(f"{reason['about']}: {reason['reason']}"))
+        out.value(reason, printable(f"{reason['subject']}: {reason['reason']}"))
     if not reasons and not out.as_json:
         print("nothing waits")
     return 0
@@ -256,7 +256,7 @@ def _define(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output
 
 
 def _group(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    order: dict[str, Any] = {"members": given.members.split(","), "durable": not given.not_durable}
+    order: dict[str, Any] = {"replicas": given.members.split(","), "durable": not given.not_durable}
     for name in ("shards", "size", "min_in_sync"):
         value = getattr(given, name)
         if value is not None:
@@ -303,13 +303,13 @@ def _parsed(text: str) -> dict[str, Any]:
 
 def _plan(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     plan = shards.plan(**_parsed(given.order))
-    lines = [f"forbidden: {why}" for why in plan["forbidden"]]
-    lines += [f"order: {json.dumps(order)}" for order in plan["orders"]]
+    lines = [f"forbidden: {why}" for why in plan["rejections"]]
+    lines += [f"order: {json.dumps(order)}" for order in plan["commands"]]
     lines += [f"note: {note}" for note in plan["notes"]]
     out.value(
         plan, [printable(line) for line in lines or ["allowed; no other order follows from it"]]
     )
-    return 1 if plan["forbidden"] else 0
+    return 1 if plan["rejections"] else 0
 
 
 def _order(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
@@ -320,7 +320,7 @@ def _order(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output)
 
 def move(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     """Moves shards to a group."""
-    number = shards.execute(move=given.shards, to=given.group)
+    number = shards.execute(migrate=given.shards, to=given.group)
     out.value({"move": number or None}, f"move {number} has begun" if number else "it has them")
     if given.wait and number:
         _wait(out, given.timeout, lambda left: shards.wait(number, timeout=left))
@@ -330,7 +330,7 @@ def move(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -
 
 def drain(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     """Takes a node out of service."""
-    shards.execute(drain=given.node)
+    shards.execute(evacuate=given.node)
     _settle(given.node, given.timeout, shards, out)
     out.value({"drained": given.node}, f"{printable(given.node)} leads no group")
     return 0
@@ -345,7 +345,7 @@ def undrain(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output
 
 def leave(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     """Takes nodes out for good."""
-    shards.execute(leave=given.nodes)
+    shards.execute(decommission=given.nodes)
     end = None if given.timeout is None else time.monotonic() + given.timeout
     for node in given.nodes:
         _settle(node, None if end is None else max(0.0, end - time.monotonic()), shards, out)
@@ -411,13 +411,13 @@ def _drained(node: str) -> str:
 
 
 def _groups_of(node: str, shards: tenure.shards.Shards) -> list[dict[str, Any]]:
-    return [g for g in shards.groups() if any(m["node"] == node for m in g["members"])]
+    return [g for g in shards.groups() if any(m["node"] == node for m in g["replicas"])]
 
 
 def _check(node: str, shards: tenure.shards.Shards) -> None:
     """Raises an exception unless the groups of a node can do without it."""
     for group in _groups_of(node, shards):
-        for member in group["members"]:
+        for member in group["replicas"]:
             if not (member["in_sync"] and member["alive"]):
                 raise tenure.errors.UnsafeError(
                     f"{member['node']} is not in sync in group {group['name']}, so {node} cannot "
@@ -433,7 +433,7 @@ def _roll_one(
     out: Output,
 ) -> int:
     groups = {group["name"] for group in _groups_of(node, shards)}
-    shards.execute(drain=node)
+    shards.execute(evacuate=node)
     _settle(node, given.timeout, shards, out)
     out.value({"node": node, "step": "drained"}, f"{printable(node)}: leads no group")
     # With --json only JSON goes to standard output.
@@ -447,7 +447,7 @@ def _roll_one(
         behind = groups - {
             group["name"]
             for group in _groups_of(node, shards)
-            if any(m["node"] == node and m["in_sync"] and m["alive"] for m in group["members"])
+            if any(m["node"] == node and m["in_sync"] and m["alive"] for m in group["replicas"])
         }
         if not behind:
             since = since or time.monotonic()

@@ -23,8 +23,8 @@ from tenure.cli.output import Output, printable
 _INTERVAL = 1.0
 """Interval between two questions to the cluster, in seconds."""
 _VIEWS = {"g": "gates", "l": "locks", "s": "schedules", "m": "members"}
-_COLOURS = {"bad": "31", "warn": "33", "ok": "32", "off": "2"}
-_SHAPES = {"bad": "■", "warn": "▲", "ok": "●", "off": "○"}
+_COLOURS = {"critical": "31", "warning": "33", "ok": "32", "info": "2"}
+_SHAPES = {"critical": "■", "warning": "▲", "ok": "●", "info": "○"}
 """A level is a shape. Colours only repeat it."""
 _BAR = 8
 _KEYS = "[g]ates [l]ocks [s]chedules [m]embers  / find  ↑↓ enter: queue  q quit"
@@ -100,7 +100,7 @@ class Screen:
         health = status["health"]
         silent = f"  (no answer for {_span(age * 1000)})" if age > 3 * _INTERVAL else ""
         lines = [f"{status['cluster_id']}  {_SHAPES[health['level']]} {health['headline']}{silent}"]
-        lines += [f"  {_SHAPES[i['level']]} {i['title']}: {i['fix']}" for i in status["attention"]]
+        lines += [f"  {_SHAPES[i['level']]} {i['title']}: {i['fix']}" for i in status["alerts"]]
         columns, rows = getattr(self, f"_{self.view}")(status, age * 1000)
         rows = [row for row in rows if self.find.lower() in " ".join(map(str, row)).lower()]
         self.selected = min(self.selected, max(0, len(rows) - 1))
@@ -117,7 +117,13 @@ class Screen:
         for gate in status["gates"]:
             left = max(0, gate["remaining_ms"] - age)
             bar = round(_BAR * left / gate["ttl_ms"]) if gate["ttl_ms"] else 0
-            level = "warn" if gate.get("low") else "ok" if gate["phase"] == "open" else "off"
+            level = (
+                "warning"
+                if gate.get("renewal_late")
+                else "ok"
+                if gate["phase"] == "open"
+                else "info"
+            )
             rows.append(
                 [
                     gate["name"],
@@ -125,10 +131,10 @@ class Screen:
                     f"{_SHAPES[level]} {gate['phase']}",
                     f"{'█' * bar}{'░' * (_BAR - bar)} {_span(left)}",
                     _known(gate["in_flight"]),
-                    _known(gate["refused_1h"]),
+                    _known(gate["rejected_1h"]),
                 ]
             )
-        return ("GATE", "ON", "STATE", "LEFT", "FLIGHT", "REFUSED/H"), rows
+        return ("GATE", "ON", "STATE", "LEFT", "FLIGHT", "REJECTED/H"), rows
 
     def _locks(self, status: dict[str, Any], age: float) -> tuple[Sequence[str], list[list[Any]]]:
         rows = [
@@ -156,9 +162,9 @@ class Screen:
             [
                 row["id"],
                 row["fires"],
-                f"runs on {row['run']['node']}" if row.get("run") else row["ended"] or "-",
+                f"runs on {row['run']['node']}" if row.get("run") else row["last_state"] or "-",
                 row["last"],
-                row.get("paused") or row.get("trouble") or row.get("unable") or "",
+                row.get("paused") or row.get("error") or row.get("blocked_reason") or "",
             ]
             for row in status["schedules"]
         ]
@@ -170,7 +176,7 @@ class Screen:
                 row["name"],
                 row["address"],
                 row["role"],
-                f"{_SHAPES['bad' if row['state'] == 'silent' else 'ok']} {row['state']}",
+                f"{_SHAPES['critical' if row['state'] == 'unreachable' else 'ok']} {row['state']}",
                 _known(row["behind"]),
                 row["version"] or "-",
             ]

@@ -16,7 +16,7 @@ use crate::net::AdminCommand;
 use crate::waiting::wait_until_virtual;
 
 #[tokio::test(start_paused = true)]
-async fn one_member_is_a_cluster_and_keeps_what_it_granted() {
+async fn single_member_keeps_grants_across_restart() {
     let mut rig = ClusterRig::start(1, 1).await;
     let session = rig.open_session(0, 60_000).await;
     let token = rig.acquire(0, session, "k").await.unwrap();
@@ -29,7 +29,7 @@ async fn one_member_is_a_cluster_and_keeps_what_it_granted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_member_takes_operations_and_reads() {
+async fn any_member_serves_writes_and_reads() {
     let rig = ClusterRig::start(3, 2).await;
     let mut last = Token(0);
     for i in 0..3 {
@@ -55,7 +55,7 @@ async fn any_member_takes_operations_and_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_killed_leader_is_replaced_in_time_and_its_grants_stay() {
+async fn failover_is_timely_and_preserves_grants() {
     for seed in 0..10 {
         let mut rig = ClusterRig::start(3, 100 + seed).await;
         let session = rig.open_session(0, 60_000).await;
@@ -77,19 +77,19 @@ async fn a_killed_leader_is_replaced_in_time_and_its_grants_stay() {
 
 // F21.
 #[tokio::test(start_paused = true)]
-async fn a_minority_answers_unavailable_in_time_and_the_majority_goes_on() {
+async fn minority_is_unavailable_while_the_quorum_keeps_serving() {
     let rig = ClusterRig::start(3, 3).await;
     let session = rig.open_session(0, 60_000).await;
     let old = rig.leader().await;
     let others: Vec<usize> = (0..3).filter(|i| *i != old).collect();
     let names: Vec<&str> = others.iter().map(|i| rig.hosts[*i].name.as_str()).collect();
-    rig.net.part(&[&rig.hosts[old].name], &names);
+    rig.net.partition(&[&rig.hosts[old].name], &names);
     let start = Instant::now();
-    let alone = rig.submit(old, session, 0, acquire("k", None, 1));
+    let minority_write = rig.submit(old, session, 0, acquire("k", None, 1));
     let new = rig.leader_among(&others).await;
     let token = rig.acquire(new, session, "k").await.unwrap();
-    let refused = alone.await.unwrap().unwrap_err();
-    assert_eq!(refused.status(), Status::Unavailable, "{refused}");
+    let rejected = minority_write.await.unwrap().unwrap_err();
+    assert_eq!(rejected.status(), Status::Unavailable, "{rejected}");
     assert!(
         start.elapsed() <= rig.timeout + Duration::from_millis(100),
         "failed after {:?}",
@@ -108,19 +108,19 @@ async fn a_minority_answers_unavailable_in_time_and_the_majority_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_was_cut_off_does_not_depose_the_leader() {
+async fn partitioned_follower_does_not_depose_the_leader() {
     let rig = ClusterRig::start(3, 4).await;
     let leader = rig.leader().await;
     let term = rig.core(leader).role();
-    let (away, near) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (a, l, n) = (&rig.hosts[away].name, &rig.hosts[leader].name, &rig.hosts[near].name);
-    rig.net.part(&[a], &[l, n]);
+    let (isolated, near) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (a, l, n) = (&rig.hosts[isolated].name, &rig.hosts[leader].name, &rig.hosts[near].name);
+    rig.net.partition(&[a], &[l, n]);
     tokio::time::sleep(Duration::from_secs(6)).await;
     rig.net.heal();
     rig.converge().await;
     assert_eq!(rig.core(leader).role(), term, "the same leader in the same term");
     // Asymmetric partition: only messages from the leader to the follower are dropped.
-    rig.net.part_one_way(l, a);
+    rig.net.partition_one_way(l, a);
     tokio::time::sleep(Duration::from_secs(6)).await;
     rig.net.heal();
     rig.converge().await;
@@ -128,7 +128,7 @@ async fn a_follower_that_was_cut_off_does_not_depose_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_on_any_member_is_told_there() {
+async fn every_member_reports_a_grant_to_a_waiter() {
     let rig = ClusterRig::start(3, 5).await;
     let leader = rig.leader().await;
     let follower = (leader + 1) % 3;
@@ -144,14 +144,14 @@ async fn a_waiter_on_any_member_is_told_there() {
             _ => false,
         };
         wait_until_virtual("the grant is seen", || {
-            rig.hosts[i].seen.events.lock().unwrap().iter().any(granted)
+            rig.hosts[i].recorded.events.lock().unwrap().iter().any(granted)
         })
         .await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn time_passes_in_the_ledger_though_nobody_asks_for_anything() {
+async fn leases_expire_in_an_idle_cluster() {
     let mut rig = ClusterRig::start(3, 6).await;
     let short = rig.open_session(0, 1_000).await;
     rig.acquire(0, short, "k").await.unwrap();
@@ -169,9 +169,9 @@ async fn time_passes_in_the_ledger_though_nobody_asks_for_anything() {
     let leader = rig.leader().await;
     rig.kill(leader).await;
     let start = Instant::now();
-    let left = (leader + 1) % 3;
+    let survivor = (leader + 1) % 3;
     wait_until_virtual("the session expires", || {
-        rig.core(left).shared.live().state.ledger.sessions().is_empty()
+        rig.core(survivor).shared.live().state.ledger.sessions().is_empty()
     })
     .await;
     assert!(start.elapsed() < Duration::from_millis(1_500), "{:?}", start.elapsed());
@@ -179,9 +179,9 @@ async fn time_passes_in_the_ledger_though_nobody_asks_for_anything() {
 
 // F23.
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_is_far_behind_gets_a_snapshot() {
+async fn lagging_follower_receives_a_snapshot() {
     let mut rig = ClusterRig::new(3, 7);
-    rig.snapshot_after = 4_096;
+    rig.snapshot_threshold_bytes = 4_096;
     for i in 0..3 {
         rig.boot(i).await.unwrap();
     }
@@ -201,7 +201,7 @@ async fn a_follower_that_is_far_behind_gets_a_snapshot() {
     rig.boot(behind).await.unwrap();
     rig.converge().await;
     assert_eq!(
-        *rig.hosts[behind].seen.skipped.lock().unwrap(),
+        *rig.hosts[behind].recorded.skipped.lock().unwrap(),
         1,
         "the observer is notified of missed events"
     );
@@ -214,12 +214,12 @@ async fn a_follower_that_is_far_behind_gets_a_snapshot() {
 
 // C22.
 #[tokio::test(start_paused = true)]
-async fn heartbeats_wait_behind_no_log() {
+async fn blocked_appends_do_not_delay_heartbeats() {
     let rig = ClusterRig::start(3, 22).await;
     let (leader, session) = (rig.leader().await, rig.open_session(0, 60_000).await);
     let term = rig.core(leader).role();
     let behind = (leader + 1) % 3;
-    rig.net.fill(&rig.hosts[behind].name, MessageLane::Bulk);
+    rig.net.block_lane(&rig.hosts[behind].name, MessageLane::Bulk);
     for i in 0..20 {
         rig.acquire(leader, session, &format!("k{i}")).await.unwrap();
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -231,9 +231,9 @@ async fn heartbeats_wait_behind_no_log() {
 
 // C22.
 #[tokio::test(start_paused = true)]
-async fn heartbeats_wait_behind_no_snapshot() {
+async fn blocked_snapshot_does_not_delay_heartbeats() {
     let mut rig = ClusterRig::new(3, 23);
-    (rig.snapshot_after, rig.keep) = (256, 1);
+    (rig.snapshot_threshold_bytes, rig.retained_entries) = (256, 1);
     for i in 0..3 {
         rig.boot(i).await.unwrap();
     }
@@ -248,7 +248,7 @@ async fn heartbeats_wait_behind_no_snapshot() {
     })
     .await;
     let term = rig.core(leader).role();
-    rig.net.fill(&rig.hosts[behind].name, MessageLane::Snapshot);
+    rig.net.block_lane(&rig.hosts[behind].name, MessageLane::Snapshot);
     rig.boot(behind).await.unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
     let applied = rig.core(behind).shared.live().state.applied.map_or(0, |last| last.index);
@@ -259,63 +259,65 @@ async fn heartbeats_wait_behind_no_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_leadership_can_be_handed_over() {
+async fn leadership_can_be_transferred() {
     let rig = ClusterRig::start(3, 8).await;
     let session = rig.open_session(0, 60_000).await;
     for _ in 0..6 {
         let old = rig.leader().await;
         let to = (old + 1) % 3;
-        let order = AdminCommand::TransferLeader(Some(rig.hosts[to].name.clone()));
+        let command = AdminCommand::TransferLeader(Some(rig.hosts[to].name.clone()));
         let start = Instant::now();
-        super::super::members::admin(rig.core((old + 2) % 3).clone(), order).await.unwrap();
+        super::super::members::admin(rig.core((old + 2) % 3).clone(), command).await.unwrap();
         let token = rig.acquire(to, session, "k").await.unwrap();
         assert!(start.elapsed() < Duration::from_millis(100), "{:?}", start.elapsed());
         rig.execute(to, session, Op::Release { key: key("k"), token }).await.unwrap();
-        wait_until_virtual("the transfer completes", || rig.leads(to)).await;
+        wait_until_virtual("the transfer completes", || rig.is_leader(to)).await;
     }
     rig.converge().await;
 }
 
 // I-18.
 #[tokio::test(start_paused = true)]
-async fn a_broken_disk_ends_the_leader_and_only_it() {
+async fn disk_failure_stops_only_the_leader() {
     let rig = ClusterRig::start(3, 9).await;
     let session = rig.open_session(0, 60_000).await;
     let leader = rig.leader().await;
-    rig.hosts[leader].log.break_it();
-    let handed_on = rig.submit((leader + 1) % 3, session, 0, acquire("other", None, 2));
+    rig.hosts[leader].log.inject_failure();
+    let forwarded = rig.submit((leader + 1) % 3, session, 0, acquire("other", None, 2));
     let failed = rig.execute(leader, session, acquire("k", None, 1)).await.unwrap_err();
     assert!(failed.status().is(crate::base::status::MAYBE_APPLIED), "{failed}");
-    let failed = handed_on.await.unwrap().unwrap_err();
+    let failed = forwarded.await.unwrap().unwrap_err();
     assert_eq!(
         failed.status(),
         Status::Unavailable,
         "the outcome is unknown, and the forwarding member is healthy: {failed}"
     );
-    wait_until_virtual("the leader stops", || rig.hosts[leader].seen.ended.lock().unwrap().is_some())
-        .await;
+    wait_until_virtual("the leader stops", || {
+        rig.hosts[leader].recorded.stop_reason.lock().unwrap().is_some()
+    })
+    .await;
     // The command is first sent to the failed leader, and then executed by its successor.
-    let order = AdminCommand::CreateJoinToken { hash: [7; 32], node: "z".into(), ttl_ms: 60_000 };
-    let ordered =
-        tokio::spawn(super::super::members::admin(rig.core((leader + 1) % 3).clone(), order));
+    let command = AdminCommand::CreateJoinToken { hash: [7; 32], node: "z".into(), ttl_ms: 60_000 };
+    let admin_task =
+        tokio::spawn(super::super::members::admin(rig.core((leader + 1) % 3).clone(), command));
     let start = Instant::now();
     let others: Vec<usize> = (0..3).filter(|i| *i != leader).collect();
     let new = rig.leader_among(&others).await;
     rig.execute(new, session, acquire("k", None, 1)).await.unwrap();
     assert!(start.elapsed() < Duration::from_millis(700), "{:?}", start.elapsed());
-    ordered.await.unwrap().unwrap();
+    admin_task.await.unwrap().unwrap();
     let later = rig.execute(leader, session, acquire("k", None, 1)).await.unwrap_err();
     assert_eq!(later.status(), Status::Poisoned, "{later}");
 }
 
 // F31.
 #[tokio::test(start_paused = true)]
-async fn nodes_come_and_go() {
+async fn members_can_be_added_and_removed() {
     let mut rig = ClusterRig::start(3, 10).await;
     let session = rig.open_session(0, 60_000).await;
     let token = rig.acquire(0, session, "k").await.unwrap();
     let d = rig.add("d");
-    rig.boot_with(d, vec!["b".into()]).await.unwrap();
+    rig.boot_with_seeds(d, vec!["b".into()]).await.unwrap();
     let voters = |rig: &ClusterRig, at: usize| {
         super::super::node::status(rig.core(at))
             .members
@@ -326,39 +328,39 @@ async fn nodes_come_and_go() {
     };
     wait_until_virtual("four voters", || voters(&rig, d).len() == 4).await;
     assert_eq!(rig.holder(d, "k").await.unwrap(), Some(token));
-    let order = AdminCommand::RemoveMember("a".into());
-    super::super::members::admin(rig.core(1).clone(), order).await.unwrap();
+    let command = AdminCommand::RemoveMember("a".into());
+    super::super::members::admin(rig.core(1).clone(), command).await.unwrap();
     wait_until_virtual("three voters", || !voters(&rig, d).contains(&"a".to_owned())).await;
     // A removed node cannot rejoin with its old disk.
     rig.kill(0).await;
     rig.boot(0).await.unwrap();
-    let ended = &rig.hosts[0].seen.ended;
-    wait_until_virtual("the removed node stops", || ended.lock().unwrap().is_some()).await;
-    assert_eq!(ended.lock().unwrap().as_ref().unwrap().status(), Status::DataForeign);
+    let stop_reason = &rig.hosts[0].recorded.stop_reason;
+    wait_until_virtual("the removed node stops", || stop_reason.lock().unwrap().is_some()).await;
+    assert_eq!(stop_reason.lock().unwrap().as_ref().unwrap().status(), Status::DataForeign);
     let session2 = rig.open_session(1, 50_000).await;
     assert!(rig.acquire(1, session2, "k9").await.unwrap() > token);
 }
 
 // I-19.
 #[tokio::test(start_paused = true)]
-async fn a_disk_that_was_wiped_copied_or_doubled_is_refused() {
+async fn restored_cloned_or_wiped_disk_is_rejected() {
     let mut rig = ClusterRig::start(3, 11).await;
     let session = rig.open_session(0, 60_000).await;
     rig.acquire(0, session, "k").await.unwrap();
     let leader = rig.leader().await;
     let victim = (leader + 1) % 3;
-    let refused = async |rig: &ClusterRig, want: Status| {
+    let assert_rejected = async |rig: &ClusterRig, expected: Status| {
         wait_until_virtual("it is rejected", || {
-            rig.hosts[victim].seen.ended.lock().unwrap().is_some()
+            rig.hosts[victim].recorded.stop_reason.lock().unwrap().is_some()
         })
         .await;
-        let why = rig.hosts[victim].seen.ended.lock().unwrap().clone().unwrap();
-        assert_eq!(why.status(), want, "{why}");
+        let reason = rig.hosts[victim].recorded.stop_reason.lock().unwrap().clone().unwrap();
+        assert_eq!(reason.status(), expected, "{reason}");
     };
     // Back up the running member's disk, and restore it after the member has acknowledged more
     // entries.
     let copy = rig.hosts[victim].log.copy();
-    let opens = rig.hosts[victim].opens;
+    let open_count = rig.hosts[victim].open_count;
     for i in 0..20 {
         rig.acquire(0, session, &format!("more{i}")).await.unwrap();
     }
@@ -366,36 +368,38 @@ async fn a_disk_that_was_wiped_copied_or_doubled_is_refused() {
     rig.kill(victim).await;
     let good = std::mem::replace(&mut rig.hosts[victim].log, copy);
     rig.boot(victim).await.unwrap();
-    refused(&rig, Status::DataLost).await;
+    assert_rejected(&rig, Status::DataLost).await;
     rig.kill(victim).await;
     // With its original disk the member is admitted again.
     rig.hosts[victim].log = good;
     rig.boot(victim).await.unwrap();
     wait_until_virtual("the roster records the instance", || {
         let me = &rig.core(victim).me;
-        (0..3).all(|i| rig.core(i).shared.live().state.roster.is_known(&me.name, &me.sighting))
+        (0..3).all(|i| {
+            rig.core(i).shared.live().state.roster.is_latest_instance(&me.name, &me.instance)
+        })
     })
     .await;
     // A cloned disk: same open count, different instance ID.
     rig.kill(victim).await;
-    rig.hosts[victim].opens -= 1;
+    rig.hosts[victim].open_count -= 1;
     rig.boot(victim).await.unwrap();
-    refused(&rig, Status::DataLocked).await;
+    assert_rejected(&rig, Status::DataLocked).await;
     rig.kill(victim).await;
-    assert!(rig.hosts[victim].opens > opens);
+    assert!(rig.hosts[victim].open_count > open_count);
     // A wiped disk: the old name with a new disk.
     let name = rig.hosts[victim].name.clone();
     let wiped = rig.add(&name);
     rig.hosts.swap(victim, wiped);
     rig.boot(victim).await.unwrap();
-    refused(&rig, Status::DataForeign).await;
+    assert_rejected(&rig, Status::DataForeign).await;
     // The remaining members keep serving.
     assert!(rig.execute(leader, SessionId(session.0), Op::RenewSession).await.is_ok());
 }
 
 // I-19.
 #[tokio::test(start_paused = true)]
-async fn a_wiped_node_that_first_gets_messages_for_its_predecessor_is_refused() {
+async fn wiped_node_is_rejected_after_receiving_messages_for_its_old_disk() {
     let mut rig = ClusterRig::start(3, 12).await;
     let leader = rig.leader().await;
     let victim = (leader + 1) % 3;
@@ -404,19 +408,19 @@ async fn a_wiped_node_that_first_gets_messages_for_its_predecessor_is_refused() 
     let wiped = rig.add(&name);
     rig.hosts.swap(victim, wiped);
     for other in rig.hosts.iter().filter(|other| other.name != name) {
-        rig.net.part_one_way(&name, &other.name);
+        rig.net.partition_one_way(&name, &other.name);
     }
     rig.boot(victim).await.unwrap();
     wait_until_virtual("the node receives a leader message", || rig.core(victim).term() > 0).await;
     rig.net.heal();
-    let ended = || rig.hosts[victim].seen.ended.lock().unwrap().clone();
-    wait_until_virtual("it is rejected", || ended().is_some()).await;
-    assert_eq!(ended().unwrap().status(), Status::DataForeign);
+    let stop_reason = || rig.hosts[victim].recorded.stop_reason.lock().unwrap().clone();
+    wait_until_virtual("it is rejected", || stop_reason().is_some()).await;
+    assert_eq!(stop_reason().unwrap().status(), Status::DataForeign);
 }
 
 // I-19.
 #[tokio::test(start_paused = true)]
-async fn an_old_copy_is_refused_by_a_leader_that_has_just_started() {
+async fn restored_disk_is_rejected_after_a_full_cluster_restart() {
     for seed in 0..8 {
         println!("seed {seed}");
         let mut rig = ClusterRig::start(3, seed).await;
@@ -430,7 +434,7 @@ async fn an_old_copy_is_refused_by_a_leader_that_has_just_started() {
         let name = rig.hosts[old].name.clone();
         wait_until_virtual("its progress is in the log", || {
             let live = rig.core(other).shared.live();
-            live.state.roster.marks().get(&name).is_some_and(|end| *end > 100)
+            live.state.roster.progress().get(&name).is_some_and(|end| *end > 100)
         })
         .await;
         for i in 0..3 {
@@ -440,10 +444,12 @@ async fn an_old_copy_is_refused_by_a_leader_that_has_just_started() {
         for i in 0..3 {
             rig.boot(i).await.unwrap();
         }
-        wait_until_virtual("it is rejected", || rig.hosts[old].seen.ended.lock().unwrap().is_some())
-            .await;
-        let why = rig.hosts[old].seen.ended.lock().unwrap().clone().unwrap();
-        assert_eq!(why.status(), Status::DataLost, "{why}");
+        wait_until_virtual("it is rejected", || {
+            rig.hosts[old].recorded.stop_reason.lock().unwrap().is_some()
+        })
+        .await;
+        let reason = rig.hosts[old].recorded.stop_reason.lock().unwrap().clone().unwrap();
+        assert_eq!(reason.status(), Status::DataLost, "{reason}");
         rig.acquire(leader, session, "after").await.unwrap();
         for i in 0..3 {
             rig.kill(i).await;
@@ -457,23 +463,23 @@ async fn restarted_member_does_not_vote_twice_in_a_term() {
     const TERM: u64 = 1_000;
     let mut rig = ClusterRig::start(3, 12).await;
     let voter = (rig.leader().await + 1) % 3;
-    rig.net.part(&["a", "b", "c"], &["a", "b", "c"]);
-    let ask = async |rig: &ClusterRig, candidate: u64| {
-        let ballot = StoredVote { term: TERM, node: candidate, won: false };
+    rig.net.partition(&["a", "b", "c"], &["a", "b", "c"]);
+    let request_vote = async |rig: &ClusterRig, candidate: u64| {
+        let ballot = StoredVote { term: TERM, node: candidate, elected: false };
         let ahead = LogPosition { term: TERM, leader: candidate, index: 1 << 40 };
         let mut request = VoteRequest::new(Vote::from(ballot), Some(RaftEntryId::from(ahead)));
         // Bypass the voter's leader lease.
         request.leadership_transfer = true;
         rig.core(voter).raft().unwrap().vote(request).await.unwrap().vote_granted
     };
-    assert!(ask(&rig, 2_000).await, "its first vote in this term");
-    assert!(!ask(&rig, 1_999).await, "already voted in this term");
+    assert!(request_vote(&rig, 2_000).await, "its first vote in this term");
+    assert!(!request_vote(&rig, 1_999).await, "already voted in this term");
     rig.kill(voter).await;
     rig.boot(voter).await.unwrap();
-    assert!(!ask(&rig, 1_999).await, "the vote survives a restart");
-    assert!(ask(&rig, 2_000).await, "the same candidate is granted again");
+    assert!(!request_vote(&rig, 1_999).await, "the vote survives a restart");
+    assert!(request_vote(&rig, 2_000).await, "the same candidate is granted again");
     // Votes are ordered by term, then by the candidate's Raft ID, so a higher ID supersedes a vote
     // in the same term.
-    assert!(ask(&rig, 2_001).await, "a higher Raft ID supersedes the vote");
-    assert!(!ask(&rig, 2_000).await, "a superseded vote is rejected");
+    assert!(request_vote(&rig, 2_001).await, "a higher Raft ID supersedes the vote");
+    assert!(!request_vote(&rig, 2_000).await, "a superseded vote is rejected");
 }

@@ -17,22 +17,22 @@ fn voters(rig: &ClusterRig, at: usize) -> Vec<BTreeSet<String>> {
     let metrics = rig.core(at).raft().unwrap().server_metrics();
     let metrics = metrics.borrow_watched();
     let members = metrics.membership_config.membership();
-    let name = |number: &u64| members.get_node(number).unwrap().name.clone();
+    let name = |raft_id: &u64| members.get_node(raft_id).unwrap().name.clone();
     members.get_joint_config().iter().map(|set| set.iter().map(name).collect()).collect()
 }
 
 /// Addresses of the first three members.
-fn founders() -> Vec<String> {
+fn initial_members() -> Vec<String> {
     ["a", "b", "c"].map(str::to_owned).to_vec()
 }
 
-fn founders_and_d() -> BTreeSet<String> {
-    founders().into_iter().chain(["d".to_owned()]).collect()
+fn initial_members_and_d() -> BTreeSet<String> {
+    initial_members().into_iter().chain(["d".to_owned()]).collect()
 }
 
 // T1, I-20.
 #[tokio::test(start_paused = true)]
-async fn two_grants_of_one_voter_elect_nobody() {
+async fn duplicate_votes_from_one_voter_count_once() {
     let mut rig = ClusterRig::start(5, 40).await;
     let leader = rig.leader().await;
     let (one, other, third) = ((leader + 1) % 5, (leader + 2) % 5, (leader + 3) % 5);
@@ -40,10 +40,10 @@ async fn two_grants_of_one_voter_elect_nobody() {
         rig.kill(i).await;
     }
     // One of the two survivors also responds at a dead member's address.
-    rig.net.answer_at(&rig.hosts[third].name, rig.server(other));
+    rig.net.serve_at(&rig.hosts[third].name, rig.server(other));
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(10) {
-        assert!(!rig.leads(one) && !rig.leads(other), "elected by two of five");
+        assert!(!rig.is_leader(one) && !rig.is_leader(other), "elected by two of five");
         sleep(Duration::from_millis(5)).await;
     }
     rig.boot(third).await.unwrap();
@@ -52,72 +52,81 @@ async fn two_grants_of_one_voter_elect_nobody() {
 
 // T3, I-33.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_joins_while_the_leader_is_killed_becomes_a_voter() {
+async fn join_survives_a_leader_crash() {
     let mut rig = ClusterRig::start(3, 41).await;
     let leader = rig.leader().await;
-    let (left, d) = ((leader + 1) % 3, rig.add("d"));
+    let (survivor, d) = ((leader + 1) % 3, rig.add("d"));
     // Block replication to the new node, so that the leader stalls after adding it as a learner.
-    rig.net.fill("d", MessageLane::Bulk);
-    rig.boot_with(d, founders()).await.unwrap();
+    rig.net.block_lane("d", MessageLane::Bulk);
+    rig.boot_with_seeds(d, initial_members()).await.unwrap();
     wait_until_virtual("the first step", || {
-        status(rig.core(left)).members.iter().any(|m| m.name == "d" && !m.voter)
+        status(rig.core(survivor)).members.iter().any(|m| m.name == "d" && !m.voter)
     })
     .await;
     rig.kill(leader).await;
     rig.net.heal();
-    wait_until_virtual("the new node is a voter", || voters(&rig, left) == [founders_and_d()]).await;
+    wait_until_virtual("the new node is a voter", || {
+        voters(&rig, survivor) == [initial_members_and_d()]
+    })
+    .await;
     rig.boot(leader).await.unwrap();
     rig.converge().await;
 }
 
 // T3, I-33.
 #[tokio::test(start_paused = true)]
-async fn a_learner_that_restarts_asks_again_for_its_vote() {
+async fn restarted_learner_is_promoted() {
     let mut rig = ClusterRig::start(3, 43).await;
     let leader = rig.leader().await;
-    let (left, d) = ((leader + 1) % 3, rig.add("d"));
+    let (survivor, d) = ((leader + 1) % 3, rig.add("d"));
     rig.open_session(leader, 60_000).await;
-    rig.boot_with(d, vec!["nobody".into()]).await.unwrap();
+    rig.boot_with_seeds(d, vec!["nobody".into()]).await.unwrap();
     // The leader adds the learner, and is killed before promoting it.
-    let (number, member) = (rig.core(d).number, rig.core(d).me.member());
-    rig.core(leader).raft().unwrap().add_learner(number, member, true).await.unwrap();
-    wait_until_virtual("the learner has the membership", || rig.core(d).knows_members()).await;
+    let (raft_id, member) = (rig.core(d).raft_id, rig.core(d).me.member());
+    rig.core(leader).raft().unwrap().add_learner(raft_id, member, true).await.unwrap();
+    wait_until_virtual("the learner has the membership", || rig.core(d).has_membership()).await;
     rig.kill(leader).await;
     rig.kill(d).await;
-    rig.boot_with(d, founders()).await.unwrap();
-    wait_until_virtual("the learner is promoted", || voters(&rig, left) == [founders_and_d()]).await;
+    rig.boot_with_seeds(d, initial_members()).await.unwrap();
+    wait_until_virtual("the learner is promoted", || {
+        voters(&rig, survivor) == [initial_members_and_d()]
+    })
+    .await;
     rig.boot(leader).await.unwrap();
     rig.converge().await;
 }
 
 // T3, I-33.
 #[tokio::test(start_paused = true)]
-async fn a_change_of_voters_is_finished_by_the_next_leader() {
-    let mut halves = 0;
+async fn next_leader_completes_a_joint_configuration() {
+    let mut interrupted = 0;
     for seed in 0..4 {
         let mut rig = ClusterRig::start(3, 50 + seed).await;
         let leader = rig.leader().await;
         let others = [(leader + 1) % 3, (leader + 2) % 3];
         let d = rig.add("d");
-        rig.boot_with(d, founders()).await.unwrap();
+        rig.boot_with_seeds(d, initial_members()).await.unwrap();
         wait_until_virtual("the first step", || others.iter().any(|i| voters(&rig, *i).len() == 2))
             .await;
         let names = others.map(|i| rig.hosts[i].name.as_str());
-        rig.net.part(&[&rig.hosts[leader].name], &[names[0], names[1], "d"]);
+        rig.net.partition(&[&rig.hosts[leader].name], &[names[0], names[1], "d"]);
         rig.kill(leader).await;
         rig.net.heal();
         let next = rig.leader_among(&[others[0], others[1], d]).await;
-        halves += usize::from(voters(&rig, next).len() == 2);
+        interrupted += usize::from(voters(&rig, next).len() == 2);
         for i in [others[0], others[1], d] {
-            wait_until_virtual("one set of voters", || voters(&rig, i) == [founders_and_d()]).await;
+            wait_until_virtual("one set of voters", || {
+                voters(&rig, i) == [initial_members_and_d()]
+            })
+            .await;
         }
     }
-    assert!(halves > 0, "I-35: no leader was killed between the two steps");
+    assert!(interrupted > 0, "I-35: no leader was killed between the two steps");
 }
 
 // T4, I-10.
 #[tokio::test(start_paused = true)]
-async fn an_entry_of_another_leader_answers_nobody() {
+async fn overwritten_entry_fails_its_operations() {
     let mut rig = ClusterRig::new(3, 42);
     rig.timeout = Duration::from_secs(30);
     for i in 0..3 {
@@ -128,7 +137,7 @@ async fn an_entry_of_another_leader_answers_nobody() {
     rig.converge().await;
     let others = [(old + 1) % 3, (old + 2) % 3];
     let names = others.map(|i| rig.hosts[i].name.as_str());
-    rig.net.part(&[&rig.hosts[old].name], &names);
+    rig.net.partition(&[&rig.hosts[old].name], &names);
     let end = |i: usize| rig.core(i).shared.log.ends().0.map_or(0, |last| last.index);
     let (start, mut lost) = (Instant::now(), Vec::new());
     for name in ["one", "two"] {
@@ -143,8 +152,8 @@ async fn an_entry_of_another_leader_answers_nobody() {
     }
     assert!(end(new) >= end(old));
     rig.net.heal();
-    for answer in lost {
-        let error = answer.await.unwrap().unwrap_err();
+    for response in lost {
+        let error = response.await.unwrap().unwrap_err();
         assert_eq!(error.status(), Status::Unavailable, "{error}");
     }
     assert!(start.elapsed() < rig.timeout, "failed by the conflicting entries, not by the timeout");

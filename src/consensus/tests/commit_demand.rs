@@ -13,13 +13,13 @@ use crate::waiting::wait_until_virtual;
 
 /// Latency bound for a commit update that must not be deferred. The heartbeat interval is 80 ms,
 /// and the one-way network delay is at most 1 ms.
-const AT_ONCE: Duration = Duration::from_millis(12);
+const IMMEDIATE: Duration = Duration::from_millis(12);
 
 /// Starts three members and lets the followers become idle. Returns the leader and one follower.
 async fn idle_followers(seed: u64) -> (ClusterRig, usize, usize) {
     let rig = ClusterRig::start(3, seed).await;
     let leader = rig.leader().await;
-    rig.hosts.iter().for_each(|host| host.seen.is_idle.store(true, SeqCst));
+    rig.hosts.iter().for_each(|host| host.recorded.is_idle.store(true, SeqCst));
     tokio::time::sleep(Duration::from_secs(3)).await;
     (rig, leader, (leader + 1) % 3)
 }
@@ -29,7 +29,7 @@ fn applied(rig: &ClusterRig, i: usize) -> Token {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_follower_learns_of_a_commit_by_the_next_heartbeat() {
+async fn idle_follower_learns_of_commits_by_the_next_heartbeat() {
     let (rig, leader, follower) = idle_followers(50).await;
     let session = rig.open_session(leader, 60_000).await;
     let mut late = 0;
@@ -38,14 +38,14 @@ async fn an_idle_follower_learns_of_a_commit_by_the_next_heartbeat() {
         let start = Instant::now();
         wait_until_virtual("it is applied", || applied(&rig, follower) >= token).await;
         assert!(start.elapsed() <= Duration::from_millis(90), "{:?}", start.elapsed());
-        late += u32::from(start.elapsed() > AT_ONCE);
+        late += u32::from(start.elapsed() > IMMEDIATE);
     }
     assert!(late >= 5, "{late} of 10 commit updates were deferred");
     rig.converge().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_at_an_idle_follower_gets_the_lock_at_once() {
+async fn waiter_on_an_idle_follower_is_granted_immediately() {
     let (rig, leader, follower) = idle_followers(51).await;
     let holder = rig.open_session(leader, 60_000).await;
     let waiter = rig.open_session(follower, 60_000).await;
@@ -58,32 +58,32 @@ async fn a_waiter_at_an_idle_follower_gets_the_lock_at_once() {
         let start = Instant::now();
         let granted = |e: &Event| matches!(e, Event::Granted { token: t, .. } if *t > token);
         wait_until_virtual("the grant is seen", || {
-            rig.hosts[follower].seen.events.lock().unwrap().iter().any(granted)
+            rig.hosts[follower].recorded.events.lock().unwrap().iter().any(granted)
         })
         .await;
-        assert!(start.elapsed() <= AT_ONCE, "round {round}: {:?}", start.elapsed());
+        assert!(start.elapsed() <= IMMEDIATE, "round {round}: {:?}", start.elapsed());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_watch_at_an_idle_follower_sees_a_change_at_once() {
+async fn first_watch_on_an_idle_follower_sees_changes_immediately() {
     let (rig, leader, follower) = idle_followers(54).await;
     let session = rig.open_session(leader, 60_000).await;
     for round in 0..10 {
-        rig.hosts[follower].seen.is_idle.store(true, SeqCst);
+        rig.hosts[follower].recorded.is_idle.store(true, SeqCst);
         // Long enough for the follower to count as idle again.
         tokio::time::sleep(Duration::from_millis(2_500)).await;
-        rig.hosts[follower].seen.is_idle.store(false, SeqCst);
+        rig.hosts[follower].recorded.is_idle.store(false, SeqCst);
         expect_commits(rig.core(follower).clone()).await;
         let token = rig.acquire(leader, session, &format!("k{round}")).await.unwrap();
         let start = Instant::now();
         wait_until_virtual("it is applied", || applied(&rig, follower) >= token).await;
-        assert!(start.elapsed() <= AT_ONCE, "round {round}: {:?}", start.elapsed());
+        assert!(start.elapsed() <= IMMEDIATE, "round {round}: {:?}", start.elapsed());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_at_an_idle_follower_is_not_held_back() {
+async fn read_on_an_idle_follower_is_not_delayed() {
     let (rig, leader, follower) = idle_followers(52).await;
     let session = rig.open_session(leader, 60_000).await;
     for round in 0..10 {
@@ -93,22 +93,23 @@ async fn a_read_at_an_idle_follower_is_not_held_back() {
         let token = rig.acquire(leader, session, &name).await.unwrap();
         let start = Instant::now();
         assert_eq!(rig.holder(follower, &name).await.unwrap(), Some(token));
-        assert!(start.elapsed() <= AT_ONCE, "round {round}: {:?}", start.elapsed());
+        assert!(start.elapsed() <= IMMEDIATE, "round {round}: {:?}", start.elapsed());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_leads_again_does_not_go_by_who_was_idle_before() {
+async fn reelected_leader_ignores_stale_idle_state() {
     let (rig, leader, follower) = idle_followers(53).await;
     let session = rig.open_session(leader, 60_000).await;
     for (from, to) in [(leader, (leader + 2) % 3), ((leader + 2) % 3, leader)] {
         let raft = rig.core(from).raft().unwrap();
-        raft.trigger().transfer_leader(rig.core(to).number).await.unwrap();
-        wait_until_virtual("the transfer completes", || rig.leads(to) && !rig.leads(from)).await;
-        rig.hosts[follower].seen.is_idle.store(false, SeqCst);
+        raft.trigger().transfer_leader(rig.core(to).raft_id).await.unwrap();
+        wait_until_virtual("the transfer completes", || rig.is_leader(to) && !rig.is_leader(from))
+            .await;
+        rig.hosts[follower].recorded.is_idle.store(false, SeqCst);
     }
     let token = rig.acquire(leader, session, "k").await.unwrap();
     let start = Instant::now();
     wait_until_virtual("it is applied", || applied(&rig, follower) >= token).await;
-    assert!(start.elapsed() <= AT_ONCE, "{:?}", start.elapsed());
+    assert!(start.elapsed() <= IMMEDIATE, "{:?}", start.elapsed());
 }

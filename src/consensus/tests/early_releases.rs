@@ -18,26 +18,26 @@ async fn release_early(
     name: Key,
     token: Token,
 ) -> Result<Outcome> {
-    let (tell, told) = tokio::sync::oneshot::channel();
+    let (tx, rx) = tokio::sync::oneshot::channel();
     let core = rig.core(i);
     let request = Request { session, seq: 0, op: Op::Release { key: name, token } };
-    let done = Box::new(move |r| drop(tell.send(r)));
+    let done = Box::new(move |r| drop(tx.send(r)));
     core.submit_early(request, core.options.timeout, Forwarding::EarlyRelease, done);
-    told.await.unwrap()
+    rx.await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_release_that_was_answered_and_lost_leaves_the_lock_held() {
+async fn lost_early_release_leaves_the_lock_held() {
     let mut rig = ClusterRig::start(3, 43).await;
     let session = rig.open_session(0, 600_000).await;
     let token = rig.acquire(0, session, "k").await.unwrap();
     let old = rig.leader().await;
     let others: Vec<usize> = (0..3).filter(|i| *i != old).collect();
     let names: Vec<&str> = others.iter().map(|i| rig.hosts[*i].name.as_str()).collect();
-    rig.net.part(&[&rig.hosts[old].name], &names);
+    rig.net.partition(&[&rig.hosts[old].name], &names);
     let start = Instant::now();
-    let answer = release_early(&rig, old, session, key("k"), token).await.unwrap();
-    assert_eq!(answer, Outcome::Released);
+    let outcome = release_early(&rig, old, session, key("k"), token).await.unwrap();
+    assert_eq!(outcome, Outcome::Released);
     assert!(start.elapsed() < Duration::from_millis(5), "waited for a peer: {:?}", start.elapsed());
     // The other members never receive the release, so for them the lock is still held.
     let new = rig.leader_among(&others).await;
@@ -59,15 +59,15 @@ async fn a_release_that_was_answered_and_lost_leaves_the_lock_held() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_release_is_answered_at_once_and_every_later_read_sees_it() {
+async fn early_release_is_immediate_and_visible_to_later_reads() {
     let rig = ClusterRig::start(3, 8).await;
     let leader = rig.leader().await;
     let session = rig.open_session(leader, 60_000).await;
     for round in 0..6 {
         let token = rig.acquire(leader, session, "k").await.unwrap();
         let start = Instant::now();
-        let answer = release_early(&rig, leader, session, key("k"), token).await.unwrap();
-        assert_eq!(answer, Outcome::Released);
+        let outcome = release_early(&rig, leader, session, key("k"), token).await.unwrap();
+        assert_eq!(outcome, Outcome::Released);
         assert_eq!(start.elapsed(), Duration::ZERO, "before any message was sent");
         let reader = (leader + round) % 3;
         assert_eq!(rig.holder(reader, "k").await.unwrap(), None, "read on {reader}");
@@ -76,22 +76,26 @@ async fn a_release_is_answered_at_once_and_every_later_read_sees_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_release_is_told_that_the_lock_is_no_longer_held() {
+async fn duplicate_release_reports_not_holder() {
     let rig = ClusterRig::start(3, 9).await;
     let leader = rig.leader().await;
     let session = rig.open_session(leader, 60_000).await;
-    for asked in [leader, (leader + 1) % 3] {
+    for member in [leader, (leader + 1) % 3] {
         let token = rig.acquire(leader, session, "k").await.unwrap();
         let first = release_early(&rig, leader, session, key("k"), token);
-        let second = release_early(&rig, asked, session, key("k"), token);
-        let answers = tokio::join!(first, second);
-        assert_eq!(answers.0.unwrap(), Outcome::Released);
-        assert_eq!(answers.1.unwrap(), Outcome::NotHolder { current: Token(0) }, "on member {asked}");
+        let second = release_early(&rig, member, session, key("k"), token);
+        let outcomes = tokio::join!(first, second);
+        assert_eq!(outcomes.0.unwrap(), Outcome::Released);
+        assert_eq!(
+            outcomes.1.unwrap(),
+            Outcome::NotHolder { current: Token(0) },
+            "on member {member}"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_waits_for_a_release_that_has_no_place_in_the_log_yet() {
+async fn read_waits_for_an_unlogged_early_release() {
     let mut rig = ClusterRig::new(3, 11);
     rig.timeout = Duration::from_secs(15);
     for i in 0..3 {
@@ -103,9 +107,9 @@ async fn a_read_waits_for_a_release_that_has_no_place_in_the_log_yet() {
         let token = rig.acquire(leader, session, "k").await.unwrap();
         // Block appends but not heartbeats, so that the leader can still confirm reads.
         let followers = (0..3).filter(|i| *i != leader);
-        followers.for_each(|i| rig.net.fill(&rig.hosts[i].name, MessageLane::Bulk));
-        let answer = release_early(&rig, leader, session, key("k"), token).await.unwrap();
-        assert_eq!(answer, Outcome::Released);
+        followers.for_each(|i| rig.net.block_lane(&rig.hosts[i].name, MessageLane::Bulk));
+        let outcome = release_early(&rig, leader, session, key("k"), token).await.unwrap();
+        assert_eq!(outcome, Outcome::Released);
         let heal = async {
             tokio::time::sleep(Duration::from_millis(100)).await;
             rig.net.heal();

@@ -22,7 +22,7 @@ use crate::waiting::VIRTUAL_LIMIT;
 /// Index of the member whose disk loses power.
 const VICTIM: usize = 1;
 /// Long enough for all writes under test to complete.
-const QUIET: Duration = Duration::from_millis(700);
+const WRITE_TIME: Duration = Duration::from_millis(700);
 
 /// What survives a power loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +64,7 @@ fn records(rig: &ClusterRig, i: usize, from: u64) -> Vec<Bytes> {
     }
 }
 
-fn place(record: &Bytes) -> LogPosition {
+fn position(record: &Bytes) -> LogPosition {
     encoding::decode_position(record).unwrap()
 }
 
@@ -77,9 +77,9 @@ fn replay(records: &[Bytes]) -> ReplicatedState {
         if let EntryPayload::Normal(command) = entry.payload {
             outcomes.clear();
             events.clear();
-            state.apply(place(record), &command.bytes, &mut outcomes, &mut events).unwrap();
+            state.apply(position(record), &command.bytes, &mut outcomes, &mut events).unwrap();
         }
-        state.applied = Some(place(record));
+        state.applied = Some(position(record));
     }
     state
 }
@@ -90,11 +90,11 @@ async fn kill_all(rig: &mut ClusterRig) {
     }
 }
 
-async fn hand_over(rig: &ClusterRig, to: usize) {
+async fn transfer_leadership(rig: &ClusterRig, to: usize) {
     while rig.leader().await != to {
-        let order = AdminCommand::TransferLeader(Some(rig.hosts[to].name.clone()));
+        let command = AdminCommand::TransferLeader(Some(rig.hosts[to].name.clone()));
         // The command is rejected until a quorum has confirmed the leader.
-        let _ = super::super::members::admin(rig.core(to).clone(), order).await;
+        let _ = super::super::members::admin(rig.core(to).clone(), command).await;
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -103,12 +103,12 @@ async fn hand_over(rig: &ClusterRig, to: usize) {
 /// other members have purged them.
 async fn cluster(behind: bool) -> StoppedCluster {
     let mut rig = ClusterRig::new(3, 51);
-    rig.keep = 8;
+    rig.retained_entries = 8;
     rig.hosts[VICTIM].crash = Some(CrashDisk::new(51));
     for i in 0..3 {
         rig.boot(i).await.unwrap();
     }
-    hand_over(&rig, 0).await;
+    transfer_leadership(&rig, 0).await;
     let session = rig.open_session(0, 3_600_000).await;
     for round in 0..80 {
         if round == 30 && behind {
@@ -125,80 +125,78 @@ async fn cluster(behind: bool) -> StoppedCluster {
     let records = records(&rig, 0, 0);
     kill_all(&mut rig).await;
     if behind {
-        rig.snapshot_after = 512;
+        rig.snapshot_threshold_bytes = 512;
         for i in [0, 2] {
             rig.boot(i).await.unwrap();
         }
-        sleep(QUIET).await;
+        sleep(WRITE_TIME).await;
         for i in [0, 2] {
             let status = status(rig.core(i));
             assert!(status.purged_end > 100, "the victim's missing entries are purged: {status:?}");
         }
         kill_all(&mut rig).await;
-        rig.snapshot_after = u64::MAX;
+        rig.snapshot_threshold_bytes = u64::MAX;
     }
-    StoppedCluster { rig: rig.image(52), records }
+    StoppedCluster { rig: rig.stopped_copy(52), records }
 }
 
 /// Starts all members, injects a power loss at the victim's `n`-th disk operation, and checks its
 /// recovery. Returns false if the disk performed fewer operations.
-async fn cut(
+async fn inject_power_loss(
     cluster: &StoppedCluster,
     n: u64,
-    left: PowerLossOutcome,
+    outcome: PowerLossOutcome,
     stages: &mut BTreeMap<InstallStage, u32>,
 ) -> bool {
-    let mut rig = cluster.rig.image(1_000 + n);
-    let what = format!("operation {n}, {left:?}");
+    let mut rig = cluster.rig.stopped_copy(1_000 + n);
+    let what = format!("operation {n}, {outcome:?}");
     for i in [0, 2] {
         rig.boot(i).await.unwrap();
     }
     rig.leader_among(&[0, 2]).await;
-    let disk = rig.hosts[VICTIM].crash.take().unwrap().with_chances(n * 3 + left as u64);
-    disk.plan(n, DiskFault::PowerCut);
+    let disk = rig.hosts[VICTIM].crash.take().unwrap().with_seed(n * 3 + outcome as u64);
+    disk.schedule_fault(n, DiskFault::PowerCut);
     rig.hosts[VICTIM].crash = Some(disk.clone());
-    let own = cluster.rig.snapshot_after;
-    rig.snapshot_after = if own == u64::MAX { u64::MAX } else { 512 };
+    let own = cluster.rig.snapshot_threshold_bytes;
+    rig.snapshot_threshold_bytes = if own == u64::MAX { u64::MAX } else { 512 };
     // The power may fail before startup completes.
     let booted = timeout(VIRTUAL_LIMIT, rig.boot(VICTIM)).await.unwrap();
     let start = Instant::now();
-    while disk.hits() == 0 && start.elapsed() < QUIET {
+    while disk.faults_fired() == 0 && start.elapsed() < WRITE_TIME {
         sleep(Duration::from_millis(1)).await;
     }
-    let hit = disk.hits() > 0;
+    let hit = disk.faults_fired() > 0;
     assert!(hit || booted.is_ok(), "{what}: {booted:?}");
     rig.kill(VICTIM).await;
     // The disk has already lost power, before the member was killed.
-    let survivor = match left {
+    let survivor = match outcome {
         PowerLossOutcome::Everything => disk.kill_process(),
-        PowerLossOutcome::Synced => disk.only_synced(),
+        PowerLossOutcome::Synced => disk.power_cycle_synced_only(),
         PowerLossOutcome::Torn => disk.power_cycle(),
     };
-    let (log, state) = stores(&survivor.copy(), rig.hosts[VICTIM].disk)
+    let (log, state) = stores(&survivor.copy(), rig.hosts[VICTIM].disk_id)
         .unwrap_or_else(|e| panic!("{what}: rejected: {e}"));
-    let (log, snapshot) =
-        LogView::of_disk(Box::new(log), &state).unwrap_or_else(|e| panic!("{what}: rejected: {e}"));
-    let held = log.held();
+    let (log, snapshot) = LogView::from_disk(Box::new(log), &state)
+        .unwrap_or_else(|e| panic!("{what}: rejected: {e}"));
+    let durable = log.durable_state();
     assert!(
-        held.purged <= snapshot,
+        durable.purged <= snapshot,
         "{what}: purged up to {}, with a snapshot up to {snapshot}",
-        held.purged
+        durable.purged
     );
     *stages
         .entry(match snapshot {
             0 => InstallStage::Before,
-            _ if held.purged == 0 => InstallStage::Between,
+            _ if durable.purged == 0 => InstallStage::Between,
             _ => InstallStage::After,
         })
         .or_default() += 1;
     rig.hosts[VICTIM].crash = Some(survivor);
-    rig.snapshot_after = u64::MAX;
-    rig.boot(VICTIM)
-        .await
-        .unwrap_or_else(|e| panic!("{what}: an intact disk was rejected: {e}"));
+    rig.snapshot_threshold_bytes = u64::MAX;
+    rig.boot(VICTIM).await.unwrap_or_else(|e| panic!("{what}: an intact disk was rejected: {e}"));
     // The victim's recovered state must match the other members' state at the same index.
     let core = rig.core(VICTIM).clone();
-    let truth = {
+    let history = {
         let mut all = cluster.records.clone();
         all.extend(records(&rig, rig.leader_among(&[0, 2]).await, cluster.records.len() as u64));
         all
@@ -206,8 +204,8 @@ async fn cut(
     {
         let live = core.shared.live();
         let end = live.state.applied.map_or(0, |p| p.index + 1);
-        assert!(end as usize <= truth.len(), "{what}: applied up to {end} of {}", truth.len());
-        let prefix = replay(&truth[..end as usize]);
+        assert!(end as usize <= history.len(), "{what}: applied up to {end} of {}", history.len());
+        let prefix = replay(&history[..end as usize]);
         assert_eq!(live.state.applied, prefix.applied, "{what}: the applied position at {end}");
         assert_eq!(live.state.roster, prefix.roster, "{what}: the roster at {end}");
         assert_eq!(
@@ -216,11 +214,11 @@ async fn cut(
             "{what}: the state at {end}"
         );
     }
-    let mine = LogView::of(&core.shared.log);
-    for ObservedEntry { at, .. } in mine.entries(mine.start()).unwrap() {
-        let same = truth
+    let victim_log = LogView::of(&core.shared.log);
+    for ObservedEntry { at, .. } in victim_log.entries(victim_log.start()).unwrap() {
+        let same = history
             .get(at.index as usize)
-            .map(|record| super::super::log::inspection::ObservedPosition::of(place(record)));
+            .map(|record| super::super::log::inspection::ObservedPosition::of(position(record)));
         assert_eq!(same, Some(at), "{what}: an entry of its log");
     }
     // The victim must catch up and serve requests.
@@ -228,18 +226,19 @@ async fn cut(
     let session = rig.open_session(VICTIM, 60_000).await;
     rig.acquire(VICTIM, session, "fresh").await.unwrap_or_else(|e| panic!("{what}: {e}"));
     rig.converge().await;
-    assert_eq!(status(rig.core(VICTIM)).ended.map(|e| e.status()), None::<Status>);
+    assert_eq!(status(rig.core(VICTIM)).stop_reason.map(|e| e.status()), None::<Status>);
     kill_all(&mut rig).await;
     hit
 }
 
-async fn every_cut(cluster: &StoppedCluster) -> BTreeMap<InstallStage, u32> {
+async fn inject_at_every_operation(cluster: &StoppedCluster) -> BTreeMap<InstallStage, u32> {
     let (mut stages, mut n) = (BTreeMap::new(), 0);
     loop {
         let mut hit = false;
-        for left in [PowerLossOutcome::Everything, PowerLossOutcome::Synced, PowerLossOutcome::Torn]
+        for outcome in
+            [PowerLossOutcome::Everything, PowerLossOutcome::Synced, PowerLossOutcome::Torn]
         {
-            hit |= cut(cluster, n, left, &mut stages).await;
+            hit |= inject_power_loss(cluster, n, outcome, &mut stages).await;
         }
         if !hit {
             println!("{n} operations, three outcomes each: {stages:?}");
@@ -251,17 +250,17 @@ async fn every_cut(cluster: &StoppedCluster) -> BTreeMap<InstallStage, u32> {
 
 // F25, I-13, I-15.
 #[tokio::test(start_paused = true)]
-async fn the_power_goes_at_every_step_of_installing_a_snapshot() {
+async fn snapshot_install_survives_power_loss_at_every_step() {
     let cluster = cluster(true).await;
-    let stages = every_cut(&cluster).await;
+    let stages = inject_at_every_operation(&cluster).await;
     assert!(stages.len() == 3, "a power loss hit every stage: {stages:?}");
 }
 
 // F25, I-13, I-15.
 #[tokio::test(start_paused = true)]
-async fn the_power_goes_at_every_step_of_making_a_snapshot() {
+async fn snapshot_build_survives_power_loss_at_every_step() {
     let mut cluster = cluster(false).await;
-    cluster.rig.snapshot_after = 512;
-    let stages = every_cut(&cluster).await;
+    cluster.rig.snapshot_threshold_bytes = 512;
+    let stages = inject_at_every_operation(&cluster).await;
     assert!(stages.len() == 3, "a power loss hit every stage: {stages:?}");
 }

@@ -35,7 +35,7 @@ async fn start(seed: u64) -> (ClusterRig, Vec<SimulatedMachine>) {
 
 fn isolate(rig: &ClusterRig, member: usize) {
     let name = |offset: usize| rig.hosts[(member + offset) % 3].name.as_str();
-    rig.net.part(&[name(0)], &[name(1), name(2)]);
+    rig.net.partition(&[name(0)], &[name(1), name(2)]);
 }
 
 /// Transfers leadership, and returns the expiry delay that the transfer may cause.
@@ -61,7 +61,7 @@ async fn enqueue_waiter(rig: &ClusterRig) -> SessionId {
 
 /// Returns the events that the members have reported.
 fn events(rig: &ClusterRig) -> Vec<Event> {
-    rig.hosts.iter().flat_map(|host| host.seen.events.lock().unwrap().clone()).collect()
+    rig.hosts.iter().flat_map(|host| host.recorded.events.lock().unwrap().clone()).collect()
 }
 
 /// Waits until any member reports a grant to `waiter`, and returns its token.
@@ -93,19 +93,19 @@ async fn paused_leader_expires_no_lease_after_resuming() {
             }
         };
 
-        machines[old].stop();
+        machines[old].pause();
         // The rig serves a request in the task of its sender, which is not paused.
         isolate(&rig, old);
         keep_renewing(2 * TTL).await;
-        assert!(rig.leads(old), "a paused leader cannot notice its successor");
-        machines[old].go_on();
+        assert!(rig.is_leader(old), "a paused leader cannot notice its successor");
+        machines[old].resume();
         if resumes_isolated {
             keep_renewing(TTL).await;
         }
         rig.net.heal();
         keep_renewing(TTL).await;
 
-        assert!(!rig.leads(old));
+        assert!(!rig.is_leader(old));
         rig.converge().await;
         for member in 0..3 {
             assert_eq!(rig.holder(member, "k").await.unwrap(), Some(token));
@@ -189,11 +189,11 @@ async fn leader_changes_neither_extend_dead_leases_nor_expire_live_ones() {
     for (_, token, name) in &live {
         assert_eq!(rig.holder(0, name).await.unwrap(), Some(*token));
     }
-    let why = TerminationReason::SessionExpired;
+    let reason = TerminationReason::SessionExpired;
     let mut losses = events(&rig);
     losses.retain(|event| matches!(event, Event::Lost { .. }));
     losses.dedup();
-    assert_eq!(losses, [Event::Lost { session: dead, key: key("k"), token: dead_token, why }]);
+    assert_eq!(losses, [Event::Lost { session: dead, key: key("k"), token: dead_token, reason }]);
 }
 
 // I-04, F20.

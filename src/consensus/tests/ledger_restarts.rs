@@ -35,19 +35,19 @@ struct RestartRun {
     clock: VirtualClock,
     ledger: Ledger,
     stamper: Stamper,
-    boot: u64,
+    instance_id: u64,
     index: u64,
     req: u64,
     sessions: BTreeMap<SessionId, TestLease>,
     grants: BTreeMap<Token, (SessionId, Spec, TestLease)>,
     /// Numbers of expired grants and of restarts.
-    ended: u64,
+    expired: u64,
     restarts: u64,
 }
 
 impl RestartRun {
-    fn new(place: &std::path::Path, seed: u64) -> RestartRun {
-        let (disk, clock) = (OsDisk::open(place).unwrap(), VirtualClock::new(seed * 1_000_000_000));
+    fn new(dir: &std::path::Path, seed: u64) -> RestartRun {
+        let (disk, clock) = (OsDisk::open(dir).unwrap(), VirtualClock::new(seed * 1_000_000_000));
         let stamper = Stamper::new(Arc::new(clock.clone()), 1, ClockMarkFile::open(&disk));
         let ledger = Ledger::new(Params { min_ttl_ms: 1, ..Params::default() });
         let (sessions, grants) = Default::default();
@@ -56,12 +56,12 @@ impl RestartRun {
             clock,
             ledger,
             stamper,
-            boot: 1,
+            instance_id: 1,
             index: 0,
             req: 0,
             sessions,
             grants,
-            ended: 0,
+            expired: 0,
             restarts: 0,
         }
     }
@@ -75,14 +75,14 @@ impl RestartRun {
         let sent_ms = self.now_ms();
         self.index += 1;
         let entry = LogEntry {
-            stamp: self.stamper.stamp_alone(1),
+            stamp: self.stamper.stamp_as_sole_voter(1),
             ops: vec![Request { session, seq: 0, op: op.clone() }],
         };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
         self.ledger.apply(LogId { term: 1, index: self.index }, &entry, &mut outcomes, &mut events);
         for event in events {
             if let Event::Lost { token, .. } = event {
-                self.ended += u64::from(self.grants.remove(&token).is_some());
+                self.expired += u64::from(self.grants.remove(&token).is_some());
             }
         }
         let lease = |ttl_ms: u32| TestLease { sent_ms, ttl_ms: ttl_ms.into(), restarts: 0 };
@@ -93,11 +93,9 @@ impl RestartRun {
             (Op::RenewSession, Outcome::Renewed { .. }) => {
                 let renewed = self.sessions.get_mut(&session).unwrap();
                 (renewed.sent_ms, renewed.restarts) = (sent_ms, 0);
-                for (_, spec, lease) in self
-                    .grants
-                    .values_mut()
-                    .filter(|(by, spec, _)| *by == session && spec.renew == RenewalMode::Session)
-                {
+                for (_, spec, lease) in self.grants.values_mut().filter(|(owner, spec, _)| {
+                    *owner == session && spec.renew == RenewalMode::Session
+                }) {
                     *lease = TestLease { sent_ms, ttl_ms: spec.ttl_ms.into(), restarts: 0 };
                 }
             }
@@ -136,16 +134,16 @@ impl RestartRun {
             }
         }
         for (token, (session, _, own)) in &self.grants {
-            let lives = |lease: &TestLease| now_ms < lease.sent_ms + lease.ttl_ms;
+            let is_live = |lease: &TestLease| now_ms < lease.sent_ms + lease.ttl_ms;
             assert!(
-                held.contains(token) || !lives(own) || !lives(&self.sessions[session]),
+                held.contains(token) || !is_live(own) || !is_live(&self.sessions[session]),
                 "I-12: {token} expired at {now_ms} ms: {own:?}"
             );
         }
     }
 
     /// Advances the clock, applying periodic ticks as an engine would.
-    fn pass(&mut self, mut ms: u64) {
+    fn advance(&mut self, mut ms: u64) {
         while ms > 0 {
             let step = ms.min(1_000);
             self.clock.advance(step * NS_PER_MS);
@@ -154,20 +152,23 @@ impl RestartRun {
         }
     }
 
-    fn restart(&mut self, away_ms: u64) {
-        self.clock.advance(away_ms * NS_PER_MS);
-        (self.boot, self.restarts) = (self.boot + 1, self.restarts + 1);
+    fn restart(&mut self, downtime_ms: u64) {
+        self.clock.advance(downtime_ms * NS_PER_MS);
+        (self.instance_id, self.restarts) = (self.instance_id + 1, self.restarts + 1);
         self.sessions
             .values_mut()
             .chain(self.grants.values_mut().map(|(_, _, lease)| lease))
             .for_each(|lease| lease.restarts += 1);
-        self.stamper =
-            Stamper::new(Arc::new(self.clock.clone()), self.boot, ClockMarkFile::open(&self.disk));
+        self.stamper = Stamper::new(
+            Arc::new(self.clock.clone()),
+            self.instance_id,
+            ClockMarkFile::open(&self.disk),
+        );
         let mut more = self.stamper.recover_elapsed(&self.ledger);
         while more {
             // The ledger clock is still catching up, so I-38 cannot be checked yet.
             self.index += 1;
-            let entry = LogEntry { stamp: self.stamper.stamp_alone(1), ops: Vec::new() };
+            let entry = LogEntry { stamp: self.stamper.stamp_as_sole_voter(1), ops: Vec::new() };
             let mut events = Vec::new();
             self.ledger.apply(
                 LogId { term: 1, index: self.index },
@@ -177,15 +178,16 @@ impl RestartRun {
             );
             for event in events {
                 if let Event::Lost { token, .. } = event {
-                    let (by, _, lease) = &self.grants[&token];
-                    let over = |lease: &TestLease| self.now_ms() >= lease.sent_ms + lease.ttl_ms;
+                    let (owner, _, lease) = &self.grants[&token];
+                    let is_expired =
+                        |lease: &TestLease| self.now_ms() >= lease.sent_ms + lease.ttl_ms;
                     assert!(
-                        over(lease) || over(&self.sessions[by]),
+                        is_expired(lease) || is_expired(&self.sessions[owner]),
                         "I-12: {token} expired at {} ms: {lease:?}",
                         self.now_ms()
                     );
                     self.grants.remove(&token);
-                    self.ended += 1;
+                    self.expired += 1;
                 }
             }
             more = self.stamper.add_missed_time(&self.ledger);
@@ -196,10 +198,10 @@ impl RestartRun {
 
 #[test]
 fn leases_expire_on_time_across_repeated_restarts() {
-    let (mut ended, mut restarts) = (0, 0);
+    let (mut expired, mut restarts) = (0, 0);
     for seed in 1..60 {
-        let place = tempfile::tempdir().unwrap();
-        let (mut rng, mut run) = (SeededRng::new(seed), RestartRun::new(place.path(), seed));
+        let dir = tempfile::tempdir().unwrap();
+        let (mut rng, mut run) = (SeededRng::new(seed), RestartRun::new(dir.path(), seed));
         for _ in 0..150 {
             let sessions: Vec<SessionId> = run.sessions.keys().copied().collect();
             let session = sessions
@@ -211,14 +213,14 @@ fn leases_expire_on_time_across_repeated_restarts() {
                 .grants
                 .iter()
                 .nth(rng.below(4) as usize)
-                .map(|(token, (by, _, _))| (*token, *by));
+                .map(|(token, (owner, _, _))| (*token, *owner));
             match rng.below(12) {
                 0 | 1 => {
                     let ttl_ms = 500 + rng.below(9_000) as u32;
                     run.req += 1;
                     run.apply(
                         SessionId(0),
-                        Op::OpenSession { nonce: run.req.into(), name: "s".into(), ttl_ms },
+                        Op::OpenSession { secret: run.req.into(), name: "s".into(), ttl_ms },
                     );
                 }
                 2..5 => {
@@ -231,11 +233,11 @@ fn leases_expire_on_time_across_repeated_restarts() {
                 }
                 5 => drop(run.apply(session, Op::RenewSession)),
                 6 => {
-                    let Some((token, by)) = grant else { continue };
-                    let held = run.ledger.held_by(by).into_iter().find(|h| h.token == token);
+                    let Some((token, owner)) = grant else { continue };
+                    let held = run.ledger.held_by(owner).into_iter().find(|h| h.token == token);
                     if let Some(held) = held.filter(|h| h.renew == RenewalMode::Manual) {
                         run.apply(
-                            by,
+                            owner,
                             Op::Renew {
                                 key: held.key,
                                 token,
@@ -244,11 +246,11 @@ fn leases_expire_on_time_across_repeated_restarts() {
                         );
                     }
                 }
-                7 => run.pass(rng.below(1_500)),
+                7 => run.advance(rng.below(1_500)),
                 _ => run.restart(rng.below(1_200)),
             }
         }
-        (ended, restarts) = (ended + run.ended, restarts + run.restarts);
+        (expired, restarts) = (expired + run.expired, restarts + run.restarts);
     }
-    assert!(ended > 300 && restarts > 1_500, "{ended} grants expired, {restarts} restarts");
+    assert!(expired > 300 && restarts > 1_500, "{expired} grants expired, {restarts} restarts");
 }

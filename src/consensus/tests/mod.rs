@@ -2,11 +2,12 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
+mod admission;
 mod basics;
 mod changes;
 mod commit_demand;
-mod door;
 mod early_releases;
+mod fast_failover;
 mod forwarding;
 mod installing;
 mod leases;
@@ -19,4 +20,3 @@ pub(crate) mod rig;
 mod scale;
 mod slow_members;
 mod snapshots;
-mod succession;

@@ -10,17 +10,20 @@ use crate::waiting::wait_until_virtual;
 
 /// Returns a join token command with an oversized node name, bypassing proposal validation.
 fn token_for_a_long_name() -> RaftCommand {
-    let note = RosterChange::TokenMade { hash: [1; 32], node: "n".repeat(70_000), ttl_ms: 1_000 };
+    let change =
+        RosterChange::TokenCreated { hash: [1; 32], node: "n".repeat(70_000), ttl_ms: 1_000 };
     assert_eq!(
-        super::super::change::RaftProposal::roster_change(&note).unwrap_err().status(),
+        super::super::change::RaftProposal::roster_change(&change).unwrap_err().status(),
         Status::InvalidArgument
     );
-    RaftCommand::new([&[1], &codec::encode(EnvelopeKind::Meta, &note).unwrap()[..]].concat().into())
+    RaftCommand::new(
+        [&[1], &codec::encode(EnvelopeKind::Meta, &change).unwrap()[..]].concat().into(),
+    )
 }
 
 // I-13.
 #[tokio::test(start_paused = true)]
-async fn all_members_leave_out_an_entry_that_cannot_be_read() {
+async fn all_members_skip_an_undecodable_entry() {
     let mut rig = ClusterRig::start(3, 61).await;
     let session = rig.open_session(0, 3_600_000).await;
     let leader = rig.leader().await;
@@ -41,7 +44,7 @@ async fn all_members_leave_out_an_entry_that_cannot_be_read() {
         for i in 0..3 {
             rig.kill(i).await;
         }
-        rig.snapshot_after = snapshot_after;
+        rig.snapshot_threshold_bytes = snapshot_after;
         for i in 0..3 {
             rig.boot(i).await.unwrap();
         }
@@ -58,7 +61,7 @@ async fn all_members_leave_out_an_entry_that_cannot_be_read() {
 
 // I-13: a member never skips an entry that others can apply.
 #[tokio::test(start_paused = true)]
-async fn an_entry_of_a_newer_version_ends_the_member() {
+async fn entry_in_a_newer_format_stops_the_member() {
     let rig = ClusterRig::start(1, 62).await;
     let mut newer = vec![1];
     codec::seal_into(EnvelopeKind::Meta, &[&[200]], &mut newer).unwrap();
@@ -68,7 +71,9 @@ async fn an_entry_of_a_newer_version_ends_the_member() {
         .client_write_ff(RaftCommand::new(newer.into()), None)
         .await
         .unwrap();
-    wait_until_virtual("the member stops", || super::super::node::status(rig.core(0)).ended.is_some())
-        .await;
+    wait_until_virtual("the member stops", || {
+        super::super::node::status(rig.core(0)).stop_reason.is_some()
+    })
+    .await;
     assert_eq!(rig.core(0).shared.skipped.load(std::sync::atomic::Ordering::Relaxed), 0);
 }

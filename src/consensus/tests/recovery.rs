@@ -14,7 +14,7 @@ use crate::waiting::wait_until_virtual;
 
 /// Returns the disk of member `a` of a three-member cluster. Its state has a held lock, and its log
 /// ends with entries not known to be committed.
-pub(crate) fn survivor_of_three(disk: u128) -> CrashDisk {
+pub(crate) fn survivor_of_three(disk_id: u128) -> CrashDisk {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .start_paused(true)
@@ -22,7 +22,7 @@ pub(crate) fn survivor_of_three(disk: u128) -> CrashDisk {
         .unwrap();
     runtime.block_on(async {
         let mut rig = ClusterRig::new(3, 5);
-        rig.hosts[0].disk = disk;
+        rig.hosts[0].disk_id = disk_id;
         rig.hosts[0].crash = Some(CrashDisk::new(5));
         for i in 0..3 {
             rig.boot(i).await.unwrap();
@@ -38,10 +38,10 @@ pub(crate) fn survivor_of_three(disk: u128) -> CrashDisk {
 
 // I-05, I-07, I-33.
 #[tokio::test(start_paused = true)]
-async fn a_survivor_goes_on_alone_and_its_former_fellows_are_refused() {
+async fn recovered_survivor_serves_alone_and_rejects_former_members() {
     for seed in 0..4 {
         let mut rig = ClusterRig::new(3, 700 + seed);
-        rig.keep = 8;
+        rig.retained_entries = 8;
         rig.hosts[0].crash = Some(CrashDisk::new(seed));
         for i in 0..3 {
             rig.boot(i).await.unwrap();
@@ -62,8 +62,8 @@ async fn a_survivor_goes_on_alone_and_its_former_fellows_are_refused() {
             }
         }
         let disk = rig.hosts[0].crash.clone().unwrap();
-        let (log, state) = stores(&disk, rig.hosts[0].disk).unwrap();
-        let mut survivor = Survivor::read(Box::new(log), &state, rig.hosts[0].disk).unwrap();
+        let (log, state) = stores(&disk, rig.hosts[0].disk_id).unwrap();
+        let mut survivor = Survivor::read(Box::new(log), &state, rig.hosts[0].disk_id).unwrap();
         survivor.recover(&state, (99, 0), &[]).unwrap();
         survivor.close().unwrap();
         drop(state);
@@ -71,7 +71,7 @@ async fn a_survivor_goes_on_alone_and_its_former_fellows_are_refused() {
         rig.boot(0).await.unwrap();
         rig.leader_among(&[0]).await;
         let lost = rig.execute(0, session, Op::RenewSession).await.unwrap();
-        assert!(matches!(lost, Outcome::Refused(_)), "{lost:?}");
+        assert!(matches!(lost, Outcome::Rejected(_)), "{lost:?}");
         let next = rig.open_session(0, 60_000).await;
         let held = rig.execute(0, next, acquire("k", None, 1)).await.unwrap();
         assert!(matches!(held, Outcome::Held(_)), "the old lease may still be valid: {held:?}");
@@ -90,21 +90,24 @@ async fn a_survivor_goes_on_alone_and_its_former_fellows_are_refused() {
             drop(rig.boot(i).await);
         }
         for i in [1, 2] {
-            let seen = Arc::clone(&rig.hosts[i].seen);
-            wait_until_virtual("the former member stops", || seen.ended.lock().unwrap().is_some()).await;
-            let why = seen.ended.lock().unwrap().clone().unwrap();
-            assert_eq!(why.status(), Status::DataForeign);
-            assert!(why.message().contains("empty directory"), "{why}");
+            let recorded = Arc::clone(&rig.hosts[i].recorded);
+            wait_until_virtual("the former member stops", || {
+                recorded.stop_reason.lock().unwrap().is_some()
+            })
+            .await;
+            let reason = recorded.stop_reason.lock().unwrap().clone().unwrap();
+            assert_eq!(reason.status(), Status::DataForeign);
+            assert!(reason.message().contains("empty directory"), "{reason}");
             rig.kill(i).await;
         }
-        assert!(rig.leads(0), "the survivor remains the leader");
+        assert!(rig.is_leader(0), "the survivor remains the leader");
 
         // A former member may rejoin with an empty disk, even under its old name.
         let i = rig.add("b");
-        rig.boot_with(i, vec!["a".into()]).await.unwrap();
+        rig.boot_with_seeds(i, vec!["a".into()]).await.unwrap();
         wait_until_virtual("it is a voter", || {
             let core = rig.core(i);
-            core.is_voter(core.number)
+            core.is_voter(core.raft_id)
         })
         .await;
         rig.converge().await;

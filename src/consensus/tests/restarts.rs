@@ -14,7 +14,7 @@ const LATE_MS: u64 = 3;
 
 // I-12, I-38.
 #[tokio::test(start_paused = true)]
-async fn what_the_dead_held_runs_out_however_often_a_lone_member_restarts() {
+async fn dead_session_expires_despite_repeated_restarts() {
     let mut restarts = 0;
     for seed in 0..6 {
         let mut rng = SeededRng::new(seed);
@@ -23,23 +23,23 @@ async fn what_the_dead_held_runs_out_however_often_a_lone_member_restarts() {
         rig.boot(0).await.unwrap();
         rig.leader().await;
         let dead = rig.open_session(0, TTL_MS).await;
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         rig.acquire(0, dead, "k").await.unwrap();
         let granted = Instant::now();
-        let (mut life, mut looked) = (0, granted);
+        let (mut restart, mut checked_at) = (0, granted);
         loop {
             sleep(Duration::from_millis(rng.below(400))).await;
             rig.kill(0).await;
             sleep(Duration::from_millis(rng.below(1_500))).await;
             rig.boot(0).await.unwrap();
             rig.leader().await;
-            life += 1;
-            let before = looked;
-            looked = Instant::now();
-            let session = rig.open_session(0, 60_000 + life).await;
+            restart += 1;
+            let before = checked_at;
+            checked_at = Instant::now();
+            let session = rig.open_session(0, 60_000 + restart).await;
             match rig.acquire(0, session, "k").await {
                 Ok(_) => {
-                    let held = asked.elapsed();
+                    let held = requested_at.elapsed();
                     assert!(
                         held >= Duration::from_millis(TTL_MS.into()),
                         "seed {seed}: I-12: free after {held:?}"
@@ -48,15 +48,15 @@ async fn what_the_dead_held_runs_out_however_often_a_lone_member_restarts() {
                 }
                 Err(error) => assert_eq!(error.status(), Status::Busy, "{error}"),
             }
-            let bound = Duration::from_millis(u64::from(TTL_MS) + LATE_MS * u64::from(life));
+            let bound = Duration::from_millis(u64::from(TTL_MS) + LATE_MS * u64::from(restart));
             assert!(
-                looked - granted <= bound,
+                checked_at - granted <= bound,
                 "seed {seed}: still held at {:?}, and before at {:?}",
-                looked - granted,
+                checked_at - granted,
                 before - granted
             );
         }
-        restarts += life;
+        restarts += restart;
     }
     assert!(restarts >= 12, "only {restarts} restarts");
 }

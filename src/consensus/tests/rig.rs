@@ -18,7 +18,7 @@ use super::super::memory_log::MemoryLog;
 use super::super::node::{ConsensusParts, RunningMember};
 use super::super::queue::Forwarding;
 use super::super::{
-    ConsensusObserver, ConsensusOptions, ElectionTiming, GoneFuture, MessageLane,
+    ConsensusObserver, ConsensusOptions, ElectionTiming, ExitProbeFuture, MessageLane,
     PeerResponseFuture, PeerServer, PeerTransport, QueueBounds,
 };
 use crate::base::{
@@ -58,7 +58,7 @@ impl Clock for RuntimeClock {
     fn realtime_ns(&self) -> u64 {
         self.ns() + self.ns() / 1_000_000_000 % 2 * 3_600_000_000_000
     }
-    fn run_id(&self) -> u64 {
+    fn origin_id(&self) -> u64 {
         1
     }
 }
@@ -79,11 +79,11 @@ impl MemoryState {
 impl StateStore for MemoryState {
     fn load_snapshot(
         &self,
-        each: &mut dyn FnMut(&[u8]) -> Result<()>,
+        visit: &mut dyn FnMut(&[u8]) -> Result<()>,
     ) -> Result<Option<SnapshotHead>> {
-        let kept = self.snapshot.lock().unwrap();
-        let Some((head, parts)) = kept.as_ref() else { return Ok(None) };
-        parts.iter().try_for_each(|p| each(p))?;
+        let stored = self.snapshot.lock().unwrap();
+        let Some((head, parts)) = stored.as_ref() else { return Ok(None) };
+        parts.iter().try_for_each(|p| visit(p))?;
         Ok(Some(*head))
     }
     fn save_snapshot(
@@ -109,16 +109,16 @@ impl StateStore for MemoryState {
 struct TestNetworkState {
     servers: BTreeMap<String, PeerServer>,
     /// (sender, receiver) pairs whose messages are dropped.
-    cut: BTreeSet<(String, String)>,
+    partitioned: BTreeSet<(String, String)>,
     /// (receiver, lane) pairs that are blocked.
-    full: BTreeSet<(String, MessageLane)>,
+    blocked: BTreeSet<(String, MessageLane)>,
     /// (from, to) pairs whose connection attempts are refused.
     refused: BTreeSet<(String, String)>,
     /// Feature levels that nodes advertise when they connect. The default is this build's level.
     levels: BTreeMap<String, FeatureLevel>,
     rng: Option<SeededRng>,
     /// Extra latency of every message.
-    slow: Duration,
+    extra_latency: Duration,
 }
 
 /// The simulated network. Clones share their state.
@@ -127,35 +127,35 @@ pub(crate) struct TestNetwork(Arc<Mutex<TestNetworkState>>);
 
 impl TestNetwork {
     fn delay(&self) -> Duration {
-        let mut fabric = self.0.lock().unwrap();
-        let us = fabric.rng.as_mut().map_or(200, |r| 100 + r.below(900));
-        fabric.slow + Duration::from_micros(us)
+        let mut network = self.0.lock().unwrap();
+        let us = network.rng.as_mut().map_or(200, |r| 100 + r.below(900));
+        network.extra_latency + Duration::from_micros(us)
     }
 
-    fn carries(&self, from: &str, to: &str) -> bool {
-        !self.0.lock().unwrap().cut.contains(&(from.to_owned(), to.to_owned()))
+    fn can_deliver(&self, from: &str, to: &str) -> bool {
+        !self.0.lock().unwrap().partitioned.contains(&(from.to_owned(), to.to_owned()))
     }
 
     /// Partitions the two sides in both directions.
-    pub fn part(&self, one: &[&str], other: &[&str]) {
-        let mut fabric = self.0.lock().unwrap();
+    pub fn partition(&self, one: &[&str], other: &[&str]) {
+        let mut network = self.0.lock().unwrap();
         for a in one {
             for b in other {
-                fabric.cut.insert(((*a).to_owned(), (*b).to_owned()));
-                fabric.cut.insert(((*b).to_owned(), (*a).to_owned()));
+                network.partitioned.insert(((*a).to_owned(), (*b).to_owned()));
+                network.partitioned.insert(((*b).to_owned(), (*a).to_owned()));
             }
         }
     }
 
     /// Drops messages from `a` to `b` only.
-    pub fn part_one_way(&self, a: &str, b: &str) {
-        self.0.lock().unwrap().cut.insert((a.to_owned(), b.to_owned()));
+    pub fn partition_one_way(&self, a: &str, b: &str) {
+        self.0.lock().unwrap().partitioned.insert((a.to_owned(), b.to_owned()));
     }
 
     /// Simulates a firewall: closes the connections between two members, and refuses new ones from
     /// `from`.
-    pub fn refuse(&self, from: &str, to: &str) {
-        self.part(&[from], &[to]);
+    pub fn refuse_connections(&self, from: &str, to: &str) {
+        self.partition(&[from], &[to]);
         self.0.lock().unwrap().refused.insert((from.to_owned(), to.to_owned()));
         self.close_connections(from);
     }
@@ -167,17 +167,17 @@ impl TestNetwork {
     }
 
     /// Blocks one lane to `to`, as if an endless message were in transit.
-    pub fn fill(&self, to: &str, lane: MessageLane) {
-        self.0.lock().unwrap().full.insert((to.to_owned(), lane));
+    pub fn block_lane(&self, to: &str, lane: MessageLane) {
+        self.0.lock().unwrap().blocked.insert((to.to_owned(), lane));
     }
 
     /// Sets the extra latency of every message.
     pub fn slow_down(&self, by: Duration) {
-        self.0.lock().unwrap().slow = by;
+        self.0.lock().unwrap().extra_latency = by;
     }
 
     /// Makes a member also respond at another address.
-    pub fn answer_at(&self, address: &str, server: PeerServer) {
+    pub fn serve_at(&self, address: &str, server: PeerServer) {
         self.0.lock().unwrap().servers.insert(address.to_owned(), server);
     }
 
@@ -187,24 +187,24 @@ impl TestNetwork {
     }
 
     /// Simulates the handshake, in which either node may reject the other's feature level.
-    fn introduce(&self, one: &str, other: &str) -> Result<()> {
-        let fabric = self.0.lock().unwrap();
-        if fabric.levels.is_empty() {
+    fn handshake(&self, one: &str, other: &str) -> Result<()> {
+        let network = self.0.lock().unwrap();
+        if network.levels.is_empty() {
             return Ok(());
         }
-        let level = |name| fabric.levels.get(name).copied().unwrap_or(FeatureLevel::OWN);
-        let (levels, servers) = ((level(one), level(other)), &fabric.servers);
+        let level = |name| network.levels.get(name).copied().unwrap_or(FeatureLevel::CURRENT);
+        let (levels, servers) = ((level(one), level(other)), &network.servers);
         let (mine, theirs) = (servers.get(one).cloned(), servers.get(other).cloned());
-        drop(fabric);
+        drop(network);
         mine.map_or(Ok(()), |server| server.check_level(other, levels.1))?;
         theirs.map_or(Ok(()), |server| server.check_level(one, levels.0))
     }
 
     pub fn heal(&self) {
-        let mut fabric = self.0.lock().unwrap();
-        fabric.cut.clear();
-        fabric.full.clear();
-        fabric.refused.clear();
+        let mut network = self.0.lock().unwrap();
+        network.partitioned.clear();
+        network.blocked.clear();
+        network.refused.clear();
     }
 }
 
@@ -214,22 +214,24 @@ struct TestTransport {
 }
 
 impl PeerTransport for TestTransport {
-    fn is_gone(&self, name: &str, _: &str) -> GoneFuture {
+    fn has_exited(&self, name: &str, _: &str) -> ExitProbeFuture {
         let (net, pair) = (self.net.clone(), (self.me.clone(), name.to_owned()));
         Box::pin(async move {
             tokio::time::sleep(net.delay()).await;
-            let fabric = net.0.lock().unwrap();
-            fabric.refused.contains(&pair)
-                || !fabric.cut.contains(&pair) && !fabric.servers.contains_key(&pair.1)
+            let network = net.0.lock().unwrap();
+            network.refused.contains(&pair)
+                || !network.partitioned.contains(&pair) && !network.servers.contains_key(&pair.1)
         })
     }
 
     fn levels(&self) -> BTreeMap<String, FeatureLevel> {
-        let fabric = self.net.0.lock().unwrap();
-        let cut = |name: &String| fabric.cut.contains(&(name.clone(), self.me.clone()));
-        let level = |name: &String| fabric.levels.get(name).copied().unwrap_or(FeatureLevel::OWN);
-        let there = fabric.servers.keys().filter(|name| !cut(name));
-        there.map(|name| (name.clone(), level(name))).collect()
+        let network = self.net.0.lock().unwrap();
+        let partitioned =
+            |name: &String| network.partitioned.contains(&(name.clone(), self.me.clone()));
+        let level =
+            |name: &String| network.levels.get(name).copied().unwrap_or(FeatureLevel::CURRENT);
+        let reachable = network.servers.keys().filter(|name| !partitioned(name));
+        reachable.map(|name| (name.clone(), level(name))).collect()
     }
 
     fn call(
@@ -246,12 +248,12 @@ impl PeerTransport for TestTransport {
             let lost = || unavailable("lost");
             let exchange = async {
                 tokio::time::sleep(net.delay()).await;
-                if !net.carries(&me, &to)
-                    || net.0.lock().unwrap().full.contains(&(to.clone(), lane))
+                if !net.can_deliver(&me, &to)
+                    || net.0.lock().unwrap().blocked.contains(&(to.clone(), lane))
                 {
                     return std::future::pending().await;
                 }
-                net.introduce(&me, &to).map_err(|e| Error::new(Status::Io, e.to_string()))?;
+                net.handshake(&me, &to).map_err(|e| Error::new(Status::Io, e.to_string()))?;
                 let server = net
                     .0
                     .lock()
@@ -264,12 +266,12 @@ impl PeerTransport for TestTransport {
                     name.is_empty() || name == to,
                     "in these tests a node's address is its name"
                 );
-                let answer = server.serve(None, Bytes::from(body)).await?;
+                let response = server.serve(None, Bytes::from(body)).await?;
                 tokio::time::sleep(net.delay()).await;
-                if !net.carries(&to, &me) {
+                if !net.can_deliver(&to, &me) {
                     return std::future::pending().await;
                 }
-                Ok(answer)
+                Ok(response)
             };
             tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| Err(lost()))
         })
@@ -281,7 +283,7 @@ impl PeerTransport for TestTransport {
 pub(crate) struct RecordedEvents {
     pub events: Mutex<Vec<Event>>,
     pub skipped: Mutex<u32>,
-    pub ended: Mutex<Option<Error>>,
+    pub stop_reason: Mutex<Option<Error>>,
     /// Set if no caller is waiting for this member's events.
     pub is_idle: AtomicBool,
 }
@@ -296,8 +298,8 @@ impl ConsensusObserver for RecordedEvents {
     fn skipped(&self, _: &dyn Fn(&KeyPattern) -> WatchStart) {
         *self.skipped.lock().unwrap() += 1;
     }
-    fn ended(&self, why: &Error) {
-        *self.ended.lock().unwrap() = Some(why.clone());
+    fn stopped(&self, reason: &Error) {
+        *self.stop_reason.lock().unwrap() = Some(reason.clone());
     }
 }
 
@@ -316,27 +318,27 @@ pub(crate) fn stores(crash: &CrashDisk, id: u128) -> Result<(Wal, RedbState)> {
 /// A machine. Its disk outlives the member that runs on it.
 pub(crate) struct TestMachine {
     pub name: String,
-    pub disk: u128,
-    pub opens: u64,
+    pub disk_id: u128,
+    pub open_count: u64,
     pub log: MemoryLog,
     pub state: Arc<MemoryState>,
     /// If set, the member uses the production stores on this disk instead of `log` and `state`.
     pub crash: Option<CrashDisk>,
-    pub seen: Arc<RecordedEvents>,
+    pub recorded: Arc<RecordedEvents>,
     pub running: Option<RunningMember>,
 }
 
 pub(crate) struct ClusterRig {
     /// Boot time of all machines.
-    began: Instant,
+    booted_at: Instant,
     pub net: TestNetwork,
     pub hosts: Vec<TestMachine>,
     pub rng: SeededRng,
-    pub snapshot_after: u64,
-    pub keep: u64,
+    pub snapshot_threshold_bytes: u64,
+    pub retained_entries: u64,
     pub timeout: Duration,
     pub timing: ElectionTiming,
-    founders: Vec<String>,
+    initial_members: Vec<String>,
     seq: std::sync::atomic::AtomicU64,
 }
 
@@ -358,15 +360,15 @@ impl ClusterRig {
         let names: Vec<String> =
             (0..count).map(|i| char::from(b'a' + i as u8).to_string()).collect();
         let mut rig = ClusterRig {
-            began: Instant::now(),
+            booted_at: Instant::now(),
             net,
             hosts: Vec::new(),
             rng,
-            snapshot_after: u64::MAX,
-            keep: 512,
+            snapshot_threshold_bytes: u64::MAX,
+            retained_entries: 512,
             timeout: Duration::from_secs(2),
             timing: ElectionTiming::default(),
-            founders: names.clone(),
+            initial_members: names.clone(),
             seq: 0.into(),
         };
         for name in names {
@@ -377,16 +379,16 @@ impl ClusterRig {
 
     /// Adds a machine with an empty disk, and returns its index.
     pub fn add(&mut self, name: &str) -> usize {
-        let disk = self.rng.next_u128();
-        let seen = Arc::new(RecordedEvents::default());
+        let disk_id = self.rng.next_u128();
+        let recorded = Arc::new(RecordedEvents::default());
         let host = TestMachine {
             name: name.into(),
-            disk,
-            opens: 0,
+            disk_id,
+            open_count: 0,
             log: MemoryLog::default(),
             state: Arc::default(),
             crash: None,
-            seen,
+            recorded,
             running: None,
         };
         self.hosts.push(host);
@@ -394,27 +396,27 @@ impl ClusterRig {
     }
 
     pub async fn boot(&mut self, i: usize) -> Result<()> {
-        self.boot_with(i, Vec::new()).await
+        self.boot_with_seeds(i, Vec::new()).await
     }
 
-    pub async fn boot_with(&mut self, i: usize, seeds: Vec<String>) -> Result<()> {
-        let boot = self.rng.next_u64();
-        let founders = if seeds.is_empty() {
-            self.founders.iter().map(|n| (n.clone(), n.clone())).collect()
+    pub async fn boot_with_seeds(&mut self, i: usize, seeds: Vec<String>) -> Result<()> {
+        let instance_id = self.rng.next_u64();
+        let initial_members = if seeds.is_empty() {
+            self.initial_members.iter().map(|n| (n.clone(), n.clone())).collect()
         } else {
             Vec::new()
         };
         let host = &mut self.hosts[i];
-        host.opens += 1;
+        host.open_count += 1;
         host.log = host.log.crash();
-        host.seen = Arc::default();
+        host.recorded = Arc::default();
         let options = ConsensusOptions {
             name: host.name.clone(),
             address: host.name.clone(),
-            disk: host.disk,
-            opens: host.opens,
-            boot,
-            founders,
+            disk_id: host.disk_id,
+            open_count: host.open_count,
+            instance_id,
+            initial_members,
             seeds,
             join_token: None,
             tokens_required: false,
@@ -423,30 +425,30 @@ impl ClusterRig {
             timing: self.timing,
             timeout: self.timeout,
             bounds: QueueBounds::default(),
-            snapshot_after: self.snapshot_after,
-            keep: self.keep,
+            snapshot_threshold_bytes: self.snapshot_threshold_bytes,
+            retained_entries: self.retained_entries,
             inline: true,
         };
         let server = PeerServer::default();
         let (log, state): (Box<dyn LogStore>, Arc<dyn StateStore>) = match &host.crash {
             None => (Box::new(host.log.clone()), host.state.clone()),
             Some(crash) => {
-                let (log, state) = stores(crash, host.disk)?;
+                let (log, state) = stores(crash, host.disk_id)?;
                 (Box::new(log), Arc::new(state))
             }
         };
         let parts = ConsensusParts {
             log,
             state,
-            clock: Arc::new(RuntimeClock { start: self.began }),
-            marks: host
+            clock: Arc::new(RuntimeClock { start: self.booted_at }),
+            clock_marks: host
                 .crash
                 .as_ref()
-                .filter(|_| self.founders.len() == 1)
+                .filter(|_| self.initial_members.len() == 1)
                 .and_then(|crash| ClockMarkFile::open(crash)),
-            room: DiskSpace::default(),
+            disk_space: DiskSpace::default(),
             transport: Arc::new(TestTransport { net: self.net.clone(), me: host.name.clone() }),
-            observer: host.seen.clone(),
+            observer: host.recorded.clone(),
             server: server.clone(),
         };
         self.net.0.lock().unwrap().servers.insert(host.name.clone(), server);
@@ -459,11 +461,11 @@ impl ClusterRig {
     pub async fn kill(&mut self, i: usize) {
         let host = &mut self.hosts[i];
         self.net.0.lock().unwrap().servers.remove(&host.name);
-        for name in &self.founders {
+        for name in &self.initial_members {
             self.net.close_connections(name);
         }
         // A killed process must not write anything during shutdown.
-        host.log.break_it();
+        host.log.inject_failure();
         host.crash = host.crash.take().map(|crash| crash.kill_process());
         if let Some(running) = host.running.take() {
             running.stop(&Error::new(Status::Closed, "killed")).await;
@@ -479,7 +481,7 @@ impl ClusterRig {
         &self.hosts[i].running.as_ref().unwrap().core
     }
 
-    pub fn leads(&self, i: usize) -> bool {
+    pub fn is_leader(&self, i: usize) -> bool {
         self.hosts[i]
             .running
             .as_ref()
@@ -507,7 +509,7 @@ impl ClusterRig {
         // leader is elected anyway.
         let transfer = AdminCommand::TransferLeader(None);
         if members::admin(self.core(before).clone(), transfer).await.is_ok() {
-            let has_changed = || (0..self.hosts.len()).any(|i| i != before && self.leads(i));
+            let has_changed = || (0..self.hosts.len()).any(|i| i != before && self.is_leader(i));
             wait_until_virtual("another leader", has_changed).await;
         }
         self.leader().await;
@@ -515,8 +517,9 @@ impl ClusterRig {
 
     /// Waits for a leader among these members, and returns it.
     pub async fn leader_among(&self, among: &[usize]) -> usize {
-        wait_until_virtual("a leader on this side", || among.iter().any(|i| self.leads(*i))).await;
-        *among.iter().find(|i| self.leads(**i)).unwrap()
+        wait_until_virtual("a leader on this side", || among.iter().any(|i| self.is_leader(*i)))
+            .await;
+        *among.iter().find(|i| self.is_leader(**i)).unwrap()
     }
 
     /// Submits an operation to one member.
@@ -527,15 +530,15 @@ impl ClusterRig {
         seq: u64,
         op: Op,
     ) -> oneshot::Receiver<Result<Outcome>> {
-        let (tell, told) = oneshot::channel();
+        let (tx, rx) = oneshot::channel();
         let core = self.core(i);
         core.queue.submit(
             Request { session, seq, op },
             core.options.timeout,
             Forwarding::Plain,
-            Box::new(move |r| drop(tell.send(r))),
+            Box::new(move |r| drop(tx.send(r))),
         );
-        told
+        rx
     }
 
     pub async fn execute(&self, i: usize, session: SessionId, op: Op) -> Result<Outcome> {
@@ -544,7 +547,7 @@ impl ClusterRig {
 
     pub async fn open_session(&self, i: usize, ttl_ms: u32) -> SessionId {
         let op = Op::OpenSession {
-            nonce: u128::from(ttl_ms) + i as u128 * 1_000_000,
+            secret: u128::from(ttl_ms) + i as u128 * 1_000_000,
             name: format!("s{i}"),
             ttl_ms,
         };
@@ -598,22 +601,22 @@ impl ClusterRig {
 
 impl ClusterRig {
     /// Returns a stopped copy of the cluster, with cloned disks and a new seed.
-    pub fn image(&self, seed: u64) -> ClusterRig {
+    pub fn stopped_copy(&self, seed: u64) -> ClusterRig {
         let mut rig = ClusterRig::new(0, seed);
-        rig.founders = self.founders.clone();
-        (rig.snapshot_after, rig.keep, rig.timeout) =
-            (self.snapshot_after, self.keep, self.timeout);
+        rig.initial_members = self.initial_members.clone();
+        (rig.snapshot_threshold_bytes, rig.retained_entries, rig.timeout) =
+            (self.snapshot_threshold_bytes, self.retained_entries, self.timeout);
         // The new rig must not reuse the sequence numbers of completed requests.
         rig.seq = (self.seq.load(std::sync::atomic::Ordering::SeqCst)).into();
         for host in &self.hosts {
             rig.hosts.push(TestMachine {
                 name: host.name.clone(),
-                disk: host.disk,
-                opens: host.opens,
+                disk_id: host.disk_id,
+                open_count: host.open_count,
                 log: host.log.copy(),
                 state: Arc::new(host.state.copy()),
                 crash: host.crash.as_ref().map(CrashDisk::copy),
-                seen: Arc::default(),
+                recorded: Arc::default(),
                 running: None,
             });
         }

@@ -21,25 +21,25 @@ fn scale() -> (usize, usize) {
 
 // F19.
 #[tokio::test(start_paused = true)]
-async fn who_renews_loses_nothing_however_often_the_leader_changes() {
+async fn renewing_sessions_survive_repeated_leader_changes() {
     /// Interval between leader changes.
-    const PACE: Duration = Duration::from_millis(500);
+    const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
     let (count, changes) = scale();
     // Sessions renew on every leader change, or on every tenth if there are many.
     let every = if count > 1_000 { 10 } else { 1 };
-    let ttl_ms = 3 * every as u32 * PACE.as_millis() as u32;
+    let ttl_ms = 3 * every as u32 * CHANGE_INTERVAL.as_millis() as u32;
     let seed = 41;
     println!("seed {seed}, {count} sessions, {changes} changes");
     let rig = ClusterRig::start(3, seed).await;
     let mut sessions = Vec::new();
     for part in (0..count).collect::<Vec<_>>().chunks(100) {
         let open = |i: &usize| {
-            let op = Op::OpenSession { nonce: *i as u128 + 1, name: format!("s{i}"), ttl_ms };
+            let op = Op::OpenSession { secret: *i as u128 + 1, name: format!("s{i}"), ttl_ms };
             rig.submit(i % 3, SessionId(0), 0, op)
         };
         let opened: Vec<_> = part.iter().map(open).collect();
-        for answer in opened {
-            let Ok(Outcome::Session { id, .. }) = answer.await.unwrap() else {
+        for response in opened {
+            let Ok(Outcome::Session { id, .. }) = response.await.unwrap() else {
                 panic!("no session")
             };
             sessions.push(id);
@@ -63,7 +63,7 @@ async fn who_renews_loses_nothing_however_often_the_leader_changes() {
             .enumerate()
             .map(|(i, s)| rig.submit((i + change) % 3, *s, 0, Op::RenewSession))
             .collect();
-        let next = tokio::time::sleep(PACE);
+        let next = tokio::time::sleep(CHANGE_INTERVAL);
         rig.change_leader().await;
         for renewal in renewals {
             let outcome = renewal.await.unwrap();
@@ -75,7 +75,7 @@ async fn who_renews_loses_nothing_however_often_the_leader_changes() {
     let lost = |e: &&Event| matches!(e, Event::Lost { .. });
     for host in &rig.hosts {
         assert_eq!(
-            host.seen.events.lock().unwrap().iter().filter(lost).count(),
+            host.recorded.events.lock().unwrap().iter().filter(lost).count(),
             0,
             "C9: a leader change shortens no lease"
         );
@@ -84,7 +84,7 @@ async fn who_renews_loses_nothing_however_often_the_leader_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_operation_with_a_leader_that_stopped_goes_to_the_next_one() {
+async fn operation_sent_to_a_partitioned_leader_is_resent_to_its_successor() {
     let mut rig = ClusterRig::new(3, 44);
     // Longer than any election. Unless it is resent to the new leader, the operation takes this
     // long.
@@ -97,7 +97,7 @@ async fn an_operation_with_a_leader_that_stopped_goes_to_the_next_one() {
     let other = (old + 1) % 3;
     let names: Vec<&str> =
         (0..3).filter(|i| *i != old).map(|i| rig.hosts[i].name.as_str()).collect();
-    rig.net.part(&[&rig.hosts[old].name], &names);
+    rig.net.partition(&[&rig.hosts[old].name], &names);
     let start = Instant::now();
     rig.acquire(other, session, "k").await.unwrap();
     assert!(start.elapsed() < Duration::from_secs(2), "granted after {:?}", start.elapsed());

@@ -16,7 +16,7 @@ use crate::waiting::wait_until_virtual;
 
 /// Acquires locks periodically after `slow_down`. Asserts that every acquisition succeeds and that
 /// the leader does not change.
-async fn works_under_one_leader(rig: &ClusterRig, slow_down: impl FnOnce()) {
+async fn assert_stable_leader(rig: &ClusterRig, slow_down: impl FnOnce()) {
     let leader = rig.leader().await;
     let session = rig.open_session(leader, 3_600_000).await;
     rig.converge().await;
@@ -26,31 +26,31 @@ async fn works_under_one_leader(rig: &ClusterRig, slow_down: impl FnOnce()) {
         // Long enough for the leader's last entries to be acknowledged.
         sleep(Duration::from_secs(1)).await;
         let start = Instant::now();
-        let taken = rig.acquire(leader, session, &format!("k{i}")).await;
-        assert!(taken.is_ok(), "{taken:?} after {:?}", start.elapsed());
+        let acquired = rig.acquire(leader, session, &format!("k{i}")).await;
+        assert!(acquired.is_ok(), "{acquired:?} after {:?}", start.elapsed());
     }
     assert_eq!(rig.core(leader).role(), role);
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_that_come_after_the_next_heartbeat_count() {
+async fn responses_slower_than_the_heartbeat_interval_count() {
     let rig = ClusterRig::start(3, 90).await;
-    works_under_one_leader(&rig, || rig.net.slow_down(Duration::from_millis(50))).await;
+    assert_stable_leader(&rig, || rig.net.slow_down(Duration::from_millis(50))).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_disks_depose_no_leader() {
+async fn slow_disks_do_not_depose_the_leader() {
     let rig = ClusterRig::start(3, 91).await;
     let slow_down = || {
         for i in 0..3 {
             rig.core(i).shared.log.set_sync_time(Duration::from_millis(1_200));
         }
     };
-    works_under_one_leader(&rig, slow_down).await;
+    assert_stable_leader(&rig, slow_down).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_purge_on_slow_disks_deposes_no_leader() {
+async fn purge_on_slow_disks_does_not_depose_the_leader() {
     let rig = short_logs(93).await;
     let leader = rig.leader().await;
     let session = rig.open_session(leader, 3_600_000).await;
@@ -67,7 +67,7 @@ async fn a_purge_on_slow_disks_deposes_no_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_with_slow_disks_elect_a_leader_that_stays() {
+async fn members_with_slow_disks_elect_a_stable_leader() {
     for (seed, sync_ms) in (100..).zip([150, 300, 900]) {
         let mut rig = ClusterRig::start(3, seed).await;
         let old = rig.leader().await;
@@ -92,22 +92,22 @@ async fn members_with_slow_disks_elect_a_leader_that_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_does_not_wait_for_entries_that_the_next_leader_lacks() {
+async fn read_does_not_wait_for_entries_that_the_next_leader_lacks() {
     let mut rig = ClusterRig::start(3, 92).await;
     let leader = rig.leader().await;
     let (reader, other) = ((leader + 1) % 3, (leader + 2) % 3);
     // Wait until bootstrap completes and the log is idle.
     sleep(Duration::from_secs(1)).await;
     for i in [reader, other] {
-        rig.net.fill(&rig.hosts[i].name, MessageLane::Bulk);
+        rig.net.block_lane(&rig.hosts[i].name, MessageLane::Bulk);
     }
     let core = rig.core(leader).clone();
     let end = || core.shared.log.ends().0.map_or(0, |last| last.index);
     let before = end();
     for _ in 0..8 {
         let core = core.clone();
-        let note = RosterChange::Marked { ends: Vec::new() };
-        drop(tokio::spawn(async move { core.write_roster_change(&note).await }));
+        let change = RosterChange::Progress { ends: Vec::new() };
+        drop(tokio::spawn(async move { core.write_roster_change(&change).await }));
     }
     wait_until_virtual("the leader has unreplicated entries", || end() >= before + 8).await;
     let core = rig.core(reader).clone();
@@ -121,18 +121,18 @@ async fn a_read_does_not_wait_for_entries_that_the_next_leader_lacks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hand_over_to_a_member_that_is_cut_off_ends_with_another_leader() {
+async fn cluster_recovers_from_a_transfer_to_a_partitioned_member() {
     for seed in 93..96 {
         let rig = ClusterRig::start(3, seed).await;
         let leader = rig.leader().await;
         let (to, other) = ((leader + 1) % 3, (leader + 2) % 3);
         let session = rig.open_session(leader, 3_600_000).await;
         let names: Vec<&str> = rig.hosts.iter().map(|host| host.name.as_str()).collect();
-        rig.net.part(&[names[to]], &[names[leader], names[other]]);
-        let order = AdminCommand::TransferLeader(Some(names[to].to_owned()));
+        rig.net.partition(&[names[to]], &[names[leader], names[other]]);
+        let command = AdminCommand::TransferLeader(Some(names[to].to_owned()));
         let start = Instant::now();
         let core = rig.core(leader).clone();
-        drop(tokio::spawn(super::super::members::admin(core, order)));
+        drop(tokio::spawn(super::super::members::admin(core, command)));
         sleep(Duration::from_millis(1)).await;
         rig.acquire(other, session, "k").await.unwrap();
         assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());

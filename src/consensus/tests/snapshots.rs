@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::super::encoding::StoredVote;
 use super::super::node::status;
-use super::super::snapshot::{parts, stored_about};
+use super::super::snapshot::{parts, stored_header};
 use super::super::state_machine::LedgerStateMachine;
 use super::super::types::RaftEntryId;
 use super::super::wire::{self, PeerRequest, PeerResponse};
@@ -20,22 +20,27 @@ use crate::base::{SessionId, Status};
 use crate::waiting::wait_until_virtual;
 
 /// Delivers a request from one member to another, bypassing the simulated network.
-async fn send(rig: &ClusterRig, (from, to): (usize, usize), ask: PeerRequest, records: &[Bytes]) {
-    let body = wire::encode_request(&rig.core(from).me, &ask, records).unwrap();
-    let answer = rig.server(to).serve(None, Bytes::from(body)).await.unwrap();
-    let (_, answer) = wire::decode_response(answer).unwrap();
-    assert!(!matches!(answer, PeerResponse::Failed(_)), "{answer:?}");
+async fn send(
+    rig: &ClusterRig,
+    (from, to): (usize, usize),
+    request: PeerRequest,
+    records: &[Bytes],
+) {
+    let body = wire::encode_request(&rig.core(from).me, &request, records).unwrap();
+    let response = rig.server(to).serve(None, Bytes::from(body)).await.unwrap();
+    let (_, response) = wire::decode_response(response).unwrap();
+    assert!(!matches!(response, PeerResponse::Failed(_)), "{response:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_has_more_than_a_snapshot_keeps_it() {
+async fn snapshot_does_not_replace_a_longer_log() {
     let rig = ClusterRig::start(3, 100).await;
     let leader = rig.leader().await;
     let behind = (leader + 1) % 3;
     let session = rig.open_session(leader, 3_600_000).await;
     rig.converge().await;
     let names: Vec<&str> = rig.hosts.iter().map(|host| host.name.as_str()).collect();
-    rig.net.part(&[names[behind]], &[names[leader], names[(leader + 2) % 3]]);
+    rig.net.partition(&[names[behind]], &[names[leader], names[(leader + 2) % 3]]);
     let known = rig.core(behind).shared.log.ends().0.unwrap();
     let last = || rig.core(leader).shared.log.ends().0.unwrap();
     for i in 0..10 {
@@ -43,32 +48,32 @@ async fn a_member_that_has_more_than_a_snapshot_keeps_it() {
     }
     let (raft, store) = (rig.core(leader).raft().unwrap(), rig.hosts[leader].state.clone());
     raft.trigger().snapshot().await.unwrap();
-    wait_until_virtual("a snapshot", || stored_about(store.as_ref()).unwrap().is_some()).await;
+    wait_until_virtual("a snapshot", || stored_header(store.as_ref()).unwrap().is_some()).await;
     for i in 10..20 {
         rig.acquire(leader, session, &format!("k{i}")).await.unwrap();
     }
     let ballot = StoredVote::from(&raft.server_metrics().borrow_watched().vote);
-    let way = (leader, behind);
+    let route = (leader, behind);
     // The member has all entries before it learns that they are committed.
     let records = rig.core(leader).shared.log.read_blocking(known.index + 1, u64::MAX).unwrap();
     let (prev, commit) = (Some(known), Some(known));
-    send(&rig, way, PeerRequest::Append { ballot, prev, commit }, &records).await;
+    send(&rig, route, PeerRequest::Append { ballot, prev, commit }, &records).await;
     let (id, mut stored, mut number) = (1, parts(store, &None).unwrap(), 0);
-    let about = stored.recv().await.unwrap().unwrap();
-    send(&rig, way, PeerRequest::SnapshotBegin { id, about }, &[]).await;
+    let header = stored.recv().await.unwrap().unwrap();
+    send(&rig, route, PeerRequest::SnapshotBegin { id, header }, &[]).await;
     while let Some(part) = stored.recv().await {
         let bytes = part.unwrap();
-        send(&rig, way, PeerRequest::SnapshotPart { id, number, bytes }, &[]).await;
+        send(&rig, route, PeerRequest::SnapshotPart { id, number, bytes }, &[]).await;
         number += 1;
     }
-    send(&rig, way, PeerRequest::SnapshotEnd { id, parts: number, ballot }, &[]).await;
+    send(&rig, route, PeerRequest::SnapshotEnd { id, parts: number, ballot }, &[]).await;
     let (prev, commit) = (Some(last()), Some(last()));
-    send(&rig, way, PeerRequest::Append { ballot, prev, commit }, &[]).await;
+    send(&rig, route, PeerRequest::Append { ballot, prev, commit }, &[]).await;
     wait_until_virtual("it has applied all entries", || {
         rig.core(behind).shared.live().state.applied == Some(last())
     })
     .await;
-    assert_eq!(*rig.hosts[behind].seen.skipped.lock().unwrap(), 0, "no event is missing");
+    assert_eq!(*rig.hosts[behind].recorded.skipped.lock().unwrap(), 0, "no event is missing");
     rig.net.heal();
     rig.converge().await;
 }
@@ -76,7 +81,7 @@ async fn a_member_that_has_more_than_a_snapshot_keeps_it() {
 /// Starts members that take frequent snapshots and retain almost no log.
 pub(super) async fn short_logs(seed: u64) -> ClusterRig {
     let mut rig = ClusterRig::new(3, seed);
-    (rig.snapshot_after, rig.keep) = (512, 1);
+    (rig.snapshot_threshold_bytes, rig.retained_entries) = (512, 1);
     for i in 0..3 {
         rig.boot(i).await.unwrap();
     }
@@ -95,7 +100,7 @@ pub(super) async fn purge_more(rig: &ClusterRig, i: usize, session: SessionId) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_of_the_leader_outlives_an_own_one_that_was_begun_before() {
+async fn older_local_snapshot_does_not_replace_an_installed_one() {
     let rig = short_logs(101).await;
     let leader = rig.leader().await;
     let behind = (leader + 1) % 3;
@@ -106,22 +111,22 @@ async fn a_snapshot_of_the_leader_outlives_an_own_one_that_was_begun_before() {
     let mut own =
         LedgerStateMachine::new(rig.core(behind).shared.clone()).get_snapshot_builder().await;
     let names: Vec<&str> = rig.hosts.iter().map(|host| host.name.as_str()).collect();
-    rig.net.part(&[names[behind]], &[names[leader], names[(leader + 2) % 3]]);
+    rig.net.partition(&[names[behind]], &[names[leader], names[(leader + 2) % 3]]);
     purge_more(&rig, leader, session).await;
     purge_more(&rig, leader, session).await;
     rig.net.heal();
     rig.converge().await;
-    assert_eq!(*rig.hosts[behind].seen.skipped.lock().unwrap(), 1, "it got a snapshot");
-    let stored = || stored_about(rig.hosts[behind].state.as_ref()).unwrap().unwrap().last;
+    assert_eq!(*rig.hosts[behind].recorded.skipped.lock().unwrap(), 1, "it got a snapshot");
+    let stored = || stored_header(rig.hosts[behind].state.as_ref()).unwrap().unwrap().last;
     let received = stored();
-    let made = own.build_snapshot().await.unwrap();
-    assert_eq!(made.meta.last_log_id, Some(RaftEntryId::from(received)));
+    let built = own.build_snapshot().await.unwrap();
+    assert_eq!(built.meta.last_log_id, Some(RaftEntryId::from(received)));
     assert_eq!(stored(), received);
 }
 
 // I-15.
 #[tokio::test(start_paused = true)]
-async fn a_state_that_ends_before_the_log_begins_is_refused() {
+async fn gap_between_snapshot_and_log_is_rejected() {
     let mut rig = short_logs(102).await;
     let leader = rig.leader().await;
     let behind = (leader + 1) % 3;
@@ -134,11 +139,11 @@ async fn a_state_that_ends_before_the_log_begins_is_refused() {
     purge_more(&rig, leader, session).await;
     rig.boot(behind).await.unwrap();
     rig.converge().await;
-    assert_eq!(*rig.hosts[behind].seen.skipped.lock().unwrap(), 1);
+    assert_eq!(*rig.hosts[behind].recorded.skipped.lock().unwrap(), 1);
     rig.kill(behind).await;
     let good = std::mem::replace(&mut rig.hosts[behind].state, Arc::new(old));
-    let refused = rig.boot(behind).await.unwrap_err();
-    assert_eq!(refused.status(), Status::DataLost, "{refused}");
+    let rejected = rig.boot(behind).await.unwrap_err();
+    assert_eq!(rejected.status(), Status::DataLost, "{rejected}");
     rig.hosts[behind].state = good;
     rig.boot(behind).await.unwrap();
     rig.converge().await;

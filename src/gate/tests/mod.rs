@@ -1,8 +1,8 @@
 //! Publisher and writer tests. They use virtual time instead of sleeping.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
-mod feeding;
-mod writing;
+mod grants;
+mod permits;
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use crate::base::{Clock, Config, Error, Moment, Result, SeededRng, Status, Virtu
 
 const MS: u64 = 1_000_000;
 /// Usable part of a 1 s TTL after the clock drift allowance.
-const HELD_1S: u64 = 1_000 * MS * 99 / 101;
+const USABLE_1S: u64 = 1_000 * MS * 99 / 101;
 
 #[derive(Debug, Default)]
 struct FlakyEpochs {
@@ -38,7 +38,7 @@ impl EpochStore for FlakyEpochs {
 struct GateRig {
     clock: VirtualClock,
     epochs: Arc<FlakyEpochs>,
-    core: Publisher,
+    publisher: Publisher,
     events: Vec<GateEvent>,
     rng: SeededRng,
 }
@@ -60,8 +60,8 @@ fn rig_on(settings: &[(&str, &str)], clock: VirtualClock, epochs: Arc<FlakyEpoch
         kernel_uses_tsc: false,
     };
     let mut events = Vec::new();
-    let core = Publisher::new(setup, &Moment::now(&clock).into(), &mut events).unwrap();
-    GateRig { clock, epochs, core, events, rng: SeededRng::new(1) }
+    let publisher = Publisher::new(setup, &Moment::now(&clock).into(), &mut events).unwrap();
+    GateRig { clock, epochs, publisher, events, rng: SeededRng::new(1) }
 }
 
 impl GateRig {
@@ -71,21 +71,27 @@ impl GateRig {
 
     fn grant(&mut self, epoch: u64, ttl_ms: u64) -> Result<GrantReply> {
         let now = self.now();
-        self.core.grant(epoch, ttl_ms * MS, now, &now.into(), &mut self.events)
+        self.publisher.grant(epoch, ttl_ms * MS, now, &now.into(), &mut self.events)
     }
 
-    fn beat(&mut self, epoch: u64, ttl_ms: u64, nonce: Option<u64>) -> Result<HeartbeatReply> {
-        let beat = Heartbeat { epoch, ttl_ns: ttl_ms.saturating_mul(MS), nonce };
-        self.core.heartbeat(&beat, self.now(), &self.now().into(), &mut self.rng, &mut self.events)
+    fn heartbeat(&mut self, epoch: u64, ttl_ms: u64, nonce: Option<u64>) -> Result<HeartbeatReply> {
+        let heartbeat = Heartbeat { epoch, ttl_ns: ttl_ms.saturating_mul(MS), nonce };
+        self.publisher.heartbeat(
+            &heartbeat,
+            self.now(),
+            &self.now().into(),
+            &mut self.rng,
+            &mut self.events,
+        )
     }
 
     fn nonce(&mut self) -> u64 {
         let now = self.now();
-        self.core.next_nonce(now, &mut self.rng)
+        self.publisher.next_nonce(now, &mut self.rng)
     }
 
     /// Advances time by `ms` milliseconds, ticking at the intervals the publisher requests.
-    fn pass(&mut self, ms: u64) {
+    fn advance(&mut self, ms: u64) {
         let end = self.now().boottime_ns + ms * MS;
         while self.now().boottime_ns < end {
             let wait = self.tick();
@@ -96,7 +102,7 @@ impl GateRig {
 
     fn tick(&mut self) -> u64 {
         let now = self.now();
-        self.core.tick(&now.into(), &mut self.events)
+        self.publisher.tick(&now.into(), &mut self.events)
     }
 
     fn events(&mut self) -> Vec<GateEvent> {
@@ -104,14 +110,14 @@ impl GateRig {
     }
 
     fn enter(&self) -> std::result::Result<Permit, DenialReason> {
-        self.core.cell().enter()
+        self.publisher.cell().enter()
     }
 
-    fn refusal(&self) -> DenialReason {
+    fn denial_reason(&self) -> DenialReason {
         self.enter().map(|p| p.epoch()).unwrap_err()
     }
 
     fn status(&self) -> GateStatus {
-        self.core.status(self.now())
+        self.publisher.status(self.now())
     }
 }

@@ -4,21 +4,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::super::schedules::{ScheduleJudge, ScheduleObjection};
-use super::host::{CatalogHost, UnsettledChanges};
+use super::super::schedules::{ScheduleRejection, ScheduleValidator};
+use super::host::{CatalogHost, UnconvergedChanges};
 use super::object::{CatalogEffect, CatalogObject, FamilyVersion, ObjectName};
-use super::op::{CatalogObjection, CatalogStep, ObjectEdit};
+use super::op::{CatalogRejection, CatalogStep, ObjectEdit};
 use super::table::CatalogTable;
 use super::{EFFECTS_MAX, HOST_KINDS_MAX};
 use crate::base::mutant::mutant;
 
-type StepResult = Result<(), CatalogObjection>;
+type StepResult = Result<(), CatalogRejection>;
 
 /// A batch that is being executed.
-pub(super) struct BatchChange<'a> {
+pub(super) struct BatchExecutor<'a> {
     pub(super) table: &'a mut CatalogTable,
     /// The changes that had not converged before this batch.
-    pub(super) unsettled: &'a UnsettledChanges,
+    pub(super) unconverged: &'a UnconvergedChanges,
     /// The live hosts.
     pub(super) hosts: &'a [&'a CatalogHost],
     /// Schema version that the batch creates if it has any effect.
@@ -27,7 +27,7 @@ pub(super) struct BatchChange<'a> {
     pub(super) last_id: u64,
     pub(super) effects: BatchEffects,
     /// Validates the steps that change schedules; `None` if the batch has none.
-    pub(super) schedules: Option<ScheduleJudge<'a>>,
+    pub(super) schedules: Option<ScheduleValidator<'a>>,
     /// Undo log: the ID and before-image of each modified object, in modification order.
     pub(super) undo: Vec<(u64, Option<Arc<CatalogObject>>)>,
 }
@@ -53,7 +53,7 @@ impl BatchEffects {
     }
 }
 
-impl<'a> BatchChange<'a> {
+impl<'a> BatchExecutor<'a> {
     /// Executes the step at index `at`.
     ///
     /// # Errors
@@ -62,46 +62,49 @@ impl<'a> BatchChange<'a> {
         match step {
             CatalogStep::Create { name, parent, payload, if_not_exists } => {
                 if self.table.find(name).is_some() {
-                    return allow(*if_not_exists, CatalogObjection::Exists);
+                    return ignore_if(*if_not_exists, CatalogRejection::Exists);
                 }
                 self.create(name, parent.as_ref(), payload)
             }
             CatalogStep::Alter { name, edit, expected, if_exists } => {
                 let Some(object) = self.table.find(name).cloned() else {
-                    return allow(*if_exists, CatalogObjection::NotFound);
+                    return ignore_if(*if_exists, CatalogRejection::NotFound);
                 };
                 let version = self.version_before(&object);
                 if expected.is_some_and(|expected| expected != version) {
-                    return Err(CatalogObjection::Changed { version });
+                    return Err(CatalogRejection::VersionMismatch { version });
                 }
                 self.alter(&object, edit)
             }
             CatalogStep::Drop { name, cascade, if_exists } => {
                 let Some(object) = self.table.find(name).cloned() else {
-                    return allow(*if_exists, CatalogObjection::NotFound);
+                    return ignore_if(*if_exists, CatalogRejection::NotFound);
                 };
                 let count = self.table.children(object.id).count() as u64;
                 if count > 0 && !cascade {
-                    return Err(CatalogObjection::HasChildren { count });
+                    return Err(CatalogRejection::HasChildren { count });
                 }
                 self.drop_object(&object)
             }
             CatalogStep::Schedule { op, exists, is_lenient, .. } => {
-                let judged = self.schedules.as_mut().map(|schedules| schedules.judge(op, *exists));
-                match judged.unwrap_or(Err(ScheduleObjection::Invalid)) {
+                let result =
+                    self.schedules.as_mut().map(|schedules| schedules.validate(op, *exists));
+                match result.unwrap_or(Err(ScheduleRejection::Invalid)) {
                     Ok(()) => {
                         self.effects.schedules.push(at);
                         Ok(())
                     }
-                    Err(ScheduleObjection::Exists) => allow(*is_lenient, CatalogObjection::Exists),
-                    Err(ScheduleObjection::NotFound) => {
-                        allow(*is_lenient, CatalogObjection::NotFound)
+                    Err(ScheduleRejection::Exists) => {
+                        ignore_if(*is_lenient, CatalogRejection::Exists)
                     }
-                    Err(ScheduleObjection::Changed { revision }) => {
-                        Err(CatalogObjection::Changed { version: revision })
+                    Err(ScheduleRejection::NotFound) => {
+                        ignore_if(*is_lenient, CatalogRejection::NotFound)
                     }
-                    Err(ScheduleObjection::Full { max }) => Err(CatalogObjection::Full { max }),
-                    Err(ScheduleObjection::Invalid) => Err(CatalogObjection::InvalidSchedule),
+                    Err(ScheduleRejection::Changed { revision }) => {
+                        Err(CatalogRejection::VersionMismatch { version: revision })
+                    }
+                    Err(ScheduleRejection::Full { max }) => Err(CatalogRejection::Full { max }),
+                    Err(ScheduleRejection::Invalid) => Err(CatalogRejection::InvalidSchedule),
                 }
             }
         }
@@ -123,20 +126,20 @@ impl<'a> BatchChange<'a> {
         parent: Option<&ObjectName>,
         payload: &Arc<[u8]>,
     ) -> StepResult {
-        if let Some(host) = self.hosts.iter().find(|host| !host.knows(&name.kind)) {
-            return Err(CatalogObjection::UnknownKind { host: host.session });
+        if let Some(host) = self.hosts.iter().find(|host| !host.supports(&name.kind)) {
+            return Err(CatalogRejection::UnknownKind { host: host.session });
         }
         let is_new_kind = self.table.kinds().all(|kind| *kind != *name.kind);
         if is_new_kind && self.table.kinds().count() >= HOST_KINDS_MAX {
-            return Err(CatalogObjection::Full { max: HOST_KINDS_MAX as u64 });
+            return Err(CatalogRejection::Full { max: HOST_KINDS_MAX as u64 });
         }
-        self.take_name(name)?;
+        self.check_name_available(name)?;
         let parent = match parent {
             None => 0,
-            Some(parent) => self.parent(parent)?,
+            Some(parent) => self.resolve_parent(parent)?,
         };
         if parent != 0 {
-            self.may_change(parent)?;
+            self.check_converged(parent)?;
         }
         self.last_id += 1;
         let (id, changed) = (self.last_id, self.version);
@@ -145,12 +148,12 @@ impl<'a> BatchChange<'a> {
         let object = Arc::new(object);
         self.effects.objects.push(CatalogEffect::Create(object.clone()));
         self.replace(object);
-        self.raise(if parent == 0 { id } else { parent });
+        self.bump_version(if parent == 0 { id } else { parent });
         Ok(())
     }
 
     fn alter(&mut self, object: &CatalogObject, edit: &ObjectEdit) -> StepResult {
-        let mut next = self.next(object);
+        let mut next = self.next_version(object);
         let (mut former_name, mut new_payload) = (None, None);
         match edit {
             ObjectEdit::Payload(payload) if *payload == object.payload => return Ok(()),
@@ -162,14 +165,14 @@ impl<'a> BatchChange<'a> {
             ObjectEdit::Rename(to) => {
                 next.name.name.clone_from(to);
                 if self.table.find(&next.name).is_some() {
-                    return Err(CatalogObjection::Exists);
+                    return Err(CatalogRejection::Exists);
                 }
-                self.take_name(&next.name)?;
+                self.check_name_available(&next.name)?;
                 former_name = Some(object.name.name.clone());
             }
         }
         let family = object.family();
-        self.may_change(family)?;
+        self.check_converged(family)?;
         if former_name.is_some() {
             self.effects.former_names.push((object.name.clone(), family));
         }
@@ -181,16 +184,16 @@ impl<'a> BatchChange<'a> {
             payload: new_payload,
         });
         self.replace(Arc::new(next));
-        self.raise(family);
+        self.bump_version(family);
         Ok(())
     }
 
     fn drop_object(&mut self, object: &CatalogObject) -> StepResult {
         let family = object.family();
-        self.may_change(family)?;
+        self.check_converged(family)?;
         let children: Vec<_> = self.table.children(object.id).cloned().collect();
         if self.effects.objects.len() + children.len() >= EFFECTS_MAX {
-            return Err(CatalogObjection::TooManyEffects { max: EFFECTS_MAX as u64 });
+            return Err(CatalogRejection::TooManyEffects { max: EFFECTS_MAX as u64 });
         }
         for dropped in children.iter().map(|child| &**child).chain([object]) {
             let (id, name) = (dropped.id, dropped.name.clone());
@@ -200,45 +203,45 @@ impl<'a> BatchChange<'a> {
             self.undo.push((id, before));
         }
         if object.parent == 0 {
-            self.effects.families.insert(family, self.next(object).version);
+            self.effects.families.insert(family, self.next_version(object).version);
         } else {
-            self.raise(family);
+            self.bump_version(family);
         }
         Ok(())
     }
 
     /// Resolves a parent name to the ID of a root object. An empty kind matches any kind, but the
     /// match must be unique.
-    fn parent(&self, name: &ObjectName) -> Result<u64, CatalogObjection> {
+    fn resolve_parent(&self, name: &ObjectName) -> Result<u64, CatalogRejection> {
         if !name.kind.is_empty() {
-            let parent = self.table.find(name).ok_or(CatalogObjection::NoParent)?;
+            let parent = self.table.find(name).ok_or(CatalogRejection::NoParent)?;
             return if parent.parent == 0 {
                 Ok(parent.id)
             } else {
-                Err(CatalogObjection::ParentIsChild)
+                Err(CatalogRejection::ParentIsChild)
             };
         }
-        let mut found = self.table.find_in_all_kinds(&name.name).filter(|o| o.parent == 0);
-        match (found.next(), found.next()) {
+        let mut candidates = self.table.find_in_all_kinds(&name.name).filter(|o| o.parent == 0);
+        match (candidates.next(), candidates.next()) {
             (Some(parent), None) => Ok(parent.id),
-            (None, _) => Err(CatalogObjection::NoParent),
-            (Some(_), Some(_)) => Err(CatalogObjection::SeveralParents),
+            (None, _) => Err(CatalogRejection::NoParent),
+            (Some(_), Some(_)) => Err(CatalogRejection::AmbiguousParent),
         }
     }
 
     /// Rejects a name whose previous object may still be in use on some host.
-    fn take_name(&self, name: &ObjectName) -> StepResult {
-        match self.unsettled.takes(name) {
+    fn check_name_available(&self, name: &ObjectName) -> StepResult {
+        match self.unconverged.reserved_by(name) {
             Some(family) if !mutant!("change-without-wait") => {
-                Err(CatalogObjection::NameTaken { family })
+                Err(CatalogRejection::NameReserved { family })
             }
             _ => Ok(()),
         }
     }
 
-    fn may_change(&self, family: u64) -> StepResult {
-        if self.unsettled.has(family) && !mutant!("change-without-wait") {
-            return Err(CatalogObjection::Unsettled { family });
+    fn check_converged(&self, family: u64) -> StepResult {
+        if self.unconverged.contains(family) && !mutant!("change-without-wait") {
+            return Err(CatalogRejection::NotConverged { family });
         }
         Ok(())
     }
@@ -250,7 +253,7 @@ impl<'a> BatchChange<'a> {
 
     /// Returns the object at its next version. A batch increments the version only once, however
     /// many of its steps modify the object.
-    fn next(&self, object: &CatalogObject) -> CatalogObject {
+    fn next_version(&self, object: &CatalogObject) -> CatalogObject {
         let version = self.version_before(object) + 1;
         CatalogObject { version, changed: self.version, ..object.clone() }
     }
@@ -267,16 +270,16 @@ impl<'a> BatchChange<'a> {
     }
 
     /// Increments the version of a family, unless this batch already has.
-    fn raise(&mut self, family: u64) {
+    fn bump_version(&mut self, family: u64) {
         let Some(root) = self.table.get(family).cloned() else { return };
         if root.changed != self.version {
-            self.replace(Arc::new(self.next(&root)));
+            self.replace(Arc::new(self.next_version(&root)));
         }
-        let version = self.next(&root).version;
+        let version = self.next_version(&root).version;
         self.effects.families.insert(family, version);
     }
 }
 
-fn allow(is_allowed: bool, why: CatalogObjection) -> StepResult {
-    if is_allowed { Ok(()) } else { Err(why) }
+fn ignore_if(is_ignored: bool, reason: CatalogRejection) -> StepResult {
+    if is_ignored { Ok(()) } else { Err(reason) }
 }

@@ -1,18 +1,18 @@
 //! Size and format validation of catalog operations.
 
-use super::super::bounds::{bytes, count};
+use super::super::bounds::{check_bytes, check_count};
 use super::super::component::Component;
 use super::super::schedules::{OrchOp, OrchestratorState};
 use super::object::ObjectName;
 use super::op::{CatalogOp, CatalogStep, ObjectEdit};
 use super::{
-    BATCH_MAX, HOST_KINDS_MAX, KIND_MAX, OBJECT_NAME_MAX, OLD_VERSIONS_MAX, PAYLOAD_MAX, SCHEDULE,
-    STEPS_MAX, TROUBLE_MAX,
+    BATCH_MAX, HOST_ERROR_MAX, HOST_KINDS_MAX, KIND_MAX, OBJECT_NAME_MAX, OLD_VERSIONS_MAX,
+    PAYLOAD_MAX, SCHEDULE_KIND, STEPS_MAX,
 };
 use crate::base::{Error, Result};
 
 fn check_kind(field: &str, kind: &str) -> Result<()> {
-    bytes(field, kind, KIND_MAX)?;
+    check_bytes(field, kind, KIND_MAX)?;
     if kind.is_empty() || !kind.bytes().all(|c| c == b'_' || c.is_ascii_lowercase()) {
         let text = format_args!("{kind:?} must consist of one or more of a-z and _");
         return Err(Error::invalid(field, text));
@@ -21,7 +21,7 @@ fn check_kind(field: &str, kind: &str) -> Result<()> {
 }
 
 fn check_name(field: &str, name: &str) -> Result<()> {
-    bytes(field, name, OBJECT_NAME_MAX)?;
+    check_bytes(field, name, OBJECT_NAME_MAX)?;
     if name.is_empty() { Err(Error::invalid(field, "must not be empty")) } else { Ok(()) }
 }
 
@@ -33,7 +33,7 @@ fn check_schedule(name: &ObjectName, op: &OrchOp) -> Result<()> {
         _ => return Err(Error::invalid("schedule", "a batch can only define or remove schedules")),
     };
     OrchestratorState::check(op)?;
-    if *name.kind != *SCHEDULE || name.name != *id {
+    if *name.kind != *SCHEDULE_KIND || name.name != *id {
         return Err(Error::invalid("schedule", format_args!("{name} does not match ID {id:?}")));
     }
     Ok(())
@@ -44,7 +44,7 @@ fn check_step(step: &CatalogStep) -> Result<()> {
     if let CatalogStep::Schedule { name, op, .. } = step {
         return check_schedule(name, op);
     }
-    if **kind == *SCHEDULE {
+    if **kind == *SCHEDULE_KIND {
         return Err(Error::invalid("kind", "`schedule` is reserved for the orchestrator"));
     }
     check_kind("kind", kind)?;
@@ -57,10 +57,10 @@ fn check_step(step: &CatalogStep) -> Result<()> {
                     check_kind("parent", &parent.kind)?;
                 }
             }
-            bytes("payload", payload, PAYLOAD_MAX)
+            check_bytes("payload", payload, PAYLOAD_MAX)
         }
         CatalogStep::Alter { edit: ObjectEdit::Payload(payload), .. } => {
-            bytes("payload", payload, PAYLOAD_MAX)
+            check_bytes("payload", payload, PAYLOAD_MAX)
         }
         CatalogStep::Alter { edit: ObjectEdit::Rename(to), .. } => check_name("new name", to),
         CatalogStep::Drop { .. } | CatalogStep::Schedule { .. } => Ok(()),
@@ -74,22 +74,21 @@ fn check_step(step: &CatalogStep) -> Result<()> {
 pub(super) fn check(op: &CatalogOp) -> Result<()> {
     match op {
         CatalogOp::Open { kinds, .. } => {
-            count("kinds", kinds.len(), HOST_KINDS_MAX)?;
+            check_count("kinds", kinds.len(), HOST_KINDS_MAX)?;
             kinds.iter().try_for_each(|kind| check_kind("kinds", kind))
         }
-        CatalogOp::Seen { old, trouble, .. } => {
-            count("old versions", old.len(), OLD_VERSIONS_MAX)?;
-            bytes("error", trouble, TROUBLE_MAX)
+        CatalogOp::Report { old_versions: old, error, .. } => {
+            check_count("old versions", old.len(), OLD_VERSIONS_MAX)?;
+            check_bytes("error", error, HOST_ERROR_MAX)
         }
         CatalogOp::Close { .. } => Ok(()),
         CatalogOp::Commit { steps, .. } => {
-            count("steps", steps.len(), STEPS_MAX)?;
+            check_count("steps", steps.len(), STEPS_MAX)?;
             steps.iter().try_for_each(check_step)?;
             match steps.iter().map(CatalogStep::bytes).sum() {
                 0..=BATCH_MAX => Ok(()),
                 length => {
-                    let text =
-                        format_args!("{length} bytes exceeds the limit of {BATCH_MAX}");
+                    let text = format_args!("{length} bytes exceeds the limit of {BATCH_MAX}");
                     Err(Error::invalid("batch", text))
                 }
             }

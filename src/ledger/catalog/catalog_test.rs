@@ -21,7 +21,7 @@ struct CatalogLedger {
     ticks_ms: u64,
     sessions: BTreeMap<String, SessionId>,
     /// Registration number of each host.
-    opened: BTreeMap<String, u64>,
+    registrations: BTreeMap<String, u64>,
     /// Sequence number of the last registration or report.
     number: u64,
 }
@@ -33,7 +33,7 @@ impl CatalogLedger {
             ledger,
             ticks_ms: 1_000,
             sessions: BTreeMap::new(),
-            opened: BTreeMap::new(),
+            registrations: BTreeMap::new(),
             number: 0,
         }
     }
@@ -63,44 +63,52 @@ impl CatalogLedger {
         position: Option<CatalogPosition>,
     ) -> CatalogOutcome {
         let nonce = u128::from(self.ledger.applied().index) + 1;
-        let op = Op::OpenSession { nonce, name: name.into(), ttl_ms: 5_000 };
+        let op = Op::OpenSession { secret: nonce, name: name.into(), ttl_ms: 5_000 };
         let Outcome::Session { id, .. } = self.apply(SessionId(0), op) else { panic!("{name}") };
         self.sessions.insert(name.into(), id);
         self.number += 1;
-        self.opened.insert(name.into(), self.number);
+        self.registrations.insert(name.into(), self.number);
         let kinds = kinds.iter().map(|kind| (*kind).to_owned()).collect();
         self.catalog(
             name,
-            CatalogOp::Open { number: self.number, kinds, position, seed: 7, checks: false },
+            CatalogOp::Open { seq: self.number, kinds, position, seed: 7, checks: false },
         )
     }
 
     /// Registers a host and reports that it is up to date.
     fn start(&mut self, name: &str, kinds: &[&str]) {
-        let opened = self.open(name, kinds, None);
-        let CatalogOutcome::Opened { version, reset: true } = opened else { panic!("{opened:?}") };
-        self.seen(name, version, &[]);
+        let outcome = self.open(name, kinds, None);
+        let CatalogOutcome::Opened { version, reset: true } = outcome else {
+            panic!("{outcome:?}")
+        };
+        self.report(name, version, &[]);
     }
 
-    fn seen(&mut self, name: &str, applied: u64, old: &[(u64, u64)]) {
+    fn report(&mut self, name: &str, applied: u64, old: &[(u64, u64)]) {
         self.number += 1;
         let old = old
             .iter()
             .map(|(family, version)| FamilyVersion { family: *family, version: *version });
-        let (opened, number, trouble) = (self.opened[name], self.number, String::new());
-        let op = CatalogOp::Seen { opened, number, applied, old: old.collect(), trouble };
-        assert_eq!(self.catalog(name, op), CatalogOutcome::Noted);
+        let (registration, number, error) = (self.registrations[name], self.number, String::new());
+        let op = CatalogOp::Report {
+            registration,
+            seq: number,
+            applied,
+            old_versions: old.collect(),
+            error,
+        };
+        assert_eq!(self.catalog(name, op), CatalogOutcome::Recorded);
     }
 
-    fn commit_as(&mut self, id: u128, steps: &[CatalogStep]) -> Result<u64, CatalogObjection> {
+    fn commit_as(&mut self, id: u128, steps: &[CatalogStep]) -> Result<u64, CatalogRejection> {
         match self.catalog("", CatalogOp::Commit { id, steps: steps.to_vec(), seed: 7 }) {
             CatalogOutcome::Committed { version } => Ok(version),
-            CatalogOutcome::Refused { why, .. } => Err(why),
+            CatalogOutcome::Rejected { reason, .. } => Err(reason),
             other => panic!("{other:?}"),
         }
     }
 
-    fn commit(&mut self, steps: &[CatalogStep]) -> Result<u64, CatalogObjection> {
+    fn commit(&mut self, steps: &[CatalogStep]) -> Result<u64, CatalogRejection> {
         self.commit_as(u128::from(self.ledger.applied().index) << 64, steps)
     }
 
@@ -138,7 +146,7 @@ impl CatalogLedger {
     }
 
     /// Advances the clock past the session TTL, renewing only the sessions in `alive`.
-    fn pass(&mut self, alive: &[&str]) {
+    fn expire_sessions_except(&mut self, alive: &[&str]) {
         for _ in 0..4 {
             self.ticks_ms += 2_000;
             self.apply(SessionId(0), Op::Tick);
@@ -172,18 +180,18 @@ fn rename(kind: &str, name: &str, to: &str) -> CatalogStep {
     edit(kind, name, ObjectEdit::Rename(to.to_owned()))
 }
 
-fn discard(kind: &str, name: &str) -> CatalogStep {
+fn drop_step(kind: &str, name: &str) -> CatalogStep {
     CatalogStep::Drop { name: ObjectName::new(kind, name), cascade: false, if_exists: false }
 }
 
 #[test]
 fn index_change_versions_its_collection() {
     let mut c = CatalogLedger::new();
-    let begin = [create("collection", "orders", b"o"), create("sequence", "orders", b"")];
-    assert_eq!(c.commit(&begin), Ok(1));
+    let initial = [create("collection", "orders", b"o"), create("sequence", "orders", b"")];
+    assert_eq!(c.commit(&initial), Ok(1));
     let index = create_on("index", "by_day", "orders");
-    assert_eq!(c.commit(&[index]), Err(CatalogObjection::SeveralParents));
-    c.commit(&[discard("sequence", "orders")]).unwrap();
+    assert_eq!(c.commit(&[index]), Err(CatalogRejection::AmbiguousParent));
+    c.commit(&[drop_step("sequence", "orders")]).unwrap();
     let indexes = [create_on("index", "by_day", "orders"), create_on("index", "by_sum", "orders")];
     assert_eq!(c.commit(&indexes), Ok(3));
     assert_eq!(
@@ -195,37 +203,37 @@ fn index_change_versions_its_collection() {
     assert_eq!(c.object("collection", "orders").unwrap().0, 3);
     assert_eq!(c.object("index", "by_day").unwrap().0, 2);
     assert_eq!(c.object("index", "by_sum").unwrap().0, 1, "a sibling keeps its version");
-    c.commit(&[discard("index", "by_sum")]).unwrap();
+    c.commit(&[drop_step("index", "by_sum")]).unwrap();
     assert_eq!(c.object("collection", "orders").unwrap().0, 4);
     let under_index = create_on("trigger", "t", "by_day");
-    assert_eq!(c.commit(&[under_index]), Err(CatalogObjection::NoParent));
-    let orders = discard("collection", "orders");
-    assert_eq!(c.commit(&[orders]), Err(CatalogObjection::HasChildren { count: 1 }));
+    assert_eq!(c.commit(&[under_index]), Err(CatalogRejection::NoParent));
+    let orders = drop_step("collection", "orders");
+    assert_eq!(c.commit(&[orders]), Err(CatalogRejection::HasChildren { count: 1 }));
     let name = ObjectName::new("collection", "orders");
     c.commit(&[CatalogStep::Drop { name, cascade: true, if_exists: false }]).unwrap();
     assert!(c.table().is_empty());
 }
 
 #[test]
-fn if_exists_is_judged_at_apply() {
+fn if_exists_is_evaluated_on_apply() {
     let mut c = CatalogLedger::new();
-    let careful = |payload: &[u8]| CatalogStep::Create {
+    let idempotent = |payload: &[u8]| CatalogStep::Create {
         name: ObjectName::new("collection", "a"),
         parent: None,
         payload: payload.into(),
         if_not_exists: true,
     };
-    assert_eq!(c.commit(&[careful(b"1")]), Ok(1));
-    assert_eq!(c.commit(&[careful(b"2")]), Ok(1), "a no-op batch creates no version");
+    assert_eq!(c.commit(&[idempotent(b"1")]), Ok(1));
+    assert_eq!(c.commit(&[idempotent(b"2")]), Ok(1), "a no-op batch creates no version");
     assert_eq!(c.object("collection", "a"), Some((1, b"1".to_vec())));
-    assert_eq!(c.commit(&[create("collection", "a", b"")]), Err(CatalogObjection::Exists));
+    assert_eq!(c.commit(&[create("collection", "a", b"")]), Err(CatalogRejection::Exists));
     let alter_if = |name: &str, expected| CatalogStep::Alter {
         name: ObjectName::new("collection", name),
         edit: ObjectEdit::Payload(b"3".as_slice().into()),
         expected,
         if_exists: true,
     };
-    let changed = CatalogObjection::Changed { version: 1 };
+    let changed = CatalogRejection::VersionMismatch { version: 1 };
     assert_eq!(c.commit(&[alter_if("a", Some(2))]), Err(changed));
     assert_eq!(c.commit(&[alter_if("b", Some(2))]), Ok(1));
     assert_eq!(c.commit(&[alter_if("a", Some(1))]), Ok(2));
@@ -235,80 +243,80 @@ fn if_exists_is_judged_at_apply() {
         if_exists: true,
     };
     assert_eq!(c.commit(&[drop_if("a"), drop_if("a")]), Ok(3));
-    assert_eq!(c.commit(&[discard("collection", "a")]), Err(CatalogObjection::NotFound));
+    assert_eq!(c.commit(&[drop_step("collection", "a")]), Err(CatalogRejection::NotFound));
 }
 
 #[test]
-fn commit_asked_twice_happens_once() {
+fn retried_commit_is_applied_once() {
     let mut c = CatalogLedger::new();
     let steps = [create("collection", "a", b"")];
     assert_eq!(c.commit_as(5, &steps), Ok(1));
-    c.commit(&[discard("collection", "a")]).unwrap();
+    c.commit(&[drop_step("collection", "a")]).unwrap();
     c.restore();
     assert_eq!(c.commit_as(5, &steps), Ok(1));
     assert!(c.table().is_empty());
-    let careful = CatalogStep::Drop {
+    let idempotent = CatalogStep::Drop {
         name: ObjectName::new("collection", "b"),
         cascade: false,
         if_exists: true,
     };
-    assert_eq!(c.commit_as(6, std::slice::from_ref(&careful)), Ok(2));
+    assert_eq!(c.commit_as(6, std::slice::from_ref(&idempotent)), Ok(2));
     c.commit(&[create("collection", "b", b"")]).unwrap();
-    assert_eq!(c.commit_as(6, &[careful]), Ok(2), "there was nothing to drop");
+    assert_eq!(c.commit_as(6, &[idempotent]), Ok(2), "there was nothing to drop");
     assert!(c.object("collection", "b").is_some());
 }
 
 #[test]
-fn unknown_kind_is_refused_while_an_old_node_lives() {
+fn unknown_kind_is_rejected_while_an_old_host_is_alive() {
     let mut c = CatalogLedger::new();
     c.start("new", &["collection", "trigger"]);
     c.start("old", &["collection"]);
     let host = c.sessions["old"];
     let steps = [create("collection", "a", b""), create_on("trigger", "t", "a")];
-    assert_eq!(c.commit(&steps), Err(CatalogObjection::UnknownKind { host }));
-    c.pass(&["new"]);
+    assert_eq!(c.commit(&steps), Err(CatalogRejection::UnknownKind { host }));
+    c.expire_sessions_except(&["new"]);
     c.commit(&steps).unwrap();
-    let refused = CatalogOutcome::Refused { step: 0, why: CatalogObjection::MissingKind };
-    assert_eq!(c.open("old", &["collection"], None), refused);
+    let rejected = CatalogOutcome::Rejected { step: 0, reason: CatalogRejection::MissingKind };
+    assert_eq!(c.open("old", &["collection"], None), rejected);
 }
 
 #[test]
-fn dropped_name_is_taken_until_settled() {
+fn dropped_name_is_reserved_until_converged() {
     let mut c = CatalogLedger::new();
     c.start("h", &["collection"]);
     let old = create("collection", "a", b"");
     assert_eq!(c.commit(std::slice::from_ref(&old)), Ok(1));
     assert_eq!(
-        c.commit(&[discard("collection", "a")]),
-        Err(CatalogObjection::Unsettled { family: 1 })
+        c.commit(&[drop_step("collection", "a")]),
+        Err(CatalogRejection::NotConverged { family: 1 })
     );
-    c.seen("h", 1, &[]);
-    c.commit(&[discard("collection", "a")]).unwrap();
-    let taken = CatalogObjection::NameTaken { family: 1 };
-    assert_eq!(c.commit(std::slice::from_ref(&old)), Err(taken));
-    c.seen("h", 2, &[(1, 1)]);
+    c.report("h", 1, &[]);
+    c.commit(&[drop_step("collection", "a")]).unwrap();
+    let reserved = CatalogRejection::NameReserved { family: 1 };
+    assert_eq!(c.commit(std::slice::from_ref(&old)), Err(reserved));
+    c.report("h", 2, &[(1, 1)]);
     c.restore();
-    assert_eq!(c.commit(std::slice::from_ref(&old)), Err(taken), "a transaction still uses it");
+    assert_eq!(c.commit(std::slice::from_ref(&old)), Err(reserved), "a transaction still uses it");
     assert_eq!(c.waits_for(2), ["h"]);
-    c.seen("h", 2, &[]);
+    c.report("h", 2, &[]);
     assert!(c.waits_for(2).is_empty());
     assert_eq!(c.commit(std::slice::from_ref(&old)), Ok(3));
-    c.seen("h", 3, &[]);
+    c.report("h", 3, &[]);
     c.commit(&[rename("collection", "a", "b")]).unwrap();
-    assert_eq!(c.commit(&[old]), Err(CatalogObjection::NameTaken { family: 2 }));
-    c.seen("h", 4, &[]);
+    assert_eq!(c.commit(&[old]), Err(CatalogRejection::NameReserved { family: 2 }));
+    c.report("h", 4, &[]);
     // A batch may drop a name and reuse it. A later batch must wait for that change to converge.
-    let replace = [discard("collection", "b"), create("collection", "b", b"new")];
+    let replace = [drop_step("collection", "b"), create("collection", "b", b"new")];
     assert_eq!(c.commit(&replace), Ok(5));
-    c.seen("h", 5, &[(2, 2)]);
-    let again = c.commit(&replace);
-    assert_eq!(again, Err(CatalogObjection::NameTaken { family: 2 }));
-    c.seen("h", 5, &[]);
+    c.report("h", 5, &[(2, 2)]);
+    let retry = c.commit(&replace);
+    assert_eq!(retry, Err(CatalogRejection::NameReserved { family: 2 }));
+    c.report("h", 5, &[]);
     assert_eq!(c.commit(&replace), Ok(6));
 }
 
 #[test]
-fn schedules_change_with_the_rest_of_their_batch() {
+fn schedule_steps_are_atomic_with_their_batch() {
     let mut c = CatalogLedger::new();
     let backup = |cron: &str| Schedule {
         id: "backup".into(),
@@ -318,58 +326,68 @@ fn schedules_change_with_the_rest_of_their_batch() {
         ..Schedule::default()
     };
     let cron = |c: &CatalogLedger| {
-        c.ledger.orch(|state| state.schedule("backup").map(|known| known.definition.cron.clone()))
+        c.ledger.with_orchestrator(|state| {
+            state.schedule("backup").map(|known| known.definition.cron.clone())
+        })
     };
-    let make = |is_careful| CatalogStep::create_schedule(backup("0 3 * * *"), is_careful, 1);
-    let missing = discard("collection", "a");
-    assert_eq!(c.commit(&[make(false), missing]), Err(CatalogObjection::NotFound));
+    let create_backup =
+        |if_exists_clause| CatalogStep::create_schedule(backup("0 3 * * *"), if_exists_clause, 1);
+    let missing = drop_step("collection", "a");
+    assert_eq!(c.commit(&[create_backup(false), missing]), Err(CatalogRejection::NotFound));
     assert_eq!(cron(&c), None, "the batch was rolled back");
-    assert_eq!(c.commit(&[make(false), create("collection", "a", b"")]), Ok(1));
-    assert_eq!(c.commit(&[make(false)]), Err(CatalogObjection::Exists));
+    assert_eq!(c.commit(&[create_backup(false), create("collection", "a", b"")]), Ok(1));
+    assert_eq!(c.commit(&[create_backup(false)]), Err(CatalogRejection::Exists));
     let alter = |expected| CatalogStep::alter_schedule(backup("0 4 * * *"), expected, false, 1);
-    let refused = c.commit(&[make(true), alter(Some(9))]);
-    assert_eq!(refused, Err(CatalogObjection::Changed { version: 1 }));
-    assert_eq!(c.commit(&[make(true), alter(Some(1))]), Ok(1), "the schema version is unchanged");
+    let rejected = c.commit(&[create_backup(true), alter(Some(9))]);
+    assert_eq!(rejected, Err(CatalogRejection::VersionMismatch { version: 1 }));
+    assert_eq!(
+        c.commit(&[create_backup(true), alter(Some(1))]),
+        Ok(1),
+        "the schema version is unchanged"
+    );
     assert_eq!(cron(&c).as_deref(), Some("0 4 * * *"));
-    let remove = |is_careful| CatalogStep::drop_schedule("backup", is_careful);
-    assert_eq!(c.commit(&[remove(false), remove(true), make(false), remove(false)]), Ok(1));
+    let remove = |if_exists_clause| CatalogStep::drop_schedule("backup", if_exists_clause);
+    assert_eq!(
+        c.commit(&[remove(false), remove(true), create_backup(false), remove(false)]),
+        Ok(1)
+    );
     assert_eq!(cron(&c), None);
-    assert_eq!(c.commit(&[alter(None)]), Err(CatalogObjection::NotFound));
+    assert_eq!(c.commit(&[alter(None)]), Err(CatalogRejection::NotFound));
 }
 
 #[test]
-fn a_dead_host_delays_a_change_by_its_ttl() {
+fn dead_host_delays_a_change_by_its_ttl() {
     let mut c = CatalogLedger::new();
     c.start("a", &["collection"]);
     c.start("b", &["collection"]);
     c.commit(&[create("collection", "x", b"")]).unwrap();
-    c.seen("a", 1, &[]);
+    c.report("a", 1, &[]);
     assert_eq!(c.waits_for(1), ["b"]);
     let steps = [alter("collection", "x", b"1")];
-    assert_eq!(c.commit(&steps), Err(CatalogObjection::Unsettled { family: 1 }));
-    c.pass(&["a"]);
+    assert_eq!(c.commit(&steps), Err(CatalogRejection::NotConverged { family: 1 }));
+    c.expire_sessions_except(&["a"]);
     assert!(c.waits_for(1).is_empty());
     c.commit(&steps).unwrap();
     // A stale report is ignored, and a stale `Open` does not revive a closed host.
-    c.seen("a", 2, &[]);
-    let opened = c.opened["a"];
-    let trouble = String::new();
-    let late = CatalogOp::Seen { opened, number: 1, applied: 0, old: vec![], trouble };
-    assert_eq!(c.catalog("a", late), CatalogOutcome::Noted);
+    c.report("a", 2, &[]);
+    let registration = c.registrations["a"];
+    let error = String::new();
+    let stale = CatalogOp::Report { registration, seq: 1, applied: 0, old_versions: vec![], error };
+    assert_eq!(c.catalog("a", stale), CatalogOutcome::Recorded);
     assert!(c.waits_for(2).is_empty());
-    assert_eq!(c.catalog("a", CatalogOp::Close { opened }), CatalogOutcome::Noted);
+    assert_eq!(c.catalog("a", CatalogOp::Close { registration }), CatalogOutcome::Recorded);
     let kinds = vec!["collection".to_owned()];
-    let late =
-        CatalogOp::Open { number: opened - 1, kinds, position: None, seed: 1, checks: false };
-    let refused = CatalogOutcome::Refused { step: 0, why: CatalogObjection::NotOpen };
-    assert_eq!(c.catalog("a", late), refused);
+    let stale =
+        CatalogOp::Open { seq: registration - 1, kinds, position: None, seed: 1, checks: false };
+    let rejected = CatalogOutcome::Rejected { step: 0, reason: CatalogRejection::NotOpen };
+    assert_eq!(c.catalog("a", stale), rejected);
     // A `Close` may overtake its `Open`.
-    let opened = c.number + 1;
-    assert_eq!(c.catalog("a", CatalogOp::Close { opened }), CatalogOutcome::Noted);
+    let registration = c.number + 1;
+    assert_eq!(c.catalog("a", CatalogOp::Close { registration }), CatalogOutcome::Recorded);
     let kinds = vec!["collection".to_owned()];
     c.catalog(
         "a",
-        CatalogOp::Open { number: opened, kinds, position: None, seed: 1, checks: false },
+        CatalogOp::Open { seq: registration, kinds, position: None, seed: 1, checks: false },
     );
     assert_eq!(c.commit(&[alter("collection", "x", b"2")]), Ok(3));
     assert_eq!(c.commit(&[alter("collection", "x", b"3")]), Ok(4), "no host is open");
@@ -381,69 +399,69 @@ fn close_before_the_first_open_survives_a_snapshot() {
     catalog.hosts.insert(SessionId(1), Default::default());
     let mut restored = CatalogState::default();
     let mut load = |part| {
-        crate::ledger::component::Component::load(&mut restored, part);
+        crate::ledger::component::Component::load_snapshot_part(&mut restored, part);
         Ok(())
     };
-    crate::ledger::component::Component::image(&catalog, &mut load).unwrap();
+    crate::ledger::component::Component::write_snapshot(&catalog, &mut load).unwrap();
     assert_eq!(restored.hosts.len(), 1);
 }
 
 #[test]
-fn checkers_are_the_live_hosts_that_have_a_check() {
+fn checkers_query_lists_live_checking_hosts() {
     let mut c = CatalogLedger::new();
     c.start("a", &["collection"]);
     c.start("b", &["collection"]);
     assert_eq!(c.query(CatalogQuery::Checkers), CatalogQueryResult::Names(vec![]));
     let (number, kinds) = (c.number + 1, vec!["collection".to_owned()]);
-    c.catalog("b", CatalogOp::Open { number, kinds, position: None, seed: 1, checks: true });
+    c.catalog("b", CatalogOp::Open { seq: number, kinds, position: None, seed: 1, checks: true });
     assert_eq!(c.query(CatalogQuery::Checkers), CatalogQueryResult::Names(vec!["b".to_owned()]));
-    c.pass(&["a"]);
+    c.expire_sessions_except(&["a"]);
     assert_eq!(c.query(CatalogQuery::Checkers), CatalogQueryResult::Names(vec![]));
 }
 
 #[test]
-fn a_host_goes_on_from_its_position_or_begins_anew() {
+fn host_resumes_from_its_position_or_reloads() {
     let mut c = CatalogLedger::new();
     c.commit(&[create("collection", "a", b"")]).unwrap();
     c.commit(&[alter("collection", "a", b"1")]).unwrap();
-    let at = |lineage, version| Some(CatalogPosition { lineage, version });
-    let foreign = CatalogOutcome::Refused { step: 0, why: CatalogObjection::Foreign };
+    let at = |incarnation, version| Some(CatalogPosition { incarnation, version });
+    let foreign = CatalogOutcome::Rejected { step: 0, reason: CatalogRejection::ForeignPosition };
     assert_eq!(c.open("h", &["collection"], at(8, 1)), foreign);
     assert_eq!(c.open("h", &["collection"], at(7, 3)), foreign, "a future version");
-    let opened = CatalogOutcome::Opened { version: 2, reset: false };
-    assert_eq!(c.open("h", &["collection"], at(7, 1)), opened);
-    let CatalogQueryResult::Batches(later) = c.query(CatalogQuery::Batches(1)) else {
+    let outcome = CatalogOutcome::Opened { version: 2, reset: false };
+    assert_eq!(c.open("h", &["collection"], at(7, 1)), outcome);
+    let CatalogQueryResult::Batches(page) = c.query(CatalogQuery::Batches(1)) else {
         panic!("the batches were compacted")
     };
-    assert_eq!((later.lineage, later.records.len(), later.records[0].version), (7, 1, 2));
+    assert_eq!((page.incarnation, page.records.len(), page.records[0].version), (7, 1, 2));
     c.ledger.recover(0, 1);
-    let opened = c.open("h", &["collection"], at(7, 1));
-    let CatalogOutcome::Opened { version, reset: true } = opened else { panic!("{opened:?}") };
+    let outcome = c.open("h", &["collection"], at(7, 1));
+    let CatalogOutcome::Opened { version, reset: true } = outcome else { panic!("{outcome:?}") };
     assert!(version > 2, "K3");
-    assert_eq!(c.query(CatalogQuery::Batches(2)), CatalogQueryResult::Forgotten);
-    c.seen("h", version, &[]);
+    assert_eq!(c.query(CatalogQuery::Batches(2)), CatalogQueryResult::Compacted);
+    c.report("h", version, &[]);
     assert_eq!(c.commit(&[alter("collection", "a", b"2")]), Ok(version + 1));
     assert!(c.object("collection", "a").unwrap().0 > 3, "K3");
 }
 
 #[test]
-fn a_thousand_batches_are_remembered_and_more_of_them_while_they_are_short() {
+fn history_is_trimmed_by_count_and_size() {
     let mut c = CatalogLedger::new();
     c.commit(&[create("collection", "a", b"")]).unwrap();
-    let remembers = |c: &CatalogLedger, after| {
+    let has_history = |c: &CatalogLedger, after| {
         matches!(c.query(CatalogQuery::Batches(after)), CatalogQueryResult::Batches(_))
     };
     for n in 0..1_100_u32 {
         c.commit(&[alter("collection", "a", &n.to_le_bytes())]).unwrap();
     }
     c.restore();
-    assert!(remembers(&c, 0), "small batches are retained");
+    assert!(has_history(&c, 0), "small batches are retained");
     let mut payload = vec![0; PAYLOAD_MAX];
     for n in 0..400_u32 {
         payload[..4].copy_from_slice(&n.to_le_bytes());
         c.commit(&[alter("collection", "a", &payload)]).unwrap();
     }
-    assert!(remembers(&c, 501) && !remembers(&c, 0));
+    assert!(has_history(&c, 501) && !has_history(&c, 0));
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -488,10 +506,10 @@ impl NaiveCatalog {
         start: &NaiveCatalog,
         touched: &mut BTreeSet<u64>,
     ) -> Option<()> {
-        let found = self.find(step.name());
+        let position = self.find(step.name());
         match step {
             CatalogStep::Create { name, parent, payload, if_not_exists } => {
-                if found.is_some() {
+                if position.is_some() {
                     return if_not_exists.then_some(());
                 }
                 let parent = match parent {
@@ -515,7 +533,7 @@ impl NaiveCatalog {
                 });
             }
             CatalogStep::Alter { edit, expected, if_exists, .. } => {
-                let Some(at) = found else { return if_exists.then_some(()) };
+                let Some(at) = position else { return if_exists.then_some(()) };
                 let (id, parent) = (self.objects[at].id, self.objects[at].parent);
                 let before = start.objects.iter().find(|before| before.id == id);
                 if expected.is_some_and(|e| e != before.map_or(0, |before| before.version)) {
@@ -541,7 +559,7 @@ impl NaiveCatalog {
             }
             CatalogStep::Schedule { .. } => return None,
             CatalogStep::Drop { cascade, if_exists, .. } => {
-                let Some(at) = found else { return if_exists.then_some(()) };
+                let Some(at) = position else { return if_exists.then_some(()) };
                 let (id, parent) = (self.objects[at].id, self.objects[at].parent);
                 if self.objects.iter().any(|child| child.parent == id) && !cascade {
                     return None;
@@ -578,24 +596,24 @@ fn any_step() -> impl Strategy<Value = CatalogStep> {
     let alter = (any_name(), edit, prop::option::weighted(0.2, 1..3u64), any::<bool>()).prop_map(
         |(name, edit, expected, if_exists)| CatalogStep::Alter { name, edit, expected, if_exists },
     );
-    let discard = (any_name(), any::<bool>(), any::<bool>())
+    let drop_step = (any_name(), any::<bool>(), any::<bool>())
         .prop_map(|(name, cascade, if_exists)| CatalogStep::Drop { name, cascade, if_exists });
-    prop_oneof![3 => create, 2 => alter, 1 => discard]
+    prop_oneof![3 => create, 2 => alter, 1 => drop_step]
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn batches_do_what_the_naive_model_does_and_copies_follow(
+    fn batches_match_the_reference_model_and_replay_on_copies(
         batches in prop::collection::vec(prop::collection::vec(any_step(), 1..5), 1..24)
     ) {
         let (mut c, mut model) = (CatalogLedger::new(), NaiveCatalog::default());
         let mut copy = CatalogTable::default();
         for batch in batches {
             let expected = model.after(&batch);
-            let done = c.commit(&batch);
-            prop_assert_eq!(done.is_ok(), expected.is_some(), "{:?}: {:?}", batch, done);
+            let result = c.commit(&batch);
+            prop_assert_eq!(result.is_ok(), expected.is_some(), "{:?}: {:?}", batch, result);
             let before = model.version;
             model = expected.unwrap_or(model);
             let table = c.table();
@@ -607,11 +625,11 @@ proptest! {
                 payload: object.payload.to_vec(),
             }).collect();
             prop_assert_eq!(&objects, &model.objects);
-            let CatalogQueryResult::Batches(later) = c.query(CatalogQuery::Batches(before)) else {
+            let CatalogQueryResult::Batches(page) = c.query(CatalogQuery::Batches(before)) else {
                 panic!("the batches were compacted")
             };
-            prop_assert_eq!(later.version, model.version);
-            later.records.iter().for_each(|record| copy.apply(record));
+            prop_assert_eq!(page.version, model.version);
+            page.records.iter().for_each(|record| copy.apply(record));
             prop_assert_eq!(&copy, &table);
         }
         c.restore();

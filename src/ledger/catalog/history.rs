@@ -7,10 +7,10 @@ use super::object::{CatalogEffect, CatalogObject, CatalogRecord};
 use super::table::CatalogTable;
 use crate::base::codec;
 
-/// A batch is evicted only when the history exceeds both `BATCHES` and `BYTES`.
-const BATCHES: usize = 1_000;
-const BYTES: usize = 16 << 20;
-/// Hard limit, which applies even if fewer than `BATCHES` batches remain.
+/// A batch is evicted only when the history exceeds both `RETAINED_BATCHES` and `RETAINED_BYTES`.
+const RETAINED_BATCHES: usize = 1_000;
+const RETAINED_BYTES: usize = 16 << 20;
+/// Hard limit, which applies even if fewer than `RETAINED_BATCHES` batches remain.
 const BYTES_MAX: usize = 64 << 20;
 /// Memory overhead of a record and of an effect, in addition to the encoded size.
 const RECORD_BYTES: usize = 128;
@@ -24,18 +24,20 @@ pub(super) struct CatalogHistory {
     bytes: usize,
 }
 
-fn length(record: &CatalogRecord) -> usize {
+fn record_size(record: &CatalogRecord) -> usize {
     codec::length(record) + RECORD_BYTES + record.effects.len() * EFFECT_BYTES
 }
 
 impl CatalogHistory {
     /// Appends a batch and evicts the oldest batches that exceed the limits.
     pub(super) fn push(&mut self, record: Arc<CatalogRecord>) {
-        self.bytes += length(&record);
+        self.bytes += record_size(&record);
         self.records.push_back(record);
-        while self.bytes > BYTES_MAX || (self.records.len() > BATCHES && self.bytes > BYTES) {
+        while self.bytes > BYTES_MAX
+            || (self.records.len() > RETAINED_BATCHES && self.bytes > RETAINED_BYTES)
+        {
             let Some(oldest) = self.records.pop_front() else { return };
-            self.bytes -= length(&oldest);
+            self.bytes -= record_size(&oldest);
             self.floor = oldest.version;
         }
     }
@@ -46,16 +48,18 @@ impl CatalogHistory {
         for effect in &mut record.effects {
             match effect {
                 CatalogEffect::Create(object) => match table.get(object.id) {
-                    Some(known) if known == object => object.clone_from(known),
-                    Some(known) if known.payload == object.payload => {
-                        let payload = known.payload.clone();
+                    Some(current) if current == object => object.clone_from(current),
+                    Some(current) if current.payload == object.payload => {
+                        let payload = current.payload.clone();
                         *object = Arc::new(CatalogObject { payload, ..(**object).clone() });
                     }
                     _ => {}
                 },
                 CatalogEffect::Alter { id, payload: Some(payload), .. } => {
-                    if let Some(known) = table.get(*id).filter(|known| known.payload == *payload) {
-                        *payload = known.payload.clone();
+                    if let Some(current) =
+                        table.get(*id).filter(|current| current.payload == *payload)
+                    {
+                        *payload = current.payload.clone();
                     }
                 }
                 CatalogEffect::Alter { .. } | CatalogEffect::Drop { .. } => {}
@@ -65,7 +69,7 @@ impl CatalogHistory {
     }
 
     /// Clears the history and restarts it after `version`.
-    pub(super) fn begin_at(&mut self, version: u64) {
+    pub(super) fn reset_to(&mut self, version: u64) {
         *self = CatalogHistory { floor: version, ..CatalogHistory::default() };
     }
 

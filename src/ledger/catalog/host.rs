@@ -17,21 +17,21 @@ pub struct CatalogHost {
     pub(super) name: String,
     pub(super) kinds: Vec<String>,
     /// Registration number.
-    pub(super) opened: u64,
+    pub(super) registration: u64,
     /// Sequence number of the latest report.
-    pub(super) reported: u64,
+    pub(super) last_report_seq: u64,
     /// False once the host has closed. The record remains as a tombstone until the session ends, so
     /// a delayed operation cannot revive the host.
     pub(super) is_open: bool,
     /// Schema version at registration. The host grants no leases until it has applied this version.
-    pub(super) from: u64,
+    pub(super) start_version: u64,
     /// Last schema version that the host has reported as applied.
     pub(super) applied: u64,
     /// Oldest superseded version that the host's leases still use, by family ID.
-    pub(super) old: BTreeMap<u64, u64>,
+    pub(super) old_versions: BTreeMap<u64, u64>,
     /// Ledger time at which `old_versions` became non-empty, in ms.
     pub(super) old_since: u64,
-    pub(super) trouble: String,
+    pub(super) error: String,
     /// True if the host checks changes and is reachable through the cluster member named `name`.
     pub(super) checks: bool,
 }
@@ -54,28 +54,28 @@ pub struct CatalogHostRow {
 }
 
 impl CatalogHost {
-    pub(super) fn knows(&self, kind: &str) -> bool {
+    pub(super) fn supports(&self, kind: &str) -> bool {
         self.kinds.iter().any(|known| known == kind)
     }
 
     /// Returns whether the host has applied a change to a family and no longer uses an older
     /// version.
-    fn follows(&self, family: u64, change: &FamilyChange) -> bool {
-        let uses_older = self.old.get(&family).is_some_and(|used| *used < change.version);
+    fn has_converged(&self, family: u64, change: &FamilyChange) -> bool {
+        let uses_older = self.old_versions.get(&family).is_some_and(|used| *used < change.version);
         // A host grants no leases below `start_version`, so earlier changes need not wait for it.
-        self.applied.max(self.from) >= change.since
+        self.applied.max(self.start_version) >= change.since
             && (!uses_older || mutant!("old-versions-ignored"))
     }
 
     pub(super) fn row(&self, now: u64) -> CatalogHostRow {
-        let has_old = !self.old.is_empty();
+        let has_old = !self.old_versions.is_empty();
         CatalogHostRow {
             node: self.name.clone(),
             session: self.session,
             applied: self.applied,
-            old_leases: self.old.len() as u64,
+            old_leases: self.old_versions.len() as u64,
             oldest_ms: if has_old { now.saturating_sub(self.old_since) } else { 0 },
-            stalled: self.trouble.clone(),
+            stalled: self.error.clone(),
         }
     }
 }
@@ -91,22 +91,22 @@ pub struct FamilyChange {
 
 /// The changes that have not converged on all live hosts.
 #[derive(Clone, Debug, Default)]
-pub(super) struct UnsettledChanges {
+pub(super) struct UnconvergedChanges {
     /// Latest change, by family ID.
     pub(super) families: BTreeMap<u64, FamilyChange>,
     /// Freed names, each reserved until the change to the given family converges.
     pub(super) names: BTreeSet<(ObjectName, u64)>,
 }
 
-impl UnsettledChanges {
-    pub(super) fn has(&self, family: u64) -> bool {
+impl UnconvergedChanges {
+    pub(super) fn contains(&self, family: u64) -> bool {
         self.families.contains_key(&family)
     }
 
     /// Returns the family whose change keeps `name` reserved.
-    pub(super) fn takes(&self, name: &ObjectName) -> Option<u64> {
+    pub(super) fn reserved_by(&self, name: &ObjectName) -> Option<u64> {
         let mut later = self.names.range((name.clone(), 0)..);
-        later.next().filter(|(taken, _)| taken == name).map(|(_, family)| *family)
+        later.next().filter(|(reserved, _)| reserved == name).map(|(_, family)| *family)
     }
 
     /// Records the changes of the batch that created schema version `since`.
@@ -123,24 +123,24 @@ impl UnsettledChanges {
     }
 
     /// Removes the changes that have converged on all `hosts`. Returns whether any were removed.
-    pub(super) fn settle(&mut self, hosts: &[&CatalogHost]) -> bool {
+    pub(super) fn remove_converged(&mut self, hosts: &[&CatalogHost]) -> bool {
         let before = self.families.len();
         self.families
-            .retain(|family, change| hosts.iter().any(|host| !host.follows(*family, change)));
-        let has_settled = self.families.len() < before;
-        if has_settled {
+            .retain(|family, change| hosts.iter().any(|host| !host.has_converged(*family, change)));
+        let removed_any = self.families.len() < before;
+        if removed_any {
             self.names.retain(|(_, family)| self.families.contains_key(family));
         }
-        has_settled
+        removed_any
     }
 
     /// Returns whether `host` delays a change made at schema version `version` to `family`. For
     /// either argument, 0 matches any change.
     pub(super) fn are_delayed_by(&self, host: &CatalogHost, version: u64, family: u64) -> bool {
-        self.families.iter().any(|(of, change)| {
+        self.families.iter().any(|(changed_family, change)| {
             (version == 0 || change.since == version)
-                && (family == 0 || *of == family)
-                && !host.follows(*of, change)
+                && (family == 0 || *changed_family == family)
+                && !host.has_converged(*changed_family, change)
         })
     }
 }

@@ -52,18 +52,18 @@ pub use object::{
     CatalogEffect, CatalogObject, CatalogPosition, CatalogRecord, FamilyVersion, ObjectName,
 };
 pub use op::{
-    CatalogBatches, CatalogChangeRow, CatalogObjection, CatalogObjects, CatalogOp, CatalogOutcome,
-    CatalogQuery, CatalogQueryResult, CatalogStep, ObjectEdit,
+    CatalogBatches, CatalogChangeRow, CatalogObjects, CatalogOp, CatalogOutcome, CatalogQuery,
+    CatalogQueryResult, CatalogRejection, CatalogStep, ObjectEdit,
 };
 pub use state::CatalogState;
 pub use table::CatalogTable;
 
 /// Watch key that fires on every batch and whenever a change converges. A client with permission to
 /// lock this key may register as a catalog host.
-pub const WATCHED: &[u8] = b"tenure/catalog";
+pub const CATALOG_WATCH_KEY: &[u8] = b"tenure/catalog";
 
 /// The kind that identifies schedules in a batch. No catalog object has this kind.
-pub const SCHEDULE: &str = "schedule";
+pub const SCHEDULE_KIND: &str = "schedule";
 /// Maximum length of a kind, in bytes.
 pub const KIND_MAX: usize = 32;
 /// Maximum number of kinds that a host supports.
@@ -84,7 +84,7 @@ pub const HOSTS_MAX: usize = 2_048;
 /// its report.
 pub const OLD_VERSIONS_MAX: usize = 16_384;
 /// Maximum length of the error message in a host's report, in bytes.
-pub const TROUBLE_MAX: usize = 256;
+pub const HOST_ERROR_MAX: usize = 256;
 /// Maximum total size of all objects, in bytes, including [`OBJECT_BYTES`] per object.
 pub const CATALOG_MAX: u64 = 256 << 20;
 /// Overhead charged to each object in addition to its name and payload, in bytes.

@@ -127,7 +127,7 @@ pub struct CatalogRecord {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogPosition {
     /// Incarnation: a random ID of the catalog, replaced after a forced recovery of the cluster.
-    pub lineage: u128,
+    pub incarnation: u128,
     /// Last schema version that the host has applied.
     pub version: u64,
 }
@@ -139,7 +139,7 @@ impl CatalogPosition {
     /// Serializes the position.
     pub fn to_bytes(self) -> [u8; CatalogPosition::LENGTH] {
         let mut bytes = [0; CatalogPosition::LENGTH];
-        bytes[..16].copy_from_slice(&self.lineage.to_le_bytes());
+        bytes[..16].copy_from_slice(&self.incarnation.to_le_bytes());
         bytes[16..].copy_from_slice(&self.version.to_le_bytes());
         bytes
     }
@@ -153,12 +153,13 @@ impl CatalogPosition {
         if bytes.is_empty() {
             return Ok(None);
         }
-        let Some((lineage, version)) = bytes.split_first_chunk::<16>() else {
+        let Some((incarnation, version)) = bytes.split_first_chunk::<16>() else {
             return Err(wrong_length(bytes));
         };
         let version = version.try_into().map_err(|_| wrong_length(bytes))?;
-        let (lineage, version) = (u128::from_le_bytes(*lineage), u64::from_le_bytes(version));
-        Ok(Some(CatalogPosition { lineage, version }))
+        let (incarnation, version) =
+            (u128::from_le_bytes(*incarnation), u64::from_le_bytes(version));
+        Ok(Some(CatalogPosition { incarnation, version }))
     }
 }
 

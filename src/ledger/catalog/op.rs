@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::super::schedules::{OrchOp, Schedule};
-use super::SCHEDULE;
+use super::SCHEDULE_KIND;
 use super::host::CatalogHostRow;
 use super::object::{CatalogObject, CatalogPosition, CatalogRecord, FamilyVersion, ObjectName};
 use crate::base::SessionId;
@@ -17,7 +17,7 @@ pub enum CatalogOp {
     /// Registers the calling session's process as a host.
     Open {
         /// Registration number. Must increase with each registration under the same session.
-        number: u64,
+        seq: u64,
         /// Object kinds that the host supports.
         kinds: Vec<String>,
         /// Position stored with the host's data; `None` if the host has no data.
@@ -29,22 +29,22 @@ pub enum CatalogOp {
         checks: bool,
     },
     /// Reports the host's progress.
-    Seen {
+    Report {
         /// The host's registration number.
-        opened: u64,
+        registration: u64,
         /// Sequence number. Must increase with each report under the same registration.
-        number: u64,
+        seq: u64,
         /// Last schema version that the host has applied.
         applied: u64,
         /// Superseded versions that the host's leases still use.
-        old: Vec<FamilyVersion>,
+        old_versions: Vec<FamilyVersion>,
         /// The error that prevents the host from applying the next batch; empty if none.
-        trouble: String,
+        error: String,
     },
     /// Deregisters the host. Changes no longer wait for its leases.
     Close {
         /// The host's registration number.
-        opened: u64,
+        registration: u64,
     },
     /// Commits a batch atomically.
     Commit {
@@ -95,7 +95,7 @@ pub enum CatalogStep {
     /// Creates, alters or removes a schedule. The step is not delivered to catalog hosts and does
     /// not increment the schema version.
     Schedule {
-        /// The kind [`SCHEDULE`] and the schedule ID.
+        /// The kind [`SCHEDULE_KIND`] and the schedule ID.
         name: ObjectName,
         /// The orchestrator operation that defines or removes the schedule.
         op: Box<OrchOp>,
@@ -117,7 +117,7 @@ pub enum ObjectEdit {
 
 impl CatalogStep {
     fn schedule(id: &str, op: OrchOp, exists: bool, is_lenient: bool) -> CatalogStep {
-        let (name, op) = (ObjectName::new(SCHEDULE, id), Box::new(op));
+        let (name, op) = (ObjectName::new(SCHEDULE_KIND, id), Box::new(op));
         CatalogStep::Schedule { name, op, exists, is_lenient }
     }
 
@@ -173,7 +173,7 @@ impl CatalogStep {
     /// Returns the size that counts towards [`super::BATCH_MAX`].
     pub(super) fn bytes(&self) -> usize {
         let name = |name: &ObjectName| name.kind.len() + name.name.len();
-        let rest = match self {
+        let payload_bytes = match self {
             CatalogStep::Create { parent, payload, .. } => {
                 parent.as_ref().map_or(0, name) + payload.len()
             }
@@ -182,13 +182,13 @@ impl CatalogStep {
             CatalogStep::Drop { .. } => 0,
             CatalogStep::Schedule { op, .. } => codec::length(op),
         };
-        name(self.name()) + rest
+        name(self.name()) + payload_bytes
     }
 }
 
 /// Reason for rejecting an operation. A rejected operation changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum CatalogObjection {
+pub enum CatalogRejection {
     /// An object with this name already exists.
     Exists,
     /// The object does not exist.
@@ -196,21 +196,21 @@ pub enum CatalogObjection {
     /// The parent does not exist.
     NoParent,
     /// The parent name is ambiguous: it matches objects of several kinds.
-    SeveralParents,
+    AmbiguousParent,
     /// The parent is not a root object.
     ParentIsChild,
     /// The previous change to the family has not converged.
-    Unsettled {
+    NotConverged {
         /// Family ID.
         family: u64,
     },
     /// The name was freed by a change that has not converged.
-    NameTaken {
+    NameReserved {
         /// Family ID of the object that had the name.
         family: u64,
     },
     /// The object is not at the expected version.
-    Changed {
+    VersionMismatch {
         /// Current version.
         version: u64,
     },
@@ -227,7 +227,7 @@ pub enum CatalogObjection {
     /// The catalog contains objects of a kind that the registering host does not support.
     MissingKind,
     /// The position belongs to another catalog, or is ahead of this one.
-    Foreign,
+    ForeignPosition,
     /// The host is not registered under this session, or a newer registration has superseded it.
     NotOpen,
     /// The limit on the catalog's size, number of kinds or number of hosts has been reached.
@@ -256,18 +256,18 @@ pub enum CatalogOutcome {
         reset: bool,
     },
     /// The report or `Close` was recorded, or was ignored because a newer one had been recorded.
-    Noted,
+    Recorded,
     /// The batch was committed, by this request or by an earlier one with the same ID.
     Committed {
         /// Schema version that includes all effects of the batch.
         version: u64,
     },
     /// The operation was rejected and changed nothing.
-    Refused {
+    Rejected {
         /// Index of the rejected step; 0 for an operation without steps.
         step: u32,
         /// Reason for the rejection.
-        why: CatalogObjection,
+        reason: CatalogRejection,
     },
 }
 
@@ -301,7 +301,7 @@ pub enum CatalogQuery {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogBatches {
     /// The catalog's incarnation.
-    pub lineage: u128,
+    pub incarnation: u128,
     /// Current schema version.
     pub version: u64,
     /// The batches, oldest first.
@@ -333,7 +333,7 @@ pub struct CatalogChangeRow {
     /// Number of effects.
     pub steps: u64,
     /// True once the batch has converged: no host uses an older version of the changed families.
-    pub settled: bool,
+    pub converged: bool,
     /// Names of up to 16 hosts on which the batch has not converged.
     pub waits_for: Vec<String>,
 }
@@ -345,7 +345,7 @@ pub enum CatalogQueryResult {
     Batches(CatalogBatches),
     /// The requested batches are not in the history, or belong to another incarnation. The caller
     /// must read all objects instead.
-    Forgotten,
+    Compacted,
     /// A page of objects.
     Objects(CatalogObjects),
     /// Names of kinds or hosts.

@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::super::bounds::entries;
+use super::super::bounds::limit_to_usize;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::parts::split;
-use super::super::refusal::Refusal;
-use super::super::schedules::{OrchestratorState, ScheduleJudge};
-use super::batch::{BatchChange, BatchEffects};
+use super::super::rejection::Rejection;
+use super::super::schedules::{OrchestratorState, ScheduleValidator};
+use super::batch::{BatchEffects, BatchExecutor};
 use super::bounds;
 use super::history::CatalogHistory;
-use super::host::{CatalogHost, FamilyChange, UnsettledChanges};
+use super::host::{CatalogHost, FamilyChange, UnconvergedChanges};
 use super::object::{CatalogObject, CatalogPosition, CatalogRecord, ObjectName};
 use super::op::{
-    CatalogBatches, CatalogChangeRow, CatalogObjection, CatalogObjects, CatalogOp, CatalogOutcome,
-    CatalogQuery, CatalogQueryResult, CatalogStep,
+    CatalogBatches, CatalogChangeRow, CatalogObjects, CatalogOp, CatalogOutcome, CatalogQuery,
+    CatalogQueryResult, CatalogRejection, CatalogStep,
 };
 use super::table::CatalogTable;
-use super::{CATALOG_MAX, HOSTS_MAX, WATCHED};
+use super::{CATALOG_MAX, CATALOG_WATCH_KEY, HOSTS_MAX};
 use crate::base::codec::{self, Decode, Encode};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
@@ -28,15 +28,15 @@ use crate::base::{Result, SessionId};
 /// message size limit.
 const PAGE_BYTES: usize = 256 << 10;
 /// Maximum number of items in one snapshot part.
-const PART: usize = 4_096;
+const PART_ITEMS: usize = 4_096;
 /// Size of the deduplication window, in batches.
-const ANSWERED: usize = 4_096;
+const DEDUP_WINDOW: usize = 4_096;
 /// Number of previous incarnations retained.
-const ANCESTORS: usize = 64;
+const ANCESTORS_MAX: usize = 64;
 /// Maximum number of names or rows in a response.
-const NAMES: usize = 256;
+const NAMES_MAX: usize = 256;
 /// Maximum number of names in one response row.
-const ROW_NAMES: usize = 16;
+const ROW_NAMES_MAX: usize = 16;
 /// A forced recovery adds this to all versions and counters. It exceeds the number of changes that
 /// the recovery can have lost, so no value is reused.
 const RECOVERY_VERSIONS: u64 = 1 << 32;
@@ -47,18 +47,18 @@ pub struct CatalogState {
     pub(super) table: CatalogTable,
     pub(super) head: CatalogHead,
     pub(super) hosts: BTreeMap<SessionId, CatalogHost>,
-    unsettled: UnsettledChanges,
+    unconverged: UnconvergedChanges,
     history: CatalogHistory,
     /// Deduplication window: the IDs of recent batches, each with the schema version returned for
     /// it.
-    answered: VecDeque<(u128, u64)>,
+    committed: VecDeque<(u128, u64)>,
 }
 
 /// The catalog's incarnation and counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogHead {
     /// Random incarnation; 0 until a registration or a batch supplies one.
-    lineage: u128,
+    incarnation: u128,
     /// Incarnations that preceded forced recoveries, oldest first.
     ancestors: VecDeque<u128>,
     /// Schema version.
@@ -86,17 +86,17 @@ pub enum CatalogImage {
     /// Recent batches, oldest first.
     Records(Vec<CatalogRecord>),
     /// The deduplication window: batch IDs and the schema versions returned for them.
-    Answered(Vec<(u128, u64)>),
+    Committed(Vec<(u128, u64)>),
 }
 
-type CatalogAnswer = std::result::Result<CatalogOutcome, CatalogObjection>;
+type CatalogOpResult = std::result::Result<CatalogOutcome, CatalogRejection>;
 
 /// Returns the hosts that are open and have a live session.
-fn living<'a>(
+fn live_hosts<'a>(
     hosts: &'a BTreeMap<SessionId, CatalogHost>,
-    lives: &dyn Fn(SessionId) -> bool,
+    is_alive: &dyn Fn(SessionId) -> bool,
 ) -> Vec<&'a CatalogHost> {
-    hosts.values().filter(|host| host.is_open && lives(host.session)).collect()
+    hosts.values().filter(|host| host.is_open && is_alive(host.session)).collect()
 }
 
 impl CatalogState {
@@ -104,101 +104,101 @@ impl CatalogState {
     /// hosts have already applied. All sessions have ended at this point.
     pub(in crate::ledger) fn recover(&mut self) {
         let head = &mut self.head;
-        if head.lineage == 0 {
+        if head.incarnation == 0 {
             return;
         }
-        head.ancestors.push_back(std::mem::take(&mut head.lineage));
-        if head.ancestors.len() > ANCESTORS {
+        head.ancestors.push_back(std::mem::take(&mut head.incarnation));
+        if head.ancestors.len() > ANCESTORS_MAX {
             head.ancestors.pop_front();
         }
         head.version += RECOVERY_VERSIONS;
         head.last_id += RECOVERY_VERSIONS;
         head.rev += RECOVERY_VERSIONS;
-        self.history.begin_at(head.version);
-        self.table.raise_versions(RECOVERY_VERSIONS);
+        self.history.reset_to(head.version);
+        self.table.bump_versions(RECOVERY_VERSIONS);
         self.hosts.clear();
-        self.unsettled = UnsettledChanges::default();
+        self.unconverged = UnconvergedChanges::default();
     }
 
     /// Assigns an incarnation if there is none: the first nonzero value from `seed` onwards that is
     /// not a previous incarnation.
-    fn begin(&mut self, seed: u128) {
+    fn ensure_incarnation(&mut self, seed: u128) {
         let head = &mut self.head;
-        if head.lineage == 0 {
-            let mut later = (0..).map(|more| seed.wrapping_add(more));
+        if head.incarnation == 0 {
+            let mut candidates = (0..).map(|offset| seed.wrapping_add(offset));
             let is_new = |seed: &u128| *seed != 0 && !head.ancestors.contains(seed);
-            head.lineage = later.find(is_new).unwrap_or(1);
+            head.incarnation = candidates.find(is_new).unwrap_or(1);
         }
     }
 
     /// Removes the changes that have converged on all live hosts.
-    fn settle(&mut self, lives: &dyn Fn(SessionId) -> bool) {
-        let hosts = living(&self.hosts, lives);
-        if !self.unsettled.families.is_empty() && self.unsettled.settle(&hosts) {
+    fn remove_converged(&mut self, is_alive: &dyn Fn(SessionId) -> bool) {
+        let hosts = live_hosts(&self.hosts, is_alive);
+        if !self.unconverged.families.is_empty() && self.unconverged.remove_converged(&hosts) {
             self.head.rev += 1;
         }
     }
 
     /// Removes the hosts whose sessions have ended.
-    fn forget(&mut self, lives: &dyn Fn(SessionId) -> bool) {
-        self.hosts.retain(|session, _| lives(*session));
-        self.settle(lives);
+    fn remove_dead_hosts(&mut self, is_alive: &dyn Fn(SessionId) -> bool) {
+        self.hosts.retain(|session, _| is_alive(*session));
+        self.remove_converged(is_alive);
     }
 
     /// Returns whether a host at `position` must discard its schema and reload the whole catalog.
-    fn has_to_reset(
+    fn needs_reset(
         &self,
         position: Option<CatalogPosition>,
-    ) -> std::result::Result<bool, CatalogObjection> {
+    ) -> std::result::Result<bool, CatalogRejection> {
         let Some(position) = position else { return Ok(true) };
-        let is_own = position.lineage == self.head.lineage && self.head.lineage != 0;
+        let is_own = position.incarnation == self.head.incarnation && self.head.incarnation != 0;
         if is_own && position.version <= self.head.version {
             return Ok(false);
         }
-        let is_former = self.head.ancestors.contains(&position.lineage);
-        if is_former { Ok(true) } else { Err(CatalogObjection::Foreign) }
+        let is_former = self.head.ancestors.contains(&position.incarnation);
+        if is_former { Ok(true) } else { Err(CatalogRejection::ForeignPosition) }
     }
 
     fn open(
         &mut self,
         (session, name): (SessionId, String),
-        number: u64,
+        seq: u64,
         kinds: &[String],
         position: Option<CatalogPosition>,
         checks: bool,
-    ) -> CatalogAnswer {
-        let reset = self.has_to_reset(position)?;
+    ) -> CatalogOpResult {
+        let reset = self.needs_reset(position)?;
         // A retry of the current registration gets the same version. An older one is rejected.
-        if let Some(host) = self.hosts.get(&session).filter(|host| host.opened >= number) {
-            return if host.opened == number {
-                Ok(CatalogOutcome::Opened { version: host.from, reset })
+        if let Some(host) = self.hosts.get(&session).filter(|host| host.registration >= seq) {
+            return if host.registration == seq {
+                Ok(CatalogOutcome::Opened { version: host.start_version, reset })
             } else {
-                Err(CatalogObjection::NotOpen)
+                Err(CatalogRejection::NotOpen)
             };
         }
         if self.table.kinds().any(|kind| kinds.iter().all(|known| known != kind)) {
-            return Err(CatalogObjection::MissingKind);
+            return Err(CatalogRejection::MissingKind);
         }
         if self.hosts.len() >= HOSTS_MAX && !self.hosts.contains_key(&session) {
-            return Err(CatalogObjection::Full { max: HOSTS_MAX as u64 });
+            return Err(CatalogRejection::Full { max: HOSTS_MAX as u64 });
         }
         let applied = position.filter(|_| !reset).map_or(0, |position| position.version);
         let version = self.head.version;
         debug_assert!(applied <= version, "no host is ahead of the catalog");
-        let from = if mutant!("newcomer-not-waited-for") { u64::MAX } else { version };
+        let start_version = if mutant!("new-host-not-awaited") { u64::MAX } else { version };
         let host = CatalogHost {
             session,
             name,
             kinds: kinds.to_vec(),
-            opened: number,
+            registration: seq,
             is_open: true,
-            from,
+            start_version,
             applied,
             checks,
             ..CatalogHost::default()
         };
         self.hosts.insert(session, host);
-        let version = if mutant!("newcomer-at-its-old-position") { applied } else { version };
+        let version = if mutant!("new-host-leases-old-version") { applied } else { version };
         Ok(CatalogOutcome::Opened { version, reset })
     }
 
@@ -206,94 +206,101 @@ impl CatalogState {
     fn host(
         &mut self,
         session: SessionId,
-        opened: u64,
-    ) -> std::result::Result<&mut CatalogHost, CatalogObjection> {
+        registration: u64,
+    ) -> std::result::Result<&mut CatalogHost, CatalogRejection> {
         let host = self.hosts.get_mut(&session);
-        let is_it = |host: &&mut CatalogHost| host.opened == opened && host.is_open;
-        host.filter(is_it).ok_or(CatalogObjection::NotOpen)
+        let is_current =
+            |host: &&mut CatalogHost| host.registration == registration && host.is_open;
+        host.filter(is_current).ok_or(CatalogRejection::NotOpen)
     }
 
     /// Deregisters a host. Leaves a tombstone, so that a delayed `Open` has no effect.
-    fn close(&mut self, (session, name): (SessionId, String), opened: u64) {
-        let has_room = self.hosts.len() < HOSTS_MAX;
-        if self.hosts.contains_key(&session) || has_room {
+    fn close(&mut self, (session, name): (SessionId, String), registration: u64) {
+        let has_capacity = self.hosts.len() < HOSTS_MAX;
+        if self.hosts.contains_key(&session) || has_capacity {
             let host = self.hosts.entry(session).or_default();
-            if host.opened <= opened {
-                *host = CatalogHost { session, name, opened, ..CatalogHost::default() };
+            if host.registration <= registration {
+                *host = CatalogHost { session, name, registration, ..CatalogHost::default() };
             }
         }
     }
 
     /// Executes an `Open`, `Report` or `Close` operation.
-    fn hear(&mut self, op: &CatalogOp, asker: (SessionId, String), now: u64) -> CatalogAnswer {
+    fn apply_host_op(
+        &mut self,
+        op: &CatalogOp,
+        requester: (SessionId, String),
+        now: u64,
+    ) -> CatalogOpResult {
         let version = self.head.version;
         match op {
-            CatalogOp::Open { number, kinds, position, seed, checks } => {
-                self.begin(*seed);
-                return self.open(asker, *number, kinds, *position, *checks);
+            CatalogOp::Open { seq, kinds, position, seed, checks } => {
+                self.ensure_incarnation(*seed);
+                return self.open(requester, *seq, kinds, *position, *checks);
             }
-            CatalogOp::Seen { opened, number, applied, old, trouble } => {
-                let host = self.host(asker.0, *opened)?;
-                if *number > host.reported {
-                    host.reported = *number;
-                    let had_old = !host.old.is_empty();
+            CatalogOp::Report { registration, seq, applied, old_versions, error } => {
+                let host = self.host(requester.0, *registration)?;
+                if *seq > host.last_report_seq {
+                    host.last_report_seq = *seq;
+                    let had_old = !host.old_versions.is_empty();
                     host.applied = (*applied).min(version);
-                    host.old = old.iter().map(|used| (used.family, used.version)).collect();
-                    host.trouble.clone_from(trouble);
+                    host.old_versions =
+                        old_versions.iter().map(|used| (used.family, used.version)).collect();
+                    host.error.clone_from(error);
                     if !had_old {
                         host.old_since = now;
                     }
                 }
             }
-            CatalogOp::Close { opened } => self.close(asker, *opened),
+            CatalogOp::Close { registration } => self.close(requester, *registration),
             CatalogOp::Commit { .. } => {}
         }
-        Ok(CatalogOutcome::Noted)
+        Ok(CatalogOutcome::Recorded)
     }
 
     /// Returns the schema version returned for batch `id`; `None` if the batch is not in the
     /// deduplication window.
-    fn answer_to(&self, id: u128) -> Option<u64> {
-        self.answered.iter().rev().find(|(known, _)| *known == id).map(|(_, version)| *version)
+    fn committed_version(&self, id: u128) -> Option<u64> {
+        self.committed.iter().rev().find(|(known, _)| *known == id).map(|(_, version)| *version)
     }
 
     fn commit(
         &mut self,
         (id, steps): (u128, &[CatalogStep]),
         cx: &mut ComponentContext<'_>,
-        lives: &dyn Fn(SessionId) -> bool,
+        is_alive: &dyn Fn(SessionId) -> bool,
     ) -> CatalogOutcome {
-        if let Some(version) = self.answer_to(id)
+        if let Some(version) = self.committed_version(id)
             && !mutant!("batch-applied-again")
         {
             return CatalogOutcome::Committed { version };
         }
-        self.settle(lives);
+        self.remove_converged(is_alive);
         let has_schedules = steps.iter().any(|step| matches!(step, CatalogStep::Schedule { .. }));
         let ledger = cx.ledger;
         let mut schedules = has_schedules.then(|| lock(ledger.schedules()));
-        let (effects, last_id) = match self.judge(steps, schedules.as_deref(), lives) {
-            Ok(judged) => judged,
-            Err((step, why)) => return CatalogOutcome::Refused { step, why },
+        let (effects, last_id) = match self.execute_steps(steps, schedules.as_deref(), is_alive) {
+            Ok(result) => result,
+            Err((step, reason)) => return CatalogOutcome::Rejected { step, reason },
         };
         for at in &effects.schedules {
             if let Some(CatalogStep::Schedule { op, .. }) = steps.get(*at as usize)
                 && let Some(schedules) = &mut schedules
             {
-                schedules.answer(op, cx);
+                schedules.execute(op, cx);
             }
         }
         drop(schedules);
         if !effects.objects.is_empty() {
-            let by = cx.asker.as_ref().map_or("", |(_, name)| name);
+            let by = cx.requester.as_ref().map_or("", |(_, name)| name);
             self.record((id, by, cx.now), effects, last_id);
-            self.settle(lives);
+            self.remove_converged(is_alive);
         }
         // Record a no-op batch too: a retried `DROP IF EXISTS` must not drop an object created
         // since.
-        self.answered.push_back((id, self.head.version));
-        if self.answered.len() > ANSWERED {
-            self.answered.pop_front();
+        self.committed.push_back((id, self.head.version));
+        if self.committed.len() > DEDUP_WINDOW {
+            self.committed.pop_front();
         }
         CatalogOutcome::Committed { version: self.head.version }
     }
@@ -303,35 +310,35 @@ impl CatalogState {
     ///
     /// # Errors
     /// The index of the first rejected step and the reason. The table is then unchanged.
-    fn judge(
+    fn execute_steps(
         &mut self,
         steps: &[CatalogStep],
         schedules: Option<&OrchestratorState>,
-        lives: &dyn Fn(SessionId) -> bool,
-    ) -> std::result::Result<(BatchEffects, u64), (u32, CatalogObjection)> {
-        let (hosts, before) = (living(&self.hosts, lives), self.table.bytes());
-        let mut change = BatchChange {
+        is_alive: &dyn Fn(SessionId) -> bool,
+    ) -> std::result::Result<(BatchEffects, u64), (u32, CatalogRejection)> {
+        let (hosts, before) = (live_hosts(&self.hosts, is_alive), self.table.bytes());
+        let mut change = BatchExecutor {
             table: &mut self.table,
-            unsettled: &self.unsettled,
+            unconverged: &self.unconverged,
             hosts: &hosts,
             version: self.head.version + 1,
             last_id: self.head.last_id,
             effects: BatchEffects::default(),
-            schedules: schedules.map(ScheduleJudge::new),
+            schedules: schedules.map(ScheduleValidator::new),
             undo: Vec::new(),
         };
         for (at, step) in (0..).zip(steps) {
-            let judged = change.step(at, step).and_then(|()| {
+            let result = change.step(at, step).and_then(|()| {
                 let bytes = change.table.bytes();
                 let is_full = bytes > CATALOG_MAX && bytes > before;
-                if is_full { Err(CatalogObjection::Full { max: CATALOG_MAX }) } else { Ok(()) }
+                if is_full { Err(CatalogRejection::Full { max: CATALOG_MAX }) } else { Ok(()) }
             });
-            if let Err(why) = judged {
-                if !mutant!("batch-half-done") {
+            if let Err(reason) = result {
+                if !mutant!("batch-not-rolled-back") {
                     change.undo();
                 }
                 debug_assert!(self.table.bytes() == before, "a rejected batch changes nothing");
-                return Err((at, why));
+                return Err((at, reason));
             }
         }
         Ok((change.effects, change.last_id))
@@ -344,7 +351,7 @@ impl CatalogState {
         mut effects: BatchEffects,
         last_id: u64,
     ) {
-        debug_assert!(self.head.lineage != 0, "the catalog has an incarnation");
+        debug_assert!(self.head.incarnation != 0, "the catalog has an incarnation");
         debug_assert!(last_id >= self.head.last_id, "object IDs are never reused");
         debug_assert!(self.table.after(last_id).next().is_none(), "every object ID was issued");
         debug_assert!(
@@ -356,10 +363,10 @@ impl CatalogState {
         (head.version, head.rev, head.last_id) = (head.version + 1, head.rev + 1, last_id);
         let (version, families) = (head.version, effects.families());
         debug_assert!(
-            families.iter().all(|changed| !self.unsettled.has(changed.family)),
+            families.iter().all(|changed| !self.unconverged.contains(changed.family)),
             "at most two versions of an object are in use"
         );
-        self.unsettled.add(&families, effects.former_names, version);
+        self.unconverged.add(&families, effects.former_names, version);
         self.history.push(Arc::new(CatalogRecord {
             version,
             id,
@@ -374,37 +381,37 @@ impl CatalogState {
         &self,
         version: u64,
         family: u64,
-        most: usize,
-        lives: &dyn Fn(SessionId) -> bool,
+        limit: usize,
+        is_alive: &dyn Fn(SessionId) -> bool,
     ) -> Vec<String> {
-        let hosts = living(&self.hosts, lives).into_iter();
-        let delaying = hosts.filter(|host| self.unsettled.are_delayed_by(host, version, family));
-        delaying.take(most).map(|host| host.name.clone()).collect()
+        let hosts = live_hosts(&self.hosts, is_alive).into_iter();
+        let delaying = hosts.filter(|host| self.unconverged.are_delayed_by(host, version, family));
+        delaying.take(limit).map(|host| host.name.clone()).collect()
     }
 
     fn batches(&self, after: u64) -> CatalogQueryResult {
-        let (lineage, version) = (self.head.lineage, self.head.version);
-        let Some(later) = self.history.after(after).filter(|_| after <= version) else {
-            return CatalogQueryResult::Forgotten;
+        let (incarnation, version) = (self.head.incarnation, self.head.version);
+        let Some(newer) = self.history.after(after).filter(|_| after <= version) else {
+            return CatalogQueryResult::Compacted;
         };
-        let records = page(later).0;
-        CatalogQueryResult::Batches(CatalogBatches { lineage, version, records })
+        let records = page(newer).0;
+        CatalogQueryResult::Batches(CatalogBatches { incarnation, version, records })
     }
 
     fn change_row(
         &self,
         record: &CatalogRecord,
         now: u64,
-        lives: &dyn Fn(SessionId) -> bool,
+        is_alive: &dyn Fn(SessionId) -> bool,
     ) -> CatalogChangeRow {
-        let waits_for = self.waits_for(record.version, 0, ROW_NAMES, lives);
+        let waits_for = self.waits_for(record.version, 0, ROW_NAMES_MAX, is_alive);
         CatalogChangeRow {
             version: record.version,
             id: format!("{:032x}", record.id),
             by: record.by.clone(),
             age_ms: now.saturating_sub(record.clock_ms),
             steps: record.effects.len() as u64,
-            settled: waits_for.is_empty(),
+            converged: waits_for.is_empty(),
             waits_for,
         }
     }
@@ -435,15 +442,15 @@ impl Component for CatalogState {
         bounds::check(op)
     }
 
-    fn may_repeat(_: &CatalogOp) -> bool {
+    fn is_idempotent(_: &CatalogOp) -> bool {
         true
     }
 
-    fn is_new_work(op: &CatalogOp) -> bool {
+    fn grows_state(op: &CatalogOp) -> bool {
         let grows = |step: &CatalogStep| match step {
             CatalogStep::Create { .. } | CatalogStep::Alter { .. } => true,
             CatalogStep::Drop { .. } => false,
-            CatalogStep::Schedule { op, .. } => OrchestratorState::is_new_work(op),
+            CatalogStep::Schedule { op, .. } => OrchestratorState::grows_state(op),
         };
         matches!(op, CatalogOp::Commit { steps, .. } if steps.iter().any(grows))
     }
@@ -452,21 +459,21 @@ impl Component for CatalogState {
         &mut self,
         op: &CatalogOp,
         cx: &mut ComponentContext<'_>,
-    ) -> std::result::Result<CatalogOutcome, Refusal> {
+    ) -> std::result::Result<CatalogOutcome, Rejection> {
         let (now, ledger) = (cx.now, cx.ledger);
-        let lives = |session: SessionId| ledger.session_lives(session, now);
+        let is_alive = |session: SessionId| ledger.is_session_alive(session, now);
         if let CatalogOp::Commit { id, steps, seed } = op {
-            self.begin(*seed);
-            return Ok(self.commit((*id, steps), cx, &lives));
+            self.ensure_incarnation(*seed);
+            return Ok(self.commit((*id, steps), cx, &is_alive));
         }
-        let asker = cx.asker.clone().ok_or(Refusal::NoSession)?;
-        let answer = self.hear(op, asker, now);
-        self.settle(&lives);
-        Ok(answer.unwrap_or_else(|why| CatalogOutcome::Refused { step: 0, why }))
+        let requester = cx.requester.clone().ok_or(Rejection::NoSession)?;
+        let result = self.apply_host_op(op, requester, now);
+        self.remove_converged(&is_alive);
+        Ok(result.unwrap_or_else(|reason| CatalogOutcome::Rejected { step: 0, reason }))
     }
 
     fn query(&self, query: &CatalogQuery, cx: &QueryContext<'_>) -> CatalogQueryResult {
-        let lives = |session: SessionId| cx.ledger.session_lives(session, cx.now);
+        let is_alive = |session: SessionId| cx.ledger.is_session_alive(session, cx.now);
         match query {
             CatalogQuery::Batches(after) => self.batches(*after),
             CatalogQuery::Objects(after) => {
@@ -478,50 +485,52 @@ impl Component for CatalogState {
                 CatalogQueryResult::Names(self.table.kinds().map(str::to_owned).collect())
             }
             CatalogQuery::WaitsFor { version, family } => {
-                CatalogQueryResult::Names(self.waits_for(*version, *family, NAMES, &lives))
+                CatalogQueryResult::Names(self.waits_for(*version, *family, NAMES_MAX, &is_alive))
             }
             CatalogQuery::Hosts => {
-                let hosts = living(&self.hosts, &lives).into_iter();
+                let hosts = live_hosts(&self.hosts, &is_alive).into_iter();
                 CatalogQueryResult::Hosts(hosts.map(|host| host.row(cx.now)).collect())
             }
             CatalogQuery::Checkers => {
-                let hosts = living(&self.hosts, &lives).into_iter().filter(|host| host.checks);
+                let hosts =
+                    live_hosts(&self.hosts, &is_alive).into_iter().filter(|host| host.checks);
                 CatalogQueryResult::Names(hosts.map(|host| host.name.clone()).collect())
             }
             CatalogQuery::Changes(limit) => {
-                let latest = self.history.records().rev().take(entries(*limit).min(NAMES));
-                let rows = latest.map(|record| self.change_row(record, cx.now, &lives));
+                let latest =
+                    self.history.records().rev().take(limit_to_usize(*limit).min(NAMES_MAX));
+                let rows = latest.map(|record| self.change_row(record, cx.now, &is_alive));
                 CatalogQueryResult::Changes(rows.collect())
             }
             CatalogQuery::Position => {
-                let CatalogHead { lineage, version, .. } = self.head;
-                CatalogQueryResult::Position(CatalogPosition { lineage, version })
+                let CatalogHead { incarnation, version, .. } = self.head;
+                CatalogQueryResult::Position(CatalogPosition { incarnation, version })
             }
         }
     }
 
-    fn image(&self, out: &mut dyn FnMut(CatalogImage) -> Result<()>) -> Result<()> {
+    fn write_snapshot(&self, out: &mut dyn FnMut(CatalogImage) -> Result<()>) -> Result<()> {
         // A `Close` that overtakes the first `Open` leaves a tombstone, but no incarnation.
         if self.head == CatalogHead::default() && self.hosts.is_empty() {
             return Ok(());
         }
         out(CatalogImage::Head(self.head.clone(), self.history.floor()))?;
-        split(self.table.after(0).cloned(), PART, |part| out(CatalogImage::Objects(part)))?;
-        split(self.hosts.values().cloned(), PART, |part| out(CatalogImage::Hosts(part)))?;
-        let families = self.unsettled.families.iter().map(|(family, change)| (*family, *change));
-        split(families, PART, |part| out(CatalogImage::Families(part)))?;
-        let names = self.unsettled.names.iter().cloned();
-        split(names, PART, |part| out(CatalogImage::Names(part)))?;
+        split(self.table.after(0).cloned(), PART_ITEMS, |part| out(CatalogImage::Objects(part)))?;
+        split(self.hosts.values().cloned(), PART_ITEMS, |part| out(CatalogImage::Hosts(part)))?;
+        let families = self.unconverged.families.iter().map(|(family, change)| (*family, *change));
+        split(families, PART_ITEMS, |part| out(CatalogImage::Families(part)))?;
+        let names = self.unconverged.names.iter().cloned();
+        split(names, PART_ITEMS, |part| out(CatalogImage::Names(part)))?;
         let records = self.history.records().map(|record| (**record).clone());
-        split(records, PART, |part| out(CatalogImage::Records(part)))?;
-        split(self.answered.iter().copied(), PART, |part| out(CatalogImage::Answered(part)))
+        split(records, PART_ITEMS, |part| out(CatalogImage::Records(part)))?;
+        split(self.committed.iter().copied(), PART_ITEMS, |part| out(CatalogImage::Committed(part)))
     }
 
-    fn load(&mut self, image: CatalogImage) {
+    fn load_snapshot_part(&mut self, image: CatalogImage) {
         match image {
             CatalogImage::Head(head, floor) => {
                 self.head = head;
-                self.history.begin_at(floor);
+                self.history.reset_to(floor);
             }
             CatalogImage::Objects(objects) => {
                 objects.into_iter().for_each(|object| _ = self.table.put(object));
@@ -529,30 +538,30 @@ impl Component for CatalogState {
             CatalogImage::Hosts(hosts) => {
                 self.hosts.extend(hosts.into_iter().map(|host| (host.session, host)));
             }
-            CatalogImage::Families(families) => self.unsettled.families.extend(families),
-            CatalogImage::Names(names) => self.unsettled.names.extend(names),
+            CatalogImage::Families(families) => self.unconverged.families.extend(families),
+            CatalogImage::Names(names) => self.unconverged.names.extend(names),
             CatalogImage::Records(records) => {
                 records.into_iter().for_each(|record| self.history.load(record, &self.table));
             }
-            CatalogImage::Answered(answered) => self.answered.extend(answered),
+            CatalogImage::Committed(committed) => self.committed.extend(committed),
         }
     }
 
-    fn watched(&self) -> Option<(&'static [u8], u64)> {
-        Some((WATCHED, self.head.rev))
+    fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
+        Some((CATALOG_WATCH_KEY, self.head.rev))
     }
 
-    fn names_ended_session(&self, lives: &dyn Fn(SessionId) -> bool) -> bool {
-        self.hosts.keys().any(|session| !lives(*session))
+    fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
+        self.hosts.keys().any(|session| !is_alive(*session))
     }
 
     fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
         let (now, ledger) = (cx.now, cx.ledger);
-        self.forget(&|session| ledger.session_lives(session, now));
+        self.remove_dead_hosts(&|session| ledger.is_session_alive(session, now));
     }
 
-    fn forget_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
+    fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
         let (now, ledger) = (cx.now, cx.ledger);
-        self.forget(&|other| other != session && ledger.session_lives(other, now));
+        self.remove_dead_hosts(&|other| other != session && ledger.is_session_alive(other, now));
     }
 }

@@ -60,8 +60,8 @@ impl CatalogTable {
 
     /// Returns the children of an object, in ID order.
     pub fn children(&self, id: u64) -> impl Iterator<Item = &Arc<CatalogObject>> {
-        let numbers = self.children.range((id, 0)..=(id, u64::MAX));
-        numbers.filter_map(|(_, child)| self.get(*child))
+        let ids = self.children.range((id, 0)..=(id, u64::MAX));
+        ids.filter_map(|(_, child)| self.get(*child))
     }
 
     /// Returns the objects with an ID above `id`, in ID order.
@@ -155,7 +155,7 @@ impl CatalogTable {
         }
     }
 
-    pub(super) fn raise_versions(&mut self, by: u64) {
+    pub(super) fn bump_versions(&mut self, by: u64) {
         for object in std::mem::take(self).objects.into_values() {
             let version = object.version + by;
             self.put(Arc::new(CatalogObject { version, ..(*object).clone() }));

@@ -14,19 +14,19 @@ use crate::ledger::schedules::OrchestratorState;
 use crate::ledger::{ClientUsage, Params};
 
 /// Stub ledger that only knows which sessions are live.
-struct LivingSessions(Params, [Option<SessionId>; 2], Mutex<OrchestratorState>);
+struct StubLedger(Params, [Option<SessionId>; 2], Mutex<OrchestratorState>);
 
-impl LedgerAccess for LivingSessions {
+impl LedgerAccess for StubLedger {
     fn params(&self) -> &Params {
         &self.0
     }
-    fn session_lives(&self, session: SessionId, _: u64) -> bool {
+    fn is_session_alive(&self, session: SessionId, _: u64) -> bool {
         self.1.contains(&Some(session))
     }
     fn session_name(&self, _: SessionId) -> String {
         String::new()
     }
-    fn take_token(&self) -> Token {
+    fn next_token(&self) -> Token {
         Token(0)
     }
     fn usages(&self) -> Vec<ClientUsage> {
@@ -64,7 +64,7 @@ impl ModelHost {
 
 /// State of the ledger and of two hosts.
 #[derive(Clone)]
-struct Story {
+struct ModelState {
     catalog: Rc<CatalogState>,
     sessions: [Option<SessionId>; 2],
     hosts: [ModelHost; 2],
@@ -72,21 +72,21 @@ struct Story {
     number: u64,
 }
 
-impl Story {
-    fn ask(&mut self, host: usize, op: CatalogOp) -> CatalogOutcome {
-        let ledger = LivingSessions(Params::default(), self.sessions, Mutex::default());
+impl ModelState {
+    fn apply(&mut self, host: usize, op: CatalogOp) -> CatalogOutcome {
+        let ledger = StubLedger(Params::default(), self.sessions, Mutex::default());
         let mut catalog = (*self.catalog).clone();
         let mut cx = ComponentContext {
             now: 0,
             session: self.sessions[host].unwrap_or_default(),
-            asker: self.sessions[host].map(|session| (session, String::new())),
+            requester: self.sessions[host].map(|session| (session, String::new())),
             lock_check: Ok(()),
             lock_holders: Vec::new(),
             ledger: &ledger,
             to_wake: Vec::new(),
-            locks_to_serve: Vec::new(),
-            to_history: Vec::new(),
-            has_order: None,
+            locks_to_recheck: Vec::new(),
+            history_events: Vec::new(),
+            switchover_session: None,
         };
         let outcome = catalog.apply(&op, &mut cx).unwrap();
         self.catalog = Rc::new(catalog);
@@ -100,16 +100,18 @@ impl Story {
 
     fn commit(&mut self, step: CatalogStep) -> bool {
         let id = self.number().into();
-        let outcome = self.ask(0, CatalogOp::Commit { id, steps: vec![step], seed: 7 });
+        let outcome = self.apply(0, CatalogOp::Commit { id, steps: vec![step], seed: 7 });
         matches!(outcome, CatalogOutcome::Committed { .. })
     }
 
     fn open(&mut self, host: usize) {
         let number = self.number();
         self.sessions[host] = Some(SessionId(number));
-        let position = Some(CatalogPosition { lineage: 7, version: self.hosts[host].applied });
+        let position = Some(CatalogPosition { incarnation: 7, version: self.hosts[host].applied });
         let kinds = vec!["f".to_owned()];
-        match self.ask(host, CatalogOp::Open { number, kinds, position, seed: 7, checks: false }) {
+        match self
+            .apply(host, CatalogOp::Open { seq: number, kinds, position, seed: 7, checks: false })
+        {
             CatalogOutcome::Opened { version, reset: false } => {
                 let applied = self.hosts[host].applied;
                 self.hosts[host] =
@@ -123,68 +125,77 @@ impl Story {
     fn key(&self) -> impl Eq + std::hash::Hash + use<> {
         let known = self.sessions.map(|session| {
             let host = self.catalog.hosts.get(&session?)?;
-            let old: Vec<_> = host.old.values().copied().collect();
-            Some((host.applied.max(host.from), old))
+            let old: Vec<_> = host.old_versions.values().copied().collect();
+            Some((host.applied.max(host.start_version), old))
         });
         (self.catalog.head.version, known, self.hosts.clone())
     }
 
     /// Returns all successor states, and whether a change was blocked.
-    fn next(&self, last: u64) -> (Vec<Story>, bool) {
+    fn successors(&self, last: u64) -> (Vec<ModelState>, bool) {
         let (version, mut next, mut waits) = (self.catalog.head.version, Vec::new(), false);
         if version < last {
-            let mut story = self.clone();
-            if story.commit(alter("f", "f", &version.to_le_bytes())) {
-                next.push(story);
+            let mut state = self.clone();
+            if state.commit(alter("f", "f", &version.to_le_bytes())) {
+                next.push(state);
             } else {
                 waits = true;
             }
         }
         for at in 0..2 {
-            let mut with = |act: &dyn Fn(&mut Story)| {
-                let mut story = self.clone();
-                act(&mut story);
-                next.push(story);
+            let mut explore = |action: &dyn Fn(&mut ModelState)| {
+                let mut state = self.clone();
+                action(&mut state);
+                next.push(state);
             };
             let host = &self.hosts[at];
             if host.applied < version {
-                with(&|story| {
-                    story.hosts[at].applied += 1;
-                    story.hosts[at].report();
+                explore(&|state| {
+                    state.hosts[at].applied += 1;
+                    state.hosts[at].report();
                 });
             }
             let may_lease = host.is_valid && host.applied >= host.ready;
             if may_lease && !host.leases.contains(&host.applied) {
-                with(&|story| _ = story.hosts[at].leases.insert(host.applied));
+                explore(&|state| _ = state.hosts[at].leases.insert(host.applied));
             }
             for used in &host.leases {
-                with(&|story| {
-                    story.hosts[at].leases.remove(used);
+                explore(&|state| {
+                    state.hosts[at].leases.remove(used);
                     if *used < host.applied {
-                        story.hosts[at].report();
+                        state.hosts[at].report();
                     }
                 });
             }
             if !host.reports.is_empty() && self.sessions[at].is_some() {
-                with(&|story| {
-                    let Some((applied, old)) = story.hosts[at].reports.pop_front() else { return };
+                explore(&|state| {
+                    let Some((applied, old)) = state.hosts[at].reports.pop_front() else { return };
                     let old = old.into_iter().map(|version| FamilyVersion { family: 1, version });
-                    let (number, old) = (story.number(), old.collect());
-                    let opened = story.sessions[at].map_or(0, |session| session.0);
-                    let trouble = String::new();
-                    story.ask(at, CatalogOp::Seen { opened, number, applied, old, trouble });
+                    let (number, old) = (state.number(), old.collect());
+                    let registration = state.sessions[at].map_or(0, |session| session.0);
+                    let error = String::new();
+                    state.apply(
+                        at,
+                        CatalogOp::Report {
+                            registration,
+                            seq: number,
+                            applied,
+                            old_versions: old,
+                            error,
+                        },
+                    );
                 });
             }
             if host.is_valid {
                 // A session always expires on the host's clock before it expires in the ledger.
-                with(&|story| {
-                    story.hosts[at].is_valid = false;
-                    story.hosts[at].reports.clear();
+                explore(&|state| {
+                    state.hosts[at].is_valid = false;
+                    state.hosts[at].reports.clear();
                 });
             } else if self.sessions[at].is_some() {
-                with(&|story| story.sessions[at] = None);
+                explore(&|state| state.sessions[at] = None);
             } else {
-                with(&|story| story.open(at));
+                explore(&|state| state.open(at));
             }
         }
         (next, waits)
@@ -194,34 +205,38 @@ impl Story {
 // Rule K4 of `sim::catalog`. Every mutant of these rules in `scripts/mutants.py` is detected within
 // eight steps.
 #[test]
-fn two_neighbouring_versions_at_most() {
+fn at_most_two_consecutive_versions_are_in_use() {
     const STEPS: usize = 9;
-    let mut first =
-        Story { catalog: Rc::default(), sessions: [None; 2], hosts: Default::default(), number: 0 };
+    let mut first = ModelState {
+        catalog: Rc::default(),
+        sessions: [None; 2],
+        hosts: Default::default(),
+        number: 0,
+    };
     assert!(first.commit(create("f", "f", b"")));
     for host in 0..2 {
         first.hosts[host].applied = 1;
         first.open(host);
     }
     let (mut seen, mut waits) = (HashSet::from([first.key()]), 0);
-    let mut stories = vec![first];
+    let mut states = vec![first];
     for _ in 0..STEPS {
-        let mut later = Vec::new();
-        for story in &stories {
-            let (next, has_to_wait) = story.next(4);
-            waits += u32::from(has_to_wait);
-            for story in next {
-                let version = story.catalog.head.version;
-                for host in story.hosts.iter().filter(|host| host.is_valid) {
+        let mut frontier = Vec::new();
+        for state in &states {
+            let (next, is_blocked) = state.successors(4);
+            waits += u32::from(is_blocked);
+            for state in next {
+                let version = state.catalog.head.version;
+                for host in state.hosts.iter().filter(|host| host.is_valid) {
                     let oldest = host.leases.first().copied().unwrap_or(version);
                     assert!(oldest + 1 >= version, "version {oldest} is in use at {version}");
                 }
-                if seen.insert(story.key()) {
-                    later.push(story);
+                if seen.insert(state.key()) {
+                    frontier.push(state);
                 }
             }
         }
-        stories = later;
+        states = frontier;
     }
     assert!(seen.len() > 1_000 && waits > 500, "{} states, {waits} waits", seen.len());
 }

@@ -4,22 +4,22 @@ use super::super::command::{LogEntry, Op, Request};
 use super::super::components::{ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult};
 use super::super::outcome::Outcome;
 use super::super::reads::{Query, QueryResult};
-use super::super::{Ledger, LimitKind, LogId, Params, Refusal, Restore, Stamp};
-use super::state::{JOBS_MAX, KEPT_MS, REMEMBERED};
+use super::super::{Ledger, LimitKind, LogId, Params, Rejection, Restore, Stamp};
+use super::state::{JOBS_MAX, RETAINED_CLAIMS, RETENTION_MS};
 use super::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
 use crate::base::{Key, SessionId, Token};
 
-struct Bench {
+struct ClaimsFixture {
     ledger: Ledger,
     ticks_ms: u64,
 }
 
-impl Bench {
-    fn new() -> Bench {
+impl ClaimsFixture {
+    fn new() -> ClaimsFixture {
         let params = Params { max_step_ms: u64::MAX, ..Params::default() };
-        let mut bench = Bench { ledger: Ledger::new(params), ticks_ms: 0 };
-        bench.apply(vec![Op::Tick]);
-        bench
+        let mut fixture = ClaimsFixture { ledger: Ledger::new(params), ticks_ms: 0 };
+        fixture.apply(vec![Op::Tick]);
+        fixture
     }
 
     fn apply(&mut self, ops: Vec<Op>) -> Vec<Outcome> {
@@ -49,21 +49,21 @@ fn claim(job: &str, tick_ms: i64, nonce: u128) -> Op {
     Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, tick_ms, nonce }))
 }
 
-fn answered(outcome: ClaimOutcome) -> Outcome {
+fn claim_outcome(outcome: ClaimOutcome) -> Outcome {
     Outcome::Component(ComponentOutcome::Claims(outcome))
 }
 
 fn claimed(token: u64) -> Outcome {
-    answered(ClaimOutcome::Claimed { token: Token(token) })
+    claim_outcome(ClaimOutcome::Claimed { token: Token(token) })
 }
 
 fn taken(tick_ms: i64, token: u64) -> Outcome {
-    answered(ClaimOutcome::Taken { tick_ms, token: Token(token) })
+    claim_outcome(ClaimOutcome::Taken { tick_ms, token: Token(token) })
 }
 
 #[test]
 fn each_tick_is_claimed_once_with_an_increasing_token() {
-    let mut b = Bench::new();
+    let mut b = ClaimsFixture::new();
     assert_eq!(b.claim("backup", 100, 1), claimed(1));
     assert_eq!(b.claim("backup", 100, 2), taken(100, 1));
     assert_eq!(b.claim("backup", 99, 3), taken(100, 1), "an earlier tick is rejected");
@@ -76,13 +76,13 @@ fn each_tick_is_claimed_once_with_an_increasing_token() {
 // I-10.
 #[test]
 fn retried_claim_succeeds_after_later_ticks_were_claimed() {
-    let mut b = Bench::new();
+    let mut b = ClaimsFixture::new();
     b.claim("backup", 0, 0);
-    for later in 1..REMEMBERED as i64 {
+    for later in 1..RETAINED_CLAIMS as i64 {
         b.claim("backup", later, later as u128);
         assert_eq!(b.claim("backup", 0, 0), claimed(1), "after {later} later ticks");
     }
-    let last = REMEMBERED as i64;
+    let last = RETAINED_CLAIMS as i64;
     b.claim("backup", last, last as u128);
     assert_eq!(b.claim("backup", 0, 0), taken(last, last as u64 + 1));
 }
@@ -90,7 +90,7 @@ fn retried_claim_succeeds_after_later_ticks_were_claimed() {
 // I-14.
 #[test]
 fn claims_survive_a_snapshot() {
-    let mut b = Bench::new();
+    let mut b = ClaimsFixture::new();
     let jobs = (0..1_000).map(|n| claim(&format!("job{n}"), n, n as u128));
     b.apply(jobs.chain([claim("job7", 50, 51)]).collect());
     let mut restore = Restore::with_stripes(4);
@@ -106,18 +106,18 @@ fn claims_survive_a_snapshot() {
 // I-32.
 #[test]
 fn old_jobs_are_evicted_for_new_ones() {
-    let mut b = Bench::new();
+    let mut b = ClaimsFixture::new();
     let jobs = |from: u64, to: u64| (from..to).map(|n| claim(&format!("job{n:05}"), 1, n.into()));
     b.apply(jobs(0, JOBS_MAX - 1).collect());
-    b.ticks_ms = KEPT_MS - 1;
+    b.ticks_ms = RETENTION_MS - 1;
     b.apply(jobs(JOBS_MAX - 1, JOBS_MAX).collect());
-    let full = Refusal::Limit { kind: LimitKind::Jobs, max: JOBS_MAX };
-    assert_eq!(b.claim("new", 1, 1 << 64), Outcome::Refused(full));
+    let full = Rejection::Limit { kind: LimitKind::Jobs, max: JOBS_MAX };
+    assert_eq!(b.claim("new", 1, 1 << 64), Outcome::Rejected(full));
     assert!(matches!(b.claim("job00003", 2, 1 << 64), Outcome::Component(_)), "a known job");
 
-    b.ticks_ms = KEPT_MS;
+    b.ticks_ms = RETENTION_MS;
     assert!(matches!(b.claim("new", 1, 1 << 64), Outcome::Component(_)));
-    let left: Vec<_> = b.infos().into_iter().map(|info| (info.job, info.age_ms)).collect();
+    let remaining: Vec<_> = b.infos().into_iter().map(|info| (info.job, info.age_ms)).collect();
     let job = |name: &str| Key::new(name.as_bytes()).unwrap();
-    assert_eq!(left, [(job("job00003"), 1), (job("job16383"), 1), (job("new"), 0)]);
+    assert_eq!(remaining, [(job("job00003"), 1), (job("job16383"), 1), (job("new"), 0)]);
 }

@@ -6,22 +6,22 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::mutant::mutant;
 use crate::base::{Key, Result, Token};
 
-use super::super::bounds::entries;
+use super::super::bounds::limit_to_usize;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::key_range::KeyRange;
 use super::super::parts::split;
-use super::super::refusal::{LimitKind, Refusal};
+use super::super::rejection::{LimitKind, Rejection};
 use super::op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
 
 /// Maximum number of jobs in the ledger.
 pub(super) const JOBS_MAX: u64 = 16_384;
 /// How long a job is protected from eviction after its last claim: 30 days, in ms of ledger time.
-pub(super) const KEPT_MS: u64 = 30 * 86_400_000;
+pub(super) const RETENTION_MS: u64 = 30 * 86_400_000;
 /// Number of claims retained per job to deduplicate retries. One is not enough, because a retry can
 /// arrive after other callers have claimed later ticks.
-pub(super) const REMEMBERED: usize = 8;
+pub(super) const RETAINED_CLAIMS: usize = 8;
 /// Maximum number of jobs in one snapshot part.
-const PART: usize = 512;
+const PART_ITEMS: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct TickClaim {
@@ -34,7 +34,7 @@ struct TickClaim {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct JobRecord {
     last: TickClaim,
-    /// Earlier claims, oldest first. Together with `last`, at most [`REMEMBERED`].
+    /// Earlier claims, oldest first. Together with `last`, at most [`RETAINED_CLAIMS`].
     earlier: Vec<TickClaim>,
     /// The name of the session that made the last claim.
     node: String,
@@ -59,14 +59,14 @@ impl Claims {
         range.scan(&self.0).take(limit).map(info).collect()
     }
 
-    /// If the table is full, evicts the jobs that have not been claimed for [`KEPT_MS`].
-    fn make_room(&mut self, now: u64) -> std::result::Result<(), Refusal> {
+    /// If the table is full, evicts the jobs that have not been claimed for [`RETENTION_MS`].
+    fn evict_if_full(&mut self, now: u64) -> std::result::Result<(), Rejection> {
         let is_full = |jobs: &BTreeMap<Key, JobRecord>| jobs.len() as u64 >= JOBS_MAX;
         if is_full(&self.0) {
-            self.0.retain(|_, record| now.saturating_sub(record.at) < KEPT_MS);
+            self.0.retain(|_, record| now.saturating_sub(record.at) < RETENTION_MS);
         }
         if is_full(&self.0) {
-            return Err(Refusal::Limit { kind: LimitKind::Jobs, max: JOBS_MAX });
+            return Err(Rejection::Limit { kind: LimitKind::Jobs, max: JOBS_MAX });
         }
         Ok(())
     }
@@ -83,12 +83,12 @@ impl Component for Claims {
         Ok(())
     }
 
-    fn may_repeat(_: &ClaimOp) -> bool {
+    fn is_idempotent(_: &ClaimOp) -> bool {
         true
     }
 
     // Claims are allowed while disk space is low, because the job may be the one that frees space.
-    fn is_new_work(_: &ClaimOp) -> bool {
+    fn grows_state(_: &ClaimOp) -> bool {
         false
     }
 
@@ -96,13 +96,15 @@ impl Component for Claims {
         &mut self,
         op: &ClaimOp,
         cx: &mut ComponentContext<'_>,
-    ) -> std::result::Result<ClaimOutcome, Refusal> {
+    ) -> std::result::Result<ClaimOutcome, Rejection> {
         let ClaimOp::Claim { job, tick_ms, nonce } = op;
         let mut earlier = Vec::new();
         if let Some(record) = self.0.get_mut(job) {
-            let own = |claim: &&TickClaim| (claim.tick_ms, claim.nonce) == (*tick_ms, *nonce);
-            let known = std::iter::once(&record.last).chain(&record.earlier).find(own);
-            if let Some(TickClaim { token, .. }) = known {
+            let is_same_claim =
+                |claim: &&TickClaim| (claim.tick_ms, claim.nonce) == (*tick_ms, *nonce);
+            let duplicate =
+                std::iter::once(&record.last).chain(&record.earlier).find(is_same_claim);
+            if let Some(TickClaim { token, .. }) = duplicate {
                 return Ok(ClaimOutcome::Claimed { token: *token });
             }
             let TickClaim { tick_ms: last_ms, token, .. } = record.last;
@@ -111,30 +113,30 @@ impl Component for Claims {
             }
             earlier = std::mem::take(&mut record.earlier);
             earlier.push(record.last);
-            earlier.drain(..(earlier.len() + 1).saturating_sub(REMEMBERED));
+            earlier.drain(..(earlier.len() + 1).saturating_sub(RETAINED_CLAIMS));
         } else {
-            self.make_room(cx.now)?;
+            self.evict_if_full(cx.now)?;
         }
-        let token = cx.ledger.take_token();
+        let token = cx.ledger.next_token();
         debug_assert!(
             earlier.last().is_none_or(|last| last.tick_ms < *tick_ms && last.token < token),
             "the ticks and tokens of a job increase together"
         );
         let last = TickClaim { tick_ms: *tick_ms, token, nonce: *nonce };
-        let node = cx.asker.as_ref().map_or_else(String::new, |(_, name)| name.clone());
+        let node = cx.requester.as_ref().map_or_else(String::new, |(_, name)| name.clone());
         self.0.insert(job.clone(), JobRecord { last, earlier, node, at: cx.now });
         Ok(ClaimOutcome::Claimed { token })
     }
 
     fn query(&self, query: &ClaimQuery, cx: &QueryContext<'_>) -> Vec<ClaimInfo> {
-        self.infos(&KeyRange::prefix(&query.prefix), entries(query.limit), cx.now)
+        self.infos(&KeyRange::prefix(&query.prefix), limit_to_usize(query.limit), cx.now)
     }
 
-    fn image(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
-        split(self.0.iter().map(|(job, record)| (job.clone(), record.clone())), PART, out)
+    fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
+        split(self.0.iter().map(|(job, record)| (job.clone(), record.clone())), PART_ITEMS, out)
     }
 
-    fn load(&mut self, image: Self::Image) {
+    fn load_snapshot_part(&mut self, image: Self::Image) {
         self.0.extend(image);
     }
 }

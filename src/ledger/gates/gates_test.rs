@@ -4,34 +4,35 @@ use super::super::{
     ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, HistoryKind, Ledger, LogEntry,
     LogId, Op, Outcome, Params, Query, QueryResult, Request, Restore, Spec, Stamp,
 };
-use super::{GateObjection, GateOp, GateOutcome, GateQuery, GateQueryResult, SwitchoverEnd};
+use super::{GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection, SwitchoverResult};
 use crate::base::{Key, SessionId};
 
 /// A ledger with a manual clock, in which session `a` holds the lease.
-struct OfficeBench {
+struct GatesFixture {
     ledger: Ledger,
     ticks_ms: u64,
     holder: SessionId,
     other: SessionId,
 }
 
-fn office() -> Key {
+fn lease_key() -> Key {
     Key::new(b"orders/master").unwrap()
 }
 
-impl OfficeBench {
-    fn new() -> OfficeBench {
+impl GatesFixture {
+    fn new() -> GatesFixture {
         let none = SessionId(0);
         let ledger = Ledger::new(Params::default());
-        let mut rig = OfficeBench { ledger, ticks_ms: 1, holder: none, other: none };
-        [rig.holder, rig.other] = [(1, "a"), (2, "b")].map(|(nonce, name)| {
-            let op = Op::OpenSession { nonce, name: name.into(), ttl_ms: 600_000 };
-            let Outcome::Session { id, .. } = rig.apply(none, op) else { panic!("no session") };
+        let mut fixture = GatesFixture { ledger, ticks_ms: 1, holder: none, other: none };
+        [fixture.holder, fixture.other] = [(1, "a"), (2, "b")].map(|(nonce, name)| {
+            let op = Op::OpenSession { secret: nonce, name: name.into(), ttl_ms: 600_000 };
+            let Outcome::Session { id, .. } = fixture.apply(none, op) else { panic!("no session") };
             id
         });
         let spec = Spec { ttl_ms: 600_000, ..Spec::default() };
-        rig.apply(rig.holder, Op::Acquire { key: office(), spec, wait_ms: None, req: 1 });
-        rig
+        fixture
+            .apply(fixture.holder, Op::Acquire { key: lease_key(), spec, wait_ms: None, req: 1 });
+        fixture
     }
 
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
@@ -43,7 +44,7 @@ impl OfficeBench {
         outcomes[0]
     }
 
-    fn ask(&mut self, session: SessionId, op: GateOp) -> GateOutcome {
+    fn execute(&mut self, session: SessionId, op: GateOp) -> GateOutcome {
         match self.apply(session, Op::Component(ComponentOp::Gates(op))) {
             Outcome::Component(ComponentOutcome::Gates(outcome)) => outcome,
             other => panic!("{other:?}"),
@@ -51,27 +52,30 @@ impl OfficeBench {
     }
 
     fn campaign(&mut self) {
-        let op = GateOp::Campaign { office: office(), gate: "master".into() };
-        assert_eq!(self.ask(self.holder, op), GateOutcome::Done);
+        let op = GateOp::Campaign { lease_key: lease_key(), gate: "master".into() };
+        assert_eq!(self.execute(self.holder, op), GateOutcome::Done);
     }
 
-    fn order(&mut self, nonce: u128) -> GateOutcome {
-        let (to, within_ms) = ("b".into(), 1_000);
-        self.ask(self.other, GateOp::Switch { office: office(), to, within_ms, nonce })
+    fn request_switchover(&mut self, nonce: u128) -> GateOutcome {
+        let (to, timeout_ms) = ("b".into(), 1_000);
+        self.execute(
+            self.other,
+            GateOp::Switchover { lease_key: lease_key(), to, timeout_ms, nonce },
+        )
     }
 
-    fn accept(&mut self, session: SessionId, order: u64) -> GateOutcome {
-        self.ask(session, GateOp::Accept { office: office(), order })
+    fn accept(&mut self, session: SessionId, command_id: u64) -> GateOutcome {
+        self.execute(session, GateOp::Accept { lease_key: lease_key(), command_id })
     }
 
-    fn end(&self) -> Option<SwitchoverEnd> {
-        let query = Query::Component(ComponentQuery::Gates(GateQuery::Order(office())));
-        let QueryResult::Component(ComponentResult::Gates(GateQueryResult::Orders(mut orders))) =
+    fn result(&self) -> Option<SwitchoverResult> {
+        let query = Query::Component(ComponentQuery::Gates(GateQuery::Command(lease_key())));
+        let QueryResult::Component(ComponentResult::Gates(GateQueryResult::Commands(mut commands))) =
             self.ledger.query(&query)
         else {
             panic!("no commands")
         };
-        orders.pop().unwrap().end
+        commands.pop().unwrap().result
     }
 
     fn history(&self) -> Vec<HistoryKind> {
@@ -84,44 +88,65 @@ impl OfficeBench {
     }
 }
 
-const VOID: GateOutcome = GateOutcome::Refused(GateObjection::Void);
+const STALE: GateOutcome = GateOutcome::Rejected(GateRejection::StaleCommand);
 
 #[test]
 fn switchover_command_expires_after_its_deadline() {
-    let mut rig = OfficeBench::new();
-    assert_eq!(rig.order(1), GateOutcome::Refused(GateObjection::NoGate), "a plain lock");
-    rig.campaign();
-    let GateOutcome::Ordered { order: first } = rig.order(2) else { panic!("no command") };
-    assert_eq!(rig.order(2), GateOutcome::Ordered { order: first }, "a repeated request");
-    assert_eq!(rig.order(3), GateOutcome::Refused(GateObjection::Ordered));
-    assert_eq!(rig.accept(rig.other, first), VOID, "addressed to another session");
-    rig.ticks_ms += 1_000;
-    assert_eq!(rig.accept(rig.holder, first), VOID);
+    let mut fixture = GatesFixture::new();
+    assert_eq!(
+        fixture.request_switchover(1),
+        GateOutcome::Rejected(GateRejection::NoGate),
+        "a plain lock"
+    );
+    fixture.campaign();
+    let GateOutcome::Issued { command_id: first } = fixture.request_switchover(2) else {
+        panic!("no command")
+    };
+    assert_eq!(
+        fixture.request_switchover(2),
+        GateOutcome::Issued { command_id: first },
+        "a repeated request"
+    );
+    assert_eq!(fixture.request_switchover(3), GateOutcome::Rejected(GateRejection::InProgress));
+    assert_eq!(fixture.accept(fixture.other, first), STALE, "addressed to another session");
+    fixture.ticks_ms += 1_000;
+    assert_eq!(fixture.accept(fixture.holder, first), STALE);
 
-    let GateOutcome::Ordered { order: second } = rig.order(4) else { panic!("no command") };
-    assert_eq!(rig.accept(rig.holder, first), VOID);
-    assert_eq!(rig.accept(rig.holder, second), GateOutcome::Accepted { remaining_ms: 1_000 });
+    let GateOutcome::Issued { command_id: second } = fixture.request_switchover(4) else {
+        panic!("no command")
+    };
+    assert_eq!(fixture.accept(fixture.holder, first), STALE);
+    assert_eq!(
+        fixture.accept(fixture.holder, second),
+        GateOutcome::Accepted { remaining_ms: 1_000 }
+    );
     // A result that is reported after the deadline is still recorded.
-    rig.ticks_ms += 1_500;
-    let end = SwitchoverEnd::HandedOver { to: "b".into(), refused_us: 7 };
-    rig.ask(rig.holder, GateOp::Report { office: office(), order: second, end: end.clone() });
-    assert_eq!(rig.end(), Some(end));
-    let ordered = HistoryKind::SwitchoverOrdered;
-    assert_eq!(rig.history(), [ordered, ordered, HistoryKind::HandedOver { refused_us: 7 }]);
+    fixture.ticks_ms += 1_500;
+    let result = SwitchoverResult::HandedOver { to: "b".into(), downtime_us: 7 };
+    fixture.execute(
+        fixture.holder,
+        GateOp::Report { lease_key: lease_key(), command_id: second, result: result.clone() },
+    );
+    assert_eq!(fixture.result(), Some(result));
+    let requested = HistoryKind::SwitchoverRequested;
+    assert_eq!(
+        fixture.history(),
+        [requested, requested, HistoryKind::HandedOver { downtime_us: 7 }]
+    );
 }
 
 // I-14.
 #[test]
 fn switchover_command_fails_with_its_holder_and_survives_a_snapshot() {
-    let mut rig = OfficeBench::new();
-    rig.campaign();
-    assert!(matches!(rig.order(1), GateOutcome::Ordered { .. }));
+    let mut fixture = GatesFixture::new();
+    fixture.campaign();
+    assert!(matches!(fixture.request_switchover(1), GateOutcome::Issued { .. }));
     let mut restore = Restore::new();
-    rig.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
+    fixture.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
     let copy = restore.finish().unwrap();
-    assert_eq!(copy.state_hash().unwrap(), rig.ledger.state_hash().unwrap());
-    rig.ledger = copy;
-    rig.apply(rig.holder, Op::CloseSession);
-    assert!(matches!(rig.end(), Some(SwitchoverEnd::Failed(_))));
-    assert_eq!(rig.order(2), GateOutcome::Refused(GateObjection::NoGate));
+    assert_eq!(copy.state_hash().unwrap(), fixture.ledger.state_hash().unwrap());
+    fixture.ledger = copy;
+    fixture.apply(fixture.holder, Op::CloseSession);
+    assert!(matches!(fixture.result(), Some(SwitchoverResult::Failed(_))));
+    assert_eq!(fixture.request_switchover(2), GateOutcome::Rejected(GateRejection::NoGate));
 }

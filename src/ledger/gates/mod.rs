@@ -15,9 +15,10 @@ mod op;
 mod state;
 
 pub use op::{
-    GateObjection, GateOp, GateOutcome, GateQuery, GateQueryResult, SwitchoverEnd, SwitchoverOrder,
+    GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection, SwitchoverCommand,
+    SwitchoverResult,
 };
-pub use state::{GateOffices, SWITCHOVER_FAILURE_MAX};
+pub use state::{GateCampaigns, SWITCHOVER_FAILURE_MAX};
 
 /// The watch key for changes to switchover commands. Its token is this component's revision.
-pub const GATES_WATCHED: &[u8] = b"tenure/gates";
+pub const GATES_WATCH_KEY: &[u8] = b"tenure/gates";

@@ -10,48 +10,48 @@ pub enum GateOp {
     /// lasts until the session terminates.
     Campaign {
         /// The lease's key.
-        office: Key,
+        lease_key: Key,
         /// The gate name.
         gate: String,
     },
     /// Issues a switchover command to the lease holder. Does not require a session.
-    Switch {
+    Switchover {
         /// The lease's key.
-        office: Key,
+        lease_key: Key,
         /// The successor's name; empty selects the next candidate.
         to: String,
         /// The timeout for the switchover, in ms.
-        within_ms: u32,
+        timeout_ms: u32,
         /// Random value chosen by the caller, which makes the operation idempotent.
         nonce: u128,
     },
     /// Accepts a switchover command. Rejected after the command's deadline.
     Accept {
         /// The lease's key.
-        office: Key,
+        lease_key: Key,
         /// The command ID.
-        order: u64,
+        command_id: u64,
     },
     /// Reports the result of an accepted switchover command.
     Report {
         /// The lease's key.
-        office: Key,
+        lease_key: Key,
         /// The command ID.
-        order: u64,
+        command_id: u64,
         /// The result.
-        end: SwitchoverEnd,
+        result: SwitchoverResult,
     },
 }
 
 /// The result of a switchover command.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum SwitchoverEnd {
+pub enum SwitchoverResult {
     /// The lease has a new holder.
     HandedOver {
         /// The new holder's name.
         to: String,
         /// Time from the start of the drain until the new holder had the lease, in microseconds.
-        refused_us: u64,
+        downtime_us: u64,
     },
     /// The switchover failed for the given reason.
     Failed(String),
@@ -63,9 +63,9 @@ pub enum GateOutcome {
     /// The operation succeeded.
     Done,
     /// The switchover command was issued.
-    Ordered {
+    Issued {
         /// The command ID.
-        order: u64,
+        command_id: u64,
     },
     /// The holder may execute the command.
     Accepted {
@@ -73,25 +73,25 @@ pub enum GateOutcome {
         remaining_ms: u64,
     },
     /// The operation was rejected. Nothing was changed.
-    Refused(GateObjection),
+    Rejected(GateRejection),
 }
 
 /// Why a [`GateOp`] was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum GateObjection {
+pub enum GateRejection {
     /// No gate holds the lease.
     NoGate,
     /// Another switchover of this lease is in progress.
-    Ordered,
+    InProgress,
     /// The command has expired, finished or been replaced, or is addressed to another session.
-    Void,
+    StaleCommand,
 }
 
 /// A query of gate leases or switchover commands.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GateQuery {
     /// Gate leases, sorted by key.
-    Offices {
+    Leases {
         /// The lease key or gate name to match; empty matches all.
         name: Vec<u8>,
         /// Pagination cursor: only keys after this one are returned.
@@ -100,27 +100,27 @@ pub enum GateQuery {
         limit: u64,
     },
     /// The latest switchover command for a lease.
-    Order(Key),
+    Command(Key),
     /// The unexpired commands that a session has not yet accepted.
-    OrdersFor(SessionId),
+    CommandsFor(SessionId),
 }
 
 /// The result of a [`GateQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GateQueryResult {
     /// Lease keys, each with the name of one gate that campaigns for it.
-    Offices(Vec<(Key, String)>),
+    Leases(Vec<(Key, String)>),
     /// Switchover commands.
-    Orders(Vec<SwitchoverOrder>),
+    Commands(Vec<SwitchoverCommand>),
 }
 
 /// A switchover command in a query result.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct SwitchoverOrder {
+pub struct SwitchoverCommand {
     /// The lease's key.
-    pub office: Key,
+    pub lease_key: Key,
     /// The command ID.
-    pub number: u64,
+    pub id: u64,
     /// The successor's name; empty selects the next candidate.
     pub to: String,
     /// The token of the grant to hand over.
@@ -130,5 +130,5 @@ pub struct SwitchoverOrder {
     /// Whether the holder has accepted the command.
     pub is_accepted: bool,
     /// The result; `None` until the command finishes.
-    pub end: Option<SwitchoverEnd>,
+    pub result: Option<SwitchoverResult>,
 }

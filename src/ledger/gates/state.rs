@@ -1,16 +1,17 @@
-//! [`GateOffices`]: the ledger component that stores gate campaigns and switchover commands.
+//! [`GateCampaigns`]: the ledger component that stores gate campaigns and switchover commands.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use super::super::bounds::{bytes, entries};
+use super::super::bounds::{check_bytes, limit_to_usize};
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::history::{HistoryEvent, HistoryKind};
 use super::super::parts::split;
-use super::super::refusal::{LimitKind, Refusal};
-use super::GATES_WATCHED;
+use super::super::rejection::{LimitKind, Rejection};
+use super::GATES_WATCH_KEY;
 use super::op::{
-    GateObjection, GateOp, GateOutcome, GateQuery, GateQueryResult, SwitchoverEnd, SwitchoverOrder,
+    GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection, SwitchoverCommand,
+    SwitchoverResult,
 };
 use crate::base::codec::{Decode, Encode};
 use crate::base::ids::NODE_ID_MAX;
@@ -21,27 +22,27 @@ const CAMPAIGNS_MAX: u64 = 16_384;
 /// Maximum length of a switchover failure reason, in bytes.
 pub const SWITCHOVER_FAILURE_MAX: usize = 256;
 /// Maximum number of items in one snapshot part.
-const PART: usize = 512;
+const PART_ITEMS: usize = 512;
 
 /// A stored switchover command.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoredSwitchover {
-    number: u64,
+    id: u64,
     nonce: u128,
     to: String,
     /// The lease holder at the time the command was issued. `token` identifies its grant.
     session: SessionId,
     token: Token,
     /// The command's deadline, in ms on the ledger clock.
-    until: u64,
+    deadline: u64,
     is_accepted: bool,
-    end: Option<SwitchoverEnd>,
+    result: Option<SwitchoverResult>,
 }
 
 impl StoredSwitchover {
     /// Returns whether the command has neither finished nor expired.
-    fn is_open(&self, now: u64) -> bool {
-        self.end.is_none() && now < self.until
+    fn is_pending(&self, now: u64) -> bool {
+        self.result.is_none() && now < self.deadline
     }
 }
 
@@ -51,191 +52,199 @@ pub enum GateImage {
     /// Campaigns, as (lease key, session, gate name).
     Campaigns(Vec<(Key, SessionId, String)>),
     /// Switchover commands, by lease key.
-    Orders(Vec<(Key, StoredSwitchover)>),
+    Commands(Vec<(Key, StoredSwitchover)>),
     /// The component's revision.
     Revision(u64),
 }
 
 /// The gate campaigns and switchover commands.
 #[derive(Debug, Default)]
-pub struct GateOffices {
+pub struct GateCampaigns {
     /// Gate names, by lease key and session.
     campaigns: BTreeMap<(Key, SessionId), String>,
     /// The latest command for each lease.
-    orders: BTreeMap<Key, StoredSwitchover>,
+    commands: BTreeMap<Key, StoredSwitchover>,
     /// Incremented whenever a command changes. A command's ID is the revision that created it.
     revision: u64,
 }
 
-impl GateOffices {
+impl GateCampaigns {
     fn campaign(
         &mut self,
-        office: &Key,
+        lease_key: &Key,
         gate: &str,
         cx: &ComponentContext<'_>,
-    ) -> std::result::Result<GateOutcome, Refusal> {
-        let (session, _) = cx.asker.as_ref().ok_or(Refusal::NoSession)?;
-        let campaign = (office.clone(), *session);
+    ) -> std::result::Result<GateOutcome, Rejection> {
+        let (session, _) = cx.requester.as_ref().ok_or(Rejection::NoSession)?;
+        let campaign = (lease_key.clone(), *session);
         if !self.campaigns.contains_key(&campaign) && self.campaigns.len() as u64 >= CAMPAIGNS_MAX {
-            return Err(Refusal::Limit { kind: LimitKind::Offices, max: CAMPAIGNS_MAX });
+            return Err(Rejection::Limit { kind: LimitKind::Leases, max: CAMPAIGNS_MAX });
         }
         self.campaigns.insert(campaign, gate.to_owned());
         Ok(GateOutcome::Done)
     }
 
-    fn switch(
+    fn request_switchover(
         &mut self,
-        (office, to): (&Key, &str),
-        within_ms: u32,
+        (lease_key, to): (&Key, &str),
+        timeout_ms: u32,
         nonce: u128,
         cx: &mut ComponentContext<'_>,
     ) -> GateOutcome {
-        if let Some(order) = self.orders.get(office) {
-            if order.nonce == nonce {
-                return GateOutcome::Ordered { order: order.number };
+        if let Some(command) = self.commands.get(lease_key) {
+            if command.nonce == nonce {
+                return GateOutcome::Issued { command_id: command.id };
             }
-            if order.is_open(cx.now) {
-                return GateOutcome::Refused(GateObjection::Ordered);
+            if command.is_pending(cx.now) {
+                return GateOutcome::Rejected(GateRejection::InProgress);
             }
         }
         let holder = cx.lock_holders.first().copied().flatten();
-        let is_gate = |session| self.campaigns.contains_key(&(office.clone(), session));
+        let is_gate = |session| self.campaigns.contains_key(&(lease_key.clone(), session));
         let Some(holder) = holder.filter(|holder| is_gate(holder.session)) else {
-            return GateOutcome::Refused(GateObjection::NoGate);
+            return GateOutcome::Rejected(GateRejection::NoGate);
         };
         self.revision += 1;
-        let order = StoredSwitchover {
-            number: self.revision,
+        let command = StoredSwitchover {
+            id: self.revision,
             nonce,
             to: to.to_owned(),
             session: holder.session,
             token: holder.token,
-            until: cx.now + u64::from(within_ms.min(cx.ledger.params().max_ttl_ms)),
+            deadline: cx.now + u64::from(timeout_ms.min(cx.ledger.params().max_ttl_ms)),
             is_accepted: false,
-            end: None,
+            result: None,
         };
-        let by = cx.asker.as_ref().map_or_else(String::new, |(_, name)| name.clone());
-        cx.note_switchover(
-            office,
+        let by = cx.requester.as_ref().map_or_else(String::new, |(_, name)| name.clone());
+        cx.record_switchover(
+            lease_key,
             (holder.session, holder.token),
-            HistoryKind::SwitchoverOrdered,
+            HistoryKind::SwitchoverRequested,
             to,
             by,
         );
-        self.orders.insert(office.clone(), order);
-        cx.has_order = Some(holder.session);
-        GateOutcome::Ordered { order: self.revision }
+        self.commands.insert(lease_key.clone(), command);
+        cx.switchover_session = Some(holder.session);
+        GateOutcome::Issued { command_id: self.revision }
     }
 
     /// Returns the command if it is unfinished and addressed to the requesting session.
-    fn own_order(
+    fn own_command(
         &mut self,
-        office: &Key,
-        number: u64,
+        lease_key: &Key,
+        id: u64,
         cx: &ComponentContext<'_>,
     ) -> Option<&mut StoredSwitchover> {
-        let (session, _) = cx.asker.as_ref()?;
-        let order = self.orders.get_mut(office)?;
-        (order.number == number && order.session == *session && order.end.is_none())
-            .then_some(order)
+        let (session, _) = cx.requester.as_ref()?;
+        let command = self.commands.get_mut(lease_key)?;
+        (command.id == id && command.session == *session && command.result.is_none())
+            .then_some(command)
     }
 
-    fn accept(&mut self, office: &Key, number: u64, cx: &ComponentContext<'_>) -> GateOutcome {
-        let order = self.own_order(office, number, cx).filter(|order| order.is_open(cx.now));
-        let Some(order) = order else { return GateOutcome::Refused(GateObjection::Void) };
-        order.is_accepted = true;
-        let remaining_ms = order.until - cx.now;
+    fn accept(&mut self, lease_key: &Key, id: u64, cx: &ComponentContext<'_>) -> GateOutcome {
+        let command =
+            self.own_command(lease_key, id, cx).filter(|command| command.is_pending(cx.now));
+        let Some(command) = command else {
+            return GateOutcome::Rejected(GateRejection::StaleCommand);
+        };
+        command.is_accepted = true;
+        let remaining_ms = command.deadline - cx.now;
         self.revision += 1;
         GateOutcome::Accepted { remaining_ms }
     }
 
     fn report(
         &mut self,
-        office: &Key,
-        number: u64,
-        end: &SwitchoverEnd,
+        lease_key: &Key,
+        id: u64,
+        result: &SwitchoverResult,
         cx: &mut ComponentContext<'_>,
     ) -> GateOutcome {
         // The deadline is not checked: the result of a late switchover must still be recorded.
-        let order = self.own_order(office, number, cx).filter(|order| order.is_accepted);
-        let Some(order) = order else { return GateOutcome::Done };
-        order.end = Some(end.clone());
-        let (kind, to, note) = match end {
-            SwitchoverEnd::HandedOver { to, refused_us } => {
-                (HistoryKind::HandedOver { refused_us: *refused_us }, to.clone(), String::new())
+        let command = self.own_command(lease_key, id, cx).filter(|command| command.is_accepted);
+        let Some(command) = command else { return GateOutcome::Done };
+        command.result = Some(result.clone());
+        let (kind, to, note) = match result {
+            SwitchoverResult::HandedOver { to, downtime_us } => {
+                (HistoryKind::HandedOver { downtime_us: *downtime_us }, to.clone(), String::new())
             }
-            SwitchoverEnd::Failed(why) => {
-                (HistoryKind::SwitchoverFailed, order.to.clone(), why.clone())
+            SwitchoverResult::Failed(reason) => {
+                (HistoryKind::SwitchoverFailed, command.to.clone(), reason.clone())
             }
         };
-        let holder = (order.session, order.token);
-        cx.note_switchover(office, holder, kind, &to, note);
+        let holder = (command.session, command.token);
+        cx.record_switchover(lease_key, holder, kind, &to, note);
         self.revision += 1;
         GateOutcome::Done
     }
 
     /// Removes the campaigns of terminated sessions and fails their unfinished commands.
-    fn forget(&mut self, lives: &dyn Fn(SessionId) -> bool) {
-        self.campaigns.retain(|(_, session), _| lives(*session));
+    fn remove_dead_sessions(&mut self, is_alive: &dyn Fn(SessionId) -> bool) {
+        self.campaigns.retain(|(_, session), _| is_alive(*session));
         let campaigns = &self.campaigns;
-        self.orders.retain(|office, order| order.end.is_none() || is_wanted(campaigns, office));
-        for order in self.orders.values_mut().filter(|o| o.end.is_none() && !lives(o.session)) {
-            let why = "the lease holder's session has terminated".to_owned();
-            order.end = Some(SwitchoverEnd::Failed(why));
+        self.commands.retain(|lease_key, command| {
+            command.result.is_none() || has_campaign(campaigns, lease_key)
+        });
+        for command in
+            self.commands.values_mut().filter(|o| o.result.is_none() && !is_alive(o.session))
+        {
+            let reason = "the lease holder's session has terminated".to_owned();
+            command.result = Some(SwitchoverResult::Failed(reason));
             self.revision += 1;
         }
     }
 
-    fn offices(&self, name: &[u8], after: Option<&Key>, limit: usize) -> Vec<(Key, String)> {
+    fn leases(&self, name: &[u8], after: Option<&Key>, limit: usize) -> Vec<(Key, String)> {
         let last = after.map(|key| (key.clone(), SessionId(u64::MAX)));
         let from = last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut found: Vec<(Key, String)> = Vec::new();
-        for ((office, _), gate) in self.campaigns.range((from, Bound::Unbounded)) {
-            let is_next = found.last().is_none_or(|(before, _)| before != office);
-            let is_named = name.is_empty() || office.as_bytes() == name || gate.as_bytes() == name;
+        let mut page: Vec<(Key, String)> = Vec::new();
+        for ((lease_key, _), gate) in self.campaigns.range((from, Bound::Unbounded)) {
+            let is_next = page.last().is_none_or(|(before, _)| before != lease_key);
+            let is_named =
+                name.is_empty() || lease_key.as_bytes() == name || gate.as_bytes() == name;
             if is_next && is_named {
-                if found.len() == limit {
+                if page.len() == limit {
                     break;
                 }
-                found.push((office.clone(), gate.clone()));
+                page.push((lease_key.clone(), gate.clone()));
             }
         }
-        found
+        page
     }
 }
 
 /// Returns whether any gate campaigns for this lease.
-fn is_wanted(campaigns: &BTreeMap<(Key, SessionId), String>, office: &Key) -> bool {
-    let first = (office.clone(), SessionId(0));
-    campaigns.range(first..).next().is_some_and(|((next, _), _)| next == office)
+fn has_campaign(campaigns: &BTreeMap<(Key, SessionId), String>, lease_key: &Key) -> bool {
+    let first = (lease_key.clone(), SessionId(0));
+    campaigns.range(first..).next().is_some_and(|((next, _), _)| next == lease_key)
 }
 
-fn view(office: &Key, order: &StoredSwitchover, now: u64) -> SwitchoverOrder {
-    SwitchoverOrder {
-        office: office.clone(),
-        number: order.number,
-        to: order.to.clone(),
-        token: order.token,
-        remaining_ms: order.until.saturating_sub(now),
-        is_accepted: order.is_accepted,
-        end: order.end.clone(),
+fn view(lease_key: &Key, command: &StoredSwitchover, now: u64) -> SwitchoverCommand {
+    SwitchoverCommand {
+        lease_key: lease_key.clone(),
+        id: command.id,
+        to: command.to.clone(),
+        token: command.token,
+        remaining_ms: command.deadline.saturating_sub(now),
+        is_accepted: command.is_accepted,
+        result: command.result.clone(),
     }
 }
 
 impl ComponentContext<'_> {
     /// Records a switchover event in the history. `session` and `token` identify the lease holder.
-    fn note_switchover(
+    fn record_switchover(
         &mut self,
-        office: &Key,
+        lease_key: &Key,
         (session, token): (SessionId, Token),
         kind: HistoryKind,
         successor: &str,
         note: String,
     ) {
         let (holder, successor) = (self.ledger.session_name(session), successor.to_owned());
-        self.to_history.push(HistoryEvent {
+        self.history_events.push(HistoryEvent {
             kind,
-            name: office.clone(),
+            name: lease_key.clone(),
             holder,
             token,
             successor,
@@ -244,7 +253,7 @@ impl ComponentContext<'_> {
     }
 }
 
-impl Component for GateOffices {
+impl Component for GateCampaigns {
     type Op = GateOp;
     type Outcome = GateOutcome;
     type Query = GateQuery;
@@ -253,29 +262,29 @@ impl Component for GateOffices {
 
     fn check(op: &GateOp) -> Result<()> {
         match op {
-            GateOp::Campaign { gate, .. } => bytes("gate", gate, NODE_ID_MAX),
-            GateOp::Switch { to, .. } => bytes("to", to, NODE_ID_MAX),
+            GateOp::Campaign { gate, .. } => check_bytes("gate", gate, NODE_ID_MAX),
+            GateOp::Switchover { to, .. } => check_bytes("to", to, NODE_ID_MAX),
             GateOp::Accept { .. } => Ok(()),
-            GateOp::Report { end: SwitchoverEnd::HandedOver { to, .. }, .. } => {
-                bytes("to", to, NODE_ID_MAX)
+            GateOp::Report { result: SwitchoverResult::HandedOver { to, .. }, .. } => {
+                check_bytes("to", to, NODE_ID_MAX)
             }
-            GateOp::Report { end: SwitchoverEnd::Failed(why), .. } => {
-                bytes("failure", why, SWITCHOVER_FAILURE_MAX)
+            GateOp::Report { result: SwitchoverResult::Failed(reason), .. } => {
+                check_bytes("failure", reason, SWITCHOVER_FAILURE_MAX)
             }
         }
     }
 
-    fn may_repeat(_: &GateOp) -> bool {
+    fn is_idempotent(_: &GateOp) -> bool {
         true
     }
 
-    fn is_new_work(op: &GateOp) -> bool {
+    fn grows_state(op: &GateOp) -> bool {
         matches!(op, GateOp::Campaign { .. })
     }
 
     fn locks_read(&self, op: &GateOp) -> Vec<Key> {
         match op {
-            GateOp::Switch { office, .. } => vec![office.clone()],
+            GateOp::Switchover { lease_key, .. } => vec![lease_key.clone()],
             _ => Vec::new(),
         }
     }
@@ -284,70 +293,78 @@ impl Component for GateOffices {
         &mut self,
         op: &GateOp,
         cx: &mut ComponentContext<'_>,
-    ) -> std::result::Result<GateOutcome, Refusal> {
+    ) -> std::result::Result<GateOutcome, Rejection> {
         Ok(match op {
-            GateOp::Campaign { office, gate } => self.campaign(office, gate, cx)?,
-            GateOp::Switch { office, to, within_ms, nonce } => {
-                self.switch((office, to.as_str()), *within_ms, *nonce, cx)
+            GateOp::Campaign { lease_key, gate } => self.campaign(lease_key, gate, cx)?,
+            GateOp::Switchover { lease_key, to, timeout_ms, nonce } => {
+                self.request_switchover((lease_key, to.as_str()), *timeout_ms, *nonce, cx)
             }
-            GateOp::Accept { office, order } => self.accept(office, *order, cx),
-            GateOp::Report { office, order, end } => self.report(office, *order, end, cx),
+            GateOp::Accept { lease_key, command_id } => self.accept(lease_key, *command_id, cx),
+            GateOp::Report { lease_key, command_id, result } => {
+                self.report(lease_key, *command_id, result, cx)
+            }
         })
     }
 
     fn query(&self, query: &GateQuery, cx: &QueryContext<'_>) -> GateQueryResult {
         match query {
-            GateQuery::Offices { name, after, limit } => {
-                GateQueryResult::Offices(self.offices(name, after.as_ref(), entries(*limit)))
+            GateQuery::Leases { name, after, limit } => {
+                GateQueryResult::Leases(self.leases(name, after.as_ref(), limit_to_usize(*limit)))
             }
-            GateQuery::Order(office) => {
-                let order = self.orders.get(office).map(|order| view(office, order, cx.now));
-                GateQueryResult::Orders(order.into_iter().collect())
+            GateQuery::Command(lease_key) => {
+                let command =
+                    self.commands.get(lease_key).map(|command| view(lease_key, command, cx.now));
+                GateQueryResult::Commands(command.into_iter().collect())
             }
-            GateQuery::OrdersFor(session) => {
-                let due = |order: &StoredSwitchover| {
-                    order.session == *session && !order.is_accepted && order.is_open(cx.now)
+            GateQuery::CommandsFor(session) => {
+                let due = |command: &StoredSwitchover| {
+                    command.session == *session
+                        && !command.is_accepted
+                        && command.is_pending(cx.now)
                 };
-                let orders = self.orders.iter().filter(|(_, order)| due(order));
-                GateQueryResult::Orders(orders.map(|(k, order)| view(k, order, cx.now)).collect())
+                let commands = self.commands.iter().filter(|(_, command)| due(command));
+                GateQueryResult::Commands(
+                    commands.map(|(k, command)| view(k, command, cx.now)).collect(),
+                )
             }
         }
     }
 
-    fn image(&self, out: &mut dyn FnMut(GateImage) -> Result<()>) -> Result<()> {
+    fn write_snapshot(&self, out: &mut dyn FnMut(GateImage) -> Result<()>) -> Result<()> {
         let campaigns = self.campaigns.iter().map(|((k, s), gate)| (k.clone(), *s, gate.clone()));
-        split(campaigns, PART, |part| out(GateImage::Campaigns(part)))?;
-        let orders = self.orders.iter().map(|(office, order)| (office.clone(), order.clone()));
-        split(orders, PART, |part| out(GateImage::Orders(part)))?;
+        split(campaigns, PART_ITEMS, |part| out(GateImage::Campaigns(part)))?;
+        let commands =
+            self.commands.iter().map(|(lease_key, command)| (lease_key.clone(), command.clone()));
+        split(commands, PART_ITEMS, |part| out(GateImage::Commands(part)))?;
         if self.revision == 0 { Ok(()) } else { out(GateImage::Revision(self.revision)) }
     }
 
-    fn load(&mut self, image: GateImage) {
+    fn load_snapshot_part(&mut self, image: GateImage) {
         match image {
             GateImage::Campaigns(part) => {
                 self.campaigns.extend(part.into_iter().map(|(k, s, gate)| ((k, s), gate)));
             }
-            GateImage::Orders(part) => self.orders.extend(part),
+            GateImage::Commands(part) => self.commands.extend(part),
             GateImage::Revision(revision) => self.revision = revision,
         }
     }
 
-    fn watched(&self) -> Option<(&'static [u8], u64)> {
-        Some((GATES_WATCHED, self.revision))
+    fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
+        Some((GATES_WATCH_KEY, self.revision))
     }
 
-    fn names_ended_session(&self, lives: &dyn Fn(SessionId) -> bool) -> bool {
-        let mut waiting = self.orders.values().filter(|order| order.end.is_none());
-        self.campaigns.keys().any(|(_, session)| !lives(*session))
-            || waiting.any(|order| !lives(order.session))
+    fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
+        let mut waiting = self.commands.values().filter(|command| command.result.is_none());
+        self.campaigns.keys().any(|(_, session)| !is_alive(*session))
+            || waiting.any(|command| !is_alive(command.session))
     }
 
     fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
         let (now, ledger) = (cx.now, cx.ledger);
-        self.forget(&|session| ledger.session_lives(session, now));
+        self.remove_dead_sessions(&|session| ledger.is_session_alive(session, now));
     }
 
-    fn forget_session(&mut self, session: SessionId, _cx: &mut ComponentContext<'_>) {
-        self.forget(&|other| other != session);
+    fn remove_session(&mut self, session: SessionId, _cx: &mut ComponentContext<'_>) {
+        self.remove_dead_sessions(&|other| other != session);
     }
 }

@@ -5,7 +5,7 @@ use super::*;
 use crate::base::SessionId;
 use crate::ledger::{
     ComponentOutcome, ComponentQuery, ComponentResult, Ledger, LogEntry, LogId, Op, Outcome,
-    Params, Query, QueryResult, Refusal, Request, Restore, Stamp,
+    Params, Query, QueryResult, Rejection, Request, Restore, Stamp,
 };
 
 const DAY_MS: u64 = 86_400_000;
@@ -39,17 +39,19 @@ impl GossipLedger {
     /// Opens a session and joins gossip with it.
     fn join(&mut self, name: &str, secret: u8) -> SessionId {
         let nonce = u128::from(self.ledger.applied().index) + 1;
-        let open = Op::OpenSession { nonce, name: name.into(), ttl_ms: TTL_MS };
+        let open = Op::OpenSession { secret: nonce, name: name.into(), ttl_ms: TTL_MS };
         let Outcome::Session { id, .. } = self.apply(SessionId(0), open) else { panic!("{name}") };
         let joined = Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Joined));
         assert_eq!(self.apply(id, join(secret)), joined);
         id
     }
 
-    fn change_keys(&mut self, op: GossipKeyOp) -> Result<u32, GossipRefusal> {
+    fn change_keys(&mut self, op: GossipKeyOp) -> Result<u32, GossipOpRejection> {
         match self.apply(SessionId(0), GossipOp::Keys(op).into()) {
             Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Key(id))) => Ok(id),
-            Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Refused(why))) => Err(why),
+            Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Rejected(reason))) => {
+                Err(reason)
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -68,7 +70,7 @@ impl GossipLedger {
     /// Returns the IDs of all keys and the ID of the active key.
     fn keys(&self) -> (Vec<u32>, u32) {
         let keys = self.page(0).keys;
-        (keys.keys.iter().map(|key| key.id).collect(), keys.in_use)
+        (keys.keys.iter().map(|key| key.id).collect(), keys.active)
     }
 }
 
@@ -87,7 +89,7 @@ fn participant_is_listed_until_its_session_ends() {
     assert_eq!(c.page(0), before, "a repeated join changes nothing");
 
     c.apply(a, Op::CloseSession);
-    assert_eq!(c.apply(a, join(1)), Outcome::Refused(Refusal::NoSession));
+    assert_eq!(c.apply(a, join(1)), Outcome::Rejected(Rejection::NoSession));
     let restarted = c.join("a", 1);
     assert_eq!(c.statuses(before.rev), [(a, ParticipantStatus::Closed), (restarted, listed())]);
 
@@ -144,7 +146,7 @@ fn keys_rotate() {
     assert_eq!(c.change_keys(GossipKeyOp::Rotate(secret(2))), Ok(2));
     assert_eq!(c.change_keys(GossipKeyOp::Rotate(secret(2))), Ok(2), "a retry");
     assert_eq!(c.keys(), (vec![1, 2], 1));
-    assert_eq!(c.change_keys(GossipKeyOp::Remove(1)), Err(GossipRefusal::KeyInUse));
+    assert_eq!(c.change_keys(GossipKeyOp::Remove(1)), Err(GossipOpRejection::KeyInUse));
     c.advance(60_000);
     assert_eq!(c.keys(), (vec![1, 2], 2));
     c.advance(DAY_MS - 60_000);
@@ -156,15 +158,15 @@ fn keys_rotate() {
     assert_eq!(c.keys(), (vec![2, 3], 2));
     assert_eq!(c.change_keys(GossipKeyOp::Install(secret(5))), Ok(4));
     assert_eq!(c.change_keys(GossipKeyOp::Install(secret(6))), Ok(5));
-    assert_eq!(c.change_keys(GossipKeyOp::Install(secret(7))), Err(GossipRefusal::Full));
+    assert_eq!(c.change_keys(GossipKeyOp::Install(secret(7))), Err(GossipOpRejection::Full));
     assert_eq!(c.change_keys(GossipKeyOp::Use(4)), Ok(4));
     c.advance(60_000);
     assert_eq!(c.keys(), (vec![2, 3, 4, 5], 4), "a command overrides the rotation");
     assert_eq!(c.change_keys(GossipKeyOp::Remove(5)), Ok(5));
     assert_eq!(c.change_keys(GossipKeyOp::Remove(5)), Ok(5), "a retry");
     for unknown in [0, 6] {
-        assert_eq!(c.change_keys(GossipKeyOp::Remove(unknown)), Err(GossipRefusal::NoKey));
-        assert_eq!(c.change_keys(GossipKeyOp::Use(unknown)), Err(GossipRefusal::NoKey));
+        assert_eq!(c.change_keys(GossipKeyOp::Remove(unknown)), Err(GossipOpRejection::NoKey));
+        assert_eq!(c.change_keys(GossipKeyOp::Use(unknown)), Err(GossipOpRejection::NoKey));
     }
     assert!(!format!("{:?}", c.page(0)).contains("[2, 2"), "secrets are never logged");
 }

@@ -5,13 +5,13 @@
 //! are removed a day after its installation.
 
 use super::GOSSIP_KEYS_MAX;
-use super::op::GossipRefusal;
+use super::op::GossipOpRejection;
 use crate::base::codec::{Decode, Encode};
 
 /// The rotation interval and the retention period for old keys, in ms.
 const DAY_MS: u64 = 86_400_000;
 /// Time allowed for a new key to reach all participants, in ms.
-const SPREAD_MS: u64 = 60_000;
+const PROPAGATION_MS: u64 = 60_000;
 
 /// Secret key material. It is redacted in `Debug` output.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -40,11 +40,11 @@ pub struct GossipKeys {
     /// The keys, sorted by ID.
     pub keys: Vec<GossipKey>,
     /// The ID of the active key, which is used for outgoing datagrams; 0 if there is none.
-    pub in_use: u32,
+    pub active: u32,
     /// The ID of the key that becomes active after the propagation delay; 0 if there is none.
-    pub next: u32,
+    pub pending: u32,
     /// The most recently assigned key ID.
-    pub last: u32,
+    pub last_id: u32,
 }
 
 /// An operator's change to the keyring.
@@ -66,51 +66,57 @@ impl GossipKeys {
     }
 
     /// Returns whether a rotation is due: no key is less than a day old, and the keyring has room.
-    pub fn is_due(&self, now_ms: u64) -> bool {
+    pub fn is_rotation_due(&self, now_ms: u64) -> bool {
         let latest = self.keys.iter().map(|key| key.since_ms).max();
         self.keys.len() < GOSSIP_KEYS_MAX
             && latest.is_none_or(|since_ms| now_ms >= since_ms + DAY_MS)
     }
 
-    fn install(&mut self, secret: GossipSecret, now_ms: u64) -> Result<u32, GossipRefusal> {
-        if let Some(known) = self.keys.iter().find(|key| key.secret == secret) {
-            return Ok(known.id);
+    fn install(&mut self, secret: GossipSecret, now_ms: u64) -> Result<u32, GossipOpRejection> {
+        if let Some(existing) = self.keys.iter().find(|key| key.secret == secret) {
+            return Ok(existing.id);
         }
-        if self.keys.len() >= GOSSIP_KEYS_MAX || self.last == u32::MAX {
-            return Err(GossipRefusal::Full);
+        if self.keys.len() >= GOSSIP_KEYS_MAX || self.last_id == u32::MAX {
+            return Err(GossipOpRejection::Full);
         }
-        self.last += 1;
-        self.keys.push(GossipKey { id: self.last, secret, since_ms: now_ms });
-        if self.in_use == 0 {
-            self.in_use = self.last;
+        self.last_id += 1;
+        self.keys.push(GossipKey { id: self.last_id, secret, since_ms: now_ms });
+        if self.active == 0 {
+            self.active = self.last_id;
         }
-        Ok(self.last)
+        Ok(self.last_id)
     }
 
-    fn rotate(&mut self, secret: GossipSecret, now_ms: u64) -> Result<u32, GossipRefusal> {
-        let (before, id) = (self.last, self.install(secret, now_ms)?);
-        if self.last != before && id != self.in_use {
-            self.next = id;
+    fn rotate(&mut self, secret: GossipSecret, now_ms: u64) -> Result<u32, GossipOpRejection> {
+        let (before, id) = (self.last_id, self.install(secret, now_ms)?);
+        if self.last_id != before && id != self.active {
+            self.pending = id;
         }
         Ok(id)
     }
 
     /// Applies a change and returns the ID of the affected key.
-    pub(super) fn change(&mut self, op: &GossipKeyOp, now_ms: u64) -> Result<u32, GossipRefusal> {
+    pub(super) fn change(
+        &mut self,
+        op: &GossipKeyOp,
+        now_ms: u64,
+    ) -> Result<u32, GossipOpRejection> {
         match op {
             GossipKeyOp::Install(secret) => self.install(*secret, now_ms),
             GossipKeyOp::Rotate(secret) => self.rotate(*secret, now_ms),
             GossipKeyOp::Use(id) => {
-                self.find(*id).ok_or(GossipRefusal::NoKey)?;
-                (self.in_use, self.next) = (*id, 0);
+                self.find(*id).ok_or(GossipOpRejection::NoKey)?;
+                (self.active, self.pending) = (*id, 0);
                 Ok(*id)
             }
-            GossipKeyOp::Remove(id) if *id == 0 || *id > self.last => Err(GossipRefusal::NoKey),
-            GossipKeyOp::Remove(id) if *id == self.in_use => Err(GossipRefusal::KeyInUse),
+            GossipKeyOp::Remove(id) if *id == 0 || *id > self.last_id => {
+                Err(GossipOpRejection::NoKey)
+            }
+            GossipKeyOp::Remove(id) if *id == self.active => Err(GossipOpRejection::KeyInUse),
             GossipKeyOp::Remove(id) => {
                 self.keys.retain(|key| key.id != *id);
-                if self.next == *id {
-                    self.next = 0;
+                if self.pending == *id {
+                    self.pending = 0;
                 }
                 Ok(*id)
             }
@@ -119,19 +125,19 @@ impl GossipKeys {
 
     /// Returns when [`GossipKeys::advance`] next needs to run.
     pub(super) fn deadline(&self) -> Option<u64> {
-        let next = self.find(self.next).map(|key| key.since_ms + SPREAD_MS);
-        let is_followed = self.keys.iter().any(|key| key.id < self.in_use);
-        let in_use = self.find(self.in_use).filter(|_| is_followed);
-        next.into_iter().chain(in_use.map(|key| key.since_ms + DAY_MS)).min()
+        let next = self.find(self.pending).map(|key| key.since_ms + PROPAGATION_MS);
+        let has_older_keys = self.keys.iter().any(|key| key.id < self.active);
+        let active = self.find(self.active).filter(|_| has_older_keys);
+        next.into_iter().chain(active.map(|key| key.since_ms + DAY_MS)).min()
     }
 
     /// Activates the pending key and removes keys older than the active one, if either is due.
     pub(super) fn advance(&mut self, now_ms: u64) {
-        if self.find(self.next).is_some_and(|key| now_ms >= key.since_ms + SPREAD_MS) {
-            (self.in_use, self.next) = (self.next, 0);
+        if self.find(self.pending).is_some_and(|key| now_ms >= key.since_ms + PROPAGATION_MS) {
+            (self.active, self.pending) = (self.pending, 0);
         }
-        if self.find(self.in_use).is_some_and(|key| now_ms >= key.since_ms + DAY_MS) {
-            self.keys.retain(|key| key.id >= self.in_use);
+        if self.find(self.active).is_some_and(|key| now_ms >= key.since_ms + DAY_MS) {
+            self.keys.retain(|key| key.id >= self.active);
         }
     }
 }

@@ -13,7 +13,9 @@ mod op;
 mod state;
 
 pub use keys::{GossipKey, GossipKeyOp, GossipKeys, GossipSecret};
-pub use op::{GossipOp, GossipOutcome, GossipPage, GossipRefusal, GossipRow, ParticipantStatus};
+pub use op::{
+    GossipOp, GossipOpRejection, GossipOutcome, GossipPage, GossipRow, ParticipantStatus,
+};
 pub use state::GossipRegistry;
 
 /// Maximum number of participants.
@@ -24,4 +26,4 @@ pub const GOSSIP_KEYS_MAX: usize = 4;
 pub const GOSSIP_ADDRESS_MAX: usize = 256;
 /// The watch key for changes to participants and keys. A client needs the `lock` permission on this
 /// key to join gossip.
-pub const GOSSIP_WATCHED: &[u8] = b"tenure/gossip";
+pub const GOSSIP_WATCH_KEY: &[u8] = b"tenure/gossip";

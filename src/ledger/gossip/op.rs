@@ -20,7 +20,7 @@ pub enum GossipOp {
 
 /// Why an operation was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum GossipRefusal {
+pub enum GossipOpRejection {
     /// The maximum number of participants or keys is reached.
     Full,
     /// No key has this ID.
@@ -37,7 +37,7 @@ pub enum GossipOutcome {
     /// The key with this ID was changed.
     Key(u32),
     /// Nothing was changed.
-    Refused(GossipRefusal),
+    Rejected(GossipOpRejection),
 }
 
 /// Whether a session participates in gossip.

@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::super::bounds::bytes;
+use super::super::bounds::check_bytes;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::parts::split;
-use super::super::refusal::Refusal;
+use super::super::rejection::Rejection;
 use super::keys::{GossipKeyOp, GossipKeys};
-use super::op::{GossipOp, GossipOutcome, GossipPage, GossipRefusal, GossipRow, ParticipantStatus};
-use super::{GOSSIP_ADDRESS_MAX, GOSSIP_HOSTS_MAX, GOSSIP_WATCHED};
+use super::op::{
+    GossipOp, GossipOpRejection, GossipOutcome, GossipPage, GossipRow, ParticipantStatus,
+};
+use super::{GOSSIP_ADDRESS_MAX, GOSSIP_HOSTS_MAX, GOSSIP_WATCH_KEY};
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Result, SessionId};
 
@@ -81,7 +83,7 @@ impl GossipRegistry {
         let before = self.keys.clone();
         let result = update(&mut self.keys);
         debug_assert!(
-            self.keys.last == 0 || self.keys.keys.iter().any(|key| key.id == self.keys.in_use),
+            self.keys.last_id == 0 || self.keys.keys.iter().any(|key| key.id == self.keys.active),
             "the active key is never removed"
         );
         self.rev += u64::from(self.keys != before);
@@ -92,9 +94,13 @@ impl GossipRegistry {
         self.listed.values().filter_map(|rev| self.rows.get(rev))
     }
 
-    fn remove_ended(&mut self, lives: &dyn Fn(SessionId) -> bool, status: &ParticipantStatus) {
-        let ended: Vec<_> = self.participants().filter(|p| !lives(p.session)).cloned().collect();
-        for row in ended {
+    fn remove_dead_sessions(
+        &mut self,
+        is_alive: &dyn Fn(SessionId) -> bool,
+        status: &ParticipantStatus,
+    ) {
+        let dead: Vec<_> = self.participants().filter(|p| !is_alive(p.session)).cloned().collect();
+        for row in dead {
             self.append(GossipRow { status: status.clone(), ..row });
         }
     }
@@ -110,12 +116,12 @@ impl Component for GossipRegistry {
 
     fn check(op: &GossipOp) -> Result<()> {
         match op {
-            GossipOp::Join { address, .. } => bytes("gossip", address, GOSSIP_ADDRESS_MAX),
+            GossipOp::Join { address, .. } => check_bytes("gossip", address, GOSSIP_ADDRESS_MAX),
             GossipOp::Keys(_) => Ok(()),
         }
     }
 
-    fn may_repeat(_: &GossipOp) -> bool {
+    fn is_idempotent(_: &GossipOp) -> bool {
         true
     }
 
@@ -123,25 +129,25 @@ impl Component for GossipRegistry {
         &mut self,
         op: &GossipOp,
         cx: &mut ComponentContext<'_>,
-    ) -> std::result::Result<GossipOutcome, Refusal> {
+    ) -> std::result::Result<GossipOutcome, Rejection> {
         let now = cx.now;
         let (address, secret) = match op {
             GossipOp::Join { address, secret } => (address.clone(), *secret),
             GossipOp::Keys(op) => {
                 let changed = self.update_keys(|keys| keys.change(op, now));
-                return Ok(changed.map_or_else(GossipOutcome::Refused, GossipOutcome::Key));
+                return Ok(changed.map_or_else(GossipOutcome::Rejected, GossipOutcome::Key));
             }
         };
-        let (session, name) = cx.asker.clone().ok_or(Refusal::NoSession)?;
+        let (session, name) = cx.requester.clone().ok_or(Rejection::NoSession)?;
         let current = self.listed.get(&name).and_then(|rev| self.rows.get(rev));
         if current.is_none() && self.listed.len() >= GOSSIP_HOSTS_MAX {
-            return Ok(GossipOutcome::Refused(GossipRefusal::Full));
+            return Ok(GossipOutcome::Rejected(GossipOpRejection::Full));
         }
         let row = GossipRow { name, session, status: ParticipantStatus::Listed(address) };
         if current != Some(&row) {
             self.append(row);
         }
-        if self.keys.is_due(now) {
+        if self.keys.is_rotation_due(now) {
             // A join succeeds even if the key IDs are exhausted.
             _ = self.update_keys(|keys| keys.change(&GossipKeyOp::Rotate(secret), now));
         }
@@ -160,7 +166,7 @@ impl Component for GossipRegistry {
         }
     }
 
-    fn image(&self, out: &mut dyn FnMut(GossipImage) -> Result<()>) -> Result<()> {
+    fn write_snapshot(&self, out: &mut dyn FnMut(GossipImage) -> Result<()>) -> Result<()> {
         if self.rev == 0 {
             return Ok(());
         }
@@ -169,7 +175,7 @@ impl Component for GossipRegistry {
         split(rows, PAGE_ROWS, |part| out(GossipImage::Rows(part)))
     }
 
-    fn load(&mut self, image: GossipImage) {
+    fn load_snapshot_part(&mut self, image: GossipImage) {
         match image {
             GossipImage::Head { rev, floor, keys } => {
                 (self.rev, self.floor, self.keys) = (rev, floor, keys);
@@ -180,24 +186,24 @@ impl Component for GossipRegistry {
         }
     }
 
-    fn watched(&self) -> Option<(&'static [u8], u64)> {
-        Some((GOSSIP_WATCHED, self.rev))
+    fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
+        Some((GOSSIP_WATCH_KEY, self.rev))
     }
 
     fn deadline(&self) -> Option<u64> {
         self.keys.deadline()
     }
 
-    fn names_ended_session(&self, lives: &dyn Fn(SessionId) -> bool) -> bool {
-        self.participants().any(|row| !lives(row.session))
+    fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
+        self.participants().any(|row| !is_alive(row.session))
     }
 
     fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
-        self.remove_ended(&|session| cx.lives(session), &ParticipantStatus::Expired);
+        self.remove_dead_sessions(&|session| cx.is_alive(session), &ParticipantStatus::Expired);
         self.update_keys(|keys| keys.advance(cx.now));
     }
 
-    fn forget_session(&mut self, session: SessionId, _: &mut ComponentContext<'_>) {
-        self.remove_ended(&|other| other != session, &ParticipantStatus::Closed);
+    fn remove_session(&mut self, session: SessionId, _: &mut ComponentContext<'_>) {
+        self.remove_dead_sessions(&|other| other != session, &ParticipantStatus::Closed);
     }
 }

@@ -17,11 +17,11 @@ pub enum HistoryKind {
     RunFailed,
     /// An operator requested a switchover of a gate's lease. The note contains the operator's
     /// session name.
-    SwitchoverOrdered,
+    SwitchoverRequested,
     /// The holder of a gate's lease completed a switchover.
     HandedOver {
         /// Time from the start of the drain until the successor had the lease, in microseconds.
-        refused_us: u64,
+        downtime_us: u64,
     },
     /// A switchover of a gate's lease failed. The note contains the reason.
     SwitchoverFailed,
@@ -49,12 +49,12 @@ pub struct HistoryEvent {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct HistoryEntry {
     /// The strictly increasing sequence number.
-    pub number: u64,
+    pub seq: u64,
     /// The ledger time of the event, in ms.
     pub clock_ms: u64,
     /// Number of additional losses coalesced into this entry: locks that the same holder lost for
     /// the same reason within one second.
-    pub more: u64,
+    pub coalesced: u64,
     /// The event.
     pub event: HistoryEvent,
 }

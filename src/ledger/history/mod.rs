@@ -12,4 +12,4 @@ pub use entry::{HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage}
 pub use state::History;
 
 /// The watch key for new history events. Its token is the latest event's sequence number.
-pub const HISTORY_WATCHED: &[u8] = b"tenure/history";
+pub const HISTORY_WATCH_KEY: &[u8] = b"tenure/history";

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::parts::split;
-use super::super::refusal::Refusal;
-use super::HISTORY_WATCHED;
+use super::super::rejection::Rejection;
+use super::HISTORY_WATCH_KEY;
 use super::entry::{HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage};
 use crate::base::Result;
 use crate::base::codec;
@@ -18,11 +18,11 @@ const BYTES_MAX: usize = 256 << 10;
 /// Notes are truncated to this many bytes.
 const NOTE_BYTES: usize = 256;
 /// Number of lock losses in a burst that get their own entries. Further losses are only counted.
-const LOSSES_NAMED: usize = 8;
+const BURST_ENTRIES_MAX: usize = 8;
 /// One holder's lock losses within this window form a burst, in ms.
 const BURST_MS: u64 = 1_000;
 /// Maximum number of entries in one snapshot part.
-const PART: usize = 512;
+const PART_ITEMS: usize = 512;
 
 /// The most recent events, oldest first.
 #[derive(Debug, Default)]
@@ -35,20 +35,20 @@ pub struct History {
 impl History {
     /// Returns the latest sequence number.
     fn last(&self) -> u64 {
-        self.entries.back().map_or(0, |entry| entry.number)
+        self.entries.back().map_or(0, |entry| entry.seq)
     }
 
     /// Appends an event at time `now`. Bursts of lock losses are coalesced, so that one session
     /// with many locks cannot evict the rest of the history.
     pub(crate) fn add(&mut self, mut event: HistoryEvent, now: u64) {
-        if self.ends_in_burst_of(&event, now)
+        if self.continues_burst(&event, now)
             && let Some(last) = self.entries.back_mut()
         {
-            last.more += 1;
+            last.coalesced += 1;
             return;
         }
         event.note.truncate(truncated(&event.note, NOTE_BYTES).len());
-        self.put(HistoryEntry { number: self.last() + 1, clock_ms: now, more: 0, event });
+        self.push(HistoryEntry { seq: self.last() + 1, clock_ms: now, coalesced: 0, event });
         // Always keep the last entry, because the next sequence number is derived from it.
         while self.entries.len() > 1
             && (self.entries.len() > ENTRIES_MAX || self.bytes > BYTES_MAX)
@@ -58,22 +58,22 @@ impl History {
         }
     }
 
-    fn put(&mut self, entry: HistoryEntry) {
+    fn push(&mut self, entry: HistoryEntry) {
         self.bytes += codec::length(&entry.event);
         self.entries.push_back(entry);
     }
 
-    /// Returns whether `event` continues a burst: the last [`LOSSES_NAMED`] entries are recent lock
+    /// Returns whether `event` continues a burst: the last [`BURST_ENTRIES_MAX`] entries are recent lock
     /// losses with the same holder and reason.
-    fn ends_in_burst_of(&self, event: &HistoryEvent, now: u64) -> bool {
+    fn continues_burst(&self, event: &HistoryEvent, now: u64) -> bool {
         let same = |entry: &HistoryEntry| {
             entry.event.kind == event.kind
                 && entry.event.holder == event.holder
                 && now.saturating_sub(entry.clock_ms) < BURST_MS
         };
         matches!(event.kind, HistoryKind::LockLost(_))
-            && self.entries.len() >= LOSSES_NAMED
-            && self.entries.iter().rev().take(LOSSES_NAMED).all(same)
+            && self.entries.len() >= BURST_ENTRIES_MAX
+            && self.entries.iter().rev().take(BURST_ENTRIES_MAX).all(same)
     }
 }
 
@@ -89,7 +89,7 @@ impl Component for History {
         match *op {}
     }
 
-    fn may_repeat(op: &HistoryOp) -> bool {
+    fn is_idempotent(op: &HistoryOp) -> bool {
         match *op {}
     }
 
@@ -97,25 +97,25 @@ impl Component for History {
         &mut self,
         op: &HistoryOp,
         _: &mut ComponentContext<'_>,
-    ) -> std::result::Result<HistoryOp, Refusal> {
+    ) -> std::result::Result<HistoryOp, Rejection> {
         match *op {}
     }
 
     fn query(&self, after: &u64, cx: &QueryContext<'_>) -> HistoryPage {
-        let newer = self.entries.iter().filter(|entry| entry.number > *after);
+        let newer = self.entries.iter().filter(|entry| entry.seq > *after);
         HistoryPage { clock_ms: cx.now, last: self.last(), entries: newer.cloned().collect() }
     }
 
-    fn image(&self, out: &mut dyn FnMut(Vec<HistoryEntry>) -> Result<()>) -> Result<()> {
-        split(self.entries.iter().cloned(), PART, out)
+    fn write_snapshot(&self, out: &mut dyn FnMut(Vec<HistoryEntry>) -> Result<()>) -> Result<()> {
+        split(self.entries.iter().cloned(), PART_ITEMS, out)
     }
 
-    fn load(&mut self, image: Vec<HistoryEntry>) {
-        image.into_iter().for_each(|entry| self.put(entry));
+    fn load_snapshot_part(&mut self, image: Vec<HistoryEntry>) {
+        image.into_iter().for_each(|entry| self.push(entry));
     }
 
-    fn watched(&self) -> Option<(&'static [u8], u64)> {
-        Some((HISTORY_WATCHED, self.last()))
+    fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
+        Some((HISTORY_WATCH_KEY, self.last()))
     }
 }
 
@@ -144,12 +144,12 @@ mod tests {
         (0..100_000).for_each(|n| history.add(lost(&n.to_string(), "worker"), 6));
         history.add(lost("k", "last"), 6);
         let entries: Vec<_> = history.entries.iter().collect();
-        assert_eq!(entries.len(), 2 + LOSSES_NAMED);
-        assert_eq!(entries[LOSSES_NAMED].more, 100_000 - LOSSES_NAMED as u64);
-        assert!(entries.is_sorted_by_key(|entry| entry.number));
+        assert_eq!(entries.len(), 2 + BURST_ENTRIES_MAX);
+        assert_eq!(entries[BURST_ENTRIES_MAX].coalesced, 100_000 - BURST_ENTRIES_MAX as u64);
+        assert!(entries.is_sorted_by_key(|entry| entry.seq));
         // Losses outside the burst window get their own entries.
         (0..9).for_each(|n| history.add(lost("k", "worker"), 10_000 * (n + 1)));
-        assert_eq!(history.entries.back().unwrap().more, 0);
+        assert_eq!(history.entries.back().unwrap().coalesced, 0);
     }
 
     #[test]
@@ -164,8 +164,8 @@ mod tests {
         assert!(history.entries.back().unwrap().event.note.len() <= NOTE_BYTES);
         let mut copy = History::default();
         history
-            .image(&mut |part| {
-                copy.load(part);
+            .write_snapshot(&mut |part| {
+                copy.load_snapshot_part(part);
                 Ok(())
             })
             .unwrap();

@@ -10,18 +10,18 @@ use crate::base::{Key, SessionId};
 use super::super::command::{Op, Request, Spec, WaitLimit};
 use super::super::component::Eligibility;
 use super::super::event::Event;
-use super::super::outcome::{Outcome, WaitEnd};
-use super::super::refusal::{LimitKind, Refusal, RequestFault};
-use super::common::{Common, KeyGroup, NEVER, OpContext, granted};
+use super::super::outcome::{Outcome, WaitAbortReason};
+use super::super::rejection::{InvalidField, LimitKind, Rejection};
+use super::common::{CommonState, KeyGroup, NEVER, OpContext, granted};
 use super::lock_ops::CancelMatch;
-use super::session::{AnswerLookup, EndedSession, end_reasons};
-use super::slab::{GROUP, GrantTerms, HashedKey, NONE, REMEMBERED};
+use super::session::{OutcomeLookup, TerminatedSession, termination_reasons};
+use super::slab::{GROUP, GrantTerms, HashedKey, NONE, OUTCOME_CACHED};
 use super::stripe::{RequestOrigin, Requester, Stripe};
 
 /// Exclusive access to all stripes of a ledger.
 pub(crate) trait StripeSet {
     fn count(&self) -> usize;
-    fn stripe(&mut self, number: usize) -> &mut Stripe;
+    fn stripe(&mut self, stripe_index: usize) -> &mut Stripe;
 }
 
 impl StripeSet for Vec<Stripe> {
@@ -30,8 +30,8 @@ impl StripeSet for Vec<Stripe> {
         self.len()
     }
     #[inline]
-    fn stripe(&mut self, number: usize) -> &mut Stripe {
-        &mut self[number]
+    fn stripe(&mut self, stripe_index: usize) -> &mut Stripe {
+        &mut self[stripe_index]
     }
 }
 
@@ -49,13 +49,13 @@ pub(crate) struct AllStripes<'a, 'h, S: StripeSet> {
 }
 
 impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
-    pub(crate) fn common(&self) -> &'h Common {
+    pub(crate) fn common(&self) -> &'h CommonState {
         self.cx.common
     }
 
-    pub(crate) fn home<'k>(&self, key: &'k Key) -> (usize, HashedKey<'k>) {
-        let probe = self.common().hash_key(key.borrowed());
-        (stripe_of(probe.hash, self.stripes.count()), probe)
+    pub(crate) fn locate<'k>(&self, key: &'k Key) -> (usize, HashedKey<'k>) {
+        let hashed = self.common().hash_key(key.borrowed());
+        (stripe_of(hashed.hash, self.stripes.count()), hashed)
     }
 
     /// Applies a request. If the session has a cached outcome for the request's sequence number,
@@ -67,90 +67,101 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             Op::Tick => Outcome::Ticked,
             // A sequenced request falls through to its session, which deduplicates retries.
             Op::Component(op) if request.seq == 0 => self.execute_component(request.session, op),
-            Op::OpenSession { nonce, name, ttl_ms } => self.open_session(*nonce, name, *ttl_ms),
+            Op::OpenSession { secret, name, ttl_ms } => self.open_session(*secret, name, *ttl_ms),
             Op::ForceRelease { key, token, delay_ms } => {
-                let (home, probe) = self.home(key);
-                self.stripes.stripe(home).force_release(&mut self.cx, &probe, *token, *delay_ms)
+                let (stripe_index, hashed) = self.locate(key);
+                self.stripes.stripe(stripe_index).force_release(
+                    &mut self.cx,
+                    &hashed,
+                    *token,
+                    *delay_ms,
+                )
             }
-            Op::Revoke { key, token, why, force_after_ms } => {
-                let (home, probe) = self.home(key);
+            Op::Revoke { key, token, reason, force_after_ms } => {
+                let (stripe_index, hashed) = self.locate(key);
                 let by = common
                     .sessions
-                    .living(request.session, now)
-                    .map_or_else(String::new, |s| s.body().name.clone());
-                self.stripes.stripe(home).revoke(
+                    .find_alive(request.session, now)
+                    .map_or_else(String::new, |s| s.details().name.clone());
+                self.stripes.stripe(stripe_index).revoke(
                     &mut self.cx,
-                    &probe,
+                    &hashed,
                     *token,
                     &by,
-                    why,
+                    reason,
                     *force_after_ms,
                 )
             }
-            Op::TakeOver { old, nonce, name, ttl_ms, keep, predecessor_exited } => {
-                self.take_over(*old, *nonce, name, *ttl_ms, *keep, *predecessor_exited)
-            }
+            Op::TakeOver {
+                old_secret: old,
+                secret,
+                name,
+                ttl_ms,
+                keep_locks: keep,
+                predecessor_exited,
+            } => self.take_over(*old, *secret, name, *ttl_ms, *keep, *predecessor_exited),
             op => {
-                let Some(slot) = common.sessions.living(request.session, now) else {
-                    return Outcome::Refused(Refusal::NoSession);
+                let Some(slot) = common.sessions.find_alive(request.session, now) else {
+                    return Outcome::Rejected(Rejection::NoSession);
                 };
                 if request.seq == 0 {
-                    self.of_session(request.session, op, 0)
+                    self.execute_in_session(request.session, op, 0)
                 } else {
-                    let known = slot.body().window.look(request.seq);
-                    match known {
-                        AnswerLookup::Answered(outcome) => return outcome,
-                        AnswerLookup::Forgotten => {
-                            let present = self.present_outcome(request.session, op);
-                            return present.unwrap_or(Outcome::Refused(Refusal::Forgotten));
+                    let cached = slot.details().outcomes.lookup(request.seq);
+                    match cached {
+                        OutcomeLookup::Cached(outcome) => return outcome,
+                        OutcomeLookup::Evicted => {
+                            let reconstructed = self.reconstruct_outcome(request.session, op);
+                            return reconstructed
+                                .unwrap_or(Outcome::Rejected(Rejection::OutcomeEvicted));
                         }
-                        AnswerLookup::New => {}
+                        OutcomeLookup::New => {}
                     }
-                    let outcome = self.of_session(request.session, op, REMEMBERED);
+                    let outcome = self.execute_in_session(request.session, op, OUTCOME_CACHED);
                     let req = match op {
                         Op::Acquire { req, .. } | Op::AcquireAll { req, .. } => *req,
                         _ => 0,
                     };
                     // A closed session cannot cache outcomes: its slot may already have been freed.
                     if !matches!(op, Op::CloseSession) {
-                        slot.body().window.remember(
+                        slot.details().outcomes.insert(
                             request.seq,
                             req,
                             outcome,
-                            common.params.window.max(1) as usize,
+                            common.params.dedup_window.max(1) as usize,
                         );
                     }
                     outcome
                 }
             }
         };
-        self.serve_locks();
-        self.serve_groups();
+        self.recheck_locks();
+        self.process_groups();
         outcome
     }
 
     /// Reconstructs the outcome of a retried `Acquire` from the lock table after its cached outcome
     /// was evicted. A busy session evicts outcomes quickly, while a request may wait for hours.
-    fn present_outcome(&mut self, session: SessionId, op: &Op) -> Option<Outcome> {
+    fn reconstruct_outcome(&mut self, session: SessionId, op: &Op) -> Option<Outcome> {
         let Op::Acquire { key, req, .. } = op else { return None };
-        let (home, probe) = self.home(key);
-        self.stripes.stripe(home).outcome_of(&mut self.cx, &probe, session, *req)
+        let (stripe_index, hashed) = self.locate(key);
+        self.stripes.stripe(stripe_index).outcome_of(&mut self.cx, &hashed, session, *req)
     }
 
     /// Rechecks the wait queues of the locks for which a component changed eligibility.
-    fn serve_locks(&mut self) {
-        for key in std::mem::take(&mut self.cx.locks_to_serve) {
-            let (home, probe) = self.home(&key);
-            let stripe = self.stripes.stripe(home);
-            if let Some(entry) = stripe.find(&probe) {
+    fn recheck_locks(&mut self) {
+        for key in std::mem::take(&mut self.cx.locks_to_recheck) {
+            let (stripe_index, hashed) = self.locate(&key);
+            let stripe = self.stripes.stripe(stripe_index);
+            if let Some(entry) = stripe.find(&hashed) {
                 stripe.expire_holders(&mut self.cx, entry, true);
                 stripe.grant_waiters(&mut self.cx, entry);
-                stripe.tidy(&self.cx, entry);
+                stripe.remove_if_unused(&self.cx, entry);
             }
         }
     }
 
-    fn of_session(&mut self, session: SessionId, op: &Op, flags: u8) -> Outcome {
+    fn execute_in_session(&mut self, session: SessionId, op: &Op, flags: u8) -> Outcome {
         match op {
             Op::RenewSession => self.renew_session(session),
             Op::CloseSession => self.close_session(session),
@@ -162,22 +173,40 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             }
             Op::Cancel { keys, req } => self.cancel(session, keys, *req),
             Op::Release { key, token } => {
-                let (home, probe) = self.home(key);
-                self.stripes.stripe(home).release(&mut self.cx, &probe, session, *token)
+                let (stripe_index, hashed) = self.locate(key);
+                self.stripes.stripe(stripe_index).release(&mut self.cx, &hashed, session, *token)
             }
             Op::ReleaseAll => self.release_all(session),
             Op::Renew { key, token, ttl_ms } => {
-                let (home, probe) = self.home(key);
-                self.stripes.stripe(home).renew(&mut self.cx, &probe, session, *token, *ttl_ms)
+                let (stripe_index, hashed) = self.locate(key);
+                self.stripes.stripe(stripe_index).renew(
+                    &mut self.cx,
+                    &hashed,
+                    session,
+                    *token,
+                    *ttl_ms,
+                )
             }
             Op::Component(op) => self.execute_component(session, op),
             Op::Annotate { key, token, metadata } => {
-                let (home, probe) = self.home(key);
-                self.stripes.stripe(home).annotate(&mut self.cx, &probe, session, *token, metadata)
+                let (stripe_index, hashed) = self.locate(key);
+                self.stripes.stripe(stripe_index).annotate(
+                    &mut self.cx,
+                    &hashed,
+                    session,
+                    *token,
+                    metadata,
+                )
             }
             Op::HandOver { key, token, to } => {
-                let (home, probe) = self.home(key);
-                self.stripes.stripe(home).hand_over(&mut self.cx, &probe, session, *token, to)
+                let (stripe_index, hashed) = self.locate(key);
+                self.stripes.stripe(stripe_index).hand_over(
+                    &mut self.cx,
+                    &hashed,
+                    session,
+                    *token,
+                    to,
+                )
             }
             // Not reached: `execute` handles these operations itself.
             Op::OpenSession { .. }
@@ -190,108 +219,116 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
 
     // ---- locks ---------------------------------------------------------------------------------
 
-    fn acquire(&mut self, asks: RequestOrigin, key: &Key, spec: &Spec, wait: WaitLimit) -> Outcome {
-        let (home, probe) = self.home(key);
-        self.gather_places(home, 1);
-        self.stripes.stripe(home).acquire(&mut self.cx, &probe, asks, spec, wait)
+    fn acquire(
+        &mut self,
+        origin: RequestOrigin,
+        key: &Key,
+        spec: &Spec,
+        wait: WaitLimit,
+    ) -> Outcome {
+        let (stripe_index, hashed) = self.locate(key);
+        self.reserve_capacity(stripe_index, 1);
+        self.stripes.stripe(stripe_index).acquire(&mut self.cx, &hashed, origin, spec, wait)
     }
 
     /// Reserves capacity for `n` records in stripe `stripe_index`, reclaiming unused reservations
     /// from the other stripes if necessary. Returns false if the whole ledger has room for fewer
     /// than `n`.
-    fn gather_places(&mut self, home: usize, n: u64) -> bool {
-        if self.stripes.stripe(home).need(&self.cx, n) {
+    fn reserve_capacity(&mut self, stripe_index: usize, n: u64) -> bool {
+        if self.stripes.stripe(stripe_index).reserve(&self.cx, n) {
             return true;
         }
-        for number in 0..self.stripes.count() {
-            let spare = std::mem::take(&mut self.stripes.stripe(number).spare);
-            self.common().give_places(spare);
+        for other in 0..self.stripes.count() {
+            let spare = std::mem::take(&mut self.stripes.stripe(other).spare);
+            self.common().release_capacity(spare);
         }
-        self.stripes.stripe(home).need(&self.cx, n)
+        self.stripes.stripe(stripe_index).reserve(&self.cx, n)
     }
 
     fn acquire_all(
         &mut self,
-        asks: RequestOrigin,
+        origin: RequestOrigin,
         keys: &[Key],
         spec: &Spec,
         wait: WaitLimit,
     ) -> Outcome {
-        let (common, RequestOrigin { session, req, flags }) = (self.common(), asks);
+        let (common, RequestOrigin { session, req, flags }) = (self.common(), origin);
         let wait = wait.filter(|ms| *ms != 0);
-        let refused = |r| Outcome::Refused(r);
-        if let Err(refusal) = common.check_spec(spec) {
-            return refused(refusal);
+        let reject = |r| Outcome::Rejected(r);
+        if let Err(rejection) = common.check_spec(spec) {
+            return reject(rejection);
         }
         if keys.is_empty() || keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
-            return refused(Refusal::Invalid(RequestFault::Keys));
+            return reject(Rejection::Invalid(InvalidField::Keys));
         }
         // A lock that is granted by rank cannot be part of a multi-key request.
         if keys.iter().any(|key| {
             key.is_reserved() && common.eligibility(key, session) != Eligibility::Unrestricted
         }) {
-            return refused(Refusal::Invalid(RequestFault::Keys));
+            return reject(Rejection::Invalid(InvalidField::Keys));
         }
         let p = &common.params;
         if keys.len() > p.max_keys as usize {
-            return refused(Refusal::Limit {
+            return reject(Rejection::Limit {
                 kind: LimitKind::KeysPerRequest,
                 max: u64::from(p.max_keys),
             });
         }
-        let Some(slot) = common.sessions.find(session) else { return refused(Refusal::NoSession) };
+        let Some(slot) = common.sessions.find(session) else { return reject(Rejection::NoSession) };
         if slot.was_cancelled(req) {
-            return refused(Refusal::Cancelled);
+            return reject(Rejection::Cancelled);
         }
-        let homes: Vec<(usize, HashedKey<'_>)> = keys.iter().map(|k| self.home(k)).collect();
+        let locations: Vec<(usize, HashedKey<'_>)> = keys.iter().map(|k| self.locate(k)).collect();
         // Expire first: removing expired records can return reserved capacity to the global budget.
-        self.expire_keys(&homes);
-        if !self.gather_places(homes[0].0, keys.len() as u64) {
-            return refused(Refusal::Limit { kind: LimitKind::Locks, max: p.max_locks });
+        self.expire_keys(&locations);
+        if !self.reserve_capacity(locations[0].0, keys.len() as u64) {
+            return reject(Rejection::Limit { kind: LimitKind::Locks, max: p.max_locks });
         }
         let terms = GrantTerms::of(spec, 0);
         let (mut blocked, mut position) = (None, 0);
-        for (home, probe) in &homes {
-            let stripe = self.stripes.stripe(*home);
-            let Some(entry) = stripe.find(probe) else { continue };
+        for (stripe_index, hashed) in &locations {
+            let stripe = self.stripes.stripe(*stripe_index);
+            let Some(entry) = stripe.find(hashed) else { continue };
             let (waiting, delayed, users, limit) =
-                stripe.extra(entry).map_or((0, false, 0, 0), |x| {
-                    (x.waiting, x.delay_until != 0, x.permit_users, x.limit)
+                stripe.key_details(entry).map_or((0, false, 0, 0), |x| {
+                    (x.waiting, x.delay_until != 0, x.semaphore_users, x.limit)
                 });
             if terms.limit != 0 && users != 0 && limit != terms.limit {
-                return refused(Refusal::Invalid(RequestFault::PermitLimit));
+                return reject(Rejection::Invalid(InvalidField::SemaphoreLimit));
             }
             if wait.is_some() && waiting >= p.max_waiters_per_key {
-                return refused(Refusal::Limit {
+                return reject(Rejection::Limit {
                     kind: LimitKind::WaitersPerKey,
                     max: u64::from(p.max_waiters_per_key),
                 });
             }
             if blocked.is_none()
-                && (waiting != 0 || delayed || !stripe.fits(entry, terms.kind(), terms.amount))
+                && (waiting != 0
+                    || delayed
+                    || !stripe.is_compatible(entry, terms.kind(), terms.amount))
             {
-                (blocked, position) = (Some(stripe.obstacle(&mut self.cx, entry)), waiting);
+                (blocked, position) = (Some(stripe.conflict(&mut self.cx, entry)), waiting);
             }
         }
         match (blocked, wait) {
-            (Some(obstacle), None) => Outcome::Held(obstacle),
+            (Some(conflict), None) => Outcome::Held(conflict),
             (blocked, wait) => {
                 // The IDs are tokens if the request is granted now, and tickets if it must wait.
-                let first = common.take_tokens(keys.len() as u64);
-                let asker = Requester { session, slot, req, flags };
-                let mut answer = granted(first, 0);
-                for ((home, probe), id) in homes.iter().zip(first..) {
-                    self.move_place(homes[0].0, *home);
-                    let stripe = self.stripes.stripe(*home);
+                let first = common.allocate_tokens(keys.len() as u64);
+                let requester = Requester { session, slot, req, flags };
+                let mut result = granted(first, 0);
+                for ((stripe_index, hashed), id) in locations.iter().zip(first..) {
+                    self.move_reservation(locations[0].0, *stripe_index);
+                    let stripe = self.stripes.stripe(*stripe_index);
                     match (blocked, wait) {
                         (Some(_), Some(wait)) => {
-                            stripe.enqueue_part(&mut self.cx, probe, &asker, id, wait, spec);
-                            answer = Outcome::Queued { position };
+                            stripe.enqueue_part(&mut self.cx, hashed, &requester, id, wait, spec);
+                            result = Outcome::Queued { position };
                         }
                         _ => {
-                            answer = shortest(
-                                answer,
-                                stripe.grant_part(&mut self.cx, probe, &asker, id, spec),
+                            result = merge_outcomes(
+                                result,
+                                stripe.grant_part(&mut self.cx, hashed, &requester, id, spec),
                                 first,
                             )
                         }
@@ -300,12 +337,12 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 if blocked.is_some() {
                     common.groups().insert(first, KeyGroup { session, req, keys: keys.to_vec() });
                 }
-                answer
+                result
             }
         }
     }
 
-    fn move_place(&mut self, from: usize, to: usize) {
+    fn move_reservation(&mut self, from: usize, to: usize) {
         if from != to {
             self.stripes.stripe(from).spare -= 1;
             self.stripes.stripe(to).spare += 1;
@@ -313,35 +350,35 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
     }
 
     /// Removes the expired grants and lock-delays of these keys.
-    fn expire_keys(&mut self, homes: &[(usize, HashedKey<'_>)]) {
-        for (home, probe) in homes {
-            let stripe = self.stripes.stripe(*home);
-            if let Some(entry) = stripe.find(probe) {
+    fn expire_keys(&mut self, locations: &[(usize, HashedKey<'_>)]) {
+        for (stripe_index, hashed) in locations {
+            let stripe = self.stripes.stripe(*stripe_index);
+            if let Some(entry) = stripe.find(hashed) {
                 stripe.expire_holders(&mut self.cx, entry, true);
-                stripe.tidy(&self.cx, entry);
+                stripe.remove_if_unused(&self.cx, entry);
             }
         }
     }
 
     fn cancel(&mut self, session: SessionId, keys: &[Key], req: u64) -> Outcome {
-        let (mut found, mut was_granted) = (false, false);
+        let (mut matched, mut was_granted) = (false, false);
         for key in keys {
-            let (home, probe) = self.home(key);
-            match self.stripes.stripe(home).cancel(&mut self.cx, &probe, session, req) {
+            let (stripe_index, hashed) = self.locate(key);
+            match self.stripes.stripe(stripe_index).cancel(&mut self.cx, &hashed, session, req) {
                 CancelMatch::Nothing => {}
-                CancelMatch::Wait => found = true,
-                CancelMatch::Grant => (found, was_granted) = (true, true),
+                CancelMatch::Wait => matched = true,
+                CancelMatch::Grant => (matched, was_granted) = (true, true),
                 CancelMatch::Group(ticket) => {
-                    found = true;
+                    matched = true;
                     if let Some(first) = self.common().group_of(ticket) {
-                        self.end_group(first, WaitEnd::Cancelled);
+                        self.abort_group(first, WaitAbortReason::Cancelled);
                     }
                 }
             }
         }
         // The cancellation may have overtaken its request, which must then be rejected on arrival.
-        if !found && let Some(slot) = self.common().sessions.find(session) {
-            slot.remember_cancelled(req);
+        if !matched && let Some(slot) = self.common().sessions.find(session) {
+            slot.record_cancelled(req);
         }
         Outcome::Cancelled { was_granted }
     }
@@ -349,60 +386,61 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
     // ---- multi-key requests --------------------------------------------------------------------
 
     /// Processes all ready multi-key requests, oldest first.
-    pub(crate) fn serve_groups(&mut self) {
+    pub(crate) fn process_groups(&mut self) {
         while let Some(first) = self.cx.ready.iter().copied().min() {
-            self.serve_group(first);
+            self.process_group(first);
             // `process_group` has checked all keys of this multi-key request, so also drop any
             // duplicates that it has just added to `ready`.
             self.cx.ready.retain(|other| *other != first);
         }
     }
 
-    fn serve_group(&mut self, first: u64) {
+    fn process_group(&mut self, first: u64) {
         let now = self.cx.now();
         let common = self.common();
         let Some(group) = common.groups().get(&first).cloned() else { return };
-        let Some(slot) = common.sessions.living(group.session, now) else {
-            let life = common
+        let Some(slot) = common.sessions.find_alive(group.session, now) else {
+            let liveness = common
                 .sessions
                 .find(group.session)
-                .map_or(super::session::SessionLiveness::Closed, |s| s.life());
-            return self.end_group(first, end_reasons(life).1);
+                .map_or(super::session::SessionLiveness::Closed, |s| s.liveness());
+            return self.abort_group(first, termination_reasons(liveness).1);
         };
-        let homes: Vec<(usize, HashedKey<'_>)> = group.keys.iter().map(|k| self.home(k)).collect();
-        let mut places = Vec::with_capacity(homes.len());
-        for ((home, probe), ticket) in homes.iter().zip(first..) {
-            let stripe = self.stripes.stripe(*home);
-            let Some(entry) = stripe.find(probe) else { return };
-            let Some(extra) = stripe.extra(entry) else { return };
-            let (head, delayed) = (extra.first, extra.delay_until > now);
+        let locations: Vec<(usize, HashedKey<'_>)> =
+            group.keys.iter().map(|k| self.locate(k)).collect();
+        let mut queue_heads = Vec::with_capacity(locations.len());
+        for ((stripe_index, hashed), ticket) in locations.iter().zip(first..) {
+            let stripe = self.stripes.stripe(*stripe_index);
+            let Some(entry) = stripe.find(hashed) else { return };
+            let Some(details) = stripe.key_details(entry) else { return };
+            let (head, delayed) = (details.first_waiter, details.delay_until > now);
             if head == NONE || stripe.records[head].id != ticket {
                 return;
             }
             let r = &stripe.records[head];
             debug_assert!(r.is(GROUP), "a multi-key request has a ticket in each queue");
             if r.since <= now {
-                return self.end_group(first, WaitEnd::Timeout);
+                return self.abort_group(first, WaitAbortReason::Timeout);
             }
-            if delayed || !stripe.fits(entry, r.kind(), r.amount()) {
+            if delayed || !stripe.is_compatible(entry, r.kind(), r.amount()) {
                 return;
             }
-            places.push((*home, entry, head));
+            queue_heads.push((*stripe_index, entry, head));
         }
         common.groups().remove(&first);
-        let token = common.take_tokens(places.len() as u64);
-        let mut answer = granted(token, 0);
-        let mut remembered = false;
-        for ((home, _, record), token_i) in places.iter().zip(token..) {
-            let stripe = self.stripes.stripe(*home);
-            remembered |= stripe.records[*record].is(REMEMBERED);
+        let token = common.allocate_tokens(queue_heads.len() as u64);
+        let mut result = granted(token, 0);
+        let mut is_cached = false;
+        for ((stripe_index, _, record), token_i) in queue_heads.iter().zip(token..) {
+            let stripe = self.stripes.stripe(*stripe_index);
+            is_cached |= stripe.records[*record].is(OUTCOME_CACHED);
             let remaining = stripe.promote(&mut self.cx, *record, token_i);
-            answer = shortest(answer, granted(token_i, remaining), token);
+            result = merge_outcomes(result, granted(token_i, remaining), token);
         }
-        if remembered {
-            slot.record_outcome(group.req, answer);
+        if is_cached {
+            slot.record_outcome(group.req, result);
         }
-        if let Outcome::Granted { token, remaining_ms, .. } = answer {
+        if let Outcome::Granted { token, remaining_ms, .. } = result {
             self.cx.events.push(Event::Granted {
                 session: group.session,
                 req: group.req,
@@ -410,38 +448,38 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 remaining_ms,
             });
         }
-        for (home, entry, _) in places {
-            self.stripes.stripe(home).grant_waiters(&mut self.cx, entry);
+        for (stripe_index, entry, _) in queue_heads {
+            self.stripes.stripe(stripe_index).grant_waiters(&mut self.cx, entry);
         }
     }
 
-    fn end_group(&mut self, first: u64, why: WaitEnd) {
+    fn abort_group(&mut self, first: u64, reason: WaitAbortReason) {
         let common = self.common();
         let Some(group) = common.groups().remove(&first) else { return };
         let mut entries = Vec::with_capacity(group.keys.len());
         for (key, ticket) in group.keys.iter().zip(first..) {
-            let (home, probe) = self.home(key);
-            let stripe = self.stripes.stripe(home);
-            let Some(entry) = stripe.find(&probe) else { continue };
-            let mut record = stripe.extra(entry).map_or(NONE, |x| x.first);
+            let (stripe_index, hashed) = self.locate(key);
+            let stripe = self.stripes.stripe(stripe_index);
+            let Some(entry) = stripe.find(&hashed) else { continue };
+            let mut record = stripe.key_details(entry).map_or(NONE, |x| x.first_waiter);
             while record != NONE && stripe.records[record].id != ticket {
                 record = stripe.records[record].next();
             }
             if record != NONE {
-                if stripe.records[record].is(REMEMBERED)
+                if stripe.records[record].is(OUTCOME_CACHED)
                     && let Some(slot) = stripe.slot_of(&self.cx, record)
                 {
-                    slot.record_outcome(group.req, Outcome::WaitEnded(why));
+                    slot.record_outcome(group.req, Outcome::WaitEnded(reason));
                 }
-                stripe.drop_wait(&self.cx, record);
-                entries.push((home, entry));
+                stripe.remove_waiter(&self.cx, record);
+                entries.push((stripe_index, entry));
             }
         }
-        self.cx.events.push(Event::WaitEnded { session: group.session, req: group.req, why });
-        for (home, entry) in entries {
-            let stripe = self.stripes.stripe(home);
+        self.cx.events.push(Event::WaitEnded { session: group.session, req: group.req, reason });
+        for (stripe_index, entry) in entries {
+            let stripe = self.stripes.stripe(stripe_index);
             stripe.grant_waiters(&mut self.cx, entry);
-            stripe.tidy(&self.cx, entry);
+            stripe.remove_if_unused(&self.cx, entry);
         }
     }
 
@@ -452,150 +490,162 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
     pub(crate) fn expire(&mut self) -> bool {
         let now = self.cx.now();
         let common = self.common();
-        let mut left = common.params.slice.max(1);
+        let mut budget = common.params.expiry_batch_size.max(1);
         let mut heads = self.due_heads(now);
         // In a shared ledger, another thread may have terminated a session at any time.
-        let mut sessions_ended = common.shared;
-        while left > 0 {
+        let mut sessions_ended = common.concurrent;
+        while budget > 0 {
             // The previous step may have armed a timer that is already due, in any stripe.
             if std::mem::take(&mut self.cx.overdue) {
                 heads = self.due_heads(now);
             }
-            let (dying, session) = {
+            let (has_terminated, session) = {
                 let mut index = common.sessions.index();
-                (!index.dying.is_empty(), index.due(&common.sessions, now))
+                (!index.terminated.is_empty(), index.due(&common.sessions, now))
             };
-            if dying {
+            if has_terminated {
                 sessions_ended = true;
-                self.reap(&mut left);
+                self.reap(&mut budget);
                 continue;
             }
             match heads.peek() {
-                Some(&Reverse((at, id, number))) if session.is_none_or(|(ends, _)| at < ends) => {
+                Some(&Reverse((at, id, stripe_index)))
+                    if session.is_none_or(|(expires_at, _)| at < expires_at) =>
+                {
                     heads.pop();
                     // An earlier iteration may already have removed this record.
-                    if self.stripes.stripe(number).due(&mut self.cx, now) == Some((at, id)) {
-                        self.fire(number, now);
-                        left -= 1;
+                    if self.stripes.stripe(stripe_index).due(&mut self.cx, now) == Some((at, id)) {
+                        self.fire(stripe_index, now);
+                        budget -= 1;
                     }
-                    heads.extend(self.due_head(number, now));
+                    heads.extend(self.due_head(stripe_index, now));
                 }
                 _ => {
                     let Some((_, id)) = session else { break };
                     if let Some(slot) = common.sessions.find(id) {
-                        common.sessions.judge(slot, now);
+                        common.sessions.check_expiry(slot, now);
                     }
                 }
             }
         }
-        self.cx.expire_components(sessions_ended || left == 0);
-        self.serve_locks();
-        self.note_nearest() <= now
+        self.cx.expire_components(sessions_ended || budget == 0);
+        self.recheck_locks();
+        self.update_next_deadline() <= now
     }
 
-    fn fire(&mut self, number: usize, now: u64) {
+    fn fire(&mut self, stripe_index: usize, now: u64) {
         if let Some(first) = self
             .stripes
-            .stripe(number)
+            .stripe(stripe_index)
             .fire(&mut self.cx, now)
             .and_then(|ticket| self.common().group_of(ticket))
         {
-            self.end_group(first, WaitEnd::Timeout);
+            self.abort_group(first, WaitAbortReason::Timeout);
         }
-        self.serve_groups();
+        self.process_groups();
     }
 
-    fn due_head(&mut self, number: usize, now: u64) -> Option<Reverse<(u64, u64, usize)>> {
-        self.stripes.stripe(number).due(&mut self.cx, now).map(|(at, id)| Reverse((at, id, number)))
+    fn due_head(&mut self, stripe_index: usize, now: u64) -> Option<Reverse<(u64, u64, usize)>> {
+        self.stripes
+            .stripe(stripe_index)
+            .due(&mut self.cx, now)
+            .map(|(at, id)| Reverse((at, id, stripe_index)))
     }
 
     fn due_heads(&mut self, now: u64) -> BinaryHeap<Reverse<(u64, u64, usize)>> {
-        (0..self.stripes.count()).filter_map(|number| self.due_head(number, now)).collect()
+        (0..self.stripes.count())
+            .filter_map(|stripe_index| self.due_head(stripe_index, now))
+            .collect()
     }
 
     /// Removes the grants and waiters of terminated sessions, in record ID order within each
     /// session. Each removal decrements `budget`, and the function stops when `budget` reaches 0.
-    pub(crate) fn reap(&mut self, left: &mut u32) {
-        while *left > 0 {
-            let Some(EndedSession(session)) = self.common().sessions.index().dying.front().copied()
+    pub(crate) fn reap(&mut self, budget: &mut u32) {
+        while *budget > 0 {
+            let Some(TerminatedSession(session)) =
+                self.common().sessions.index().terminated.front().copied()
             else {
                 return;
             };
             let Some(slot) = self.common().sessions.find(session) else {
-                self.common().sessions.index().dying.pop_front();
+                self.common().sessions.index().terminated.pop_front();
                 continue;
             };
             let mut heads: BinaryHeap<Reverse<(u64, usize)>> = BinaryHeap::new();
-            for number in (0..self.stripes.count()).filter(|n| slot.may_be_in(*n)) {
-                heads.extend(self.head_of(session, number));
+            for stripe_index in (0..self.stripes.count()).filter(|n| slot.may_use_stripe(*n)) {
+                heads.extend(self.head_of(session, stripe_index));
             }
-            while *left > 0 {
-                let Some(Reverse((id, number))) = heads.pop() else { break };
-                match self.head_of(session, number) {
+            while *budget > 0 {
+                let Some(Reverse((id, stripe_index))) = heads.pop() else { break };
+                match self.head_of(session, stripe_index) {
                     // The record was already removed as part of a multi-key request.
                     Some(head) if head.0.0 != id => heads.push(head),
                     None => {}
                     Some(_) => {
                         if let Some(first) = self
                             .stripes
-                            .stripe(number)
+                            .stripe(stripe_index)
                             .reap_first(&mut self.cx, session)
                             .and_then(|t| self.common().group_of(t))
                         {
-                            self.end_group(first, end_reasons(slot.life()).1);
+                            self.abort_group(first, termination_reasons(slot.liveness()).1);
                         }
-                        self.serve_groups();
-                        *left -= 1;
-                        heads.extend(self.head_of(session, number));
+                        self.process_groups();
+                        *budget -= 1;
+                        heads.extend(self.head_of(session, stripe_index));
                     }
                 }
             }
-            if heads.is_empty() && *left > 0 {
-                let (why, _) = end_reasons(slot.life());
+            if heads.is_empty() && *budget > 0 {
+                let (reason, _) = termination_reasons(slot.liveness());
                 debug_assert!(
                     (0..self.stripes.count()).all(|n| self.head_of(session, n).is_none()),
                     "no grant or wait outlives its session"
                 );
                 self.common().sessions.clear(session);
-                self.common().sessions.index().dying.pop_front();
-                self.cx.events.push(Event::SessionEnded { session, why });
-                *left -= 1;
+                self.common().sessions.index().terminated.pop_front();
+                self.cx.events.push(Event::SessionEnded { session, reason });
+                *budget -= 1;
             }
         }
     }
 
-    fn head_of(&mut self, session: SessionId, number: usize) -> Option<Reverse<(u64, usize)>> {
-        let stripe = self.stripes.stripe(number);
-        stripe.first_of(session).map(|r| Reverse((stripe.records[r].id, number)))
+    fn head_of(
+        &mut self,
+        session: SessionId,
+        stripe_index: usize,
+    ) -> Option<Reverse<(u64, usize)>> {
+        let stripe = self.stripes.stripe(stripe_index);
+        stripe.first_record_of(session).map(|r| Reverse((stripe.records[r].id, stripe_index)))
     }
 
     /// Recomputes and returns a lower bound on the next deadline. The result is 0 while a
     /// terminated session awaits cleanup.
-    pub(crate) fn note_nearest(&mut self) -> u64 {
-        let mut nearest = NEVER;
-        for number in 0..self.stripes.count() {
-            let stripe = self.stripes.stripe(number);
+    pub(crate) fn update_next_deadline(&mut self) -> u64 {
+        let mut next_deadline = NEVER;
+        for stripe_index in 0..self.stripes.count() {
+            let stripe = self.stripes.stripe(stripe_index);
             stripe.prune();
-            nearest = nearest.min(stripe.nearest().unwrap_or(NEVER));
+            next_deadline = next_deadline.min(stripe.next_deadline().unwrap_or(NEVER));
         }
         // Orchestrator runs can start and sessions can terminate without any stripe lock. Hold the
         // component and session index mutexes until the store below, or it could overwrite an
         // earlier deadline.
         let components: Vec<_> = self.common().components.all().map(lock).collect();
         let deadlines = components.iter().filter_map(|component| component.deadline());
-        nearest = deadlines.fold(nearest, u64::min);
+        next_deadline = deadlines.fold(next_deadline, u64::min);
         let mut index = self.common().sessions.index();
         // Reschedule the timers of renewed sessions now, to avoid one needless clock tick per
         // session.
         index.due(&self.common().sessions, NEVER);
-        nearest = nearest.min(index.nearest().unwrap_or(NEVER));
-        self.common().set_nearest(nearest);
-        nearest
+        next_deadline = next_deadline.min(index.next_deadline().unwrap_or(NEVER));
+        self.common().set_next_deadline(next_deadline);
+        next_deadline
     }
 }
 
 /// Merges the outcomes for two keys of one request, keeping the first token and the shorter TTL.
-fn shortest(a: Outcome, b: Outcome, first: u64) -> Outcome {
+fn merge_outcomes(a: Outcome, b: Outcome, first: u64) -> Outcome {
     match (a, b) {
         (Outcome::Granted { remaining_ms: x, .. }, Outcome::Granted { remaining_ms: y, .. }) => {
             granted(first, if x == 0 { y } else { x.min(y) })

@@ -17,7 +17,7 @@ use super::super::components::Components;
 use super::super::event::Event;
 use super::super::outcome::Outcome;
 use super::super::params::Params;
-use super::super::refusal::{LimitKind, Refusal, RequestFault};
+use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::super::view::SessionInfo;
 use super::session::Sessions;
 use super::slab::{AMOUNT_MAX, HashedKey, PackedKey};
@@ -40,14 +40,14 @@ pub(crate) struct KeyGroup {
     pub(crate) keys: Vec<Key>,
 }
 
-pub(crate) struct Common {
+pub(crate) struct CommonState {
     pub(crate) params: Params,
     /// True if several threads use the ledger concurrently. A condition that one thread has just
     /// checked may then no longer hold.
-    pub(crate) shared: bool,
+    pub(crate) concurrent: bool,
     pub(crate) sessions: Sessions,
     /// This replica's watches. Not part of the replicated state.
-    pub(crate) watched: Arc<WatchRegistry>,
+    pub(crate) watch_registry: Arc<WatchRegistry>,
     hasher: DefaultHashBuilder,
     seeds: [u64; 3],
     /// Waiting multi-key requests, by first ticket.
@@ -58,25 +58,25 @@ pub(crate) struct Common {
     budget: CachePadded<AtomicU64>,
     /// Number of units that a stripe reserves from `budget` at a time.
     batch: u64,
-    nearest: CachePadded<AtomicU64>,
+    next_deadline: CachePadded<AtomicU64>,
     pub(crate) components: Components,
 }
 
-impl Common {
-    pub(crate) fn new(params: Params, stripes: usize, shared: bool) -> Common {
+impl CommonState {
+    pub(crate) fn new(params: Params, stripes: usize, concurrent: bool) -> CommonState {
         let hasher = DefaultHashBuilder::default();
-        Common {
+        CommonState {
             params,
-            shared,
+            concurrent,
             sessions: Sessions::new(),
-            watched: Arc::default(),
+            watch_registry: Arc::default(),
             seeds: [0u64, 1, 2].map(|n| hasher.hash_one(n) | 1),
             hasher,
             groups: Mutex::default(),
             counter: CachePadded(AtomicU64::new(0)),
             budget: CachePadded(AtomicU64::new(params.max_locks)),
             batch: (params.max_locks / (4 * stripes as u64)).clamp(1, 64),
-            nearest: CachePadded(AtomicU64::new(NEVER)),
+            next_deadline: CachePadded(AtomicU64::new(NEVER)),
             components: Components::default(),
         }
     }
@@ -110,7 +110,7 @@ impl Common {
 
     /// Allocates `n` consecutive tokens or tickets and returns the first.
     #[inline]
-    pub(crate) fn take_tokens(&self, n: u64) -> u64 {
+    pub(crate) fn allocate_tokens(&self, n: u64) -> u64 {
         let first = self.counter.0.fetch_add(n, Relaxed) + 1;
         debug_assert!(first < 1 << 63, "I-05: tokens stay below 2^63");
         first
@@ -127,17 +127,17 @@ impl Common {
     /// Reserves at least `at_least` units from the record budget, and a full batch if possible.
     /// Returns the number reserved, or 0 if fewer than `at_least` remain.
     #[cold]
-    pub(crate) fn take_places(&self, at_least: u64) -> u64 {
-        let mut got = 0;
-        let want = at_least.max(self.batch);
-        let _ = self.budget.0.fetch_update(AcqRel, Acquire, |left| {
-            got = if left >= at_least { left.min(want) } else { 0 };
-            (got != 0).then(|| left - got)
+    pub(crate) fn reserve_capacity(&self, at_least: u64) -> u64 {
+        let mut reserved = 0;
+        let wanted = at_least.max(self.batch);
+        let _ = self.budget.0.fetch_update(AcqRel, Acquire, |available| {
+            reserved = if available >= at_least { available.min(wanted) } else { 0 };
+            (reserved != 0).then(|| available - reserved)
         });
-        got
+        reserved
     }
 
-    pub(crate) fn give_places(&self, n: u64) {
+    pub(crate) fn release_capacity(&self, n: u64) {
         self.budget.0.fetch_add(n, AcqRel);
     }
 
@@ -156,17 +156,17 @@ impl Common {
 
     /// Registers a deadline. Returns whether it is the new earliest deadline.
     #[inline]
-    pub(crate) fn note_deadline(&self, at: u64) -> bool {
+    pub(crate) fn register_deadline(&self, at: u64) -> bool {
         // The plain load avoids writing to the shared cache line in the common case.
-        at < self.nearest.0.load(Relaxed) && at < self.nearest.0.fetch_min(at, AcqRel)
+        at < self.next_deadline.0.load(Relaxed) && at < self.next_deadline.0.fetch_min(at, AcqRel)
     }
 
-    pub(crate) fn nearest(&self) -> u64 {
-        self.nearest.0.load(Acquire)
+    pub(crate) fn next_deadline(&self) -> u64 {
+        self.next_deadline.0.load(Acquire)
     }
 
-    pub(crate) fn set_nearest(&self, at: u64) {
-        self.nearest.0.store(at, Release);
+    pub(crate) fn set_next_deadline(&self, at: u64) {
+        self.next_deadline.0.store(at, Release);
     }
 
     /// Fast path that renews a session without visiting its locks.
@@ -175,12 +175,14 @@ impl Common {
     /// not revive them, so the caller must retry with access to all stripes.
     pub(crate) fn renew_session(&self, session: SessionId, now: u64) -> Option<Outcome> {
         let slot = self.sessions.find(session);
-        if slot.is_some_and(|slot| Sessions::gap(slot, now) > u64::from(slot.shortest())) {
+        if slot
+            .is_some_and(|slot| Sessions::time_since_renewal(slot, now) > u64::from(slot.min_ttl()))
+        {
             return None;
         }
         Some(match self.sessions.renew(session, now) {
             Some(remaining_ms) => Outcome::Renewed { remaining_ms, clock_ms: now },
-            None => Outcome::Refused(Refusal::NoSession),
+            None => Outcome::Rejected(Rejection::NoSession),
         })
     }
 
@@ -209,21 +211,21 @@ impl Common {
 
     /// Validates the grant parameters of a request, independently of the state.
     #[inline]
-    pub(crate) fn check_spec(&self, spec: &Spec) -> Result<(), Refusal> {
+    pub(crate) fn check_spec(&self, spec: &Spec) -> Result<(), Rejection> {
         let p = &self.params;
         if !(p.min_ttl_ms..=p.max_ttl_ms).contains(&spec.ttl_ms) {
-            return Err(Refusal::Invalid(RequestFault::Ttl));
+            return Err(Rejection::Invalid(InvalidField::Ttl));
         }
         if spec.lock_delay_ms > p.max_ttl_ms {
-            return Err(Refusal::Invalid(RequestFault::LockDelay));
+            return Err(Rejection::Invalid(InvalidField::LockDelay));
         }
-        if let LockMode::Permits { count, limit } = spec.mode
+        if let LockMode::Semaphore { units: count, limit } = spec.mode
             && (count == 0 || count > limit || limit > AMOUNT_MAX)
         {
-            return Err(Refusal::Invalid(RequestFault::Permits));
+            return Err(Rejection::Invalid(InvalidField::Units));
         }
         if spec.metadata.len() > p.max_metadata as usize {
-            return Err(Refusal::Limit {
+            return Err(Rejection::Limit {
                 kind: LimitKind::MetadataBytes,
                 max: u64::from(p.max_metadata),
             });
@@ -235,12 +237,12 @@ impl Common {
 /// The time of an operation, read lazily. An uncontended release never needs to read the clock.
 pub(crate) enum OpTime<'a> {
     At(u64),
-    Unread(&'a dyn Fn() -> u64),
+    Lazy(&'a dyn Fn() -> u64),
 }
 
 /// Per-operation context: the current time, the stripes available and the accumulated side effects.
 pub(crate) struct OpContext<'a> {
-    pub(crate) common: &'a Common,
+    pub(crate) common: &'a CommonState,
     pub(crate) now: OpTime<'a>,
     /// True if the caller has access to all stripes, which multi-key requests require.
     pub(crate) has_all_stripes: bool,
@@ -249,9 +251,9 @@ pub(crate) struct OpContext<'a> {
     /// either acquire that key or must be aborted.
     pub(crate) ready: Vec<u64>,
     /// Locks whose wait queues must be rechecked because a component changed eligibility.
-    pub(crate) locks_to_serve: Vec<Key>,
+    pub(crate) locks_to_recheck: Vec<Key>,
     /// Set if the operation registered a new earliest deadline.
-    pub(crate) nearer: bool,
+    pub(crate) has_earlier_deadline: bool,
     /// Set if the operation registered a deadline that has already passed.
     pub(crate) overdue: bool,
     /// Set if the operation must be retried with access to all stripes. In that case it has changed
@@ -261,15 +263,19 @@ pub(crate) struct OpContext<'a> {
 
 impl<'a> OpContext<'a> {
     #[inline]
-    pub(crate) fn new(common: &'a Common, now: OpTime<'a>, whole: bool) -> OpContext<'a> {
+    pub(crate) fn new(
+        common: &'a CommonState,
+        now: OpTime<'a>,
+        has_all_stripes: bool,
+    ) -> OpContext<'a> {
         OpContext {
             common,
             now,
-            has_all_stripes: whole,
+            has_all_stripes,
             events: Vec::new(),
             ready: Vec::new(),
-            locks_to_serve: Vec::new(),
-            nearer: false,
+            locks_to_recheck: Vec::new(),
+            has_earlier_deadline: false,
             overdue: false,
             escalated: false,
         }
@@ -279,7 +285,7 @@ impl<'a> OpContext<'a> {
     pub(crate) fn now(&mut self) -> u64 {
         match self.now {
             OpTime::At(now) => now,
-            OpTime::Unread(read) => {
+            OpTime::Lazy(read) => {
                 let now = read();
                 self.now = OpTime::At(now);
                 now
@@ -298,23 +304,23 @@ impl<'a> OpContext<'a> {
     /// Returns whether the operation has no side effects to deliver. If so, the context owns no
     /// heap memory.
     #[inline]
-    pub(crate) fn is_quiet(&self) -> bool {
-        !self.nearer
+    pub(crate) fn has_no_effects(&self) -> bool {
+        !self.has_earlier_deadline
             && self.events.capacity() == 0
             && self.ready.capacity() == 0
-            && self.locks_to_serve.capacity() == 0
+            && self.locks_to_recheck.capacity() == 0
     }
 
-    pub(crate) fn known_now(&self) -> Option<u64> {
+    pub(crate) fn cached_now(&self) -> Option<u64> {
         match self.now {
             OpTime::At(now) => Some(now),
-            OpTime::Unread(_) => None,
+            OpTime::Lazy(_) => None,
         }
     }
 }
 
-pub(crate) fn refuse(refusal: Refusal) -> Outcome {
-    Outcome::Refused(refusal)
+pub(crate) fn reject(rejection: Rejection) -> Outcome {
+    Outcome::Rejected(rejection)
 }
 
 pub(crate) fn granted(token: u64, remaining_ms: u64) -> Outcome {

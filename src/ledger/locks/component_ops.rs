@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use crate::base::sync::lock;
 use crate::base::{Key, SessionId, Token};
 
+use super::super::acl::ClientUsage;
 use super::super::component::{
     Component, ComponentContext, LedgerAccess, LockHolder, QueryContext,
 };
@@ -13,27 +14,26 @@ use super::super::event::Event;
 use super::super::history::{HistoryEvent, HistoryKind};
 use super::super::outcome::{Outcome, TerminationReason};
 use super::super::params::Params;
-use super::super::refusal::Refusal;
-use super::super::rights::ClientUsage;
+use super::super::rejection::Rejection;
 use super::super::schedules::OrchestratorState;
 use super::all_stripes::{AllStripes, StripeSet};
-use super::common::{Common, OpContext};
+use super::common::{CommonState, OpContext};
 
-impl LedgerAccess for Common {
+impl LedgerAccess for CommonState {
     fn params(&self) -> &Params {
         &self.params
     }
 
-    fn session_lives(&self, session: SessionId, now: u64) -> bool {
-        self.sessions.find(session).is_some_and(|slot| slot.lives(now))
+    fn is_session_alive(&self, session: SessionId, now: u64) -> bool {
+        self.sessions.find(session).is_some_and(|slot| slot.is_alive(now))
     }
 
     fn session_name(&self, session: SessionId) -> String {
-        self.sessions.find(session).map_or_else(String::new, |slot| slot.body().name.clone())
+        self.sessions.find(session).map_or_else(String::new, |slot| slot.details().name.clone())
     }
 
-    fn take_token(&self) -> Token {
-        Token(self.take_tokens(1))
+    fn next_token(&self) -> Token {
+        Token(self.allocate_tokens(1))
     }
 
     fn usages(&self) -> Vec<ClientUsage> {
@@ -53,42 +53,46 @@ impl OpContext<'_> {
         component: &Mutex<C>,
         session: SessionId,
         reads: LockReads,
-        act: impl FnOnce(&mut C, &mut ComponentContext<'_>) -> R,
+        action: impl FnOnce(&mut C, &mut ComponentContext<'_>) -> R,
     ) -> R {
         let (now, common) = (self.now(), self.common);
         let mut state = lock(component);
-        let slot = common.sessions.living(session, now);
-        let asker = slot.map(|slot| (session, slot.body().name.clone()));
+        let slot = common.sessions.find_alive(session, now);
+        let requester = slot.map(|slot| (session, slot.details().name.clone()));
         let mut cx = ComponentContext {
             now,
             session,
-            asker,
+            requester,
             lock_check: reads.check,
             lock_holders: reads.holders,
             ledger: common,
             to_wake: Vec::new(),
-            locks_to_serve: Vec::new(),
-            to_history: Vec::new(),
-            has_order: None,
+            locks_to_recheck: Vec::new(),
+            history_events: Vec::new(),
+            switchover_session: None,
         };
-        let before = state.watched();
-        let result = act(&mut state, &mut cx);
-        debug_assert!(state.watched() >= before, "the revision of a component never decreases");
-        if let Some((key, revision)) = state.watched().filter(|now| Some(*now) != before) {
+        let before = state.watch_revision();
+        let result = action(&mut state, &mut cx);
+        debug_assert!(
+            state.watch_revision() >= before,
+            "the revision of a component never decreases"
+        );
+        if let Some((key, revision)) = state.watch_revision().filter(|now| Some(*now) != before) {
             self.events.extend(common.component_change(key, revision));
         }
         if let Some(at) = state.deadline() {
-            self.nearer |= common.note_deadline(at);
+            self.has_earlier_deadline |= common.register_deadline(at);
         }
         // Unlock before `add_to_history`, which locks another component.
         drop(state);
-        self.locks_to_serve.extend(cx.locks_to_serve);
-        cx.to_history.into_iter().for_each(|event| self.add_to_history(event));
+        self.locks_to_recheck.extend(cx.locks_to_recheck);
+        cx.history_events.into_iter().for_each(|event| self.add_to_history(event));
         let mut to_wake = cx.to_wake;
         to_wake.sort_unstable();
         to_wake.dedup();
         self.events.extend(to_wake.into_iter().map(|session| Event::Wake { session }));
-        self.events.extend(cx.has_order.map(|session| Event::OfficeOrdered { session }));
+        self.events
+            .extend(cx.switchover_session.map(|session| Event::SwitchoverRequested { session }));
         result
     }
 
@@ -97,7 +101,7 @@ impl OpContext<'_> {
         let (now, common) = (self.now(), self.common);
         let mut history = lock(&common.components.history);
         history.add(event, now);
-        let watched = history.watched();
+        let watched = history.watch_revision();
         drop(history);
         if let Some((key, revision)) = watched {
             self.events.extend(common.component_change(key, revision));
@@ -111,25 +115,25 @@ impl OpContext<'_> {
         session: SessionId,
         key: Key,
         token: Token,
-        why: TerminationReason,
+        reason: TerminationReason,
     ) {
         self.add_to_history(HistoryEvent {
-            kind: HistoryKind::LockLost(why),
+            kind: HistoryKind::LockLost(reason),
             name: key.clone(),
             holder: self.common.session_name(session),
             token,
             successor: String::new(),
             note: String::new(),
         });
-        self.events.push(Event::Lost { session, key, token, why });
+        self.events.push(Event::Lost { session, key, token, reason });
     }
 
     /// Notifies the components that the current operation has terminated a session.
-    pub(super) fn forget_session(&mut self, session: SessionId) {
+    pub(super) fn remove_session_from_components(&mut self, session: SessionId) {
         for component in self.common.components.all() {
-            if lock(component).names_ended_session(&|other| other != session) {
+            if lock(component).references_dead_session(&|other| other != session) {
                 self.with_component(component, SessionId(0), LockReads::NONE, |state, cx| {
-                    state.forget_session(session, cx);
+                    state.remove_session(session, cx);
                 });
             }
         }
@@ -146,10 +150,12 @@ impl OpContext<'_> {
                 let state = lock(component);
                 state.deadline().is_some_and(|at| at <= now)
                     || (sessions_ended
-                        && state.names_ended_session(&|session| common.session_lives(session, now)))
+                        && state.references_dead_session(&|session| {
+                            common.is_session_alive(session, now)
+                        }))
             };
             if due {
-                let limit = common.params.slice.max(1);
+                let limit = common.params.expiry_batch_size.max(1);
                 self.with_component(component, SessionId(0), LockReads::NONE, |state, cx| {
                     state.expire(limit, cx);
                 });
@@ -164,7 +170,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         let components = &self.common().components;
         components
             .run(op, &mut SessionRunner { stripes: self, session })
-            .map_or_else(Outcome::Refused, Outcome::Component)
+            .map_or_else(Outcome::Rejected, Outcome::Component)
     }
 }
 
@@ -192,26 +198,31 @@ impl<S: StripeSet> ComponentRunner for SessionRunner<'_, '_, '_, S> {
         &mut self,
         component: &Mutex<C>,
         op: &C::Op,
-    ) -> Result<C::Outcome, Refusal> {
+    ) -> Result<C::Outcome, Rejection> {
         let (all, session) = (&mut *self.stripes, self.session);
         let check = match C::required_lock(op) {
             None => Ok(()),
             Some(required) => {
-                let (home, probe) = all.home(&required.key);
-                all.stripes.stripe(home).holds(&mut all.cx, &probe, session, required.term)
+                let (stripe_index, hashed) = all.locate(&required.key);
+                all.stripes.stripe(stripe_index).check_holder(
+                    &mut all.cx,
+                    &hashed,
+                    session,
+                    required.term,
+                )
             }
         };
         let keys = lock(component).locks_read(op);
         let holders = keys.iter().map(|key| {
-            let (home, probe) = all.home(key);
-            all.stripes.stripe(home).first_holder(&mut all.cx, &probe)
+            let (stripe_index, hashed) = all.locate(key);
+            all.stripes.stripe(stripe_index).first_holder(&mut all.cx, &hashed)
         });
         let reads = LockReads { check, holders: holders.collect() };
         all.cx.with_component(component, session, reads, |state, cx| state.apply(op, cx))
     }
 }
 
-impl Common {
+impl CommonState {
     /// Executes a component query at ledger time `now`.
     pub(crate) fn query_component(&self, query: &ComponentQuery, now: u64) -> ComponentResult {
         self.components.query(query, &QueryContext { now, ledger: self })

@@ -71,7 +71,7 @@ impl Stripe {
 
     /// Returns the grant on `entry` whose token is `token`.
     pub(crate) fn find_holder(&self, entry: u32, token: u64) -> Option<u32> {
-        match self.entries[entry].holds {
+        match self.entries[entry].first_holder {
             NONE => None,
             first if self.records[first].id == token => Some(first),
             _ => {
@@ -83,7 +83,7 @@ impl Stripe {
     /// Returns the oldest grant on `entry` issued for request `req` of the session that owns
     /// `list`.
     pub(super) fn find_holder_by_request(&self, entry: u32, list: u32, req: u64) -> Option<u32> {
-        match self.entries[entry].holds {
+        match self.entries[entry].first_holder {
             NONE => None,
             first if (self.records[first].list, self.records[first].req) == (list, req) => {
                 Some(first)
@@ -101,7 +101,9 @@ impl Stripe {
             return self.find_holder(entry, token).into_iter().collect();
         }
         let valid = |record: u32| (record != NONE).then_some(record);
-        std::iter::successors(valid(self.entries[entry].holds), |&r| valid(self.records[r].next()))
-            .collect()
+        std::iter::successors(valid(self.entries[entry].first_holder), |&r| {
+            valid(self.records[r].next())
+        })
+        .collect()
     }
 }

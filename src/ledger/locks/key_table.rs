@@ -14,7 +14,7 @@ const SPLIT_AT: usize = 8_192;
 #[derive(Default)]
 pub(crate) struct KeyTable {
     /// Holds all entries until the split, and none afterwards.
-    whole: HashTable<u32>,
+    unpartitioned: HashTable<u32>,
     partitions: Option<Box<[HashTable<u32>; PARTITIONS]>>,
 }
 
@@ -29,7 +29,7 @@ impl KeyTable {
     #[inline(always)]
     pub(super) fn for_hash(&self, hash: u64) -> &HashTable<u32> {
         match &self.partitions {
-            None => &self.whole,
+            None => &self.unpartitioned,
             Some(partitions) => &partitions[partition_of(hash)],
         }
     }
@@ -37,18 +37,18 @@ impl KeyTable {
     #[inline(always)]
     pub(super) fn for_hash_mut(&mut self, hash: u64) -> &mut HashTable<u32> {
         match &mut self.partitions {
-            None => &mut self.whole,
+            None => &mut self.unpartitioned,
             Some(partitions) => &mut partitions[partition_of(hash)],
         }
     }
 
     /// Splits the table once it is large. `hash_of` returns the hash of an entry's key.
     pub(super) fn split_if_large(&mut self, hash_of: impl Fn(&u32) -> u64) {
-        if self.whole.len() < SPLIT_AT {
+        if self.unpartitioned.len() < SPLIT_AT {
             return;
         }
         self.partitions = Some(Box::new(std::array::from_fn(|_| HashTable::new())));
-        for entry in std::mem::take(&mut self.whole) {
+        for entry in std::mem::take(&mut self.unpartitioned) {
             let hash = hash_of(&entry);
             self.for_hash_mut(hash).insert_unique(hash, entry, &hash_of);
         }
@@ -56,7 +56,8 @@ impl KeyTable {
 
     /// Iterates over the underlying tables, which together hold each entry once.
     pub(super) fn tables(&self) -> impl Iterator<Item = &HashTable<u32>> {
-        std::iter::once(&self.whole).chain(self.partitions.iter().flat_map(|all| all.iter()))
+        std::iter::once(&self.unpartitioned)
+            .chain(self.partitions.iter().flat_map(|all| all.iter()))
     }
 }
 

@@ -5,17 +5,17 @@ use hashbrown::hash_table::Entry as Bucket;
 
 use crate::base::{SessionId, Token};
 
-use super::super::clock::HIDDEN_MS;
-use super::super::command::{Spec, WHY_MAX, WaitLimit};
+use super::super::clock::ROUNDING_MARGIN_MS;
+use super::super::command::{REVOKE_REASON_MAX, Spec, WaitLimit};
 use super::super::component::Eligibility;
 use super::super::event::Event;
-use super::super::outcome::{Obstacle, Outcome, TerminationReason, WaitEnd};
-use super::super::refusal::{LimitKind, Refusal, RequestFault};
-use super::common::{OpContext, refuse};
-use super::session::{SessionLiveness, SessionSlot, Sessions, end_reasons};
+use super::super::outcome::{LockConflict, Outcome, TerminationReason, WaitAbortReason};
+use super::super::rejection::{InvalidField, LimitKind, Rejection};
+use super::common::{OpContext, reject};
+use super::session::{SessionLiveness, SessionSlot, Sessions, termination_reasons};
 use super::slab::{
-    GATE, GROUP, GrantTerms, HashedKey, KeyEntry, LockRecord, MANUAL, NONE, PERMITS, PackedKey,
-    Revocation, SHARED, WAITING,
+    GATE, GROUP, GrantTerms, HashedKey, KeyEntry, LockRecord, MANUAL, NONE, PackedKey, Revocation,
+    SEMAPHORE, SHARED, WAITING,
 };
 use super::stripe::{RequestOrigin, Requester, Stripe};
 use super::timer::ExpiryTarget;
@@ -26,124 +26,128 @@ impl Stripe {
     pub(crate) fn acquire(
         &mut self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
-        asks: RequestOrigin,
+        hashed: &HashedKey<'_>,
+        origin: RequestOrigin,
         spec: &Spec,
         wait: WaitLimit,
     ) -> Outcome {
         let (now, common) = (cx.now(), cx.common);
         // Session cleanup needs this stripe, so it cannot run concurrently. Even if the session
         // terminates now, cleanup will find the grant created here.
-        let Some(slot) = common.sessions.living(asks.session, now) else {
-            return refuse(Refusal::NoSession);
+        let Some(slot) = common.sessions.find_alive(origin.session, now) else {
+            return reject(Rejection::NoSession);
         };
-        if let Err(refusal) = common.check_spec(spec) {
-            return refuse(refusal);
+        if let Err(rejection) = common.check_spec(spec) {
+            return reject(rejection);
         }
-        if slot.was_cancelled(asks.req) {
-            return refuse(Refusal::Cancelled);
+        if slot.was_cancelled(origin.req) {
+            return reject(Rejection::Cancelled);
         }
         let wait = wait.filter(|ms| *ms != 0);
-        let asker = &Requester { session: asks.session, slot, req: asks.req, flags: asks.flags };
-        if self.spare == 0 && !self.need(cx, 1) {
+        let requester =
+            &Requester { session: origin.session, slot, req: origin.req, flags: origin.flags };
+        if self.spare == 0 && !self.reserve(cx, 1) {
             // Other stripes may have unused reservations, which only the all-stripes path reclaims.
             let max = cx.common.params.max_locks;
             return if cx.has_all_stripes {
-                refuse(Refusal::Limit { kind: LimitKind::Locks, max })
+                reject(Rejection::Limit { kind: LimitKind::Locks, max })
             } else {
                 cx.escalate()
             };
         }
         let terms = GrantTerms::of(spec, 0);
-        let rule = if probe.is_reserved() {
-            common.eligibility(&probe.key.to_key(), asks.session)
+        let eligibility = if hashed.is_reserved() {
+            common.eligibility(&hashed.key.to_key(), origin.session)
         } else {
             Eligibility::Unrestricted
         };
-        if rule == Eligibility::Excluded {
-            let entry = self.entry_for(cx, probe);
-            return self.acquire_busy(cx, entry, asker, terms, wait, rule);
+        if eligibility == Eligibility::Excluded {
+            let entry = self.entry_for(cx, hashed);
+            return self.acquire_slow(cx, entry, requester, terms, wait, eligibility);
         }
         let entries = &self.entries;
-        let same = |&e: &u32| probe.is(&entries[e].name);
+        let same = |&e: &u32| hashed.is(&entries[e].name);
         let rehash = |&e: &u32| common.hash_name(&entries[e].name);
-        match self.table.for_hash_mut(probe.hash).entry(probe.hash, same, rehash) {
+        match self.table.for_hash_mut(hashed.hash).entry(hashed.hash, same, rehash) {
             Bucket::Vacant(bucket) => {
-                let entry = self.entries.take();
+                let entry = self.entries.allocate();
                 bucket.insert(entry);
-                self.entries[entry] = KeyEntry { name: probe.name(), holds: NONE, extra: NONE };
-                if !common.shared {
+                self.entries[entry] =
+                    KeyEntry { name: hashed.name(), first_holder: NONE, details: NONE };
+                if !common.concurrent {
                     self.index_key(cx, entry);
                 }
-                let token = cx.common.take_tokens(1);
-                self.grant(cx, asker, entry, token, terms)
+                let token = cx.common.allocate_tokens(1);
+                self.grant(cx, requester, entry, token, terms)
             }
             Bucket::Occupied(bucket) => {
                 let entry = *bucket.get();
-                self.acquire_busy(cx, entry, asker, terms, wait, rule)
+                self.acquire_slow(cx, entry, requester, terms, wait, eligibility)
             }
         }
     }
 
     /// Slow path of `acquire`, for a key that has a holder, a waiter or a lock-delay, or for which
     /// the session is ineligible.
-    fn acquire_busy(
+    fn acquire_slow(
         &mut self,
         cx: &mut OpContext<'_>,
         entry: u32,
-        asker: &Requester<'_>,
+        requester: &Requester<'_>,
         terms: GrantTerms<'_>,
         wait: WaitLimit,
-        rule: Eligibility,
+        eligibility: Eligibility,
     ) -> Outcome {
-        if !cx.has_all_stripes && self.groups_in(entry) {
+        if !cx.has_all_stripes && self.has_waiting_groups(entry) {
             return cx.escalate();
         }
-        let kind = terms.flags & (SHARED | PERMITS);
-        if let Some(extra) = self.extra(entry)
-            && kind == PERMITS
-            && extra.permit_users != 0
-            && extra.limit != terms.limit
+        let kind = terms.flags & (SHARED | SEMAPHORE);
+        if let Some(details) = self.key_details(entry)
+            && kind == SEMAPHORE
+            && details.semaphore_users != 0
+            && details.limit != terms.limit
         {
-            return refuse(Refusal::Invalid(RequestFault::PermitLimit));
+            return reject(Rejection::Invalid(InvalidField::SemaphoreLimit));
         }
-        self.expire_holders(cx, entry, kind == PERMITS);
+        self.expire_holders(cx, entry, kind == SEMAPHORE);
         let (waiting, delayed) =
-            self.extra(entry).map_or((0, false), |x| (x.waiting, x.delay_until != 0));
+            self.key_details(entry).map_or((0, false), |x| (x.waiting, x.delay_until != 0));
         // If a ranked lock is free, all its waiters are ineligible, so they can be bypassed.
-        let is_next = match rule {
+        let is_next = match eligibility {
             Eligibility::Unrestricted => waiting == 0,
             Eligibility::Rank(_) => true,
             Eligibility::Excluded => false,
         };
-        let outcome = if is_next && !delayed && self.fits(entry, kind, terms.amount) {
-            let token = cx.common.take_tokens(1);
-            self.grant(cx, asker, entry, token, terms)
+        let outcome = if is_next && !delayed && self.is_compatible(entry, kind, terms.amount) {
+            let token = cx.common.allocate_tokens(1);
+            self.grant(cx, requester, entry, token, terms)
         } else if let Some(wait) = wait {
             let max = cx.common.params.max_waiters_per_key;
             if waiting >= max {
-                Outcome::Refused(Refusal::Limit {
+                Outcome::Rejected(Rejection::Limit {
                     kind: LimitKind::WaitersPerKey,
                     max: u64::from(max),
                 })
             } else {
-                let ticket = cx.common.take_tokens(1);
-                Outcome::Queued { position: self.enqueue(cx, asker, entry, ticket, wait, terms) }
+                let ticket = cx.common.allocate_tokens(1);
+                Outcome::Queued {
+                    position: self.enqueue(cx, requester, entry, ticket, wait, terms),
+                }
             }
         } else {
-            Outcome::Held(self.obstacle(cx, entry))
+            Outcome::Held(self.conflict(cx, entry))
         };
-        self.tidy(cx, entry);
+        self.remove_if_unused(cx, entry);
         outcome
     }
 
     /// Describes what blocks a key: its first holder and its lock-delay.
-    pub(crate) fn obstacle(&self, cx: &mut OpContext<'_>, entry: u32) -> Obstacle {
+    pub(crate) fn conflict(&self, cx: &mut OpContext<'_>, entry: u32) -> LockConflict {
         let now = cx.now();
-        let delay_ms = self.extra(entry).map_or(0, |x| x.delay_until.saturating_sub(now));
-        match self.entries[entry].holds {
-            NONE => Obstacle { delay_ms, ..Obstacle::default() },
-            first => Obstacle {
+        let delay_ms = self.key_details(entry).map_or(0, |x| x.delay_until.saturating_sub(now));
+        match self.entries[entry].first_holder {
+            NONE => LockConflict { delay_ms, ..LockConflict::default() },
+            first => LockConflict {
                 token: Token(self.records[first].id),
                 session: self.session_of(cx, first),
                 remaining_ms: self.remaining(cx, first, now),
@@ -156,13 +160,13 @@ impl Stripe {
     pub(crate) fn grant_part(
         &mut self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
-        asker: &Requester<'_>,
+        hashed: &HashedKey<'_>,
+        requester: &Requester<'_>,
         token: u64,
         spec: &Spec,
     ) -> Outcome {
-        let entry = self.entry_for(cx, probe);
-        self.grant(cx, asker, entry, token, GrantTerms::of(spec, 0))
+        let entry = self.entry_for(cx, hashed);
+        self.grant(cx, requester, entry, token, GrantTerms::of(spec, 0))
     }
 
     /// Adds a multi-key request to the wait queue of one of its keys.
@@ -170,19 +174,19 @@ impl Stripe {
     pub(crate) fn enqueue_part(
         &mut self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
-        asker: &Requester<'_>,
+        hashed: &HashedKey<'_>,
+        requester: &Requester<'_>,
         ticket: u64,
         wait: u64,
         spec: &Spec,
     ) -> u32 {
-        let entry = self.entry_for(cx, probe);
-        self.enqueue(cx, asker, entry, ticket, wait, GrantTerms::of(spec, GROUP))
+        let entry = self.entry_for(cx, hashed);
+        self.enqueue(cx, requester, entry, ticket, wait, GrantTerms::of(spec, GROUP))
     }
 
     /// Returns the session's grant with this token. Expired grants are excluded only if the
     /// operation has already read the clock.
-    fn current(
+    fn find_current_grant(
         &self,
         cx: &OpContext<'_>,
         entry: u32,
@@ -191,7 +195,7 @@ impl Stripe {
         token: Token,
     ) -> Option<u32> {
         let record = if mutant!("renew-without-token") {
-            Some(self.entries[entry].holds).filter(|first| *first != NONE)?
+            Some(self.entries[entry].first_holder).filter(|first| *first != NONE)?
         } else {
             self.find_holder(entry, token.0)?
         };
@@ -205,39 +209,41 @@ impl Stripe {
     fn is_current(
         cx: &OpContext<'_>,
         r: &LockRecord,
-        of: u32,
+        owner_slot: u32,
         session: SessionId,
         slot: &SessionSlot,
     ) -> bool {
-        (of == Sessions::slot_number(session) || mutant!("release-by-anybody"))
-            && cx.known_now().is_none_or(|now| now < Self::deadline(r, slot).0)
+        (owner_slot == Sessions::slot_index(session) || mutant!("release-owner-unchecked"))
+            && cx.cached_now().is_none_or(|now| now < Self::deadline(r, slot).0)
     }
 
     /// Checks that the session currently holds the key with this token. The error contains the
     /// first holder's token, or 0 if the key is free.
-    pub(crate) fn holds(
+    pub(crate) fn check_holder(
         &self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
         session: SessionId,
         token: Token,
     ) -> Result<(), Token> {
         let now = cx.now();
-        let entry = self.find(probe);
-        let mine = cx
+        let entry = self.find(hashed);
+        let own = cx
             .common
             .sessions
-            .living(session, now)
-            .and_then(|slot| entry.and_then(|e| self.current(cx, e, session, slot, token)))
+            .find_alive(session, now)
+            .and_then(|slot| {
+                entry.and_then(|e| self.find_current_grant(cx, e, session, slot, token))
+            })
             .filter(|&record| !self.records[record].awaits_confirmation());
-        match (mine, self.not_holder(entry)) {
+        match (own, self.not_holder(entry)) {
             (None, Outcome::NotHolder { current }) => Err(current),
             _ => Ok(()),
         }
     }
 
     fn not_holder(&self, entry: Option<u32>) -> Outcome {
-        let current = match entry.map(|e| self.entries[e].holds) {
+        let current = match entry.map(|e| self.entries[e].first_holder) {
             None | Some(NONE) => 0,
             Some(first) => self.records[first].id,
         };
@@ -248,24 +254,24 @@ impl Stripe {
     pub(crate) fn release(
         &mut self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
         session: SessionId,
         token: Token,
     ) -> Outcome {
         let common = cx.common;
-        let living = |slot: &&SessionSlot| matches!(slot.life(), SessionLiveness::Renewed(_));
-        let Some(slot) = common.sessions.find(session).filter(living) else {
-            return refuse(Refusal::NoSession);
+        let is_live = |slot: &&SessionSlot| matches!(slot.liveness(), SessionLiveness::Renewed(_));
+        let Some(slot) = common.sessions.find(session).filter(is_live) else {
+            return reject(Rejection::NoSession);
         };
         let entries = &self.entries;
-        let table = self.table.for_hash_mut(probe.hash);
-        let Ok(bucket) = table.find_entry(probe.hash, |&e| probe.is(&entries[e].name)) else {
+        let table = self.table.for_hash_mut(hashed.hash);
+        let Ok(bucket) = table.find_entry(hashed.hash, |&e| hashed.is(&entries[e].name)) else {
             return self.not_holder(None);
         };
         let entry = *bucket.get();
-        let KeyEntry { holds: first, extra, .. } = self.entries[entry];
+        let KeyEntry { first_holder: first, details, .. } = self.entries[entry];
         // Fast path: a sole holder with no waiters, lock-delay or watchers. It needs no clock read.
-        if extra == NONE && first != NONE && !common.watched.any() {
+        if details == NONE && first != NONE && !common.watch_registry.any() {
             let r = &self.records[first];
             if r.delay() == 0 && r.amount() == 1 {
                 if (r.id != token.0 && !mutant!("release-without-token"))
@@ -275,87 +281,88 @@ impl Stripe {
                 }
                 // No waiters or other holders remain, so remove the key's entry.
                 bucket.remove();
-                if !common.shared {
+                if !common.concurrent {
                     self.unindex_key(entry);
                 }
-                self.entries.clear_and_give(entry, |key| key.name = PackedKey::Vacant);
+                self.entries.clear_and_release(entry, |key| key.name = PackedKey::Vacant);
                 self.discard(cx, first);
                 return Outcome::Released;
             }
         }
-        self.release_busy(cx, entry, session, token)
+        self.release_slow(cx, entry, session, token)
     }
 
     /// Slow path of `release`, for when removing the key's entry is not enough.
-    fn release_busy(
+    fn release_slow(
         &mut self,
         cx: &mut OpContext<'_>,
         entry: u32,
         session: SessionId,
         token: Token,
     ) -> Outcome {
-        if !cx.has_all_stripes && self.groups_in(entry) {
+        if !cx.has_all_stripes && self.has_waiting_groups(entry) {
             return cx.escalate();
         }
         // Granting to waiters and expiring lock-delays both need the current time.
         let (now, common) = (cx.now(), cx.common);
-        let Some(slot) = common.sessions.living(session, now) else {
-            return refuse(Refusal::NoSession);
+        let Some(slot) = common.sessions.find_alive(session, now) else {
+            return reject(Rejection::NoSession);
         };
-        let Some(record) = self.current(cx, entry, session, slot, token) else {
+        let Some(record) = self.find_current_grant(cx, entry, session, slot, token) else {
             return self.not_holder(Some(entry));
         };
-        self.surrender(cx, record);
+        self.release_grant(cx, record);
         Outcome::Released
     }
 
     pub(crate) fn renew(
         &mut self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
         session: SessionId,
         token: Token,
         ttl: u32,
     ) -> Outcome {
         let (now, common) = (cx.now(), cx.common);
-        let Some(slot) = common.sessions.living(session, now) else {
-            return refuse(Refusal::NoSession);
+        let Some(slot) = common.sessions.find_alive(session, now) else {
+            return reject(Rejection::NoSession);
         };
         if !(common.params.min_ttl_ms..=common.params.max_ttl_ms).contains(&ttl) {
-            return refuse(Refusal::Invalid(RequestFault::Ttl));
+            return reject(Rejection::Invalid(InvalidField::Ttl));
         }
-        let entry = self.find(probe);
-        let Some(record) = entry.and_then(|e| self.current(cx, e, session, slot, token)) else {
+        let entry = self.find(hashed);
+        let Some(record) = entry.and_then(|e| self.find_current_grant(cx, e, session, slot, token))
+        else {
             return self.not_holder(entry);
         };
         let r = &mut self.records[record];
         r.ttl = ttl;
         r.set_since(now);
-        self.arm_hold(cx, record, slot);
+        self.arm_grant_timer(cx, record, slot);
         Outcome::Renewed { remaining_ms: self.remaining(cx, record, now), clock_ms: now }
     }
 
     pub(crate) fn force_release(
         &mut self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
         token: Option<Token>,
         delay: Option<u32>,
     ) -> Outcome {
         if delay.is_some_and(|d| d > cx.common.params.max_ttl_ms) {
-            return refuse(Refusal::Invalid(RequestFault::LockDelay));
+            return reject(Rejection::Invalid(InvalidField::LockDelay));
         }
-        let Some(entry) = self.find(probe) else { return Outcome::ReleasedMany { count: 0 } };
-        if !cx.has_all_stripes && self.groups_in(entry) {
+        let Some(entry) = self.find(hashed) else { return Outcome::ReleasedMany { count: 0 } };
+        if !cx.has_all_stripes && self.has_waiting_groups(entry) {
             return cx.escalate();
         }
         self.expire_holders(cx, entry, true);
         let holders = self.select_holders(entry, token.map(|token| token.0));
         for &record in &holders {
-            self.force(cx, record, TerminationReason::Forced, delay);
+            self.force_revoke(cx, record, TerminationReason::Forced, delay);
         }
         self.grant_waiters(cx, entry);
-        self.tidy(cx, entry);
+        self.remove_if_unused(cx, entry);
         Outcome::ReleasedMany { count: holders.len() as _ }
     }
 
@@ -363,20 +370,20 @@ impl Stripe {
     pub(crate) fn revoke(
         &mut self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
         token: Option<Token>,
         by: &str,
-        why: &str,
+        reason: &str,
         force_after: Option<u32>,
     ) -> Outcome {
         let now = cx.now();
-        if why.len() > WHY_MAX {
-            return refuse(Refusal::Invalid(RequestFault::Why));
+        if reason.len() > REVOKE_REASON_MAX {
+            return reject(Rejection::Invalid(InvalidField::Reason));
         }
         if force_after.is_some_and(|ms| ms > cx.common.params.max_ttl_ms) {
-            return refuse(Refusal::Invalid(RequestFault::ForceAfter));
+            return reject(Rejection::Invalid(InvalidField::ForceAfter));
         }
-        let Some(entry) = self.find(probe) else { return Outcome::Revoking { count: 0 } };
+        let Some(entry) = self.find(hashed) else { return Outcome::Revoking { count: 0 } };
         self.expire_holders(cx, entry, true);
         let holders = self.select_holders(entry, token.map(|token| token.0));
         for &record in &holders {
@@ -385,51 +392,56 @@ impl Stripe {
                 continue;
             }
             if let Some(ms) = force_after {
-                let at = now + u64::from(ms) + HIDDEN_MS;
+                let at = now + u64::from(ms) + ROUNDING_MARGIN_MS;
                 if r.revocation().is_none_or(|scheduled| at < scheduled.due()) {
                     r.set_revocation(Revocation::Scheduled { at });
                     self.arm(cx, ExpiryTarget::Record(record), at);
                 }
             }
             let r = &self.records[record];
-            let force_after_ms =
-                r.revocation().map(|scheduled| scheduled.due().saturating_sub(now + HIDDEN_MS));
+            let force_after_ms = r
+                .revocation()
+                .map(|scheduled| scheduled.due().saturating_sub(now + ROUNDING_MARGIN_MS));
             cx.events.push(Event::RevokeRequested {
                 session: self.session_of(cx, record),
-                key: probe.key.to_key(),
+                key: hashed.key.to_key(),
                 token: Token(r.id),
                 by: by.to_owned(),
-                why: why.to_owned(),
+                reason: reason.to_owned(),
                 force_after_ms,
             });
         }
-        self.tidy(cx, entry);
+        self.remove_if_unused(cx, entry);
         Outcome::Revoking { count: holders.len() as _ }
     }
 
     pub(crate) fn annotate(
         &mut self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
         session: SessionId,
         token: Token,
         metadata: &[u8],
     ) -> Outcome {
         let (now, common) = (cx.now(), cx.common);
-        let Some(slot) = common.sessions.living(session, now) else {
-            return refuse(Refusal::NoSession);
+        let Some(slot) = common.sessions.find_alive(session, now) else {
+            return reject(Rejection::NoSession);
         };
         let max = common.params.max_metadata;
         if metadata.len() > max as usize {
-            return refuse(Refusal::Limit { kind: LimitKind::MetadataBytes, max: u64::from(max) });
+            return reject(Rejection::Limit {
+                kind: LimitKind::MetadataBytes,
+                max: u64::from(max),
+            });
         }
-        let entry = self.find(probe);
-        let Some(record) = entry.and_then(|e| self.current(cx, e, session, slot, token)) else {
+        let entry = self.find(hashed);
+        let Some(record) = entry.and_then(|e| self.find_current_grant(cx, e, session, slot, token))
+        else {
             return self.not_holder(entry);
         };
         self.records[record].set_meta(metadata);
         let entry = self.records[record].entry;
-        self.tell(cx, entry);
+        self.notify(cx, entry);
         Outcome::Annotated
     }
 
@@ -438,17 +450,18 @@ impl Stripe {
     pub(crate) fn hand_over(
         &mut self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
         session: SessionId,
         token: Token,
         to: &str,
     ) -> Outcome {
         let (now, common) = (cx.now(), cx.common);
-        let Some(slot) = common.sessions.living(session, now) else {
-            return refuse(Refusal::NoSession);
+        let Some(slot) = common.sessions.find_alive(session, now) else {
+            return reject(Rejection::NoSession);
         };
-        let entry = self.find(probe);
-        let Some(record) = entry.and_then(|e| self.current(cx, e, session, slot, token)) else {
+        let entry = self.find(hashed);
+        let Some(record) = entry.and_then(|e| self.find_current_grant(cx, e, session, slot, token))
+        else {
             return self.not_holder(entry);
         };
         if self.records[record].awaits_confirmation() {
@@ -456,27 +469,28 @@ impl Stripe {
             return Outcome::NoSuccessor;
         }
         if self.records[record].kind() != 0 {
-            return refuse(Refusal::Invalid(RequestFault::Exclusive));
+            return reject(Rejection::Invalid(InvalidField::Exclusive));
         }
         let entry = self.records[record].entry;
-        let mut waiter = self.extra(entry).map_or(NONE, |x| x.first);
-        let key = probe.key.to_key();
+        let mut waiter = self.key_details(entry).map_or(NONE, |x| x.first_waiter);
+        let key = hashed.key.to_key();
         let successor = loop {
             if waiter == NONE {
                 return Outcome::NoSuccessor;
             }
             let r = &self.records[waiter];
-            let waits = !r.is(GROUP) && now < r.since;
-            if let Some(slot) = self.slot_of(cx, waiter).filter(|slot| waits && slot.lives(now))
-                && (slot.body().name == to || mutant!("hand-over-to-anybody"))
+            let is_waiting = !r.is(GROUP) && now < r.since;
+            if let Some(slot) =
+                self.slot_of(cx, waiter).filter(|slot| is_waiting && slot.is_alive(now))
+                && (slot.details().name == to || mutant!("handover-target-unchecked"))
                 && !cx.common.excludes(&key, slot.id())
             {
                 break slot;
             }
             waiter = r.next();
         };
-        self.remove_hold(cx, record);
-        self.serve(cx, waiter, successor);
+        self.remove_holder(cx, record);
+        self.grant_to_waiter(cx, waiter, successor);
         self.grant_waiters(cx, entry);
         Outcome::Released
     }
@@ -494,34 +508,34 @@ impl Stripe {
     ) -> bool {
         let now = cx.now();
         let entry = self.records[record].entry;
-        if let Some((at, why)) = self.lapse(cx, record, now) {
-            self.lose(cx, record, at, why, None);
+        if let Some((at, reason)) = self.termination(cx, record, now) {
+            self.terminate_grant(cx, record, at, reason, None);
             self.grant_waiters(cx, entry);
-            self.tidy(cx, entry);
+            self.remove_if_unused(cx, entry);
             return false;
         }
-        let limit = self.extra(entry).map_or(0, |x| x.limit);
+        let limit = self.key_details(entry).map_or(0, |x| x.limit);
         let r = &self.records[record];
         let (session, old, kind) = (self.session_of(cx, record), Token(r.id), r.kind());
         let meta = r.meta().to_vec();
         let terms = GrantTerms {
             ttl: r.ttl,
             delay: r.delay(),
-            amount: if kind == PERMITS { r.amount() } else { 1 },
-            limit: if kind == PERMITS { limit } else { 0 },
-            flags: r.flags() & (SHARED | PERMITS | MANUAL),
+            amount: if kind == SEMAPHORE { r.amount() } else { 1 },
+            limit: if kind == SEMAPHORE { limit } else { 0 },
+            flags: r.flags() & (SHARED | SEMAPHORE | MANUAL),
             meta: &meta,
         };
         let key = self.entries[entry].name.key();
         let is_excluded = key.as_ref().is_some_and(|key| cx.common.excludes(key, to.session));
         if is_excluded || r.is(GATE) || r.revocation().is_some() {
-            self.lose(cx, record, now, TerminationReason::Superseded, None);
+            self.terminate_grant(cx, record, now, TerminationReason::Superseded, None);
             self.grant_waiters(cx, entry);
-            self.tidy(cx, entry);
+            self.remove_if_unused(cx, entry);
             return false;
         }
-        self.remove_hold(cx, record);
-        let token = cx.common.take_tokens(1);
+        self.remove_holder(cx, record);
+        let token = cx.common.allocate_tokens(1);
         self.grant(cx, to, entry, token, terms);
         if let Some(key) = key {
             cx.report_loss(session, key, old, TerminationReason::Superseded);
@@ -534,11 +548,11 @@ impl Stripe {
     pub(crate) fn cancel(
         &mut self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
         session: SessionId,
         req: u64,
     ) -> CancelMatch {
-        let Some(entry) = self.find(probe) else { return CancelMatch::Nothing };
+        let Some(entry) = self.find(hashed) else { return CancelMatch::Nothing };
         self.expire_holders(cx, entry, true);
         let result = match self.find_request(entry, session, req) {
             None => CancelMatch::Nothing,
@@ -546,25 +560,25 @@ impl Stripe {
                 CancelMatch::Group(self.records[record].id)
             }
             Some(record) if self.records[record].is(WAITING) => {
-                self.end_wait(cx, record, WaitEnd::Cancelled);
+                self.abort_wait(cx, record, WaitAbortReason::Cancelled);
                 self.grant_waiters(cx, entry);
                 CancelMatch::Wait
             }
             Some(record) => {
-                self.remove_hold(cx, record);
+                self.remove_holder(cx, record);
                 self.grant_waiters(cx, entry);
                 CancelMatch::Grant
             }
         };
-        self.tidy(cx, entry);
+        self.remove_if_unused(cx, entry);
         result
     }
 
     /// Returns the grant or waiter on this key that belongs to request `req` of `session`.
     pub(super) fn find_request(&self, entry: u32, session: SessionId, req: u64) -> Option<u32> {
-        let list = self.records[self.first_of(session)?].list;
+        let list = self.records[self.first_record_of(session)?].list;
         self.find_holder_by_request(entry, list, req).or_else(|| {
-            let mut waiter = self.extra(entry)?.first;
+            let mut waiter = self.key_details(entry)?.first_waiter;
             while waiter != NONE {
                 let r = &self.records[waiter];
                 if (r.list, r.req) == (list, req) {
@@ -579,20 +593,20 @@ impl Stripe {
     /// Removes a terminated session's first record in this stripe. If the record belongs to a
     /// multi-key request, leaves it in place and returns its ticket.
     pub(crate) fn reap_first(&mut self, cx: &mut OpContext<'_>, session: SessionId) -> Option<u64> {
-        let record = self.first_of(session)?;
-        let life = self.slot_of(cx, record)?.life();
-        let (loss, end) = end_reasons(life);
+        let record = self.first_record_of(session)?;
+        let liveness = self.slot_of(cx, record)?.liveness();
+        let (loss, end) = termination_reasons(liveness);
         let entry = self.records[record].entry;
         if self.records[record].is(GROUP) {
             return Some(self.records[record].id);
         }
         if self.records[record].is(WAITING) {
-            self.end_wait(cx, record, end);
+            self.abort_wait(cx, record, end);
         } else {
-            self.lose(cx, record, life.ended_at(), loss, None);
+            self.terminate_grant(cx, record, liveness.terminated_at(), loss, None);
         }
         self.grant_waiters(cx, entry);
-        self.tidy(cx, entry);
+        self.remove_if_unused(cx, entry);
         None
     }
 }

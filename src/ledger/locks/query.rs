@@ -10,8 +10,7 @@ use super::super::component::LockHolder;
 use super::super::key_range::KeyRange;
 use super::super::outcome::{Outcome, TerminationReason};
 use super::super::view::{
-    GrantId, GrantStatus, HolderView, LockView, SessionGrant, SessionInfo, SessionStanding,
-    WaiterView,
+    GrantId, GrantStatus, HolderView, LockView, SessionAuth, SessionGrant, SessionInfo, WaiterView,
 };
 use super::common::{OpContext, granted};
 use super::session::Sessions;
@@ -24,21 +23,21 @@ impl Stripe {
     pub(crate) fn frees(
         &self,
         cx: &OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
         session: SessionId,
         token: Token,
     ) -> bool {
-        self.find_grant(cx, probe, session, token).is_some()
+        self.find_grant(cx, hashed, session, token).is_some()
     }
 
     fn find_grant(
         &self,
         cx: &OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
         session: SessionId,
         token: Token,
     ) -> Option<&LockRecord> {
-        let record = self.find_holder(self.find(probe)?, token.0)?;
+        let record = self.find_holder(self.find(hashed)?, token.0)?;
         (self.session_of(cx, record) == session).then(|| &self.records[record])
     }
 
@@ -46,10 +45,10 @@ impl Stripe {
     pub(crate) fn grant_status(
         &self,
         cx: &OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
         grant: &GrantId,
     ) -> GrantStatus {
-        match self.find_grant(cx, probe, grant.session, grant.token) {
+        match self.find_grant(cx, hashed, grant.session, grant.token) {
             Some(r) if r.awaits_confirmation() => GrantStatus::Revoked,
             Some(_) => GrantStatus::Held,
             None if grant.token.0 > cx.common.last_token() => GrantStatus::Unknown,
@@ -61,11 +60,11 @@ impl Stripe {
     pub(crate) fn first_holder(
         &self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
     ) -> Option<LockHolder> {
         let now = cx.now();
-        let mut at = self.entries[self.find(probe)?].holds;
-        while at != NONE && self.lapse(cx, at, now).is_some() {
+        let mut at = self.entries[self.find(hashed)?].first_holder;
+        while at != NONE && self.termination(cx, at, now).is_some() {
             at = self.records[at].next();
         }
         (at != NONE && !self.records[at].awaits_confirmation()).then(|| LockHolder {
@@ -80,11 +79,11 @@ impl Stripe {
     pub(crate) fn outcome_of(
         &self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
         session: SessionId,
         req: u64,
     ) -> Option<Outcome> {
-        let entry = self.find(probe)?;
+        let entry = self.find(hashed)?;
         let record = self.find_request(entry, session, req)?;
         let r = &self.records[record];
         if r.is(GROUP) {
@@ -95,7 +94,7 @@ impl Stripe {
             let remaining_ms = self.remaining(cx, record, now);
             return (remaining_ms != 0).then(|| granted(r.id, remaining_ms));
         }
-        let (mut position, mut before) = (0, self.extra(entry)?.first);
+        let (mut position, mut before) = (0, self.key_details(entry)?.first_waiter);
         while before != record && before != NONE {
             (position, before) = (position + 1, self.records[before].next());
         }
@@ -106,36 +105,37 @@ impl Stripe {
     pub(crate) fn lock_info(
         &self,
         cx: &mut OpContext<'_>,
-        probe: &HashedKey<'_>,
+        hashed: &HashedKey<'_>,
     ) -> Option<LockView> {
         let now = cx.now();
-        let entry = self.find(probe)?;
-        let (first, mut delay_until, limit) =
-            self.extra(entry).map_or((NONE, 0, 0), |x| (x.first, x.delay_until, x.limit));
+        let entry = self.find(hashed)?;
+        let (first, mut delay_until, limit) = self
+            .key_details(entry)
+            .map_or((NONE, 0, 0), |x| (x.first_waiter, x.delay_until, x.limit));
         let mut info = LockView {
-            key: probe.key.to_key(),
+            key: hashed.key.to_key(),
             holders: Vec::new(),
             waiters: Vec::new(),
             delay_ms: 0,
         };
-        let mut at = self.entries[entry].holds;
+        let mut at = self.entries[entry].first_holder;
         while at != NONE {
             let r = &self.records[at];
             if let Some(slot) = self.slot_of(cx, at) {
-                let (ends, why) = Self::deadline(r, slot);
-                if now < ends {
+                let (expires_at, reason) = Self::deadline(r, slot);
+                if now < expires_at {
                     info.holders.push(HolderView {
                         session: slot.id(),
-                        name: slot.body().name.clone(),
+                        name: slot.details().name.clone(),
                         token: Token(r.id),
                         mode: r.mode(limit),
                         remaining_ms: self.remaining(cx, at, now),
                         held_ms: now.saturating_sub(r.at()),
                         metadata: r.meta().to_vec(),
                     });
-                } else if r.delay() != 0 && why != TerminationReason::Closed {
+                } else if r.delay() != 0 && reason != TerminationReason::Closed {
                     // The grant has expired but is not yet removed. Report its pending lock-delay.
-                    delay_until = delay_until.max(ends + u64::from(r.delay()));
+                    delay_until = delay_until.max(expires_at + u64::from(r.delay()));
                 }
             }
             at = r.next();
@@ -143,11 +143,12 @@ impl Stripe {
         at = first;
         while at != NONE {
             let r = &self.records[at];
-            if let Some(slot) = self.slot_of(cx, at).filter(|slot| slot.lives(now) && now < r.since)
+            if let Some(slot) =
+                self.slot_of(cx, at).filter(|slot| slot.is_alive(now) && now < r.since)
             {
                 info.waiters.push(WaiterView {
                     session: slot.id(),
-                    name: slot.body().name.clone(),
+                    name: slot.details().name.clone(),
                     req: r.req,
                     mode: r.mode(limit),
                     waited_ms: now.saturating_sub(r.at()),
@@ -188,7 +189,12 @@ impl Stripe {
     /// Returns the number of waiters for keys with this prefix, and the `limit` keys with the
     /// longest queues, each with its queue length. With `include_uncontended`, keys without waiters
     /// fill the list.
-    pub(crate) fn busiest(&self, prefix: &[u8], limit: usize, all: bool) -> (u64, Vec<(u32, Key)>) {
+    pub(crate) fn busiest(
+        &self,
+        prefix: &[u8],
+        limit: usize,
+        include_uncontended: bool,
+    ) -> (u64, Vec<(u32, Key)>) {
         let range = KeyRange::prefix(prefix);
         let contended = || {
             self.index.queues.iter().flat_map(|(&Reverse(length), keys)| {
@@ -201,7 +207,7 @@ impl Stripe {
         };
         let mut queues: Vec<(u32, Key)> =
             contended().take(limit).map(|(length, key)| (length, key.clone())).collect();
-        if all && queues.len() < limit {
+        if include_uncontended && queues.len() < limit {
             let listed: BTreeSet<&Key> = contended().map(|(_, key)| key).collect();
             let others = self.keys(&range, limit).into_iter().filter(|key| !listed.contains(key));
             queues.extend(others.map(|key| (0, key)));
@@ -211,14 +217,14 @@ impl Stripe {
     }
 
     /// Returns the TTL of a key's first grant, in ms; 0 if the key has no holder.
-    pub(crate) fn first_ttl(&self, probe: &HashedKey<'_>) -> u32 {
-        let first = self.find(probe).map_or(NONE, |entry| self.entries[entry].holds);
+    pub(crate) fn first_ttl(&self, hashed: &HashedKey<'_>) -> u32 {
+        let first = self.find(hashed).map_or(NONE, |entry| self.entries[entry].first_holder);
         if first == NONE { 0 } else { self.records[first].ttl }
     }
 
     /// Returns the first `limit` grants of a session in this stripe, ordered by token.
     pub(crate) fn held_by(&self, session: SessionId, limit: usize) -> Vec<SessionGrant> {
-        let (mut held, mut at) = (Vec::new(), self.first_of(session).unwrap_or(NONE));
+        let (mut held, mut at) = (Vec::new(), self.first_record_of(session).unwrap_or(NONE));
         while at != NONE && held.len() < limit {
             let r = &self.records[at];
             if !r.is(WAITING)
@@ -243,17 +249,17 @@ impl Stripe {
 
 impl Sessions {
     /// Returns whether a session is live at `now`, and whether `secret` is correct.
-    pub(crate) fn standing(
+    pub(crate) fn authenticate(
         &self,
         id: SessionId,
         secret: Option<u128>,
         now: u64,
-    ) -> SessionStanding {
-        match self.find(id).filter(|slot| slot.lives(now)) {
-            Some(slot) if secret == Some(slot.body().nonce) => SessionStanding::Own,
-            Some(_) => SessionStanding::Foreign,
-            None if self.was_opened(id) => SessionStanding::Over,
-            None => SessionStanding::Unknown,
+    ) -> SessionAuth {
+        match self.find(id).filter(|slot| slot.is_alive(now)) {
+            Some(slot) if secret == Some(slot.details().secret) => SessionAuth::Authenticated,
+            Some(_) => SessionAuth::WrongSecret,
+            None if self.was_opened(id) => SessionAuth::Terminated,
+            None => SessionAuth::Unknown,
         }
     }
 
@@ -269,11 +275,12 @@ impl Sessions {
         now: u64,
     ) -> Vec<SessionInfo> {
         let info = |id| {
-            let slot = self.find(id).filter(|s| s.lives(now))?;
-            let remaining_ms = slot.deadline().saturating_sub(now + super::super::clock::HIDDEN_MS);
+            let slot = self.find(id).filter(|s| s.is_alive(now))?;
+            let remaining_ms =
+                slot.deadline().saturating_sub(now + super::super::clock::ROUNDING_MARGIN_MS);
             Some(SessionInfo {
                 id,
-                name: slot.body().name.clone(),
+                name: slot.details().name.clone(),
                 ttl_ms: slot.ttl(),
                 remaining_ms,
             })
@@ -283,7 +290,7 @@ impl Sessions {
 }
 
 /// If the ledger has at most this many keys, the `Busiest` query also lists uncontended locks.
-pub(crate) const FEW_LOCKS: u64 = 1_000;
+pub(crate) const LIST_ALL_THRESHOLD: u64 = 1_000;
 
 /// Sorts keys by descending queue length and keeps the first `limit`.
 fn sort_queues(queues: &mut Vec<(u32, Key)>, limit: usize) {
@@ -292,7 +299,7 @@ fn sort_queues(queues: &mut Vec<(u32, Key)>, limit: usize) {
 }
 
 /// Merges the per-stripe results of [`Stripe::busiest`].
-pub(crate) fn join_busiest(
+pub(crate) fn merge_busiest(
     parts: impl Iterator<Item = (u64, Vec<(u32, Key)>)>,
     limit: usize,
 ) -> (u64, Vec<Key>) {
@@ -317,18 +324,18 @@ pub(crate) fn first_locks<E>(
     mut keys: impl FnMut(Option<&Key>, usize) -> Result<Vec<Key>, E>,
     mut lock: impl FnMut(&Key) -> Result<Option<LockView>, E>,
 ) -> Result<Vec<LockView>, E> {
-    let (mut found, mut after, mut at_once) = (Vec::new(), None, limit);
+    let (mut result, mut after, mut page_size) = (Vec::new(), None, limit);
     loop {
-        let page = keys(after.as_ref(), at_once)?;
-        let left = limit - found.len();
+        let page = keys(after.as_ref(), page_size)?;
+        let missing = limit - result.len();
         let locks = page.iter().filter_map(|key| lock(key).transpose());
-        found.extend(locks.take(left).collect::<Result<Vec<LockView>, E>>()?);
-        if page.len() < at_once || found.len() == limit {
-            return Ok(found);
+        result.extend(locks.take(missing).collect::<Result<Vec<LockView>, E>>()?);
+        if page.len() < page_size || result.len() == limit {
+            return Ok(result);
         }
         after = page.into_iter().next_back();
         // Without a key index every call scans all keys, so keep the number of calls low.
-        at_once = at_once.saturating_mul(2);
+        page_size = page_size.saturating_mul(2);
     }
 }
 

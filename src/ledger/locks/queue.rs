@@ -3,29 +3,29 @@
 use crate::base::Token;
 use crate::base::mutant::mutant;
 
-use super::super::clock::HIDDEN_MS;
+use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::Eligibility;
 use super::super::event::Event;
-use super::super::outcome::{Outcome, TerminationReason, WaitEnd};
+use super::super::outcome::{Outcome, TerminationReason, WaitAbortReason};
 use super::common::{NEVER, OpContext, granted};
-use super::session::{SessionSlot, end_reasons};
+use super::session::{SessionSlot, termination_reasons};
 use super::slab::{
-    GATE, GROUP, GrantTerms, KeyDetails, MANUAL, NONE, PERMITS, REMEMBERED, SHARED, WAITING,
+    GATE, GROUP, GrantTerms, KeyDetails, MANUAL, NONE, OUTCOME_CACHED, SEMAPHORE, SHARED, WAITING,
 };
 use super::stripe::{Requester, Stripe};
 use super::timer::ExpiryTarget;
 
 impl Stripe {
     /// Returns whether a grant of this kind and amount is compatible with the current holders.
-    pub(crate) fn fits(&self, entry: u32, kind: u8, amount: u32) -> bool {
-        let first = self.entries[entry].holds;
+    pub(crate) fn is_compatible(&self, entry: u32, kind: u8, amount: u32) -> bool {
+        let first = self.entries[entry].first_holder;
         if first == NONE || mutant!("two-holders") {
             return true;
         }
         match (self.records[first].kind(), kind) {
             (SHARED, SHARED) => true,
-            (PERMITS, PERMITS) => self
-                .extra(entry)
+            (SEMAPHORE, SEMAPHORE) => self
+                .key_details(entry)
                 .is_some_and(|x| u64::from(x.used) + u64::from(amount) <= u64::from(x.limit)),
             _ => false,
         }
@@ -36,103 +36,106 @@ impl Stripe {
         if !cfg!(debug_assertions) {
             return;
         }
-        let Some(x) = self.extra(entry) else { return };
-        let first_holder = self.entries[entry].holds;
+        let Some(x) = self.key_details(entry) else { return };
+        let first_holder = self.entries[entry].first_holder;
         debug_assert!(x.entry == entry, "the details belong to this key");
-        debug_assert!((x.waiting == 0) == (x.first == NONE), "waiters are counted");
-        debug_assert!((x.first == NONE) == (x.last == NONE), "a queue has both ends or none");
+        debug_assert!((x.waiting == 0) == (x.first_waiter == NONE), "waiters are counted");
+        debug_assert!(
+            (x.first_waiter == NONE) == (x.last_waiter == NONE),
+            "a queue has both ends or none"
+        );
         debug_assert!(x.groups <= x.waiting, "multi-key requests are waiters");
         debug_assert!((x.holders == 0) == (first_holder == NONE), "holders are counted");
         debug_assert!(x.used <= x.limit, "I-07: a semaphore is never overcommitted");
         debug_assert!(x.used == 0 || x.holders != 0, "only holders use semaphore units");
-        debug_assert!(x.permit_users <= x.holders + x.waiting, "semaphore users hold or wait");
+        debug_assert!(x.semaphore_users <= x.holders + x.waiting, "semaphore users hold or wait");
     }
 
-    pub(crate) fn use_permits(&mut self, entry: u32, limit: u32) {
-        let extra = self.extra_mut(entry);
-        extra.permit_users += 1;
-        extra.limit = limit;
+    pub(crate) fn add_semaphore_user(&mut self, entry: u32, limit: u32) {
+        let details = self.key_details_mut(entry);
+        details.semaphore_users += 1;
+        details.limit = limit;
     }
 
     /// Appends a grant to the key's holder list. For a semaphore, call
     /// [`Stripe::add_semaphore_user`] first.
     #[inline]
-    pub(crate) fn add_hold(&mut self, entry: u32, record: u32) {
+    pub(crate) fn add_holder(&mut self, entry: u32, record: u32) {
         let key = &mut self.entries[entry];
-        if key.holds == NONE && key.extra == NONE {
-            key.holds = record;
+        if key.first_holder == NONE && key.details == NONE {
+            key.first_holder = record;
         } else {
-            self.add_hold_with_details(entry, record);
+            self.add_holder_with_details(entry, record);
         }
     }
 
-    fn add_hold_with_details(&mut self, entry: u32, record: u32) {
+    fn add_holder_with_details(&mut self, entry: u32, record: u32) {
         let r = &self.records[record];
         let (kind, amount) = (r.kind(), r.amount());
-        let first = self.entries[entry].holds;
-        let extra = self.extra_mut(entry);
-        extra.holders += 1;
-        if kind == PERMITS {
-            extra.used += amount;
+        let first = self.entries[entry].first_holder;
+        let details = self.key_details_mut(entry);
+        details.holders += 1;
+        if kind == SEMAPHORE {
+            details.used += amount;
         }
         if first == NONE {
-            extra.last_hold = record;
-            self.entries[entry].holds = record;
+            details.last_holder = record;
+            self.entries[entry].first_holder = record;
             return;
         }
         debug_assert!(
             kind != 0 && self.records[first].kind() == kind,
             "I-07: one exclusive holder at most"
         );
-        let last = std::mem::replace(&mut self.extra_mut(entry).last_hold, record);
+        let last = std::mem::replace(&mut self.key_details_mut(entry).last_holder, record);
         self.records[last].set_next(record);
         self.records[record].set_prev(last);
         self.index.add_co_holder(record, &self.records[record]);
     }
 
     /// Removes a grant from its key and discards the record.
-    pub(crate) fn remove_hold(&mut self, cx: &mut OpContext<'_>, record: u32) {
+    pub(crate) fn remove_holder(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let r = &self.records[record];
         let (entry, next, prev, amount) = (r.entry, r.next(), r.prev(), r.amount());
         debug_assert!(!r.is(WAITING), "only a grant is released");
         debug_assert!(
-            (prev == NONE) == (self.entries[entry].holds == record),
+            (prev == NONE) == (self.entries[entry].first_holder == record),
             "holders are linked"
         );
         if prev == NONE {
-            self.entries[entry].holds = next;
+            self.entries[entry].first_holder = next;
         } else {
             self.records[prev].set_next(next);
         }
         if next != NONE {
             self.records[next].set_prev(prev);
         }
-        let permits = self.records[record].kind() == PERMITS;
-        if self.entries[entry].extra != NONE {
+        let is_semaphore = self.records[record].kind() == SEMAPHORE;
+        if self.entries[entry].details != NONE {
             self.index.remove_co_holder(&self.records[record]);
-            let extra = self.extra_mut(entry);
-            extra.holders -= 1;
+            let details = self.key_details_mut(entry);
+            details.holders -= 1;
             if next == NONE {
-                extra.last_hold = prev;
+                details.last_holder = prev;
             }
-            if permits {
-                extra.used -= amount;
-                extra.permit_users -= 1;
+            if is_semaphore {
+                details.used -= amount;
+                details.semaphore_users -= 1;
             }
         }
         self.discard(cx, record);
-        self.tell(cx, entry);
+        self.notify(cx, entry);
     }
 
     pub(crate) fn join_queue(&mut self, entry: u32, record: u32) {
         let group = u32::from(self.records[record].is(GROUP));
-        let extra = self.extra_mut(entry);
-        let last = std::mem::replace(&mut extra.last, record);
-        extra.waiting += 1;
-        extra.groups += group;
-        let waiting = extra.waiting;
+        let details = self.key_details_mut(entry);
+        let last = std::mem::replace(&mut details.last_waiter, record);
+        details.waiting += 1;
+        details.groups += group;
+        let waiting = details.waiting;
         if last == NONE {
-            extra.first = record;
+            details.first_waiter = record;
         } else {
             self.records[last].set_next(record);
         }
@@ -151,18 +154,24 @@ impl Stripe {
         if next != NONE {
             self.records[next].set_prev(prev);
         }
-        let extra = self.extra_mut(entry);
-        debug_assert!((prev == NONE) == (extra.first == record), "the head has no predecessor");
-        debug_assert!((next == NONE) == (extra.last == record), "the tail has no successor");
-        extra.waiting -= 1;
-        extra.groups -= group;
+        let details = self.key_details_mut(entry);
+        debug_assert!(
+            (prev == NONE) == (details.first_waiter == record),
+            "the head has no predecessor"
+        );
+        debug_assert!(
+            (next == NONE) == (details.last_waiter == record),
+            "the tail has no successor"
+        );
+        details.waiting -= 1;
+        details.groups -= group;
         if prev == NONE {
-            extra.first = next;
+            details.first_waiter = next;
         }
         if next == NONE {
-            extra.last = prev;
+            details.last_waiter = prev;
         }
-        let waiting = extra.waiting;
+        let waiting = details.waiting;
         self.index_queue(entry, waiting + 1, waiting);
         self.records[record].set_next(NONE);
         self.records[record].set_prev(NONE);
@@ -173,44 +182,44 @@ impl Stripe {
     pub(crate) fn grant(
         &mut self,
         cx: &mut OpContext<'_>,
-        asker: &Requester<'_>,
+        requester: &Requester<'_>,
         entry: u32,
         token: u64,
         terms: GrantTerms<'_>,
     ) -> Outcome {
         let now = cx.now();
         debug_assert!(
-            cx.common.shared || asker.slot.lives(now),
+            cx.common.concurrent || requester.slot.is_alive(now),
             "I-08: only a live session receives a grant"
         );
         debug_assert!((1..=cx.common.last_token()).contains(&token), "I-05: the token was issued");
-        let record = self.record(cx, asker, entry, token, now, terms);
+        let record = self.create_record(cx, requester, entry, token, now, terms);
         if terms.limit != 0 {
-            self.use_permits(entry, terms.limit);
+            self.add_semaphore_user(entry, terms.limit);
         }
-        self.add_hold(entry, record);
+        self.add_holder(entry, record);
         self.debug_check_key(entry);
-        if terms.flags & MANUAL != 0 || terms.ttl < asker.slot.ttl() {
-            self.arm_hold(cx, record, asker.slot);
+        if terms.flags & MANUAL != 0 || terms.ttl < requester.slot.ttl() {
+            self.arm_grant_timer(cx, record, requester.slot);
         }
-        self.tell(cx, entry);
-        let ends = Self::deadline(&self.records[record], asker.slot).0;
-        granted(token, ends.saturating_sub(now + HIDDEN_MS))
+        self.notify(cx, entry);
+        let expires_at = Self::deadline(&self.records[record], requester.slot).0;
+        granted(token, expires_at.saturating_sub(now + ROUNDING_MARGIN_MS))
     }
 
     pub(crate) fn enqueue(
         &mut self,
         cx: &mut OpContext<'_>,
-        asker: &Requester<'_>,
+        requester: &Requester<'_>,
         entry: u32,
         ticket: u64,
         wait: u64,
         terms: GrantTerms<'_>,
     ) -> u32 {
         let now = cx.now();
-        let record = self.record(
+        let record = self.create_record(
             cx,
-            asker,
+            requester,
             entry,
             ticket,
             now,
@@ -219,17 +228,18 @@ impl Stripe {
         let until = now.saturating_add(wait);
         self.records[record].set_since(until);
         if terms.limit != 0 {
-            self.use_permits(entry, terms.limit);
+            self.add_semaphore_user(entry, terms.limit);
         }
         debug_assert!(
-            self.extra(entry).is_none_or(|x| x.last == NONE || self.records[x.last].id < ticket),
+            self.key_details(entry)
+                .is_none_or(|x| x.last_waiter == NONE || self.records[x.last_waiter].id < ticket),
             "a queue is in ticket order"
         );
         self.join_queue(entry, record);
         if until != NEVER {
             self.arm(cx, ExpiryTarget::Record(record), until);
         }
-        self.extra(entry).map_or(0, |x| x.waiting - 1)
+        self.key_details(entry).map_or(0, |x| x.waiting - 1)
     }
 
     /// Converts a waiter into a grant with `token` and returns its remaining TTL, in ms. The caller
@@ -238,82 +248,88 @@ impl Stripe {
         let now = cx.now();
         let entry = self.records[record].entry;
         debug_assert!(
-            cx.common.shared || self.slot_of(cx, record).is_some_and(|s| s.lives(now)),
+            cx.common.concurrent || self.slot_of(cx, record).is_some_and(|s| s.is_alive(now)),
             "I-08: only a live session receives a grant"
         );
         debug_assert!(token > self.records[record].id, "I-05: tokens strictly increase");
         self.leave_queue(record);
         let r = &mut self.records[record];
         r.id = token;
-        r.begin(now);
+        r.restart(now);
         r.clear(WAITING | GROUP);
-        self.relist(record);
-        self.add_hold(entry, record);
+        self.move_to_list_end(record);
+        self.add_holder(entry, record);
         self.debug_check_key(entry);
         if let Some(slot) = self.slot_of(cx, record) {
-            self.arm_hold(cx, record, slot);
+            self.arm_grant_timer(cx, record, slot);
         }
-        self.tell(cx, entry);
+        self.notify(cx, entry);
         self.remaining(cx, record, now)
     }
 
     /// Dequeues a waiter without granting it, and notifies its session.
-    pub(crate) fn end_wait(&mut self, cx: &mut OpContext<'_>, record: u32, why: WaitEnd) {
+    pub(crate) fn abort_wait(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        record: u32,
+        reason: WaitAbortReason,
+    ) {
         let (session, req) = (self.session_of(cx, record), self.records[record].req);
-        if self.records[record].is(REMEMBERED)
+        if self.records[record].is(OUTCOME_CACHED)
             && let Some(slot) = self.slot_of(cx, record)
         {
-            slot.record_outcome(req, Outcome::WaitEnded(why));
+            slot.record_outcome(req, Outcome::WaitEnded(reason));
         }
-        cx.events.push(Event::WaitEnded { session, req, why });
-        self.drop_wait(cx, record);
+        cx.events.push(Event::WaitEnded { session, req, reason });
+        self.remove_waiter(cx, record);
     }
 
     /// Dequeues a waiter without notifying its session.
-    pub(crate) fn drop_wait(&mut self, cx: &OpContext<'_>, record: u32) {
+    pub(crate) fn remove_waiter(&mut self, cx: &OpContext<'_>, record: u32) {
         self.leave_queue(record);
-        if self.records[record].kind() == PERMITS {
+        if self.records[record].kind() == SEMAPHORE {
             let entry = self.records[record].entry;
-            self.extra_mut(entry).permit_users -= 1;
+            self.key_details_mut(entry).semaphore_users -= 1;
         }
         self.discard(cx, record);
     }
 
     /// Terminates a grant as of time `at` and starts the lock-delay. `delay` overrides the grant's
     /// own lock-delay. If the session was closed, no lock-delay applies and no loss is reported.
-    pub(crate) fn lose(
+    pub(crate) fn terminate_grant(
         &mut self,
         cx: &mut OpContext<'_>,
         record: u32,
         at: u64,
-        why: TerminationReason,
+        reason: TerminationReason,
         delay: Option<u32>,
     ) {
         debug_assert!(
-            cx.common.shared || cx.known_now().is_none_or(|now| at <= now),
+            cx.common.concurrent || cx.cached_now().is_none_or(|now| at <= now),
             "a grant never terminates before its deadline"
         );
         let r = &self.records[record];
         let (entry, id, is_reported) = (r.entry, r.id, r.awaits_confirmation());
         let mut delay = delay.unwrap_or(r.delay());
-        if r.is(GATE) && why == TerminationReason::Superseded && !mutant!("takeover-frees-gate") {
+        if r.is(GATE) && reason == TerminationReason::Superseded && !mutant!("takeover-frees-gate")
+        {
             // The holder may still be running, with its gate open.
             delay = delay.saturating_add(self.longest_lease(cx, record));
         }
         let (session, key) = (self.session_of(cx, record), self.entries[entry].name.key());
-        self.remove_hold(cx, record);
-        if why == TerminationReason::Closed {
+        self.remove_holder(cx, record);
+        if reason == TerminationReason::Closed {
             return;
         }
-        self.begin_delay(cx, entry, id, at, delay);
+        self.start_lock_delay(cx, entry, id, at, delay);
         if let Some(key) = key.filter(|_| !is_reported) {
-            cx.report_loss(session, key, Token(id), why);
+            cx.report_loss(session, key, Token(id), reason);
         }
     }
 
     /// Starts a lock-delay of `delay` ms at time `at`, caused by the loss of grant `token`. Never
     /// shortens an existing lock-delay.
-    pub(super) fn begin_delay(
+    pub(super) fn start_lock_delay(
         &mut self,
         cx: &mut OpContext<'_>,
         entry: u32,
@@ -321,24 +337,24 @@ impl Stripe {
         at: u64,
         delay: u32,
     ) {
-        if delay == 0 || mutant!("lock-delay-forgotten") {
+        if delay == 0 || mutant!("lock-delay-ignored") {
             return;
         }
         let until = at + u64::from(delay);
-        let extra = self.extra_mut(entry);
-        if until > extra.delay_until {
-            (extra.delay_until, extra.delay_id) = (until, token);
-            let what = ExpiryTarget::Delay(self.entries[entry].extra);
-            self.arm(cx, what, until);
+        let details = self.key_details_mut(entry);
+        if until > details.delay_until {
+            (details.delay_until, details.delay_id) = (until, token);
+            let target = ExpiryTarget::Delay(self.entries[entry].details);
+            self.arm(cx, target, until);
         }
     }
 
     /// Removes a voluntarily released grant and processes the wait queue.
-    pub(crate) fn surrender(&mut self, cx: &mut OpContext<'_>, record: u32) {
+    pub(crate) fn release_grant(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let entry = self.records[record].entry;
-        self.remove_hold(cx, record);
+        self.remove_holder(cx, record);
         self.grant_waiters(cx, entry);
-        self.tidy(cx, entry);
+        self.remove_if_unused(cx, entry);
     }
 
     /// Grants the key to waiters in FIFO order, stopping at the first one that must keep waiting.
@@ -348,34 +364,38 @@ impl Stripe {
             return;
         }
         loop {
-            let Some(&KeyDetails { first, delay_until, .. }) = self.extra(entry) else { return };
+            let Some(&KeyDetails { first_waiter: first, delay_until, .. }) =
+                self.key_details(entry)
+            else {
+                return;
+            };
             if first == NONE {
                 return;
             }
             let now = cx.now();
             let Some(slot) = self.slot_of(cx, first) else { return };
-            let alive = mutant!("grant-to-the-dead")
-                || slot.lives(now)
-                || cx.common.sessions.judge(slot, now);
+            let alive = mutant!("grant-to-expired-session")
+                || slot.is_alive(now)
+                || cx.common.sessions.check_expiry(slot, now);
             let r = &self.records[first];
-            let (group, over) = (r.is(GROUP), r.since <= now);
+            let (group, timed_out) = (r.is(GROUP), r.since <= now);
             // A multi-key request can span stripes, so defer it to `process_groups`.
             if group
                 && (!alive
-                    || over
-                    || (delay_until <= now && self.fits(entry, r.kind(), r.amount())))
+                    || timed_out
+                    || (delay_until <= now && self.is_compatible(entry, r.kind(), r.amount())))
             {
                 cx.ready.extend(cx.common.group_of(r.id));
                 return;
             }
             if !alive {
-                self.end_wait(cx, first, end_reasons(slot.life()).1);
-            } else if over && !mutant!("wait-without-end") {
-                self.end_wait(cx, first, WaitEnd::Timeout);
-            } else if delay_until > now || !self.fits(entry, r.kind(), r.amount()) {
+                self.abort_wait(cx, first, termination_reasons(slot.liveness()).1);
+            } else if timed_out && !mutant!("wait-never-times-out") {
+                self.abort_wait(cx, first, WaitAbortReason::Timeout);
+            } else if delay_until > now || !self.is_compatible(entry, r.kind(), r.amount()) {
                 return;
             } else {
-                self.serve(cx, first, slot);
+                self.grant_to_waiter(cx, first, slot);
             }
         }
     }
@@ -385,39 +405,45 @@ impl Stripe {
     fn grant_by_rank(&mut self, cx: &mut OpContext<'_>, entry: u32) -> bool {
         let Some(key) = self.entries[entry].name.key() else { return false };
         let now = cx.now();
-        let mut waiter = self.extra(entry).map_or(NONE, |x| x.first);
+        let mut waiter = self.key_details(entry).map_or(NONE, |x| x.first_waiter);
         let mut best: Option<(u32, u32, &SessionSlot)> = None;
         while waiter != NONE {
-            let (next, over) = (self.records[waiter].next(), self.records[waiter].since <= now);
+            let (next, timed_out) =
+                (self.records[waiter].next(), self.records[waiter].since <= now);
             let Some(slot) = self.slot_of(cx, waiter) else { return true };
-            let alive = slot.lives(now) || cx.common.sessions.judge(slot, now);
+            let alive = slot.is_alive(now) || cx.common.sessions.check_expiry(slot, now);
             match cx.common.eligibility(&key, slot.id()) {
                 Eligibility::Unrestricted => return false,
-                _ if !alive => self.end_wait(cx, waiter, end_reasons(slot.life()).1),
-                _ if over => self.end_wait(cx, waiter, WaitEnd::Timeout),
-                Eligibility::Rank(rank) if best.is_none_or(|(least, ..)| rank < least) => {
+                _ if !alive => self.abort_wait(cx, waiter, termination_reasons(slot.liveness()).1),
+                _ if timed_out => self.abort_wait(cx, waiter, WaitAbortReason::Timeout),
+                Eligibility::Rank(rank) if best.is_none_or(|(best_rank, ..)| rank < best_rank) => {
                     best = Some((rank, waiter, slot));
                 }
                 Eligibility::Rank(_) | Eligibility::Excluded => {}
             }
             waiter = next;
         }
-        let delay_until = self.extra(entry).map_or(0, |x| x.delay_until);
+        let delay_until = self.key_details(entry).map_or(0, |x| x.delay_until);
         if let Some((_, waiter, slot)) = best {
             let r = &self.records[waiter];
-            if delay_until <= now && self.fits(entry, r.kind(), r.amount()) {
-                self.serve(cx, waiter, slot);
+            if delay_until <= now && self.is_compatible(entry, r.kind(), r.amount()) {
+                self.grant_to_waiter(cx, waiter, slot);
             }
         }
         true
     }
 
     /// Grants the key to a waiter and emits the grant event. `slot` is the waiter's session.
-    pub(crate) fn serve(&mut self, cx: &mut OpContext<'_>, waiter: u32, slot: &SessionSlot) {
+    pub(crate) fn grant_to_waiter(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        waiter: u32,
+        slot: &SessionSlot,
+    ) {
         let (session, req) = (slot.id(), self.records[waiter].req);
-        let token = cx.common.take_tokens(1);
+        let token = cx.common.allocate_tokens(1);
         let remaining_ms = self.promote(cx, waiter, token);
-        if self.records[waiter].is(REMEMBERED) {
+        if self.records[waiter].is(OUTCOME_CACHED) {
             slot.record_outcome(req, granted(token, remaining_ms));
         }
         cx.events.push(Event::Granted { session, req, token: Token(token), remaining_ms });
@@ -428,17 +454,17 @@ impl Stripe {
     pub(crate) fn expire_holders(&mut self, cx: &mut OpContext<'_>, entry: u32, all: bool) {
         let now = cx.now();
         // Nothing expires before the earliest deadline, so the full scan can be skipped until then.
-        let all = all && cx.common.nearest() <= now;
+        let all = all && cx.common.next_deadline() <= now;
         let mut changed = false;
-        let mut record = self.entries[entry].holds;
+        let mut record = self.entries[entry].first_holder;
         while record != NONE {
             let next = self.records[record].next();
-            match self.lapse(cx, record, now) {
-                Some((at, why)) => {
+            match self.termination(cx, record, now) {
+                Some((at, reason)) => {
                     if let Some(slot) = self.slot_of(cx, record) {
-                        cx.common.sessions.judge(slot, now);
+                        cx.common.sessions.check_expiry(slot, now);
                     }
-                    self.lose(cx, record, at, why, None);
+                    self.terminate_grant(cx, record, at, reason, None);
                     changed = true;
                 }
                 None if !all => break,
@@ -446,11 +472,11 @@ impl Stripe {
             }
             record = next;
         }
-        if let Some(extra) = self.extra(entry)
-            && extra.delay_until != 0
-            && extra.delay_until <= now
+        if let Some(details) = self.key_details(entry)
+            && details.delay_until != 0
+            && details.delay_until <= now
         {
-            self.extra_mut(entry).delay_until = 0;
+            self.key_details_mut(entry).delay_until = 0;
             changed = true;
         }
         if changed {

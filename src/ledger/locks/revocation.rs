@@ -17,7 +17,7 @@
 use crate::base::Token;
 use crate::base::mutant::mutant;
 
-use super::super::clock::HIDDEN_MS;
+use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::outcome::TerminationReason;
 use super::common::OpContext;
 use super::slab::{GATE, Revocation};
@@ -26,20 +26,20 @@ use super::timer::ExpiryTarget;
 
 impl Stripe {
     /// Forcibly revokes a grant. `delay` overrides the grant's own lock-delay.
-    pub(super) fn force(
+    pub(super) fn force_revoke(
         &mut self,
         cx: &mut OpContext<'_>,
         record: u32,
-        why: TerminationReason,
+        reason: TerminationReason,
         delay: Option<u32>,
     ) {
         let now = cx.now();
         let r = &self.records[record];
         if !r.is(GATE) || mutant!("revoked-gate-lease-reassigned") {
-            return self.lose(cx, record, now, why, delay);
+            return self.terminate_grant(cx, record, now, reason, delay);
         }
         let (entry, token, is_reported) = (r.entry, r.id, r.awaits_confirmation());
-        self.begin_delay(cx, entry, token, now, delay.unwrap_or(r.delay()));
+        self.start_lock_delay(cx, entry, token, now, delay.unwrap_or(r.delay()));
         if is_reported {
             return;
         }
@@ -49,9 +49,9 @@ impl Stripe {
         self.records[record].set_revocation(Revocation::Unconfirmed { timeout });
         self.arm(cx, ExpiryTarget::Record(record), timeout);
         // A record has only one timer, which the scheduled revocation may just have consumed.
-        self.arm_hold(cx, record, slot);
+        self.arm_grant_timer(cx, record, slot);
         if let Some(key) = self.entries[entry].name.key() {
-            cx.report_loss(slot.id(), key, Token(token), why);
+            cx.report_loss(slot.id(), key, Token(token), reason);
         }
     }
 
@@ -59,7 +59,7 @@ impl Stripe {
     pub(super) fn continue_revocation(&mut self, cx: &mut OpContext<'_>, record: u32) {
         match self.records[record].revocation() {
             Some(Revocation::Scheduled { .. }) => {
-                self.force(cx, record, TerminationReason::Revoked, None);
+                self.force_revoke(cx, record, TerminationReason::Revoked, None);
             }
             Some(Revocation::Unconfirmed { .. }) => {
                 if let Some(slot) = self.slot_of(cx, record) {
@@ -74,6 +74,6 @@ impl Stripe {
     pub(super) fn longest_lease(&self, cx: &OpContext<'_>, record: u32) -> u32 {
         let ttl = self.records[record].ttl;
         let session_ttl = self.slot_of(cx, record).map_or(ttl, |slot| slot.ttl());
-        ttl.min(session_ttl).saturating_add(HIDDEN_MS as u32)
+        ttl.min(session_ttl).saturating_add(ROUNDING_MARGIN_MS as u32)
     }
 }

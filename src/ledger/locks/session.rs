@@ -20,8 +20,8 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::sync::lock;
 use crate::base::{SessionId, work};
 
-use super::super::clock::HIDDEN_MS;
-use super::super::outcome::{Outcome, TerminationReason, WaitEnd};
+use super::super::clock::ROUNDING_MARGIN_MS;
+use super::super::outcome::{Outcome, TerminationReason, WaitAbortReason};
 use super::session_names::SessionNames;
 
 /// Number of low bits of a session ID that hold the slot index. The rest is a serial number.
@@ -42,9 +42,9 @@ const CANCELLED_MAX: usize = 64;
 
 /// Set in [`SessionSlot::liveness`] when the session has terminated. The other bits hold the
 /// termination time, or are all ones if the session was closed.
-const ENDED: u64 = 1 << 63;
+const TERMINATED: u64 = 1 << 63;
 const CLOSED: u64 = u64::MAX;
-/// Set together with [`ENDED`] if the session was superseded.
+/// Set together with [`TERMINATED`] if the session was superseded.
 const SUPERSEDED: u64 = 1 << 62;
 
 /// A session's state, decoded from its atomic word.
@@ -61,7 +61,7 @@ pub(crate) enum SessionLiveness {
 
 impl SessionLiveness {
     /// Returns when the session expired or was superseded; 0 if it is live or closed.
-    pub(crate) fn ended_at(self) -> u64 {
+    pub(crate) fn terminated_at(self) -> u64 {
         match self {
             SessionLiveness::Expired(at) | SessionLiveness::Superseded(at) => at,
             SessionLiveness::Renewed(_) | SessionLiveness::Closed => 0,
@@ -71,10 +71,10 @@ impl SessionLiveness {
     pub(crate) fn from_word(word: u64) -> SessionLiveness {
         match word {
             CLOSED => SessionLiveness::Closed,
-            w if w & (ENDED | SUPERSEDED) == ENDED | SUPERSEDED => {
-                SessionLiveness::Superseded(w & !(ENDED | SUPERSEDED))
+            w if w & (TERMINATED | SUPERSEDED) == TERMINATED | SUPERSEDED => {
+                SessionLiveness::Superseded(w & !(TERMINATED | SUPERSEDED))
             }
-            w if w & ENDED != 0 => SessionLiveness::Expired(w & !ENDED),
+            w if w & TERMINATED != 0 => SessionLiveness::Expired(w & !TERMINATED),
             w => SessionLiveness::Renewed(w),
         }
     }
@@ -83,84 +83,84 @@ impl SessionLiveness {
 #[repr(align(64))]
 pub(crate) struct SessionSlot {
     id: AtomicU64,
-    life: AtomicU64,
+    liveness: AtomicU64,
     /// Bitmap of the stripes that may contain records of this session. Stripe `n` maps to bit
     /// `n % 64`. Bits are never cleared during the session's lifetime.
-    places: AtomicU64,
+    stripe_mask: AtomicU64,
     ttl: AtomicU32,
     /// Lower bound on the TTLs of the grants that this session's renewals extend, in ms.
-    shortest: AtomicU32,
+    min_ttl: AtomicU32,
     /// The length of `details.cancelled`, so that acquisitions can skip the mutex when it is empty.
     cancelled: AtomicU32,
     /// Index of the session's name in [`SessionNames`].
     name: AtomicU32,
-    body: Mutex<SessionDetails>,
+    details: Mutex<SessionDetails>,
 }
 
 /// Rarely accessed session fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct SessionDetails {
-    pub(crate) nonce: u128,
+    pub(crate) secret: u128,
     pub(crate) name: String,
-    pub(crate) window: AnswerWindow,
+    pub(crate) outcomes: OutcomeCache,
     pub(crate) cancelled: Vec<u64>,
 }
 
 /// A session's bounded cache of outcomes, used to deduplicate retries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct AnswerWindow {
+pub(crate) struct OutcomeCache {
     /// The highest sequence number evicted from the cache.
     floor: u64,
     /// Sorted by sequence number.
-    answers: Vec<RememberedAnswer>,
+    entries: Vec<CachedOutcome>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-struct RememberedAnswer {
+struct CachedOutcome {
     seq: u64,
     req: u64,
     outcome: Outcome,
 }
 
 /// The result of looking up a sequence number in the outcome cache.
-pub(crate) enum AnswerLookup {
+pub(crate) enum OutcomeLookup {
     New,
-    Answered(Outcome),
-    Forgotten,
+    Cached(Outcome),
+    Evicted,
 }
 
-impl AnswerWindow {
-    pub(crate) fn look(&self, seq: u64) -> AnswerLookup {
+impl OutcomeCache {
+    pub(crate) fn lookup(&self, seq: u64) -> OutcomeLookup {
         if mutant!("retry-applied-again") {
-            return AnswerLookup::New;
+            return OutcomeLookup::New;
         }
-        match self.answers.binary_search_by_key(&seq, |a| a.seq) {
+        match self.entries.binary_search_by_key(&seq, |a| a.seq) {
             Ok(at) => self
-                .answers
+                .entries
                 .get(at)
-                .map_or(AnswerLookup::New, |a| AnswerLookup::Answered(a.outcome)),
-            Err(_) if seq <= self.floor => AnswerLookup::Forgotten,
-            Err(_) => AnswerLookup::New,
+                .map_or(OutcomeLookup::New, |a| OutcomeLookup::Cached(a.outcome)),
+            Err(_) if seq <= self.floor => OutcomeLookup::Evicted,
+            Err(_) => OutcomeLookup::New,
         }
     }
 
-    pub(crate) fn remember(&mut self, seq: u64, req: u64, outcome: Outcome, window: usize) {
-        let at = self.answers.partition_point(|a| a.seq < seq);
+    pub(crate) fn insert(&mut self, seq: u64, req: u64, outcome: Outcome, capacity: usize) {
+        let at = self.entries.partition_point(|a| a.seq < seq);
         debug_assert!(
-            seq > self.floor && self.answers.get(at).is_none_or(|a| a.seq != seq),
+            seq > self.floor && self.entries.get(at).is_none_or(|a| a.seq != seq),
             "a sequenced request is applied once"
         );
-        self.answers.insert(at, RememberedAnswer { seq, req, outcome });
-        if self.answers.len() > window {
-            self.floor = self.floor.max(self.answers.remove(0).seq);
+        self.entries.insert(at, CachedOutcome { seq, req, outcome });
+        if self.entries.len() > capacity {
+            self.floor = self.floor.max(self.entries.remove(0).seq);
         }
     }
 
     /// Replaces a cached `Queued` outcome with the final one, which later retries then receive.
     fn replace_queued(&mut self, req: u64, outcome: Outcome) {
-        for answer in &mut self.answers {
-            if answer.req == req && matches!(answer.outcome, Outcome::Queued { .. }) {
-                answer.outcome = outcome;
+        for cached in &mut self.entries {
+            if cached.req == req && matches!(cached.outcome, Outcome::Queued { .. }) {
+                cached.outcome = outcome;
             }
         }
     }
@@ -170,13 +170,13 @@ impl SessionSlot {
     fn empty() -> SessionSlot {
         SessionSlot {
             id: AtomicU64::new(0),
-            life: AtomicU64::new(CLOSED),
-            places: AtomicU64::new(0),
+            liveness: AtomicU64::new(CLOSED),
+            stripe_mask: AtomicU64::new(0),
             ttl: AtomicU32::new(0),
-            shortest: AtomicU32::new(0),
+            min_ttl: AtomicU32::new(0),
             cancelled: AtomicU32::new(0),
             name: AtomicU32::new(0),
-            body: Mutex::default(),
+            details: Mutex::default(),
         }
     }
 
@@ -187,13 +187,13 @@ impl SessionSlot {
 
     /// Returns the index of the session's name in [`SessionNames`].
     #[inline]
-    pub(crate) fn name_number(&self) -> u32 {
+    pub(crate) fn name_index(&self) -> u32 {
         self.name.load(Relaxed)
     }
 
     #[inline]
-    pub(crate) fn life(&self) -> SessionLiveness {
-        SessionLiveness::from_word(self.life.load(Acquire))
+    pub(crate) fn liveness(&self) -> SessionLiveness {
+        SessionLiveness::from_word(self.liveness.load(Acquire))
     }
 
     #[inline]
@@ -204,11 +204,11 @@ impl SessionSlot {
     /// Returns when the session expires unless it is renewed; 0 if it has terminated.
     #[inline]
     pub(crate) fn deadline(&self) -> u64 {
-        match self.life() {
+        match self.liveness() {
             SessionLiveness::Renewed(at) if mutant!("session-expires-early") => {
                 at + u64::from(self.ttl()) * 9 / 10
             }
-            SessionLiveness::Renewed(at) => at + u64::from(self.ttl()) + HIDDEN_MS,
+            SessionLiveness::Renewed(at) => at + u64::from(self.ttl()) + ROUNDING_MARGIN_MS,
             SessionLiveness::Expired(_)
             | SessionLiveness::Superseded(_)
             | SessionLiveness::Closed => 0,
@@ -217,71 +217,71 @@ impl SessionSlot {
 
     /// Returns whether the session is live at `now`, without marking an overdue session as expired.
     #[inline]
-    pub(crate) fn lives(&self, now: u64) -> bool {
+    pub(crate) fn is_alive(&self, now: u64) -> bool {
         now < self.deadline()
     }
 
     #[inline]
-    pub(crate) fn shortest(&self) -> u32 {
-        self.shortest.load(Acquire)
+    pub(crate) fn min_ttl(&self) -> u32 {
+        self.min_ttl.load(Acquire)
     }
 
     #[inline]
-    pub(crate) fn note_ttl(&self, ttl: u32) {
-        if ttl < self.shortest.load(Relaxed) {
-            self.shortest.fetch_min(ttl, AcqRel);
+    pub(crate) fn update_min_ttl(&self, ttl: u32) {
+        if ttl < self.min_ttl.load(Relaxed) {
+            self.min_ttl.fetch_min(ttl, AcqRel);
         }
     }
 
     #[inline]
-    pub(crate) fn note_place(&self, stripe: usize) {
+    pub(crate) fn mark_stripe(&self, stripe: usize) {
         let bit = 1u64 << (stripe & 63);
-        if self.places.load(Relaxed) & bit == 0 {
-            self.places.fetch_or(bit, AcqRel);
+        if self.stripe_mask.load(Relaxed) & bit == 0 {
+            self.stripe_mask.fetch_or(bit, AcqRel);
         }
     }
 
     #[inline]
-    pub(crate) fn may_be_in(&self, stripe: usize) -> bool {
-        self.places.load(Acquire) & (1u64 << (stripe & 63)) != 0
+    pub(crate) fn may_use_stripe(&self, stripe: usize) -> bool {
+        self.stripe_mask.load(Acquire) & (1u64 << (stripe & 63)) != 0
     }
 
-    pub(crate) fn body(&self) -> MutexGuard<'_, SessionDetails> {
+    pub(crate) fn details(&self) -> MutexGuard<'_, SessionDetails> {
         // Ignoring poisoning is safe: a panic under this mutex also happens under a stripe lock,
         // which poisons the whole engine.
-        lock(&self.body)
+        lock(&self.details)
     }
 
     /// Returns whether the request was cancelled before it arrived.
     #[inline]
     pub(crate) fn was_cancelled(&self, req: u64) -> bool {
-        self.cancelled.load(Relaxed) != 0 && self.remembers_cancelled(req)
+        self.cancelled.load(Relaxed) != 0 && self.is_in_cancelled_list(req)
     }
 
     #[cold]
-    fn remembers_cancelled(&self, req: u64) -> bool {
-        self.body().cancelled.contains(&req)
+    fn is_in_cancelled_list(&self, req: u64) -> bool {
+        self.details().cancelled.contains(&req)
     }
 
-    pub(crate) fn remember_cancelled(&self, req: u64) {
-        let mut body = self.body();
-        if !body.cancelled.contains(&req) {
-            if body.cancelled.len() == CANCELLED_MAX {
-                body.cancelled.remove(0);
+    pub(crate) fn record_cancelled(&self, req: u64) {
+        let mut details = self.details();
+        if !details.cancelled.contains(&req) {
+            if details.cancelled.len() == CANCELLED_MAX {
+                details.cancelled.remove(0);
             }
-            body.cancelled.push(req);
-            self.cancelled.store(body.cancelled.len() as u32, Relaxed);
+            details.cancelled.push(req);
+            self.cancelled.store(details.cancelled.len() as u32, Relaxed);
         }
     }
 
     pub(crate) fn record_outcome(&self, req: u64, outcome: Outcome) {
-        self.body().window.replace_queued(req, outcome);
+        self.details().outcomes.replace_queued(req, outcome);
     }
 }
 
 /// A terminated session that awaits cleanup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct EndedSession(pub(crate) SessionId);
+pub(crate) struct TerminatedSession(pub(crate) SessionId);
 
 /// Mutex-protected session bookkeeping, needed only to open, terminate and expire sessions.
 #[derive(Default)]
@@ -293,11 +293,11 @@ pub(crate) struct SessionIndex {
     next_slot: u32,
     pub(crate) serial: u64,
     pub(crate) open: u64,
-    by_nonce: HashMap<u128, SessionId>,
+    by_secret: HashMap<u128, SessionId>,
     /// Min-heap of (deadline, session ID). Renewals do not update it, so each deadline is a lower
     /// bound that is rechecked against the slot when it is due.
     timers: BinaryHeap<Reverse<(u64, u64)>>,
-    pub(crate) dying: VecDeque<EndedSession>,
+    pub(crate) terminated: VecDeque<TerminatedSession>,
 }
 
 type SlotPage = Box<[SessionSlot; PAGE]>;
@@ -311,18 +311,22 @@ pub(crate) struct Sessions {
 }
 
 /// Splits a slot index into (branch, page within the branch, offset within the page).
-fn place(slot: u32) -> (usize, usize, usize) {
+fn split_slot_index(slot: u32) -> (usize, usize, usize) {
     let slot = slot as usize;
     (slot >> (BRANCH_BITS + PAGE_BITS), slot >> PAGE_BITS & (BRANCH - 1), slot & (PAGE - 1))
 }
 
 /// Maps a session's final state to the reasons reported for its grants and for its waiters.
-pub(crate) fn end_reasons(life: SessionLiveness) -> (TerminationReason, WaitEnd) {
-    match life {
-        SessionLiveness::Closed => (TerminationReason::Closed, WaitEnd::SessionClosed),
-        SessionLiveness::Superseded(_) => (TerminationReason::Superseded, WaitEnd::SessionExpired),
+pub(crate) fn termination_reasons(
+    liveness: SessionLiveness,
+) -> (TerminationReason, WaitAbortReason) {
+    match liveness {
+        SessionLiveness::Closed => (TerminationReason::Closed, WaitAbortReason::SessionClosed),
+        SessionLiveness::Superseded(_) => {
+            (TerminationReason::Superseded, WaitAbortReason::SessionExpired)
+        }
         SessionLiveness::Expired(_) | SessionLiveness::Renewed(_) => {
-            (TerminationReason::SessionExpired, WaitEnd::SessionExpired)
+            (TerminationReason::SessionExpired, WaitAbortReason::SessionExpired)
         }
     }
 }
@@ -346,7 +350,7 @@ impl Sessions {
     }
 
     #[inline]
-    pub(crate) fn slot_number(id: SessionId) -> u32 {
+    pub(crate) fn slot_index(id: SessionId) -> u32 {
         (id.0 & SLOT_MASK) as u32
     }
 
@@ -354,45 +358,45 @@ impl Sessions {
     #[inline]
     pub(crate) fn at(&self, slot: u32) -> Option<&SessionSlot> {
         work::count();
-        let (branch, page, within) = place(slot);
-        self.branches.get(branch)?.get()?.get(page)?.get()?.get(within)
+        let (branch, page, offset) = split_slot_index(slot);
+        self.branches.get(branch)?.get()?.get(page)?.get()?.get(offset)
     }
 
     /// Returns a session's slot if the session is live or awaits cleanup.
     #[inline]
     pub(crate) fn find(&self, id: SessionId) -> Option<&SessionSlot> {
-        self.at(Self::slot_number(id)).filter(|s| id.0 != 0 && s.id() == id)
+        self.at(Self::slot_index(id)).filter(|s| id.0 != 0 && s.id() == id)
     }
 
     /// Returns whether the session has already used this sequence number.
-    pub(crate) fn was_asked(&self, id: SessionId, seq: u64) -> bool {
+    pub(crate) fn has_seen_seq(&self, id: SessionId, seq: u64) -> bool {
         seq != 0
-            && self
-                .find(id)
-                .is_some_and(|slot| !matches!(slot.body().window.look(seq), AnswerLookup::New))
+            && self.find(id).is_some_and(|slot| {
+                !matches!(slot.details().outcomes.lookup(seq), OutcomeLookup::New)
+            })
     }
 
     /// Returns a session's slot if the session is live at `now`. Expires it if it is overdue.
     #[inline]
-    pub(crate) fn living(&self, id: SessionId, now: u64) -> Option<&SessionSlot> {
+    pub(crate) fn find_alive(&self, id: SessionId, now: u64) -> Option<&SessionSlot> {
         let slot = self.find(id)?;
-        if slot.lives(now) || self.judge(slot, now) { Some(slot) } else { None }
+        if slot.is_alive(now) || self.check_expiry(slot, now) { Some(slot) } else { None }
     }
 
     /// Returns whether the session in `slot` is live at `now`. Expires it if it is overdue.
     #[cold]
-    pub(crate) fn judge(&self, slot: &SessionSlot, now: u64) -> bool {
+    pub(crate) fn check_expiry(&self, slot: &SessionSlot, now: u64) -> bool {
         loop {
-            let word = slot.life.load(Acquire);
+            let word = slot.liveness.load(Acquire);
             let SessionLiveness::Renewed(at) = SessionLiveness::from_word(word) else {
                 return false;
             };
-            let deadline = at + u64::from(slot.ttl()) + HIDDEN_MS;
+            let deadline = at + u64::from(slot.ttl()) + ROUNDING_MARGIN_MS;
             if now < deadline {
                 return true;
             }
             // The CAS fails if another thread has renewed or terminated the session; then recheck.
-            if self.end(slot, word, ENDED | deadline) {
+            if self.try_terminate(slot, word, TERMINATED | deadline) {
                 return false;
             }
         }
@@ -400,36 +404,36 @@ impl Sessions {
 
     /// Closes a session at its owner's request. Returns false if it had already terminated.
     pub(crate) fn close(&self, slot: &SessionSlot) -> bool {
-        self.end_now(slot, CLOSED)
+        self.terminate(slot, CLOSED)
     }
 
     /// Marks a session as superseded. Returns false if it had already terminated.
     pub(crate) fn supersede(&self, slot: &SessionSlot, now: u64) -> bool {
-        self.end_now(slot, ENDED | SUPERSEDED | now)
+        self.terminate(slot, TERMINATED | SUPERSEDED | now)
     }
 
-    fn end_now(&self, slot: &SessionSlot, to: u64) -> bool {
+    fn terminate(&self, slot: &SessionSlot, to: u64) -> bool {
         loop {
-            let word = slot.life.load(Acquire);
+            let word = slot.liveness.load(Acquire);
             if !matches!(SessionLiveness::from_word(word), SessionLiveness::Renewed(_)) {
                 return false;
             }
-            if self.end(slot, word, to) {
+            if self.try_terminate(slot, word, to) {
                 return true;
             }
         }
     }
 
-    fn end(&self, slot: &SessionSlot, from: u64, to: u64) -> bool {
-        debug_assert!(from & ENDED == 0 && to & ENDED != 0, "a session terminates once");
+    fn try_terminate(&self, slot: &SessionSlot, from: u64, to: u64) -> bool {
+        debug_assert!(from & TERMINATED == 0 && to & TERMINATED != 0, "a session terminates once");
         // Lock first, so that holders of the index never see a terminated session that is missing
         // from `terminated`.
         let mut index = self.index();
-        let ended = slot.life.compare_exchange(from, to, AcqRel, Acquire).is_ok();
-        if ended {
-            index.dying.push_back(EndedSession(slot.id()));
+        let succeeded = slot.liveness.compare_exchange(from, to, AcqRel, Acquire).is_ok();
+        if succeeded {
+            index.terminated.push_back(TerminatedSession(slot.id()));
         }
-        ended
+        succeeded
     }
 
     /// Renews a session for one TTL from `now`. Returns its remaining TTL in ms, or `None` if it
@@ -437,16 +441,16 @@ impl Sessions {
     pub(crate) fn renew(&self, id: SessionId, now: u64) -> Option<u64> {
         let slot = self.find(id)?;
         loop {
-            if !slot.lives(now) && !self.judge(slot, now) {
+            if !slot.is_alive(now) && !self.check_expiry(slot, now) {
                 return None;
             }
-            let word = slot.life.load(Acquire);
+            let word = slot.liveness.load(Acquire);
             let SessionLiveness::Renewed(at) = SessionLiveness::from_word(word) else {
                 return None;
             };
             // A concurrent renewal may have stored a later time. Never move the deadline backwards.
             let next = now.max(at);
-            if slot.life.compare_exchange(word, next, AcqRel, Acquire).is_ok() {
+            if slot.liveness.compare_exchange(word, next, AcqRel, Acquire).is_ok() {
                 // Another thread may have freed the slot and reused it for a new session since the
                 // lookup.
                 return (slot.id() == id).then(|| next + u64::from(slot.ttl()) - now);
@@ -460,8 +464,8 @@ impl Sessions {
     }
 
     /// Returns the time since the session's last renewal, in ms; 0 if it has terminated.
-    pub(crate) fn gap(slot: &SessionSlot, now: u64) -> u64 {
-        match slot.life() {
+    pub(crate) fn time_since_renewal(slot: &SessionSlot, now: u64) -> u64 {
+        match slot.liveness() {
             SessionLiveness::Renewed(at) => now.saturating_sub(at),
             SessionLiveness::Expired(_)
             | SessionLiveness::Superseded(_)
@@ -470,52 +474,52 @@ impl Sessions {
     }
 
     /// Returns whether a session with this secret is live or awaits cleanup.
-    pub(crate) fn knows_nonce(&self, nonce: u128) -> bool {
-        self.index().by_nonce.contains_key(&nonce)
+    pub(crate) fn contains_secret(&self, secret: u128) -> bool {
+        self.index().by_secret.contains_key(&secret)
     }
 
     /// Returns the session with this secret, if it is live at `now`.
-    pub(crate) fn by_nonce(&self, nonce: u128, now: u64) -> Option<SessionId> {
-        let id = self.index().by_nonce.get(&nonce).copied()?;
-        self.living(id, now).map(|_| id)
+    pub(crate) fn by_secret(&self, secret: u128, now: u64) -> Option<SessionId> {
+        let id = self.index().by_secret.get(&secret).copied()?;
+        self.find_alive(id, now).map(|_| id)
     }
 
     /// Opens a session and returns its ID and deadline. Always uses the lowest free slot, so that a
     /// replica restored from a snapshot assigns the same IDs.
-    pub(crate) fn open(&self, nonce: u128, name: &str, ttl: u32, now: u64) -> (SessionId, u64) {
+    pub(crate) fn open(&self, secret: u128, name: &str, ttl: u32, now: u64) -> (SessionId, u64) {
         let mut index = self.index();
         let slot = index.lowest_free();
         debug_assert!(self.at(slot).is_none_or(|free| free.id().0 == 0), "a slot has one session");
         index.serial += 1;
         let id = SessionId(index.serial << SLOT_BITS | u64::from(slot));
-        let body = SessionDetails { nonce, name: name.to_owned(), ..SessionDetails::default() };
-        let deadline = self.fill(&mut index, id, now, ttl, body);
+        let details = SessionDetails { secret, name: name.to_owned(), ..SessionDetails::default() };
+        let deadline = self.init_slot(&mut index, id, now, ttl, details);
         (id, deadline)
     }
 
-    fn fill(
+    fn init_slot(
         &self,
         index: &mut SessionIndex,
         id: SessionId,
-        life: u64,
+        liveness: u64,
         ttl: u32,
-        body: SessionDetails,
+        details: SessionDetails,
     ) -> u64 {
-        let (branch, page, within) = place(Self::slot_number(id));
+        let (branch, page, offset) = split_slot_index(Self::slot_index(id));
         let branch =
             self.branches[branch].get_or_init(|| Box::new([const { OnceLock::new() }; BRANCH]));
         let page =
             branch[page].get_or_init(|| Box::new(std::array::from_fn(|_| SessionSlot::empty())));
-        let slot = &page[within];
+        let slot = &page[offset];
         index.open += 1;
-        index.by_nonce.insert(body.nonce, id);
-        slot.cancelled.store(body.cancelled.len() as u32, Relaxed);
-        slot.name.store(self.names().add_session(&body.name, id), Relaxed);
-        *slot.body() = body;
+        index.by_secret.insert(details.secret, id);
+        slot.cancelled.store(details.cancelled.len() as u32, Relaxed);
+        slot.name.store(self.names().add_session(&details.name, id), Relaxed);
+        *slot.details() = details;
         slot.ttl.store(ttl, Relaxed);
-        slot.shortest.store(ttl, Relaxed);
-        slot.places.store(0, Relaxed);
-        slot.life.store(life, Release);
+        slot.min_ttl.store(ttl, Relaxed);
+        slot.stripe_mask.store(0, Relaxed);
+        slot.liveness.store(liveness, Release);
         // Store the ID last: it publishes the initialized slot to lock-free readers in `find`.
         slot.id.store(id.0, Release);
         let deadline = slot.deadline();
@@ -526,16 +530,16 @@ impl Sessions {
     }
 
     /// Restores a session from a snapshot.
-    pub(crate) fn restore(&self, id: SessionId, life: u64, ttl: u32, body: SessionDetails) {
+    pub(crate) fn restore(&self, id: SessionId, liveness: u64, ttl: u32, details: SessionDetails) {
         let mut index = self.index();
-        self.fill(&mut index, id, life, ttl, body);
+        self.init_slot(&mut index, id, liveness, ttl, details);
     }
 
     /// Rebuilds the free-slot bookkeeping. Call this after the last [`Sessions::restore`].
-    pub(crate) fn restored(&self, serial: u64, dying: Vec<EndedSession>) {
+    pub(crate) fn finish_restore(&self, serial: u64, terminated: Vec<TerminatedSession>) {
         let mut index = self.index();
-        let mut used: Vec<u32> = index.by_nonce.values().map(|id| Self::slot_number(*id)).collect();
-        used.extend(dying.iter().map(|d| Self::slot_number(d.0)));
+        let mut used: Vec<u32> = index.by_secret.values().map(|id| Self::slot_index(*id)).collect();
+        used.extend(terminated.iter().map(|d| Self::slot_index(d.0)));
         used.sort_unstable();
         used.dedup();
         (index.next_slot, index.gaps, index.free) = (0, VecDeque::new(), BinaryHeap::new());
@@ -547,35 +551,35 @@ impl Sessions {
             index.next_slot = slot + 1;
         }
         index.serial = serial;
-        index.dying = dying.into();
+        index.terminated = terminated.into();
     }
 
     /// Returns the raw value of [`SessionSlot::liveness`], for snapshots.
-    pub(crate) fn life_word(slot: &SessionSlot) -> u64 {
-        slot.life.load(Acquire)
+    pub(crate) fn liveness_word(slot: &SessionSlot) -> u64 {
+        slot.liveness.load(Acquire)
     }
 
     /// Frees the slot of a terminated session that has no records left.
     pub(crate) fn clear(&self, id: SessionId) {
         let mut index = self.index();
-        let number = Self::slot_number(id);
-        if let Some(slot) = self.at(number) {
+        let slot_index = Self::slot_index(id);
+        if let Some(slot) = self.at(slot_index) {
             debug_assert!(slot.id() == id, "a session is cleared once");
             debug_assert!(slot.deadline() == 0, "a live session is never cleared");
             slot.id.store(0, Release);
-            let body = std::mem::take(&mut *slot.body());
-            self.names().remove_session(slot.name_number(), id);
-            if index.by_nonce.get(&body.nonce) == Some(&id) {
-                index.by_nonce.remove(&body.nonce);
+            let details = std::mem::take(&mut *slot.details());
+            self.names().remove_session(slot.name_index(), id);
+            if index.by_secret.get(&details.secret) == Some(&id) {
+                index.by_secret.remove(&details.secret);
             }
             index.open -= 1;
-            index.free.push(Reverse(number));
+            index.free.push(Reverse(slot_index));
         }
     }
 
     /// Returns all sessions that are live or await cleanup, sorted by ID.
     pub(crate) fn all(&self) -> Vec<SessionId> {
-        let _none_is_opened_meanwhile = self.index();
+        let _index_guard = self.index();
         let pages = self
             .branches
             .iter()
@@ -613,8 +617,8 @@ impl SessionIndex {
 
     /// Returns a lower bound on the next session expiry; 0 while a terminated session awaits
     /// cleanup.
-    pub(crate) fn nearest(&self) -> Option<u64> {
-        if !self.dying.is_empty() {
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
+        if !self.terminated.is_empty() {
             return Some(0);
         }
         self.timers.peek().map(|Reverse((at, _))| *at)

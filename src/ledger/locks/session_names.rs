@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::SessionId;
 
+use super::super::acl::ClientUsage;
 use super::super::key_range::KeyRange;
-use super::super::rights::ClientUsage;
 
 /// Session and record counts, by session name.
 #[derive(Default)]
 pub(crate) struct SessionNames {
     /// For each name, its index in `usages` and its sessions.
     by_name: BTreeMap<Vec<u8>, (u32, BTreeSet<SessionId>)>,
-    uses: Vec<ClientUsage>,
+    usages: Vec<ClientUsage>,
     /// Unused indexes in `usages`.
     free: Vec<u32>,
 }
@@ -23,18 +23,18 @@ impl SessionNames {
     pub(crate) fn add_session(&mut self, name: &str, id: SessionId) -> u32 {
         if let Some((at, sessions)) = self.by_name.get_mut(name.as_bytes()) {
             sessions.insert(id);
-            self.uses[*at as usize].sessions += 1;
+            self.usages[*at as usize].sessions += 1;
             return *at;
         }
         let first = ClientUsage { name: name.to_owned(), sessions: 1, locks: 0 };
         let at = match self.free.pop() {
             Some(at) => {
-                self.uses[at as usize] = first;
+                self.usages[at as usize] = first;
                 at
             }
             None => {
-                self.uses.push(first);
-                self.uses.len() as u32 - 1
+                self.usages.push(first);
+                self.usages.len() as u32 - 1
             }
         };
         self.by_name.insert(name.into(), (at, BTreeSet::from([id])));
@@ -43,7 +43,7 @@ impl SessionNames {
 
     /// Removes a session that has no records left.
     pub(crate) fn remove_session(&mut self, at: u32, id: SessionId) {
-        let Some(usage) = self.uses.get_mut(at as usize) else { return };
+        let Some(usage) = self.usages.get_mut(at as usize) else { return };
         usage.sessions -= 1;
         if usage.sessions == 0 {
             self.by_name.remove(usage.name.as_bytes());
@@ -55,35 +55,39 @@ impl SessionNames {
     }
 
     /// Returns the sessions whose name is in `range` or equals `own_name`.
-    pub(crate) fn sessions(&self, range: &KeyRange<'_>, also: Option<&str>) -> BTreeSet<SessionId> {
-        let extra = also.and_then(|name| self.by_name.get(name.as_bytes()));
-        let names = range.scan(&self.by_name).map(|(_, value)| value).chain(extra);
+    pub(crate) fn sessions(
+        &self,
+        range: &KeyRange<'_>,
+        own_name: Option<&str>,
+    ) -> BTreeSet<SessionId> {
+        let own = own_name.and_then(|name| self.by_name.get(name.as_bytes()));
+        let names = range.scan(&self.by_name).map(|(_, value)| value).chain(own);
         names.flat_map(|(_, sessions)| sessions).copied().collect()
     }
 
     pub(crate) fn add_record(&mut self, at: u32) {
-        if let Some(usage) = self.uses.get_mut(at as usize) {
+        if let Some(usage) = self.usages.get_mut(at as usize) {
             usage.locks += 1;
         }
     }
 
     pub(crate) fn remove_record(&mut self, at: u32) {
-        if let Some(usage) = self.uses.get_mut(at as usize) {
+        if let Some(usage) = self.usages.get_mut(at as usize) {
             usage.locks -= 1;
         }
     }
 
     pub(crate) fn usage(&self, name: &str) -> ClientUsage {
-        let found =
-            self.by_name.get(name.as_bytes()).and_then(|(at, _)| self.uses.get(*at as usize));
-        found
+        let usage =
+            self.by_name.get(name.as_bytes()).and_then(|(at, _)| self.usages.get(*at as usize));
+        usage
             .cloned()
             .unwrap_or_else(|| ClientUsage { name: name.to_owned(), ..Default::default() })
     }
 
     /// Returns the usage for every name, sorted by name.
     pub(crate) fn usages(&self) -> Vec<ClientUsage> {
-        let mut all: Vec<_> = self.uses.iter().filter(|u| u.sessions != 0).cloned().collect();
+        let mut all: Vec<_> = self.usages.iter().filter(|u| u.sessions != 0).cloned().collect();
         all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         all
     }

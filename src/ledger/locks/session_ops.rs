@@ -2,10 +2,10 @@
 
 use crate::base::{SessionId, Token};
 
-use super::super::bounds::entries;
-use super::super::clock::HIDDEN_MS;
+use super::super::bounds::limit_to_usize;
+use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::outcome::{Outcome, TerminationReason};
-use super::super::refusal::{LimitKind, Refusal, RequestFault};
+use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::all_stripes::{AllStripes, StripeSet};
 use super::session::Sessions;
 use super::slab::{GATE, MANUAL, NONE, WAITING};
@@ -15,75 +15,79 @@ use super::stripe::Requester;
 const TAKE_OVER_MAX: u64 = 4_096;
 
 impl<S: StripeSet> AllStripes<'_, '_, S> {
-    pub(crate) fn open_session(&mut self, nonce: u128, name: &str, ttl: u32) -> Outcome {
+    pub(crate) fn open_session(&mut self, secret: u128, name: &str, ttl: u32) -> Outcome {
         let now = self.cx.now();
         let common = self.common();
         let p = &common.params;
-        if let Some(answer) = self.known_session(nonce, name, ttl) {
-            return answer;
+        if let Some(existing) = self.check_open_request(secret, name, ttl) {
+            return existing;
         }
         if common.sessions.index().open >= p.max_sessions {
-            return Outcome::Refused(Refusal::Limit {
+            return Outcome::Rejected(Rejection::Limit {
                 kind: LimitKind::Sessions,
                 max: p.max_sessions,
             });
         }
-        let (id, deadline) = common.sessions.open(nonce, name, ttl, now);
-        self.cx.nearer |= common.note_deadline(deadline);
+        let (id, deadline) = common.sessions.open(secret, name, ttl, now);
+        self.cx.has_earlier_deadline |= common.register_deadline(deadline);
         Outcome::Session { id, remaining_ms: u64::from(ttl) }
     }
 
     /// Returns the outcome if no session should be created, because the request is invalid or the
     /// session is already open.
-    fn known_session(&mut self, nonce: u128, name: &str, ttl: u32) -> Option<Outcome> {
+    fn check_open_request(&mut self, secret: u128, name: &str, ttl: u32) -> Option<Outcome> {
         let now = self.cx.now();
         let common = self.common();
         if name.is_empty() || name.len() > crate::base::ids::NODE_ID_MAX {
-            return Some(Outcome::Refused(Refusal::Invalid(RequestFault::Name)));
+            return Some(Outcome::Rejected(Rejection::Invalid(InvalidField::Name)));
         }
         if !(common.params.min_ttl_ms..=common.params.max_ttl_ms).contains(&ttl) {
-            return Some(Outcome::Refused(Refusal::Invalid(RequestFault::Ttl)));
+            return Some(Outcome::Rejected(Rejection::Invalid(InvalidField::Ttl)));
         }
-        let id = common.sessions.by_nonce(nonce, now)?;
+        let id = common.sessions.by_secret(secret, now)?;
         let deadline = common.sessions.find(id).map_or(0, |s| s.deadline());
-        Some(Outcome::Session { id, remaining_ms: deadline.saturating_sub(now + HIDDEN_MS) })
+        Some(Outcome::Session {
+            id,
+            remaining_ms: deadline.saturating_sub(now + ROUNDING_MARGIN_MS),
+        })
     }
 
     pub(crate) fn take_over(
         &mut self,
-        old: u128,
-        nonce: u128,
+        old_secret: u128,
+        secret: u128,
         name: &str,
         ttl: u32,
-        keep: bool,
+        keep_locks: bool,
         predecessor_exited: bool,
     ) -> Outcome {
-        if old == nonce {
-            return Outcome::Refused(Refusal::Invalid(RequestFault::Nonce));
+        if old_secret == secret {
+            return Outcome::Rejected(Rejection::Invalid(InvalidField::Secret));
         }
-        if let Some(answer) = self.known_session(nonce, name, ttl) {
-            return answer;
+        if let Some(existing) = self.check_open_request(secret, name, ttl) {
+            return existing;
         }
         let now = self.cx.now();
         let common = self.common();
-        let before = common.sessions.by_nonce(old, now);
-        let Some((before, slot)) = before.and_then(|id| Some((id, common.sessions.find(id)?)))
+        let predecessor = common.sessions.by_secret(old_secret, now);
+        let Some((predecessor, slot)) =
+            predecessor.and_then(|id| Some((id, common.sessions.find(id)?)))
         else {
-            return Outcome::Refused(Refusal::NoSession);
+            return Outcome::Rejected(Rejection::NoSession);
         };
         let max = TAKE_OVER_MAX;
-        let held = self.first_records_of(before, entries(max + 1));
-        if keep && held.len() as u64 > max {
-            return Outcome::Refused(Refusal::Limit { kind: LimitKind::LocksPerTakeOver, max });
+        let held = self.first_records_of(predecessor, limit_to_usize(max + 1));
+        if keep_locks && held.len() as u64 > max {
+            return Outcome::Rejected(Rejection::Limit { kind: LimitKind::LocksPerTakeOver, max });
         }
-        let outcome = self.open_session(nonce, name, ttl);
+        let outcome = self.open_session(secret, name, ttl);
         let Outcome::Session { id, remaining_ms } = outcome else { return outcome };
-        let Some(heir) = common.sessions.find(id) else {
-            return Outcome::Refused(Refusal::NoSession);
+        let Some(successor) = common.sessions.find(id) else {
+            return Outcome::Rejected(Rejection::NoSession);
         };
-        let asker = Requester { session: id, slot: heir, req: 0, flags: 0 };
-        for (record_id, home, record) in held {
-            let stripe = self.stripes.stripe(home);
+        let requester = Requester { session: id, slot: successor, req: 0, flags: 0 };
+        for (record_id, stripe_index, record) in held {
+            let stripe = self.stripes.stripe(stripe_index);
             // Processing an earlier record may have removed this one or granted it a new token.
             if stripe.records[record].id != record_id || stripe.records[record].is(WAITING) {
                 continue;
@@ -92,99 +96,101 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             if predecessor_exited {
                 stripe.records[record].clear(GATE);
             }
-            if keep {
-                stripe.transfer(&mut self.cx, record, &asker);
+            if keep_locks {
+                stripe.transfer(&mut self.cx, record, &requester);
             }
         }
-        let upto = Token(common.last_token());
+        let max_token = Token(common.last_token());
         common.sessions.supersede(slot, now);
-        self.cx.forget_session(before);
-        self.reap_slice();
-        Outcome::TakenOver { id, remaining_ms, upto }
+        self.cx.remove_session_from_components(predecessor);
+        self.reap_batch();
+        Outcome::TakenOver { id, remaining_ms, max_token }
     }
 
     /// Removes up to one batch of records that belong to terminated sessions.
-    fn reap_slice(&mut self) {
-        let mut left = self.common().params.slice.max(1);
-        self.reap(&mut left);
-        if self.common().sessions.index().nearest() == Some(0) {
+    fn reap_batch(&mut self) {
+        let mut budget = self.common().params.expiry_batch_size.max(1);
+        self.reap(&mut budget);
+        if self.common().sessions.index().next_deadline() == Some(0) {
             // The batch was not enough. Request an immediate clock tick to continue the cleanup.
-            self.cx.nearer |= self.common().note_deadline(0);
+            self.cx.has_earlier_deadline |= self.common().register_deadline(0);
         }
     }
 
     /// Closes all sessions. Each held lock gets a lock-delay equal to its longest possible lease
     /// plus its own lock-delay.
-    pub(crate) fn end_all_sessions(&mut self) {
+    pub(crate) fn close_all_sessions(&mut self) {
         let now = self.cx.now();
         let common = self.common();
         let sessions = common.sessions.all();
         for session in &sessions {
-            for (_, home, record) in self.records_of(*session) {
-                let stripe = self.stripes.stripe(home);
+            for (_, stripe_index, record) in self.records_of(*session) {
+                let stripe = self.stripes.stripe(stripe_index);
                 let r = &stripe.records[record];
                 if r.is(WAITING) {
                     continue;
                 }
                 let lease = stripe.longest_lease(&self.cx, record);
                 let (entry, delay) = (r.entry, lease.saturating_add(r.delay()));
-                let why = TerminationReason::SessionExpired;
-                stripe.lose(&mut self.cx, record, now, why, Some(delay));
-                stripe.tidy(&self.cx, entry);
+                let reason = TerminationReason::SessionExpired;
+                stripe.terminate_grant(&mut self.cx, record, now, reason, Some(delay));
+                stripe.remove_if_unused(&self.cx, entry);
             }
         }
         for session in sessions {
             if let Some(slot) = common.sessions.find(session) {
                 common.sessions.close(slot);
-                self.cx.forget_session(session);
+                self.cx.remove_session_from_components(session);
             }
         }
-        while !common.sessions.index().dying.is_empty() {
-            let mut left = u32::MAX;
-            self.reap(&mut left);
+        while !common.sessions.index().terminated.is_empty() {
+            let mut budget = u32::MAX;
+            self.reap(&mut budget);
         }
-        common.note_deadline(now);
+        common.register_deadline(now);
     }
 
     pub(crate) fn renew_session(&mut self, session: SessionId) -> Outcome {
         let now = self.cx.now();
         let common = self.common();
         let Some(slot) = common.sessions.find(session) else {
-            return Outcome::Refused(Refusal::NoSession);
+            return Outcome::Rejected(Rejection::NoSession);
         };
-        if common.nearest() <= now && Sessions::gap(slot, now) > u64::from(slot.shortest()) {
+        if common.next_deadline() <= now
+            && Sessions::time_since_renewal(slot, now) > u64::from(slot.min_ttl())
+        {
             // Grants whose TTL is shorter than the time since the last renewal have expired, and
             // this renewal must not revive them. Their timers have already removed them unless a
             // deadline is overdue.
             //
             // This block must have no other effects (I-13). A replica restored from a snapshot can
             // have a higher `min_ttl()` bound and skip the block.
-            for (_, home, record) in self.records_of(session) {
-                let stripe = self.stripes.stripe(home);
+            for (_, stripe_index, record) in self.records_of(session) {
+                let stripe = self.stripes.stripe(stripe_index);
                 let (entry, renewed) =
                     (stripe.records[record].entry, !stripe.records[record].is(WAITING | MANUAL));
                 if renewed
-                    && let Some((at, why @ TerminationReason::Expired)) =
-                        stripe.lapse(&self.cx, record, now)
+                    && let Some((at, reason @ TerminationReason::Expired)) =
+                        stripe.termination(&self.cx, record, now)
                 {
-                    stripe.lose(&mut self.cx, record, at, why, None);
+                    stripe.terminate_grant(&mut self.cx, record, at, reason, None);
                     stripe.grant_waiters(&mut self.cx, entry);
-                    stripe.tidy(&self.cx, entry);
+                    stripe.remove_if_unused(&self.cx, entry);
                 }
             }
         }
         match common.sessions.renew(session, now) {
             Some(remaining_ms) => Outcome::Renewed { remaining_ms, clock_ms: now },
-            None => Outcome::Refused(Refusal::NoSession),
+            None => Outcome::Rejected(Rejection::NoSession),
         }
     }
 
     pub(crate) fn close_session(&mut self, session: SessionId) -> Outcome {
         if let Some(slot) = self.common().sessions.find(session) {
             self.common().sessions.close(slot);
-            self.cx.forget_session(session);
+            self.cx.remove_session_from_components(session);
         }
-        self.reap_slice();
+        self.reap_batch();
         Outcome::Closed
     }
 
@@ -195,28 +201,28 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
 
     /// Like [`AllStripes::records_of`], but returns only the first `limit` records.
     fn first_records_of(&mut self, session: SessionId, limit: usize) -> Vec<(u64, usize, u32)> {
-        let mut found = Vec::new();
-        let Some(slot) = self.common().sessions.find(session) else { return found };
-        for number in (0..self.stripes.count()).filter(|n| slot.may_be_in(*n)) {
-            let stripe = self.stripes.stripe(number);
-            let mut at = stripe.first_of(session).unwrap_or(NONE);
-            let end = found.len().saturating_add(limit);
-            while at != NONE && found.len() < end {
-                found.push((stripe.records[at].id, number, at));
+        let mut records = Vec::new();
+        let Some(slot) = self.common().sessions.find(session) else { return records };
+        for stripe_index in (0..self.stripes.count()).filter(|n| slot.may_use_stripe(*n)) {
+            let stripe = self.stripes.stripe(stripe_index);
+            let mut at = stripe.first_record_of(session).unwrap_or(NONE);
+            let end = records.len().saturating_add(limit);
+            while at != NONE && records.len() < end {
+                records.push((stripe.records[at].id, stripe_index, at));
                 at = stripe.records[at].next_in_list;
             }
         }
-        found.sort_unstable();
-        found.truncate(limit);
-        found
+        records.sort_unstable();
+        records.truncate(limit);
+        records
     }
 
     pub(crate) fn release_all(&mut self, session: SessionId) -> Outcome {
         let mut count = 0;
-        for (id, home, record) in self.records_of(session) {
-            let stripe = self.stripes.stripe(home);
+        for (id, stripe_index, record) in self.records_of(session) {
+            let stripe = self.stripes.stripe(stripe_index);
             if stripe.records[record].id == id && !stripe.records[record].is(WAITING) {
-                stripe.surrender(&mut self.cx, record);
+                stripe.release_grant(&mut self.cx, record);
                 count += 1;
             }
         }

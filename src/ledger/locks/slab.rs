@@ -22,8 +22,8 @@ const CHUNK: usize = 128;
 /// A slab's first chunk, stored either inline or behind a single pointer.
 pub(crate) trait FirstChunk<T>: Default {
     const LEN: usize;
-    fn place(&self, at: usize) -> Option<&T>;
-    fn place_mut(&mut self, at: usize) -> Option<&mut T>;
+    fn slot(&self, at: usize) -> Option<&T>;
+    fn slot_mut(&mut self, at: usize) -> Option<&mut T>;
     /// Allocates the chunk, if necessary. Called before its first use.
     fn prepare(&mut self) {}
 }
@@ -31,11 +31,11 @@ pub(crate) trait FirstChunk<T>: Default {
 impl<T: Default> FirstChunk<T> for [T; 4] {
     const LEN: usize = 4;
     #[inline(always)]
-    fn place(&self, at: usize) -> Option<&T> {
+    fn slot(&self, at: usize) -> Option<&T> {
         self.get(at)
     }
     #[inline(always)]
-    fn place_mut(&mut self, at: usize) -> Option<&mut T> {
+    fn slot_mut(&mut self, at: usize) -> Option<&mut T> {
         self.get_mut(at)
     }
 }
@@ -46,11 +46,11 @@ type BoxedChunk<T> = Option<Box<[T; 32]>>;
 impl<T: Default> FirstChunk<T> for BoxedChunk<T> {
     const LEN: usize = 32;
     #[inline(always)]
-    fn place(&self, at: usize) -> Option<&T> {
+    fn slot(&self, at: usize) -> Option<&T> {
         self.as_ref()?.get(at)
     }
     #[inline(always)]
-    fn place_mut(&mut self, at: usize) -> Option<&mut T> {
+    fn slot_mut(&mut self, at: usize) -> Option<&mut T> {
         self.as_mut()?.get_mut(at)
     }
     fn prepare(&mut self) {
@@ -63,14 +63,14 @@ struct OverflowChunks<T>(Vec<Vec<T>>);
 /// Returns an overflow slot; `at` counts from the end of the first chunk. Kept out of line so that
 /// slab accessors stay small enough to inline.
 #[inline(never)]
-fn later_place<T>(more: Option<&OverflowChunks<T>>, at: usize) -> &T {
-    let chunks = more.map_or(&[][..], |more| &more.0);
+fn overflow_slot<T>(overflow: Option<&OverflowChunks<T>>, at: usize) -> &T {
+    let chunks = overflow.map_or(&[][..], |overflow| &overflow.0);
     &chunks[at / CHUNK][at % CHUNK]
 }
 
 #[inline(never)]
-fn later_place_mut<T>(more: Option<&mut OverflowChunks<T>>, at: usize) -> &mut T {
-    let chunks = more.map_or(&mut [][..], |more| &mut more.0);
+fn overflow_slot_mut<T>(overflow: Option<&mut OverflowChunks<T>>, at: usize) -> &mut T {
+    let chunks = overflow.map_or(&mut [][..], |overflow| &mut overflow.0);
     &mut chunks[at / CHUNK][at % CHUNK]
 }
 
@@ -83,7 +83,7 @@ fn later_place_mut<T>(more: Option<&mut OverflowChunks<T>>, at: usize) -> &mut T
 pub(crate) struct Slab<T, F = BoxedChunk<T>> {
     free: u32,
     len: u32,
-    more: Option<Box<OverflowChunks<T>>>,
+    overflow: Option<Box<OverflowChunks<T>>>,
     first: F,
 }
 
@@ -92,13 +92,13 @@ pub(crate) type InlineSlab<T> = Slab<T, [T; 4]>;
 
 impl<T, F: FirstChunk<T>> Default for Slab<T, F> {
     fn default() -> Slab<T, F> {
-        Slab { free: NONE, len: 0, more: None, first: F::default() }
+        Slab { free: NONE, len: 0, overflow: None, first: F::default() }
     }
 }
 
 impl<T: SlabItem, F: FirstChunk<T>> Slab<T, F> {
     #[inline]
-    pub(crate) fn take(&mut self) -> u32 {
+    pub(crate) fn allocate(&mut self) -> u32 {
         if self.free == NONE {
             return self.grow();
         }
@@ -115,11 +115,12 @@ impl<T: SlabItem, F: FirstChunk<T>> Slab<T, F> {
             self.first.prepare();
         }
         if at as usize >= F::LEN {
-            let more = self.more.get_or_insert_with(|| Box::new(OverflowChunks(Vec::new())));
-            if more.0.last().is_none_or(|chunk| chunk.len() == CHUNK) {
-                more.0.push(Vec::with_capacity(CHUNK));
+            let overflow =
+                self.overflow.get_or_insert_with(|| Box::new(OverflowChunks(Vec::new())));
+            if overflow.0.last().is_none_or(|chunk| chunk.len() == CHUNK) {
+                overflow.0.push(Vec::with_capacity(CHUNK));
             }
-            if let Some(chunk) = more.0.last_mut() {
+            if let Some(chunk) = overflow.0.last_mut() {
                 chunk.push(T::default());
             }
         }
@@ -127,17 +128,17 @@ impl<T: SlabItem, F: FirstChunk<T>> Slab<T, F> {
     }
 
     #[inline]
-    pub(crate) fn give(&mut self, at: u32) {
-        self.clear_and_give(at, |_| ());
+    pub(crate) fn release(&mut self, at: u32) {
+        self.clear_and_release(at, |_| ());
     }
 
     /// Like [`Slab::release`], but first calls `clear` on the item.
     #[inline]
-    pub(crate) fn clear_and_give(&mut self, at: u32, clear: impl FnOnce(&mut T)) {
+    pub(crate) fn clear_and_release(&mut self, at: u32, clear: impl FnOnce(&mut T)) {
         let free = std::mem::replace(&mut self.free, at);
-        let place = &mut self[at];
-        clear(place);
-        *place.next_vacant() = free;
+        let slot = &mut self[at];
+        clear(slot);
+        *slot.next_vacant() = free;
     }
 
     /// Returns the number of slots, occupied or vacant.
@@ -156,9 +157,9 @@ impl<T, F: FirstChunk<T>> Index<u32> for Slab<T, F> {
     fn index(&self, at: u32) -> &T {
         work::count();
         let at = at as usize;
-        match self.first.place(at) {
-            Some(place) => place,
-            None => later_place(self.more.as_deref(), at - F::LEN),
+        match self.first.slot(at) {
+            Some(slot) => slot,
+            None => overflow_slot(self.overflow.as_deref(), at - F::LEN),
         }
     }
 }
@@ -167,9 +168,9 @@ impl<T, F: FirstChunk<T>> IndexMut<u32> for Slab<T, F> {
     #[inline(always)]
     fn index_mut(&mut self, at: u32) -> &mut T {
         let at = at as usize;
-        match self.first.place_mut(at) {
-            Some(place) => place,
-            None => later_place_mut(self.more.as_deref_mut(), at - F::LEN),
+        match self.first.slot_mut(at) {
+            Some(slot) => slot,
+            None => overflow_slot_mut(self.overflow.as_deref_mut(), at - F::LEN),
         }
     }
 }
@@ -184,8 +185,8 @@ pub(crate) struct LockRecord {
     pub(crate) since: u64,
     pub(crate) req: u64,
     /// The time of this slab slot's timer; 0 if there is none. The timer outlives the record.
-    pub(crate) armed: u64,
-    rare: Option<Box<LockRecordDetails>>,
+    pub(crate) timer_at: u64,
+    details: Option<Box<LockRecordDetails>>,
     pub(crate) ttl: u32,
     /// The upper 8 bits hold the flags. The lower 24 bits hold the number of semaphore units.
     amount_flags: u32,
@@ -226,7 +227,7 @@ impl Revocation {
 }
 
 /// Sentinel for [`LockRecordDetails::at`], meaning "equal to [`LockRecord::since`]".
-const SAME: u64 = u64::MAX;
+const SAME_AS_SINCE: u64 = u64::MAX;
 
 impl SlabItem for LockRecord {
     fn next_vacant(&mut self) -> &mut u32 {
@@ -235,13 +236,13 @@ impl SlabItem for LockRecord {
 }
 
 pub(crate) const SHARED: u8 = 1;
-pub(crate) const PERMITS: u8 = 2;
-const KIND: u8 = SHARED | PERMITS;
+pub(crate) const SEMAPHORE: u8 = 2;
+const KIND: u8 = SHARED | SEMAPHORE;
 pub(crate) const MANUAL: u8 = 4;
 pub(crate) const WAITING: u8 = 16;
 pub(crate) const GROUP: u8 = 32;
 /// The session caches the outcome of this record's request.
-pub(crate) const REMEMBERED: u8 = 64;
+pub(crate) const OUTCOME_CACHED: u8 = 64;
 /// The record is a gate's lease; see [`RenewalMode::Gate`].
 pub(crate) const GATE: u8 = 128;
 
@@ -254,7 +255,7 @@ impl LockRecord {
     /// The fields are written in place, because building the record elsewhere and copying it would
     /// dominate the cost.
     #[inline]
-    pub(crate) fn fill(
+    pub(crate) fn init(
         &mut self,
         id: u64,
         since: u64,
@@ -264,7 +265,7 @@ impl LockRecord {
         terms: &GrantTerms<'_>,
     ) {
         (self.id, self.since, self.req) = (id, since, req);
-        self.rare = None;
+        self.details = None;
         self.ttl = terms.ttl;
         self.amount_flags = terms.amount & AMOUNT_MAX | u32::from(terms.flags) << 24;
         (self.entry, self.list) = (entry, list);
@@ -276,15 +277,15 @@ impl LockRecord {
 
     #[cold]
     fn add_details(&mut self, terms: &GrantTerms<'_>) {
-        let rare = self.rare();
-        (rare.delay, rare.meta) = (terms.delay, terms.meta.into());
+        let details = self.details();
+        (details.delay, details.meta) = (terms.delay, terms.meta.into());
     }
 
-    fn rare(&mut self) -> &mut LockRecordDetails {
-        self.rare.get_or_insert_with(|| {
+    fn details(&mut self) -> &mut LockRecordDetails {
+        self.details.get_or_insert_with(|| {
             Box::new(LockRecordDetails {
                 meta: Box::default(),
-                at: SAME,
+                at: SAME_AS_SINCE,
                 delay: 0,
                 revocation: None,
                 next: NONE,
@@ -296,7 +297,7 @@ impl LockRecord {
     #[inline]
     pub(crate) fn vacate(&mut self) {
         self.id = 0;
-        self.rare = None;
+        self.details = None;
     }
 
     #[inline]
@@ -326,22 +327,22 @@ impl LockRecord {
     pub(crate) fn mode(&self, limit: u32) -> LockMode {
         match self.kind() {
             SHARED => LockMode::Shared,
-            PERMITS => LockMode::Permits { count: self.amount(), limit },
+            SEMAPHORE => LockMode::Semaphore { units: self.amount(), limit },
             _ => LockMode::Exclusive,
         }
     }
 
     #[inline]
     pub(crate) fn delay(&self) -> u32 {
-        self.rare.as_ref().map_or(0, |r| r.delay)
+        self.details.as_ref().map_or(0, |r| r.delay)
     }
 
     pub(crate) fn revocation(&self) -> Option<Revocation> {
-        self.rare.as_ref()?.revocation
+        self.details.as_ref()?.revocation
     }
 
     pub(crate) fn set_revocation(&mut self, revocation: Revocation) {
-        self.rare().revocation = Some(revocation);
+        self.details().revocation = Some(revocation);
     }
 
     /// Returns whether this is a revoked gate lease that its holder has not released yet.
@@ -350,33 +351,33 @@ impl LockRecord {
     }
 
     pub(crate) fn set_meta(&mut self, meta: &[u8]) {
-        if !meta.is_empty() || self.rare.is_some() {
-            self.rare().meta = meta.into();
+        if !meta.is_empty() || self.details.is_some() {
+            self.details().meta = meta.into();
         }
     }
 
     pub(crate) fn meta(&self) -> &[u8] {
-        self.rare.as_ref().map_or(&[], |r| &r.meta)
+        self.details.as_ref().map_or(&[], |r| &r.meta)
     }
 
     /// Returns when the record was granted or queued.
     pub(crate) fn at(&self) -> u64 {
-        self.rare.as_ref().map(|r| r.at).filter(|at| *at != SAME).unwrap_or(self.since)
+        self.details.as_ref().map(|r| r.at).filter(|at| *at != SAME_AS_SINCE).unwrap_or(self.since)
     }
 
     /// Sets [`LockRecord::since`] without changing [`LockRecord::at`].
     pub(crate) fn set_since(&mut self, since: u64) {
         let at = self.at();
         if at != since {
-            self.rare().at = at;
+            self.details().at = at;
         }
         self.since = since;
     }
 
     /// Resets both `since` and `at` to `now`.
-    pub(crate) fn begin(&mut self, now: u64) {
-        if let Some(rare) = &mut self.rare {
-            rare.at = SAME;
+    pub(crate) fn restart(&mut self, now: u64) {
+        if let Some(details) = &mut self.details {
+            details.at = SAME_AS_SINCE;
         }
         self.since = now;
     }
@@ -384,23 +385,23 @@ impl LockRecord {
     /// Returns the next record in the holder list or wait queue.
     #[inline]
     pub(crate) fn next(&self) -> u32 {
-        self.rare.as_ref().map_or(NONE, |r| r.next)
+        self.details.as_ref().map_or(NONE, |r| r.next)
     }
 
     #[inline]
     pub(crate) fn prev(&self) -> u32 {
-        self.rare.as_ref().map_or(NONE, |r| r.prev)
+        self.details.as_ref().map_or(NONE, |r| r.prev)
     }
 
     pub(crate) fn set_next(&mut self, next: u32) {
         if next != self.next() {
-            self.rare().next = next;
+            self.details().next = next;
         }
     }
 
     pub(crate) fn set_prev(&mut self, prev: u32) {
         if prev != self.prev() {
-            self.rare().prev = prev;
+            self.details().prev = prev;
         }
     }
 }
@@ -422,11 +423,11 @@ impl<'a> GrantTerms<'a> {
     }
 
     #[inline]
-    pub(crate) fn of(spec: &'a Spec, more: u8) -> GrantTerms<'a> {
+    pub(crate) fn of(spec: &'a Spec, extra_flags: u8) -> GrantTerms<'a> {
         let (kind, amount, limit) = match spec.mode {
             LockMode::Exclusive => (0, 1, 0),
             LockMode::Shared => (SHARED, 1, 0),
-            LockMode::Permits { count, limit } => (PERMITS, count, limit),
+            LockMode::Semaphore { units, limit } => (SEMAPHORE, units, limit),
         };
         let renewal = match spec.renew {
             RenewalMode::Session => 0,
@@ -438,7 +439,7 @@ impl<'a> GrantTerms<'a> {
             delay: spec.lock_delay_ms,
             amount,
             limit,
-            flags: kind | renewal | more,
+            flags: kind | renewal | extra_flags,
             meta: &spec.metadata,
         }
     }
@@ -521,20 +522,20 @@ impl HashedKey<'_> {
 pub(crate) struct KeyEntry {
     pub(crate) name: PackedKey,
     /// The first holder's record.
-    pub(crate) holds: u32,
+    pub(crate) first_holder: u32,
     /// Index of the [`KeyDetails`]; [`NONE`] until the key needs them.
-    pub(crate) extra: u32,
+    pub(crate) details: u32,
 }
 
 impl Default for KeyEntry {
     fn default() -> KeyEntry {
-        KeyEntry { name: PackedKey::Vacant, holds: NONE, extra: NONE }
+        KeyEntry { name: PackedKey::Vacant, first_holder: NONE, details: NONE }
     }
 }
 
 impl SlabItem for KeyEntry {
     fn next_vacant(&mut self) -> &mut u32 {
-        &mut self.holds
+        &mut self.first_holder
     }
 }
 
@@ -542,7 +543,7 @@ impl SlabItem for KeyEntry {
 /// lock-delay.
 pub(crate) struct KeyDetails {
     pub(crate) entry: u32,
-    pub(crate) last_hold: u32,
+    pub(crate) last_holder: u32,
     /// Number of grants.
     pub(crate) holders: u32,
     /// Number of semaphore units in use.
@@ -550,9 +551,9 @@ pub(crate) struct KeyDetails {
     /// The semaphore's capacity. Valid only while `semaphore_users` is nonzero.
     pub(crate) limit: u32,
     /// Number of semaphore holders and waiters.
-    pub(crate) permit_users: u32,
-    pub(crate) first: u32,
-    pub(crate) last: u32,
+    pub(crate) semaphore_users: u32,
+    pub(crate) first_waiter: u32,
+    pub(crate) last_waiter: u32,
     pub(crate) waiting: u32,
     /// Number of waiters that belong to multi-key requests.
     pub(crate) groups: u32,
@@ -560,25 +561,25 @@ pub(crate) struct KeyDetails {
     pub(crate) delay_until: u64,
     /// The token of the grant whose loss started the lock-delay. It breaks ties between timers.
     pub(crate) delay_id: u64,
-    pub(crate) armed: u64,
+    pub(crate) timer_at: u64,
 }
 
 impl Default for KeyDetails {
     fn default() -> KeyDetails {
         KeyDetails {
             entry: NONE,
-            last_hold: NONE,
+            last_holder: NONE,
             holders: 0,
             used: 0,
             limit: 0,
-            permit_users: 0,
-            first: NONE,
-            last: NONE,
+            semaphore_users: 0,
+            first_waiter: NONE,
+            last_waiter: NONE,
             waiting: 0,
             groups: 0,
             delay_until: 0,
             delay_id: 0,
-            armed: 0,
+            timer_at: 0,
         }
     }
 }
@@ -614,44 +615,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_held_lock_stays_small() {
+    fn held_lock_fits_its_size_budget() {
         assert!(size_of::<LockRecord>() <= 64, "{}", size_of::<LockRecord>());
         assert!(size_of::<KeyEntry>() <= 40, "{}", size_of::<KeyEntry>());
     }
 
     #[test]
-    fn places_are_reused_last_freed_first() {
+    fn slots_are_reused_in_lifo_order() {
         let mut slab = InlineSlab::<SessionRecords>::default();
-        let (a, b, c) = (slab.take(), slab.take(), slab.take());
-        slab.give(a);
-        slab.give(c);
-        assert_eq!((slab.take(), slab.take(), slab.take()), (c, a, 3));
+        let (a, b, c) = (slab.allocate(), slab.allocate(), slab.allocate());
+        slab.release(a);
+        slab.release(c);
+        assert_eq!((slab.allocate(), slab.allocate(), slab.allocate()), (c, a, 3));
         assert_ne!(b, c);
     }
 
     #[test]
-    fn places_are_numbered_without_gaps() {
+    fn slot_indexes_are_contiguous() {
         let mut slab = Slab::<SessionRecords>::default();
-        for want in 0..1_000 {
-            let at = slab.take();
-            assert_eq!(at, want);
-            slab[at].slot = want;
+        for expected in 0..1_000 {
+            let at = slab.allocate();
+            assert_eq!(at, expected);
+            slab[at].slot = expected;
         }
         assert!(slab.iter().map(|l| l.slot).eq(0..1_000));
         assert!((0..1_000).all(|n| slab[n].slot == n));
     }
 
     #[test]
-    fn a_record_remembers_when_it_began() {
+    fn renewal_preserves_the_grant_time() {
         let terms =
             GrantTerms { ttl: 1, delay: 0, amount: AMOUNT_MAX, limit: 0, flags: 0xff, meta: b"m" };
         let mut r = LockRecord::default();
-        r.fill(9, 100, 3, 1, 2, &terms);
+        r.init(9, 100, 3, 1, 2, &terms);
         assert_eq!((r.at(), r.amount(), r.flags(), r.meta()), (100, AMOUNT_MAX, 0xff, &b"m"[..]));
         r.set_since(150);
         r.set_since(170);
         assert_eq!((r.at(), r.since), (100, 170));
-        r.begin(200);
+        r.restart(200);
         assert_eq!((r.at(), r.since), (200, 200));
         r.clear(WAITING | GROUP);
         r.amount_flags = r.amount_flags & !AMOUNT_MAX | 5;

@@ -14,12 +14,12 @@ use hashbrown::HashTable;
 
 use crate::base::SessionId;
 
-use super::super::clock::HIDDEN_MS;
+use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::outcome::TerminationReason;
 use super::common::OpContext;
 use super::index::StripeIndex;
 use super::key_table::KeyTable;
-use super::session::{SessionLiveness, SessionSlot, Sessions, end_reasons};
+use super::session::{SessionLiveness, SessionSlot, Sessions, termination_reasons};
 use super::slab::{
     GATE, GrantTerms, HashedKey, InlineSlab, KeyDetails, KeyEntry, LockRecord, MANUAL, NONE,
     PackedKey, SessionRecords, Slab, WAITING,
@@ -71,7 +71,7 @@ pub(crate) struct Stripe {
     pub(crate) number: usize,
     /// Maps session slots to indexes in `lists`.
     by_slot: HashTable<u32>,
-    pub(crate) extras: Slab<KeyDetails>,
+    pub(crate) key_details: Slab<KeyDetails>,
     pub(crate) timers: BinaryHeap<Reverse<LockTimer>>,
     pub(super) index: StripeIndex,
 }
@@ -88,10 +88,10 @@ impl Stripe {
     // ---- lookup --------------------------------------------------------------------------------
 
     #[inline]
-    pub(crate) fn find(&self, probe: &HashedKey<'_>) -> Option<u32> {
+    pub(crate) fn find(&self, hashed: &HashedKey<'_>) -> Option<u32> {
         self.table
-            .for_hash(probe.hash)
-            .find(probe.hash, |&e| probe.is(&self.entries[e].name))
+            .for_hash(hashed.hash)
+            .find(hashed.hash, |&e| hashed.is(&self.entries[e].name))
             .copied()
     }
 
@@ -103,79 +103,84 @@ impl Stripe {
         self.slot_of(cx, record).map_or(SessionId(0), SessionSlot::id)
     }
 
-    pub(crate) fn extra(&self, entry: u32) -> Option<&KeyDetails> {
-        match self.entries[entry].extra {
+    pub(crate) fn key_details(&self, entry: u32) -> Option<&KeyDetails> {
+        match self.entries[entry].details {
             NONE => None,
-            at => Some(&self.extras[at]),
+            at => Some(&self.key_details[at]),
         }
     }
 
     /// Returns a key's details, allocating them on first use.
-    pub(crate) fn extra_mut(&mut self, entry: u32) -> &mut KeyDetails {
-        let mut at = self.entries[entry].extra;
+    pub(crate) fn key_details_mut(&mut self, entry: u32) -> &mut KeyDetails {
+        let mut at = self.entries[entry].details;
         if at == NONE {
-            at = self.extras.take();
-            let first = self.entries[entry].holds;
+            at = self.key_details.allocate();
+            let first = self.entries[entry].first_holder;
             // The slot's timer may still be in the heap, so `timer_at` must survive slot reuse.
-            let armed = self.extras[at].armed;
+            let timer_at = self.key_details[at].timer_at;
             let holders = u32::from(first != NONE);
-            self.extras[at] =
-                KeyDetails { entry, last_hold: first, holders, armed, ..KeyDetails::default() };
-            self.entries[entry].extra = at;
+            self.key_details[at] = KeyDetails {
+                entry,
+                last_holder: first,
+                holders,
+                timer_at,
+                ..KeyDetails::default()
+            };
+            self.entries[entry].details = at;
         }
-        &mut self.extras[at]
+        &mut self.key_details[at]
     }
 
     /// Returns whether any multi-key request is waiting for this key.
-    pub(crate) fn groups_in(&self, entry: u32) -> bool {
-        self.extra(entry).is_some_and(|x| x.groups != 0)
+    pub(crate) fn has_waiting_groups(&self, entry: u32) -> bool {
+        self.key_details(entry).is_some_and(|x| x.groups != 0)
     }
 
     /// Returns when and why a grant will terminate unless it is renewed.
     #[inline]
     pub(crate) fn deadline(record: &LockRecord, slot: &SessionSlot) -> (u64, TerminationReason) {
-        let life = slot.life();
-        let SessionLiveness::Renewed(renewed) = life else {
-            return (life.ended_at(), end_reasons(life).0);
+        let liveness = slot.liveness();
+        let SessionLiveness::Renewed(renewed) = liveness else {
+            return (liveness.terminated_at(), termination_reasons(liveness).0);
         };
-        let session_ends = renewed + u64::from(slot.ttl()) + HIDDEN_MS;
+        let session_expiry = renewed + u64::from(slot.ttl()) + ROUNDING_MARGIN_MS;
         let from = if record.is(MANUAL) { record.since } else { record.since.max(renewed) };
-        let own = from + u64::from(record.ttl) + HIDDEN_MS;
-        let (at, why) = if own < session_ends {
+        let own = from + u64::from(record.ttl) + ROUNDING_MARGIN_MS;
+        let (at, reason) = if own < session_expiry {
             (own, TerminationReason::Expired)
         } else {
-            (session_ends, TerminationReason::SessionExpired)
+            (session_expiry, TerminationReason::SessionExpired)
         };
         match record.revocation() {
             // Revocation does not shorten a gate's lease; see `revocation`.
             Some(revocation) if revocation.due() < at && !record.is(GATE) => {
                 (revocation.due(), TerminationReason::Revoked)
             }
-            _ => (at, why),
+            _ => (at, reason),
         }
     }
 
     /// Returns when and why a grant terminated, or `None` if it is still valid at `now`.
-    pub(crate) fn lapse(
+    pub(crate) fn termination(
         &self,
         cx: &OpContext<'_>,
         record: u32,
         now: u64,
     ) -> Option<(u64, TerminationReason)> {
-        let (at, why) = Self::deadline(&self.records[record], self.slot_of(cx, record)?);
-        (at <= now).then_some((at, why))
+        let (at, reason) = Self::deadline(&self.records[record], self.slot_of(cx, record)?);
+        (at <= now).then_some((at, reason))
     }
 
-    /// Returns a grant's remaining TTL as reported to its holder, in ms. Excludes [`HIDDEN_MS`].
+    /// Returns a grant's remaining TTL as reported to its holder, in ms. Excludes [`ROUNDING_MARGIN_MS`].
     pub(crate) fn remaining(&self, cx: &OpContext<'_>, record: u32, now: u64) -> u64 {
         self.slot_of(cx, record).map_or(0, |slot| {
-            Self::deadline(&self.records[record], slot).0.saturating_sub(now + HIDDEN_MS)
+            Self::deadline(&self.records[record], slot).0.saturating_sub(now + ROUNDING_MARGIN_MS)
         })
     }
 
     /// Returns the session's first record in this stripe.
-    pub(crate) fn first_of(&self, session: SessionId) -> Option<u32> {
-        let slot = Sessions::slot_number(session);
+    pub(crate) fn first_record_of(&self, session: SessionId) -> Option<u32> {
+        let slot = Sessions::slot_index(session);
         let list = *self.by_slot.find(slot_hash(slot), |&l| self.lists[l].slot == slot)?;
         let first = self.lists[list].first;
         (first != NONE).then_some(first)
@@ -184,9 +189,9 @@ impl Stripe {
     // ---- allocation ----------------------------------------------------------------------------
 
     /// Ensures that `n` unused budget units are reserved. Returns false if too few are available.
-    pub(crate) fn need(&mut self, cx: &OpContext<'_>, n: u64) -> bool {
+    pub(crate) fn reserve(&mut self, cx: &OpContext<'_>, n: u64) -> bool {
         if self.spare < n {
-            self.spare += cx.common.take_places(n - self.spare);
+            self.spare += cx.common.reserve_capacity(n - self.spare);
         }
         self.spare >= n
     }
@@ -196,24 +201,23 @@ impl Stripe {
     pub(crate) fn list_for(
         &mut self,
         cx: &OpContext<'_>,
-        slot_number: u32,
+        slot_index: u32,
         slot: &SessionSlot,
     ) -> u32 {
-        if self.hot != NONE && self.lists[self.hot].slot == slot_number {
+        if self.hot != NONE && self.lists[self.hot].slot == slot_index {
             if self.lists[self.hot].first == NONE {
                 self.idle -= 1;
-                slot.note_place(self.number);
+                slot.mark_stripe(self.number);
             }
             return self.hot;
         }
-        self.find_list(cx, slot_number, slot)
+        self.find_list(cx, slot_index, slot)
     }
 
     /// Slow path of [`Stripe::list_for`], for when the `hot` list belongs to another session.
-    fn find_list(&mut self, cx: &OpContext<'_>, slot_number: u32, slot: &SessionSlot) -> u32 {
+    fn find_list(&mut self, cx: &OpContext<'_>, slot_index: u32, slot: &SessionSlot) -> u32 {
         let at =
-            match self.by_slot.find(slot_hash(slot_number), |&l| self.lists[l].slot == slot_number)
-            {
+            match self.by_slot.find(slot_hash(slot_index), |&l| self.lists[l].slot == slot_index) {
                 Some(&at) => {
                     if self.lists[at].first == NONE {
                         self.idle -= 1;
@@ -224,16 +228,16 @@ impl Stripe {
                     if self.idle > IDLE_LISTS + self.by_slot.len() as u32 / 2 {
                         self.drop_idle_lists();
                     }
-                    let at = self.lists.take();
-                    self.lists[at] = SessionRecords { slot: slot_number, first: NONE, last: NONE };
+                    let at = self.lists.allocate();
+                    self.lists[at] = SessionRecords { slot: slot_index, first: NONE, last: NONE };
                     let lists = &self.lists;
                     self.by_slot
-                        .insert_unique(slot_hash(slot_number), at, |&l| slot_hash(lists[l].slot));
+                        .insert_unique(slot_hash(slot_index), at, |&l| slot_hash(lists[l].slot));
                     at
                 }
             };
-        debug_assert!(cx.common.sessions.at(slot_number).is_some());
-        slot.note_place(self.number);
+        debug_assert!(cx.common.sessions.at(slot_index).is_some());
+        slot.mark_stripe(self.number);
         self.hot = at;
         at
     }
@@ -244,7 +248,7 @@ impl Stripe {
             let keep = lists[at].first != NONE;
             if !keep {
                 lists[at].slot = NONE;
-                lists.give(at);
+                lists.release(at);
             }
             keep
         });
@@ -254,10 +258,10 @@ impl Stripe {
     /// Creates a record for `requester` on `entry` and appends it to the session's list. The caller
     /// must link the record to the key.
     #[inline(always)]
-    pub(crate) fn record(
+    pub(crate) fn create_record(
         &mut self,
         cx: &OpContext<'_>,
-        asker: &Requester<'_>,
+        requester: &Requester<'_>,
         entry: u32,
         id: u64,
         now: u64,
@@ -266,20 +270,20 @@ impl Stripe {
         debug_assert!(self.spare > 0);
         self.spare -= 1;
         self.used += 1;
-        if !cx.common.shared {
-            cx.common.sessions.names().add_record(asker.slot.name_number());
+        if !cx.common.concurrent {
+            cx.common.sessions.names().add_record(requester.slot.name_index());
         }
-        let list = self.list_for(cx, Sessions::slot_number(asker.session), asker.slot);
-        let at = self.records.take();
+        let list = self.list_for(cx, Sessions::slot_index(requester.session), requester.slot);
+        let at = self.records.allocate();
         let own = &mut self.lists[list];
         let prev = std::mem::replace(&mut own.last, at);
         if prev == NONE {
             own.first = at;
         }
-        let place = &mut self.records[at];
-        let terms = GrantTerms { flags: terms.flags | asker.flags, ..terms };
-        place.fill(id, now, asker.req, entry, list, &terms);
-        place.prev_in_list = prev;
+        let new_record = &mut self.records[at];
+        let terms = GrantTerms { flags: terms.flags | requester.flags, ..terms };
+        new_record.init(id, now, requester.req, entry, list, &terms);
+        new_record.prev_in_list = prev;
         if prev != NONE {
             self.records[prev].next_in_list = at;
         }
@@ -288,7 +292,7 @@ impl Stripe {
 
     /// Unlinks a record from its session's list.
     #[inline(always)]
-    pub(crate) fn unlist(&mut self, record: u32) {
+    pub(crate) fn unlink_from_session(&mut self, record: u32) {
         let LockRecord { list, next_in_list: next, prev_in_list: prev, .. } = self.records[record];
         let own = &mut self.lists[list];
         debug_assert!((prev == NONE) == (own.first == record), "a session's list has one head");
@@ -311,8 +315,8 @@ impl Stripe {
     }
 
     /// Moves a record to the end of its session's list, because its id is now the largest.
-    pub(crate) fn relist(&mut self, record: u32) {
-        self.unlist(record);
+    pub(crate) fn move_to_list_end(&mut self, record: u32) {
+        self.unlink_from_session(record);
         let list = self.records[record].list;
         let prev = std::mem::replace(&mut self.lists[list].last, record);
         self.records[record].prev_in_list = prev;
@@ -332,124 +336,130 @@ impl Stripe {
     /// Frees a record that is already unlinked from its key, and releases its budget unit.
     #[inline(always)]
     pub(crate) fn discard(&mut self, cx: &OpContext<'_>, record: u32) {
-        if !cx.common.shared
+        if !cx.common.concurrent
             && let Some(slot) = self.slot_of(cx, record)
         {
-            cx.common.sessions.names().remove_record(slot.name_number());
+            cx.common.sessions.names().remove_record(slot.name_index());
         }
         debug_assert!(self.records[record].id != 0, "a record is freed once");
-        self.unlist(record);
-        self.records.clear_and_give(record, LockRecord::vacate);
+        self.unlink_from_session(record);
+        self.records.clear_and_release(record, LockRecord::vacate);
         self.used -= 1;
         self.spare += 1;
         // Keep at least one batch, so that alternating acquires and releases stay stripe-local.
         if self.spare > 2 * cx.common.batch() {
             self.spare -= cx.common.batch();
-            cx.common.give_places(cx.common.batch());
+            cx.common.release_capacity(cx.common.batch());
         }
     }
 
-    pub(crate) fn new_entry(&mut self, cx: &OpContext<'_>, probe: &HashedKey<'_>) -> u32 {
-        let entry = self.entries.take();
-        self.entries[entry] = KeyEntry { name: probe.name(), holds: NONE, extra: NONE };
+    pub(crate) fn new_entry(&mut self, cx: &OpContext<'_>, hashed: &HashedKey<'_>) -> u32 {
+        let entry = self.entries.allocate();
+        self.entries[entry] = KeyEntry { name: hashed.name(), first_holder: NONE, details: NONE };
         let entries = &self.entries;
         self.table
-            .for_hash_mut(probe.hash)
-            .insert_unique(probe.hash, entry, |&e| cx.common.hash_name(&entries[e].name));
-        if !cx.common.shared {
+            .for_hash_mut(hashed.hash)
+            .insert_unique(hashed.hash, entry, |&e| cx.common.hash_name(&entries[e].name));
+        if !cx.common.concurrent {
             self.index_key(cx, entry);
         }
         entry
     }
 
     /// Returns a key's entry, creating it if necessary.
-    pub(crate) fn entry_for(&mut self, cx: &OpContext<'_>, probe: &HashedKey<'_>) -> u32 {
-        self.find(probe).unwrap_or_else(|| self.new_entry(cx, probe))
+    pub(crate) fn entry_for(&mut self, cx: &OpContext<'_>, hashed: &HashedKey<'_>) -> u32 {
+        self.find(hashed).unwrap_or_else(|| self.new_entry(cx, hashed))
     }
 
     /// Removes a key's entry if it has no holders, waiters or lock-delay.
-    pub(crate) fn tidy(&mut self, cx: &OpContext<'_>, entry: u32) {
+    pub(crate) fn remove_if_unused(&mut self, cx: &OpContext<'_>, entry: u32) {
         if matches!(self.entries[entry].name, PackedKey::Vacant) {
             return;
         }
         self.debug_check_key(entry);
-        let KeyEntry { holds, extra, .. } = self.entries[entry];
-        if holds != NONE
-            || (extra != NONE
-                && (self.extras[extra].first != NONE || self.extras[extra].delay_until != 0))
+        let KeyEntry { first_holder, details, .. } = self.entries[entry];
+        if first_holder != NONE
+            || (details != NONE
+                && (self.key_details[details].first_waiter != NONE
+                    || self.key_details[details].delay_until != 0))
         {
             return;
         }
         let hash = cx.common.hash_name(&self.entries[entry].name);
-        if !cx.common.shared {
+        if !cx.common.concurrent {
             self.unindex_key(entry);
         }
-        self.forget(hash, entry);
-        if extra != NONE {
-            self.extras.give(extra);
+        self.remove_entry(hash, entry);
+        if details != NONE {
+            self.key_details.release(details);
         }
     }
 
-    fn forget(&mut self, hash: u64, entry: u32) {
+    fn remove_entry(&mut self, hash: u64, entry: u32) {
         if let Ok(bucket) = self.table.for_hash_mut(hash).find_entry(hash, |&e| e == entry) {
             bucket.remove();
         }
         self.entries[entry].name = PackedKey::Vacant;
-        self.entries.give(entry);
+        self.entries.release(entry);
     }
 
     // ---- timers --------------------------------------------------------------------------------
 
     /// Arms a grant's expiry timer, unless the grant can only expire together with its session.
     #[inline]
-    pub(crate) fn arm_hold(&mut self, cx: &mut OpContext<'_>, record: u32, slot: &SessionSlot) {
+    pub(crate) fn arm_grant_timer(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        record: u32,
+        slot: &SessionSlot,
+    ) {
         let r = &self.records[record];
         if !r.is(MANUAL) {
             if r.ttl >= slot.ttl() {
                 return;
             }
-            slot.note_ttl(r.ttl);
+            slot.update_min_ttl(r.ttl);
         }
-        let own = r.since + u64::from(r.ttl) + HIDDEN_MS;
+        let own = r.since + u64::from(r.ttl) + ROUNDING_MARGIN_MS;
         self.arm(cx, ExpiryTarget::Record(record), own);
     }
 
     /// Arms a timer, unless the target already has one that fires at or before `at`.
     #[inline]
-    pub(crate) fn arm(&mut self, cx: &mut OpContext<'_>, what: ExpiryTarget, at: u64) {
-        let armed = *self.armed(what);
-        if armed == 0 || at < armed {
-            self.set_timer(cx, what, at);
+    pub(crate) fn arm(&mut self, cx: &mut OpContext<'_>, target: ExpiryTarget, at: u64) {
+        let timer_at = *self.timer_at(target);
+        if timer_at == 0 || at < timer_at {
+            self.set_timer(cx, target, at);
         }
     }
 
-    fn set_timer(&mut self, cx: &mut OpContext<'_>, what: ExpiryTarget, at: u64) {
-        let id = match what {
+    fn set_timer(&mut self, cx: &mut OpContext<'_>, target: ExpiryTarget, at: u64) {
+        let id = match target {
             ExpiryTarget::Record(r) => self.records[r].id,
-            ExpiryTarget::Delay(x) => self.extras[x].delay_id,
+            ExpiryTarget::Delay(x) => self.key_details[x].delay_id,
         };
-        *self.armed(what) = at;
-        self.timers.push(Reverse(LockTimer { at, id, what }));
-        cx.nearer |= cx.common.note_deadline(at);
-        cx.overdue |= cx.known_now().is_some_and(|now| at <= now);
+        *self.timer_at(target) = at;
+        self.timers.push(Reverse(LockTimer { at, id, target }));
+        cx.has_earlier_deadline |= cx.common.register_deadline(at);
+        cx.overdue |= cx.cached_now().is_some_and(|now| at <= now);
     }
 
     /// Restores a record from a snapshot and links it to its key.
     pub(crate) fn restore_record(
         &mut self,
         cx: &mut OpContext<'_>,
-        asker: &Requester<'_>,
+        requester: &Requester<'_>,
         entry: u32,
         id: u64,
         at: u64,
         terms: GrantTerms<'_>,
     ) -> u32 {
-        let record = self.record(cx, asker, entry, id, at, terms);
+        let record = self.create_record(cx, requester, entry, id, at, terms);
         if terms.limit != 0 {
-            self.use_permits(entry, terms.limit);
+            self.add_semaphore_user(entry, terms.limit);
         }
         if terms.flags & WAITING == 0 {
-            self.add_hold(entry, record)
+            self.add_holder(entry, record)
         } else {
             self.join_queue(entry, record)
         }
@@ -458,7 +468,7 @@ impl Stripe {
 
     /// Returns the capacity of the key table.
     #[cfg(test)]
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn key_capacity(&self) -> usize {
         self.table.tables().map(HashTable::capacity).sum()
     }
 }

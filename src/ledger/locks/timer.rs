@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use super::super::outcome::WaitEnd;
+use super::super::outcome::WaitAbortReason;
 use super::common::OpContext;
 use super::slab::{GROUP, WAITING};
 use super::stripe::Stripe;
@@ -28,13 +28,13 @@ pub(crate) enum ExpiryTarget {
 pub(crate) struct LockTimer {
     pub(crate) at: u64,
     pub(crate) id: u64,
-    pub(crate) what: ExpiryTarget,
+    pub(crate) target: ExpiryTarget,
 }
 
 impl Stripe {
     /// Returns the current deadline and ID of a timer's target, or `None` if the target is gone.
-    fn actual_deadline(&self, cx: &OpContext<'_>, what: ExpiryTarget) -> Option<(u64, u64)> {
-        match what {
+    fn actual_deadline(&self, cx: &OpContext<'_>, target: ExpiryTarget) -> Option<(u64, u64)> {
+        match target {
             ExpiryTarget::Record(record) => {
                 let r = &self.records[record];
                 if r.id == 0 {
@@ -46,8 +46,8 @@ impl Stripe {
                     Some((r.revocation().map_or(expiry, |step| step.due().min(expiry)), r.id))
                 }
             }
-            ExpiryTarget::Delay(extra) => {
-                let x = &self.extras[extra];
+            ExpiryTarget::Delay(details) => {
+                let x = &self.key_details[details];
                 (x.delay_until != 0).then_some((x.delay_until, x.delay_id))
             }
         }
@@ -55,10 +55,10 @@ impl Stripe {
 
     /// Returns the time of the target's timer; 0 if there is none.
     #[inline]
-    pub(super) fn armed(&mut self, what: ExpiryTarget) -> &mut u64 {
-        match what {
-            ExpiryTarget::Record(r) => &mut self.records[r].armed,
-            ExpiryTarget::Delay(x) => &mut self.extras[x].armed,
+    pub(super) fn timer_at(&mut self, target: ExpiryTarget) -> &mut u64 {
+        match target {
+            ExpiryTarget::Record(r) => &mut self.records[r].timer_at,
+            ExpiryTarget::Delay(x) => &mut self.key_details[x].timer_at,
         }
     }
 
@@ -69,22 +69,22 @@ impl Stripe {
             if timer.at > now {
                 return None;
             }
-            if *self.armed(timer.what) != timer.at {
+            if *self.timer_at(timer.target) != timer.at {
                 self.timers.pop();
                 continue;
             }
-            match self.actual_deadline(cx, timer.what) {
+            match self.actual_deadline(cx, timer.target) {
                 Some((at, id)) if (at, id) == (timer.at, timer.id) => return Some((at, id)),
                 Some((at, _)) => {
                     self.timers.pop();
-                    *self.armed(timer.what) = 0;
+                    *self.timer_at(timer.target) = 0;
                     // The new deadline may also have passed. Reinsert the timer anyway, so that it
                     // fires in the correct order.
-                    self.arm(cx, timer.what, at);
+                    self.arm(cx, timer.target, at);
                 }
                 None => {
                     self.timers.pop();
-                    *self.armed(timer.what) = 0;
+                    *self.timer_at(timer.target) = 0;
                 }
             }
         }
@@ -95,35 +95,35 @@ impl Stripe {
     /// returns the ticket and leaves it to the caller to abort the request.
     pub(crate) fn fire(&mut self, cx: &mut OpContext<'_>, now: u64) -> Option<u64> {
         let Reverse(timer) = self.timers.pop()?;
-        *self.armed(timer.what) = 0;
-        match timer.what {
+        *self.timer_at(timer.target) = 0;
+        match timer.target {
             ExpiryTarget::Record(record) if self.records[record].is(GROUP) => {
                 return Some(timer.id);
             }
             ExpiryTarget::Record(record) => {
                 let entry = self.records[record].entry;
                 if self.records[record].is(WAITING) {
-                    self.end_wait(cx, record, WaitEnd::Timeout);
-                } else if let Some((at, why)) = self.lapse(cx, record, now) {
-                    self.lose(cx, record, at, why, None);
+                    self.abort_wait(cx, record, WaitAbortReason::Timeout);
+                } else if let Some((at, reason)) = self.termination(cx, record, now) {
+                    self.terminate_grant(cx, record, at, reason, None);
                 } else {
                     self.continue_revocation(cx, record);
                 }
                 self.grant_waiters(cx, entry);
-                self.tidy(cx, entry);
+                self.remove_if_unused(cx, entry);
             }
-            ExpiryTarget::Delay(extra) => {
-                let entry = self.extras[extra].entry;
-                self.extras[extra].delay_until = 0;
+            ExpiryTarget::Delay(details) => {
+                let entry = self.key_details[details].entry;
+                self.key_details[details].delay_until = 0;
                 self.grant_waiters(cx, entry);
-                self.tidy(cx, entry);
+                self.remove_if_unused(cx, entry);
             }
         }
         None
     }
 
     /// Returns a lower bound on the stripe's next deadline.
-    pub(crate) fn nearest(&self) -> Option<u64> {
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
         self.timers.peek().map(|Reverse(t)| t.at)
     }
 
@@ -131,14 +131,14 @@ impl Stripe {
     pub(crate) fn prune(&mut self) {
         // A vacant slot keeps its timer for the next record, so the timers that survive are bounded
         // by the slots, not by the records in use.
-        let slots = self.records.slots() + self.extras.slots();
+        let slots = self.records.slots() + self.key_details.slots();
         if self.timers.len() < STALE_MIN.max(2 * slots) {
             return;
         }
-        let (records, extras) = (&self.records, &self.extras);
-        self.timers.retain(|Reverse(t)| match t.what {
-            ExpiryTarget::Record(r) => records[r].armed == t.at,
-            ExpiryTarget::Delay(x) => extras[x].armed == t.at,
+        let (records, key_details) = (&self.records, &self.key_details);
+        self.timers.retain(|Reverse(t)| match t.target {
+            ExpiryTarget::Record(r) => records[r].timer_at == t.at,
+            ExpiryTarget::Delay(x) => key_details[x].timer_at == t.at,
         });
     }
 }

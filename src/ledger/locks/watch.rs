@@ -6,24 +6,27 @@ use crate::base::{Key, KeyRef, SessionId, Token};
 use super::super::event::Event;
 use super::super::key_range::KeyRange;
 use super::super::view::{FirstHolder, HolderChange};
-use super::common::{Common, OpContext};
+use super::common::{CommonState, OpContext};
 use super::slab::{HashedKey, NONE};
 use super::stripe::Stripe;
 
-impl Common {
+impl CommonState {
     /// If `key` is a component's watch key, returns the component's revision as a pseudo-holder.
-    fn component_holding(&self, key: KeyRef<'_>) -> Option<FirstHolder> {
-        let mut watched = self.components.all().filter_map(|component| lock(component).watched());
+    fn component_holder(&self, key: KeyRef<'_>) -> Option<FirstHolder> {
+        let mut watched =
+            self.components.all().filter_map(|component| lock(component).watch_revision());
         let (_, revision) = watched.find(|(name, _)| key.as_bytes() == *name)?;
         Some(revision_holder(revision))
     }
 
     /// Returns the watch event for a component's new revision, or `None` if the key is unwatched.
     pub(super) fn component_change(&self, key: &[u8], revision: u64) -> Option<Event> {
-        let is_wanted = |key: &Key| self.watched.any() && self.watched.wants_key(key);
-        let key = Key::new(key).ok().filter(is_wanted)?;
-        let (number, holding) = (self.watched.take_revision(), Some(revision_holder(revision)));
-        Some(Event::Changed(Box::new(HolderChange { revision: number, key, holding })))
+        let is_watched =
+            |key: &Key| self.watch_registry.any() && self.watch_registry.matches_exactly(key);
+        let key = Key::new(key).ok().filter(is_watched)?;
+        let (watch_revision, holder) =
+            (self.watch_registry.next_revision(), Some(revision_holder(revision)));
+        Some(Event::Changed(Box::new(HolderChange { revision: watch_revision, key, holder })))
     }
 }
 
@@ -40,34 +43,35 @@ fn revision_holder(revision: u64) -> FirstHolder {
 impl Stripe {
     /// Notifies a key's watchers that its holders or their metadata have changed.
     #[inline]
-    pub(crate) fn tell(&self, cx: &mut OpContext<'_>, entry: u32) {
-        if cx.common.watched.any() {
-            self.tell_watchers(cx, entry);
+    pub(crate) fn notify(&self, cx: &mut OpContext<'_>, entry: u32) {
+        if cx.common.watch_registry.any() {
+            self.notify_watchers(cx, entry);
         }
     }
 
     #[cold]
-    fn tell_watchers(&self, cx: &mut OpContext<'_>, entry: u32) {
-        let Some(key) = self.entries[entry].name.key().filter(|key| cx.common.watched.wants(key))
+    fn notify_watchers(&self, cx: &mut OpContext<'_>, entry: u32) {
+        let Some(key) =
+            self.entries[entry].name.key().filter(|key| cx.common.watch_registry.matches(key))
         else {
             return;
         };
-        let revision = cx.common.watched.take_revision();
-        let holding = self.holding(cx, entry);
-        cx.events.push(Event::Changed(Box::new(HolderChange { revision, key, holding })));
+        let revision = cx.common.watch_registry.next_revision();
+        let holder = self.watched_holder(cx, entry);
+        cx.events.push(Event::Changed(Box::new(HolderChange { revision, key, holder })));
     }
 
-    fn holding(&self, cx: &OpContext<'_>, entry: u32) -> Option<FirstHolder> {
-        let first = self.entries[entry].holds;
+    fn watched_holder(&self, cx: &OpContext<'_>, entry: u32) -> Option<FirstHolder> {
+        let first = self.entries[entry].first_holder;
         if first == NONE {
             return None;
         }
         let slot = self.slot_of(cx, first)?;
-        let holders = self.extra(entry).map_or(1, |extra| extra.holders);
+        let holders = self.key_details(entry).map_or(1, |details| details.holders);
         let r = &self.records[first];
         Some(FirstHolder {
             session: slot.id(),
-            name: slot.body().name.clone(),
+            name: slot.details().name.clone(),
             token: Token(r.id),
             metadata: r.meta().to_vec(),
             holders,
@@ -75,13 +79,13 @@ impl Stripe {
     }
 
     /// Returns a key's current holder, as the initial state of a watch.
-    pub(crate) fn change(&self, cx: &OpContext<'_>, probe: &HashedKey<'_>) -> HolderChange {
-        let revision = cx.common.watched.revision();
+    pub(crate) fn change(&self, cx: &OpContext<'_>, hashed: &HashedKey<'_>) -> HolderChange {
+        let revision = cx.common.watch_registry.revision();
         HolderChange {
             revision,
-            key: probe.key.to_key(),
-            holding: match cx.common.component_holding(probe.key) {
-                None => self.find(probe).and_then(|entry| self.holding(cx, entry)),
+            key: hashed.key.to_key(),
+            holder: match cx.common.component_holder(hashed.key) {
+                None => self.find(hashed).and_then(|entry| self.watched_holder(cx, entry)),
                 revision => revision,
             },
         }
@@ -95,9 +99,9 @@ impl Stripe {
         prefix: &[u8],
         limit: usize,
     ) -> Vec<HolderChange> {
-        let (revision, range) = (cx.common.watched.revision(), KeyRange::prefix(prefix));
+        let (revision, range) = (cx.common.watch_registry.revision(), KeyRange::prefix(prefix));
         let held = self.entries_in(&range).filter_map(|(key, entry)| {
-            Some(HolderChange { revision, key, holding: Some(self.holding(cx, entry)?) })
+            Some(HolderChange { revision, key, holder: Some(self.watched_holder(cx, entry)?) })
         });
         held.take(limit).collect()
     }

@@ -45,7 +45,7 @@ impl WatchRegistry {
     }
 
     /// Allocates the revision for the next change.
-    pub(super) fn take_revision(&self) -> u64 {
+    pub(super) fn next_revision(&self) -> u64 {
         self.revision.fetch_add(1, AcqRel) + 1
     }
 
@@ -56,12 +56,12 @@ impl WatchRegistry {
     }
 
     /// Returns whether this exact key is watched. Prefix watches do not count.
-    pub(super) fn wants_key(&self, key: &Key) -> bool {
+    pub(super) fn matches_exactly(&self, key: &Key) -> bool {
         let patterns = self.patterns.read().unwrap_or_else(PoisonError::into_inner);
         patterns.exact(key).is_some()
     }
 
-    pub(super) fn wants(&self, key: &Key) -> bool {
+    pub(super) fn matches(&self, key: &Key) -> bool {
         let patterns = self.patterns.read().unwrap_or_else(PoisonError::into_inner);
         patterns.matching(key).next().is_some()
     }

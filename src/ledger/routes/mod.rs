@@ -21,10 +21,10 @@
 //!   across a failover.
 //! - A group that owns shards cannot be deleted, nor can a node that has replicas.
 
-mod drive;
+mod command;
 mod op;
-mod order;
 mod placement;
+mod primary;
 #[cfg(test)]
 mod routes_test;
 mod row;
@@ -32,13 +32,14 @@ mod state;
 mod table;
 
 pub use op::{
-    DriveOp, GroupOrder, KeptData, RouteObjection, RouteOp, RouteOrder, RouteOutcome, RoutePage,
-    RouteQuery, RouteQueryResult,
+    GroupSpec, PrimaryOp, RetainedData, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery,
+    RouteQueryResult, RouteRejection,
 };
 pub use placement::{Placement, Replacement};
 pub use row::{
-    AbortReason, GroupMember, GroupRow, MoveEnd, MoveKind, MoveRecord, MoveRow, MoveStep, NodeRow,
-    NodeState, PageMark, RouteRow, RouteSettings, ShardRun,
+    AbortReason, FinishedMigration, GroupReplica, GroupRow, Migration, MigrationKind,
+    MigrationOutcome, MigrationStep, NodeRow, NodeState, PageCursor, RouteRow, RouteSettings,
+    ShardRange,
 };
 pub use state::{RECOVERY_REVISIONS, Routes};
 pub use table::RouteTable;
@@ -53,15 +54,15 @@ pub const GROUPS_MAX: usize = 65_536;
 /// Maximum number of registered nodes.
 pub const NODES_MAX: usize = 65_536;
 /// Maximum number of migrations in progress.
-pub const MOVES_MAX: usize = 4_096;
+pub const MIGRATIONS_MAX: usize = 4_096;
 /// Maximum length of a group name, in bytes. Leaves room for the `g/` prefix of its gate's name.
 pub const GROUP_NAME_MAX: usize = NODE_ID_MAX - 2;
 /// Maximum number of replicas in a group.
-pub const MEMBERS_MAX: usize = 16;
+pub const REPLICAS_MAX: usize = 16;
 /// Maximum number of shard ranges in one migration.
-pub const RUNS_MAX: usize = 64;
+pub const RANGES_MAX: usize = 64;
 /// Maximum number of nodes in one command.
-pub const ORDER_NODES_MAX: usize = 1_024;
+pub const COMMAND_NODES_MAX: usize = 1_024;
 /// Maximum number of groups that a node can report as missing from its disk.
 pub const MISSING_MAX: usize = 1_024;
 /// Maximum number of labels on a node.
@@ -71,31 +72,33 @@ pub const NODE_TEXT_MAX: usize = 256;
 /// Maximum length of a migration's note, in bytes.
 pub const NOTE_MAX: usize = 256;
 /// Number of finished migrations that the table retains.
-pub const HISTORY: usize = 256;
+pub const HISTORY_MAX: usize = 256;
 
 /// Key prefix of the group locks.
-pub const OFFICES: &[u8] = b"tenure/group/";
+pub const GROUP_LOCK_PREFIX: &[u8] = b"tenure/group/";
 /// Watch key that fires on every change to the table. Its token is the table's revision.
-pub const WATCHED: &[u8] = b"tenure/routes";
+pub const ROUTES_WATCH_KEY: &[u8] = b"tenure/routes";
 
 /// Key prefix of the locks whose metadata carry the nodes' load reports.
-pub const LOADS: &[u8] = b"tenure/load/";
+pub const LOAD_LOCK_PREFIX: &[u8] = b"tenure/load/";
 /// Key of the lock that elects the rebalancer.
-pub const BALANCER: &[u8] = b"tenure/balance";
+pub const BALANCER_KEY: &[u8] = b"tenure/balance";
 
 /// Returns whether `key` is an internal lock that shard hosts acquire. Such hosts may be clients of
 /// the cluster rather than members.
-pub fn is_lock_of_hosts(key: &Key) -> bool {
+pub fn is_shard_host_lock(key: &Key) -> bool {
     let name = key.as_bytes();
-    name.starts_with(OFFICES) || name.starts_with(LOADS) || name == BALANCER
+    name.starts_with(GROUP_LOCK_PREFIX)
+        || name.starts_with(LOAD_LOCK_PREFIX)
+        || name == BALANCER_KEY
 }
 
 /// Returns the key of the lock held by a group's primary; `None` if `group` is not a valid name.
-pub fn office_of(group: &str) -> Option<Key> {
-    Key::new(&[OFFICES, group.as_bytes()].concat()).ok()
+pub fn group_lock_key(group: &str) -> Option<Key> {
+    Key::new(&[GROUP_LOCK_PREFIX, group.as_bytes()].concat()).ok()
 }
 
 /// Returns the name of the group that a lock belongs to; `None` if it is not a group lock.
-pub fn group_of(office: &Key) -> Option<&str> {
-    office.as_bytes().strip_prefix(OFFICES).and_then(|name| std::str::from_utf8(name).ok())
+pub fn group_of(key: &Key) -> Option<&str> {
+    key.as_bytes().strip_prefix(GROUP_LOCK_PREFIX).and_then(|name| std::str::from_utf8(name).ok())
 }

@@ -2,24 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use super::super::offices::GranterLock;
-use super::row::{AbortReason, PageMark, RouteRow, ShardRun};
+use super::super::issued_leases::GranterLock;
+use super::row::{AbortReason, PageCursor, RouteRow, ShardRange};
 use crate::base::codec::{Decode, Encode};
 use crate::base::{SessionId, Token};
 
 /// Of the groups in which a node is in sync, those whose data its host still has.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum KeptData {
+pub enum RetainedData {
     /// No groups.
     Nothing,
     /// All groups except those with these IDs, at most [`MISSING_MAX`](super::MISSING_MAX).
-    AllBut(Vec<u32>),
+    AllExcept(Vec<u32>),
 }
 
-impl KeptData {
+impl RetainedData {
     /// Returns whether the host has the data of a group.
     pub fn includes(&self, group: u32) -> bool {
-        matches!(self, KeptData::AllBut(missing) if !missing.contains(&group))
+        matches!(self, RetainedData::AllExcept(missing) if !missing.contains(&group))
     }
 }
 
@@ -35,38 +35,38 @@ pub enum RouteOp {
         /// Relative capacity; an ordinary node has 1000.
         weight: u32,
         /// Maximum number of groups with a replica on this node; 0 for no limit.
-        room: u32,
+        max_groups: u32,
         /// Random process ID, which distinguishes a restart from a new session.
         process: u64,
         /// Table revision that the node has seen. Its replicas in groups that changed after this
         /// revision are not activated yet: the node may be about to delete the data of an earlier
         /// replica of the same group.
-        seen: u64,
+        seen_rev: u64,
         /// The groups whose data the host still has. In any other group, a restarted process
         /// rejoins as a learner, because its disk may have been replaced.
-        data: KeptData,
+        data: RetainedData,
     },
     /// Executes a command from an operator or the rebalancer.
-    Order {
+    Command {
         /// The command.
-        order: RouteOrder,
+        command: RouteCommand,
         /// If set, the command is rejected if a row that it names has changed since this revision.
         expected: Option<u64>,
     },
     /// Applies a change proposed by a group's primary.
-    Drive {
+    Primary {
         /// The group's lock and the primary's epoch.
-        office: GranterLock,
+        lock: GranterLock,
         /// The change.
-        step: DriveOp,
+        step: PrimaryOp,
     },
     /// Executes a command from the elected rebalancer. Only `Migrate`, `ChangeReplica`,
     /// `Switchover` and `Abort` are allowed.
     Rebalance {
-        /// The [`super::BALANCER`] lock and its holder's token.
-        office: GranterLock,
+        /// The [`super::BALANCER_KEY`] lock and its holder's token.
+        lock: GranterLock,
         /// The command.
-        order: RouteOrder,
+        command: RouteCommand,
         /// Revision on which the command is based, as in [`RouteOp::Command`].
         expected: u64,
     },
@@ -74,11 +74,11 @@ pub enum RouteOp {
 
 /// Definition of a new group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct GroupOrder {
+pub struct GroupSpec {
     /// Group name, with the same syntax as a node ID.
     pub name: String,
     /// Nodes of the initial replicas, in order of preference for becoming primary.
-    pub members: Vec<String>,
+    pub replicas: Vec<String>,
     /// Target number of replicas; 0 for the length of `replicas`.
     pub size: u32,
     /// Minimum number of in-sync replicas required to acknowledge writes; 0 for half of `size`,
@@ -87,22 +87,22 @@ pub struct GroupOrder {
     /// True if replicas acknowledge a write only after persisting it.
     pub durable: bool,
     /// Unassigned shards to assign to the new group.
-    pub runs: Vec<ShardRun>,
+    pub ranges: Vec<ShardRange>,
 }
 
 /// A command that changes groups, shards or nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum RouteOrder {
+pub enum RouteCommand {
     /// Sets the number of shards, which cannot be changed afterwards.
-    Define(u32),
+    DefineShards(u32),
     /// Creates a group.
-    Group(GroupOrder),
+    CreateGroup(GroupSpec),
     /// Deletes a group that owns no shards.
-    Dissolve(String),
+    DropGroup(String),
     /// Migrates shards to a group.
-    Move {
+    Migrate {
         /// The shards, in ascending order. All must have the same owner, or all be unassigned.
-        runs: Vec<ShardRun>,
+        ranges: Vec<ShardRange>,
         /// Name of the target group.
         to: String,
         /// Maximum write pause of the first cutover attempt, in ms; 0 for the source's `pause_ms`
@@ -110,7 +110,7 @@ pub enum RouteOrder {
         budget_ms: u32,
     },
     /// Adds, removes or replaces a replica of a group.
-    Member {
+    ChangeReplica {
         /// Name of the group.
         group: String,
         /// Node of the replica to add; empty for none.
@@ -119,7 +119,7 @@ pub enum RouteOrder {
         replaces: String,
     },
     /// Requests a switchover to an in-sync replica.
-    Lead {
+    Switchover {
         /// Name of the group.
         group: String,
         /// Node that is to become primary.
@@ -127,11 +127,11 @@ pub enum RouteOrder {
     },
     /// Evacuates a node: it transfers its primary roles, and from then on becomes primary only if
     /// no other replica can.
-    Drain(String),
+    Evacuate(String),
     /// Makes a node active again.
-    Undrain(String),
+    Restore(String),
     /// Decommissions nodes: their primary roles and replicas move to other nodes.
-    Leave(Vec<String>),
+    Decommission(Vec<String>),
     /// Aborts the migration with this ID.
     Abort(u64),
     /// Makes a learner the only in-sync replica after all in-sync replicas are lost, like Kafka's
@@ -147,7 +147,7 @@ pub enum RouteOrder {
     /// Reassigns shards without migrating data. Allowed only to correct a frozen table.
     Assign {
         /// The shards, in ascending order.
-        runs: Vec<ShardRun>,
+        ranges: Vec<ShardRange>,
         /// Name of the group that has their data.
         to: String,
     },
@@ -157,7 +157,7 @@ pub enum RouteOrder {
 
 /// A change that a group's primary proposes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum DriveOp {
+pub enum PrimaryOp {
     /// Fences the migrating shards, which pauses writes to them.
     Fence {
         /// Migration ID.
@@ -175,7 +175,7 @@ pub enum DriveOp {
         note: String,
     },
     /// Cuts over: transfers ownership of the shards to the target group.
-    Cut {
+    Cutover {
         /// Migration ID.
         id: u64,
         /// Cutover attempt number.
@@ -199,9 +199,9 @@ pub enum DriveOp {
         note: String,
     },
     /// Completes a migration after the source has deleted its copy.
-    Cleaned(u64),
+    CleanupDone(u64),
     /// Aborts a migration before its cutover.
-    GiveUp {
+    Abort {
         /// Migration ID.
         id: u64,
         /// Reason for the abort.
@@ -224,14 +224,14 @@ pub enum DriveOp {
         node: String,
     },
     /// Removes the replica that this migration replaces or, after an abort, the one that it added.
-    Remove(u64),
+    RemoveReplica(u64),
     /// Clears the group's switchover request, which has completed or been abandoned.
-    Led,
+    ClearSuccessor,
 }
 
 /// Reason for rejecting an operation. A rejected operation changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum RouteObjection {
+pub enum RouteRejection {
     /// A row has changed since the revision on which the command is based.
     Changed {
         /// Current revision of that row.
@@ -239,7 +239,7 @@ pub enum RouteObjection {
     },
     /// The caller does not hold the required lock under this token or, for a cutover, the target
     /// group's primary has changed.
-    NotLeader {
+    NotPrimary {
         /// Token of the lock's current holder; 0 if none.
         current: Token,
     },
@@ -266,15 +266,15 @@ pub enum RouteObjection {
     /// The node is not active.
     NotActive,
     /// The node has reached its maximum number of groups.
-    NoRoom,
+    NodeFull,
     /// The node has been decommissioned.
-    NodeGone,
+    Decommissioned,
     /// The group has no such replica, or the replica is not in sync.
-    NoMember,
+    NoReplica,
     /// The node already has a replica of the group, or a different group has this name.
     Exists,
     /// The target group has no primary.
-    NoLeader,
+    NoPrimary,
     /// The group would have fewer than `min_in_sync` in-sync replicas.
     TooFewInSync,
     /// Too few nodes would remain to place the replicas of some groups.
@@ -285,14 +285,14 @@ pub enum RouteObjection {
         count: u32,
     },
     /// Other nodes are being decommissioned.
-    OthersLeave,
+    DecommissionInProgress,
     /// The group to delete has shards or a migration, the shards for a new group already have an
     /// owner, or `AcceptLoss` names a group that has a live in-sync replica.
     InUse,
     /// The migration has already cut over.
-    PastCut,
+    PastCutover,
     /// The replica is the group's primary.
-    Leads,
+    IsPrimary,
     /// A size limit of the table has been reached.
     Full,
     /// The table is frozen until an operator confirms it.
@@ -310,25 +310,25 @@ pub enum RouteOutcome {
         rev: u64,
     },
     /// A migration is in progress.
-    Moving {
+    Migrating {
         /// Migration ID.
         id: u64,
     },
     /// The operation was rejected and changed nothing.
-    Refused(RouteObjection),
+    Rejected(RouteRejection),
 }
 
-pub(super) type RouteAnswer = Result<RouteOutcome, RouteObjection>;
+pub(super) type RouteOpResult = Result<RouteOutcome, RouteRejection>;
 
 /// A query of the routing table.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteQuery {
     /// One page of rows, in a fixed order, starting after the cursor; `None` for the first page.
-    Page(Option<PageMark>),
+    Page(Option<PageCursor>),
     /// Rows that have changed after this revision.
     Changes(u64),
     /// Human-readable descriptions of the groups that a command would leave with too few nodes.
-    Objections(RouteOrder),
+    Rejections(RouteCommand),
     /// An empty page, which carries the table's revision.
     Revision,
 }
@@ -343,7 +343,7 @@ pub struct RoutePage {
     /// The rows.
     pub rows: Vec<RouteRow>,
     /// Cursor for the next page; `None` on the last page.
-    pub next: Option<PageMark>,
+    pub next: Option<PageCursor>,
 }
 
 /// Result of a [`RouteQuery`].
@@ -352,7 +352,7 @@ pub enum RouteQueryResult {
     /// One page, or all requested changes.
     Rows(RoutePage),
     /// The changes are too old or too large to return. The caller must read the whole table.
-    Forgotten,
+    Compacted,
     /// Human-readable messages.
-    Texts(Vec<String>),
+    Messages(Vec<String>),
 }

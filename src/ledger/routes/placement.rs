@@ -11,7 +11,7 @@ pub struct Replacement {
     /// Name of the group.
     pub group: String,
     /// Node of the replica to remove.
-    pub goes: String,
+    pub replaces: String,
     /// Node of the replica to add; empty if enough other replicas remain.
     pub node: String,
 }
@@ -21,7 +21,7 @@ pub struct Replacement {
 pub struct Placement<'a> {
     table: &'a RouteTable,
     /// Nodes whose replicas must be replaced.
-    going: BTreeSet<&'a str>,
+    removed: BTreeSet<&'a str>,
     /// Zones of all nodes that have not been decommissioned.
     zones: BTreeSet<&'a str>,
     /// Number of replicas per node, including those placed by this instance.
@@ -30,23 +30,23 @@ pub struct Placement<'a> {
 
 impl<'a> Placement<'a> {
     /// Creates a placement that treats the nodes in `removed` as removed.
-    pub fn new(table: &'a RouteTable, going: impl IntoIterator<Item = &'a str>) -> Placement<'a> {
-        let here = table.nodes.values().filter(|node| node.state != NodeState::Gone);
-        let zones = here.map(NodeRow::zone).filter(|zone| !zone.is_empty()).collect();
+    pub fn new(table: &'a RouteTable, removed: impl IntoIterator<Item = &'a str>) -> Placement<'a> {
+        let present = table.nodes.values().filter(|node| node.state != NodeState::Decommissioned);
+        let zones = present.map(NodeRow::zone).filter(|zone| !zone.is_empty()).collect();
         let mut load = BTreeMap::new();
-        for member in table.groups.values().flat_map(|group| &group.members) {
-            *load.entry(member.node.as_str()).or_default() += 1;
+        for replica in table.groups.values().flat_map(|group| &group.replicas) {
+            *load.entry(replica.node.as_str()).or_default() += 1;
         }
-        Placement { table, going: going.into_iter().collect(), zones, load }
+        Placement { table, removed: removed.into_iter().collect(), zones, load }
     }
 
-    fn stays(&self, name: &str) -> bool {
-        !self.going.contains(name)
+    fn is_retained(&self, name: &str) -> bool {
+        !self.removed.contains(name)
             && self
                 .table
                 .nodes
                 .get(name)
-                .is_some_and(|node| matches!(node.state, NodeState::Active | NodeState::Draining))
+                .is_some_and(|node| matches!(node.state, NodeState::Active | NodeState::Evacuating))
     }
 
     fn load(&self, node: &NodeRow) -> u32 {
@@ -54,8 +54,8 @@ impl<'a> Placement<'a> {
     }
 
     /// Returns whether a node can take one more replica.
-    pub fn has_room(&self, node: &NodeRow) -> bool {
-        node.room == 0 || self.load(node) < node.room
+    pub fn has_capacity(&self, node: &NodeRow) -> bool {
+        node.max_groups == 0 || self.load(node) < node.max_groups
     }
 
     /// Returns whether the group's replicas must be in distinct zones.
@@ -65,25 +65,25 @@ impl<'a> Placement<'a> {
 
     /// Returns the best node for a new replica of `group`, given that its other replicas are on the
     /// nodes in `other_nodes`.
-    pub fn choose(&self, group: &GroupRow, beside: &[&str]) -> Option<&'a NodeRow> {
-        let members = beside.iter().filter_map(|name| self.table.nodes.get(*name));
-        let taken: BTreeSet<&str> =
-            members.map(NodeRow::zone).filter(|zone| !zone.is_empty()).collect();
+    pub fn choose(&self, group: &GroupRow, other_nodes: &[&str]) -> Option<&'a NodeRow> {
+        let replicas = other_nodes.iter().filter_map(|name| self.table.nodes.get(*name));
+        let used_zones: BTreeSet<&str> =
+            replicas.map(NodeRow::zone).filter(|zone| !zone.is_empty()).collect();
         let is_zoned = self.is_zoned(group);
         let fits = |node: &&NodeRow| {
             node.state == NodeState::Active
                 && node.session.0 != 0
-                && !self.going.contains(node.name.as_str())
-                && group.member(&node.name).is_none()
-                && !beside.contains(&node.name.as_str())
-                && !(is_zoned && taken.contains(node.zone()))
-                && self.has_room(node)
+                && !self.removed.contains(node.name.as_str())
+                && group.replica(&node.name).is_none()
+                && !other_nodes.contains(&node.name.as_str())
+                && !(is_zoned && used_zones.contains(node.zone()))
+                && self.has_capacity(node)
         };
         // Choose the node with the fewest replicas relative to its weight. Ties are broken by name.
-        let share = |node: &&NodeRow| {
+        let relative_load = |node: &&NodeRow| {
             u64::from(self.load(node)) * 1_000_000 / u64::from(node.weight.max(1))
         };
-        self.table.nodes.values().filter(fits).min_by_key(share)
+        self.table.nodes.values().filter(fits).min_by_key(relative_load)
     }
 
     /// Records a new replica on a node.
@@ -93,42 +93,43 @@ impl<'a> Placement<'a> {
 
     /// Plans replacements for all replicas on the removed nodes. Returns the replacements, and the
     /// groups for which too few nodes remain.
-    pub fn replace(&mut self) -> (Vec<Replacement>, Vec<&'a GroupRow>) {
-        self.replace_in(self.table.groups.values())
+    pub fn plan_replacements(&mut self) -> (Vec<Replacement>, Vec<&'a GroupRow>) {
+        self.plan_replacements_in(self.table.groups.values())
     }
 
     /// Like [`Placement::plan_replacements`], but only for `groups`.
-    pub fn replace_in(
+    pub fn plan_replacements_in(
         &mut self,
         groups: impl Iterator<Item = &'a GroupRow>,
     ) -> (Vec<Replacement>, Vec<&'a GroupRow>) {
-        let (mut changes, mut lacking) = (Vec::new(), Vec::new());
-        let goes = |name: &str| self.going.contains(name);
-        let touched: Vec<&GroupRow> =
-            groups.filter(|group| group.members.iter().any(|m| goes(&m.node))).collect();
-        for group in touched {
-            let (mut beside, mut going) = (Vec::new(), Vec::new());
-            for member in &group.members {
-                match self.stays(&member.node) {
-                    true => beside.push(member.node.as_str()),
-                    false => going.push(member.node.as_str()),
+        let (mut changes, mut unplaceable) = (Vec::new(), Vec::new());
+        let replaces = |name: &str| self.removed.contains(name);
+        let affected: Vec<&GroupRow> =
+            groups.filter(|group| group.replicas.iter().any(|m| replaces(&m.node))).collect();
+        for group in affected {
+            let (mut other_nodes, mut to_replace) = (Vec::new(), Vec::new());
+            for replica in &group.replicas {
+                match self.is_retained(&replica.node) {
+                    true => other_nodes.push(replica.node.as_str()),
+                    false => to_replace.push(replica.node.as_str()),
                 }
             }
-            for gone in going {
+            for old_node in to_replace {
                 let mut node = "";
-                if beside.len() < group.size as usize {
-                    let Some(chosen) = self.choose(group, &beside) else {
-                        lacking.push(group);
+                if other_nodes.len() < group.size as usize {
+                    let Some(chosen) = self.choose(group, &other_nodes) else {
+                        unplaceable.push(group);
                         break;
                     };
                     node = &chosen.name;
                     self.add(chosen);
-                    beside.push(node);
+                    other_nodes.push(node);
                 }
-                let (group, goes, node) = (group.name.clone(), gone.to_owned(), node.to_owned());
-                changes.push(Replacement { group, goes, node });
+                let (group, replaces, node) =
+                    (group.name.clone(), old_node.to_owned(), node.to_owned());
+                changes.push(Replacement { group, replaces, node });
             }
         }
-        (changes, lacking)
+        (changes, unplaceable)
     }
 }

@@ -9,21 +9,21 @@ use crate::base::{SessionId, Token};
 
 /// An inclusive range of shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
-pub struct ShardRun {
+pub struct ShardRange {
     /// The first shard.
     pub first: u32,
     /// The last shard, inclusive.
     pub last: u32,
 }
 
-impl ShardRun {
+impl ShardRange {
     /// Returns the shards in the range.
     pub fn shards(self) -> std::ops::RangeInclusive<u32> {
         self.first..=self.last
     }
 
     /// Returns whether two ranges overlap.
-    pub fn meets(self, other: ShardRun) -> bool {
+    pub fn overlaps(self, other: ShardRange) -> bool {
         self.first <= other.last && other.first <= self.last
     }
 }
@@ -36,11 +36,11 @@ pub enum NodeState {
     #[default]
     Active,
     /// The node transfers its primary roles, and becomes primary only if no other replica can.
-    Draining,
+    Evacuating,
     /// The node is being decommissioned: it is evacuated, and its replicas migrate to other nodes.
-    Leaving,
+    Decommissioning,
     /// The node is decommissioned. Its name cannot register again until an operator restores it.
-    Gone,
+    Decommissioned,
 }
 
 /// A node that can store replicas.
@@ -57,7 +57,7 @@ pub struct NodeRow {
     /// Relative capacity; an ordinary node has 1000.
     pub weight: u32,
     /// Maximum number of groups with a replica on this node; 0 for no limit.
-    pub room: u32,
+    pub max_groups: u32,
     /// Random ID of the node's process.
     pub process: u64,
     /// Administrative state.
@@ -75,7 +75,7 @@ impl NodeRow {
 
 /// A replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
-pub struct GroupMember {
+pub struct GroupReplica {
     /// Name of the node.
     pub node: String,
     /// Session under which the replica is active. 0 until the node has seen its assignment, and
@@ -93,7 +93,7 @@ pub struct GroupRow {
     /// Name of the group.
     pub name: String,
     /// The replicas, in order of preference for becoming primary.
-    pub members: Vec<GroupMember>,
+    pub replicas: Vec<GroupReplica>,
     /// Target number of replicas.
     pub size: u32,
     /// Minimum number of in-sync replicas required to acknowledge writes.
@@ -109,31 +109,31 @@ pub struct GroupRow {
 
 impl GroupRow {
     /// Returns the replica on `node`.
-    pub fn member(&self, node: &str) -> Option<&GroupMember> {
-        self.members.iter().find(|member| member.node == node)
+    pub fn replica(&self, node: &str) -> Option<&GroupReplica> {
+        self.replicas.iter().find(|replica| replica.node == node)
     }
 
     /// Returns the number of in-sync replicas.
     pub fn in_sync(&self) -> usize {
-        self.members.iter().filter(|member| member.in_sync).count()
+        self.replicas.iter().filter(|replica| replica.in_sync).count()
     }
 }
 
 /// What a migration moves.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum MoveKind {
+pub enum MigrationKind {
     /// Shards move from one group to another.
     Shards {
         /// The shards, in ascending order.
-        runs: Vec<ShardRun>,
+        ranges: Vec<ShardRange>,
         /// ID of the source group.
         from: u32,
         /// ID of the target group.
         to: u32,
     },
     /// A replica is added, removed or replaced.
-    Member {
+    Replica {
         /// Group ID.
         group: u32,
         /// Node of the replica to add; empty for none.
@@ -146,48 +146,48 @@ pub enum MoveKind {
 /// Current step of a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum MoveStep {
+pub enum MigrationStep {
     /// Shard migration: the data is being copied while the source still accepts writes.
     Copy,
     /// Shard migration: writes are paused while the remaining writes are copied.
     Fence,
     /// Shard migration: the target owns the shards, and the source is deleting its copy.
-    Clean,
+    Cleanup,
     /// Replica migration: the new replica is catching up.
-    Learn,
+    CatchUp,
     /// Replica migration: the new replica is in sync, and the old one is being removed.
     Replace,
     /// Replica migration: aborted after admission, so the new replica is being removed.
-    Undo,
+    Rollback,
 }
 
-impl MoveStep {
+impl MigrationStep {
     /// Returns the step's name as it appears in events and reports.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
-            MoveStep::Copy => "copy",
-            MoveStep::Fence => "fence",
-            MoveStep::Clean => "cleanup",
-            MoveStep::Learn => "catch_up",
-            MoveStep::Replace => "replace",
-            MoveStep::Undo => "rollback",
+            MigrationStep::Copy => "copy",
+            MigrationStep::Fence => "fence",
+            MigrationStep::Cleanup => "cleanup",
+            MigrationStep::CatchUp => "catch_up",
+            MigrationStep::Replace => "replace",
+            MigrationStep::Rollback => "rollback",
         }
     }
 }
 
 /// A migration in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
-pub struct MoveRow {
+pub struct Migration {
     /// Migration ID. Later migrations have higher IDs.
     pub id: u64,
     /// What is being migrated.
-    pub kind: MoveKind,
+    pub kind: MigrationKind,
     /// Current step.
-    pub step: MoveStep,
+    pub step: MigrationStep,
     /// Number of the current cutover attempt, starting at 0.
     pub attempt: u32,
     /// Epoch of the primary that last updated the row.
-    pub leader: Token,
+    pub primary_epoch: Token,
     /// Epoch of the target's primary at cutover.
     pub target_epoch: Token,
     /// Source log position up to which the target has all writes.
@@ -202,7 +202,7 @@ pub struct MoveRow {
     /// Duration of the write pause at cutover, in microseconds.
     pub pause_us: u64,
     /// Ledger time at which the migration started, in ms.
-    pub began_ms: u64,
+    pub started_ms: u64,
     /// Ledger time of the last progress, in ms.
     pub progress_ms: u64,
     /// Human-readable status from the primary; empty if none.
@@ -211,26 +211,26 @@ pub struct MoveRow {
     pub rev: u64,
 }
 
-impl MoveRow {
+impl Migration {
     /// Returns whether the migration can still be aborted: the source still owns the shards, or the
     /// old replica has not been removed.
-    pub fn is_open(&self) -> bool {
-        self.step != MoveStep::Clean
+    pub fn is_abortable(&self) -> bool {
+        self.step != MigrationStep::Cleanup
     }
 
     /// Returns the ID of the group whose primary drives the migration.
     pub fn group(&self) -> u32 {
         match self.kind {
-            MoveKind::Shards { from, .. } => from,
-            MoveKind::Member { group, .. } => group,
+            MigrationKind::Shards { from, .. } => from,
+            MigrationKind::Replica { group, .. } => group,
         }
     }
 
     /// Returns the migrating shards; empty for a replica migration.
-    pub fn runs(&self) -> &[ShardRun] {
+    pub fn ranges(&self) -> &[ShardRange] {
         match &self.kind {
-            MoveKind::Shards { runs, .. } => runs,
-            MoveKind::Member { .. } => &[],
+            MigrationKind::Shards { ranges, .. } => ranges,
+            MigrationKind::Replica { .. } => &[],
         }
     }
 }
@@ -240,22 +240,22 @@ impl MoveRow {
 #[serde(rename_all = "snake_case")]
 pub enum AbortReason {
     /// A command aborted the migration.
-    Ordered,
+    Requested,
     /// The migration made no progress for too long.
     Stalled,
     /// The target is unreachable or has no primary.
     Unreachable,
     /// The remaining writes could not be copied within the maximum pause: the write rate is too
     /// high, or a single write takes too long.
-    TooHot,
+    PauseExceeded,
     /// The host rejected the copy.
-    Refused,
+    Rejected,
 }
 
 /// Outcome of a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum MoveEnd {
+pub enum MigrationOutcome {
     /// The migration completed.
     Done,
     /// The migration was aborted and rolled back.
@@ -264,12 +264,12 @@ pub enum MoveEnd {
 
 /// A finished migration.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
-pub struct MoveRecord {
+pub struct FinishedMigration {
     /// Final state of the migration.
     #[serde(flatten)]
-    pub row: MoveRow,
+    pub row: Migration,
     /// Outcome.
-    pub end: MoveEnd,
+    pub end: MigrationOutcome,
     /// Ledger time at which the migration finished, in ms.
     pub ended_ms: u64,
 }
@@ -298,32 +298,32 @@ pub enum RouteRow {
     /// A group.
     Group(GroupRow),
     /// A migration in progress.
-    Move(MoveRow),
+    Migration(Migration),
     /// A finished migration.
-    Ended(MoveRecord),
+    Finished(FinishedMigration),
     /// A shard range and the ID of the group that owns it; 0 if unassigned.
-    Shards(ShardRun, u32),
+    Shards(ShardRange, u32),
     /// Tombstone for a node that is no longer registered.
-    NodeGone(String),
+    NodeDeleted(String),
     /// Tombstone for a deleted group.
-    GroupGone(u32),
+    GroupDeleted(u32),
     /// Tombstone for a migration that is no longer in progress.
-    MoveGone(u64),
+    MigrationDeleted(u64),
     /// The table's revision. This is the last row of a snapshot.
     Revision(u64),
 }
 
 /// Pagination cursor: the position after which a page starts.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum PageMark {
+pub enum PageCursor {
     /// After this node.
     Node(String),
     /// After this group.
     Group(u32),
     /// After this migration in progress.
-    Move(u64),
+    Migration(u64),
     /// After this finished migration.
-    Ended(u64),
+    Finished(u64),
     /// After this shard.
     Shard(u32),
 }

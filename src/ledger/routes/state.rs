@@ -2,23 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::super::bounds::{bytes, count};
+use super::super::bounds::{check_bytes, check_count};
 use super::super::component::{Component, ComponentContext, Eligibility, QueryContext};
-use super::super::offices::GranterLock;
-use super::super::refusal::Refusal;
+use super::super::issued_leases::GranterLock;
+use super::super::rejection::Rejection;
 use super::op::{
-    DriveOp, KeptData, RouteObjection, RouteOp, RouteOrder, RouteOutcome, RoutePage, RouteQuery,
-    RouteQueryResult,
+    PrimaryOp, RetainedData, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery,
+    RouteQueryResult, RouteRejection,
 };
 use super::placement::Placement;
 use super::row::{
-    GroupMember, GroupRow, MoveEnd, MoveKind, MoveRecord, MoveRow, MoveStep, NodeRow, NodeState,
-    PageMark, RouteRow, RouteSettings, ShardRun,
+    FinishedMigration, GroupReplica, GroupRow, Migration, MigrationKind, MigrationOutcome,
+    MigrationStep, NodeRow, NodeState, PageCursor, RouteRow, RouteSettings, ShardRange,
 };
 use super::table::RouteTable;
 use super::{
-    BALANCER, GROUP_NAME_MAX, MEMBERS_MAX, MISSING_MAX, NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX,
-    ORDER_NODES_MAX, RUNS_MAX, WATCHED, group_of, office_of,
+    BALANCER_KEY, COMMAND_NODES_MAX, GROUP_NAME_MAX, MISSING_MAX, NODE_LABELS_MAX, NODE_TEXT_MAX,
+    NOTE_MAX, RANGES_MAX, REPLICAS_MAX, ROUTES_WATCH_KEY, group_lock_key, group_of,
 };
 use crate::base::codec;
 use crate::base::ids::NODE_ID_MAX;
@@ -26,14 +26,14 @@ use crate::base::mutant::mutant;
 use crate::base::{Error, Key, Result, SessionId};
 
 /// Maximum number of entries in the change log.
-const CHANGES: usize = 4_096;
+const CHANGE_LOG_MAX: usize = 4_096;
 /// Size at which a page is closed. The row that crosses it still fits within a client's message
 /// size limit.
 const PAGE_BYTES: usize = 256 << 10;
 /// Maximum size of a response to `RouteQuery::Changes`.
 const CHANGES_BYTES: usize = 512 << 10;
 /// Added to the election rank of a replica on an evacuated node, so that it ranks last.
-const DRAINED: u32 = 1 << 16;
+const EVACUATED_RANK: u32 = 1 << 16;
 /// A forced recovery adds this to the revision. It exceeds the number of changes that the recovery
 /// can have lost, so no revision is reused.
 pub const RECOVERY_REVISIONS: u64 = 1 << 32;
@@ -43,9 +43,9 @@ enum RouteKey {
     Settings,
     Node(String),
     Group(u32),
-    Move(u64),
-    Ended(u64),
-    Shards(ShardRun),
+    Migration(u64),
+    Finished(u64),
+    Shards(ShardRange),
 }
 
 /// The routing table and a log of its recent changes.
@@ -67,7 +67,7 @@ pub(super) struct RouteChange<'a> {
     rev: u64,
     changed: bool,
     /// Group locks whose waiters may have become eligible.
-    offices: BTreeSet<Key>,
+    group_locks: BTreeSet<Key>,
 }
 
 impl RouteChange<'_> {
@@ -75,10 +75,10 @@ impl RouteChange<'_> {
         &self.routes.table
     }
 
-    fn note(&mut self, key: RouteKey) {
+    fn log_change(&mut self, key: RouteKey) {
         self.changed = true;
         self.routes.changes.push_back((self.rev, key));
-        while self.routes.changes.len() > CHANGES {
+        while self.routes.changes.len() > CHANGE_LOG_MAX {
             if let Some((rev, _)) = self.routes.changes.pop_front() {
                 self.routes.floor = rev;
             }
@@ -86,7 +86,7 @@ impl RouteChange<'_> {
     }
 
     pub(super) fn settings(&mut self) -> &mut RouteSettings {
-        self.note(RouteKey::Settings);
+        self.log_change(RouteKey::Settings);
         &mut self.routes.table.settings
     }
 
@@ -97,16 +97,16 @@ impl RouteChange<'_> {
     }
 
     pub(super) fn put_node(&mut self, row: NodeRow) {
-        self.note(RouteKey::Node(row.name.clone()));
+        self.log_change(RouteKey::Node(row.name.clone()));
         for group in self.routes.table.groups_of(&row.name) {
-            self.offices.extend(office_of(&group.name));
+            self.group_locks.extend(group_lock_key(&group.name));
         }
         self.routes.table.put(RouteRow::Node(NodeRow { rev: self.rev, ..row }));
     }
 
     pub(super) fn remove_node(&mut self, name: String) {
         self.routes.table.nodes.remove(&name);
-        self.note(RouteKey::Node(name));
+        self.log_change(RouteKey::Node(name));
     }
 
     pub(super) fn put_group(&mut self, row: GroupRow) {
@@ -116,59 +116,62 @@ impl RouteChange<'_> {
             "the group ID was issued"
         );
         debug_assert!(
-            table.group(&row.name).is_none_or(|known| known.number == row.number),
+            table.group(&row.name).is_none_or(|existing| existing.number == row.number),
             "group names are unique"
         );
-        debug_assert!(!row.members.is_empty(), "a group has replicas");
+        debug_assert!(!row.replicas.is_empty(), "a group has replicas");
         debug_assert!(
-            row.members.iter().all(|member| table.nodes.contains_key(&member.node)),
+            row.replicas.iter().all(|replica| table.nodes.contains_key(&replica.node)),
             "replicas are on registered nodes"
         );
         debug_assert!((1..=row.size).contains(&row.min_in_sync), "the write quorum is reachable");
-        self.note(RouteKey::Group(row.number));
-        self.offices.extend(office_of(&row.name));
+        self.log_change(RouteKey::Group(row.number));
+        self.group_locks.extend(group_lock_key(&row.name));
         self.routes.table.put(RouteRow::Group(GroupRow { rev: self.rev, ..row }));
     }
 
     pub(super) fn remove_group(&mut self, number: u32) {
         debug_assert!(self.table().owned(number) == 0, "a deleted group has no shards");
-        self.note(RouteKey::Group(number));
-        self.routes.table.put(RouteRow::GroupGone(number));
+        self.log_change(RouteKey::Group(number));
+        self.routes.table.put(RouteRow::GroupDeleted(number));
     }
 
-    pub(super) fn put_move(&mut self, row: MoveRow) {
+    pub(super) fn put_migration(&mut self, row: Migration) {
         debug_assert!(
-            matches!(row.kind, MoveKind::Shards { .. })
-                == matches!(row.step, MoveStep::Copy | MoveStep::Fence | MoveStep::Clean),
+            matches!(row.kind, MigrationKind::Shards { .. })
+                == matches!(
+                    row.step,
+                    MigrationStep::Copy | MigrationStep::Fence | MigrationStep::Cleanup
+                ),
             "the step fits the kind of migration"
         );
-        if let Some(known) = self.table().moves.get(&row.id) {
-            debug_assert!(known.kind == row.kind, "the subject of a migration is fixed");
-            debug_assert!(known.attempt <= row.attempt, "attempt numbers never decrease");
-            debug_assert!(known.is_open() || !row.is_open(), "a cutover is final");
+        if let Some(existing) = self.table().migrations.get(&row.id) {
+            debug_assert!(existing.kind == row.kind, "the subject of a migration is fixed");
+            debug_assert!(existing.attempt <= row.attempt, "attempt numbers never decrease");
+            debug_assert!(existing.is_abortable() || !row.is_abortable(), "a cutover is final");
             debug_assert!(
-                known.step != MoveStep::Copy || row.is_open(),
+                existing.step != MigrationStep::Copy || row.is_abortable(),
                 "a fence precedes the cutover"
             );
         }
-        self.note(RouteKey::Move(row.id));
-        self.routes.table.put(RouteRow::Move(MoveRow { rev: self.rev, ..row }));
+        self.log_change(RouteKey::Migration(row.id));
+        self.routes.table.put(RouteRow::Migration(Migration { rev: self.rev, ..row }));
     }
 
-    pub(super) fn end_move(&mut self, row: MoveRow, end: MoveEnd) {
-        debug_assert!(self.table().moves.contains_key(&row.id), "a migration finishes once");
-        self.note(RouteKey::Move(row.id));
-        self.note(RouteKey::Ended(row.id));
-        self.routes.table.moves.remove(&row.id);
-        let row = MoveRow { rev: self.rev, ..row };
-        self.routes.table.remember(MoveRecord { row, end, ended_ms: self.now });
+    pub(super) fn finish_migration(&mut self, row: Migration, end: MigrationOutcome) {
+        debug_assert!(self.table().migrations.contains_key(&row.id), "a migration finishes once");
+        self.log_change(RouteKey::Migration(row.id));
+        self.log_change(RouteKey::Finished(row.id));
+        self.routes.table.migrations.remove(&row.id);
+        let row = Migration { rev: self.rev, ..row };
+        self.routes.table.add_to_history(FinishedMigration { row, end, ended_ms: self.now });
     }
 
-    pub(super) fn set_owner(&mut self, run: ShardRun, group: u32) {
+    pub(super) fn set_owner(&mut self, range: ShardRange, group: u32) {
         debug_assert!(self.table().groups.contains_key(&group), "the owner of a shard exists");
-        debug_assert!(run.last < self.table().settings.shards, "the shards exist");
-        self.note(RouteKey::Shards(run));
-        self.routes.table.set_owner(run, group);
+        debug_assert!(range.last < self.table().settings.shards, "the shards exist");
+        self.log_change(RouteKey::Shards(range));
+        self.routes.table.set_owner(range, group);
     }
 
     /// Returns the result of a successful operation.
@@ -194,37 +197,37 @@ impl Routes {
 
     /// Returns whether an operation must be rejected because the table is frozen.
     fn is_frozen_for(&self, op: &RouteOp) -> bool {
-        let may_pass = matches!(
+        let is_allowed = matches!(
             op,
-            RouteOp::Order { order: RouteOrder::Confirm | RouteOrder::Assign { .. }, .. }
+            RouteOp::Command { command: RouteCommand::Confirm | RouteCommand::Assign { .. }, .. }
         );
-        self.table.settings.frozen && !may_pass
+        self.table.settings.frozen && !is_allowed
     }
 
     /// Runs an operation. Returns its result and the locks whose waiters may have become eligible.
     fn change<R>(
         &mut self,
         now: u64,
-        act: impl FnOnce(&mut RouteChange<'_>) -> R,
+        action: impl FnOnce(&mut RouteChange<'_>) -> R,
     ) -> (R, Vec<Key>) {
         let rev = self.table.rev + 1;
         let mut change =
-            RouteChange { routes: self, now, rev, changed: false, offices: BTreeSet::new() };
-        let result = act(&mut change);
-        let (changed, offices) = (change.changed, change.offices);
+            RouteChange { routes: self, now, rev, changed: false, group_locks: BTreeSet::new() };
+        let result = action(&mut change);
+        let (changed, group_locks) = (change.changed, change.group_locks);
         if changed {
             self.table.rev = rev;
         }
-        (result, offices.into_iter().collect())
+        (result, group_locks.into_iter().collect())
     }
 
     /// Clears the sessions that have ended, and deletes their nodes if they are active and have no
     /// replicas.
-    fn forget(&mut self, lives: &dyn Fn(SessionId) -> bool, now: u64) {
-        let ended = |node: &&NodeRow| node.session.0 != 0 && !lives(node.session);
-        let ended: Vec<NodeRow> = self.table.nodes.values().filter(ended).cloned().collect();
+    fn remove_dead_sessions(&mut self, is_alive: &dyn Fn(SessionId) -> bool, now: u64) {
+        let dead = |node: &&NodeRow| node.session.0 != 0 && !is_alive(node.session);
+        let dead: Vec<NodeRow> = self.table.nodes.values().filter(dead).cloned().collect();
         self.change(now, |change| {
-            for mut node in ended {
+            for mut node in dead {
                 node.session = SessionId(0);
                 let groups: Vec<GroupRow> = change.table().groups_of(&node.name).cloned().collect();
                 if groups.is_empty() && node.state == NodeState::Active {
@@ -233,8 +236,8 @@ impl Routes {
                 }
                 change.put_node(node.clone());
                 for mut group in groups {
-                    for member in group.members.iter_mut().filter(|m| m.node == node.name) {
-                        member.session = SessionId(0);
+                    for replica in group.replicas.iter_mut().filter(|m| m.node == node.name) {
+                        replica.session = SessionId(0);
                     }
                     change.put_group(group);
                 }
@@ -245,7 +248,7 @@ impl Routes {
     /// Returns the current state of each row that changed after revision `since`.
     fn changes_after(&self, since: u64, clock_ms: u64) -> RouteQueryResult {
         if since < self.floor || since > self.table.rev {
-            return RouteQueryResult::Forgotten;
+            return RouteQueryResult::Compacted;
         }
         let later = self.changes.iter().rev().take_while(|(rev, _)| *rev > since);
         let keys: BTreeSet<&RouteKey> = later.map(|(_, key)| key).collect();
@@ -253,7 +256,7 @@ impl Routes {
         for row in keys.into_iter().flat_map(|key| self.rows_of(key)) {
             length += codec::length(&row);
             if length > CHANGES_BYTES {
-                return RouteQueryResult::Forgotten;
+                return RouteQueryResult::Compacted;
             }
             rows.push(row);
         }
@@ -265,101 +268,104 @@ impl Routes {
         vec![match key {
             RouteKey::Settings => RouteRow::Settings(table.settings),
             RouteKey::Node(name) => table.nodes.get(name).map_or_else(
-                || RouteRow::NodeGone(name.clone()),
+                || RouteRow::NodeDeleted(name.clone()),
                 |row| RouteRow::Node(row.clone()),
             ),
             RouteKey::Group(number) => table
                 .groups
                 .get(number)
-                .map_or(RouteRow::GroupGone(*number), |row| RouteRow::Group(row.clone())),
-            RouteKey::Move(id) => table
-                .moves
+                .map_or(RouteRow::GroupDeleted(*number), |row| RouteRow::Group(row.clone())),
+            RouteKey::Migration(id) => table
+                .migrations
                 .get(id)
-                .map_or(RouteRow::MoveGone(*id), |row| RouteRow::Move(row.clone())),
-            RouteKey::Ended(id) => {
-                let ended = table.history.iter().filter(|record| record.row.id == *id);
-                return ended.cloned().map(RouteRow::Ended).collect();
+                .map_or(RouteRow::MigrationDeleted(*id), |row| RouteRow::Migration(row.clone())),
+            RouteKey::Finished(id) => {
+                let finished = table.history.iter().filter(|record| record.row.id == *id);
+                return finished.cloned().map(RouteRow::Finished).collect();
             }
-            RouteKey::Shards(run) => {
-                let parts = table.parts(std::slice::from_ref(run));
+            RouteKey::Shards(range) => {
+                let parts = table.parts(std::slice::from_ref(range));
                 return parts.map(|(part, group)| RouteRow::Shards(part, group)).collect();
             }
         }]
     }
 
     /// Returns all rows after the cursor, in a fixed order, each with its own cursor.
-    fn rows_after(&self, after: Option<&PageMark>) -> impl Iterator<Item = (RouteRow, PageMark)> {
+    fn rows_after(
+        &self,
+        after: Option<&PageCursor>,
+    ) -> impl Iterator<Item = (RouteRow, PageCursor)> {
         let table = &self.table;
-        let place = |mark: &PageMark| match mark {
-            PageMark::Node(_) => 1,
-            PageMark::Group(_) => 2,
-            PageMark::Move(_) => 3,
-            PageMark::Ended(_) => 4,
-            PageMark::Shard(_) => 5,
+        let section = |cursor: &PageCursor| match cursor {
+            PageCursor::Node(_) => 1,
+            PageCursor::Group(_) => 2,
+            PageCursor::Migration(_) => 3,
+            PageCursor::Finished(_) => 4,
+            PageCursor::Shard(_) => 5,
         };
-        let at = after.map_or(0, place);
-        let settings =
-            (at == 0).then(|| (RouteRow::Settings(table.settings), PageMark::Node(String::new())));
+        let at = after.map_or(0, section);
+        let settings = (at == 0)
+            .then(|| (RouteRow::Settings(table.settings), PageCursor::Node(String::new())));
         let node = match after {
-            Some(PageMark::Node(name)) => name.as_str(),
+            Some(PageCursor::Node(name)) => name.as_str(),
             _ => "",
         };
         let nodes = (at <= 1).then(|| {
             use std::ops::Bound::{Excluded, Unbounded};
             let rows = table.nodes.range::<str, _>((Excluded(node), Unbounded));
-            rows.map(|(name, row)| (RouteRow::Node(row.clone()), PageMark::Node(name.clone())))
+            rows.map(|(name, row)| (RouteRow::Node(row.clone()), PageCursor::Node(name.clone())))
         });
         let group = match after {
-            Some(PageMark::Group(number)) => number.saturating_add(1),
+            Some(PageCursor::Group(number)) => number.saturating_add(1),
             _ => 0,
         };
         let groups = (at <= 2).then(|| {
             let rows = table.groups.range(group..);
-            rows.map(|(number, row)| (RouteRow::Group(row.clone()), PageMark::Group(*number)))
+            rows.map(|(number, row)| (RouteRow::Group(row.clone()), PageCursor::Group(*number)))
         });
-        let open = match after {
-            Some(PageMark::Move(id)) => id.saturating_add(1),
+        let first_migration = match after {
+            Some(PageCursor::Migration(id)) => id.saturating_add(1),
             _ => 0,
         };
-        let moves = (at <= 3).then(|| {
-            let rows = table.moves.range(open..);
-            rows.map(|(id, row)| (RouteRow::Move(row.clone()), PageMark::Move(*id)))
+        let migrations = (at <= 3).then(|| {
+            let rows = table.migrations.range(first_migration..);
+            rows.map(|(id, row)| (RouteRow::Migration(row.clone()), PageCursor::Migration(*id)))
         });
         // The history is ordered by finish time, not by ID.
-        let ended = match after {
-            Some(PageMark::Ended(id)) => {
+        let finished = match after {
+            Some(PageCursor::Finished(id)) => {
                 table.history.iter().position(|r| r.row.id == *id).map_or(0, |at| at + 1)
             }
             _ => 0,
         };
         let history = (at <= 4).then(|| {
-            let rows = table.history.iter().skip(ended);
-            rows.map(|row| (RouteRow::Ended(row.clone()), PageMark::Ended(row.row.id)))
+            let rows = table.history.iter().skip(finished);
+            rows.map(|row| (RouteRow::Finished(row.clone()), PageCursor::Finished(row.row.id)))
         });
         let shard = match after {
-            Some(PageMark::Shard(shard)) => shard.saturating_add(1),
+            Some(PageCursor::Shard(shard)) => shard.saturating_add(1),
             _ => 0,
         };
-        let shards = table.runs(shard).filter(|(_, group)| *group != 0);
-        let shards =
-            shards.map(|(run, group)| (RouteRow::Shards(run, group), PageMark::Shard(run.last)));
+        let shards = table.ranges(shard).filter(|(_, group)| *group != 0);
+        let shards = shards
+            .map(|(range, group)| (RouteRow::Shards(range, group), PageCursor::Shard(range.last)));
         settings
             .into_iter()
             .chain(nodes.into_iter().flatten())
             .chain(groups.into_iter().flatten())
-            .chain(moves.into_iter().flatten())
+            .chain(migrations.into_iter().flatten())
             .chain(history.into_iter().flatten())
             .chain(shards)
     }
 
-    fn page(&self, after: Option<&PageMark>, clock_ms: u64) -> RoutePage {
+    fn page(&self, after: Option<&PageCursor>, clock_ms: u64) -> RoutePage {
         let mut page = RoutePage { rev: self.table.rev, clock_ms, ..RoutePage::default() };
         let mut length = 0;
-        for (row, mark) in self.rows_after(after) {
+        for (row, cursor) in self.rows_after(after) {
             length += codec::length(&row);
             page.rows.push(row);
             if length >= PAGE_BYTES {
-                page.next = Some(mark);
+                page.next = Some(cursor);
                 break;
             }
         }
@@ -367,85 +373,87 @@ impl Routes {
     }
 
     /// Describes each group that a decommission command would leave with too few nodes.
-    fn objections(&self, order: &RouteOrder) -> Vec<String> {
-        let RouteOrder::Leave(nodes) = order else { return Vec::new() };
+    fn rejections(&self, command: &RouteCommand) -> Vec<String> {
+        let RouteCommand::Decommission(nodes) = command else { return Vec::new() };
         let mut placement = Placement::new(&self.table, nodes.iter().map(String::as_str));
-        let lacks = |group: &GroupRow| {
+        let describe = |group: &GroupRow| {
             format!("too few nodes remain for group {} ({} replicas)", group.name, group.size)
         };
-        placement.replace().1.into_iter().map(lacks).collect()
+        placement.plan_replacements().1.into_iter().map(describe).collect()
     }
 }
 
 /// Checks that shard ranges are within the limit, well-formed, ascending and disjoint.
-fn check_runs(runs: &[ShardRun]) -> Result<()> {
-    count("shards", runs.len(), RUNS_MAX)?;
-    let apart = runs.windows(2).all(|pair| pair[0].last < pair[1].first);
-    if !apart || runs.iter().any(|run| run.first > run.last) {
+fn check_ranges(ranges: &[ShardRange]) -> Result<()> {
+    check_count("shards", ranges.len(), RANGES_MAX)?;
+    let disjoint = ranges.windows(2).all(|pair| pair[0].last < pair[1].first);
+    if !disjoint || ranges.iter().any(|range| range.first > range.last) {
         return Err(Error::invalid("shards", "ranges must be ascending and must not overlap"));
     }
     Ok(())
 }
 
-fn check_order(order: &RouteOrder) -> Result<()> {
-    let name = |field: &str, name: &str| bytes(field, name, NODE_ID_MAX);
-    match order {
-        RouteOrder::Group(group) => {
-            bytes("group", &group.name, GROUP_NAME_MAX)?;
-            count("replicas", group.members.len(), MEMBERS_MAX)?;
-            group.members.iter().try_for_each(|node| name("replicas", node))?;
-            check_runs(&group.runs)
+fn check_command(command: &RouteCommand) -> Result<()> {
+    let name = |field: &str, name: &str| check_bytes(field, name, NODE_ID_MAX);
+    match command {
+        RouteCommand::CreateGroup(group) => {
+            check_bytes("group", &group.name, GROUP_NAME_MAX)?;
+            check_count("replicas", group.replicas.len(), REPLICAS_MAX)?;
+            group.replicas.iter().try_for_each(|node| name("replicas", node))?;
+            check_ranges(&group.ranges)
         }
-        RouteOrder::Move { runs, to, .. } => {
+        RouteCommand::Migrate { ranges, to, .. } => {
             name("to", to)?;
-            check_runs(runs)
+            check_ranges(ranges)
         }
-        RouteOrder::Member { group, node, replaces } => {
+        RouteCommand::ChangeReplica { group, node, replaces } => {
             name("group", group)?;
             name("replica", node)?;
             name("replaces", replaces)
         }
-        RouteOrder::Lead { group, node } | RouteOrder::AcceptLoss { group, node } => {
+        RouteCommand::Switchover { group, node } | RouteCommand::AcceptLoss { group, node } => {
             name("group", group)?;
             name("node", node)
         }
-        RouteOrder::Dissolve(group) => name("group", group),
-        RouteOrder::Drain(node) | RouteOrder::Undrain(node) => name("node", node),
-        RouteOrder::Leave(nodes) => {
-            count("nodes", nodes.len(), ORDER_NODES_MAX)?;
+        RouteCommand::DropGroup(group) => name("group", group),
+        RouteCommand::Evacuate(node) | RouteCommand::Restore(node) => name("node", node),
+        RouteCommand::Decommission(nodes) => {
+            check_count("nodes", nodes.len(), COMMAND_NODES_MAX)?;
             nodes.iter().try_for_each(|node| name("nodes", node))
         }
-        RouteOrder::Assign { runs, to } => {
+        RouteCommand::Assign { ranges, to } => {
             name("to", to)?;
-            check_runs(runs)
+            check_ranges(ranges)
         }
-        RouteOrder::Define(_)
-        | RouteOrder::Abort(_)
-        | RouteOrder::Balance(_)
-        | RouteOrder::Confirm => Ok(()),
+        RouteCommand::DefineShards(_)
+        | RouteCommand::Abort(_)
+        | RouteCommand::Balance(_)
+        | RouteCommand::Confirm => Ok(()),
     }
 }
 
-fn check_step(step: &DriveOp) -> Result<()> {
+fn check_step(step: &PrimaryOp) -> Result<()> {
     match step {
-        DriveOp::Unfence { note, .. }
-        | DriveOp::Progress { note, .. }
-        | DriveOp::GiveUp { note, .. } => bytes("note", note, NOTE_MAX),
-        DriveOp::Admit { node, .. } | DriveOp::Exclude { node } => bytes("node", node, NODE_ID_MAX),
-        DriveOp::Fence { .. }
-        | DriveOp::Cut { .. }
-        | DriveOp::Cleaned(_)
-        | DriveOp::Remove(_)
-        | DriveOp::Led => Ok(()),
+        PrimaryOp::Unfence { note, .. }
+        | PrimaryOp::Progress { note, .. }
+        | PrimaryOp::Abort { note, .. } => check_bytes("note", note, NOTE_MAX),
+        PrimaryOp::Admit { node, .. } | PrimaryOp::Exclude { node } => {
+            check_bytes("node", node, NODE_ID_MAX)
+        }
+        PrimaryOp::Fence { .. }
+        | PrimaryOp::Cutover { .. }
+        | PrimaryOp::CleanupDone(_)
+        | PrimaryOp::RemoveReplica(_)
+        | PrimaryOp::ClearSuccessor => Ok(()),
     }
 }
 
 fn check_labels(labels: &BTreeMap<String, String>) -> Result<()> {
-    count("labels", labels.len(), NODE_LABELS_MAX)?;
+    check_count("labels", labels.len(), NODE_LABELS_MAX)?;
     labels
         .iter()
         .flat_map(|(name, value)| [name, value])
-        .try_for_each(|text| bytes("labels", text, NODE_TEXT_MAX))
+        .try_for_each(|text| check_bytes("labels", text, NODE_TEXT_MAX))
 }
 
 impl Component for Routes {
@@ -458,125 +466,131 @@ impl Component for Routes {
     fn check(op: &RouteOp) -> Result<()> {
         match op {
             RouteOp::Join { address, labels, data, .. } => {
-                bytes("address", address, NODE_TEXT_MAX)?;
-                if let KeptData::AllBut(missing) = data {
-                    count("missing groups", missing.len(), MISSING_MAX)?;
+                check_bytes("address", address, NODE_TEXT_MAX)?;
+                if let RetainedData::AllExcept(missing) = data {
+                    check_count("missing groups", missing.len(), MISSING_MAX)?;
                 }
                 check_labels(labels)
             }
-            RouteOp::Order { order, .. } => check_order(order),
-            RouteOp::Drive { step, .. } => check_step(step),
-            RouteOp::Rebalance { office, order, .. } => {
-                let may_order = matches!(
-                    order,
-                    RouteOrder::Move { .. }
-                        | RouteOrder::Member { .. }
-                        | RouteOrder::Lead { .. }
-                        | RouteOrder::Abort(_)
+            RouteOp::Command { command, .. } => check_command(command),
+            RouteOp::Primary { step, .. } => check_step(step),
+            RouteOp::Rebalance { lock, command, .. } => {
+                let is_allowed = matches!(
+                    command,
+                    RouteCommand::Migrate { .. }
+                        | RouteCommand::ChangeReplica { .. }
+                        | RouteCommand::Switchover { .. }
+                        | RouteCommand::Abort(_)
                 );
-                if !may_order || office.key.as_bytes() != BALANCER {
+                if !is_allowed || lock.key.as_bytes() != BALANCER_KEY {
                     return Err(Error::invalid("command", "not a valid rebalancer command"));
                 }
-                check_order(order)
+                check_command(command)
             }
         }
     }
 
-    fn may_repeat(op: &RouteOp) -> bool {
+    fn is_idempotent(op: &RouteOp) -> bool {
         // A retry would restart a migration that has finished in the meantime.
         !matches!(
             op,
-            RouteOp::Order { order: RouteOrder::Move { .. } | RouteOrder::Member { .. }, .. }
-                | RouteOp::Rebalance { .. }
+            RouteOp::Command {
+                command: RouteCommand::Migrate { .. } | RouteCommand::ChangeReplica { .. },
+                ..
+            } | RouteOp::Rebalance { .. }
         )
     }
 
-    fn is_new_work(op: &RouteOp) -> bool {
+    fn grows_state(op: &RouteOp) -> bool {
         // Work in progress must be able to finish even when disk space is low.
-        !matches!(op, RouteOp::Drive { .. })
+        !matches!(op, RouteOp::Primary { .. })
     }
 
     fn required_lock(op: &RouteOp) -> Option<&GranterLock> {
         match op {
-            RouteOp::Drive { office, .. } | RouteOp::Rebalance { office, .. } => Some(office),
-            RouteOp::Join { .. } | RouteOp::Order { .. } => None,
+            RouteOp::Primary { lock, .. } | RouteOp::Rebalance { lock, .. } => Some(lock),
+            RouteOp::Join { .. } | RouteOp::Command { .. } => None,
         }
     }
 
     fn locks_read(&self, op: &RouteOp) -> Vec<Key> {
         let group = match op {
-            RouteOp::Order { order: RouteOrder::Move { to, .. }, .. }
-            | RouteOp::Rebalance { order: RouteOrder::Move { to, .. }, .. } => Some(to.as_str()),
-            RouteOp::Drive { step: DriveOp::Cut { id, .. }, .. } => {
-                self.table.moves.get(id).map(|row| self.target_of(row))
+            RouteOp::Command { command: RouteCommand::Migrate { to, .. }, .. }
+            | RouteOp::Rebalance { command: RouteCommand::Migrate { to, .. }, .. } => {
+                Some(to.as_str())
+            }
+            RouteOp::Primary { step: PrimaryOp::Cutover { id, .. }, .. } => {
+                self.table.migrations.get(id).map(|row| self.target_of(row))
             }
             _ => None,
         };
-        group.and_then(office_of).into_iter().collect()
+        group.and_then(group_lock_key).into_iter().collect()
     }
 
     fn apply(
         &mut self,
         op: &RouteOp,
         cx: &mut ComponentContext<'_>,
-    ) -> std::result::Result<RouteOutcome, Refusal> {
+    ) -> std::result::Result<RouteOutcome, Rejection> {
         if self.is_frozen_for(op) {
-            return Ok(RouteOutcome::Refused(RouteObjection::Frozen));
+            return Ok(RouteOutcome::Rejected(RouteRejection::Frozen));
         }
-        let (now, asker, rev) = (cx.now, cx.asker.clone(), self.table.rev);
-        let reader = cx.lock_holders.first().copied().flatten();
-        let lives = |session: SessionId| cx.ledger.session_lives(session, now);
-        let number = || cx.ledger.take_token().0;
-        let (result, offices) = self.change(now, |change| match op {
-            RouteOp::Join { address, labels, weight, room, process, seen, data } => {
-                let Some((session, name)) = asker else { return Err(Refusal::NoSession) };
+        let (now, requester, rev) = (cx.now, cx.requester.clone(), self.table.rev);
+        let target_primary = cx.lock_holders.first().copied().flatten();
+        let is_alive = |session: SessionId| cx.ledger.is_session_alive(session, now);
+        let next_id = || cx.ledger.next_token().0;
+        let (result, group_locks) = self.change(now, |change| match op {
+            RouteOp::Join { address, labels, weight, max_groups, process, seen_rev, data } => {
+                let Some((session, name)) = requester else { return Err(Rejection::NoSession) };
                 let node = NodeRow {
                     name,
                     session,
                     address: address.clone(),
                     labels: labels.clone(),
                     weight: (*weight).max(1),
-                    room: *room,
+                    max_groups: *max_groups,
                     process: *process,
                     ..NodeRow::default()
                 };
-                Ok(change.join(node, *seen, data))
+                Ok(change.join(node, *seen_rev, data))
             }
-            RouteOp::Order { order, expected } => {
-                Ok(change.order(order, *expected, reader.is_some(), &number))
+            RouteOp::Command { command, expected } => {
+                Ok(change.execute(command, *expected, target_primary.is_some(), &next_id))
             }
-            RouteOp::Rebalance { order, expected, .. } => match cx.lock_check {
-                Ok(()) => Ok(change.order(order, Some(*expected), reader.is_some(), &number)),
-                Err(current) => Ok(Err(RouteObjection::NotLeader { current })),
-            },
-            RouteOp::Drive { office, step } => {
-                let Some((_, name)) = asker else { return Err(Refusal::NoSession) };
-                if let Err(current) = cx.lock_check
-                    && !mutant!("former-leader-obeyed")
-                {
-                    return Ok(Err(RouteObjection::NotLeader { current }));
+            RouteOp::Rebalance { command, expected, .. } => match cx.lock_check {
+                Ok(()) => {
+                    Ok(change.execute(command, Some(*expected), target_primary.is_some(), &next_id))
                 }
-                Ok(change.drive(office, &name, step, reader, &lives))
+                Err(current) => Ok(Err(RouteRejection::NotPrimary { current })),
+            },
+            RouteOp::Primary { lock, step } => {
+                let Some((_, name)) = requester else { return Err(Rejection::NoSession) };
+                if let Err(current) = cx.lock_check
+                    && !mutant!("stale-primary-accepted")
+                {
+                    return Ok(Err(RouteRejection::NotPrimary { current }));
+                }
+                Ok(change.apply_primary_op(lock, &name, step, target_primary, &is_alive))
             }
         });
         debug_assert!(
             matches!(result, Ok(Ok(_))) || self.table.rev == rev,
             "a rejected operation changes nothing"
         );
-        cx.locks_to_serve.extend(offices);
-        result.map(|answer| answer.unwrap_or_else(RouteOutcome::Refused))
+        cx.locks_to_recheck.extend(group_locks);
+        result.map(|outcome| outcome.unwrap_or_else(RouteOutcome::Rejected))
     }
 
     fn query(&self, query: &RouteQuery, cx: &QueryContext<'_>) -> RouteQueryResult {
         match query {
             RouteQuery::Page(after) => RouteQueryResult::Rows(self.page(after.as_ref(), cx.now)),
             RouteQuery::Changes(since) => self.changes_after(*since, cx.now),
-            RouteQuery::Objections(order) => RouteQueryResult::Texts(self.objections(order)),
+            RouteQuery::Rejections(command) => RouteQueryResult::Messages(self.rejections(command)),
             RouteQuery::Revision => self.changes_after(self.table.rev, cx.now),
         }
     }
 
-    fn image(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
+    fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
         if self.table.rev == 0 {
             return Ok(());
         }
@@ -585,13 +599,13 @@ impl Component for Routes {
             let page = self.page(after.as_ref(), 0);
             out(page.rows)?;
             match page.next {
-                Some(mark) => after = Some(mark),
+                Some(cursor) => after = Some(cursor),
                 None => return out(vec![RouteRow::Revision(self.table.rev)]),
             }
         }
     }
 
-    fn load(&mut self, image: Self::Image) {
+    fn load_snapshot_part(&mut self, image: Self::Image) {
         for row in image {
             self.table.put(row);
         }
@@ -605,37 +619,37 @@ impl Component for Routes {
             return Eligibility::Excluded;
         }
         let Some(group) = self.table.group(name) else { return Eligibility::Excluded };
-        let mut members = group.members.iter();
-        let own = |member: &GroupMember| {
-            (member.in_sync || mutant!("learner-leads")) && member.session == session
+        let mut replicas = group.replicas.iter();
+        let is_eligible = |replica: &GroupReplica| {
+            (replica.in_sync || mutant!("learner-becomes-primary")) && replica.session == session
         };
-        let Some(place) = members.position(own).filter(|_| session.0 != 0) else {
+        let Some(position) = replicas.position(is_eligible).filter(|_| session.0 != 0) else {
             return Eligibility::Excluded;
         };
-        let (member, place) = (&group.members[place], place as u32 + 1);
-        Eligibility::Rank(match self.table.may_lead(member) {
-            true if member.node == group.successor => 0,
-            true => place,
+        let (replica, position) = (&group.replicas[position], position as u32 + 1);
+        Eligibility::Rank(match self.table.is_primary_candidate(replica) {
+            true if replica.node == group.successor => 0,
+            true => position,
             // An evacuated node becomes primary only if no other replica can.
-            false => DRAINED + place,
+            false => EVACUATED_RANK + position,
         })
     }
 
-    fn watched(&self) -> Option<(&'static [u8], u64)> {
-        Some((WATCHED, self.table.rev))
+    fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
+        Some((ROUTES_WATCH_KEY, self.table.rev))
     }
 
-    fn names_ended_session(&self, lives: &dyn Fn(SessionId) -> bool) -> bool {
-        self.table.nodes.values().any(|node| node.session.0 != 0 && !lives(node.session))
+    fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
+        self.table.nodes.values().any(|node| node.session.0 != 0 && !is_alive(node.session))
     }
 
     fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
         let (now, ledger) = (cx.now, cx.ledger);
-        self.forget(&|session| ledger.session_lives(session, now), now);
+        self.remove_dead_sessions(&|session| ledger.is_session_alive(session, now), now);
     }
 
-    fn forget_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
-        self.forget(&|other| other != session, cx.now);
+    fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
+        self.remove_dead_sessions(&|other| other != session, cx.now);
     }
 }
 
@@ -645,26 +659,27 @@ impl RouteTable {
     ///
     /// # Errors
     /// The reason for which the ledger would reject the command.
-    pub fn after(
+    pub fn dry_run(
         &self,
-        order: &RouteOrder,
-        has_leader: bool,
+        command: &RouteCommand,
+        has_primary: bool,
         now_ms: u64,
-    ) -> std::result::Result<RouteTable, RouteObjection> {
+    ) -> std::result::Result<RouteTable, RouteRejection> {
         let mut routes = Routes { table: self.clone(), ..Routes::default() };
-        let known = self.moves.keys().chain(self.history.iter().map(|ended| &ended.row.id));
-        let next = known.max().map_or(1, |latest| latest + 1);
-        let (answer, _) =
-            routes.change(now_ms, |change| change.order(order, None, has_leader, &|| next));
-        answer.map(|_| routes.table)
+        let existing =
+            self.migrations.keys().chain(self.history.iter().map(|finished| &finished.row.id));
+        let next = existing.max().map_or(1, |latest| latest + 1);
+        let (outcome, _) =
+            routes.change(now_ms, |change| change.execute(command, None, has_primary, &|| next));
+        outcome.map(|_| routes.table)
     }
 }
 
 impl Routes {
-    fn target_of(&self, row: &MoveRow) -> &str {
+    fn target_of(&self, row: &Migration) -> &str {
         match row.kind {
-            MoveKind::Shards { to, .. } => self.table.group_name(to),
-            MoveKind::Member { group, .. } => self.table.group_name(group),
+            MigrationKind::Shards { to, .. } => self.table.group_name(to),
+            MigrationKind::Replica { group, .. } => self.table.group_name(group),
         }
     }
 }

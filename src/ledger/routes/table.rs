@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::row::{
-    GroupMember, GroupRow, MoveKind, MoveRecord, MoveRow, NodeRow, NodeState, RouteRow,
-    RouteSettings, ShardRun,
+    FinishedMigration, GroupReplica, GroupRow, Migration, MigrationKind, NodeRow, NodeState,
+    RouteRow, RouteSettings, ShardRange,
 };
-use super::{HISTORY, SHARDS_MAX};
+use super::{HISTORY_MAX, SHARDS_MAX};
 
 /// The routing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,9 +21,9 @@ pub struct RouteTable {
     /// The groups, by ID.
     pub groups: BTreeMap<u32, GroupRow>,
     /// Migrations in progress, by ID.
-    pub moves: BTreeMap<u64, MoveRow>,
+    pub migrations: BTreeMap<u64, Migration>,
     /// Recently finished migrations, oldest first.
-    pub history: VecDeque<MoveRecord>,
+    pub history: VecDeque<FinishedMigration>,
     /// Group IDs, by name.
     names: BTreeMap<String, u32>,
     /// Owning group ID of each shard; 0 if unassigned.
@@ -56,17 +56,17 @@ impl RouteTable {
 
     /// Returns the shards from `from` onwards as maximal ranges with one owner, each with that
     /// owner.
-    pub fn runs(&self, from: u32) -> impl Iterator<Item = (ShardRun, u32)> {
-        self.parts_of(ShardRun { first: from, last: u32::MAX })
+    pub fn ranges(&self, from: u32) -> impl Iterator<Item = (ShardRange, u32)> {
+        self.parts_of(ShardRange { first: from, last: u32::MAX })
     }
 
-    fn parts_of(&self, run: ShardRun) -> impl Iterator<Item = (ShardRun, u32)> {
-        let owners = &self.owners[..self.owners.len().min(run.last as usize + 1)];
-        let mut first = run.first as usize;
+    fn parts_of(&self, range: ShardRange) -> impl Iterator<Item = (ShardRange, u32)> {
+        let owners = &self.owners[..self.owners.len().min(range.last as usize + 1)];
+        let mut first = range.first as usize;
         std::iter::from_fn(move || {
             let owner = *owners.get(first)?;
             let length = owners[first..].iter().take_while(|o| **o == owner).count();
-            let part = ShardRun { first: first as u32, last: (first + length - 1) as u32 };
+            let part = ShardRange { first: first as u32, last: (first + length - 1) as u32 };
             first += length;
             Some((part, owner))
         })
@@ -74,18 +74,18 @@ impl RouteTable {
 
     /// Splits `ranges` into ranges with one owner, each with that owner. Skips shards that do not
     /// exist.
-    pub fn parts(&self, runs: &[ShardRun]) -> impl Iterator<Item = (ShardRun, u32)> {
-        runs.iter().flat_map(|run| self.parts_of(*run))
+    pub fn parts(&self, ranges: &[ShardRange]) -> impl Iterator<Item = (ShardRange, u32)> {
+        ranges.iter().flat_map(|range| self.parts_of(*range))
     }
 
     /// Returns the shards that a group owns.
-    pub fn runs_of(&self, group: u32) -> Vec<ShardRun> {
-        self.runs(0).filter(|(_, owner)| *owner == group).map(|(run, _)| run).collect()
+    pub fn ranges_of(&self, group: u32) -> Vec<ShardRange> {
+        self.ranges(0).filter(|(_, owner)| *owner == group).map(|(range, _)| range).collect()
     }
 
     /// Assigns shards to a group; 0 unassigns them.
-    pub fn set_owner(&mut self, run: ShardRun, group: u32) {
-        for shard in run.shards() {
+    pub fn set_owner(&mut self, range: ShardRange, group: u32) {
+        for shard in range.shards() {
             let Some(owner) = self.owners.get_mut(shard as usize) else { return };
             let before = std::mem::replace(owner, group);
             if before != 0
@@ -103,44 +103,43 @@ impl RouteTable {
     }
 
     /// Returns a migration that includes any of these shards and has not cut over.
-    pub fn move_of(&self, runs: &[ShardRun]) -> Option<&MoveRow> {
-        let meets = |row: &&MoveRow| {
-            row.is_open() && row.runs().iter().any(|a| runs.iter().any(|b| a.meets(*b)))
+    pub fn shard_migration(&self, ranges: &[ShardRange]) -> Option<&Migration> {
+        let overlaps = |row: &&Migration| {
+            row.is_abortable() && row.ranges().iter().any(|a| ranges.iter().any(|b| a.overlaps(*b)))
         };
-        self.moves.values().find(meets)
+        self.migrations.values().find(overlaps)
     }
 
     /// Returns the group's replica migration, if one is in progress.
-    pub fn member_move(&self, group: u32) -> Option<&MoveRow> {
-        let of =
-            |row: &&MoveRow| matches!(row.kind, MoveKind::Member { group: g, .. } if g == group);
-        self.moves.values().find(of)
+    pub fn replica_migration(&self, group: u32) -> Option<&Migration> {
+        let is_for_group = |row: &&Migration| matches!(row.kind, MigrationKind::Replica { group: g, .. } if g == group);
+        self.migrations.values().find(is_for_group)
     }
 
     /// Returns the highest migration ID in the table, including its history; 0 if none.
-    pub fn last_move(&self) -> u64 {
-        let ended = self.history.iter().map(|ended| ended.row.id).max();
-        self.moves.keys().next_back().copied().max(ended).unwrap_or(0)
+    pub fn last_migration_id(&self) -> u64 {
+        let finished = self.history.iter().map(|finished| finished.row.id).max();
+        self.migrations.keys().next_back().copied().max(finished).unwrap_or(0)
     }
 
     /// Returns the groups that have a replica on `node`.
     pub fn groups_of<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a GroupRow> {
-        self.groups.values().filter(move |group| group.member(node).is_some())
+        self.groups.values().filter(move |group| group.replica(node).is_some())
     }
 
     /// Returns whether a replica is a regular candidate for primary: it is in sync, has a session
     /// and is on an active node.
-    pub fn may_lead(&self, member: &GroupMember) -> bool {
-        member.in_sync
-            && member.session.0 != 0
-            && self.nodes.get(&member.node).is_some_and(|node| node.state == NodeState::Active)
+    pub fn is_primary_candidate(&self, replica: &GroupReplica) -> bool {
+        replica.in_sync
+            && replica.session.0 != 0
+            && self.nodes.get(&replica.node).is_some_and(|node| node.state == NodeState::Active)
     }
 
     /// Returns a human-readable description of the problem if a migration's row is inconsistent
     /// with the rest of the table. The primary does not advance such a migration.
-    pub fn fault(&self, row: &MoveRow) -> Option<String> {
+    pub fn inconsistency(&self, row: &Migration) -> Option<String> {
         match &row.kind {
-            MoveKind::Shards { runs, from, to } => {
+            MigrationKind::Shards { ranges, from, to } => {
                 if !self.groups.contains_key(from) || !self.groups.contains_key(to) {
                     return Some(format!(
                         "migration {}: source group {from} or target group {to} does not exist",
@@ -148,15 +147,18 @@ impl RouteTable {
                     ));
                 }
                 // After cutover the target owns the shards, and they may have migrated again.
-                let foreign = self.parts(runs).find(|(_, owner)| row.is_open() && owner != from);
-                let unknown = runs.iter().find(|run| run.last >= self.settings.shards);
-                let wrong = foreign.map(|(part, _)| part.first).or(unknown.map(|run| run.last));
-                wrong.map(|shard| format!("migration {}: the source does not own shard {shard}", row.id))
+                let foreign =
+                    self.parts(ranges).find(|(_, owner)| row.is_abortable() && owner != from);
+                let unknown = ranges.iter().find(|range| range.last >= self.settings.shards);
+                let wrong = foreign.map(|(part, _)| part.first).or(unknown.map(|range| range.last));
+                wrong.map(|shard| {
+                    format!("migration {}: the source does not own shard {shard}", row.id)
+                })
             }
-            MoveKind::Member { group, .. } if !self.groups.contains_key(group) => {
+            MigrationKind::Replica { group, .. } if !self.groups.contains_key(group) => {
                 Some(format!("migration {}: group {group} does not exist", row.id))
             }
-            MoveKind::Member { .. } => None,
+            MigrationKind::Replica { .. } => None,
         }
     }
 
@@ -172,25 +174,25 @@ impl RouteTable {
                 self.names.insert(group.name.clone(), group.number);
                 self.groups.insert(group.number, group);
             }
-            RouteRow::Move(row) => drop(self.moves.insert(row.id, row)),
-            RouteRow::Ended(record) => self.remember(record),
-            RouteRow::Shards(run, group) => self.set_owner(run, group),
-            RouteRow::NodeGone(name) => drop(self.nodes.remove(&name)),
-            RouteRow::GroupGone(number) => {
+            RouteRow::Migration(row) => drop(self.migrations.insert(row.id, row)),
+            RouteRow::Finished(record) => self.add_to_history(record),
+            RouteRow::Shards(range, group) => self.set_owner(range, group),
+            RouteRow::NodeDeleted(name) => drop(self.nodes.remove(&name)),
+            RouteRow::GroupDeleted(number) => {
                 if let Some(group) = self.groups.remove(&number) {
                     self.names.remove(&group.name);
                 }
             }
-            RouteRow::MoveGone(id) => drop(self.moves.remove(&id)),
+            RouteRow::MigrationDeleted(id) => drop(self.migrations.remove(&id)),
             RouteRow::Revision(rev) => self.rev = rev,
         }
     }
 
-    /// Appends a finished migration to the history, which retains the last [`HISTORY`] entries.
-    pub fn remember(&mut self, record: MoveRecord) {
-        self.history.retain(|known| known.row.id != record.row.id);
+    /// Appends a finished migration to the history, which retains the last [`HISTORY_MAX`] entries.
+    pub fn add_to_history(&mut self, record: FinishedMigration) {
+        self.history.retain(|existing| existing.row.id != record.row.id);
         self.history.push_back(record);
-        while self.history.len() > HISTORY {
+        while self.history.len() > HISTORY_MAX {
             self.history.pop_front();
         }
     }

@@ -9,35 +9,35 @@ use crate::base::text::truncated;
 use crate::base::{Key, SessionId, Token};
 
 use super::super::bounds::KINDS_MAX;
-use super::super::clock::HIDDEN_MS;
+use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
 use super::super::history::{HistoryEvent, HistoryKind};
-use super::op::{AttemptEnd, MESSAGE_MAX, OrchAnswer, OrchFault, OrchOp};
-use super::schedule::{OverlapPolicy, Schedule, TEXT_BYTES_MAX, check_labels, is_name};
+use super::op::{AttemptOutcome, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutcome};
+use super::schedule::{DEFINITION_BYTES_MAX, OverlapPolicy, Schedule, check_labels, is_name};
 use super::state::{
     HistoryRecord, OrchestratorState, Pause, Run, RunBudget, RunState, SCHEDULES_MAX,
-    ScheduleEntry, Worker, length,
+    ScheduleEntry, Worker, encoded_size,
 };
-use super::tasks::{TaskRecord, without_success};
+use super::tasks::{TaskRecord, unsuccessful_tasks};
 
 /// Size of `first_seen` above which the names of departed workers are pruned.
 const NAMES_MAX: usize = 4096;
 
 /// Truncates a message, note or reason to [`MESSAGE_MAX`] bytes.
-pub fn cut(text: &str) -> String {
+pub fn truncate_message(text: &str) -> String {
     truncated(text, MESSAGE_MAX).to_owned()
 }
 
 impl OrchestratorState {
     /// Applies an operation and returns its response.
-    pub(in crate::ledger) fn answer(
+    pub(in crate::ledger) fn execute(
         &mut self,
         op: &OrchOp,
         cx: &mut ComponentContext<'_>,
-    ) -> OrchAnswer {
+    ) -> OrchOutcome {
         let before = self.version;
-        self.present_ms = self.time.at(cx.now);
-        let answer = match op {
+        self.cluster_time_ms = self.time.at(cx.now);
+        let outcome = match op {
             OrchOp::Define { schedule, expected, now_ms } => {
                 self.define(schedule, *expected, *now_ms)
             }
@@ -46,26 +46,28 @@ impl OrchestratorState {
                 self.join(kinds, labels, (*version, *capacity), *now_ms, cx)
             }
             OrchOp::Leave => {
-                if let Some((session, _)) = cx.asker {
-                    self.strike_off(&|gone| gone == session);
+                if let Some((session, _)) = cx.requester {
+                    self.remove_sessions(&|other| other == session);
                 }
-                OrchAnswer::Done
+                OrchOutcome::Done
             }
             OrchOp::Claim(claim) => self.claim(claim, cx),
             OrchOp::Skip { .. } => self.skip(op),
             OrchOp::Trigger { .. } => self.trigger(op, cx),
-            OrchOp::Assign { run, revision, worker, now_ms, view } => {
-                self.assign(*run, (*revision, *view), *worker, *now_ms, cx)
+            OrchOp::Assign { run, revision, worker, now_ms, window } => {
+                self.assign(*run, (*revision, *window), *worker, *now_ms, cx)
             }
             OrchOp::Renew { run, token, progress } => self.renew(*run, *token, *progress, cx),
             OrchOp::TaskEnd { run, token, task, ok } => {
-                self.with_task(*run, *token, *task, |mark| mark.ended = Some(*ok))
+                self.with_task(*run, *token, *task, |task_record| task_record.ended = Some(*ok))
             }
             OrchOp::Checkpoint { run, token, task, data } => {
                 if data.len() > super::op::CHECKPOINT_MAX {
-                    OrchAnswer::Invalid(OrchFault::Checkpoint)
+                    OrchOutcome::Invalid(OrchInvalidReason::Checkpoint)
                 } else {
-                    self.with_task(*run, *token, *task, |mark| mark.checkpoint.clone_from(data))
+                    self.with_task(*run, *token, *task, |task_record| {
+                        task_record.checkpoint.clone_from(data)
+                    })
                 }
             }
             OrchOp::Finish { run, token, end, message, now_ms } => {
@@ -74,7 +76,7 @@ impl OrchestratorState {
             OrchOp::Cancel { run, reason, now_ms } => self.cancel(*run, reason, *now_ms, cx),
             OrchOp::Pause { schedule, note, until_ms } => self.set_pause(
                 schedule.as_deref(),
-                Some(Pause { note: cut(note), until_ms: *until_ms }),
+                Some(Pause { note: truncate_message(note), until_ms: *until_ms }),
             ),
             OrchOp::Unpause { schedule } => self.set_pause(schedule.as_deref(), None),
             OrchOp::Budget { name, limit } => self.set_budget(name, *limit),
@@ -85,34 +87,34 @@ impl OrchestratorState {
             // Session 0 addresses the driver, whichever node that is.
             cx.wake(SessionId(0));
         }
-        answer
+        outcome
     }
 
     // ---- schedules -----------------------------------------------------------------------------
 
-    fn define(&mut self, schedule: &Schedule, expected: Option<u64>, now_ms: i64) -> OrchAnswer {
+    fn define(&mut self, schedule: &Schedule, expected: Option<u64>, now_ms: i64) -> OrchOutcome {
         if schedule.check().is_err() {
-            return OrchAnswer::Invalid(OrchFault::Schedule);
+            return OrchOutcome::Invalid(OrchInvalidReason::Schedule);
         }
         let current = self.schedules.get(&schedule.id).map_or(0, |e| e.revision);
         if expected.is_some_and(|e| e != current) {
-            return OrchAnswer::StaleRevision { current };
+            return OrchOutcome::StaleRevision { current };
         }
         if self.schedules.get(&schedule.id).is_some_and(|entry| *entry.definition == *schedule) {
-            return OrchAnswer::Written { revision: current };
+            return OrchOutcome::Written { revision: current };
         }
         if current == 0 && self.schedules.len() as u64 >= SCHEDULES_MAX {
-            return OrchAnswer::Limit { max: SCHEDULES_MAX };
+            return OrchOutcome::Limit { max: SCHEDULES_MAX };
         }
-        let before = self.schedules.get(&schedule.id).map_or(0, |e| length(&e.definition));
-        let after = length(schedule);
-        if after > before && !self.has_room(after - before) {
-            return OrchAnswer::Limit { max: TEXT_BYTES_MAX };
+        let before = self.schedules.get(&schedule.id).map_or(0, |e| encoded_size(&e.definition));
+        let after = encoded_size(schedule);
+        if after > before && !self.has_capacity(after - before) {
+            return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
         }
-        self.text_bytes = self.text_bytes - before + after;
+        self.definition_bytes = self.definition_bytes - before + after;
         // This may become `created_ms`, the floor for due ticks. Every started tick is at or before
         // this time or is recorded in `early`, so clearing the watermarks cannot repeat a tick.
-        let now_ms = self.hear_now(now_ms).max(self.nominal_ms);
+        let now_ms = self.effective_time(now_ms).max(self.nominal_ms);
         // Revisions come from one global counter, so a recreated schedule never reuses one.
         self.revisions += 1;
         let (revision, definition) = (self.revisions, Arc::new(schedule.clone()));
@@ -124,7 +126,7 @@ impl OrchestratorState {
                     || (schedule.enabled && !entry.definition.enabled)
                 {
                     entry.created_ms = now_ms;
-                    entry.marks.clear();
+                    entry.watermarks.clear();
                 }
                 // Runs that never started adopt the new definition if the size limit allows. An
                 // error in the old definition may be what kept them from starting.
@@ -134,9 +136,10 @@ impl OrchestratorState {
                     else {
                         continue;
                     };
-                    let text_bytes = self.text_bytes - length(&run.definition) + after;
-                    if text_bytes <= TEXT_BYTES_MAX {
-                        self.text_bytes = text_bytes;
+                    let definition_bytes =
+                        self.definition_bytes - encoded_size(&run.definition) + after;
+                    if definition_bytes <= DEFINITION_BYTES_MAX {
+                        self.definition_bytes = definition_bytes;
                         run.tasks = vec![TaskRecord::default(); definition.tasks.len()];
                         run.definition = definition.clone();
                     }
@@ -151,7 +154,7 @@ impl OrchestratorState {
                     created_ms: now_ms,
                     updated_ms: now_ms,
                     paused: None,
-                    marks: BTreeMap::new(),
+                    watermarks: BTreeMap::new(),
                     buffer: VecDeque::new(),
                     active: BTreeSet::new(),
                     history: VecDeque::new(),
@@ -162,7 +165,7 @@ impl OrchestratorState {
             }
         }
         self.touch(&schedule.id);
-        OrchAnswer::Written { revision }
+        OrchOutcome::Written { revision }
     }
 
     fn remove(
@@ -170,50 +173,56 @@ impl OrchestratorState {
         id: &str,
         expected: Option<u64>,
         cx: &mut ComponentContext<'_>,
-    ) -> OrchAnswer {
+    ) -> OrchOutcome {
         let Some(entry) = self.schedules.get_mut(id) else {
             return if expected.unwrap_or(0) == 0 {
-                OrchAnswer::NotFound
+                OrchOutcome::NotFound
             } else {
-                OrchAnswer::StaleRevision { current: 0 }
+                OrchOutcome::StaleRevision { current: 0 }
             };
         };
         if expected.is_some_and(|e| e != entry.revision) {
-            return OrchAnswer::StaleRevision { current: entry.revision };
+            return OrchOutcome::StaleRevision { current: entry.revision };
         }
         // Clear the buffer first, or `finish_run` would create runs for the buffered ticks.
         entry.buffer.clear();
         for run in entry.active.clone() {
-            self.end(run, RunState::Cancelled, "the schedule was removed", self.present(), cx);
+            self.finish_run(
+                run,
+                RunState::Cancelled,
+                "the schedule was removed",
+                self.current_time(),
+                cx,
+            );
         }
         self.early.remove(id);
         if let Some(entry) = self.schedules.remove(id) {
             self.changes.remove(&entry.changed);
-            self.text_bytes -= length(&entry.definition);
+            self.definition_bytes -= encoded_size(&entry.definition);
         }
         self.version += 1;
         self.removed.insert(self.version, id.to_owned());
         if self.removed.len() as u64 > SCHEDULES_MAX {
             self.removed.pop_first();
         }
-        OrchAnswer::Done
+        OrchOutcome::Done
     }
 
-    fn set_pause(&mut self, schedule: Option<&str>, pause: Option<Pause>) -> OrchAnswer {
+    fn set_pause(&mut self, schedule: Option<&str>, pause: Option<Pause>) -> OrchOutcome {
         let Some(id) = schedule else {
             self.paused = pause;
             self.touch_common();
-            return OrchAnswer::Done;
+            return OrchOutcome::Done;
         };
-        let Some(entry) = self.schedules.get_mut(id) else { return OrchAnswer::NotFound };
+        let Some(entry) = self.schedules.get_mut(id) else { return OrchOutcome::NotFound };
         entry.paused = pause;
         self.touch(id);
-        OrchAnswer::Done
+        OrchOutcome::Done
     }
 
-    fn set_budget(&mut self, name: &str, limit: u32) -> OrchAnswer {
+    fn set_budget(&mut self, name: &str, limit: u32) -> OrchOutcome {
         if !is_name(name) {
-            return OrchAnswer::Invalid(OrchFault::Name);
+            return OrchOutcome::Invalid(OrchInvalidReason::Name);
         }
         let budget = self.budgets.entry(name.to_owned()).or_insert(RunBudget { limit, used: 0 });
         budget.limit = limit;
@@ -222,7 +231,7 @@ impl OrchestratorState {
             self.budgets.remove(name);
         }
         self.touch_common();
-        OrchAnswer::Done
+        OrchOutcome::Done
     }
 
     // ---- workers -------------------------------------------------------------------------------
@@ -234,17 +243,17 @@ impl OrchestratorState {
         (version, capacity): (u32, u32),
         now_ms: i64,
         cx: &mut ComponentContext<'_>,
-    ) -> OrchAnswer {
-        let Some((session, name)) = cx.asker.clone() else {
-            return OrchAnswer::Invalid(OrchFault::Worker);
+    ) -> OrchOutcome {
+        let Some((session, name)) = cx.requester.clone() else {
+            return OrchOutcome::Invalid(OrchInvalidReason::Worker);
         };
         if kinds.iter().any(|k| !is_name(k)) || check_labels(labels).is_err() {
-            return OrchAnswer::Invalid(OrchFault::Name);
+            return OrchOutcome::Invalid(OrchInvalidReason::Name);
         }
         if kinds.len() > KINDS_MAX {
-            return OrchAnswer::Limit { max: KINDS_MAX as u64 };
+            return OrchOutcome::Limit { max: KINDS_MAX as u64 };
         }
-        let now_ms = self.bounded(now_ms);
+        let now_ms = self.correct_skew(now_ms);
         let (mut kinds, since_ms) =
             (kinds.to_vec(), *self.first_seen.entry(name.clone()).or_insert(now_ms));
         kinds.sort_unstable();
@@ -262,27 +271,27 @@ impl OrchestratorState {
         };
         self.workers.insert(session.0, worker);
         // Also prune workers whose sessions have expired.
-        self.workers.retain(|id, _| cx.lives(SessionId(*id)));
+        self.workers.retain(|id, _| cx.is_alive(SessionId(*id)));
         if self.first_seen.len() > NAMES_MAX {
-            let living: BTreeSet<&str> = self.workers.values().map(|w| w.name.as_str()).collect();
-            self.first_seen.retain(|name, _| living.contains(name.as_str()));
+            let alive: BTreeSet<&str> = self.workers.values().map(|w| w.name.as_str()).collect();
+            self.first_seen.retain(|name, _| alive.contains(name.as_str()));
         }
         self.touch_common();
-        OrchAnswer::Done
+        OrchOutcome::Done
     }
 
     // ---- runs ----------------------------------------------------------------------------------
 
     /// Fencing check: returns the run if `token` belongs to its current attempt.
-    fn current(&mut self, run: u64, token: Token) -> Result<&mut Run, OrchAnswer> {
+    fn current_attempt(&mut self, run: u64, token: Token) -> Result<&mut Run, OrchOutcome> {
         let stale =
             |r: &Run| (r.token != token || r.token.0 == 0) && !mutant!("run-without-token-check");
         match self.runs.get_mut(&run) {
             Some(r) if !stale(r) => Ok(r),
-            found => {
-                let current = found.map_or(Token(0), |r| r.token);
+            other => {
+                let current = other.map_or(Token(0), |r| r.token);
                 self.counts.stale_tokens += 1;
-                Err(OrchAnswer::StaleToken { current })
+                Err(OrchOutcome::StaleToken { current })
             }
         }
     }
@@ -293,20 +302,20 @@ impl OrchestratorState {
         token: Token,
         progress: u16,
         cx: &mut ComponentContext<'_>,
-    ) -> OrchAnswer {
+    ) -> OrchOutcome {
         let now = cx.now;
-        let r = match self.current(run, token) {
+        let r = match self.current_attempt(run, token) {
             Ok(r) => r,
-            Err(answer) => return answer,
+            Err(outcome) => return outcome,
         };
         let (from, lease) = (r.until, r.definition.lease_ms);
-        r.until = now + u64::from(lease) + HIDDEN_MS;
+        r.until = now + u64::from(lease) + ROUNDING_MARGIN_MS;
         r.progress = progress.min(1000);
         let (to, cancel) = (r.until, r.state == RunState::Cancelling);
         self.leases.remove(&(from, run));
         self.leases.insert((to, run));
         self.counts.renewals += 1;
-        OrchAnswer::Renewed { remaining_ms: lease, cancel }
+        OrchOutcome::Renewed { remaining_ms: lease, cancel }
     }
 
     fn with_task(
@@ -315,14 +324,14 @@ impl OrchestratorState {
         token: Token,
         task: u16,
         change: impl FnOnce(&mut TaskRecord),
-    ) -> OrchAnswer {
-        match self.current(run, token) {
-            Err(answer) => answer,
+    ) -> OrchOutcome {
+        match self.current_attempt(run, token) {
+            Err(outcome) => outcome,
             Ok(r) => match r.tasks.get_mut(usize::from(task)) {
-                None => OrchAnswer::Invalid(OrchFault::Task),
-                Some(mark) => {
-                    change(mark);
-                    OrchAnswer::Done
+                None => OrchOutcome::Invalid(OrchInvalidReason::Task),
+                Some(task_record) => {
+                    change(task_record);
+                    OrchOutcome::Done
                 }
             },
         }
@@ -332,28 +341,33 @@ impl OrchestratorState {
         &mut self,
         run: u64,
         token: Token,
-        end: AttemptEnd,
+        end: AttemptOutcome,
         message: &str,
         now_ms: i64,
         cx: &mut ComponentContext<'_>,
-    ) -> OrchAnswer {
-        let end = match self.current(run, token) {
-            Err(answer) => return answer,
+    ) -> OrchOutcome {
+        let end = match self.current_attempt(run, token) {
+            Err(outcome) => return outcome,
             // Cancellation takes precedence over an outcome that would requeue the run.
-            Ok(r) if r.state == RunState::Cancelling && RunState::of_end(end) == RunState::Due => {
-                AttemptEnd::Cancelled
+            Ok(r)
+                if r.state == RunState::Cancelling
+                    && RunState::from_outcome(end) == RunState::Due =>
+            {
+                AttemptOutcome::Cancelled
             }
             Ok(_) => end,
         };
-        let now_ms = self.hear_now(now_ms);
+        let now_ms = self.effective_time(now_ms);
         match end {
-            AttemptEnd::Postponed { retry_ms } => {
-                self.wait_again(run, cut(message), u64::from(retry_ms), cx)
+            AttemptOutcome::Postponed { retry_ms } => {
+                self.requeue(run, truncate_message(message), u64::from(retry_ms), cx)
             }
-            AttemptEnd::WindowClosed => self.wait_again(run, "the window closed".to_owned(), 0, cx),
-            end => self.end(run, RunState::of_end(end), message, now_ms, cx),
+            AttemptOutcome::WindowClosed => {
+                self.requeue(run, "the window closed".to_owned(), 0, cx)
+            }
+            end => self.finish_run(run, RunState::from_outcome(end), message, now_ms, cx),
         }
-        OrchAnswer::Done
+        OrchOutcome::Done
     }
 
     pub(super) fn cancel(
@@ -362,19 +376,19 @@ impl OrchestratorState {
         reason: &str,
         now_ms: i64,
         cx: &mut ComponentContext<'_>,
-    ) -> OrchAnswer {
-        let Some(r) = self.runs.get_mut(&run) else { return OrchAnswer::NotFound };
+    ) -> OrchOutcome {
+        let Some(r) = self.runs.get_mut(&run) else { return OrchOutcome::NotFound };
         if r.state == RunState::Due {
-            let now_ms = self.hear_now(now_ms);
-            self.end(run, RunState::Cancelled, reason, now_ms, cx);
-            return OrchAnswer::Done;
+            let now_ms = self.effective_time(now_ms);
+            self.finish_run(run, RunState::Cancelled, reason, now_ms, cx);
+            return OrchOutcome::Done;
         }
         // The run keeps its lease and budgets until the worker finishes or the lease expires.
-        (r.state, r.reason) = (RunState::Cancelling, cut(reason));
+        (r.state, r.reason) = (RunState::Cancelling, truncate_message(reason));
         let (worker, schedule) = (r.worker, r.schedule.clone());
         cx.wake(worker);
         self.touch(&schedule);
-        OrchAnswer::Done
+        OrchOutcome::Done
     }
 
     /// Revokes the token and lease of the run's current attempt and releases its budgets.
@@ -389,11 +403,11 @@ impl OrchestratorState {
         if let Some(worker) = self.workers.get_mut(&worker.0) {
             worker.running = worker.running.saturating_sub(1);
         }
-        self.give_back(&definition);
+        self.release_budgets(&definition);
         self.touch_common();
     }
 
-    fn give_back(&mut self, definition: &Schedule) {
+    fn release_budgets(&mut self, definition: &Schedule) {
         for (name, amount) in &definition.budgets {
             let Some(budget) = self.budgets.get_mut(name) else { continue };
             budget.used = budget.used.saturating_sub(*amount);
@@ -405,13 +419,7 @@ impl OrchestratorState {
 
     /// Revokes the current attempt and requeues the run, to start no sooner than `after_ms` from
     /// now.
-    fn wait_again(
-        &mut self,
-        run: u64,
-        reason: String,
-        after_ms: u64,
-        cx: &mut ComponentContext<'_>,
-    ) {
+    fn requeue(&mut self, run: u64, reason: String, after_ms: u64, cx: &mut ComponentContext<'_>) {
         self.detach(run);
         let Some(r) = self.runs.get_mut(&run) else { return };
         (r.state, r.reason, r.until) = (RunState::Due, reason, cx.now + after_ms);
@@ -425,7 +433,7 @@ impl OrchestratorState {
     }
 
     /// Finishes a run: moves it to the history and creates a run for the next buffered tick.
-    pub(super) fn end(
+    pub(super) fn finish_run(
         &mut self,
         run: u64,
         state: RunState,
@@ -436,25 +444,26 @@ impl OrchestratorState {
         let Some(token) = self.runs.get(&run).map(|r| r.token) else { return };
         self.detach(run);
         let Some(r) = self.runs.remove(&run) else { return };
-        self.text_bytes -= r.text_bytes();
+        self.definition_bytes -= r.definition_bytes();
         cx.wake(r.worker);
-        if state.failed()
+        if state.is_failure()
             && let Ok(name) = Key::new(r.schedule.as_bytes())
         {
-            let note = format!("{}: {}", state.as_str(), cut(message));
+            let note = format!("{}: {}", state.as_str(), truncate_message(message));
             let (holder, successor) = (r.node.clone(), String::new());
             let kind = HistoryKind::RunFailed;
-            cx.to_history.push(HistoryEvent { kind, name, holder, token, successor, note });
+            cx.history_events.push(HistoryEvent { kind, name, holder, token, successor, note });
         }
-        let begun = r.attempt > 0 && state != RunState::Succeeded;
-        let tasks = if begun { without_success(&r.definition, &r.tasks) } else { BTreeMap::new() };
+        let has_started = r.attempt > 0 && state != RunState::Succeeded;
+        let tasks =
+            if has_started { unsuccessful_tasks(&r.definition, &r.tasks) } else { BTreeMap::new() };
         let record = HistoryRecord {
             run,
             target: r.target.clone(),
             tick_ms: r.tick_ms,
             count: 1,
             state,
-            reason: cut(message),
+            reason: truncate_message(message),
             attempt: r.attempt,
             token,
             node: r.node,
@@ -463,23 +472,23 @@ impl OrchestratorState {
             ended_ms: now_ms,
             tasks,
         };
-        self.remember(&r.schedule, record);
+        self.add_to_history(&r.schedule, record);
         if let Some(entry) = self.schedules.get_mut(&r.schedule) {
             entry.active.remove(&run);
-            if state.failed() && entry.tick_failures.0 == r.tick_ms {
+            if state.is_failure() && entry.tick_failures.0 == r.tick_ms {
                 entry.tick_failures.1 += 1;
             }
             // Promote the oldest buffered tick of this target.
             let next = entry.buffer.iter().position(|(target, _)| *target == r.target);
             if let Some((target, tick_ms)) = next.and_then(|at| entry.buffer.remove(at)) {
-                self.make_run(&r.schedule, &target, tick_ms, cx);
+                self.create_run(&r.schedule, &target, tick_ms, cx);
             }
         }
         self.touch(&r.schedule);
     }
 
     /// Creates a run that waits for a worker and returns its ID.
-    pub(super) fn make_run(
+    pub(super) fn create_run(
         &mut self,
         schedule: &str,
         target: &str,
@@ -514,18 +523,18 @@ impl OrchestratorState {
             progress: 0,
             closes_ms: i64::MAX,
         };
-        self.text_bytes += run.text_bytes();
+        self.definition_bytes += run.definition_bytes();
         self.runs.insert(id, run);
         id
     }
 
     /// Expires up to `limit` overdue run leases.
-    pub(super) fn end_leases(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
+    pub(super) fn expire_leases(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
         let before = self.version;
-        self.present_ms = self.time.at(cx.now);
-        let now_ms = self.present();
-        if self.has_gone(&|session| cx.lives(session)) {
-            self.strike_off(&|session| !cx.lives(session));
+        self.cluster_time_ms = self.time.at(cx.now);
+        let now_ms = self.current_time();
+        if self.has_dead_session(&|session| cx.is_alive(session)) {
+            self.remove_sessions(&|session| !cx.is_alive(session));
         }
         for _ in 0..limit {
             let Some(&(at, run)) = self.leases.first() else { break };
@@ -537,20 +546,20 @@ impl OrchestratorState {
             let Some(r) = self.runs.get_mut(&run) else { continue };
             cx.wake(r.worker);
             r.lost += 1;
-            let (again, cancelled) =
+            let (retry, cancelled) =
                 (r.lost <= r.definition.lost_retries(), r.state == RunState::Cancelling);
             if cancelled {
-                self.end(
+                self.finish_run(
                     run,
                     RunState::Cancelled,
                     "worker lost during cancellation",
                     now_ms,
                     cx,
                 );
-            } else if again {
-                self.wait_again(run, "worker lost".to_owned(), 0, cx);
+            } else if retry {
+                self.requeue(run, "worker lost".to_owned(), 0, cx);
             } else {
-                self.end(run, RunState::Lost, "worker lost", now_ms, cx);
+                self.finish_run(run, RunState::Lost, "worker lost", now_ms, cx);
             }
         }
         if self.version != before {
@@ -560,34 +569,34 @@ impl OrchestratorState {
 
     /// Removes the workers and clock reports of the given sessions. Cluster time is not recomputed
     /// until the next clock report, so a quick node restart does not shift it.
-    pub(super) fn strike_off(&mut self, gone: &dyn Fn(SessionId) -> bool) {
-        let before = self.workers.len() + self.time.said.len();
-        self.workers.retain(|id, _| !gone(SessionId(*id)));
-        self.time.said.retain(|_, said| !gone(said.session));
-        if self.workers.len() + self.time.said.len() != before {
+    pub(super) fn remove_sessions(&mut self, is_dead: &dyn Fn(SessionId) -> bool) {
+        let before = self.workers.len() + self.time.reports.len();
+        self.workers.retain(|id, _| !is_dead(SessionId(*id)));
+        self.time.reports.retain(|_, report| !is_dead(report.session));
+        if self.workers.len() + self.time.reports.len() != before {
             self.touch_common();
         }
     }
 
     /// Returns whether any worker or clock report belongs to a session that is no longer alive.
-    pub(super) fn has_gone(&self, lives: &dyn Fn(SessionId) -> bool) -> bool {
+    pub(super) fn has_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
         let mut known = self
             .workers
             .keys()
             .map(|id| SessionId(*id))
-            .chain(self.time.said.values().map(|said| said.session));
-        known.any(|session| !lives(session))
+            .chain(self.time.reports.values().map(|report| report.session));
+        known.any(|session| !is_alive(session))
     }
 
     /// Returns the number of active runs of a target and the ID of one of them.
     pub(super) fn active_runs(&self, entry: &ScheduleEntry, target: &str) -> (u32, u64) {
-        let mut found = (0, 0);
+        let mut active = (0, 0);
         for run in
             entry.active.iter().filter_map(|id| self.runs.get(id)).filter(|r| r.target == target)
         {
-            found = (found.0 + 1, run.id);
+            active = (active.0 + 1, run.id);
         }
-        found
+        active
     }
 
     /// Returns how many runs of a target may be active before the overlap policy applies.

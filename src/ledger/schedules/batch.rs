@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::op::OrchOp;
-use super::schedule::TEXT_BYTES_MAX;
-use super::state::{OrchestratorState, SCHEDULES_MAX, length};
+use super::schedule::DEFINITION_BYTES_MAX;
+use super::state::{OrchestratorState, SCHEDULES_MAX, encoded_size};
 
 /// Why a schedule change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::ledger) enum ScheduleObjection {
+pub(in crate::ledger) enum ScheduleRejection {
     /// A schedule with this ID already exists.
     Exists,
     /// The schedule does not exist.
@@ -22,7 +22,7 @@ pub(in crate::ledger) enum ScheduleObjection {
 }
 
 /// Validates a sequence of changes without applying any of them.
-pub(in crate::ledger) struct ScheduleJudge<'a> {
+pub(in crate::ledger) struct ScheduleValidator<'a> {
     state: &'a OrchestratorState,
     /// Encoded size of each schedule changed so far in the batch; `None` if it was removed.
     changed: BTreeMap<&'a str, Option<u64>>,
@@ -30,10 +30,10 @@ pub(in crate::ledger) struct ScheduleJudge<'a> {
     bytes: u64,
 }
 
-impl<'a> ScheduleJudge<'a> {
-    pub(in crate::ledger) fn new(state: &'a OrchestratorState) -> ScheduleJudge<'a> {
-        let (schedules, bytes) = (state.schedules.len() as u64, state.text_bytes);
-        ScheduleJudge { state, changed: BTreeMap::new(), schedules, bytes }
+impl<'a> ScheduleValidator<'a> {
+    pub(in crate::ledger) fn new(state: &'a OrchestratorState) -> ScheduleValidator<'a> {
+        let (schedules, bytes) = (state.schedules.len() as u64, state.definition_bytes);
+        ScheduleValidator { state, changed: BTreeMap::new(), schedules, bytes }
     }
 
     /// Validates the next operation. `exists` specifies whether its schedule must or must not
@@ -41,41 +41,42 @@ impl<'a> ScheduleJudge<'a> {
     ///
     /// # Errors
     /// The reason for rejecting the operation.
-    pub(in crate::ledger) fn judge(
+    pub(in crate::ledger) fn validate(
         &mut self,
         op: &'a OrchOp,
         exists: bool,
-    ) -> Result<(), ScheduleObjection> {
+    ) -> Result<(), ScheduleRejection> {
         let (id, expected, after) = match op {
             OrchOp::Define { schedule, expected, .. } => {
-                schedule.check().map_err(|_| ScheduleObjection::Invalid)?;
-                (schedule.id.as_str(), *expected, Some(length(schedule)))
+                schedule.check().map_err(|_| ScheduleRejection::Invalid)?;
+                (schedule.id.as_str(), *expected, Some(encoded_size(schedule)))
             }
             OrchOp::Remove { schedule, expected } => (schedule.as_str(), *expected, None),
-            _ => return Err(ScheduleObjection::Invalid),
+            _ => return Err(ScheduleRejection::Invalid),
         };
-        let known = self.state.schedules.get(id);
-        let stored = || known.map(|entry| length(&entry.definition));
+        let existing = self.state.schedules.get(id);
+        let stored = || existing.map(|entry| encoded_size(&entry.definition));
         let before = self.changed.get(id).copied().unwrap_or_else(stored);
         match (before, exists) {
-            (Some(_), false) => return Err(ScheduleObjection::Exists),
-            (None, true) => return Err(ScheduleObjection::NotFound),
+            (Some(_), false) => return Err(ScheduleRejection::Exists),
+            (None, true) => return Err(ScheduleRejection::NotFound),
             _ => {}
         }
         // A schedule changed earlier in this batch has no known revision yet.
-        let revision = known.filter(|_| !self.changed.contains_key(id)).map_or(0, |e| e.revision);
+        let revision =
+            existing.filter(|_| !self.changed.contains_key(id)).map_or(0, |e| e.revision);
         if expected.is_some_and(|expected| expected != revision) {
-            return Err(ScheduleObjection::Changed { revision });
+            return Err(ScheduleRejection::Changed { revision });
         }
         let (old, new) = (before.unwrap_or(0), after.unwrap_or(0));
         let bytes = self.bytes.saturating_sub(old) + new;
-        if new > old && bytes > TEXT_BYTES_MAX {
-            return Err(ScheduleObjection::Full { max: TEXT_BYTES_MAX });
+        if new > old && bytes > DEFINITION_BYTES_MAX {
+            return Err(ScheduleRejection::Full { max: DEFINITION_BYTES_MAX });
         }
         let schedules = self.schedules + u64::from(after.is_some());
         let schedules = schedules.saturating_sub(u64::from(before.is_some()));
         if schedules > SCHEDULES_MAX {
-            return Err(ScheduleObjection::Full { max: SCHEDULES_MAX });
+            return Err(ScheduleRejection::Full { max: SCHEDULES_MAX });
         }
         (self.bytes, self.schedules) = (bytes, schedules);
         self.changed.insert(id, after);

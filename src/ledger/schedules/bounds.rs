@@ -3,7 +3,9 @@
 use crate::base::Result;
 use crate::base::mutant::mutant;
 
-use super::super::bounds::{CRON_MAX, KINDS_MAX, LABELS_MAX, RETRY_ON_MAX, TEXT_MAX, bytes, count};
+use super::super::bounds::{
+    CRON_MAX, KINDS_MAX, LABELS_MAX, RETRY_ON_MAX, TEXT_MAX, check_bytes, check_count,
+};
 use super::op::{CHECKPOINT_MAX, OrchOp};
 use super::schedule::{NAME_MAX, PARAMS_MAX, Schedule, TASKS_MAX};
 
@@ -11,28 +13,32 @@ use super::schedule::{NAME_MAX, PARAMS_MAX, Schedule, TASKS_MAX};
 const BUDGETS_MAX: usize = 16;
 
 fn names<'a>(field: &str, texts: impl IntoIterator<Item = &'a String>) -> Result<()> {
-    texts.into_iter().try_for_each(|text| bytes(field, text, NAME_MAX))
+    texts.into_iter().try_for_each(|text| check_bytes(field, text, NAME_MAX))
 }
 
 fn schedule(s: &Schedule) -> Result<()> {
     names("id", [&s.id])?;
-    bytes("cron", &s.cron, CRON_MAX)?;
-    bytes("zone", &s.zone, if mutant!("field-without-bound") { usize::MAX } else { NAME_MAX })?;
-    bytes("params", &s.params, PARAMS_MAX)?;
-    count("tasks", s.tasks.len(), TASKS_MAX)?;
+    check_bytes("cron", &s.cron, CRON_MAX)?;
+    check_bytes(
+        "zone",
+        &s.zone,
+        if mutant!("field-without-bound") { usize::MAX } else { NAME_MAX },
+    )?;
+    check_bytes("params", &s.params, PARAMS_MAX)?;
+    check_count("tasks", s.tasks.len(), TASKS_MAX)?;
     for task in &s.tasks {
         names("tasks", [&task.name, &task.kind])?;
-        count("after", task.after.len(), TASKS_MAX)?;
+        check_count("after", task.after.len(), TASKS_MAX)?;
         names("after", task.after.iter().map(|after| &after.task))?;
-        count("retry_on", task.retry_on.len(), RETRY_ON_MAX.0)?;
+        check_count("retry_on", task.retry_on.len(), RETRY_ON_MAX.0)?;
         task.retry_on
             .iter()
-            .try_for_each(|beginning| bytes("retry_on", beginning, RETRY_ON_MAX.1))?;
-        bytes("tasks: params", &task.params, PARAMS_MAX)?;
+            .try_for_each(|prefix| check_bytes("retry_on", prefix, RETRY_ON_MAX.1))?;
+        check_bytes("tasks: params", &task.params, PARAMS_MAX)?;
     }
-    count("budgets", s.budgets.len(), BUDGETS_MAX)?;
+    check_count("budgets", s.budgets.len(), BUDGETS_MAX)?;
     names("budgets", s.budgets.keys())?;
-    count("requires", s.requires.len(), LABELS_MAX)?;
+    check_count("requires", s.requires.len(), LABELS_MAX)?;
     names("requires", s.requires.iter().flat_map(|(label, value)| [label, value]))?;
     // The remaining fields are numbers, or collections whose size `Schedule::check` limits.
     s.check()
@@ -47,9 +53,9 @@ pub(super) fn check(op: &OrchOp) -> Result<()> {
         OrchOp::Define { schedule: s, .. } => schedule(s),
         OrchOp::Remove { schedule, .. } => names("schedule", [schedule]),
         OrchOp::Join { kinds, labels, .. } => {
-            count("kinds", kinds.len(), KINDS_MAX)?;
+            check_count("kinds", kinds.len(), KINDS_MAX)?;
             names("kinds", kinds)?;
-            count("labels", labels.len(), LABELS_MAX)?;
+            check_count("labels", labels.len(), LABELS_MAX)?;
             names("labels", labels.iter().flat_map(|(label, value)| [label, value]))
         }
         OrchOp::Claim(claim) => {
@@ -64,14 +70,14 @@ pub(super) fn check(op: &OrchOp) -> Result<()> {
             names("schedule", [schedule])?;
             names("target", [target])?;
             names("key", [key])?;
-            params.iter().try_for_each(|params| bytes("params", params, PARAMS_MAX))
+            params.iter().try_for_each(|params| check_bytes("params", params, PARAMS_MAX))
         }
-        OrchOp::Checkpoint { data, .. } => bytes("checkpoint", data, CHECKPOINT_MAX),
-        OrchOp::Finish { message, .. } => bytes("message", message, TEXT_MAX),
-        OrchOp::Cancel { reason, .. } => bytes("reason", reason, TEXT_MAX),
+        OrchOp::Checkpoint { data, .. } => check_bytes("checkpoint", data, CHECKPOINT_MAX),
+        OrchOp::Finish { message, .. } => check_bytes("message", message, TEXT_MAX),
+        OrchOp::Cancel { reason, .. } => check_bytes("reason", reason, TEXT_MAX),
         OrchOp::Pause { schedule, note, .. } => {
             names("schedule", schedule)?;
-            bytes("note", note, TEXT_MAX)
+            check_bytes("note", note, TEXT_MAX)
         }
         OrchOp::Unpause { schedule } | OrchOp::Reset { schedule } => names("schedule", schedule),
         OrchOp::Budget { name, .. } => names("name", [name]),

@@ -6,46 +6,47 @@
 use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
 
-use super::super::clock::HIDDEN_MS;
+use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
-use super::op::{Claim, OrchAnswer, OrchFault, OrchOp, SkipReason, WindowStatus};
-use super::schedule::{NAME_MAX, OverlapPolicy, RunScope, Schedule, TEXT_BYTES_MAX, is_name};
-use super::state::{ACTIVE_MAX, OrchestratorState, RunState, ScheduleEntry, length};
+use super::op::{Claim, OrchInvalidReason, OrchOp, OrchOutcome, SkipReason, WindowStatus};
+use super::schedule::{DEFINITION_BYTES_MAX, NAME_MAX, OverlapPolicy, RunScope, Schedule, is_name};
+use super::state::{ACTIVE_MAX, OrchestratorState, RunState, ScheduleEntry, encoded_size};
 
 impl OrchestratorState {
     /// Claims a due tick. If all start conditions hold, creates the tick's run and assigns it to
     /// the worker.
-    pub(super) fn claim(&mut self, claim: &Claim, cx: &mut ComponentContext<'_>) -> OrchAnswer {
+    pub(super) fn claim(&mut self, claim: &Claim, cx: &mut ComponentContext<'_>) -> OrchOutcome {
         let now_ms = self.advance_time(claim.now_ms);
         let id = claim.schedule.as_str();
         let Some(entry) = self.schedules.get(id) else {
-            return OrchAnswer::StaleRevision { current: 0 };
+            return OrchOutcome::StaleRevision { current: 0 };
         };
         if entry.revision != claim.revision {
-            return OrchAnswer::StaleRevision { current: entry.revision };
+            return OrchOutcome::StaleRevision { current: entry.revision };
         }
         if claim.tick_ms > now_ms {
-            return OrchAnswer::Invalid(OrchFault::Future);
+            return OrchOutcome::Invalid(OrchInvalidReason::Future);
         }
         if claim.target.len() > NAME_MAX {
-            return OrchAnswer::Invalid(OrchFault::Name);
+            return OrchOutcome::Invalid(OrchInvalidReason::Name);
         }
-        let mark = entry.marks.get(&claim.target).copied().unwrap_or(entry.created_ms);
+        let watermark = entry.watermarks.get(&claim.target).copied().unwrap_or(entry.created_ms);
         // After a clock correction, a tick above the watermark may already have been started.
         let early = self.is_early(id, &claim.target, claim.tick_ms);
-        if !mutant!("claim-without-check") && (early || claim.tick_ms <= mark.max(entry.created_ms))
+        if !mutant!("claim-without-check")
+            && (early || claim.tick_ms <= watermark.max(entry.created_ms))
         {
             self.counts.already_claimed += 1;
             return self.existing_claim(id, &claim.target, claim.tick_ms);
         }
         // Compare-and-swap. The ledger has no calendar, so only a matching watermark shows that
         // this claim does not jump over an unprocessed tick.
-        let mark_ms = entry.marks.get(&claim.target).copied().unwrap_or(i64::MIN);
-        if !mutant!("claim-without-check") && mark_ms != claim.from_ms {
-            return OrchAnswer::OtherMark { mark_ms };
+        let watermark_ms = entry.watermarks.get(&claim.target).copied().unwrap_or(i64::MIN);
+        if !mutant!("claim-without-check") && watermark_ms != claim.from_ms {
+            return OrchOutcome::WatermarkMismatch { watermark_ms };
         }
-        if let Some(refusal) = self.schedule_obstacle(entry, now_ms, (false, false), claim.view) {
-            return refusal;
+        if let Some(rejection) = self.check_schedule(entry, now_ms, (false, false), claim.window) {
+            return rejection;
         }
         let definition = entry.definition.clone();
         if let Some(RunScope::EachNode { halt_after_failures, .. }) = definition.scope
@@ -53,50 +54,50 @@ impl OrchestratorState {
             && entry.tick_failures.0 == claim.tick_ms
             && entry.tick_failures.1 >= halt_after_failures
         {
-            return OrchAnswer::Halted;
+            return OrchOutcome::Halted;
         }
         // Check overlap before parallelism. A run of the same target may hold the last slot, and
         // the overlap policy must still apply.
-        let (going_on, other) = self.active_runs(entry, &claim.target);
-        if going_on >= Self::max_active_runs(&definition) {
+        let (active_count, other) = self.active_runs(entry, &claim.target);
+        if active_count >= Self::max_active_runs(&definition) {
             return self.apply_overlap(claim, other, now_ms, cx);
         }
-        if let Some(refusal) = self.parallelism_obstacle(entry) {
-            return refusal;
+        if let Some(rejection) = self.check_parallelism(entry) {
+            return rejection;
         }
         if entry.active.len() as u64 >= ACTIVE_MAX {
-            return OrchAnswer::Limit { max: ACTIVE_MAX };
+            return OrchOutcome::Limit { max: ACTIVE_MAX };
         }
-        if !self.has_room(length(&definition)) {
-            return OrchAnswer::Limit { max: TEXT_BYTES_MAX };
+        if !self.has_capacity(encoded_size(&definition)) {
+            return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
         }
-        if let Some(refusal) = self.capacity_obstacle(&definition, claim.worker, cx) {
-            return refusal;
+        if let Some(rejection) = self.check_capacity(&definition, claim.worker, cx) {
+            return rejection;
         }
         // All checks passed. The rejections above, except overlap, leave the watermark unchanged.
-        self.move_mark(id, &claim.target, claim.tick_ms);
+        self.advance_watermark(id, &claim.target, claim.tick_ms);
         if let Some(entry) = self.schedules.get_mut(id)
             && entry.tick_failures.0 != claim.tick_ms
         {
             entry.tick_failures = (claim.tick_ms, 0);
         }
-        let run = self.make_run(id, &claim.target, claim.tick_ms, cx);
-        self.start(run, claim.worker, now_ms, claim.view, cx)
+        let run = self.create_run(id, &claim.target, claim.tick_ms, cx);
+        self.start(run, claim.worker, now_ms, claim.window, cx)
     }
 
     /// Assigns a waiting run to a worker.
     pub(super) fn assign(
         &mut self,
         run: u64,
-        (revision, view): (u64, WindowStatus),
+        (revision, window): (u64, WindowStatus),
         worker: SessionId,
         now_ms: i64,
         cx: &mut ComponentContext<'_>,
-    ) -> OrchAnswer {
+    ) -> OrchOutcome {
         let now_ms = self.advance_time(now_ms);
-        let Some(r) = self.runs.get(&run) else { return OrchAnswer::NotFound };
+        let Some(r) = self.runs.get(&run) else { return OrchOutcome::NotFound };
         if r.state != RunState::Due || r.until > cx.now {
-            return OrchAnswer::AlreadyClaimed {
+            return OrchOutcome::AlreadyClaimed {
                 run,
                 token: r.token,
                 by: r.worker,
@@ -104,60 +105,60 @@ impl OrchestratorState {
             };
         }
         let Some(entry) = self.schedules.get(&r.schedule) else {
-            return OrchAnswer::StaleRevision { current: 0 };
+            return OrchOutcome::StaleRevision { current: 0 };
         };
         if entry.revision != revision {
-            return OrchAnswer::StaleRevision { current: entry.revision };
+            return OrchOutcome::StaleRevision { current: entry.revision };
         }
-        if let Some(refusal) = self.schedule_obstacle(entry, now_ms, (r.manual, r.force), view) {
-            return refusal;
+        if let Some(rejection) = self.check_schedule(entry, now_ms, (r.manual, r.force), window) {
+            return rejection;
         }
-        if let Some(refusal) = self.parallelism_obstacle(entry) {
-            return refusal;
+        if let Some(rejection) = self.check_parallelism(entry) {
+            return rejection;
         }
         let others = entry.active.iter().filter_map(|id| self.runs.get(id));
         let running = others.filter(|o| o.id != run && o.target == r.target && o.token.0 != 0);
         let (count, other) = running.fold((0, 0), |(n, _), o| (n + 1, o.id));
         if count >= Self::max_active_runs(&r.definition) {
-            return OrchAnswer::Busy { run: other, due: true };
+            return OrchOutcome::Busy { run: other, due: true };
         }
         let definition = r.definition.clone();
-        if let Some(refusal) = self.capacity_obstacle(&definition, worker, cx) {
-            return refusal;
+        if let Some(rejection) = self.check_capacity(&definition, worker, cx) {
+            return rejection;
         }
-        self.start(run, worker, now_ms, view, cx)
+        self.start(run, worker, now_ms, window, cx)
     }
 
     /// Returns a rejection if the schedule is disabled, paused, in a blackout or outside its
     /// windows. A `manual` run may start while the schedule is disabled, and a `force` run may
     /// start outside the windows.
-    fn schedule_obstacle(
+    fn check_schedule(
         &self,
         entry: &ScheduleEntry,
         now_ms: i64,
         (manual, force): (bool, bool),
-        view: WindowStatus,
-    ) -> Option<OrchAnswer> {
+        window: WindowStatus,
+    ) -> Option<OrchOutcome> {
         if !manual && !entry.definition.enabled {
-            return Some(OrchAnswer::Disabled);
+            return Some(OrchOutcome::Disabled);
         }
         if let Some(pause) =
             [&self.paused, &entry.paused].into_iter().flatten().find(|p| p.until_ms > now_ms)
         {
-            return Some(OrchAnswer::Paused { until_ms: pause.until_ms });
+            return Some(OrchOutcome::Paused { until_ms: pause.until_ms });
         }
-        match view {
+        match window {
             WindowStatus::Outside { until_ms } if !force => {
-                Some(OrchAnswer::OutsideWindow { until_ms })
+                Some(OrchOutcome::OutsideWindow { until_ms })
             }
-            WindowStatus::Blackout { until_ms } => Some(OrchAnswer::Blackout { until_ms }),
+            WindowStatus::Blackout { until_ms } => Some(OrchOutcome::Blackout { until_ms }),
             WindowStatus::Open { .. } | WindowStatus::Outside { .. } => None,
         }
     }
 
     /// Returns a rejection if the schedule has reached its parallelism limit. Waiting runs do not
     /// count, so a run that waits for a failed node does not block other targets.
-    fn parallelism_obstacle(&self, entry: &ScheduleEntry) -> Option<OrchAnswer> {
+    fn check_parallelism(&self, entry: &ScheduleEntry) -> Option<OrchOutcome> {
         let (parallel, percent) = match entry.definition.scope {
             Some(RunScope::EachNode { max_parallel, max_parallel_percent, .. }) => {
                 (max_parallel, max_parallel_percent)
@@ -168,39 +169,43 @@ impl OrchestratorState {
         if parallel == 0 && percent == 0 {
             return None;
         }
-        let mut most = if parallel == 0 { u32::MAX } else { parallel };
+        let mut limit = if parallel == 0 { u32::MAX } else { parallel };
         if percent != 0 {
-            let able = self.workers.values().filter(|w| w.can(&entry.definition)).count() as u32;
-            most = most.min((able.saturating_mul(percent) / 100).max(1));
+            let eligible =
+                self.workers.values().filter(|w| w.is_eligible(&entry.definition)).count() as u32;
+            limit = limit.min((eligible.saturating_mul(percent) / 100).max(1));
         }
         let running =
             entry.active.iter().filter_map(|id| self.runs.get(id)).filter(|r| r.token.0 != 0);
-        let (count, one) = running.fold((0u32, 0), |(n, _), r| (n + 1, r.id));
-        (count >= most).then_some(OrchAnswer::Busy { run: one, due: true })
+        let (count, blocking_run) = running.fold((0u32, 0), |(n, _), r| (n + 1, r.id));
+        (count >= limit).then_some(OrchOutcome::Busy { run: blocking_run, due: true })
     }
 
     /// Returns a rejection if a budget is exhausted or the worker cannot accept the run.
-    fn capacity_obstacle(
+    fn check_capacity(
         &mut self,
         definition: &Schedule,
         worker: SessionId,
         cx: &ComponentContext<'_>,
-    ) -> Option<OrchAnswer> {
-        if !cx.lives(worker) {
+    ) -> Option<OrchOutcome> {
+        if !cx.is_alive(worker) {
             // Remove the dead worker so that the driver chooses another one.
             if self.workers.remove(&worker.0).is_some() {
                 self.touch_common();
             }
-            return Some(OrchAnswer::NoEligibleNode);
+            return Some(OrchOutcome::NoEligibleNode);
         }
-        let short = |(name, amount): (&String, &u32)| {
+        let is_exhausted = |(name, amount): (&String, &u32)| {
             self.budgets.get(name).is_none_or(|b| b.limit.saturating_sub(b.used) < *amount)
         };
-        if definition.budgets.iter().any(short) {
-            return Some(OrchAnswer::BudgetExhausted);
+        if definition.budgets.iter().any(is_exhausted) {
+            return Some(OrchOutcome::BudgetExhausted);
         }
-        let able = self.workers.get(&worker.0).is_some_and(|w| w.can(definition) && w.has_room());
-        (!able).then_some(OrchAnswer::NoEligibleNode)
+        let eligible = self
+            .workers
+            .get(&worker.0)
+            .is_some_and(|w| w.is_eligible(definition) && w.has_capacity());
+        (!eligible).then_some(OrchOutcome::NoEligibleNode)
     }
 
     /// Applies the overlap policy to a tick that is due while run `other` is still active.
@@ -210,15 +215,15 @@ impl OrchestratorState {
         other: u64,
         now_ms: i64,
         cx: &mut ComponentContext<'_>,
-    ) -> OrchAnswer {
+    ) -> OrchOutcome {
         let (id, target) = (claim.schedule.as_str(), claim.target.as_str());
-        self.move_mark(id, target, claim.tick_ms);
-        let Some(entry) = self.schedules.get_mut(id) else { return OrchAnswer::NotFound };
+        self.advance_watermark(id, target, claim.tick_ms);
+        let Some(entry) = self.schedules.get_mut(id) else { return OrchOutcome::NotFound };
         let overlap = entry.definition.overlap;
-        let mut left_out = None;
+        let mut skipped = None;
         match overlap {
             OverlapPolicy::CancelOther => {
-                left_out = entry
+                skipped = entry
                     .buffer
                     .iter()
                     .position(|(t, _)| t == target)
@@ -234,17 +239,17 @@ impl OrchestratorState {
                 entry.buffer.push_back((target.to_owned(), claim.tick_ms));
             }
             OverlapPolicy::Skip | OverlapPolicy::Allow(_) | OverlapPolicy::Buffer(_) => {
-                left_out = Some(claim.tick_ms)
+                skipped = Some(claim.tick_ms)
             }
         }
-        if let Some(tick_ms) = left_out {
+        if let Some(tick_ms) = skipped {
             self.record_skipped(id, target, tick_ms, 1, SkipReason::Overlap, now_ms);
         }
         if overlap == OverlapPolicy::CancelOther {
             self.cancel(other, "superseded by the next tick", now_ms, cx);
         }
         self.touch(id);
-        OrchAnswer::Busy { run: other, due: false }
+        OrchOutcome::Busy { run: other, due: false }
     }
 
     /// Starts an attempt: issues a fencing token and a lease, and acquires the run's budgets.
@@ -253,13 +258,13 @@ impl OrchestratorState {
         run: u64,
         worker: SessionId,
         now_ms: i64,
-        view: WindowStatus,
+        window: WindowStatus,
         cx: &mut ComponentContext<'_>,
-    ) -> OrchAnswer {
+    ) -> OrchOutcome {
         let (Some(r), Some(w)) = (self.runs.get_mut(&run), self.workers.get_mut(&worker.0)) else {
-            return OrchAnswer::NotFound;
+            return OrchOutcome::NotFound;
         };
-        let token = cx.ledger.take_token();
+        let token = cx.ledger.next_token();
         let lease_ms = r.definition.lease_ms;
         r.attempt += 1;
         (r.token, r.worker, r.state) = (token, worker, RunState::Running);
@@ -268,13 +273,14 @@ impl OrchestratorState {
         // Retry the tasks that failed in an earlier attempt.
         r.tasks
             .iter_mut()
-            .filter(|mark| mark.ended == Some(false))
-            .for_each(|mark| mark.ended = None);
-        r.until = cx.now + u64::from(lease_ms) + HIDDEN_MS;
+            .filter(|task_record| task_record.ended == Some(false))
+            .for_each(|task_record| task_record.ended = None);
+        r.until = cx.now + u64::from(lease_ms) + ROUNDING_MARGIN_MS;
         if r.started_ms == 0 {
             r.started_ms = now_ms;
         }
-        r.closes_ms = if let WindowStatus::Open { until_ms } = view { until_ms } else { i64::MAX };
+        r.closes_ms =
+            if let WindowStatus::Open { until_ms } = window { until_ms } else { i64::MAX };
         w.running += 1;
         let (until, attempt, definition) = (r.until, r.attempt, r.definition.clone());
         let (schedule, target, tick_ms) = (r.schedule.clone(), r.target.clone(), r.tick_ms);
@@ -288,17 +294,17 @@ impl OrchestratorState {
         self.journal(&schedule, &target, [tick_ms as u64, run, u64::from(attempt), token.0, 100]);
         self.touch(&schedule);
         cx.wake(worker);
-        OrchAnswer::Claimed { run, token, attempt, lease_ms }
+        OrchOutcome::Claimed { run, token, attempt, lease_ms }
     }
 
     /// Builds the response to a duplicate claim, including the tick's run if it is still on record.
-    fn existing_claim(&self, schedule: &str, target: &str, tick_ms: i64) -> OrchAnswer {
+    fn existing_claim(&self, schedule: &str, target: &str, tick_ms: i64) -> OrchOutcome {
         let none =
-            OrchAnswer::AlreadyClaimed { run: 0, token: Token(0), by: SessionId(0), since_ms: 0 };
+            OrchOutcome::AlreadyClaimed { run: 0, token: Token(0), by: SessionId(0), since_ms: 0 };
         let Some(entry) = self.schedules.get(schedule) else { return none };
         let mut runs = entry.active.iter().filter_map(|id| self.runs.get(id));
         if let Some(r) = runs.find(|r| r.target == target && r.tick_ms == tick_ms) {
-            return OrchAnswer::AlreadyClaimed {
+            return OrchOutcome::AlreadyClaimed {
                 run: r.id,
                 token: r.token,
                 by: r.worker,
@@ -306,7 +312,7 @@ impl OrchestratorState {
             };
         }
         let old = entry.history.iter().rev().find(|h| h.target == target && h.tick_ms == tick_ms);
-        old.map_or(none, |h| OrchAnswer::AlreadyClaimed {
+        old.map_or(none, |h| OrchOutcome::AlreadyClaimed {
             run: h.run,
             token: h.token,
             by: SessionId(0),
@@ -315,60 +321,60 @@ impl OrchestratorState {
     }
 
     /// Advances a target's watermark past ticks that are skipped or were started early.
-    pub(super) fn skip(&mut self, op: &OrchOp) -> OrchAnswer {
+    pub(super) fn skip(&mut self, op: &OrchOp) -> OrchOutcome {
         let OrchOp::Skip { schedule, target, revision, from_ms, upto_ms, count, reason, now_ms } =
             op
         else {
-            return OrchAnswer::NotFound;
+            return OrchOutcome::NotFound;
         };
         let now_ms = self.advance_time(*now_ms);
         let Some(entry) = self.schedules.get(schedule) else {
-            return OrchAnswer::StaleRevision { current: 0 };
+            return OrchOutcome::StaleRevision { current: 0 };
         };
         if entry.revision != *revision {
-            return OrchAnswer::StaleRevision { current: entry.revision };
+            return OrchOutcome::StaleRevision { current: entry.revision };
         }
         if *upto_ms > now_ms {
-            return OrchAnswer::Invalid(OrchFault::Future);
+            return OrchOutcome::Invalid(OrchInvalidReason::Future);
         }
         if target.len() > NAME_MAX {
-            return OrchAnswer::Invalid(OrchFault::Name);
+            return OrchOutcome::Invalid(OrchInvalidReason::Name);
         }
-        let mark = entry.marks.get(target).copied().unwrap_or(i64::MIN);
-        if mark != *from_ms
-            || *upto_ms <= mark
+        let watermark = entry.watermarks.get(target).copied().unwrap_or(i64::MIN);
+        if watermark != *from_ms
+            || *upto_ms <= watermark
             || (*count == 0 && !self.is_early(schedule, target, *upto_ms))
         {
             self.counts.already_claimed += 1;
-            return OrchAnswer::AlreadyClaimed {
+            return OrchOutcome::AlreadyClaimed {
                 run: 0,
                 token: Token(0),
                 by: SessionId(0),
                 since_ms: 0,
             };
         }
-        self.move_mark(schedule, target, *upto_ms);
+        self.advance_watermark(schedule, target, *upto_ms);
         if *count != 0 {
             self.record_skipped(schedule, target, *upto_ms, *count, *reason, now_ms);
         }
         self.touch(schedule);
-        OrchAnswer::Done
+        OrchOutcome::Done
     }
 
     /// Creates a manual run, which then waits for a worker. A repeated idempotency key returns the
     /// original run, as long as that run is active or still in the history.
-    pub(super) fn trigger(&mut self, op: &OrchOp, cx: &mut ComponentContext<'_>) -> OrchAnswer {
+    pub(super) fn trigger(&mut self, op: &OrchOp, cx: &mut ComponentContext<'_>) -> OrchOutcome {
         let OrchOp::Trigger { schedule, target, key, tick_ms, force, params, now_ms } = op else {
-            return OrchAnswer::NotFound;
+            return OrchOutcome::NotFound;
         };
         if (!key.is_empty() && !is_name(key)) || target.len() > NAME_MAX {
-            return OrchAnswer::Invalid(OrchFault::Name);
+            return OrchOutcome::Invalid(OrchInvalidReason::Name);
         }
         if params.as_ref().is_some_and(|p| p.len() > super::schedule::PARAMS_MAX) {
-            return OrchAnswer::Invalid(OrchFault::Schedule);
+            return OrchOutcome::Invalid(OrchInvalidReason::Schedule);
         }
-        let now_ms = self.hear_now(*now_ms);
-        let Some(entry) = self.schedules.get(schedule) else { return OrchAnswer::NotFound };
+        let now_ms = self.effective_time(*now_ms);
+        let Some(entry) = self.schedules.get(schedule) else { return OrchOutcome::NotFound };
         if !key.is_empty() {
             let active = entry
                 .active
@@ -377,23 +383,23 @@ impl OrchestratorState {
                 .find(|r| r.key == *key && r.target == *target);
             let old = entry.history.iter().rev().find(|h| h.key == *key && h.target == *target);
             if let Some(run) = active.map(|r| r.id).or(old.map(|h| h.run)) {
-                return OrchAnswer::Triggered { run, existed: true };
+                return OrchOutcome::Triggered { run, existed: true };
             }
         }
         if entry.active.len() as u64 >= ACTIVE_MAX {
-            return OrchAnswer::Limit { max: ACTIVE_MAX };
+            return OrchOutcome::Limit { max: ACTIVE_MAX };
         }
-        let own = params.as_ref().map_or(0, |params| params.len() as u64);
-        if !self.has_room(length(&entry.definition) + own) {
-            return OrchAnswer::Limit { max: TEXT_BYTES_MAX };
+        let params_bytes = params.as_ref().map_or(0, |params| params.len() as u64);
+        if !self.has_capacity(encoded_size(&entry.definition) + params_bytes) {
+            return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
         }
-        let run = self.make_run(schedule, target, tick_ms.unwrap_or(now_ms), cx);
-        self.text_bytes += own;
+        let run = self.create_run(schedule, target, tick_ms.unwrap_or(now_ms), cx);
+        self.definition_bytes += params_bytes;
         if let Some(r) = self.runs.get_mut(&run) {
             (r.key, r.manual, r.force, r.params) = (key.clone(), true, *force, params.clone());
             r.reason = "triggered manually".to_owned();
         }
         self.touch(schedule);
-        OrchAnswer::Triggered { run, existed: false }
+        OrchOutcome::Triggered { run, existed: false }
     }
 }

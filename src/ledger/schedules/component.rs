@@ -3,16 +3,16 @@
 use crate::base::{Result, SessionId};
 
 use super::super::component::{Component, ComponentContext, QueryContext};
-use super::super::refusal::Refusal;
+use super::super::rejection::Rejection;
 use super::bounds;
-use super::image::OrchImage;
-use super::op::{OrchAnswer, OrchOp};
+use super::op::{OrchOp, OrchOutcome};
 use super::query::{OrchQuery, OrchQueryResult};
+use super::snapshot::OrchImage;
 use super::state::OrchestratorState;
 
 impl Component for OrchestratorState {
     type Op = OrchOp;
-    type Outcome = OrchAnswer;
+    type Outcome = OrchOutcome;
     type Query = OrchQuery;
     type QueryResult = OrchQueryResult;
     type Image = Box<OrchImage>;
@@ -21,35 +21,35 @@ impl Component for OrchestratorState {
         bounds::check(op)
     }
 
-    fn may_repeat(op: &OrchOp) -> bool {
-        op.may_be_repeated()
+    fn is_idempotent(op: &OrchOp) -> bool {
+        op.is_idempotent()
     }
 
-    fn is_new_work(op: &OrchOp) -> bool {
-        op.is_new_work()
+    fn grows_state(op: &OrchOp) -> bool {
+        op.grows_state()
     }
 
     fn apply(
         &mut self,
         op: &OrchOp,
         cx: &mut ComponentContext<'_>,
-    ) -> std::result::Result<OrchAnswer, Refusal> {
+    ) -> std::result::Result<OrchOutcome, Rejection> {
         // Reject operations from an expired session. Driver proposals carry no session (0).
-        if cx.session.0 != 0 && cx.asker.is_none() {
-            return Err(Refusal::NoSession);
+        if cx.session.0 != 0 && cx.requester.is_none() {
+            return Err(Rejection::NoSession);
         }
-        Ok(self.answer(op, cx))
+        Ok(self.execute(op, cx))
     }
 
     fn query(&self, query: &OrchQuery, cx: &QueryContext<'_>) -> OrchQueryResult {
-        self.ask(query, cx.now)
+        self.execute_query(query, cx.now)
     }
 
-    fn image(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
+    fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
         self.write_parts(&mut |part| out(Box::new(part)))
     }
 
-    fn load(&mut self, image: Self::Image) {
+    fn load_snapshot_part(&mut self, image: Self::Image) {
         self.read_part(*image);
     }
 
@@ -57,16 +57,16 @@ impl Component for OrchestratorState {
         self.nearest()
     }
 
-    fn names_ended_session(&self, lives: &dyn Fn(SessionId) -> bool) -> bool {
-        self.has_gone(lives)
+    fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
+        self.has_dead_session(is_alive)
     }
 
     fn expire(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
-        self.end_leases(limit, cx);
+        self.expire_leases(limit, cx);
     }
 
-    fn forget_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
-        self.strike_off(&|gone| gone == session);
+    fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
+        self.remove_sessions(&|other| other == session);
         cx.wake(SessionId(0));
     }
 }

@@ -36,30 +36,30 @@ mod batch;
 mod bounds;
 mod claim;
 mod component;
-mod image;
 mod op;
 mod query;
 mod schedule;
+mod snapshot;
 mod state;
 mod tasks;
 mod time;
 
-pub use apply::cut;
-pub(in crate::ledger) use batch::{ScheduleJudge, ScheduleObjection};
+pub use apply::truncate_message;
+pub(in crate::ledger) use batch::{ScheduleRejection, ScheduleValidator};
 pub use op::{
-    AttemptEnd, CHECKPOINT_MAX, Claim, MESSAGE_MAX, OrchAnswer, OrchFault, OrchOp, SkipReason,
-    WindowStatus,
+    AttemptOutcome, CHECKPOINT_MAX, Claim, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutcome,
+    SkipReason, WindowStatus,
 };
 pub use query::{OrchQuery, OrchQueryResult, OrchestratorStatus, RunInfo, ScheduleInfo, TaskInfo};
 pub use schedule::{
-    FoldPolicy, GapPolicy, LEASE_MAX_MS, LEASE_MIN_MS, MisfirePolicy, NAME_MAX, OverlapPolicy,
-    PARAMS_MAX, PlacementPolicy, RetryPolicy, RunScope, Schedule, TASKS_MAX, TEXT_BYTES_MAX, Task,
-    TaskDependency, Throttle, ThrottleWindow, TimeWindow, WINDOWS_MAX, WindowClosePolicy,
-    check_labels, is_name,
+    DEFINITION_BYTES_MAX, FoldPolicy, GapPolicy, LEASE_MAX_MS, LEASE_MIN_MS, MisfirePolicy,
+    NAME_MAX, OverlapPolicy, PARAMS_MAX, PlacementPolicy, RetryPolicy, RunScope, Schedule,
+    TASKS_MAX, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow, WINDOWS_MAX,
+    WindowClosePolicy, check_labels, is_name,
 };
 pub use state::{
-    HISTORY, HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState,
+    HISTORY_MAX, HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState,
     ScheduleEntry, SkipCounts, Worker,
 };
 pub use tasks::{TaskRecord, TaskState};
-pub use time::{ClusterTime, STEP_MS};
+pub use time::{ClusterTime, MAX_SKEW_MS};

@@ -6,7 +6,7 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::error::Error;
 use crate::base::{SessionId, Status, Token};
 
-use super::schedule::{Schedule, TEXT_BYTES_MAX};
+use super::schedule::{DEFINITION_BYTES_MAX, Schedule};
 
 /// Maximum size of a checkpoint, in bytes.
 pub const CHECKPOINT_MAX: usize = 64 << 10;
@@ -53,7 +53,7 @@ pub struct Claim {
     /// The proposer's wall clock, in Unix ms. Cluster time replaces a reading that is too far off.
     pub now_ms: i64,
     /// Window status at `now_ms`.
-    pub view: WindowStatus,
+    pub window: WindowStatus,
     /// Session of the worker that receives the run.
     pub worker: SessionId,
 }
@@ -97,7 +97,7 @@ impl SkipReason {
 
 /// Outcome of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum AttemptEnd {
+pub enum AttemptOutcome {
     /// All tasks succeeded.
     Succeeded,
     /// A task failed.
@@ -205,7 +205,7 @@ pub enum OrchOp {
         /// The proposer's wall clock.
         now_ms: i64,
         /// Window status at `now_ms`.
-        view: WindowStatus,
+        window: WindowStatus,
     },
     /// Renews the lease of an attempt.
     Renew {
@@ -245,7 +245,7 @@ pub enum OrchOp {
         /// Fencing token of the attempt.
         token: Token,
         /// Outcome of the attempt.
-        end: AttemptEnd,
+        end: AttemptOutcome,
         /// Human-readable message.
         message: String,
         /// The proposer's wall clock.
@@ -297,7 +297,7 @@ pub enum OrchOp {
 impl OrchOp {
     /// Returns whether the operation can grow the state permanently. Such operations are rejected
     /// while disk space is low.
-    pub(crate) fn is_new_work(&self) -> bool {
+    pub(crate) fn grows_state(&self) -> bool {
         matches!(
             self,
             OrchOp::Define { .. }
@@ -310,7 +310,7 @@ impl OrchOp {
 
     /// Returns whether the operation is idempotent: a retry leaves the same state and returns a
     /// valid response.
-    pub(crate) fn may_be_repeated(&self) -> bool {
+    pub(crate) fn is_idempotent(&self) -> bool {
         match self {
             OrchOp::Define { expected, .. } => return expected.is_none(),
             OrchOp::Trigger { key, .. } => return !key.is_empty(),
@@ -334,7 +334,7 @@ impl OrchOp {
 
 /// Why an operation is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum OrchFault {
+pub enum OrchInvalidReason {
     /// The schedule is invalid. The proposing node reports the details to the caller.
     Schedule,
     /// A name is not 1 to 128 printable ASCII characters without spaces.
@@ -351,7 +351,7 @@ pub enum OrchFault {
 
 /// Response to an [`OrchOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum OrchAnswer {
+pub enum OrchOutcome {
     /// The attempt was assigned to the worker.
     Claimed {
         /// Run ID.
@@ -418,7 +418,7 @@ pub enum OrchAnswer {
     /// The schedule or run does not exist.
     NotFound,
     /// The operation is invalid.
-    Invalid(OrchFault),
+    Invalid(OrchInvalidReason),
     /// The operation would exceed a limit.
     Limit {
         /// Value of the limit.
@@ -447,50 +447,48 @@ pub enum OrchAnswer {
     Done,
     /// The target's watermark differs from the expected one. Accepting the claim could silently
     /// drop the ticks in between.
-    OtherMark {
+    WatermarkMismatch {
         /// Current watermark, in Unix ms; `i64::MIN` for none.
-        mark_ms: i64,
+        watermark_ms: i64,
     },
 }
 
-impl From<OrchAnswer> for Error {
-    fn from(answer: OrchAnswer) -> Error {
-        match answer {
-            OrchAnswer::StaleRevision { current } => Error::new(
+impl From<OrchOutcome> for Error {
+    fn from(outcome: OrchOutcome) -> Error {
+        match outcome {
+            OrchOutcome::StaleRevision { current } => Error::new(
                 Status::Fenced,
                 format!("schedule revision mismatch: the current revision is {current}"),
             )
             .with_token(current),
-            OrchAnswer::StaleToken { current } => {
+            OrchOutcome::StaleToken { current } => {
                 Error::new(Status::Fenced, "stale token: not the run's current attempt")
                     .with_token(current.0)
             }
-            OrchAnswer::NotFound => {
-                Error::new(Status::InvalidArgument, "no such schedule or run")
-            }
-            OrchAnswer::Invalid(fault) => Error::new(
+            OrchOutcome::NotFound => Error::new(Status::InvalidArgument, "no such schedule or run"),
+            OrchOutcome::Invalid(reason) => Error::new(
                 Status::InvalidArgument,
-                match fault {
-                    OrchFault::Schedule => "invalid schedule",
-                    OrchFault::Name => {
+                match reason {
+                    OrchInvalidReason::Schedule => "invalid schedule",
+                    OrchInvalidReason::Name => {
                         "a name must be 1 to 128 printable ASCII characters without spaces"
                     }
-                    OrchFault::Checkpoint => "checkpoint exceeds the limit of 65536 bytes",
-                    OrchFault::Task => "no such task",
-                    OrchFault::Future => "the tick is in the future",
-                    OrchFault::Worker => "the worker has no live session",
+                    OrchInvalidReason::Checkpoint => "checkpoint exceeds the limit of 65536 bytes",
+                    OrchInvalidReason::Task => "no such task",
+                    OrchInvalidReason::Future => "the tick is in the future",
+                    OrchInvalidReason::Worker => "the worker has no live session",
                 },
             ),
-            OrchAnswer::Limit { max: TEXT_BYTES_MAX } => Error::new(
+            OrchOutcome::Limit { max: DEFINITION_BYTES_MAX } => Error::new(
                 Status::Limit,
-                format!("schedules and runs: total size limit of {TEXT_BYTES_MAX} bytes reached"),
+                format!(
+                    "schedules and runs: total size limit of {DEFINITION_BYTES_MAX} bytes reached"
+                ),
             ),
-            OrchAnswer::Limit { max } => {
+            OrchOutcome::Limit { max } => {
                 Error::new(Status::Limit, format!("orchestrator limit of {max} reached"))
             }
-            other => {
-                Error::new(Status::Internal, format!("unexpected response: {other:?}"))
-            }
+            other => Error::new(Status::Internal, format!("unexpected response: {other:?}")),
         }
     }
 }

@@ -160,21 +160,21 @@ pub struct OrchestratorStatus {
     /// Counters since the ledger was created.
     pub counts: OrchCounts,
     /// Enabled schedules that no worker can execute, with the reason.
-    pub unable: BTreeMap<String, String>,
+    pub unschedulable: BTreeMap<String, String>,
     /// Wall time of the latest assignment of work, in Unix ms.
     pub nominal_ms: i64,
     /// Offset of each node's wall clock from the cluster time, in ms.
     pub clocks: BTreeMap<String, i64>,
     /// Schedules with a watermark far in the future, and that watermark, in Unix ms.
-    pub judged_ahead: BTreeMap<String, i64>,
+    pub future_watermarks: BTreeMap<String, i64>,
     /// Digest of the journal, in hexadecimal.
     pub journal: String,
 }
 
 impl OrchestratorState {
     /// Executes a query. `now` is the ledger clock, in ms.
-    pub fn ask(&self, query: &OrchQuery, now: u64) -> OrchQueryResult {
-        let found = match query {
+    pub fn execute_query(&self, query: &OrchQuery, now: u64) -> OrchQueryResult {
+        let result = match query {
             OrchQuery::Schedule(id) => {
                 let info = self.schedules.get(id).map(|entry| self.schedule_info(entry, now));
                 info.map(Box::new).map(OrchQueryResult::Schedule)
@@ -204,7 +204,7 @@ impl OrchestratorState {
             }
             OrchQuery::Status => Some(OrchQueryResult::Status(Box::new(self.status(now)))),
         };
-        found.unwrap_or(OrchQueryResult::NotFound)
+        result.unwrap_or(OrchQueryResult::NotFound)
     }
 
     fn schedule_info(&self, entry: &ScheduleEntry, now: u64) -> ScheduleInfo {
@@ -215,7 +215,7 @@ impl OrchestratorState {
             created_ms: entry.created_ms,
             updated_ms: entry.updated_ms,
             paused: entry.paused.clone(),
-            watermarks: entry.marks.clone(),
+            watermarks: entry.watermarks.clone(),
             waiting: entry.buffer.len() as u64,
             runs: runs.map(|run| self.run_info(run, now)).collect(),
             last: entry.history.back().cloned(),
@@ -224,7 +224,8 @@ impl OrchestratorState {
 
     fn status(&self, now: u64) -> OrchestratorStatus {
         let enabled = self.schedules.iter().filter(|(_, entry)| entry.definition.enabled);
-        let unable = enabled.filter_map(|(id, e)| Some((id.clone(), self.unable(&e.definition)?)));
+        let unschedulable = enabled
+            .filter_map(|(id, e)| Some((id.clone(), self.unschedulable_reason(&e.definition)?)));
         OrchestratorStatus {
             schedules: self.schedules.len() as u64,
             runs: self.runs.len() as u64,
@@ -233,35 +234,38 @@ impl OrchestratorState {
             budgets: self.budgets.clone(),
             paused: self.paused.clone(),
             counts: self.counts,
-            unable: unable.collect(),
+            unschedulable: unschedulable.collect(),
             nominal_ms: self.nominal_ms,
-            clocks: self.time.all_ahead(),
-            judged_ahead: self.judged_ahead(now),
+            clocks: self.time.all_offsets(),
+            future_watermarks: self.future_watermarks(now),
             journal: format!("{:016x}", self.journal),
         }
     }
 
     /// Explains, in human-readable form, why no worker can execute a schedule. Returns `None` if an
     /// eligible worker exists or no worker is registered.
-    pub fn unable(&self, schedule: &Schedule) -> Option<String> {
-        if self.workers.is_empty() || self.workers.values().any(|w| w.can(schedule)) {
+    pub fn unschedulable_reason(&self, schedule: &Schedule) -> Option<String> {
+        if self.workers.is_empty() || self.workers.values().any(|w| w.is_eligible(schedule)) {
             return None;
         }
         let known: BTreeSet<&str> =
             self.workers.values().flat_map(|w| &w.kinds).map(String::as_str).collect();
         Some(match schedule.tasks.iter().find(|t| !known.contains(t.kind.as_str())) {
             Some(task) => {
-                format!("no worker has a handler for {}{}", task.kind, did_you_mean(&task.kind, known))
+                format!(
+                    "no worker has a handler for {}{}",
+                    task.kind,
+                    did_you_mean(&task.kind, known)
+                )
             }
-            None => {
-                "no worker has all the required handlers, labels and version"
-                    .to_owned()
-            }
+            None => "no worker has all the required handlers, labels and version".to_owned(),
         })
     }
 
     fn run_info(&self, run: &Run, now: u64) -> RunInfo {
-        let unable = (run.state == RunState::Due).then(|| self.unable(&run.definition)).flatten();
+        let unschedulable = (run.state == RunState::Due)
+            .then(|| self.unschedulable_reason(&run.definition))
+            .flatten();
         let tasks = run.definition.tasks.iter().zip(&run.tasks);
         let tasks =
             tasks.zip(states(&run.definition, &run.tasks)).map(|((task, record), state)| {
@@ -273,7 +277,7 @@ impl OrchestratorState {
             target: run.target.clone(),
             tick_ms: run.tick_ms,
             state: run.state,
-            reason: unable.unwrap_or_else(|| run.reason.clone()),
+            reason: unschedulable.unwrap_or_else(|| run.reason.clone()),
             attempt: run.attempt,
             token: run.token,
             node: run.node.clone(),
@@ -314,7 +318,7 @@ impl OrchestratorState {
     }
 
     /// Returns the total number of runs ever created.
-    pub fn runs_made(&self) -> u64 {
+    pub fn runs_created(&self) -> u64 {
         self.last_run
     }
 

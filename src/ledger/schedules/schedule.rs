@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Error, Result};
-use crate::ledger::bounds::{LABELS_MAX, bytes, count};
+use crate::ledger::bounds::{LABELS_MAX, check_bytes, check_count};
 
 /// Maximum length of a schedule ID, target, task kind, budget name or idempotency key, in bytes.
 pub const NAME_MAX: usize = 128;
@@ -18,7 +18,7 @@ pub const WINDOWS_MAX: usize = 64;
 pub const PARAMS_MAX: usize = 16 << 10;
 /// Maximum total encoded size of all schedules and of the copies held by their runs, in bytes.
 /// Prevents a few large schedules with many runs from exhausting every member's memory.
-pub const TEXT_BYTES_MAX: u64 = 128 << 20;
+pub const DEFINITION_BYTES_MAX: u64 = 128 << 20;
 /// Maximum run lease TTL, in ms.
 pub const LEASE_MAX_MS: u32 = 3_600_000;
 /// Minimum run lease TTL, in ms.
@@ -185,7 +185,7 @@ pub struct TaskDependency {
     pub task: String,
     /// If true, the upstream task only has to finish. Otherwise it must succeed.
     #[serde(default)]
-    pub done: bool,
+    pub allow_failure: bool,
 }
 
 /// One step of a run.
@@ -272,7 +272,7 @@ pub struct Schedule {
     /// Tasks of a run.
     pub tasks: Vec<Task>,
     /// Maximum number of concurrent tasks per run; 0 for no limit.
-    pub width: u32,
+    pub max_parallel_tasks: u32,
     /// Stops the whole run when a task fails. Otherwise, tasks that do not depend on the failed
     /// task still run.
     pub halt_on_failure: bool,
@@ -281,7 +281,7 @@ pub struct Schedule {
     /// Blackout periods, during which no run starts.
     pub blackouts: Vec<TimeWindow>,
     /// Policy for a run whose window closes.
-    pub on_close: WindowClosePolicy,
+    pub on_window_close: WindowClosePolicy,
     /// Policy for missed ticks.
     pub misfire: MisfirePolicy,
     /// Maximum delay before a tick counts as missed, in ms. 0 means no deadline, or 60 s with
@@ -316,7 +316,7 @@ pub struct Schedule {
     /// Limit on the load that a run causes.
     pub throttle: Throttle,
     /// Time-of-day throttles. The first match overrides `throttle`.
-    pub throttle_at: Vec<ThrottleWindow>,
+    pub throttle_windows: Vec<ThrottleWindow>,
     /// Whether ticks start runs.
     pub enabled: bool,
     /// Handler parameters, usually JSON.
@@ -337,11 +337,11 @@ impl Default for Schedule {
             fold: FoldPolicy::default(),
             scope: None,
             tasks: Vec::new(),
-            width: 1,
+            max_parallel_tasks: 1,
             halt_on_failure: false,
             windows: Vec::new(),
             blackouts: Vec::new(),
-            on_close: WindowClosePolicy::default(),
+            on_window_close: WindowClosePolicy::default(),
             misfire: MisfirePolicy::default(),
             start_deadline_ms: 0,
             overlap: OverlapPolicy::default(),
@@ -356,7 +356,7 @@ impl Default for Schedule {
             min_version: 0,
             placement: PlacementPolicy::default(),
             throttle: Throttle::default(),
-            throttle_at: Vec::new(),
+            throttle_windows: Vec::new(),
             enabled: true,
             params: String::new(),
             attributes: BTreeMap::new(),
@@ -369,12 +369,12 @@ pub fn is_name(text: &str) -> bool {
     (1..=NAME_MAX).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic())
 }
 
-fn name(what: &str, text: &str) -> Result<()> {
+fn name(field: &str, text: &str) -> Result<()> {
     if is_name(text) {
         return Ok(());
     }
     Err(Error::invalid(
-        what,
+        field,
         format_args!("{text:?} must be 1 to {NAME_MAX} printable ASCII characters without spaces"),
     ))
 }
@@ -385,10 +385,10 @@ fn name(what: &str, text: &str) -> Result<()> {
 /// [`crate::base::Status::InvalidArgument`] for too many labels, an invalid name, or a value that
 /// is too long.
 pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<()> {
-    count("labels", labels.len(), LABELS_MAX)?;
+    check_count("labels", labels.len(), LABELS_MAX)?;
     for (label, value) in labels {
         name("labels", label)?;
-        bytes("labels", value, NAME_MAX)?;
+        check_bytes("labels", value, NAME_MAX)?;
     }
     Ok(())
 }
@@ -407,10 +407,7 @@ impl Schedule {
     pub fn check(&self) -> Result<()> {
         name("id", &self.id)?;
         if !self.cron.is_empty() && self.every_ms != 0 {
-            return Err(Error::invalid(
-                "every_ms",
-                "cannot be combined with cron",
-            ));
+            return Err(Error::invalid("every_ms", "cannot be combined with cron"));
         }
         if self.every_ms != 0 && !(100..=366 * 86_400_000).contains(&self.every_ms) {
             return Err(Error::invalid("every_ms", "must be between 100 ms and 366 days"));
@@ -435,26 +432,32 @@ impl Schedule {
         }
         if self.windows.len() > WINDOWS_MAX
             || self.blackouts.len() > WINDOWS_MAX
-            || self.throttle_at.len() > WINDOWS_MAX
+            || self.throttle_windows.len() > WINDOWS_MAX
         {
-            return Err(Error::invalid("windows", format_args!("exceeds the limit of {WINDOWS_MAX} items")));
+            return Err(Error::invalid(
+                "windows",
+                format_args!("exceeds the limit of {WINDOWS_MAX} items"),
+            ));
         }
         for window in self
             .windows
             .iter()
             .chain(&self.blackouts)
-            .chain(self.throttle_at.iter().map(|t| &t.window))
+            .chain(self.throttle_windows.iter().map(|t| &t.window))
         {
             if window.from_min >= MINUTES_PER_DAY
                 || window.to_min >= MINUTES_PER_DAY
                 || window.days == 0
                 || window.days > 0x7f
             {
-                return Err(Error::invalid("windows", "minutes must be 0 to 1439, and days 1 to 127"));
+                return Err(Error::invalid(
+                    "windows",
+                    "minutes must be 0 to 1439, and days 1 to 127",
+                ));
             }
         }
         for throttle in
-            std::iter::once(&self.throttle).chain(self.throttle_at.iter().map(|t| &t.throttle))
+            std::iter::once(&self.throttle).chain(self.throttle_windows.iter().map(|t| &t.throttle))
         {
             if !(1..=1000).contains(&throttle.intensity) {
                 return Err(Error::invalid("throttle", "intensity must be 1 to 1000 per mille"));
@@ -481,7 +484,10 @@ impl Schedule {
         if self.params.len() > PARAMS_MAX
             || self.attributes.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>() > PARAMS_MAX
         {
-            return Err(Error::invalid("params", format_args!("exceeds the limit of {PARAMS_MAX} bytes")));
+            return Err(Error::invalid(
+                "params",
+                format_args!("exceeds the limit of {PARAMS_MAX} bytes"),
+            ));
         }
         self.check_tasks()
     }
@@ -511,7 +517,7 @@ impl Schedule {
             }
         }
         // Kahn's algorithm: a task remains unvisited only if there is a cycle.
-        let mut waits: Vec<usize> = self.tasks.iter().map(|t| t.after.len()).collect();
+        let mut in_degree: Vec<usize> = self.tasks.iter().map(|t| t.after.len()).collect();
         for task in &self.tasks {
             if let Some(unknown) = task.after.iter().find(|a| !names.contains_key(a.task.as_str()))
             {
@@ -521,22 +527,23 @@ impl Schedule {
                 ));
             }
         }
-        let mut free: Vec<usize> = (0..waits.len()).filter(|t| waits[*t] == 0).collect();
-        let mut seen = 0;
-        while let Some(at) = free.pop() {
-            seen += 1;
+        let mut ready: Vec<usize> = (0..in_degree.len()).filter(|t| in_degree[*t] == 0).collect();
+        let mut visited = 0;
+        while let Some(at) = ready.pop() {
+            visited += 1;
             for (other, task) in self.tasks.iter().enumerate() {
                 let edges = task.after.iter().filter(|a| a.task == self.tasks[at].name()).count();
                 if edges > 0 {
-                    waits[other] -= edges;
-                    if waits[other] == 0 {
-                        free.push(other);
+                    in_degree[other] -= edges;
+                    if in_degree[other] == 0 {
+                        ready.push(other);
                     }
                 }
             }
         }
-        if seen != self.tasks.len() {
-            let stuck = waits.iter().position(|w| *w > 0).map_or("", |at| self.tasks[at].name());
+        if visited != self.tasks.len() {
+            let stuck =
+                in_degree.iter().position(|w| *w > 0).map_or("", |at| self.tasks[at].name());
             return Err(Error::invalid(
                 "tasks",
                 format_args!("{stuck} is blocked by a dependency cycle"),

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use crate::base::codec::{self, Decode, Encode};
 use crate::base::{SessionId, Token};
 
-use super::op::{AttemptEnd, SkipReason};
-use super::schedule::{Schedule, TEXT_BYTES_MAX};
+use super::op::{AttemptOutcome, SkipReason};
+use super::schedule::{DEFINITION_BYTES_MAX, Schedule};
 use super::tasks::{TaskRecord, TaskState};
 use super::time::{ClusterTime, EarlyTicks};
 
 /// Maximum number of history records per schedule.
-pub const HISTORY: usize = 100;
+pub const HISTORY_MAX: usize = 100;
 /// Maximum number of schedules.
 pub const SCHEDULES_MAX: u64 = 100_000;
 /// Maximum number of active runs per schedule.
@@ -66,19 +66,19 @@ impl RunState {
         }
     }
 
-    pub(super) fn failed(self) -> bool {
+    pub(super) fn is_failure(self) -> bool {
         matches!(self, RunState::Failed | RunState::TimedOut | RunState::Lost | RunState::Stuck)
     }
 
-    pub(super) fn of_end(end: AttemptEnd) -> RunState {
+    pub(super) fn from_outcome(end: AttemptOutcome) -> RunState {
         match end {
-            AttemptEnd::Succeeded => RunState::Succeeded,
-            AttemptEnd::Failed => RunState::Failed,
-            AttemptEnd::Cancelled => RunState::Cancelled,
-            AttemptEnd::TimedOut => RunState::TimedOut,
-            AttemptEnd::Stuck => RunState::Stuck,
-            AttemptEnd::Skipped => RunState::Skipped,
-            AttemptEnd::Postponed { .. } | AttemptEnd::WindowClosed => RunState::Due,
+            AttemptOutcome::Succeeded => RunState::Succeeded,
+            AttemptOutcome::Failed => RunState::Failed,
+            AttemptOutcome::Cancelled => RunState::Cancelled,
+            AttemptOutcome::TimedOut => RunState::TimedOut,
+            AttemptOutcome::Stuck => RunState::Stuck,
+            AttemptOutcome::Skipped => RunState::Skipped,
+            AttemptOutcome::Postponed { .. } | AttemptOutcome::WindowClosed => RunState::Due,
         }
     }
 }
@@ -198,7 +198,7 @@ pub struct Worker {
 impl Worker {
     /// Returns whether the worker is eligible for a schedule: it has the required handlers, labels
     /// and version.
-    pub fn can(&self, schedule: &Schedule) -> bool {
+    pub fn is_eligible(&self, schedule: &Schedule) -> bool {
         self.version >= schedule.min_version
             && schedule
                 .tasks
@@ -208,7 +208,7 @@ impl Worker {
     }
 
     /// Returns whether the worker has capacity for another run.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.capacity == 0 || self.running < self.capacity
     }
 }
@@ -243,7 +243,7 @@ pub struct SkipCounts {
 
 impl SkipCounts {
     fn count(&mut self, reason: SkipReason, ticks: u64) {
-        let of = match reason {
+        let counter = match reason {
             SkipReason::Misfire => &mut self.misfire,
             SkipReason::Deadline => &mut self.deadline,
             SkipReason::Window => &mut self.window,
@@ -253,7 +253,7 @@ impl SkipCounts {
             // Not counted: a paused schedule defers its ticks, and a disabled one has none.
             SkipReason::Paused | SkipReason::Disabled => return,
         };
-        *of = of.saturating_add(ticks);
+        *counter = counter.saturating_add(ticks);
     }
 }
 
@@ -288,9 +288,10 @@ pub struct OrchCounts {
 
 impl OrchCounts {
     /// Subtracts the counts of a history record whose ticks have become due again.
-    pub(super) fn take_back(&mut self, line: &HistoryRecord) {
-        let of = if line.state == RunState::Missed { &mut self.missed } else { &mut self.skipped };
-        *of = of.saturating_sub(line.count);
+    pub(super) fn subtract(&mut self, record: &HistoryRecord) {
+        let counter =
+            if record.state == RunState::Missed { &mut self.missed } else { &mut self.skipped };
+        *counter = counter.saturating_sub(record.count);
         let all = [
             (SkipReason::Misfire, &mut self.reasons.misfire),
             (SkipReason::Deadline, &mut self.reasons.deadline),
@@ -299,8 +300,8 @@ impl OrchCounts {
             (SkipReason::Overlap, &mut self.reasons.overlap),
             (SkipReason::Halted, &mut self.reasons.halted),
         ];
-        for (_, count) in all.into_iter().filter(|(reason, _)| reason.as_str() == line.reason) {
-            *count = count.saturating_sub(line.count);
+        for (_, count) in all.into_iter().filter(|(reason, _)| reason.as_str() == record.reason) {
+            *count = count.saturating_sub(record.count);
         }
     }
 }
@@ -321,7 +322,7 @@ pub struct ScheduleEntry {
     pub paused: Option<Pause>,
     /// Watermark of each target, in Unix ms. All ticks up to it have been started, buffered or
     /// skipped.
-    pub marks: BTreeMap<String, i64>,
+    pub watermarks: BTreeMap<String, i64>,
     /// Ticks queued behind an active run, as (target, nominal time).
     pub buffer: VecDeque<(String, i64)>,
     /// IDs of the active runs.
@@ -336,21 +337,21 @@ pub struct ScheduleEntry {
 
 impl ScheduleEntry {
     /// Sets a target's watermark. At [`TARGETS_MAX`], evicts the lowest watermark first.
-    pub(super) fn judged(&mut self, target: &str, upto_ms: i64) {
-        if self.marks.len() >= TARGETS_MAX && !self.marks.contains_key(target) {
+    pub(super) fn set_watermark(&mut self, target: &str, upto_ms: i64) {
+        if self.watermarks.len() >= TARGETS_MAX && !self.watermarks.contains_key(target) {
             let oldest = self
-                .marks
+                .watermarks
                 .iter()
                 .min_by_key(|(_, at)| **at)
                 .map(|(target, at)| (target.clone(), *at));
             if let Some((oldest, at)) = oldest {
                 // Raise the shared floor so that the evicted target's ticks cannot become due
                 // again. All other watermarks are at least this high.
-                self.marks.remove(&oldest);
+                self.watermarks.remove(&oldest);
                 self.created_ms = self.created_ms.max(at);
             }
         }
-        self.marks.insert(target.to_owned(), upto_ms);
+        self.watermarks.insert(target.to_owned(), upto_ms);
     }
 }
 
@@ -362,7 +363,7 @@ pub struct OrchestratorState {
     pub(super) nominal_ms: i64,
     pub(super) time: ClusterTime,
     /// Cluster time of the operation being applied, in Unix ms. Derived from `time`.
-    pub(super) present_ms: Option<i64>,
+    pub(super) cluster_time_ms: Option<i64>,
     pub(super) early: EarlyTicks,
     pub(super) last_run: u64,
     pub(super) revisions: u64,
@@ -381,21 +382,22 @@ pub struct OrchestratorState {
     pub(super) common: u64,
     /// Expiry index: (lease expiry, run ID). Derived from `runs`.
     pub(super) leases: BTreeSet<(u64, u64)>,
-    /// Bytes counted against [`TEXT_BYTES_MAX`]. Derived from `schedules` and `runs`.
-    pub(super) text_bytes: u64,
+    /// Bytes counted against [`DEFINITION_BYTES_MAX`]. Derived from `schedules` and `runs`.
+    pub(super) definition_bytes: u64,
     /// Schedule IDs by the version of their last change. Derived from `schedules`.
     pub(super) changes: BTreeMap<u64, String>,
 }
 
 impl Run {
-    /// Returns the bytes that the run counts against [`TEXT_BYTES_MAX`].
-    pub(super) fn text_bytes(&self) -> u64 {
-        length(&self.definition) + self.params.as_ref().map_or(0, |params| params.len() as u64)
+    /// Returns the bytes that the run counts against [`DEFINITION_BYTES_MAX`].
+    pub(super) fn definition_bytes(&self) -> u64 {
+        encoded_size(&self.definition)
+            + self.params.as_ref().map_or(0, |params| params.len() as u64)
     }
 }
 
 /// Returns the encoded size of a schedule, in bytes.
-pub(super) fn length(schedule: &Schedule) -> u64 {
+pub(super) fn encoded_size(schedule: &Schedule) -> u64 {
     codec::length(schedule) as u64
 }
 
@@ -406,13 +408,13 @@ impl OrchestratorState {
     }
 
     #[cfg(test)]
-    pub(crate) fn text_bytes(&self) -> u64 {
-        self.text_bytes
+    pub(crate) fn definition_bytes(&self) -> u64 {
+        self.definition_bytes
     }
 
-    /// Returns whether `additional` additional bytes fit within [`TEXT_BYTES_MAX`].
-    pub(super) fn has_room(&self, more: u64) -> bool {
-        self.text_bytes.saturating_add(more) <= TEXT_BYTES_MAX
+    /// Returns whether `additional` additional bytes fit within [`DEFINITION_BYTES_MAX`].
+    pub(super) fn has_capacity(&self, additional: u64) -> bool {
+        self.definition_bytes.saturating_add(additional) <= DEFINITION_BYTES_MAX
     }
 
     /// Increments the state version and marks a schedule as changed. Must be called for every
@@ -455,7 +457,7 @@ impl OrchestratorState {
         words.into_iter().for_each(mix);
     }
 
-    pub(super) fn remember(&mut self, schedule: &str, record: HistoryRecord) {
+    pub(super) fn add_to_history(&mut self, schedule: &str, record: HistoryRecord) {
         match record.state {
             RunState::Succeeded => self.counts.succeeded += 1,
             RunState::Cancelled => self.counts.cancelled += 1,
@@ -480,7 +482,7 @@ impl OrchestratorState {
         ];
         self.journal(schedule, &record.target, words);
         if let Some(entry) = self.schedules.get_mut(schedule) {
-            if entry.history.len() == HISTORY {
+            if entry.history.len() == HISTORY_MAX {
                 entry.history.pop_front();
             }
             entry.history.push_back(record);
@@ -518,6 +520,6 @@ impl OrchestratorState {
             ended_ms: now_ms,
             tasks: BTreeMap::new(),
         };
-        self.remember(schedule, record);
+        self.add_to_history(schedule, record);
     }
 }

@@ -21,7 +21,7 @@ pub struct TaskRecord {
 #[serde(rename_all = "snake_case")]
 pub enum TaskState {
     /// The task is running or has not started.
-    Open,
+    Pending,
     /// The task succeeded.
     Succeeded,
     /// The task failed.
@@ -31,29 +31,29 @@ pub enum TaskState {
 }
 
 /// Returns the state of each task, in definition order.
-pub(super) fn states(definition: &Schedule, marks: &[TaskRecord]) -> Vec<TaskState> {
-    let state = |mark: &TaskRecord| match mark.ended {
-        None => TaskState::Open,
+pub(super) fn states(definition: &Schedule, records: &[TaskRecord]) -> Vec<TaskState> {
+    let state = |record: &TaskRecord| match record.ended {
+        None => TaskState::Pending,
         Some(true) => TaskState::Succeeded,
         Some(false) => TaskState::Failed,
     };
-    let mut states: Vec<TaskState> = marks.iter().map(state).collect();
+    let mut states: Vec<TaskState> = records.iter().map(state).collect();
     if !states.contains(&TaskState::Failed) {
         return states;
     }
-    let places: BTreeMap<&str, usize> =
+    let indexes: BTreeMap<&str, usize> =
         definition.tasks.iter().enumerate().map(|(at, task)| (task.name(), at)).collect();
     // `UpstreamFailed` is not stored. Derive it by propagating failures to a fixed point.
     loop {
-        let bad = |at: &usize| {
+        let has_failed = |at: &usize| {
             matches!(states.get(*at), Some(TaskState::Failed | TaskState::UpstreamFailed))
         };
-        let cut_off = |at: &usize| {
-            let needs = definition.tasks[*at].after.iter().filter(|edge| !edge.done);
-            needs.filter_map(|edge| places.get(edge.task.as_str())).any(bad)
+        let is_blocked = |at: &usize| {
+            let needs = definition.tasks[*at].after.iter().filter(|edge| !edge.allow_failure);
+            needs.filter_map(|edge| indexes.get(edge.task.as_str())).any(has_failed)
         };
         let next = (0..states.len().min(definition.tasks.len()))
-            .find(|at| states[*at] == TaskState::Open && cut_off(at));
+            .find(|at| states[*at] == TaskState::Pending && is_blocked(at));
         match next {
             Some(at) => states[at] = TaskState::UpstreamFailed,
             None => return states,
@@ -62,14 +62,14 @@ pub(super) fn states(definition: &Schedule, marks: &[TaskRecord]) -> Vec<TaskSta
 }
 
 /// Returns the tasks that did not succeed. Empty for a single-task run.
-pub(super) fn without_success(
+pub(super) fn unsuccessful_tasks(
     definition: &Schedule,
-    marks: &[TaskRecord],
+    records: &[TaskRecord],
 ) -> BTreeMap<String, TaskState> {
     if definition.tasks.len() < 2 {
         return BTreeMap::new();
     }
-    let states = definition.tasks.iter().zip(states(definition, marks));
+    let states = definition.tasks.iter().zip(states(definition, records));
     states
         .filter(|(_, state)| *state != TaskState::Succeeded)
         .map(|(task, state)| (task.name().to_owned(), state))

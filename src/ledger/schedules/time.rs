@@ -6,7 +6,7 @@
 //! Each node that runs an orchestrator reports its wall clock, and the ledger stores each report as
 //! an offset from the ledger clock. Cluster time is the ledger clock plus the median offset, so one
 //! wrong clock out of three has no effect. With an even number of reports, the middle offset closer
-//! to the previous one is used. A proposer's timestamp is accepted if it is within [`STEP_MS`] of
+//! to the previous one is used. A proposer's timestamp is accepted if it is within [`MAX_SKEW_MS`] of
 //! cluster time, and replaced by cluster time otherwise.
 //!
 //! Cluster time can step backward, after a clock correction or on the first report. Watermarks that
@@ -21,13 +21,13 @@ use crate::base::SessionId;
 use crate::base::codec::{Decode, Encode};
 
 use super::super::component::ComponentContext;
-use super::op::{OrchAnswer, OrchFault};
-use super::state::{HISTORY, OrchestratorState, ScheduleEntry};
+use super::op::{OrchInvalidReason, OrchOutcome};
+use super::state::{HISTORY_MAX, OrchestratorState, ScheduleEntry};
 
 /// Maximum accepted skew between a proposer's clock and cluster time, in ms.
-pub const STEP_MS: i64 = 5_000;
+pub const MAX_SKEW_MS: i64 = 5_000;
 /// Cluster time adjustments up to this size do not increment the state version, in ms.
-const SLIGHT_MS: i64 = 1_000;
+const MINOR_ADJUSTMENT_MS: i64 = 1_000;
 /// Upper bound for reported times, in Unix ms: the year 9000.
 const LATEST_MS: i64 = 221_845_392_000_000;
 
@@ -43,7 +43,7 @@ pub struct ClockReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterTime {
     /// Latest report of each node, by node name.
-    pub(super) said: BTreeMap<String, ClockReport>,
+    pub(super) reports: BTreeMap<String, ClockReport>,
     /// Cluster time minus the ledger clock, in ms; `None` before the first report.
     offset_ms: Option<i64>,
 }
@@ -59,21 +59,24 @@ impl ClusterTime {
 
     /// Returns the offsets of a session's wall clock from cluster time and from the ledger clock,
     /// in ms, positive if ahead. Returns `None` if the session has not reported.
-    pub fn ahead_of(&self, name: &str, session: SessionId) -> Option<(i64, i64)> {
-        let said = self.said.get(name).filter(|said| said.session == session)?;
-        Some((said.offset_ms - self.offset_ms?, said.offset_ms))
+    pub fn offsets_of(&self, name: &str, session: SessionId) -> Option<(i64, i64)> {
+        let report = self.reports.get(name).filter(|report| report.session == session)?;
+        Some((report.offset_ms - self.offset_ms?, report.offset_ms))
     }
 
     /// Returns the offset of each node's wall clock from cluster time, in ms.
-    pub(super) fn all_ahead(&self) -> BTreeMap<String, i64> {
+    pub(super) fn all_offsets(&self) -> BTreeMap<String, i64> {
         let offset = self.offset_ms.unwrap_or(0);
-        self.said.iter().map(|(name, said)| (name.clone(), said.offset_ms - offset)).collect()
+        self.reports
+            .iter()
+            .map(|(name, report)| (name.clone(), report.offset_ms - offset))
+            .collect()
     }
 
     /// Returns the median offset. Of two middle values, picks the one closer to the current offset:
     /// averaging them would let one wrong clock out of two shift cluster time.
-    fn middle(&self) -> Option<i64> {
-        let mut all: Vec<i64> = self.said.values().map(|said| said.offset_ms).collect();
+    fn median(&self) -> Option<i64> {
+        let mut all: Vec<i64> = self.reports.values().map(|report| report.offset_ms).collect();
         all.sort_unstable();
         let (low, high) = (*all.get(all.len().checked_sub(1)? / 2)?, *all.get(all.len() / 2)?);
         let before = self.offset_ms.unwrap_or(low);
@@ -87,58 +90,62 @@ impl OrchestratorState {
         &mut self,
         now_ms: i64,
         cx: &mut ComponentContext<'_>,
-    ) -> OrchAnswer {
-        let Some((session, name)) = cx.asker.clone() else {
-            return OrchAnswer::Invalid(OrchFault::Worker);
+    ) -> OrchOutcome {
+        let Some((session, name)) = cx.requester.clone() else {
+            return OrchOutcome::Invalid(OrchInvalidReason::Worker);
         };
         let before = self.time.offset_ms;
         // Session expiry may lag, and reports from dead sessions must not affect the median.
-        self.strike_off(&|session| !cx.lives(session));
+        self.remove_sessions(&|session| !cx.is_alive(session));
         let offset_ms = now_ms.clamp(0, LATEST_MS).saturating_sub(cx.now as i64);
-        let first = self.time.said.insert(name, ClockReport { session, offset_ms }).is_none();
-        self.time.offset_ms = self.time.middle();
-        self.present_ms = self.time.at(cx.now);
+        let first = self.time.reports.insert(name, ClockReport { session, offset_ms }).is_none();
+        self.time.offset_ms = self.time.median();
+        self.cluster_time_ms = self.time.at(cx.now);
         let moved = match (before, self.time.offset_ms) {
-            (Some(a), Some(b)) => a.abs_diff(b) > SLIGHT_MS as u64,
+            (Some(a), Some(b)) => a.abs_diff(b) > MINOR_ADJUSTMENT_MS as u64,
             _ => true,
         };
         if moved || first {
             self.touch_common();
         }
-        if let Some(present) = self.present_ms {
-            let latest = present.saturating_add(STEP_MS);
+        if let Some(current_ms) = self.cluster_time_ms {
+            let latest = current_ms.saturating_add(MAX_SKEW_MS);
             // Recorded times in the future mean that cluster time has stepped back.
             if self.nominal_ms > latest || self.first_seen.values().any(|since| *since > latest) {
-                self.rewind_all(present);
+                self.rewind_all(current_ms);
             }
         }
-        OrchAnswer::Done
+        OrchOutcome::Done
     }
 
     /// Returns the effective wall time of a driver operation, in Unix ms, and records it in
     /// `nominal_ms`. The result stays close to cluster time and is monotonic, except across
     /// `rewind_all`.
     pub(super) fn advance_time(&mut self, now_ms: i64) -> i64 {
-        let now_ms = self.bounded(now_ms);
+        let now_ms = self.correct_skew(now_ms);
         self.nominal_ms = self.nominal_ms.max(now_ms);
         self.nominal_ms
     }
 
     /// Returns the effective wall time of a non-driver operation, in Unix ms. Does not advance
     /// `nominal_ms` once cluster time is known.
-    pub(super) fn hear_now(&mut self, now_ms: i64) -> i64 {
+    pub(super) fn effective_time(&mut self, now_ms: i64) -> i64 {
         // Before the first clock report there is no other source of time.
-        if self.present_ms.is_none() { self.advance_time(now_ms) } else { self.bounded(now_ms) }
+        if self.cluster_time_ms.is_none() {
+            self.advance_time(now_ms)
+        } else {
+            self.correct_skew(now_ms)
+        }
     }
 
     /// Returns the wall time for an operation that carries no timestamp, in Unix ms.
-    pub(super) fn present(&self) -> i64 {
-        self.present_ms.unwrap_or(self.nominal_ms)
+    pub(super) fn current_time(&self) -> i64 {
+        self.cluster_time_ms.unwrap_or(self.nominal_ms)
     }
 
-    pub(super) fn bounded(&self, now_ms: i64) -> i64 {
-        match self.present_ms {
-            Some(present) if now_ms.abs_diff(present) > STEP_MS as u64 => present,
+    pub(super) fn correct_skew(&self, now_ms: i64) -> i64 {
+        match self.cluster_time_ms {
+            Some(current_ms) if now_ms.abs_diff(current_ms) > MAX_SKEW_MS as u64 => current_ms,
             _ => now_ms,
         }
     }
@@ -152,9 +159,9 @@ impl OrchestratorState {
     }
 
     /// Advances a target's watermark to `tick_ms` and drops the early ticks that it now covers.
-    pub(super) fn move_mark(&mut self, schedule: &str, target: &str, tick_ms: i64) {
+    pub(super) fn advance_watermark(&mut self, schedule: &str, target: &str, tick_ms: i64) {
         if let Some(entry) = self.schedules.get_mut(schedule) {
-            entry.judged(target, tick_ms);
+            entry.set_watermark(target, tick_ms);
         }
         let Some(targets) = self.early.get_mut(schedule) else { return };
         if let Some(ticks) = targets.get_mut(target) {
@@ -170,91 +177,100 @@ impl OrchestratorState {
 
     /// Rewinds the state after cluster time has stepped back to `current_ms`. Skipped ticks that
     /// are now in the future become due again.
-    fn rewind_all(&mut self, present: i64) {
-        let latest = present.saturating_add(STEP_MS);
-        self.nominal_ms = self.nominal_ms.min(present);
+    fn rewind_all(&mut self, current_ms: i64) {
+        let latest = current_ms.saturating_add(MAX_SKEW_MS);
+        self.nominal_ms = self.nominal_ms.min(current_ms);
         // Clamp future join times: an `each_node` target has no ticks before its join time.
-        let newcomers: BTreeSet<String> = self
+        let new_workers: BTreeSet<String> = self
             .first_seen
             .iter()
             .filter(|(_, since)| **since > latest)
             .map(|(name, _)| name.clone())
             .collect();
-        for name in &newcomers {
-            self.first_seen.insert(name.clone(), present);
+        for name in &new_workers {
+            self.first_seen.insert(name.clone(), current_ms);
         }
         self.workers
             .values_mut()
             .filter(|w| w.since_ms > latest)
-            .for_each(|w| w.since_ms = present);
+            .for_each(|w| w.since_ms = current_ms);
         let ids: Vec<String> = self.schedules.keys().cloned().collect();
         for id in ids {
-            self.rewind_schedule(&id, present, &newcomers);
+            self.rewind_schedule(&id, current_ms, &new_workers);
         }
         self.touch_common();
     }
 
-    fn rewind_schedule(&mut self, id: &str, present: i64, newcomers: &BTreeSet<String>) {
-        let latest = present.saturating_add(STEP_MS);
+    fn rewind_schedule(&mut self, id: &str, current_ms: i64, new_workers: &BTreeSet<String>) {
+        let latest = current_ms.saturating_add(MAX_SKEW_MS);
         let Some(entry) = self.schedules.get_mut(id) else { return };
-        let anew = entry.created_ms > latest;
-        if anew {
-            entry.created_ms = present;
+        let from_scratch = entry.created_ms > latest;
+        if from_scratch {
+            entry.created_ms = current_ms;
         }
-        let ahead = entry
-            .marks
-            .iter()
-            .filter(|(target, mark)| **mark > latest || anew || newcomers.contains(*target));
+        let ahead = entry.watermarks.iter().filter(|(target, watermark)| {
+            **watermark > latest || from_scratch || new_workers.contains(*target)
+        });
         let targets: Vec<String> = ahead.map(|(target, _)| target.clone()).collect();
         for target in &targets {
-            let anew = anew || newcomers.contains(target);
-            let Some(found) = self.find_early(id, target, latest, anew) else { continue };
-            self.undo(id, target, found.mark);
-            let Some(entry) = self.schedules.get_mut(id) else { return };
-            match found.mark {
-                Some(mark) => entry.marks.insert(target.clone(), mark),
-                None => entry.marks.remove(target),
+            let from_scratch = from_scratch || new_workers.contains(target);
+            let Some(resume) = self.find_resume_point(id, target, latest, from_scratch) else {
+                continue;
             };
-            if !found.started.is_empty() {
+            self.remove_skip_records(id, target, resume.watermark);
+            let Some(entry) = self.schedules.get_mut(id) else { return };
+            match resume.watermark {
+                Some(watermark) => entry.watermarks.insert(target.clone(), watermark),
+                None => entry.watermarks.remove(target),
+            };
+            if !resume.started.is_empty() {
                 self.early
                     .entry(id.to_owned())
                     .or_default()
                     .entry(target.clone())
                     .or_default()
-                    .extend(found.started);
+                    .extend(resume.started);
             }
         }
-        if anew || !targets.is_empty() {
+        if from_scratch || !targets.is_empty() {
             self.touch(id);
         }
     }
 
     /// Finds the watermark to rewind a target to. Returns `None` if no future tick was skipped, or
     /// if the history is too short to rewind safely.
-    fn find_early(&self, id: &str, target: &str, latest: i64, anew: bool) -> Option<ResumePoint> {
+    fn find_resume_point(
+        &self,
+        id: &str,
+        target: &str,
+        latest: i64,
+        from_scratch: bool,
+    ) -> Option<ResumePoint> {
         let entry = self.schedules.get(id)?;
-        let lines = || entry.history.iter().filter(|line| line.target == target);
-        let left_out = lines()
-            .filter(|line| line.run == 0 && line.tick_ms > latest)
-            .map(|line| line.tick_ms)
+        let records = || entry.history.iter().filter(|record| record.target == target);
+        let skipped = records()
+            .filter(|record| record.run == 0 && record.tick_ms > latest)
+            .map(|record| record.tick_ms)
             .min();
-        let first = if anew { i64::MIN } else { left_out? };
-        let mut judged: BTreeSet<i64> = lines()
-            .filter(|line| line.run != 0 || line.tick_ms <= latest)
-            .map(|line| line.tick_ms)
+        let first = if from_scratch { i64::MIN } else { skipped? };
+        let mut processed: BTreeSet<i64> = records()
+            .filter(|record| record.run != 0 || record.tick_ms <= latest)
+            .map(|record| record.tick_ms)
             .collect();
-        judged.extend(self.claimed(entry, target));
-        judged.extend(
+        processed.extend(self.claimed(entry, target));
+        processed.extend(
             self.early.get(id).and_then(|targets| targets.get(target)).into_iter().flatten(),
         );
-        let mark = judged.range(..first).next_back().copied();
+        let watermark = processed.range(..first).next_back().copied();
         // A full history may have evicted records of started ticks, which would then run twice.
-        if mark.is_none() && entry.history.len() >= HISTORY {
+        if watermark.is_none() && entry.history.len() >= HISTORY_MAX {
             return None;
         }
-        let started =
-            judged.into_iter().filter(|tick| mark.is_none_or(|mark| *tick > mark)).collect();
-        Some(ResumePoint { mark, started })
+        let started = processed
+            .into_iter()
+            .filter(|tick| watermark.is_none_or(|watermark| *tick > watermark))
+            .collect();
+        Some(ResumePoint { watermark, started })
     }
 
     /// Returns the ticks of a target that are buffered or have an active, non-manual run.
@@ -264,33 +280,37 @@ impl OrchestratorState {
             .iter()
             .filter_map(|run| self.runs.get(run))
             .filter(|run| run.target == target && !run.manual);
-        let waiting = entry.buffer.iter().filter(|(of, _)| of == target).map(|(_, tick)| *tick);
+        let waiting = entry
+            .buffer
+            .iter()
+            .filter(|(buffered_target, _)| buffered_target == target)
+            .map(|(_, tick)| *tick);
         runs.map(|run| run.tick_ms).chain(waiting).collect()
     }
 
     /// Removes the history records and counts of a target's skipped ticks after `watermark`.
-    fn undo(&mut self, id: &str, target: &str, mark: Option<i64>) {
+    fn remove_skip_records(&mut self, id: &str, target: &str, watermark: Option<i64>) {
         let Some(entry) = self.schedules.get_mut(id) else { return };
         let counts = &mut self.counts;
-        entry.history.retain(|line| {
-            let undone = line.target == target
-                && line.run == 0
-                && mark.is_none_or(|mark| line.tick_ms > mark);
+        entry.history.retain(|record| {
+            let undone = record.target == target
+                && record.run == 0
+                && watermark.is_none_or(|watermark| record.tick_ms > watermark);
             if undone {
-                counts.take_back(line);
+                counts.subtract(record);
             }
             !undone
         });
-        self.journal(id, target, [mark.unwrap_or(i64::MIN) as u64, 0, 0, 0, 98]);
+        self.journal(id, target, [watermark.unwrap_or(i64::MIN) as u64, 0, 0, 0, 98]);
     }
 
     /// Rewinds future watermarks to the current time, for one schedule or for all. Ticks that were
     /// started early can then run a second time.
-    pub(super) fn reset(&mut self, schedule: Option<&str>) -> OrchAnswer {
+    pub(super) fn reset(&mut self, schedule: Option<&str>) -> OrchOutcome {
         if schedule.is_some_and(|id| !self.schedules.contains_key(id)) {
-            return OrchAnswer::NotFound;
+            return OrchOutcome::NotFound;
         }
-        let present = self.present();
+        let current_ms = self.current_time();
         let ids: Vec<String> = self
             .schedules
             .keys()
@@ -300,35 +320,38 @@ impl OrchestratorState {
         for id in ids {
             self.early.remove(&id);
             if let Some(entry) = self.schedules.get_mut(&id) {
-                entry.created_ms = entry.created_ms.min(present);
-                entry.marks.values_mut().for_each(|mark| *mark = (*mark).min(present));
+                entry.created_ms = entry.created_ms.min(current_ms);
+                entry
+                    .watermarks
+                    .values_mut()
+                    .for_each(|watermark| *watermark = (*watermark).min(current_ms));
             }
             self.touch(&id);
         }
-        OrchAnswer::Done
+        OrchOutcome::Done
     }
 
     /// Returns the schedules with a watermark further in the future than the tolerated clock skew
     /// explains, each with its highest watermark, in Unix ms.
-    pub(super) fn judged_ahead(&self, clock: u64) -> BTreeMap<String, i64> {
-        let Some(present) = self.time.at(clock) else { return BTreeMap::new() };
+    pub(super) fn future_watermarks(&self, clock: u64) -> BTreeMap<String, i64> {
+        let Some(current_ms) = self.time.at(clock) else { return BTreeMap::new() };
         let last = |entry: &ScheduleEntry| {
             entry
-                .marks
+                .watermarks
                 .values()
                 .copied()
                 .max()
-                .filter(|mark| *mark > present.saturating_add(2 * STEP_MS))
+                .filter(|watermark| *watermark > current_ms.saturating_add(2 * MAX_SKEW_MS))
         };
         self.schedules
             .iter()
-            .filter_map(|(id, entry)| last(entry).map(|mark| (id.clone(), mark)))
+            .filter_map(|(id, entry)| last(entry).map(|watermark| (id.clone(), watermark)))
             .collect()
     }
 }
 
 struct ResumePoint {
-    mark: Option<i64>,
+    watermark: Option<i64>,
     /// Ticks after `watermark` that were already started.
     started: BTreeSet<i64>,
 }

@@ -1,7 +1,7 @@
 //! Failure detector tests, in virtual time with packet loss and partitions.
 
-mod arrivals;
-mod claims;
+mod benchmark;
 mod failures;
-mod figures;
-mod rig;
+mod joins;
+mod simulator;
+mod updates;

@@ -1,8 +1,8 @@
 //! Tests of the network's public API, over TCP and over the simulated network.
 
 mod breaker;
-mod fabric;
 mod rpc;
+mod simulation;
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -86,15 +86,15 @@ impl ConnectionHandler for ProbedHandler {
         self.0.opened.lock().unwrap().push(connection.clone());
     }
 
-    fn closed(&self, _: &Connection, why: &Error) {
-        self.0.closed.lock().unwrap().push(why.clone());
+    fn closed(&self, _: &Connection, reason: &Error) {
+        self.0.closed.lock().unwrap().push(reason.clone());
     }
 }
 
-struct Everybody;
+struct AllowAll;
 
-impl Admission for Everybody {
-    fn admit(&self, _: &Hello) -> std::result::Result<(), ConnectionRefusal> {
+impl Admission for AllowAll {
+    fn admit(&self, _: &Hello) -> std::result::Result<(), ConnectionRejection> {
         Ok(())
     }
 }
@@ -113,20 +113,20 @@ impl Peer {
     pub async fn call(
         &self,
         class: ConnectionClass,
-        ask: CallOptions,
+        options: CallOptions,
         body: &[u8],
     ) -> Result<Bytes> {
         let start = now();
-        let connection = self.connection(class, ask.timeout).await?;
-        let timeout = ask.timeout.saturating_sub(start.elapsed()).max(Duration::from_millis(1));
-        connection.call(CallOptions { timeout, ..ask }, body).await
+        let connection = self.connection(class, options.timeout).await?;
+        let timeout = options.timeout.saturating_sub(start.elapsed()).max(Duration::from_millis(1));
+        connection.call(CallOptions { timeout, ..options }, body).await
     }
 }
 
 pub fn hello(name: &str) -> Hello {
-    let boot = name.bytes().fold(7u128, |n, b| n * 257 + u128::from(b));
+    let instance_id = name.bytes().fold(7u128, |n, b| n * 257 + u128::from(b));
     Hello {
-        instance: boot,
+        instance_id,
         class: ConnectionClass::Control,
         to: None,
         address: String::new(),
@@ -153,7 +153,7 @@ impl NetProcessBuilder {
         }
     }
 
-    pub fn done(self) -> NetProcess {
+    pub fn build(self) -> NetProcess {
         let probe = Arc::new(HandlerProbe::default());
         let net = Net::new(NetSetup {
             transport: self.transport,
@@ -161,7 +161,7 @@ impl NetProcessBuilder {
             hello: self.hello,
             settings: self.settings,
             service: Arc::new(ProbedHandler(probe.clone())),
-            admission: Arc::new(Everybody),
+            admission: Arc::new(AllowAll),
             rng: Box::new(SeededRng::new(1)),
         });
         NetProcess { net: net.unwrap(), probe }
@@ -190,6 +190,6 @@ pub fn simulate<F: Future<Output = ()>>(test: F) {
         });
 }
 
-pub fn ask(method: Method) -> CallOptions {
+pub fn call_options(method: Method) -> CallOptions {
     CallOptions::new(method, 10 * SECOND)
 }

@@ -34,8 +34,9 @@ impl StoredSchema {
                 }
                 CatalogEffect::Alter { name, former_name, payload, .. } => {
                     let former = former_name.as_ref().unwrap_or(&name.name);
-                    let known = self.objects.remove(&ObjectName::new(&name.kind, former)).unwrap();
-                    let payload = payload.as_ref().map_or(known, |payload| payload.to_vec());
+                    let previous =
+                        self.objects.remove(&ObjectName::new(&name.kind, former)).unwrap();
+                    let payload = payload.as_ref().map_or(previous, |payload| payload.to_vec());
                     self.objects.insert(name.clone(), payload);
                 }
                 CatalogEffect::Drop { name, .. } => {
@@ -137,7 +138,7 @@ pub(super) fn commit(
 }
 
 /// Commits a change, retrying while the cluster is unavailable. Retries are idempotent.
-fn commit_surely(mut change: CatalogChange, step: CatalogStep) -> Result<CommittedChange> {
+fn commit_with_retry(mut change: CatalogChange, step: CatalogStep) -> Result<CommittedChange> {
     change.add(step)?;
     wait_until("a response to the commit", || match change.commit(*LIMIT) {
         Err(error) if error.status() == Status::Unavailable => None,
@@ -156,16 +157,16 @@ pub(super) fn stored(node: &Node) -> StoredSchema {
     StoredSchema { position: Some(position), objects: objects.collect() }
 }
 
-fn follows(node: &Node, store: &SchemaStore) {
-    let present = stored(node);
-    wait_until("the host to catch up", || *lock(&store.data) == present);
+fn wait_caught_up(node: &Node, store: &SchemaStore) {
+    let expected = stored(node);
+    wait_until("the host to catch up", || *lock(&store.data) == expected);
 }
 
 #[test]
-fn batch_is_whole_at_any_crash_point() {
+fn batch_is_atomic_at_every_crash_point() {
     let node = node_with(&[]);
     let (mut catalog, mut store) = host(&node, "h");
-    follows(&node, &store);
+    wait_caught_up(&node, &store);
     let crashes = [CrashPoint::BeforeCommit, CrashPoint::AfterCommit];
     for (number, crash) in crashes.into_iter().cycle().take(6).enumerate() {
         *lock(&store.crash) = Some(crash);
@@ -177,56 +178,56 @@ fn batch_is_whole_at_any_crash_point() {
         wait_until("the crash", || store.has_crashed.load(SeqCst));
         catalog.close(*LIMIT).unwrap();
         let data = lock(&store.data).clone();
-        let is_whole = crash == CrashPoint::AfterCommit;
-        assert_eq!(data.objects.len(), 2 * (number + usize::from(is_whole)), "a batch is atomic");
+        let is_applied = crash == CrashPoint::AfterCommit;
+        assert_eq!(data.objects.len(), 2 * (number + usize::from(is_applied)), "a batch is atomic");
         store = Arc::new(SchemaStore { data: Mutex::new(data), ..SchemaStore::default() });
         let session = node.open_session("h", *LIMIT).unwrap();
         catalog = session.catalog(&options(store.position()), store.clone()).unwrap();
-        follows(&node, &store);
+        wait_caught_up(&node, &store);
         assert_eq!(
             lock(&store.batches).len(),
-            usize::from(!is_whole),
+            usize::from(!is_applied),
             "no batch is delivered twice"
         );
     }
 }
 
 #[test]
-fn commit_asked_twice_happens_once() {
+fn retried_commit_applies_once() {
     let node = node_with(&[]);
     let (catalog, store) = host(&node, "h");
     let mut change = catalog.change();
     change.add(create("a", b"")).unwrap();
     let first = change.commit(*LIMIT).unwrap();
-    assert_eq!((first.position.version, first.settled), (1, true));
+    assert_eq!((first.position.version, first.converged), (1, true));
     assert_eq!(store.position(), Some(first.position), "this host has applied it");
     assert_eq!(change.commit(*LIMIT).unwrap(), first);
     assert_eq!(change.add(create("b", b"")).unwrap_err().status(), Status::Misuse);
-    let refused = commit(catalog.change(), [create("b", b""), create("a", b"")], *LIMIT);
-    let refused = refused.unwrap_err();
-    assert_eq!(refused.status(), Status::Exists);
-    assert!(refused.message().starts_with("step 2: collection \"a\""), "{refused}");
+    let rejected = commit(catalog.change(), [create("b", b""), create("a", b"")], *LIMIT);
+    let rejected = rejected.unwrap_err();
+    assert_eq!(rejected.status(), Status::Exists);
+    assert!(rejected.message().starts_with("step 2: collection \"a\""), "{rejected}");
     assert_eq!(stored(&node).objects.len(), 1);
 }
 
 #[test]
-fn position_replays_what_was_missed() {
+fn reopened_host_replays_missed_batches() {
     let node = node_with(&[]);
     let (catalog, store) = host(&node, "h");
     change(&node, [create("a", b"")]);
-    follows(&node, &store);
+    wait_caught_up(&node, &store);
     catalog.close(*LIMIT).unwrap();
     for payload in [b"1", b"2", b"3"] {
         change(&node, [alter("a", payload)]);
     }
     lock(&store.batches).clear();
     let _catalog = node.catalog_open(&options(store.position()), store.clone()).unwrap();
-    follows(&node, &store);
+    wait_caught_up(&node, &store);
     assert_eq!(*lock(&store.batches), [2, 3, 4]);
 }
 
 #[test]
-fn old_position_gets_a_reset() {
+fn compacted_position_triggers_reset() {
     let node = node_with(&[]);
     change(&node, [create("a", b""), create("b", b"")]);
     let position = stored(&node).position;
@@ -237,55 +238,55 @@ fn old_position_gets_a_reset() {
     }
     let store = Arc::new(SchemaStore::default());
     let _catalog = node.catalog_open(&options(position), store.clone()).unwrap();
-    follows(&node, &store);
+    wait_caught_up(&node, &store);
     assert_eq!(*lock(&store.batches), [0]);
 }
 
 #[test]
-fn foreign_position_is_refused() {
+fn foreign_position_is_rejected() {
     let node = node_with(&[]);
-    let done = change(&node, [create("a", b"")]);
-    let CatalogPosition { lineage, version } = done.position;
-    assert_ne!(lineage, 0);
-    let foreign = [(lineage + 1, version), (lineage, version + 1)];
-    for (lineage, version) in foreign {
-        let position = CatalogPosition { lineage, version };
+    let committed = change(&node, [create("a", b"")]);
+    let CatalogPosition { incarnation, version } = committed.position;
+    assert_ne!(incarnation, 0);
+    let foreign = [(incarnation + 1, version), (incarnation, version + 1)];
+    for (incarnation, version) in foreign {
+        let position = CatalogPosition { incarnation, version };
         let stored = CatalogPosition::from_bytes(&position.to_bytes()).unwrap();
         assert_eq!(stored, Some(position));
         let opened = node.catalog_open(&options(stored), Arc::new(SchemaStore::default()));
         assert_eq!(opened.unwrap_err().status(), Status::DataForeign);
     }
-    let strange = CatalogOptions { position: None, kinds: vec!["index".into()] };
-    let refused = node.catalog_open(&strange, Arc::new(SchemaStore::default())).unwrap_err();
-    assert_eq!(refused.status(), Status::Unsupported);
-    assert!(refused.message().contains("collection"), "{refused}");
+    let unsupported = CatalogOptions { position: None, kinds: vec!["index".into()] };
+    let rejected = node.catalog_open(&unsupported, Arc::new(SchemaStore::default())).unwrap_err();
+    assert_eq!(rejected.status(), Status::Unsupported);
+    assert!(rejected.message().contains("collection"), "{rejected}");
     node.catalog_open(&options(None), Arc::new(SchemaStore::default())).unwrap();
 }
 
 // Rule K7 of `sim::catalog`. Simulates a killed host with a session that is never renewed.
 #[test]
-fn killed_holder_delays_by_its_ttl() {
+fn dead_host_blocks_changes_until_its_session_expires() {
     let node = node_with(&[]);
     let (catalog, _store) = host(&node, "h");
     let engine = &node.0.context.engine;
     let ttl_ms = scaled_ms(3_000).try_into().unwrap();
-    let open = Op::OpenSession { nonce: 9, name: "dead".into(), ttl_ms };
+    let open = Op::OpenSession { secret: 9, name: "dead".into(), ttl_ms };
     let opened = engine.execute(&Request { session: SessionId(0), seq: 0, op: open }).unwrap();
     let Outcome::Session { id: session, .. } = opened else { panic!("{opened:?}") };
     let kinds = vec!["collection".to_owned()];
-    let op = CatalogOp::Open { number: 1, kinds, position: None, seed: 1, checks: false };
+    let op = CatalogOp::Open { seq: 1, kinds, position: None, seed: 1, checks: false };
     let op = Op::Component(ComponentOp::Catalog(op));
     let opened = outcome(engine.execute(&Request { session, seq: 0, op })).unwrap();
     assert!(matches!(opened, CatalogOutcome::Opened { .. }), "{opened:?}");
     commit(catalog.change(), [create("a", b"")], Duration::ZERO).unwrap();
     // The next change proceeds once the dead host's session expires.
-    let done = commit(catalog.change(), [alter("a", b"1")], *LIMIT).unwrap();
-    assert!(done.settled && done.waits_for.is_empty());
+    let committed = commit(catalog.change(), [alter("a", b"1")], *LIMIT).unwrap();
+    assert!(committed.converged && committed.waits_for.is_empty());
     assert!(node.catalog_hosts().unwrap().iter().all(|host| host.node != "dead"));
 }
 
 #[test]
-fn newcomer_leases_after_catching_up() {
+fn new_host_grants_leases_only_after_catching_up() {
     let node = node_with(&[("request_timeout_ms", &scaled_ms(1_000).to_string())]);
     change(&node, [create("a", b"")]);
     let store = Arc::new(SchemaStore::default());
@@ -300,22 +301,22 @@ fn newcomer_leases_after_catching_up() {
 }
 
 #[test]
-fn commit_names_whom_it_waits_for() {
+fn commit_reports_lagging_hosts() {
     let node = node_with(&[]);
     let ((a, _), (b, _)) = (host(&node, "a"), host(&node, "b"));
     commit(a.change(), [create("x", b"")], *LIMIT).unwrap();
-    let (mut lease, mut late) = (b.lease().unwrap(), b.lease().unwrap());
+    let (mut lease, mut unread) = (b.lease().unwrap(), b.lease().unwrap());
     lease.get("collection", "x").unwrap();
-    let done = commit(a.change(), [alter("x", b"1")], Duration::from_millis(300)).unwrap();
-    assert!(!done.settled && done.waits_for.contains(&"b".to_owned()), "{done:?}");
+    let committed = commit(a.change(), [alter("x", b"1")], Duration::from_millis(300)).unwrap();
+    assert!(!committed.converged && committed.waits_for.contains(&"b".to_owned()), "{committed:?}");
     wait_until("the other hosts to apply the change", || {
         node.catalog_changes(1).unwrap()[0].waits_for == ["b"]
     });
-    let refused = commit(a.change(), [alter("x", b"2")], Duration::ZERO).unwrap_err();
-    assert_eq!(refused.status(), Status::NotConverged);
-    assert!(refused.message().ends_with("waiting for b"), "{refused}");
+    let rejected = commit(a.change(), [alter("x", b"2")], Duration::ZERO).unwrap_err();
+    assert_eq!(rejected.status(), Status::NotConverged);
+    assert!(rejected.message().ends_with("waiting for b"), "{rejected}");
     wait_until("the host to apply the change", || lease.is_replaced());
-    assert_eq!(late.get("collection", "x").unwrap_err().status(), Status::Replaced);
+    assert_eq!(unread.get("collection", "x").unwrap_err().status(), Status::Replaced);
     wait_until("the old lease to be reported", || {
         let hosts = node.catalog_hosts().unwrap();
         hosts.iter().any(|host| host.node == "b" && host.old_leases == 1)
@@ -327,14 +328,14 @@ fn commit_names_whom_it_waits_for() {
     );
     let next = std::thread::spawn(move || commit(a.change(), [alter("x", b"2")], *LIMIT));
     lease.finish().unwrap();
-    assert!(next.join().unwrap().unwrap().settled);
+    assert!(next.join().unwrap().unwrap().converged);
 }
 
 #[test]
-fn stalled_host_is_shown() {
+fn stalled_host_is_reported() {
     let node = node_with(&[]);
     let (_catalog, store) = host(&node, "h");
-    follows(&node, &store);
+    wait_caught_up(&node, &store);
     store.disk_is_full.store(true, SeqCst);
     change(&node, [create("a", b"")]);
     wait_until("the error to be reported", || {
@@ -342,12 +343,12 @@ fn stalled_host_is_shown() {
         hosts[0].stalled.contains("the disk is full")
     });
     store.disk_is_full.store(false, SeqCst);
-    follows(&node, &store);
+    wait_caught_up(&node, &store);
     wait_until("the error to clear", || node.catalog_hosts().unwrap()[0].stalled.is_empty());
 }
 
 #[test]
-fn a_lease_ends_with_its_session_on_the_clock_of_its_host() {
+fn lease_expires_with_the_local_session_deadline() {
     let clock = VirtualClock::new(1_000_000_000_000);
     let env =
         Env { clock: Arc::new(clock.clone()), rng: Box::new(SeededRng::new(7)), manual: true };
@@ -400,14 +401,14 @@ fn read_until(catalog: &Catalog, in_use: &VersionsInUse, stop: &AtomicBool) {
 
 /// Alters an object repeatedly while transactions on all hosts use it.
 fn change_under_load(catalogs: &[Catalog], changes: u32) {
-    commit_surely(catalogs[0].change(), create("x", b"")).unwrap();
+    commit_with_retry(catalogs[0].change(), create("x", b"")).unwrap();
     let (in_use, stop) = (VersionsInUse::default(), AtomicBool::new(false));
-    let is_everywhere = |catalog: &Catalog| {
+    let wait_visible = |catalog: &Catalog| {
         wait_until("the object to be visible on every host", || {
             catalog.lease().ok()?.get("collection", "x").ok().map(|_| ())
         });
     };
-    catalogs.iter().for_each(is_everywhere);
+    catalogs.iter().for_each(wait_visible);
     std::thread::scope(|scope| {
         let readers: Vec<_> = catalogs
             .iter()
@@ -415,7 +416,7 @@ fn change_under_load(catalogs: &[Catalog], changes: u32) {
             .collect();
         let committed = (0..changes).try_for_each(|number| {
             let catalog = &catalogs[number as usize % catalogs.len()];
-            commit_surely(catalog.change(), alter("x", &number.to_le_bytes())).map(drop)
+            commit_with_retry(catalog.change(), alter("x", &number.to_le_bytes())).map(drop)
         });
         stop.store(true, SeqCst);
         committed.unwrap();
@@ -424,7 +425,7 @@ fn change_under_load(catalogs: &[Catalog], changes: u32) {
 }
 
 #[test]
-fn transactions_use_neighbouring_versions() {
+fn concurrent_transactions_use_adjacent_versions() {
     let node = node_with(&[]);
     let catalogs = ["a", "b", "c"].map(|name| host(&node, name).0);
     change_under_load(&catalogs, 40);
@@ -435,7 +436,7 @@ pub(super) struct CatalogCluster {
     pub(super) nodes: Vec<Node>,
     pub(super) catalogs: Vec<Catalog>,
     stores: Vec<Arc<SchemaStore>>,
-    _places: [tempfile::TempDir; 3],
+    _directories: [tempfile::TempDir; 3],
 }
 
 impl CatalogCluster {
@@ -450,15 +451,15 @@ impl CatalogCluster {
         let address =
             |name: &str| format!("{host}:{}", port + u16::from(name.as_bytes()[0] - b'a'));
         let peers = names.map(|name| format!("{name}={}", address(name))).join(",");
-        let places = names.map(|_| tempfile::tempdir().unwrap());
+        let temp_dirs = names.map(|_| tempfile::tempdir().unwrap());
         let timeout_ms = scaled_ms(30_000).min(600_000).to_string();
         let timeout = ("request_timeout_ms", timeout_ms.as_str());
-        let member = |(name, place): (&&str, &tempfile::TempDir)| {
-            let (listen, directory) = (address(name), place.path().to_string_lossy());
-            let own = [("node_id", *name), ("listen", &listen), ("data_dir", &directory)];
-            node_with(&[&own[..], &[("peers", &peers), timeout]].concat())
+        let member = |(name, temp_dir): (&&str, &tempfile::TempDir)| {
+            let (listen, directory) = (address(name), temp_dir.path().to_string_lossy());
+            let specific = [("node_id", *name), ("listen", &listen), ("data_dir", &directory)];
+            node_with(&[&specific[..], &[("peers", &peers), timeout]].concat())
         };
-        let mut nodes: Vec<Node> = names.iter().zip(&places).map(member).collect();
+        let mut nodes: Vec<Node> = names.iter().zip(&temp_dirs).map(member).collect();
         let connect = names.map(address).join(",");
         nodes.push(node_with(&[("node_id", "d"), ("connect", &connect), timeout]));
         let host = |node: &Node| {
@@ -468,14 +469,14 @@ impl CatalogCluster {
             (wait_until("the catalog to open", open), store)
         };
         let (catalogs, stores) = nodes.iter().map(host).unzip();
-        CatalogCluster { nodes, catalogs, stores, _places: places }
+        CatalogCluster { nodes, catalogs, stores, _directories: temp_dirs }
     }
 }
 
 #[test]
-fn members_and_clients_follow_each_change() {
+fn members_and_clients_apply_every_change() {
     let cluster = CatalogCluster::start();
     change_under_load(&cluster.catalogs, 8);
-    cluster.stores.iter().for_each(|store| follows(&cluster.nodes[0], store));
+    cluster.stores.iter().for_each(|store| wait_caught_up(&cluster.nodes[0], store));
     cluster.catalogs.iter().for_each(|catalog| catalog.close(*LIMIT).unwrap());
 }

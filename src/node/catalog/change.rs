@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::core::{CatalogCore, outcome};
-use super::reads::{RefusedCall, read_late_hosts, read_position, read_waits, refused};
+use super::reads::{
+    RejectedCall, read_lagging_hosts, read_pending_hosts, read_position, rejection_error,
+};
 use super::{checks, validation};
 use crate::base::interrupt::{self, is_interrupted};
 use crate::base::status::{FATAL, MAYBE_APPLIED};
 use crate::base::{Error, Result, Status};
 use crate::ledger::catalog::{
-    CatalogObjection, CatalogOp, CatalogOutcome, CatalogPosition, CatalogStep,
+    CatalogOp, CatalogOutcome, CatalogPosition, CatalogRejection, CatalogStep,
 };
 use crate::ledger::{ComponentOp, Op, Request};
 use crate::node::delivery::check_may_block;
@@ -18,9 +20,9 @@ use crate::node::session::Session;
 use crate::node::wake::Deadline;
 
 /// Convergence poll interval in a process that has no open catalog, and so no watch.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Fallback poll interval in a process with an open catalog, in case no notification arrives.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const FALLBACK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A committed change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,7 +31,7 @@ pub struct CommittedChange {
     pub position: CatalogPosition,
     /// True if the change has converged: all hosts have applied it, and no transaction uses an
     /// earlier version.
-    pub settled: bool,
+    pub converged: bool,
     /// Names of the hosts on which the change has not converged, if known.
     pub waits_for: Vec<String>,
 }
@@ -82,9 +84,9 @@ impl CatalogChange {
     /// change has already been sent.
     pub fn add(&mut self, step: CatalogStep) -> Result<()> {
         if self.stage != ChangeStage::Open {
-            let text = "cannot add a step: the change was already sent and may have committed; \
+            let message = "cannot add a step: the change was already sent and may have committed; \
                  start a new change";
-            return Err(Error::new(Status::Misuse, text));
+            return Err(Error::new(Status::Misuse, message));
         }
         self.request(vec![step.clone()]).check()?;
         self.steps.push(step);
@@ -107,7 +109,7 @@ impl CatalogChange {
     }
 
     /// Returns whether the change has been sent and may have been committed.
-    pub fn may_have_happened(&self) -> bool {
+    pub fn may_have_committed(&self) -> bool {
         self.stage == ChangeStage::Sent
     }
 
@@ -152,23 +154,23 @@ impl CatalogChange {
         let is_checked = std::mem::take(&mut self.is_checked);
         // Skip the check on a retry: if the first attempt committed, the host might reject a
         // repeat.
-        if !self.may_have_happened() {
+        if !self.may_have_committed() {
             self.check(is_checked)?;
         }
         let version = loop {
-            let news = self.news();
+            let generation = self.generation();
             match self.propose()? {
                 CatalogOutcome::Committed { version } => break version,
-                CatalogOutcome::Refused { step, why } => {
-                    let (CatalogObjection::Unsettled { family }
-                    | CatalogObjection::NameTaken { family }) = why
+                CatalogOutcome::Rejected { step, reason } => {
+                    let (CatalogRejection::NotConverged { family }
+                    | CatalogRejection::NameReserved { family }) = reason
                     else {
-                        return Err(self.refused(step, why));
+                        return Err(self.rejection_error(step, reason));
                     };
-                    if deadline.left().is_zero() {
-                        return Err(self.refused(step, why));
+                    if deadline.remaining().is_zero() {
+                        return Err(self.rejection_error(step, reason));
                     }
-                    self.wait_for_family(family, news, &deadline)?;
+                    self.wait_for_family(family, generation, &deadline)?;
                 }
                 other => {
                     return Err(Error::new(
@@ -181,12 +183,12 @@ impl CatalogChange {
         if let Some(core) = &self.core {
             core.wait_applied(version, &deadline);
         }
-        Ok(self.wait_settled(version, &deadline))
+        Ok(self.wait_converged(version, &deadline))
     }
 
     /// Records that the local host has already checked the steps, so the next commit does not call
     /// its check again.
-    pub fn note_checked(&mut self) {
+    pub fn mark_checked(&mut self) {
         self.is_checked = true;
     }
 
@@ -195,13 +197,13 @@ impl CatalogChange {
     fn check(&self, is_checked: bool) -> Result<()> {
         let request = self.request(self.steps.clone());
         let Some((_, steps)) = validation::checked_steps(&request) else { return Ok(()) };
-        let own = self.core.as_ref().filter(|core| core.host.has_check());
-        if let Some(core) = own.filter(|_| !is_checked) {
-            checks::call(&*core.host, steps)?;
+        let local = self.core.as_ref().filter(|core| core.host.has_check());
+        if let Some(core) = local.filter(|_| !is_checked) {
+            checks::run_check(&*core.host, steps)?;
         }
         let context = &self.session.context;
         // A check by a client's host does not replace the check by a member's host.
-        if (is_checked || own.is_some()) && !context.engine.is_client() {
+        if (is_checked || local.is_some()) && !context.engine.is_client() {
             return Ok(());
         }
         request.admit()?;
@@ -209,79 +211,82 @@ impl CatalogChange {
     }
 
     /// Calls [`crate::node::Node::poison`] on the node that owns this change.
-    pub fn poison_node(&self, why: &str) {
-        self.session.poison_node(why);
+    pub fn poison_node(&self, reason: &str) {
+        self.session.poison_node(reason);
     }
 
     fn propose(&mut self) -> Result<CatalogOutcome> {
         let request = self.request(self.steps.clone());
         request.admit()?;
         let before = std::mem::replace(&mut self.stage, ChangeStage::Sent);
-        let answer = outcome(self.session.context.engine.execute(&request));
-        match &answer {
-            Ok(CatalogOutcome::Refused { .. }) => self.stage = ChangeStage::Open,
+        let result = outcome(self.session.context.engine.execute(&request));
+        match &result {
+            Ok(CatalogOutcome::Rejected { .. }) => self.stage = ChangeStage::Open,
             // This attempt was definitely not applied, for example for lack of permission.
             Err(error) if !error.status().is(MAYBE_APPLIED) && !error.status().is(FATAL) => {
                 self.stage = before;
             }
             _ => {}
         }
-        answer
+        result
     }
 
     /// Waits until a committed change has converged or the deadline has passed.
-    fn wait_settled(&self, version: u64, deadline: &Deadline) -> CommittedChange {
+    fn wait_converged(&self, version: u64, deadline: &Deadline) -> CommittedChange {
         let engine = &self.session.context.engine;
-        let known = self.core.as_ref().and_then(|core| core.position());
-        let lineage = known.or_else(|| read_position(engine).ok()).map_or(0, |known| known.lineage);
-        let position = CatalogPosition { lineage, version };
+        let local = self.core.as_ref().and_then(|core| core.position());
+        let incarnation =
+            local.or_else(|| read_position(engine).ok()).map_or(0, |local| local.incarnation);
+        let position = CatalogPosition { incarnation, version };
         loop {
-            let news = self.news();
-            let waits_for = read_late_hosts(engine, version);
-            let settled = waits_for.as_ref().is_ok_and(Vec::is_empty);
-            let is_over = deadline.left().is_zero() || is_interrupted();
-            if settled || is_over || self.session.context.check().is_err() {
+            let generation = self.generation();
+            let waits_for = read_lagging_hosts(engine, version);
+            let converged = waits_for.as_ref().is_ok_and(Vec::is_empty);
+            let should_stop = deadline.remaining().is_zero() || is_interrupted();
+            if converged || should_stop || self.session.context.check().is_err() {
                 let waits_for = waits_for.unwrap_or_default();
-                return CommittedChange { position, settled, waits_for };
+                return CommittedChange { position, converged, waits_for };
             }
-            self.wait_for_news(news, deadline);
+            self.wait_for_change(generation, deadline);
         }
     }
 
     /// Waits until the family's last change has converged or the deadline has passed. Polls with
     /// reads, because each retried proposal would append a log entry.
-    fn wait_for_family(&self, family: u64, mut news: u64, deadline: &Deadline) -> Result<()> {
+    fn wait_for_family(&self, family: u64, mut generation: u64, deadline: &Deadline) -> Result<()> {
         loop {
-            self.wait_for_news(news, deadline);
+            self.wait_for_change(generation, deadline);
             interrupt::check()?;
-            news = self.news();
-            let waits_for = read_waits(&self.session.context.engine, 0, family);
-            if deadline.left().is_zero() || !waits_for.is_ok_and(|hosts| !hosts.is_empty()) {
+            generation = self.generation();
+            let waits_for = read_pending_hosts(&self.session.context.engine, 0, family);
+            if deadline.remaining().is_zero() || !waits_for.is_ok_and(|hosts| !hosts.is_empty()) {
                 return Ok(());
             }
         }
     }
 
-    fn news(&self) -> u64 {
-        self.core.as_ref().map_or(0, |core| core.news())
+    fn generation(&self) -> u64 {
+        self.core.as_ref().map_or(0, |core| core.generation())
     }
 
     /// Waits until the catalog may have changed.
-    fn wait_for_news(&self, news: u64, deadline: &Deadline) {
+    fn wait_for_change(&self, generation: u64, deadline: &Deadline) {
         match &self.core {
-            Some(core) => core.wait_for_news(news, deadline.left().min(LOOK_AGAIN)),
-            None => std::thread::sleep(deadline.left().min(LOOK)),
+            Some(core) => {
+                core.wait_for_change(generation, deadline.remaining().min(FALLBACK_POLL_INTERVAL))
+            }
+            None => std::thread::sleep(deadline.remaining().min(POLL_INTERVAL)),
         }
     }
 
-    fn refused(&self, step: u32, why: CatalogObjection) -> Error {
+    fn rejection_error(&self, step: u32, reason: CatalogRejection) -> Error {
         let (engine, number) = (&self.session.context.engine, step as usize + 1);
         let Some(step) = self.steps.get(step as usize) else {
             return Error::new(
                 Status::Internal,
-                format!("the ledger rejected nonexistent step {number}: {why:?}"),
+                format!("the ledger rejected nonexistent step {number}: {reason:?}"),
             );
         };
-        refused(engine, why, RefusedCall::Commit { step, number })
+        rejection_error(engine, reason, RejectedCall::Commit { step, number })
     }
 }

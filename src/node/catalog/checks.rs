@@ -13,62 +13,69 @@ use crate::node::delivery::run_callback;
 use crate::node::wake::Deadline;
 
 /// Maximum number of concurrent checks. A hung check occupies its thread.
-const THREADS: usize = 16;
+const MAX_THREADS: usize = 16;
 /// Maximum number of pending checks, and of callers waiting for any one check.
-const WAITING_MAX: usize = 64;
+const MAX_PENDING: usize = 64;
 
 /// Receives the host's verdict. Called at most once, on a pool thread.
 type CheckCallback = Box<dyn FnOnce(Result<()>) + Send>;
 
 /// A queued or running check.
-struct OpenCheck {
+struct PendingCheck {
     id: u128,
     steps: Vec<CatalogStep>,
     /// Callers waiting for the verdict. A caller that times out and retries joins the same check.
     callers: Vec<CheckCallback>,
     /// Deadline after which the check counts as hung; `None` until it starts.
-    due: Option<Deadline>,
+    deadline: Option<Deadline>,
 }
 
-impl OpenCheck {
-    fn is_of(&self, (id, steps): (u128, &[CatalogStep])) -> bool {
+impl PendingCheck {
+    fn matches(&self, (id, steps): (u128, &[CatalogStep])) -> bool {
         self.id == id && self.steps == steps
     }
 
-    fn hangs(&self) -> bool {
-        self.due.as_ref().is_some_and(|due| due.left().is_zero())
+    fn is_hung(&self) -> bool {
+        self.deadline.as_ref().is_some_and(|deadline| deadline.remaining().is_zero())
     }
 }
 
 /// A dedicated thread pool for the host's checks, so that a hung check blocks no other work.
 pub(super) struct HostChecks {
     pool: Arc<WorkerPool>,
-    open: Arc<Mutex<Vec<OpenCheck>>>,
+    pending: Arc<Mutex<Vec<PendingCheck>>>,
     /// Time after which a running check counts as hung.
-    limit: Duration,
+    hang_timeout: Duration,
 }
 
 /// Runs the host's check on the calling thread.
 ///
 /// # Errors
 /// The host's rejection; [`Status::ServiceFailed`] if the check panics.
-pub(super) fn call(host: &dyn SchemaHost, steps: &[CatalogStep]) -> Result<()> {
+pub(super) fn run_check(host: &dyn SchemaHost, steps: &[CatalogStep]) -> Result<()> {
     run_callback(|| host.check_batch(steps)).unwrap_or_else(|_| {
         Err(Error::new(Status::ServiceFailed, "the host's check callback panicked"))
     })
 }
 
 /// Removes a check and returns the callers waiting for it.
-fn end(open: &Mutex<Vec<OpenCheck>>, change: (u128, &[CatalogStep])) -> Vec<CheckCallback> {
-    let mut open = lock(open);
-    let at = open.iter().position(|check| check.is_of(change));
-    at.map_or_else(Vec::new, |at| open.swap_remove(at).callers)
+fn remove_check(
+    pending: &Mutex<Vec<PendingCheck>>,
+    change: (u128, &[CatalogStep]),
+) -> Vec<CheckCallback> {
+    let mut pending = lock(pending);
+    let index = pending.iter().position(|check| check.matches(change));
+    index.map_or_else(Vec::new, |index| pending.swap_remove(index).callers)
 }
 
 impl HostChecks {
     /// Creates the pool. A check that runs longer than `hang_timeout` counts as hung.
-    pub fn new(limit: Duration) -> HostChecks {
-        HostChecks { pool: WorkerPool::new("tenure-check", THREADS), open: Arc::default(), limit }
+    pub fn new(hang_timeout: Duration) -> HostChecks {
+        HostChecks {
+            pool: WorkerPool::new("tenure-check", MAX_THREADS),
+            pending: Arc::default(),
+            hang_timeout,
+        }
     }
 
     /// Runs the host's check of `change` (batch ID and steps) on a pool thread. If the same change
@@ -83,57 +90,62 @@ impl HostChecks {
         change: (u128, &[CatalogStep]),
         done: CheckCallback,
     ) -> Result<()> {
-        let refuse = |text: String| Err(Error::new(Status::Unavailable, text));
+        let reject = |message: String| Err(Error::new(Status::Unavailable, message));
         let (id, steps) = change;
-        let mut open = lock(&self.open);
-        let same = open.iter().position(|check| check.is_of(change));
-        if same.map_or(open.len(), |at| open[at].callers.len()) >= WAITING_MAX {
-            return refuse(format!("too many pending checks (limit {WAITING_MAX})"));
+        let mut pending = lock(&self.pending);
+        let existing = pending.iter().position(|check| check.matches(change));
+        if existing.map_or(pending.len(), |index| pending[index].callers.len()) >= MAX_PENDING {
+            return reject(format!("too many pending checks (limit {MAX_PENDING})"));
         }
-        if let Some(at) = same {
-            open[at].callers.push(done);
+        if let Some(index) = existing {
+            pending[index].callers.push(done);
             return Ok(());
         }
-        let hanging = || open.iter().filter(|check| check.hangs());
-        if hanging().count() >= THREADS {
-            return refuse(format!(
-                "all {THREADS} check threads are hung; restart the host process"
+        let hung = || pending.iter().filter(|check| check.is_hung());
+        if hung().count() >= MAX_THREADS {
+            return reject(format!(
+                "all {MAX_THREADS} check threads are hung; restart the host process"
             ));
         }
-        if hanging().any(|check| check.steps == steps) {
-            return refuse("an earlier check of the same change is hung in the host".to_owned());
+        if hung().any(|check| check.steps == steps) {
+            return reject("an earlier check of the same change is hung in the host".to_owned());
         }
-        open.push(OpenCheck { id, steps: steps.to_vec(), callers: vec![done], due: None });
-        drop(open);
-        let (host, steps, open) = (host.clone(), steps.to_vec(), self.open.clone());
-        let limit = self.limit;
+        pending.push(PendingCheck {
+            id,
+            steps: steps.to_vec(),
+            callers: vec![done],
+            deadline: None,
+        });
+        drop(pending);
+        let (host, steps, pending) = (host.clone(), steps.to_vec(), self.pending.clone());
+        let hang_timeout = self.hang_timeout;
         let check = Box::new(move || {
-            let begun =
-                lock(&open).iter_mut().find(|check| check.is_of((id, &steps))).map(|check| {
-                    check.due = Some(Deadline::after(limit));
+            let started =
+                lock(&pending).iter_mut().find(|check| check.matches((id, &steps))).map(|check| {
+                    check.deadline = Some(Deadline::after(hang_timeout));
                 });
-            if begun.is_none() {
+            if started.is_none() {
                 return; // The catalog has been closed.
             }
-            let verdict = call(&*host, &steps);
+            let verdict = run_check(&*host, &steps);
             drop(host);
-            end(&open, (id, &steps)).into_iter().for_each(|done| done(verdict.clone()));
+            remove_check(&pending, (id, &steps)).into_iter().for_each(|done| done(verdict.clone()));
         });
-        self.pool.submit(check).inspect_err(|_| drop(end(&self.open, change)))
+        self.pool.submit(check).inspect_err(|_| drop(remove_check(&self.pending, change)))
     }
 
     /// Returns the name of the first object in each change whose check is hung.
-    pub fn hanging(&self) -> Vec<String> {
-        let open = lock(&self.open);
-        let hanging = open.iter().filter(|check| check.hangs());
-        hanging.filter_map(|check| Some(check.steps.first()?.name().to_string())).collect()
+    pub fn hung(&self) -> Vec<String> {
+        let pending = lock(&self.pending);
+        let hung = pending.iter().filter(|check| check.is_hung());
+        hung.filter_map(|check| Some(check.steps.first()?.name().to_string())).collect()
     }
 
     /// Stops starting checks, and drops the callbacks of all waiting callers.
     pub fn stop(&self) {
         self.pool.stop();
-        let forgotten = std::mem::take(&mut *lock(&self.open));
-        drop(forgotten);
+        let dropped = std::mem::take(&mut *lock(&self.pending));
+        drop(dropped);
     }
 
     /// Waits up to `timeout` for running checks to finish.

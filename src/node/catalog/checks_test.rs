@@ -35,8 +35,8 @@ impl SchemaHost for CheckingHost {
             "bad" => Err(Error::new(Status::Conflict, "größer als erlaubt: 5 > 4")),
             "slow" => {
                 // Blocks, because nothing is ever sent.
-                let (_tell, told) = mpsc::channel::<()>();
-                let _ = told.recv_timeout(*LIMIT * 10);
+                let (_sender, receiver) = mpsc::channel::<()>();
+                let _ = receiver.recv_timeout(*LIMIT * 10);
                 Ok(())
             }
             _ => Ok(()),
@@ -44,29 +44,31 @@ impl SchemaHost for CheckingHost {
     }
 }
 
-fn refuse(change: CatalogChange) {
-    let refused = commit(change, [create("bad", b"")], *LIMIT).unwrap_err();
-    assert_eq!(refused.status(), Status::Conflict, "{refused}");
-    assert_eq!(refused.message(), "größer als erlaubt: 5 > 4");
+fn assert_rejected(change: CatalogChange) {
+    let rejected = commit(change, [create("bad", b"")], *LIMIT).unwrap_err();
+    assert_eq!(rejected.status(), Status::Conflict, "{rejected}");
+    assert_eq!(rejected.message(), "größer als erlaubt: 5 > 4");
 }
 
 #[test]
-fn one_host_checks_the_changes_of_all_members_and_clients() {
+fn one_host_checks_changes_from_all_nodes() {
     let cluster = CatalogCluster::start();
     let (nodes, catalogs) = (&cluster.nodes, &cluster.catalogs);
     commit(nodes[0].catalog_change().unwrap(), [create("bad", b"")], *LIMIT).unwrap();
-    let drop_it = CatalogStep::Drop {
+    let drop_step = CatalogStep::Drop {
         name: ObjectName::new("collection", "bad"),
         cascade: false,
         if_exists: false,
     };
-    commit(nodes[0].catalog_change().unwrap(), [drop_it], *LIMIT).unwrap();
+    commit(nodes[0].catalog_change().unwrap(), [drop_step], *LIMIT).unwrap();
 
     catalogs[1].close(*LIMIT).unwrap();
     let host = Arc::new(CheckingHost::default());
     let checking = nodes[1].catalog_open(&options(None), host.clone()).unwrap();
-    nodes.iter().for_each(|node| refuse(node.catalog_change().unwrap()));
-    [&catalogs[0], &catalogs[3], &checking].iter().for_each(|catalog| refuse(catalog.change()));
+    nodes.iter().for_each(|node| assert_rejected(node.catalog_change().unwrap()));
+    [&catalogs[0], &catalogs[3], &checking]
+        .iter()
+        .for_each(|catalog| assert_rejected(catalog.change()));
     assert!(stored(&nodes[0]).objects.is_empty());
 
     // A retry of a committed change returns the same result and is not checked again.
@@ -83,19 +85,20 @@ fn one_host_checks_the_changes_of_all_members_and_clients() {
 }
 
 #[test]
-fn a_check_that_hangs_holds_up_nobody_else() {
+fn hung_check_does_not_block_other_changes() {
     let node = node_with(&[("request_timeout_ms", &scaled_ms(300).to_string())]);
     let host = Arc::new(CheckingHost::default());
     let catalog = node.catalog_open(&options(None), host.clone()).unwrap();
-    let late = commit(node.catalog_change().unwrap(), [create("slow", b"")], *LIMIT).unwrap_err();
-    assert_eq!(late.status(), Status::Unavailable, "{late}");
+    let timed_out =
+        commit(node.catalog_change().unwrap(), [create("slow", b"")], *LIMIT).unwrap_err();
+    assert_eq!(timed_out.status(), Status::Unavailable, "{timed_out}");
     // Other changes are checked on the remaining threads.
     wait_until("another change", || {
         commit(node.catalog_change().unwrap(), [create("quick", b"")], *LIMIT).ok()
     });
     wait_until("a rejection", || {
-        let refused = commit(node.catalog_change().unwrap(), [create("bad", b"")], *LIMIT);
-        refused.err().filter(|error| error.status() == Status::Conflict)
+        let rejected = commit(node.catalog_change().unwrap(), [create("bad", b"")], *LIMIT);
+        rejected.err().filter(|error| error.status() == Status::Conflict)
     });
     let is_reported = || node.report().hanging_checks == ["collection \"slow\""];
     wait_until("only the slow check to be reported as hung", is_reported);
@@ -114,6 +117,7 @@ fn change_fails_if_no_time_is_left_to_call_a_checker() {
     let node = node_with(&[]);
     let op = CatalogOp::Commit { id: 5, steps: vec![create("c", b"")], seed: 1 };
     let change = Request { session: SessionId(0), seq: 0, op: op.into() };
-    let error = validation::ask_member(&node.0.context, "b", &change, Duration::ZERO).unwrap_err();
+    let error =
+        validation::check_on_member(&node.0.context, "b", &change, Duration::ZERO).unwrap_err();
     assert!(error.message().contains("timed out before"), "{error}");
 }

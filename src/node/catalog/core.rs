@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::checks::HostChecks;
 use super::host::{CatalogBatch, CatalogOptions, SchemaHost};
 use super::leases::{CatalogLease, LeasePublisher, LeaseTable};
-use super::reads::{RefusedCall, read_batches, read_catalog, refused};
+use super::reads::{RejectedCall, read_batches, read_catalog, rejection_error};
 use crate::base::interrupt::{self, is_interrupted};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
@@ -23,7 +23,7 @@ use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::engine::Engine;
 use crate::ledger::catalog::{
     self, CatalogEffect, CatalogOp, CatalogOutcome, CatalogPosition, CatalogRecord, CatalogTable,
-    FamilyVersion, OLD_VERSIONS_MAX, TROUBLE_MAX,
+    FamilyVersion, HOST_ERROR_MAX, OLD_VERSIONS_MAX,
 };
 use crate::ledger::{ComponentOp, ComponentOutcome, KeyPattern, Op, Outcome, Request};
 use crate::node::convert::unexpected;
@@ -33,19 +33,19 @@ use crate::node::table_feed::LockFeed;
 use crate::node::wake::{Deadline, WakeSignal};
 
 /// Maximum sleep between rounds, which is also the poll interval for detecting a new session.
-const LONGEST: Duration = Duration::from_millis(250);
+const MAX_SLEEP: Duration = Duration::from_millis(250);
 /// Backoff after a ledger error.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// Initial and maximum backoff before redelivering a batch that the host failed to apply.
-const AGAIN_US: (u64, u64) = (100_000, 10_000_000);
+const REDELIVERY_BACKOFF_US: (u64, u64) = (100_000, 10_000_000);
 /// Fallback poll interval: the ledger is read this often even without a notification.
-const LOOK_US: u64 = 30_000_000;
+const POLL_INTERVAL_US: u64 = 30_000_000;
 
 /// Process-wide sequence number for registrations and reports.
-static NUMBER: AtomicU64 = AtomicU64::new(0);
+static SEQUENCE: AtomicU64 = AtomicU64::new(0);
 
-fn next_number() -> u64 {
-    NUMBER.fetch_add(1, SeqCst) + 1
+fn next_sequence() -> u64 {
+    SEQUENCE.fetch_add(1, SeqCst) + 1
 }
 
 /// The host's progress, on which callers can wait.
@@ -53,25 +53,25 @@ fn next_number() -> u64 {
 struct CatalogProgress {
     position: Option<CatalogPosition>,
     /// Notification counter, incremented whenever the catalog may have changed.
-    news: u64,
+    generation: u64,
 }
 
 /// [`CatalogProgress`] with a condition variable that signals each update.
 #[derive(Default)]
 struct ProgressSignal {
     progress: Mutex<CatalogProgress>,
-    turned: Condvar,
+    changed: Condvar,
 }
 
 impl ProgressSignal {
-    fn change(&self, change: impl FnOnce(&mut CatalogProgress)) {
-        change(&mut lock(&self.progress));
-        self.turned.notify_all();
+    fn update(&self, update: impl FnOnce(&mut CatalogProgress)) {
+        update(&mut lock(&self.progress));
+        self.changed.notify_all();
     }
 
     /// Increments the notification counter and wakes all waiters.
-    fn add_news(&self) {
-        self.change(|progress| progress.news += 1);
+    fn notify(&self) {
+        self.update(|progress| progress.generation += 1);
     }
 }
 
@@ -96,7 +96,7 @@ impl CatalogCore {
         options: &CatalogOptions,
     ) -> CatalogCore {
         let (wake, progress) = (Arc::<WakeSignal>::default(), Arc::<ProgressSignal>::default());
-        progress.change(|progress| progress.position = options.position);
+        progress.update(|progress| progress.position = options.position);
         CatalogCore {
             session: session.clone(),
             host,
@@ -117,7 +117,7 @@ impl CatalogCore {
 
     /// Returns whether other members can send changes to this host for checking. They address it by
     /// session name, which must therefore be the member's node ID.
-    fn is_asked(&self) -> bool {
+    fn accepts_remote_checks(&self) -> bool {
         let context = &self.session.context;
         self.host.has_check()
             && context.engine.kind() == crate::engine::EngineKind::Member
@@ -136,10 +136,10 @@ impl CatalogCore {
     }
 
     /// Deregisters the host without waiting for the response.
-    pub(super) fn leave(&self) {
+    pub(super) fn deregister(&self) {
         let (session, opened) = *lock(&self.registration);
         if opened != 0 {
-            let op = CatalogOp::Close { opened };
+            let op = CatalogOp::Close { registration: opened };
             self.engine().submit_op(session, op, Box::new(|_| {}));
         }
     }
@@ -150,24 +150,24 @@ impl CatalogCore {
     }
 
     /// Returns the notification counter.
-    pub(super) fn news(&self) -> u64 {
-        lock(&self.progress.progress).news
+    pub(super) fn generation(&self) -> u64 {
+        lock(&self.progress.progress).generation
     }
 
     /// Waits up to `timeout` for `condition` to hold. Returns whether it holds.
-    fn wait(&self, timeout: Duration, is_wanted: impl Fn(&CatalogProgress) -> bool) -> bool {
-        let ProgressSignal { progress, turned } = &*self.progress;
+    fn wait(&self, timeout: Duration, condition: impl Fn(&CatalogProgress) -> bool) -> bool {
+        let ProgressSignal { progress, changed } = &*self.progress;
         let progress = lock(progress);
         let is_open = || !self.is_closed.load(SeqCst) && self.session.context.check().is_ok();
-        let waited = turned
-            .wait_timeout_while(progress, timeout, |progress| is_open() && !is_wanted(progress));
+        let waited = changed
+            .wait_timeout_while(progress, timeout, |progress| is_open() && !condition(progress));
         let (progress, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        is_wanted(&progress)
+        condition(&progress)
     }
 
     /// Waits until the notification counter differs from `generation`.
-    pub(super) fn wait_for_news(&self, news: u64, timeout: Duration) {
-        self.wait(timeout, |progress| progress.news != news);
+    pub(super) fn wait_for_change(&self, generation: u64, timeout: Duration) {
+        self.wait(timeout, |progress| progress.generation != generation);
     }
 
     /// Waits until the host has applied a schema version.
@@ -176,9 +176,9 @@ impl CatalogCore {
             progress.position.is_some_and(|position| position.version >= version)
         };
         // Closing the node does not signal the condition variable, so wait in slices.
-        while !self.wait(deadline.left().min(LONGEST), has_applied) {
-            let is_over = deadline.left().is_zero() || self.is_closed.load(SeqCst);
-            if is_over || is_interrupted() || self.session.context.check().is_err() {
+        while !self.wait(deadline.remaining().min(MAX_SLEEP), has_applied) {
+            let should_stop = deadline.remaining().is_zero() || self.is_closed.load(SeqCst);
+            if should_stop || is_interrupted() || self.session.context.check().is_err() {
                 return;
             }
         }
@@ -193,7 +193,7 @@ impl CatalogCore {
             self.session.request_timeout()
         });
         loop {
-            let news = self.news();
+            let generation = self.generation();
             self.session.context.check()?;
             if self.is_closed.load(SeqCst) {
                 return Err(Error::new(Status::Closed, "the catalog is closed"));
@@ -201,24 +201,24 @@ impl CatalogCore {
             if let Some(lease) = self.leases.open() {
                 return Ok(lease);
             }
-            if deadline.left().is_zero() {
-                let text =
+            if deadline.remaining().is_zero() {
+                let message =
                     "cannot open a catalog lease: this host is still applying earlier changes";
-                return Err(Error::new(Status::Unavailable, text));
+                return Err(Error::new(Status::Unavailable, message));
             }
-            self.wait_for_news(news, deadline.left().min(LONGEST));
+            self.wait_for_change(generation, deadline.remaining().min(MAX_SLEEP));
             interrupt::check()?;
         }
     }
 
     pub(super) fn wake_callers(&self) {
-        self.progress.add_news();
+        self.progress.notify();
     }
 }
 
 /// Extracts the catalog's result from a ledger response.
-pub(super) fn outcome(answer: Result<Outcome>) -> Result<CatalogOutcome> {
-    match answer? {
+pub(super) fn outcome(result: Result<Outcome>) -> Result<CatalogOutcome> {
+    match result? {
         Outcome::Component(ComponentOutcome::Catalog(outcome)) => Ok(outcome),
         other => Err(unexpected(other)),
     }
@@ -236,7 +236,7 @@ struct PendingBatch {
 struct HostReport {
     applied: u64,
     old: Vec<FamilyVersion>,
-    trouble: String,
+    last_error: String,
 }
 
 /// State owned by the catalog thread.
@@ -257,11 +257,11 @@ pub(super) struct CatalogFollower {
     /// True if the ledger may have unread batches.
     is_stale: bool,
     /// Time of the last read from the ledger.
-    read_us: u64,
+    last_read_us: u64,
     /// Earliest time to redeliver the pending batch, and the backoff after another failure.
-    again_us: (u64, u64),
+    redelivery_us: (u64, u64),
     /// The host's last error for the pending batch; empty if none.
-    trouble: String,
+    last_error: String,
     reported: Option<HostReport>,
 }
 
@@ -277,9 +277,9 @@ impl CatalogFollower {
         // thread, which may be blocked in the host or in a report.
         let ready = Arc::new(move || {
             wake.raise();
-            progress.add_news();
+            progress.notify();
         });
-        let watched = KeyPattern::Key(Key::new(catalog::WATCHED)?);
+        let watched = KeyPattern::Key(Key::new(catalog::CATALOG_WATCH_KEY)?);
         let mut follower = CatalogFollower {
             table: CatalogTable::default(),
             table_version: 0,
@@ -291,9 +291,9 @@ impl CatalogFollower {
             publisher: LeasePublisher::new(&core.leases),
             changes: LockFeed::new(watched, ready),
             is_stale: true,
-            read_us: 0,
-            again_us: (0, AGAIN_US.0),
-            trouble: String::new(),
+            last_read_us: 0,
+            redelivery_us: (0, REDELIVERY_BACKOFF_US.0),
+            last_error: String::new(),
             reported: None,
         };
         follower.register(core, core.session.ready()?)?;
@@ -305,19 +305,21 @@ impl CatalogFollower {
     }
 
     fn register(&mut self, core: &CatalogCore, session: SessionId) -> Result<()> {
-        let (number, kinds, position) = (next_number(), core.kinds.clone(), self.position);
+        let (number, kinds, position) = (next_sequence(), core.kinds.clone(), self.position);
         let seed = core.session.context.nonce();
         *lock(&core.registration) = (session, number);
-        let checks = core.is_asked();
-        match core.execute(session, CatalogOp::Open { number, kinds, position, seed, checks })? {
+        let checks = core.accepts_remote_checks();
+        match core
+            .execute(session, CatalogOp::Open { seq: number, kinds, position, seed, checks })?
+        {
             CatalogOutcome::Opened { version, reset } => {
                 self.registered = Some((session, version));
                 self.must_reset |= reset;
                 (self.is_stale, self.reported) = (true, None);
                 Ok(())
             }
-            CatalogOutcome::Refused { why, .. } => {
-                Err(refused(core.engine(), why, RefusedCall::Open(&core.kinds)))
+            CatalogOutcome::Rejected { reason, .. } => {
+                Err(rejection_error(core.engine(), reason, RejectedCall::Open(&core.kinds)))
             }
             other => Err(Error::new(
                 Status::Internal,
@@ -335,16 +337,16 @@ impl CatalogFollower {
                 %error,
                 "cannot sync the catalog; retrying"
             );
-            RETRY
+            RETRY_BACKOFF
         })
     }
 
     fn follow(&mut self, core: &CatalogCore) -> Result<Duration> {
         let session = core.session.id();
         if session.0 == 0 {
-            return Ok(LONGEST);
+            return Ok(MAX_SLEEP);
         }
-        if self.registered.is_none_or(|(known, _)| known != session) {
+        if self.registered.is_none_or(|(registered_session, _)| registered_session != session) {
             self.register(core, session).inspect_err(|error| {
                 if matches!(error.status(), Status::DataForeign | Status::Unsupported) {
                     tracing::error!(
@@ -355,8 +357,8 @@ impl CatalogFollower {
                 }
             })?;
         }
-        self.offer(core);
-        self.listen(core);
+        self.enable_leases(core);
+        self.poll_feed(core);
         while !core.is_closed.load(SeqCst) && self.prepare(core)? {
             if !self.deliver(core) {
                 break;
@@ -364,26 +366,26 @@ impl CatalogFollower {
             // Report after each batch, because a committer may be waiting for this version.
             self.report(core)?;
         }
-        self.offer(core);
+        self.enable_leases(core);
         self.report(core)?;
-        let until_us = self.again_us.0.saturating_sub(core.now_us());
-        let has_to_wait = self.pending.is_some();
-        Ok(if has_to_wait {
-            LONGEST.min(Duration::from_micros(until_us.max(1_000)))
+        let until_us = self.redelivery_us.0.saturating_sub(core.now_us());
+        let is_backing_off = self.pending.is_some();
+        Ok(if is_backing_off {
+            MAX_SLEEP.min(Duration::from_micros(until_us.max(1_000)))
         } else {
-            LONGEST
+            MAX_SLEEP
         })
     }
 
     /// Checks the watch for catalog changes.
-    fn listen(&mut self, core: &CatalogCore) {
+    fn poll_feed(&mut self, core: &CatalogCore) {
         let now_us = core.now_us();
         let changes = self.changes.take(core.engine(), now_us);
         if changes.is_none_or(|changes| !changes.is_empty()) {
             self.is_stale = true;
             core.wake_callers();
         }
-        self.is_stale |= now_us.saturating_sub(self.read_us) > LOOK_US;
+        self.is_stale |= now_us.saturating_sub(self.last_read_us) > POLL_INTERVAL_US;
     }
 
     /// Prepares the next batch for delivery. Returns false if there is none.
@@ -396,19 +398,19 @@ impl CatalogFollower {
         }
         let Some(position) = self.position else { return Ok(false) };
         if self.records.is_empty() && self.is_stale {
-            let read_us = core.now_us();
+            let last_read_us = core.now_us();
             let Some(later) = read_batches(core.engine(), position)? else {
                 self.must_reset = true;
                 return self.prepare(core);
             };
             let last = later.records.last().map_or(position.version, |record| record.version);
             self.is_stale = last < later.version;
-            (self.records, self.read_us) = (later.records.into(), read_us);
+            (self.records, self.last_read_us) = (later.records.into(), last_read_us);
         }
         let Some(record) = self.records.pop_front() else { return Ok(false) };
-        let is_strange =
+        let is_unsupported =
             |effect: &CatalogEffect| !core.kinds.iter().any(|kind| **kind == *effect.name().kind);
-        if record.effects.iter().any(is_strange) {
+        if record.effects.iter().any(is_unsupported) {
             // The host cannot replay this batch: objects of an unsupported kind were created and
             // later dropped while it was not registered.
             self.must_reset = true;
@@ -443,48 +445,53 @@ impl CatalogFollower {
     /// Delivers the pending batch to the host. Returns false if it must be redelivered later.
     fn deliver(&mut self, core: &CatalogCore) -> bool {
         let Some(pending) = &self.pending else { return true };
-        if core.now_us() < self.again_us.0 {
+        if core.now_us() < self.redelivery_us.0 {
             return false;
         }
-        let answer = run_callback(|| core.host.apply_batch(&pending.batch));
-        let answer = answer.unwrap_or_else(|_| {
+        let result = run_callback(|| core.host.apply_batch(&pending.batch));
+        let result = result.unwrap_or_else(|_| {
             Err(Error::new(Status::ServiceFailed, "the host's apply callback panicked"))
         });
-        if let Err(error) = answer {
+        if let Err(error) = result {
             let (host, version) = (core.session.name(), pending.batch.position.version);
             tracing::warn!(host, version, %error, "the host failed to apply a batch; retrying");
-            self.trouble = truncated(&error.to_string(), TROUBLE_MAX).to_owned();
-            let pause_us = self.again_us.1;
-            self.again_us = (core.now_us() + pause_us, (2 * pause_us).min(AGAIN_US.1));
+            self.last_error = truncated(&error.to_string(), HOST_ERROR_MAX).to_owned();
+            let backoff_us = self.redelivery_us.1;
+            self.redelivery_us =
+                (core.now_us() + backoff_us, (2 * backoff_us).min(REDELIVERY_BACKOFF_US.1));
             return false;
         }
         let Some(PendingBatch { batch, families }) = self.pending.take() else { return true };
-        self.trouble.clear();
-        (self.again_us, self.position) = ((0, AGAIN_US.0), Some(batch.position));
+        self.last_error.clear();
+        (self.redelivery_us, self.position) = ((0, REDELIVERY_BACKOFF_US.0), Some(batch.position));
         let session = self.publisher.session();
-        let gives_leases = self.registered.is_some_and(|(known, _)| known == session);
-        if gives_leases && batch.is_reset {
+        let grants_leases =
+            self.registered.is_some_and(|(registered_session, _)| registered_session == session);
+        if grants_leases && batch.is_reset {
             self.publisher.publish_all(session, &self.table);
-        } else if gives_leases {
+        } else if grants_leases {
             for (object, leases) in self.publisher.publish(&self.table, &families) {
                 drop(run_callback(|| core.host.replaced(&object, leases)));
             }
         }
-        self.offer(core);
-        core.progress.change(|progress| progress.position = self.position);
+        self.enable_leases(core);
+        core.progress.update(|progress| progress.position = self.position);
         true
     }
 
     /// Returns whether the host has caught up with both its registration version and the local
     /// table, and so may grant leases.
     fn is_ready(&self) -> bool {
-        let from = self.registered.map_or(u64::MAX, |(_, from)| from).max(self.table_version);
-        self.position.is_some_and(|position| position.version >= from)
-            || mutant!("newcomer-leases-early")
+        let min_version = self
+            .registered
+            .map_or(u64::MAX, |(_, min_version)| min_version)
+            .max(self.table_version);
+        self.position.is_some_and(|position| position.version >= min_version)
+            || mutant!("new-host-leases-early")
     }
 
     /// Starts granting leases under the current session once the host is ready.
-    fn offer(&mut self, core: &CatalogCore) {
+    fn enable_leases(&mut self, core: &CatalogCore) {
         let Some((session, _)) = self.registered.filter(|_| self.is_ready()) else { return };
         if self.publisher.session() != session {
             self.publisher.publish_all(session, &self.table);
@@ -498,16 +505,22 @@ impl CatalogFollower {
         let report = HostReport {
             applied: self.position.map_or(0, |position| position.version),
             old: self.publisher.old_versions(),
-            trouble: self.trouble.clone(),
+            last_error: self.last_error.clone(),
         };
         // Never truncate `old`: the ledger would treat the omitted versions as unused.
         if report.old.len() > OLD_VERSIONS_MAX || self.reported.as_ref() == Some(&report) {
             return Ok(());
         }
-        let HostReport { applied, old, trouble } = report.clone();
-        let (opened, number) = (lock(&core.registration).1, next_number());
-        let op = CatalogOp::Seen { opened, number, applied, old, trouble };
-        if core.execute(session, op)? == CatalogOutcome::Noted {
+        let HostReport { applied, old, last_error } = report.clone();
+        let (opened, number) = (lock(&core.registration).1, next_sequence());
+        let op = CatalogOp::Report {
+            registration: opened,
+            seq: number,
+            applied,
+            old_versions: old,
+            error: last_error,
+        };
+        if core.execute(session, op)? == CatalogOutcome::Recorded {
             self.reported = Some(report);
         } else if !core.is_closed.swap(true, SeqCst) {
             // Changes no longer wait for this host, so its leases must fail.

@@ -27,13 +27,13 @@ use crate::ledger::catalog::{CatalogObject, CatalogTable, FamilyVersion, ObjectN
 use crate::node::session::Session;
 use crate::node::wake::WakeSignal;
 
-/// Flag in `LeasedFamily::users` that marks a superseded version. The lower bits count references.
+/// Flag in `LeasedFamily::refs` that marks a superseded version. The lower bits count references.
 const REPLACED: u64 = 1 << 63;
 /// Number of partitions of the copy-on-write name index. A batch copies only those that it changes.
-const PARTS: usize = 256;
+const PARTITIONS: usize = 256;
 /// After checking both clocks, checking only `CLOCK_BOOTTIME` suffices for this long. The clocks
 /// cannot drift apart significantly in so short a time.
-const ONE_CLOCK_NS: u64 = 1_000_000;
+const SINGLE_CLOCK_WINDOW_NS: u64 = 1_000_000;
 
 /// One version of a family, with a count of the leases that use it.
 #[derive(Debug)]
@@ -42,15 +42,15 @@ pub struct LeasedFamily {
     root: Arc<CatalogObject>,
     /// The children, in ID order.
     children: Box<[Arc<CatalogObject>]>,
-    users: AtomicU64,
+    refs: AtomicU64,
 }
 
 impl LeasedFamily {
     /// Captures the current version of a family; `None` if it has been dropped.
-    fn of(table: &CatalogTable, family: u64) -> Option<Arc<LeasedFamily>> {
+    fn capture(table: &CatalogTable, family: u64) -> Option<Arc<LeasedFamily>> {
         let (root, children) = (table.get(family)?.clone(), table.children(family).cloned());
         let children = children.collect();
-        Some(Arc::new(LeasedFamily { root, children, users: AtomicU64::new(0) }))
+        Some(Arc::new(LeasedFamily { root, children, refs: AtomicU64::new(0) }))
     }
 
     fn version(&self) -> FamilyVersion {
@@ -64,31 +64,31 @@ impl LeasedFamily {
 
     /// Acquires a reference. Returns false, holding no reference, if the version is superseded.
     #[inline]
-    fn enter(&self, wake: &WakeSignal) -> bool {
-        let before = self.users.fetch_add(1, SeqCst);
+    fn acquire(&self, wake: &WakeSignal) -> bool {
+        let before = self.refs.fetch_add(1, SeqCst);
         if before & REPLACED == 0 || mutant!("old-version-leased") {
             return true;
         }
-        self.leave(wake);
+        self.release(wake);
         false
     }
 
     /// Releases a reference. Releasing the last reference to a superseded version raises `wake`.
     #[inline]
-    fn leave(&self, wake: &WakeSignal) {
-        if self.users.fetch_sub(1, SeqCst) == REPLACED | 1 {
+    fn release(&self, wake: &WakeSignal) {
+        if self.refs.fetch_sub(1, SeqCst) == REPLACED | 1 {
             wake.raise();
         }
     }
 
     /// Marks the version as superseded.
-    fn replace(&self) {
-        self.users.fetch_or(REPLACED, SeqCst);
+    fn mark_replaced(&self) {
+        self.refs.fetch_or(REPLACED, SeqCst);
     }
 
     /// Returns the number of leases that use the version.
-    fn users(&self) -> u64 {
-        self.users.load(SeqCst) & !REPLACED
+    fn refs(&self) -> u64 {
+        self.refs.load(SeqCst) & !REPLACED
     }
 }
 
@@ -116,7 +116,7 @@ struct LeaseHost {
     session: Session,
     is_closed: AtomicBool,
     /// `CLOCK_BOOTTIME` instant until which the current session is known to be live.
-    lives_until_ns: AtomicU64,
+    live_until_ns: AtomicU64,
     /// Wakes the catalog thread.
     wake: Arc<WakeSignal>,
 }
@@ -129,7 +129,7 @@ impl LeaseHost {
         if self.is_closed.load(SeqCst) {
             return Err(Error::new(Status::Closed, "the catalog is closed"));
         }
-        if self.lives(session) || mutant!("lease-outlives-session") {
+        if self.is_live(session) || mutant!("lease-outlives-session") {
             return Ok(());
         }
         Err(Error::new(
@@ -139,51 +139,52 @@ impl LeaseHost {
     }
 
     #[inline]
-    fn lives(&self, session: SessionId) -> bool {
+    fn is_live(&self, session: SessionId) -> bool {
         let now_ns = self.session.context.clock.boottime_ns();
-        let is_sure = now_ns < self.lives_until_ns.load(SeqCst);
-        is_sure && self.session.id() == session || self.lives_by_both_clocks(session)
+        let is_within_window = now_ns < self.live_until_ns.load(SeqCst);
+        is_within_window && self.session.id() == session || self.is_live_on_both_clocks(session)
     }
 
     #[cold]
-    fn lives_by_both_clocks(&self, session: SessionId) -> bool {
+    fn is_live_on_both_clocks(&self, session: SessionId) -> bool {
         let (state, now) = (&self.session.state, self.session.context.now());
-        let [boottime_ns, raw_ns] = [now.boottime_ns, now.raw_ns].map(|ns| ns + ONE_CLOCK_NS);
-        if !state.lives_at(session, Moment { boottime_ns, raw_ns }) {
-            return state.lives_at(session, now);
+        let [boottime_ns, raw_ns] =
+            [now.boottime_ns, now.raw_ns].map(|ns| ns + SINGLE_CLOCK_WINDOW_NS);
+        if !state.is_alive_at(session, Moment { boottime_ns, raw_ns }) {
+            return state.is_alive_at(session, now);
         }
-        self.lives_until_ns.store(boottime_ns, SeqCst);
+        self.live_until_ns.store(boottime_ns, SeqCst);
         true
     }
 }
 
 /// Immutable snapshot of all objects at one schema version, indexed by name.
 #[derive(Clone)]
-struct LeasedCatalog {
+struct CatalogSnapshot {
     host: Arc<LeaseHost>,
     /// The table that holds the latest snapshot.
     table: Weak<LeaseTable>,
     /// Session under which leases are granted; 0 while none are granted.
     session: SessionId,
     hasher: DefaultHashBuilder,
-    parts: Vec<Arc<HashTable<LeasedObject>>>,
+    partitions: Vec<Arc<HashTable<LeasedObject>>>,
 }
 
-impl LeasedCatalog {
-    fn new(host: &Arc<LeaseHost>, table: &Weak<LeaseTable>, session: SessionId) -> LeasedCatalog {
-        LeasedCatalog {
+impl CatalogSnapshot {
+    fn new(host: &Arc<LeaseHost>, table: &Weak<LeaseTable>, session: SessionId) -> CatalogSnapshot {
+        CatalogSnapshot {
             host: host.clone(),
             table: table.clone(),
             session,
             hasher: DefaultHashBuilder::default(),
-            parts: vec![Arc::default(); PARTS],
+            partitions: vec![Arc::default(); PARTITIONS],
         }
     }
 
     #[inline]
     fn find(&self, kind: &[u8], name: &[u8]) -> Option<&LeasedObject> {
         let hash = self.hasher.hash_one((kind, name));
-        self.parts[part_of(hash)].find(hash, |leased| {
+        self.partitions[partition_of(hash)].find(hash, |leased| {
             let ObjectName { kind: k, name: n } = &leased.object.name;
             n.as_bytes() == name && k.as_bytes() == kind
         })
@@ -195,18 +196,19 @@ impl LeasedCatalog {
             let hasher = self.hasher;
             let rehash = |leased: &LeasedObject| hash_of(&hasher, &leased.object);
             let leased = LeasedObject { object: object.clone(), family: family.clone() };
-            Arc::make_mut(&mut self.parts[part_of(hash)]).insert_unique(hash, leased, rehash);
+            Arc::make_mut(&mut self.partitions[partition_of(hash)])
+                .insert_unique(hash, leased, rehash);
         }
     }
 
     fn remove(&mut self, family: &Arc<LeasedFamily>) {
         for object in family.objects() {
             let hash = hash_of(&self.hasher, object);
-            let part = Arc::make_mut(&mut self.parts[part_of(hash)]);
-            let is_it = |leased: &LeasedObject| {
+            let partition = Arc::make_mut(&mut self.partitions[partition_of(hash)]);
+            let matches = |leased: &LeasedObject| {
                 Arc::ptr_eq(&leased.family, family) && leased.object.id == object.id
             };
-            if let Ok(entry) = part.find_entry(hash, is_it) {
+            if let Ok(entry) = partition.find_entry(hash, matches) {
                 entry.remove();
             }
         }
@@ -218,15 +220,15 @@ fn hash_of(hasher: &DefaultHashBuilder, object: &CatalogObject) -> u64 {
     hasher.hash_one((kind.as_bytes(), name.as_bytes()))
 }
 
-fn part_of(hash: u64) -> usize {
+fn partition_of(hash: u64) -> usize {
     // Use the middle bits: hashbrown uses the lowest and the highest bits itself.
-    (hash >> 32) as usize % PARTS
+    (hash >> 32) as usize % PARTITIONS
 }
 
 /// Holds a host's latest snapshot, from which any thread can open leases.
 pub(super) struct LeaseTable {
     host: Arc<LeaseHost>,
-    present: RwLock<Arc<LeasedCatalog>>,
+    current: RwLock<Arc<CatalogSnapshot>>,
 }
 
 impl LeaseTable {
@@ -234,24 +236,24 @@ impl LeaseTable {
         let host = Arc::new(LeaseHost {
             session: session.clone(),
             is_closed: AtomicBool::new(false),
-            lives_until_ns: AtomicU64::new(0),
+            live_until_ns: AtomicU64::new(0),
             wake: wake.clone(),
         });
         Arc::new_cyclic(|table| {
-            let present = Arc::new(LeasedCatalog::new(&host, table, SessionId(0)));
-            LeaseTable { host, present: RwLock::new(present) }
+            let current = Arc::new(CatalogSnapshot::new(&host, table, SessionId(0)));
+            LeaseTable { host, current: RwLock::new(current) }
         })
     }
 
     #[inline]
-    fn present(&self) -> Arc<LeasedCatalog> {
-        self.present.read().unwrap_or_else(PoisonError::into_inner).clone()
+    fn current(&self) -> Arc<CatalogSnapshot> {
+        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Opens a lease; `None` while the host is catching up.
     #[inline]
     pub(super) fn open(&self) -> Option<CatalogLease> {
-        let catalog = self.present();
+        let catalog = self.current();
         let is_open = catalog.session.0 != 0 && catalog.session == self.host.session.id();
         is_open.then(|| CatalogLease { catalog, first: None, others: Vec::new() })
     }
@@ -262,15 +264,15 @@ impl LeaseTable {
     }
 
     /// Looks up an object in the latest snapshot without leasing it.
-    pub(super) fn look(&self, name: &ObjectName) -> Option<LeasedObject> {
-        self.present().find(name.kind.as_bytes(), name.name.as_bytes()).cloned()
+    pub(super) fn lookup(&self, name: &ObjectName) -> Option<LeasedObject> {
+        self.current().find(name.kind.as_bytes(), name.name.as_bytes()).cloned()
     }
 }
 
 /// A transaction's lease on the catalog. It pins the version of each object that it reads until it
 /// is finished or dropped. Dropping it skips the validity check of [`CatalogLease::finish`].
 pub struct CatalogLease {
-    catalog: Arc<LeasedCatalog>,
+    catalog: Arc<CatalogSnapshot>,
     /// The first family in use, stored inline: most transactions use only one, and so do not
     /// allocate.
     first: Option<Arc<LeasedFamily>>,
@@ -295,22 +297,22 @@ impl CatalogLease {
     pub fn get(&mut self, kind: impl AsRef<[u8]>, name: impl AsRef<[u8]>) -> Result<&LeasedObject> {
         let (kind, name) = (kind.as_ref(), name.as_ref());
         self.catalog.host.check(self.catalog.session)?;
-        let Some(found) = self.catalog.find(kind, name) else {
-            return Err(self.missing(kind, name));
+        let Some(leased) = self.catalog.find(kind, name) else {
+            return Err(self.not_found_error(kind, name));
         };
-        if self.used().any(|family| Arc::ptr_eq(family, &found.family)) {
-            return Ok(found);
+        if self.used().any(|family| Arc::ptr_eq(family, &leased.family)) {
+            return Ok(leased);
         }
-        if !found.family.enter(&self.catalog.host.wake) {
-            return Err(replaced(&found.object.name));
+        if !leased.family.acquire(&self.catalog.host.wake) {
+            return Err(replaced_error(&leased.object.name));
         }
-        let family = found.family.clone();
+        let family = leased.family.clone();
         if self.first.is_none() {
             self.first = Some(family);
         } else {
             self.others.push(family);
         }
-        Ok(found)
+        Ok(leased)
     }
 
     #[inline]
@@ -319,14 +321,14 @@ impl CatalogLease {
     }
 
     #[cold]
-    fn missing(&self, kind: &[u8], name: &[u8]) -> Error {
+    fn not_found_error(&self, kind: &[u8], name: &[u8]) -> Error {
         let name = match (std::str::from_utf8(kind), std::str::from_utf8(name)) {
             (Ok(kind), Ok(name)) => ObjectName::new(kind, name),
             (Err(error), _) => return Error::invalid("kind", error),
             (_, Err(error)) => return Error::invalid("name", error),
         };
-        match self.catalog.table.upgrade().and_then(|table| table.look(&name)) {
-            Some(_) => replaced(&name),
+        match self.catalog.table.upgrade().and_then(|table| table.lookup(&name)) {
+            Some(_) => replaced_error(&name),
             None => Error::new(Status::NotFound, format!("{name} does not exist")),
         }
     }
@@ -334,12 +336,12 @@ impl CatalogLease {
     /// Returns whether an object that this lease uses has been superseded. The lease remains valid,
     /// and blocks the next change to that object.
     pub fn is_replaced(&self) -> bool {
-        self.used().any(|family| family.users.load(SeqCst) & REPLACED != 0)
+        self.used().any(|family| family.refs.load(SeqCst) & REPLACED != 0)
     }
 
     /// Calls [`crate::node::Node::poison`] on the node that owns this lease.
-    pub fn poison_node(&self, why: &str) {
-        self.catalog.host.session.poison_node(why);
+    pub fn poison_node(&self, reason: &str) {
+        self.catalog.host.session.poison_node(reason);
     }
 
     /// Releases the lease and checks that it was still valid. Call this after the transaction has
@@ -357,14 +359,14 @@ impl CatalogLease {
 
 impl Drop for CatalogLease {
     fn drop(&mut self) {
-        self.used().for_each(|family| family.leave(&self.catalog.host.wake));
+        self.used().for_each(|family| family.release(&self.catalog.host.wake));
     }
 }
 
 #[cold]
-fn replaced(name: &ObjectName) -> Error {
-    let text = format!("{name} has changed since the lease was opened; restart the transaction");
-    Error::new(Status::Replaced, text)
+fn replaced_error(name: &ObjectName) -> Error {
+    let message = format!("{name} has changed since the lease was opened; restart the transaction");
+    Error::new(Status::Replaced, message)
 }
 
 /// Publishes new snapshots. Owned by the catalog thread.
@@ -374,7 +376,7 @@ pub(super) struct LeasePublisher {
     families: HashTable<Arc<LeasedFamily>>,
     hasher: DefaultHashBuilder,
     /// Superseded versions that may still be referenced.
-    former: Vec<Arc<LeasedFamily>>,
+    superseded: Vec<Arc<LeasedFamily>>,
 }
 
 impl LeasePublisher {
@@ -383,7 +385,7 @@ impl LeasePublisher {
             table: table.clone(),
             families: HashTable::new(),
             hasher: DefaultHashBuilder::default(),
-            former: Vec::new(),
+            superseded: Vec::new(),
         }
     }
 
@@ -394,13 +396,14 @@ impl LeasePublisher {
 
     fn take(&mut self, family: u64) -> Option<Arc<LeasedFamily>> {
         let hash = self.hasher.hash_one(family);
-        let entry = self.families.find_entry(hash, |known| known.root.id == family).ok()?;
+        let entry =
+            self.families.find_entry(hash, |entry_family| entry_family.root.id == family).ok()?;
         Some(entry.remove().0)
     }
 
     /// Returns the session under which leases are granted; 0 if none.
     pub(super) fn session(&self) -> SessionId {
-        self.table.present().session
+        self.table.current().session
     }
 
     /// Publishes a full snapshot for leases under `session`. Leases from an earlier session have
@@ -408,16 +411,17 @@ impl LeasePublisher {
     pub(super) fn publish_all(&mut self, session: SessionId, table: &CatalogTable) {
         if self.session() != session {
             self.families.clear();
-            self.former.clear();
+            self.superseded.clear();
         }
         let before = std::mem::take(&mut self.families).into_iter().collect();
-        let mut next = LeasedCatalog::new(&self.table.host, &Arc::downgrade(&self.table), session);
+        let mut next =
+            CatalogSnapshot::new(&self.table.host, &Arc::downgrade(&self.table), session);
         let roots = table.after(0).filter(|object| object.parent == 0);
-        for family in roots.filter_map(|root| LeasedFamily::of(table, root.id)) {
+        for family in roots.filter_map(|root| LeasedFamily::capture(table, root.id)) {
             next.insert(&family);
             self.add(family);
         }
-        self.show(next, before);
+        self.install(next, before);
     }
 
     /// Publishes the current versions of the `changed` families. Returns the root object and lease
@@ -427,7 +431,7 @@ impl LeasePublisher {
         table: &CatalogTable,
         changed: &[u64],
     ) -> Vec<(Arc<CatalogObject>, u64)> {
-        let (mut next, mut before) = ((*self.table.present()).clone(), Vec::new());
+        let (mut next, mut before) = ((*self.table.current()).clone(), Vec::new());
         for family in changed {
             if let Some(old) = self.take(*family) {
                 next.remove(&old);
@@ -435,31 +439,31 @@ impl LeasePublisher {
             }
         }
         for family in changed {
-            if let Some(new) = LeasedFamily::of(table, *family) {
+            if let Some(new) = LeasedFamily::capture(table, *family) {
                 next.insert(&new);
                 self.add(new);
             }
         }
         let used = before.clone();
-        self.show(next, before);
-        let used = used.iter().filter(|old| old.users() > 0);
-        used.map(|old| (old.root.clone(), old.users())).collect()
+        self.install(next, before);
+        let used = used.iter().filter(|old| old.refs() > 0);
+        used.map(|old| (old.root.clone(), old.refs())).collect()
     }
 
     /// Installs the snapshot `next`, then marks the versions in `before` as superseded.
-    fn show(&mut self, next: LeasedCatalog, before: Vec<Arc<LeasedFamily>>) {
+    fn install(&mut self, next: CatalogSnapshot, before: Vec<Arc<LeasedFamily>>) {
         // Install first, so that a transaction that restarts because of the mark sees the new
         // versions.
-        *self.table.present.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
-        before.iter().for_each(|old| old.replace());
-        self.former.extend(before);
-        self.former.retain(|old| old.users() > 0);
+        *self.table.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
+        before.iter().for_each(|old| old.mark_replaced());
+        self.superseded.extend(before);
+        self.superseded.retain(|old| old.refs() > 0);
     }
 
     /// Returns the superseded versions that leases still use.
     pub(super) fn old_versions(&mut self) -> Vec<FamilyVersion> {
-        self.former.retain(|old| old.users() > 0);
-        let mut old: Vec<_> = self.former.iter().map(|old| old.version()).collect();
+        self.superseded.retain(|old| old.refs() > 0);
+        let mut old: Vec<_> = self.superseded.iter().map(|old| old.version()).collect();
         old.sort_unstable_by_key(|old| (old.family, old.version));
         // Keep only the oldest version of each family.
         old.dedup_by_key(|old| old.family);

@@ -61,7 +61,7 @@ impl std::fmt::Debug for Catalog {
 
 fn check_engine(context: &NodeContext) -> Result<()> {
     context.check()?;
-    context.engine.check_stores("catalog")
+    context.engine.check_can_store("catalog")
 }
 
 impl Node {
@@ -122,8 +122,8 @@ impl Node {
     }
 
     /// Formats a list of lagging hosts, adding the error of each host that cannot apply a change.
-    pub fn describe_late_hosts(&self, late: &[String]) -> String {
-        reads::with_troubles(&self.0.context.engine, late)
+    pub fn describe_lagging_hosts(&self, lagging: &[String]) -> String {
+        reads::describe_lagging_hosts(&self.0.context.engine, lagging)
     }
 
     /// Returns up to `limit` recent changes, newest first. `limit` is capped at 256.
@@ -152,23 +152,23 @@ impl Session {
         check_engine(&self.context)?;
         let has_catalog = &self.state.has_catalog;
         if has_catalog.swap(true, SeqCst) {
-            let text =
+            let message =
                 format!("cannot open the catalog: {} is already a catalog host", self.name());
-            return Err(Error::new(Status::Misuse, text));
+            return Err(Error::new(Status::Misuse, message));
         }
         let core = Arc::new(CatalogCore::new(self, host, options));
         let opened = CatalogFollower::new(&core).and_then(|follower| {
             let (weak, wake) = (Arc::downgrade(&core), core.wake.clone());
             let state = self.state.clone();
             process::spawn("tenure-catalog", move || {
-                follow(&weak, &wake, follower);
+                run_loop(&weak, &wake, follower);
                 // Allow a new host only after the last callback to this one has returned.
                 state.has_catalog.store(false, SeqCst);
             })
         });
         let thread = opened.inspect_err(|_| {
             // The `Open` may have committed. A host that never reports would block changes.
-            core.leave();
+            core.deregister();
             has_catalog.store(false, SeqCst);
         })?;
         let opened = Arc::new(OpenCatalog { core, thread: Mutex::new(Some(thread)) });
@@ -179,7 +179,7 @@ impl Session {
 }
 
 /// Main loop of the catalog thread. Holds a strong reference to the core only during a round.
-fn follow(core: &Weak<CatalogCore>, wake: &WakeSignal, mut follower: CatalogFollower) {
+fn run_loop(core: &Weak<CatalogCore>, wake: &WakeSignal, mut follower: CatalogFollower) {
     loop {
         let next = {
             let Some(core) = core.upgrade() else { return };
@@ -236,22 +236,22 @@ impl Catalog {
     /// [`Status::WouldDeadlock`] inside a callback.
     pub fn close(&self, timeout: Duration) -> Result<()> {
         check_may_block()?;
-        self.0.end(timeout);
+        self.0.shutdown(timeout);
         Ok(())
     }
 
     /// Calls [`Node::poison`] on the node that owns this catalog.
-    pub fn poison_node(&self, why: &str) {
-        self.0.core.session.poison_node(why);
+    pub fn poison_node(&self, reason: &str) {
+        self.0.core.session.poison_node(reason);
     }
 }
 
 impl OpenCatalog {
-    fn end(&self, timeout: Duration) {
+    fn shutdown(&self, timeout: Duration) {
         let core = &self.core;
         let context = &core.session.context;
         // A forked child has none of the threads, and their mutexes may stay locked forever.
-        if context.forked() || core.is_closed.swap(true, SeqCst) {
+        if context.is_forked() || core.is_closed.swap(true, SeqCst) {
             return;
         }
         // Invalidate the leases before deregistering, after which the ledger no longer waits for
@@ -265,22 +265,22 @@ impl OpenCatalog {
         // If the thread is still in a host callback at the deadline, it exits when the callback
         // returns.
         deadline.wait_for_thread(thread);
-        core.checks.wait(deadline.left());
+        core.checks.wait(deadline.remaining());
         if context.check().is_ok() {
-            core.leave();
+            core.deregister();
         }
     }
 }
 
 impl NodeSubsystem for OpenCatalog {
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()> {
-        self.end(timeout);
+        self.shutdown(timeout);
         Ok(())
     }
 }
 
 impl Drop for OpenCatalog {
     fn drop(&mut self) {
-        self.end(Duration::ZERO);
+        self.shutdown(Duration::ZERO);
     }
 }

@@ -4,16 +4,16 @@ use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};
 use crate::engine::{Engine, LedgerReader, LocalLedger};
 use crate::ledger::catalog::{
-    CatalogBatches, CatalogHostRow, CatalogObjection, CatalogPosition, CatalogQuery,
-    CatalogQueryResult, CatalogStep, CatalogTable, ObjectEdit, ObjectName,
+    CatalogBatches, CatalogHostRow, CatalogPosition, CatalogQuery, CatalogQueryResult,
+    CatalogRejection, CatalogStep, CatalogTable, ObjectEdit, ObjectName,
 };
 use crate::ledger::{ComponentQuery, ComponentResult, Query, QueryResult};
 
 /// Maximum number of children listed in an error message.
-const NAMES: usize = 10;
+const MAX_LISTED_CHILDREN: usize = 10;
 
 /// Returns the node's local ledger replica; `None` on a client.
-fn own_copy(engine: &Engine) -> Option<LocalLedger<'_>> {
+fn local_replica(engine: &Engine) -> Option<LocalLedger<'_>> {
     (!engine.is_client()).then_some(LocalLedger(engine))
 }
 
@@ -72,7 +72,7 @@ pub(super) fn read_checkers(ledger: &impl LedgerReader) -> Result<Vec<String>> {
 ///
 /// # Errors
 /// Any engine error.
-pub(super) fn read_waits(
+pub(super) fn read_pending_hosts(
     ledger: &impl LedgerReader,
     version: u64,
     family: u64,
@@ -88,13 +88,13 @@ pub(super) fn read_waits(
 ///
 /// # Errors
 /// Any engine error.
-pub(super) fn read_late_hosts(engine: &Engine, version: u64) -> Result<Vec<String>> {
-    let has_change = |copy: &LocalLedger<'_>| {
-        read_position(copy).is_ok_and(|position| position.version >= version)
+pub(super) fn read_lagging_hosts(engine: &Engine, version: u64) -> Result<Vec<String>> {
+    let has_change = |replica: &LocalLedger<'_>| {
+        read_position(replica).is_ok_and(|position| position.version >= version)
     };
-    match own_copy(engine).filter(has_change) {
-        Some(copy) => read_waits(&copy, version, 0),
-        None => read_waits(engine, version, 0),
+    match local_replica(engine).filter(has_change) {
+        Some(replica) => read_pending_hosts(&replica, version, 0),
+        None => read_pending_hosts(engine, version, 0),
     }
 }
 
@@ -110,11 +110,13 @@ pub(super) fn read_batches(
 ) -> Result<Option<CatalogBatches>> {
     let query = CatalogQuery::Batches(position.version);
     let later = |result| match result {
-        CatalogQueryResult::Batches(later) if later.lineage == position.lineage => Some(later),
+        CatalogQueryResult::Batches(later) if later.incarnation == position.incarnation => {
+            Some(later)
+        }
         _ => None,
     };
-    if let Some(copy) = own_copy(engine)
-        && let Some(batches) = later(query_catalog(&copy, query.clone())?)
+    if let Some(replica) = local_replica(engine)
+        && let Some(batches) = later(query_catalog(&replica, query.clone())?)
     {
         return Ok(Some(batches));
     }
@@ -148,33 +150,34 @@ pub(super) fn read_catalog(ledger: &impl LedgerReader) -> Result<(CatalogTable, 
         let CatalogQueryResult::Batches(later) =
             query_catalog(ledger, CatalogQuery::Batches(version))?
         else {
-            let text = "cannot read a catalog snapshot: the catalog is changing too quickly; retry";
-            return Err(Error::new(Status::Unavailable, text));
+            let message =
+                "cannot read a catalog snapshot: the catalog is changing too quickly; retry";
+            return Err(Error::new(Status::Unavailable, message));
         };
         for record in &later.records {
             table.apply(record);
             version = record.version;
         }
         if version >= later.version || later.records.is_empty() {
-            return Ok((table, CatalogPosition { lineage: later.lineage, version }));
+            return Ok((table, CatalogPosition { incarnation: later.incarnation, version }));
         }
     }
 }
 
 /// The call that the ledger rejected.
-pub(super) enum RefusedCall<'a> {
+pub(super) enum RejectedCall<'a> {
     /// Registration of a host that supports these kinds.
     Open(&'a [String]),
     /// A commit, with the rejected step and its 1-based position in the batch.
     Commit { step: &'a CatalogStep, number: usize },
 }
 
-impl RefusedCall<'_> {
+impl RejectedCall<'_> {
     /// Describes the call's subject for an error message.
     fn name(&self) -> String {
         let step = match self {
-            RefusedCall::Open(_) => return "the catalog".to_owned(),
-            RefusedCall::Commit { step, .. } => step,
+            RejectedCall::Open(_) => return "the catalog".to_owned(),
+            RejectedCall::Commit { step, .. } => step,
         };
         match step {
             CatalogStep::Alter { name, edit: ObjectEdit::Rename(to), .. } => {
@@ -187,7 +190,7 @@ impl RefusedCall<'_> {
     /// Describes the call's parent object for an error message.
     fn parent(&self) -> String {
         match self {
-            RefusedCall::Commit {
+            RejectedCall::Commit {
                 step: CatalogStep::Create { parent: Some(ObjectName { kind, name }), .. },
                 ..
             } => ObjectName::new(kind, name).to_string(),
@@ -196,17 +199,17 @@ impl RefusedCall<'_> {
     }
 }
 
-/// Returns the names of an object's first [`NAMES`] children, for an error message.
+/// Returns the names of an object's first [`MAX_LISTED_CHILDREN`] children, for an error message.
 fn child_names(engine: &Engine, name: &ObjectName) -> Vec<String> {
     let Ok((table, _)) = read_catalog(engine) else { return Vec::new() };
     let parent = table.find(name).map(|object| object.id);
     let children = parent.into_iter().flat_map(|id| table.children(id));
-    children.take(NAMES).map(|child| child.name.to_string()).collect()
+    children.take(MAX_LISTED_CHILDREN).map(|child| child.name.to_string()).collect()
 }
 
 /// Returns a "did you mean" hint for an object that was not found.
-fn similar(engine: &Engine, call: &RefusedCall<'_>) -> String {
-    let RefusedCall::Commit { step, .. } = call else { return String::new() };
+fn suggestion(engine: &Engine, call: &RejectedCall<'_>) -> String {
+    let RejectedCall::Commit { step, .. } = call else { return String::new() };
     let wanted = step.name();
     if let CatalogStep::Schedule { .. } = step {
         return engine.similar_schedule(&wanted.name);
@@ -219,135 +222,140 @@ fn similar(engine: &Engine, call: &RefusedCall<'_>) -> String {
 
 /// Formats a list of lagging hosts, adding the error of each host that cannot apply a change. Such
 /// a host blocks further changes until it is stopped or repaired.
-pub(super) fn with_troubles(engine: &Engine, late: &[String]) -> String {
+pub(super) fn describe_lagging_hosts(engine: &Engine, lagging: &[String]) -> String {
     let hosts = read_hosts(engine).unwrap_or_default();
-    let trouble = |name: &String| {
+    let describe = |name: &String| {
         let stalled = hosts.iter().find(|row| row.node == *name && !row.stalled.is_empty());
         match stalled {
             Some(row) => format!("{name} (cannot apply a change: {})", row.stalled),
             None => name.clone(),
         }
     };
-    late.iter().map(trouble).collect::<Vec<_>>().join(", ")
+    lagging.iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
 /// Converts a rejection into an error. Queries the ledger for the names to include in the message.
-pub(super) fn refused(engine: &Engine, why: CatalogObjection, call: RefusedCall<'_>) -> Error {
+pub(super) fn rejection_error(
+    engine: &Engine,
+    reason: CatalogRejection,
+    call: RejectedCall<'_>,
+) -> Error {
     let name = call.name();
-    let waits_for = |family| match read_waits(engine, 0, family) {
-        Ok(hosts) if !hosts.is_empty() => with_troubles(engine, &hosts),
+    let waits_for = |family| match read_pending_hosts(engine, 0, family) {
+        Ok(hosts) if !hosts.is_empty() => describe_lagging_hosts(engine, &hosts),
         _ => "other nodes".to_owned(),
     };
-    let say = |status: Status, text: String| {
-        let text = match &call {
-            RefusedCall::Commit { number, .. } => format!("step {number}: {text}"),
-            RefusedCall::Open(_) => text,
+    let error = |status: Status, message: String| {
+        let message = match &call {
+            RejectedCall::Commit { number, .. } => format!("step {number}: {message}"),
+            RejectedCall::Open(_) => message,
         };
-        Error::new(status, text)
+        Error::new(status, message)
     };
-    match why {
-        CatalogObjection::Exists => {
-            say(Status::Exists, format!("{name}: the name is already in use"))
+    match reason {
+        CatalogRejection::Exists => {
+            error(Status::Exists, format!("{name}: the name is already in use"))
         }
-        CatalogObjection::NotFound => {
-            say(Status::NotFound, format!("{name} does not exist{}", similar(engine, &call)))
+        CatalogRejection::NotFound => {
+            error(Status::NotFound, format!("{name} does not exist{}", suggestion(engine, &call)))
         }
-        CatalogObjection::NoParent => {
-            say(Status::NotFound, format!("cannot create {name}: {} does not exist", call.parent()))
-        }
-        CatalogObjection::SeveralParents => {
-            let text = format!(
+        CatalogRejection::NoParent => error(
+            Status::NotFound,
+            format!("cannot create {name}: {} does not exist", call.parent()),
+        ),
+        CatalogRejection::AmbiguousParent => {
+            let message = format!(
                 "cannot create {name}: {} is ambiguous; specify the parent's kind",
                 call.parent()
             );
-            say(Status::InvalidArgument, text)
+            error(Status::InvalidArgument, message)
         }
-        CatalogObjection::ParentIsChild => say(
+        CatalogRejection::ParentIsChild => error(
             Status::InvalidArgument,
             format!("cannot create {name}: {} is itself a child object", call.parent()),
         ),
-        CatalogObjection::Unsettled { family } => {
+        CatalogRejection::NotConverged { family } => {
             let hosts = waits_for(family);
-            let text = format!(
+            let message = format!(
                 "cannot change {name}: the previous change has not converged; waiting for {hosts}"
             );
-            say(Status::NotConverged, text)
+            error(Status::NotConverged, message)
         }
-        CatalogObjection::NameTaken { family } => {
+        CatalogRejection::NameReserved { family } => {
             let hosts = waits_for(family);
-            let text =
+            let message =
                 format!("{name}: {hosts} may still be using a previous object with this name");
-            say(Status::NotConverged, text)
+            error(Status::NotConverged, message)
         }
-        CatalogObjection::Changed { version } => {
-            let text =
+        CatalogRejection::VersionMismatch { version } => {
+            let message =
                 format!("cannot change {name}: it is now at version {version}; read it again");
-            say(Status::Conflict, text).with_token(version)
+            error(Status::Conflict, message).with_token(version)
         }
-        CatalogObjection::HasChildren { count } => {
+        CatalogRejection::HasChildren { count } => {
             let names = match &call {
-                RefusedCall::Commit { step, .. } => child_names(engine, step.name()),
-                RefusedCall::Open(_) => Vec::new(),
+                RejectedCall::Commit { step, .. } => child_names(engine, step.name()),
+                RejectedCall::Open(_) => Vec::new(),
             };
             let more = match count.saturating_sub(names.len() as u64) {
                 0 => String::new(),
                 more => format!(" and {more} more"),
             };
             let names = names.join(", ");
-            let text =
+            let message =
                 format!("cannot drop {name} without CASCADE: it has children: {names}{more}");
-            say(Status::Unsafe, text)
+            error(Status::Unsafe, message)
         }
-        CatalogObjection::UnknownKind { host } => {
+        CatalogRejection::UnknownKind { host } => {
             let hosts = read_hosts(engine).unwrap_or_default();
             let host = hosts.into_iter().find(|row| row.session == host);
             let host = host.map_or("another node".to_owned(), |row| row.node);
-            let text = format!(
+            let message = format!(
                 "{name}: {host} does not support this kind; correct the kind or \
                      upgrade that host"
             );
-            say(Status::Unsupported, text)
+            error(Status::Unsupported, message)
         }
-        CatalogObjection::MissingKind => {
-            let known = match &call {
-                RefusedCall::Open(kinds) => *kinds,
-                RefusedCall::Commit { .. } => &[],
+        CatalogRejection::MissingKind => {
+            let supported = match &call {
+                RejectedCall::Open(kinds) => *kinds,
+                RejectedCall::Commit { .. } => &[],
             };
             let missing = match query_catalog(engine, CatalogQuery::Kinds) {
                 Ok(CatalogQueryResult::Names(mut kinds)) => {
-                    kinds.retain(|kind| !known.contains(kind));
+                    kinds.retain(|kind| !supported.contains(kind));
                     kinds.join(", ")
                 }
                 _ => String::new(),
             };
-            let text = format!(
+            let message = format!(
                 "cannot open the catalog: it contains kinds that this host does not support: \
                  {missing}; add them to the host's kinds, or drop the objects (see SHOW \
                  OBJECTS)"
             );
-            say(Status::Unsupported, text)
+            error(Status::Unsupported, message)
         }
-        CatalogObjection::Foreign => {
-            let text = "cannot open the catalog: the host's position belongs to another \
+        CatalogRejection::ForeignPosition => {
+            let message = "cannot open the catalog: the host's position belongs to another \
                  catalog, or the catalog was restored from an older backup; start the host \
                  without data";
-            say(Status::DataForeign, text.to_owned())
+            error(Status::DataForeign, message.to_owned())
         }
-        CatalogObjection::NotOpen => {
-            say(Status::Unavailable, "the catalog host is re-registering; retry".to_owned())
+        CatalogRejection::NotOpen => {
+            error(Status::Unavailable, "the catalog host is re-registering; retry".to_owned())
         }
-        CatalogObjection::Full { max } => {
-            say(Status::Limit, format!("{name}: limit of {max} reached"))
+        CatalogRejection::Full { max } => {
+            error(Status::Limit, format!("{name}: limit of {max} reached"))
         }
-        CatalogObjection::InvalidSchedule => {
-            say(Status::InvalidArgument, format!("{name} is invalid"))
+        CatalogRejection::InvalidSchedule => {
+            error(Status::InvalidArgument, format!("{name} is invalid"))
         }
-        CatalogObjection::TooManyEffects { max } => {
-            let text = format!(
+        CatalogRejection::TooManyEffects { max } => {
+            let message = format!(
                 "cannot drop {name}: a batch can drop at most {max} objects; \
                  drop some of them first"
             );
-            say(Status::Limit, text)
+            error(Status::Limit, message)
         }
     }
 }

@@ -17,8 +17,8 @@ use crate::base::{Error, Result, Status, WireError, interrupt};
 use crate::engine::CallOrigin;
 use crate::ledger::catalog::{CatalogOp, CatalogStep};
 use crate::ledger::{ComponentOp, Op, Request};
-use crate::node::calls::{self, NodeCall};
 use crate::node::context::NodeContext;
+use crate::node::rpc::{self, NodeCall};
 use crate::node::wake::Deadline;
 
 /// The response to [`NodeCall::CheckChange`]. A check that could not run is an error instead.
@@ -47,8 +47,8 @@ pub(super) fn checked_steps(request: &Request) -> Option<(u128, &[CatalogStep])>
 pub(super) fn check(context: &NodeContext, change: &Request, timeout: Duration) -> Result<()> {
     // Reserve a quarter of the timeout, so a client still receives the member's error.
     let verdict = match context.engine.call_cluster(payload(change, timeout * 3 / 4)?) {
-        Some(response) => calls::decode(&response?)?,
-        None => ask_any_host(context, change, timeout)?,
+        Some(response) => rpc::decode(&response?)?,
+        None => check_on_any_host(context, change, timeout)?,
     };
     match verdict {
         CheckVerdict::Rejected(error) => Err(error.into()),
@@ -66,33 +66,33 @@ pub(in crate::node) fn handle_check(
     change.admit()?;
     let timeout = timeout.min(context.request_timeout());
     let verdict = match origin {
-        CallOrigin::Member => ask_own_host(context, change, timeout)?,
-        CallOrigin::Client { name, rights } => {
-            rights.check_request(name.as_deref(), change)?;
+        CallOrigin::Member => check_on_local_host(context, change, timeout)?,
+        CallOrigin::Client { name, acl } => {
+            acl.check_request(name.as_deref(), change)?;
             // Report every failure as `Unavailable`, so that the client tries another member.
-            ask_any_host(context, change, timeout)
+            check_on_any_host(context, change, timeout)
                 .map_err(|error| unavailable(error.message().to_owned()))?
         }
     };
-    calls::encode(&verdict)
+    rpc::encode(&verdict)
 }
 
 /// Returns the names of the objects whose checks have exceeded their time limit.
 pub(in crate::node) fn hanging_checks(context: &NodeContext) -> Vec<String> {
     let catalogs = context.subsystems.of_type::<OpenCatalog>();
-    catalogs.flat_map(|catalog| catalog.core.checks.hanging()).collect()
+    catalogs.flat_map(|catalog| catalog.core.checks.hung()).collect()
 }
 
 fn payload(change: &Request, timeout: Duration) -> Result<Vec<u8>> {
     let timeout_ms = timeout.as_millis() as u64;
-    calls::encode(&NodeCall::CheckChange { change: change.clone(), timeout_ms })
+    rpc::encode(&NodeCall::CheckChange { change: change.clone(), timeout_ms })
 }
 
-fn unavailable(text: String) -> Error {
-    Error::new(Status::Unavailable, text)
+fn unavailable(message: String) -> Error {
+    Error::new(Status::Unavailable, message)
 }
 
-fn ask_any_host(
+fn check_on_any_host(
     context: &NodeContext,
     change: &Request,
     timeout: Duration,
@@ -100,20 +100,20 @@ fn ask_any_host(
     if mutant!("change-not-checked") {
         return Ok(CheckVerdict::Accepted);
     }
-    let (deadline, own) = (Deadline::after(timeout), context.id.as_str());
+    let (deadline, local_id) = (Deadline::after(timeout), context.id.as_str());
     let mut failures = Vec::new();
-    match ask_own_host(context, change, timeout) {
+    match check_on_local_host(context, change, timeout) {
         Ok(CheckVerdict::NoChecker) => {}
         Ok(verdict) => return Ok(verdict),
-        Err(error) => failures.push(format!("{own}: {}", error.message())),
+        Err(error) => failures.push(format!("{local_id}: {}", error.message())),
     }
     // The read is linearizable, so it includes every host that was opened before this change.
     let mut members = read_checkers(&context.engine)?;
-    members.retain(|member| member != own);
-    for (asked, member) in members.iter().enumerate() {
+    members.retain(|member| member != local_id);
+    for (index, member) in members.iter().enumerate() {
         // Split the remaining time evenly, so that a hung host leaves time for the others.
-        let share = deadline.left() / (members.len() - asked) as u32;
-        match ask_member(context, member, change, share) {
+        let member_timeout = deadline.remaining() / (members.len() - index) as u32;
+        match check_on_member(context, member, change, member_timeout) {
             Ok(CheckVerdict::NoChecker) => {}
             Ok(verdict) => return Ok(verdict),
             Err(error) => failures.push(format!("{member}: {}", error.message())),
@@ -127,7 +127,7 @@ fn ask_any_host(
     Err(unavailable(format!("cannot commit the change: no host could check it ({failures})")))
 }
 
-pub(super) fn ask_member(
+pub(super) fn check_on_member(
     context: &NodeContext,
     member: &str,
     change: &Request,
@@ -137,13 +137,13 @@ pub(super) fn ask_member(
         return Err(unavailable("timed out before the request was sent".to_owned()));
     }
     match context.engine.call_members(Some(member), payload(change, timeout)?, timeout)?.pop() {
-        Some(response) => calls::decode(&response.result?.0),
+        Some(response) => rpc::decode(&response.result?.0),
         // The member was removed, and its session has not expired yet.
         None => Ok(CheckVerdict::NoChecker),
     }
 }
 
-fn ask_own_host(
+fn check_on_local_host(
     context: &NodeContext,
     change: &Request,
     timeout: Duration,

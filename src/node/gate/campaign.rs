@@ -18,7 +18,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::registry::OfficeEntry;
+use super::registry::GateLeaseEntry;
 use crate::base::{Key, Moment, Result, Token};
 use crate::node::options::LockOptions;
 use crate::node::session::{AcquireId, Session};
@@ -28,7 +28,7 @@ use crate::node::session::{AcquireId, Session};
 pub(in crate::node) type ElectedCallback = Arc<dyn Fn(Token) + Send + Sync>;
 
 /// Retry delay after a transient failure.
-const RETRY_NS: u64 = 100_000_000;
+const RETRY_DELAY_NS: u64 = 100_000_000;
 
 enum CampaignPhase {
     /// No request is pending. The next one is due at `retry_ns` (BOOTTIME).
@@ -36,7 +36,7 @@ enum CampaignPhase {
     /// The request is queued for the lock. Its ID is `None` until the submitting call returns.
     Waiting(Option<AcquireId>),
     /// The lock is granted. `assumed` is set once the gate has opened under this grant.
-    Held { office: OfficeEntry, assumed: bool },
+    Held { lease: GateLeaseEntry, activated: bool },
 }
 
 /// Identifies a campaign by pointer. When a response arrives, the gate may already be campaigning
@@ -44,27 +44,27 @@ enum CampaignPhase {
 #[derive(Clone, Debug, Default)]
 pub(super) struct CampaignId(Arc<()>);
 
-pub(super) struct Office {
+pub(super) struct GateCampaign {
     pub(super) key: Key,
-    candidacy: CampaignId,
+    id: CampaignId,
     options: LockOptions,
     phase: CampaignPhase,
     /// If `None`, a grant opens the gate automatically.
     on_elected: Option<ElectedCallback>,
 }
 
-impl Office {
+impl GateCampaign {
     pub(super) fn new(
         key: Key,
         ttl: Duration,
         metadata: &[u8],
         on_elected: Option<ElectedCallback>,
-    ) -> Result<Office> {
+    ) -> Result<GateCampaign> {
         let options = LockOptions { ttl, metadata: metadata.to_vec(), ..LockOptions::default() };
         options.terms().check()?;
-        Ok(Office {
+        Ok(GateCampaign {
             key,
-            candidacy: CampaignId::default(),
+            id: CampaignId::default(),
             options,
             phase: CampaignPhase::Idle { retry_ns: 0 },
             on_elected,
@@ -72,128 +72,129 @@ impl Office {
     }
 
     /// Returns the request to send, if one is due.
-    pub(super) fn campaign(&mut self, now: Moment) -> Option<(CampaignId, Key, LockOptions)> {
+    pub(super) fn next_request(&mut self, now: Moment) -> Option<(CampaignId, Key, LockOptions)> {
         match self.phase {
             CampaignPhase::Idle { retry_ns } if now.boottime_ns >= retry_ns => {
                 self.phase = CampaignPhase::Waiting(None);
-                Some((self.candidacy.clone(), self.key.clone(), self.options.clone()))
+                Some((self.id.clone(), self.key.clone(), self.options.clone()))
             }
             _ => None,
         }
     }
 
-    /// Returns whether `candidacy` identifies the current campaign.
-    pub(super) fn is_of(&self, candidacy: &CampaignId) -> bool {
-        Arc::ptr_eq(&self.candidacy.0, &candidacy.0)
+    /// Returns whether `campaign_id` identifies the current campaign.
+    pub(super) fn has_id(&self, campaign_id: &CampaignId) -> bool {
+        Arc::ptr_eq(&self.id.0, &campaign_id.0)
     }
 
     /// Records the request ID, unless the response has already arrived.
-    pub(super) fn asked(&mut self, op: AcquireId) {
-        if let CampaignPhase::Waiting(number) = &mut self.phase {
-            *number = Some(op);
+    pub(super) fn set_request_id(&mut self, request_id: AcquireId) {
+        if let CampaignPhase::Waiting(pending_id) = &mut self.phase {
+            *pending_id = Some(request_id);
         }
     }
 
     /// Records a grant. Returns the callback that must accept or decline it, or `None` if the gate
     /// should open as soon as the epoch is durable.
-    pub(super) fn won(&mut self, office: OfficeEntry) -> Option<ElectedCallback> {
-        self.phase = CampaignPhase::Held { office, assumed: false };
+    pub(super) fn record_grant(&mut self, lease: GateLeaseEntry) -> Option<ElectedCallback> {
+        self.phase = CampaignPhase::Held { lease, activated: false };
         self.on_elected.clone()
     }
 
     /// Records that the gate has opened under the grant.
-    pub(super) fn assume(&mut self) {
-        if let CampaignPhase::Held { assumed, .. } = &mut self.phase {
-            *assumed = true;
+    pub(super) fn activate(&mut self) {
+        if let CampaignPhase::Held { activated, .. } = &mut self.phase {
+            *activated = true;
         }
     }
 
     /// Backs off for a third of the TTL.
-    pub(super) fn failed(&mut self, now: Moment) {
+    pub(super) fn back_off(&mut self, now: Moment) {
         self.phase = CampaignPhase::Idle {
             retry_ns: now.boottime_ns.saturating_add(self.options.ttl.as_nanos() as u64 / 3),
         };
     }
 
     /// Schedules the next request after the cluster was unreachable or the session expired.
-    pub(super) fn interrupted(&mut self, now: Moment) {
-        self.phase = CampaignPhase::Idle { retry_ns: now.boottime_ns.saturating_add(RETRY_NS) };
+    pub(super) fn retry_soon(&mut self, now: Moment) {
+        self.phase =
+            CampaignPhase::Idle { retry_ns: now.boottime_ns.saturating_add(RETRY_DELAY_NS) };
     }
 
     /// If `token` is the current grant, moves it into a separate value for the caller to release
     /// later. The next request becomes due immediately.
-    pub(super) fn detach(&mut self, token: Token) -> Option<Office> {
-        (self.held() == Some(token)).then(|| Office {
+    pub(super) fn detach(&mut self, token: Token) -> Option<GateCampaign> {
+        (self.held_token() == Some(token)).then(|| GateCampaign {
             key: self.key.clone(),
-            candidacy: CampaignId::default(),
+            id: CampaignId::default(),
             options: self.options.clone(),
             phase: std::mem::replace(&mut self.phase, CampaignPhase::Idle { retry_ns: 0 }),
             on_elected: None,
         })
     }
 
-    pub(super) fn held(&self) -> Option<Token> {
+    pub(super) fn held_token(&self) -> Option<Token> {
         match &self.phase {
-            CampaignPhase::Held { office, .. } => Some(office.token),
+            CampaignPhase::Held { lease, .. } => Some(lease.token),
             _ => None,
         }
     }
 
     /// Returns the grant's token if the gate has opened under it.
-    pub(super) fn assumed(&self) -> Option<Token> {
+    pub(super) fn active_token(&self) -> Option<Token> {
         match &self.phase {
-            CampaignPhase::Held { office, assumed: true } => Some(office.token),
+            CampaignPhase::Held { lease, activated: true } => Some(lease.token),
             _ => None,
         }
     }
 
     /// Abandons the queued request, if any, and makes the next request due immediately. Returns the
     /// request ID for the caller to cancel. A request that has no ID yet is cancelled by
-    /// `GateState::campaign`.
-    pub(super) fn leave_queue(&mut self) -> Option<AcquireId> {
-        let CampaignPhase::Waiting(number) = self.phase else { return None };
+    /// `GateState::request_lease`.
+    pub(super) fn abandon_request(&mut self) -> Option<AcquireId> {
+        let CampaignPhase::Waiting(pending_id) = self.phase else { return None };
         // With a new ID, the response to the abandoned request no longer matches this campaign.
-        self.candidacy = CampaignId::default();
+        self.id = CampaignId::default();
         self.phase = CampaignPhase::Idle { retry_ns: 0 };
-        number
+        pending_id
     }
 
     /// Forgets the grant and schedules the next request for `retry_ns` (BOOTTIME). Returns the
     /// grant, if any, for the caller to release.
-    pub(super) fn give_up(&mut self, retry_ns: u64) -> Option<(Key, Token)> {
-        let token = self.held()?;
+    pub(super) fn take_grant(&mut self, retry_ns: u64) -> Option<(Key, Token)> {
+        let token = self.held_token()?;
         self.phase = CampaignPhase::Idle { retry_ns };
         Some((self.key.clone(), token))
     }
 
     /// Handles a lost grant. Returns whether it belonged to this campaign.
-    pub(super) fn lost(&mut self, token: Token) -> bool {
-        let mine = self.held() == Some(token);
-        if mine {
+    pub(super) fn record_loss(&mut self, token: Token) -> bool {
+        let is_own = self.held_token() == Some(token);
+        if is_own {
             self.phase = CampaignPhase::Idle { retry_ns: 0 };
         }
-        mine
+        is_own
     }
 
     /// Releases the lease or cancels the pending request, without blocking.
-    pub(super) fn leave(self, session: &Session) {
+    pub(super) fn release_later(self, session: &Session) {
         match self.phase {
-            CampaignPhase::Held { office, .. } => {
-                session.release_later(self.key.as_bytes(), office.into_token());
+            CampaignPhase::Held { lease, .. } => {
+                session.release_later(self.key.as_bytes(), lease.into_token());
             }
-            CampaignPhase::Waiting(Some(op)) => drop(session.cancel(op)),
+            CampaignPhase::Waiting(Some(request_id)) => drop(session.cancel(request_id)),
             CampaignPhase::Waiting(None) | CampaignPhase::Idle { .. } => {}
         }
     }
 
-    /// Like [`Office::leave`], but waits for the response to a release.
-    pub(super) fn give_back(self, session: &Session) -> Result<()> {
+    /// Like [`GateCampaign::release_later`], but waits for the response to a release.
+    pub(super) fn release(self, session: &Session) -> Result<()> {
         match self.phase {
-            CampaignPhase::Held { office, .. } => {
-                session.release(self.key.as_bytes(), office.into_token())
+            CampaignPhase::Held { lease, .. } => {
+                session.release(self.key.as_bytes(), lease.into_token())
             }
             _ => {
-                self.leave(session);
+                self.release_later(session);
                 Ok(())
             }
         }

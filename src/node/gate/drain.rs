@@ -21,17 +21,18 @@ impl GateRegistry {
         deadline: &Deadline,
     ) -> Vec<String> {
         let gates: Vec<_> = self.iter().collect();
-        gates.iter().for_each(|gate| gate.leave_queue());
-        let mut left = Vec::new();
-        for (nth, state) in gates.iter().enumerate() {
+        gates.iter().for_each(|gate| gate.cancel_lease_request());
+        let mut unfinished = Vec::new();
+        for (index, state) in gates.iter().enumerate() {
             let gate =
                 Gate { context: context.clone(), registry: self.clone(), state: state.clone() };
-            let share = deadline.left() / u32::try_from(gates.len() - nth).unwrap_or(u32::MAX);
-            if let Err(error) = gate.hand_back(share) {
-                left.push(format!("gate {}: {}", gate.name(), error.message()));
+            let budget =
+                deadline.remaining() / u32::try_from(gates.len() - index).unwrap_or(u32::MAX);
+            if let Err(error) = gate.drain_and_release(budget) {
+                unfinished.push(format!("gate {}: {}", gate.name(), error.message()));
             }
         }
-        left
+        unfinished
     }
 
     /// Cancels the drains that [`GateRegistry::drain_all`] left unfinished. Those gates admit
@@ -39,7 +40,8 @@ impl GateRegistry {
     pub(in crate::node) fn cancel_drains(&self) {
         for gate in self.iter() {
             if gate.status().phase == GatePhase::Draining
-                && let Err(error) = gate.step(|p, now, events| p.cancel_drain(now, events))
+                && let Err(error) =
+                    gate.step(|publisher, now, events| publisher.cancel_drain(now, events))
             {
                 tracing::debug!(gate = gate.name(), %error, "cannot cancel the drain");
             }
@@ -50,16 +52,16 @@ impl GateRegistry {
 impl Gate {
     /// Drains the gate and releases its lease. Unlike [`Gate::resign`], this keeps the campaign so
     /// that it can resume. A closed gate without a lease needs no drain.
-    fn hand_back(&self, timeout: Duration) -> Result<()> {
-        if self.status().phase == GatePhase::Closed && self.office().is_none() {
-            self.state.leave_offices();
-            if self.state.is_leaving() {
-                let text = "writes admitted before the gate was reset are still in flight";
-                return Err(Error::new(Status::Timeout, text));
+    fn drain_and_release(&self, timeout: Duration) -> Result<()> {
+        if self.status().phase == GatePhase::Closed && self.lease_token().is_none() {
+            self.state.release_idle_leases();
+            if self.state.has_pending_releases() {
+                let message = "writes admitted before the gate was reset are still in flight";
+                return Err(Error::new(Status::Timeout, message));
             }
             return Ok(());
         }
-        let grant = self.drain_then(timeout, |office| office.as_mut()?.give_up(0))?;
+        let grant = self.drain_then(timeout, |campaign| campaign.as_mut()?.take_grant(0))?;
         grant.map_or(Ok(()), |(key, token)| self.state.session.release(key.as_bytes(), token))
     }
 }

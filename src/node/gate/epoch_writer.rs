@@ -27,8 +27,8 @@ impl EpochWriter {
             return;
         }
         drop(queue);
-        let (writer, inside) = (self.clone(), context.clone());
-        if let Err(error) = context.run_disk_job(move || writer.flush(&inside, Ok(()))) {
+        let (writer, job_context) = (self.clone(), context.clone());
+        if let Err(error) = context.run_disk_job(move || writer.flush(&job_context, Ok(()))) {
             self.flush(&context, Err(error));
         }
     }

@@ -10,55 +10,58 @@ use crate::gate::GateRef;
 use crate::node::wake::Deadline;
 
 /// Interval at which a queued caller checks for timeout or interruption.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs a gate's grace periods one at a time. A grace period also satisfies every caller that
 /// arrived before it started.
 #[derive(Default)]
 pub(super) struct GracePeriods {
-    count: Mutex<GraceCount>,
-    ended: Condvar,
+    counters: Mutex<GraceCounters>,
+    finished: Condvar,
 }
 
 #[derive(Default)]
-struct GraceCount {
+struct GraceCounters {
     running: bool,
     /// Sequence number of the last grace period started.
-    begun: u64,
+    last_started: u64,
     /// Sequence number of the last grace period completed.
-    succeeded: u64,
+    last_completed: u64,
 }
 
 impl GracePeriods {
     /// Waits up to `timeout` for all currently outstanding permits to finish.
     pub(super) fn wait(&self, cell: GateRef, timeout: Duration) -> Result<()> {
         let deadline = Deadline::after(timeout);
-        let expired = || deadline.left().is_zero() || is_interrupted();
+        let is_expired = || deadline.remaining().is_zero() || is_interrupted();
         // A grace period already in progress does not cover permits issued after it started.
-        let enough = lock(&self.count).begun + 1;
-        let number = loop {
-            let mut count = lock(&self.count);
-            if count.succeeded >= enough {
+        let required = lock(&self.counters).last_started + 1;
+        let sequence = loop {
+            let mut counters = lock(&self.counters);
+            if counters.last_completed >= required {
                 return Ok(());
             }
-            if !count.running {
-                count.running = true;
-                count.begun += 1;
-                break count.begun;
+            if !counters.running {
+                counters.running = true;
+                counters.last_started += 1;
+                break counters.last_started;
             }
-            drop(self.ended.wait_timeout(count, deadline.left().min(LOOK)));
-            if expired() {
-                return Err(Error::new(Status::Timeout, "timed out waiting for another caller's grace period"));
+            drop(self.finished.wait_timeout(counters, deadline.remaining().min(POLL_INTERVAL)));
+            if is_expired() {
+                return Err(Error::new(
+                    Status::Timeout,
+                    "timed out waiting for another caller's grace period",
+                ));
             }
         };
-        let result = cell.grace(expired);
-        let mut count = lock(&self.count);
-        count.running = false;
+        let result = cell.grace(is_expired);
+        let mut counters = lock(&self.counters);
+        counters.running = false;
         if result.is_ok() {
-            count.succeeded = number;
+            counters.last_completed = sequence;
         }
-        drop(count);
-        self.ended.notify_all();
+        drop(counters);
+        self.finished.notify_all();
         result
     }
 }

@@ -8,25 +8,25 @@
 //! - heartbeats from an external controller ([`Gate::heartbeat`]), or
 //! - a lock that the gate campaigns for itself ([`Gate::hold`], implemented in `campaign`).
 
+mod activation;
+#[cfg(test)]
+mod activation_test;
 mod campaign;
 mod drain;
 mod epoch_writer;
 mod grace;
-mod offices;
-#[cfg(test)]
-mod offices_test;
 mod registry;
 mod state;
 mod switchover;
 mod watchdog;
 
 pub(super) use self::registry::GateRegistry;
-pub(super) use self::switchover::{ask_of_gates, orders};
+pub(super) use self::switchover::{commands, execute_gate_op};
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::campaign::{ElectedCallback, Office};
+use self::campaign::{ElectedCallback, GateCampaign};
 use self::state::GateState;
 use super::context::NodeContext;
 use super::delivery::check_may_block;
@@ -37,7 +37,7 @@ use crate::base::sync::lock;
 use crate::base::{Config, Error, Key, NodeId, Result, Status, Token};
 use crate::gate::{
     ClockReading, DenialReason, GateEvent, GateMode, GateOptions, GateRef, GateSetup, GateStatus,
-    Heartbeat, HeartbeatRefusal, HeartbeatReply, Permit, Publisher, WriteClass,
+    Heartbeat, HeartbeatRejection, HeartbeatReply, Permit, Publisher, WriteClass,
 };
 
 /// Decides whether this process may acknowledge a write. Thread-safe; clones share the gate.
@@ -53,12 +53,12 @@ impl Gate {
         registry: &Arc<GateRegistry>,
         session: &Session,
         name: &str,
-        over: &Config,
+        overrides: &Config,
     ) -> Result<Gate> {
         let context = session.context.clone();
         NodeId::from_argument("gate", name)?;
-        let over_all = context.config.overlaid(over);
-        let options = GateOptions::from_config(&over_all)?;
+        let config = context.config.with_overrides(overrides);
+        let options = GateOptions::from_config(&config)?;
         let injected = (!context.clock.is_system()).then(|| context.clock.clone());
         let kernel_uses_tsc = injected.is_none() && kernel_clock_is_tsc();
         let setup = GateSetup {
@@ -75,13 +75,13 @@ impl Gate {
             &mut events,
         )?;
         if registry.restored {
-            publisher.distrust(DenialReason::Restored, &mut events)?;
+            publisher.invalidate(DenialReason::Restored, &mut events)?;
         }
         let state = Arc::new(GateState::new(
             name,
             publisher,
             &options,
-            over_all.get("gate.watchdog_device")?,
+            config.get("gate.watchdog_device")?,
             session,
             registry,
         ));
@@ -92,8 +92,8 @@ impl Gate {
     }
 
     /// Poisons the gate's node. See [`super::Node::poison`].
-    pub fn poison_node(&self, why: &str) {
-        self.state.session.poison_node(why);
+    pub fn poison_node(&self, reason: &str) {
+        self.state.session.poison_node(reason);
     }
 
     /// Returns the gate's name.
@@ -150,14 +150,14 @@ impl Gate {
             self.context.check()?;
             match self.check() {
                 Err(error) if error.status() == Status::Denied => {
-                    if deadline.left().is_zero() || is_interrupted() {
+                    if deadline.remaining().is_zero() || is_interrupted() {
                         let text = format!("timed out waiting for the gate: {}", error.message());
                         return Err(Error::new(Status::Timeout, text));
                     }
                 }
                 result => return result,
             }
-            self.state.wait_for_change(deadline.left().min(POLL_INTERVAL));
+            self.state.wait_for_change(deadline.remaining().min(POLL_INTERVAL));
         }
     }
 
@@ -178,10 +178,14 @@ impl Gate {
     /// # Errors
     /// [`Status::Fenced`], with the highest epoch seen as the error's token.
     pub fn check_epoch(&self, epoch: u64) -> Result<()> {
-        let seen = |seen| {
-            Error::new(Status::Fenced, format!("epoch {epoch} is stale: the highest epoch seen is {seen}")).with_token(seen)
+        let fenced = |fenced| {
+            Error::new(
+                Status::Fenced,
+                format!("epoch {epoch} is stale: the highest epoch seen is {fenced}"),
+            )
+            .with_token(fenced)
         };
-        self.state.cell.check_epoch(epoch).map_err(seen)
+        self.state.cell.check_epoch(epoch).map_err(fenced)
     }
 
     fn step<R>(
@@ -203,7 +207,7 @@ impl Gate {
     /// # Errors
     /// The common errors; see [`super::Node`].
     pub fn set_mode(&self, mode: GateMode) -> Result<()> {
-        self.step(|p, _, _| p.set_mode(mode))
+        self.step(|publisher, _, _| publisher.set_mode(mode))
     }
 
     /// Applies a controller's heartbeat. The lease starts at the time the heartbeat's nonce was
@@ -215,24 +219,25 @@ impl Gate {
     ///   The error carries the locally known epoch.
     /// - [`Status::InvalidArgument`] if the TTL is invalid or the epoch increases by too much.
     /// - A storage error if a higher epoch cannot be persisted.
-    pub fn heartbeat(&self, beat: &Heartbeat) -> Result<HeartbeatReply> {
-        let (received, invalidations, needs_store) = self.step(|p, now, _| {
-            let needs_store = !p.is_stored(beat.epoch) && p.accepts(beat, now.moment);
-            Ok((now.moment, p.invalidations(), needs_store))
+    pub fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<HeartbeatReply> {
+        let (received, invalidations, needs_store) = self.step(|publisher, now, _| {
+            let needs_store =
+                !publisher.is_stored(heartbeat.epoch) && publisher.accepts(heartbeat, now.moment);
+            Ok((now.moment, publisher.invalidations(), needs_store))
         })?;
         // Persist between the two steps, so that the publisher is not locked during the fsync.
-        if needs_store && !self.state.is_silent() {
-            GateState::store_epochs(&self.context, [(&*self.state, beat.epoch)])?;
+        if needs_store && !self.state.is_watchdog_expired() {
+            GateState::store_epochs(&self.context, [(&*self.state, heartbeat.epoch)])?;
         }
-        self.step(|p, now, events| {
+        self.step(|publisher, now, events| {
             let rng = &mut self.context.rng();
-            if self.state.is_silent() {
-                Ok(p.decline_heartbeat(HeartbeatRefusal::HostSilent, now.moment, rng))
-            } else if p.invalidations() != invalidations {
+            if self.state.is_watchdog_expired() {
+                Ok(publisher.reject_heartbeat(HeartbeatRejection::WatchdogExpired, now.moment, rng))
+            } else if publisher.invalidations() != invalidations {
                 // The gate was reset while the epoch was being stored.
-                Ok(p.decline_heartbeat(HeartbeatRefusal::UnknownNonce, now.moment, rng))
+                Ok(publisher.reject_heartbeat(HeartbeatRejection::UnknownNonce, now.moment, rng))
             } else {
-                p.heartbeat(beat, received, now, rng, events)
+                publisher.heartbeat(heartbeat, received, now, rng, events)
             }
         })
     }
@@ -240,8 +245,8 @@ impl Gate {
     /// Watchdog ping: reports that the host is alive (see the `gate.watchdog_timeout_ms` setting).
     /// Call it from code that stops if the host hangs, such as the main loop. Cheap and
     /// non-blocking.
-    pub fn beat(&self) {
-        self.state.beat();
+    pub fn ping_watchdog(&self) {
+        self.state.ping_watchdog();
     }
 
     /// Issues a nonce for the controller to echo in its next heartbeat. That heartbeat's lease
@@ -250,7 +255,9 @@ impl Gate {
     /// # Errors
     /// The common errors; see [`super::Node`].
     pub fn next_nonce(&self) -> Result<u64> {
-        self.step(|p, now, _| Ok(self.context.with_rng(|rng| p.next_nonce(now.moment, rng))))
+        self.step(|publisher, now, _| {
+            Ok(self.context.with_rng(|rng| publisher.next_nonce(now.moment, rng)))
+        })
     }
 
     /// Reports that another node, `holder`, owns `epoch`. An epoch higher than any seen so far
@@ -260,9 +267,9 @@ impl Gate {
     /// The epoch errors of [`Gate::heartbeat`].
     pub fn observe(&self, epoch: u64, holder: &str) -> Result<()> {
         NodeId::from_argument("holder", holder)?;
-        let is_stored = self.step(|p, _, events| {
-            p.observe(epoch, holder, events)?;
-            Ok(p.is_stored(epoch))
+        let is_stored = self.step(|publisher, _, events| {
+            publisher.observe(epoch, holder, events)?;
+            Ok(publisher.is_stored(epoch))
         })?;
         // Persist after closing, so that a storage failure cannot leave the gate open.
         if is_stored {
@@ -311,7 +318,7 @@ impl Gate {
     pub fn hold_as(&self, key: &[u8], ttl: Duration, metadata: &[u8]) -> Result<()> {
         self.context.check()?;
         self.state.session.check_lease_ttl("ttl", ttl)?;
-        self.start_campaign(Key::of_host(key)?, ttl, metadata, None)
+        self.start_campaign(Key::for_host(key)?, ttl, metadata, None)
     }
 
     /// Returns the TTL for a host that specifies none: the default lock TTL, or the session's TTL
@@ -333,9 +340,9 @@ impl Gate {
         if service.is_some_and(|capabilities| !capabilities.fencing)
             && !self.context.config.flag("service_unfenced_gates")?
         {
-            let why = "cannot campaign for a gate lease: the lock service has no fencing tokens to \
+            let message = "cannot campaign for a gate lease: the lock service has no fencing tokens to \
                      use as epochs; set service_unfenced_gates to allow this";
-            return Err(Error::new(Status::Unsupported, why));
+            return Err(Error::new(Status::Unsupported, message));
         }
         if service.is_some() && !metadata.is_empty() {
             return Err(Error::new(
@@ -345,21 +352,21 @@ impl Gate {
         }
         // Callers that pass `on_elected` track the lease holder themselves.
         let is_watched = on_elected.is_none();
-        let office = Office::new(key, ttl, metadata, on_elected)?;
+        let campaign = GateCampaign::new(key, ttl, metadata, on_elected)?;
         let view = if is_watched {
-            Some(LeaderView::new(&self.context.engine, &office.key)?)
+            Some(LeaderView::new(&self.context.engine, &campaign.key)?)
         } else {
             None
         };
         {
-            let mut slot = lock(&self.state.office);
+            let mut slot = lock(&self.state.campaign);
             if slot.is_some() {
                 return Err(Error::new(
                     Status::Misuse,
                     format!("gate {} is already campaigning for a lease", self.state.name()),
                 ));
             }
-            *slot = Some(office);
+            *slot = Some(campaign);
             *lock(&self.state.leader_view) = view;
         }
         self.context.wake.raise();
@@ -388,17 +395,17 @@ impl Gate {
     fn drain_then<R>(
         &self,
         timeout: Duration,
-        take: impl FnOnce(&mut Option<Office>) -> R,
+        take: impl FnOnce(&mut Option<GateCampaign>) -> R,
     ) -> Result<R> {
         self.context.check()?;
         check_may_block()?;
-        self.step(|p, now, events| p.begin_drain(now.moment, events))?;
+        self.step(|publisher, now, events| publisher.begin_drain(now.moment, events))?;
         let deadline = Deadline::after(timeout);
         // A timeout needs no handling here: `end_drain` fails if writes are still in flight.
-        self.state.cell.wait_idle(|| deadline.left().is_zero() || is_interrupted());
-        let mut office = lock(&self.state.office);
-        self.step(|p, now, events| p.end_drain(now.moment, events))?;
-        Ok(take(&mut office))
+        self.state.cell.wait_idle(|| deadline.remaining().is_zero() || is_interrupted());
+        let mut campaign = lock(&self.state.campaign);
+        self.step(|publisher, now, events| publisher.end_drain(now.moment, events))?;
+        Ok(take(&mut campaign))
     }
 
     /// Cancels a drain that timed out. The gate admits writes again as long as its lease is valid.
@@ -406,7 +413,7 @@ impl Gate {
     /// # Errors
     /// [`Status::Misuse`] if no drain is in progress.
     pub fn cancel_drain(&self) -> Result<()> {
-        self.step(|p, now, events| p.cancel_drain(now, events))
+        self.step(|publisher, now, events| publisher.cancel_drain(now, events))
     }
 
     /// Waits for a grace period, as in RCU: blocks until all writes in flight at the time of the
@@ -436,14 +443,17 @@ impl Gate {
     /// See [`Gate::drain`]; the lease is kept if the drain fails. [`Status::Misuse`] without a
     /// prior [`Gate::hold`].
     pub fn resign(&self, timeout: Duration) -> Result<()> {
-        if lock(&self.state.office).is_none() {
+        if lock(&self.state.campaign).is_none() {
             return Err(Error::new(
                 Status::Misuse,
-                format!("cannot resign: gate {} holds no lease acquired with `hold`", self.state.name()),
+                format!(
+                    "cannot resign: gate {} holds no lease acquired with `hold`",
+                    self.state.name()
+                ),
             ));
         }
         match self.drain_then(timeout, Option::take)? {
-            Some(office) => office.give_back(&self.state.session),
+            Some(campaign) => campaign.release(&self.state.session),
             None => Ok(()),
         }
     }
@@ -457,13 +467,13 @@ impl Gate {
     /// next candidate. Otherwise see [`Gate::resign`].
     pub fn resign_to(&self, to: &str, timeout: Duration) -> Result<()> {
         self.check_successor(to)?;
-        let mut office = self.drain_then(timeout, Option::take)?;
-        let grant = office.as_mut().and_then(|office| office.give_up(0));
-        if let Some(office) = office {
+        let mut campaign = self.drain_then(timeout, Option::take)?;
+        let grant = campaign.as_mut().and_then(|campaign| campaign.take_grant(0));
+        if let Some(campaign) = campaign {
             // If the lease was lost during the drain, a new request may be queued. Cancel it.
-            office.leave(&self.state.session);
+            campaign.release_later(&self.state.session);
         }
-        self.hand_over(grant, to)
+        self.transfer_lease(grant, to)
     }
 
     /// Fails unless this gate holds its lease and `to` is queued for it.
@@ -471,12 +481,15 @@ impl Gate {
         NodeId::from_argument("to", to)?;
         self.context.check()?;
         check_may_block()?;
-        let key = match lock(&self.state.office).as_ref() {
-            Some(office) if office.held().is_some() => office.key.clone(),
+        let key = match lock(&self.state.campaign).as_ref() {
+            Some(campaign) if campaign.held_token().is_some() => campaign.key.clone(),
             _ => {
                 return Err(Error::new(
                     Status::Misuse,
-                    format!("cannot resign: gate {} holds no lease acquired with `hold`", self.state.name()),
+                    format!(
+                        "cannot resign: gate {} holds no lease acquired with `hold`",
+                        self.state.name()
+                    ),
                 ));
             }
         };
@@ -491,19 +504,21 @@ impl Gate {
     }
 
     /// Transfers a drained gate's lease to `to`, or releases it if `to` is no longer queued.
-    fn hand_over(&self, grant: Option<(Key, Token)>, to: &str) -> Result<()> {
+    fn transfer_lease(&self, grant: Option<(Key, Token)>, to: &str) -> Result<()> {
         if let Some((key, token)) = grant {
             let (session, key) = (&self.state.session, key.as_bytes());
-            let given = session.hand_over(key, token, to);
-            if given.inspect_err(|_| session.release_later(key, token))? {
+            let transferred = session.hand_over(key, token, to);
+            if transferred.inspect_err(|_| session.release_later(key, token))? {
                 return Ok(());
             }
             session.release(key, token)?;
         }
         Err(Error::new(
             Status::Unavailable,
-            format!("cannot transfer the lease: {to} is no longer a candidate; the lease was \
-                     released instead"),
+            format!(
+                "cannot transfer the lease: {to} is no longer a candidate; the lease was \
+                     released instead"
+            ),
         ))
     }
 
@@ -518,7 +533,7 @@ impl Gate {
     /// # Errors
     /// [`Status::Forked`].
     pub fn close(&self) -> Result<()> {
-        if self.context.forked() {
+        if self.context.is_forked() {
             return Err(Status::Forked.into());
         }
         self.registry.close(&self.state);

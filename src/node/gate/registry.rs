@@ -15,11 +15,11 @@ use crate::gate::DenialReason;
 pub(in crate::node) struct GateRegistry {
     /// Open gates by name.
     open: RwLock<BTreeMap<String, Arc<GateState>>>,
-    pub(super) offices: Arc<OfficeIndex>,
+    pub(super) leases: Arc<GateLeaseIndex>,
     pub(super) epoch_writer: Arc<EpochWriter>,
-    pub(super) orders: SwitchoverInbox,
+    pub(super) switchovers: SwitchoverInbox,
     /// Gates, including closed ones, whose lease release is waiting for in-flight writes.
-    unfinished: Mutex<Vec<Arc<GateState>>>,
+    releasing: Mutex<Vec<Arc<GateState>>>,
     /// Set if the machine was restored or cloned since the data directory was last open. Another
     /// copy of the machine may hold the epochs stored there.
     pub(super) restored: bool,
@@ -29,10 +29,10 @@ impl GateRegistry {
     pub(in crate::node) fn new(restored: bool) -> GateRegistry {
         GateRegistry {
             open: RwLock::default(),
-            offices: Arc::default(),
+            leases: Arc::default(),
             epoch_writer: Arc::default(),
-            orders: SwitchoverInbox::default(),
-            unfinished: Mutex::default(),
+            switchovers: SwitchoverInbox::default(),
+            releasing: Mutex::default(),
             restored,
         }
     }
@@ -65,7 +65,7 @@ impl GateRegistry {
         })
     }
 
-    pub(in crate::node) fn named(&self, name: &str) -> Option<Arc<GateState>> {
+    pub(in crate::node) fn by_name(&self, name: &str) -> Option<Arc<GateState>> {
         self.open.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
@@ -74,10 +74,10 @@ impl GateRegistry {
         // Close before removing. Otherwise a concurrent node shutdown could miss this gate and
         // close the session while the gate still admits writes.
         gate.close();
-        self.leave_when_idle(gate);
+        self.release_when_idle(gate);
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
         // On a repeated close, the name may already belong to a newer gate.
-        if open.get(gate.name()).is_some_and(|named| Arc::ptr_eq(named, gate)) {
+        if open.get(gate.name()).is_some_and(|registered| Arc::ptr_eq(registered, gate)) {
             open.remove(gate.name());
         }
     }
@@ -90,122 +90,126 @@ impl GateRegistry {
     /// Stops a gate's campaign. Its lease is released after its last write finishes.
     pub(super) fn withdraw(&self, gate: &Arc<GateState>) {
         gate.withdraw();
-        self.leave_when_idle(gate);
+        self.release_when_idle(gate);
     }
 
-    fn leave_when_idle(&self, gate: &Arc<GateState>) {
-        gate.leave_offices();
-        if gate.is_leaving() {
-            lock(&self.unfinished).push(gate.clone());
+    fn release_when_idle(&self, gate: &Arc<GateState>) {
+        gate.release_idle_leases();
+        if gate.has_pending_releases() {
+            lock(&self.releasing).push(gate.clone());
             gate.context.wake.raise();
         }
     }
 
     /// Releases the leases of closed and withdrawn gates whose writes have finished. Returns true
     /// if no such lease remains.
-    pub(in crate::node) fn leave_offices(&self) -> bool {
+    pub(in crate::node) fn release_idle_leases(&self) -> bool {
         // Do not hold the mutex while releasing: the next holder may be in this process and close a
         // gate from its callback.
-        let gates = lock(&self.unfinished).clone();
-        gates.iter().for_each(|gate| gate.leave_offices());
-        let mut unfinished = lock(&self.unfinished);
-        unfinished.retain(|gate| gate.is_leaving());
-        unfinished.is_empty()
+        let gates = lock(&self.releasing).clone();
+        gates.iter().for_each(|gate| gate.release_idle_leases());
+        let mut releasing = lock(&self.releasing);
+        releasing.retain(|gate| gate.has_pending_releases());
+        releasing.is_empty()
     }
 
     /// Returns whether the gates belong to this session.
-    pub(super) fn are_of(&self, session: SessionId) -> bool {
-        self.iter().next().is_some_and(|gate| gate.is_of(session))
+    pub(super) fn belong_to(&self, session: SessionId) -> bool {
+        self.iter().next().is_some_and(|gate| gate.belongs_to(session))
     }
 
     /// Invalidates the leases of all gates. If `session` is given, only if it owns the gates.
-    pub(in crate::node) fn distrust(&self, reason: DenialReason, session: Option<SessionId>) {
-        if session.is_none_or(|id| self.are_of(id)) {
-            self.iter().for_each(|gate| gate.distrust(reason));
+    pub(in crate::node) fn invalidate_leases(
+        &self,
+        reason: DenialReason,
+        session: Option<SessionId>,
+    ) {
+        if session.is_none_or(|id| self.belong_to(id)) {
+            self.iter().for_each(|gate| gate.invalidate_lease(reason));
         }
     }
 
     /// Returns the tokens of the session's gate leases, including those of closed gates with
     /// in-flight writes. Returns `None` if the session has no gate.
-    pub(in crate::node) fn offices(&self, session: SessionId) -> Option<HashSet<Token>> {
-        let gate = self.iter().next().or_else(|| lock(&self.unfinished).first().cloned())?;
-        gate.is_of(session).then(|| lock(&self.offices.0).keys().copied().collect())
+    pub(in crate::node) fn leases(&self, session: SessionId) -> Option<HashSet<Token>> {
+        let gate = self.iter().next().or_else(|| lock(&self.releasing).first().cloned())?;
+        gate.belongs_to(session).then(|| lock(&self.leases.0).keys().copied().collect())
     }
 
     /// Returns whether any gate of this session has missed the host's watchdog ping.
-    pub(in crate::node) fn host_silent(&self, session: SessionId) -> bool {
-        self.are_of(session) && self.iter().any(|gate| gate.is_silent())
+    pub(in crate::node) fn is_watchdog_expired(&self, session: SessionId) -> bool {
+        self.belong_to(session) && self.iter().any(|gate| gate.is_watchdog_expired())
     }
 
     /// Extends the gates' deadlines after an acknowledged renewal of their session.
     pub(in crate::node) fn session_renewed(&self, session: SessionId) {
-        if self.are_of(session) {
+        if self.belong_to(session) {
             self.iter().for_each(|gate| gate.session_renewed(session));
         }
     }
 
     /// Extends the deadline of the gate, if any, whose lease is the renewed grant.
-    pub(in crate::node) fn office_renewed(&self, token: Token) {
-        if let Some(gate) = self.offices.holder(token) {
-            gate.office_renewed(token);
+    pub(in crate::node) fn lease_renewed(&self, token: Token) {
+        if let Some(gate) = self.leases.gate_of(token) {
+            gate.lease_renewed(token);
         }
     }
 
     /// Returns whether the grant is the lease of a gate.
     pub(in crate::node) fn is_lease(&self, token: Token) -> bool {
-        self.offices.holder(token).is_some()
+        self.leases.gate_of(token).is_some()
     }
 
     /// Closes the gate that holds this lease, and releases the lease once no write is in flight.
     pub(in crate::node) fn close_and_release(&self, token: Token) {
-        if let Some(gate) = self.offices.holder(token) {
+        if let Some(gate) = self.leases.gate_of(token) {
             gate.close_revoked(token);
-            self.leave_when_idle(&gate);
+            self.release_when_idle(&gate);
         }
     }
 
     /// Closes the gate, if any, whose lease was the lost grant.
-    pub(in crate::node) fn office_lost(&self, token: Token) {
-        if let Some(gate) = self.offices.holder(token) {
-            gate.office_lost(token);
+    pub(in crate::node) fn lease_lost(&self, token: Token) {
+        if let Some(gate) = self.leases.gate_of(token) {
+            gate.handle_lease_loss(token);
         }
     }
 }
 
 /// Maps lease tokens to the gates that hold them.
 #[derive(Default)]
-pub(super) struct OfficeIndex(Mutex<HashMap<Token, Weak<GateState>>>);
+pub(super) struct GateLeaseIndex(Mutex<HashMap<Token, Weak<GateState>>>);
 
-impl OfficeIndex {
+impl GateLeaseIndex {
     /// Indexes a lease until the returned entry is dropped.
-    pub(super) fn add(self: &Arc<Self>, token: Token, gate: &Arc<GateState>) -> OfficeEntry {
+    pub(super) fn add(self: &Arc<Self>, token: Token, gate: &Arc<GateState>) -> GateLeaseEntry {
         lock(&self.0).insert(token, Arc::downgrade(gate));
-        OfficeEntry { index: self.clone(), token }
+        GateLeaseEntry { index: self.clone(), token }
     }
 
     pub(super) fn has_any(&self) -> bool {
         !lock(&self.0).is_empty()
     }
 
-    pub(super) fn holder(&self, token: Token) -> Option<Arc<GateState>> {
+    pub(super) fn gate_of(&self, token: Token) -> Option<Arc<GateState>> {
         lock(&self.0).get(&token).and_then(Weak::upgrade)
     }
 }
 
-/// Guard that removes its lease from the [`OfficeIndex`] on drop.
-pub(super) struct OfficeEntry {
-    index: Arc<OfficeIndex>,
+/// Guard that removes its lease from the [`GateLeaseIndex`] on drop.
+pub(super) struct GateLeaseEntry {
+    index: Arc<GateLeaseIndex>,
     pub(super) token: Token,
 }
 
-impl OfficeEntry {
+impl GateLeaseEntry {
     /// Removes the entry from the index, so that the grant can be released like an ordinary lock.
     pub(super) fn into_token(self) -> Token {
         self.token
     }
 }
 
-impl Drop for OfficeEntry {
+impl Drop for GateLeaseEntry {
     fn drop(&mut self) {
         lock(&self.index.0).remove(&self.token);
     }

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
-use super::campaign::{CampaignId, Office};
+use super::campaign::{CampaignId, GateCampaign};
 use super::epoch_writer::EpochWriter;
 use super::grace::GracePeriods;
-use super::registry::{GateRegistry, OfficeIndex};
+use super::registry::{GateLeaseIndex, GateRegistry};
 use super::watchdog::Watchdog;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
@@ -29,7 +29,7 @@ use crate::node::options::LockOptions;
 use crate::node::session::{Leader, LeaderView, Session};
 
 /// Delay before the keeper retries a gate whose publisher is locked.
-const BUSY_NS: u64 = 2_000_000;
+const BUSY_RETRY_NS: u64 = 2_000_000;
 
 pub(in crate::node) struct GateState {
     pub(super) context: Arc<NodeContext>,
@@ -39,9 +39,9 @@ pub(in crate::node) struct GateState {
     /// Signaled after each step of the publisher, if `waiters` is not 0.
     changed: Condvar,
     waiters: AtomicU64,
-    pub(super) office: Mutex<Option<Office>>,
+    pub(super) campaign: Mutex<Option<GateCampaign>>,
     /// Shared by all gates of the node.
-    offices: Arc<OfficeIndex>,
+    leases: Arc<GateLeaseIndex>,
     epoch_writer: Arc<EpochWriter>,
     pub(super) session: Session,
     /// Tracks the holder of the lease most recently campaigned for.
@@ -49,19 +49,19 @@ pub(in crate::node) struct GateState {
     /// Lease whose announcement failed. The keeper retries it.
     unannounced: Mutex<Option<Key>>,
     on_expiry: OnExpiry,
-    beat_timeout_ns: u64,
+    watchdog_timeout_ns: u64,
     /// Time of the host's last watchdog ping (BOOTTIME).
-    beat_ns: AtomicU64,
-    silent: AtomicBool,
+    last_ping_ns: AtomicU64,
+    watchdog_expired: AtomicBool,
     /// Time of the last clock anomaly (BOOTTIME). Leases that started earlier are ignored.
-    doubted_ns: AtomicU64,
+    clock_anomaly_ns: AtomicU64,
     /// Set from an involuntary loss of the lease until the next grant.
-    lost: AtomicBool,
+    lease_lost: AtomicBool,
     /// Set once the gate is permanently closed. Later grants are released.
     closed: AtomicBool,
     /// Leases to release once no write is in flight, each with the gate's last deadline under that
     /// lease (BOOTTIME ns).
-    leaving: Mutex<Vec<(Office, u64)>>,
+    pending_releases: Mutex<Vec<(GateCampaign, u64)>>,
     watchdog: Option<Mutex<Watchdog>>,
     pub(super) grace: GracePeriods,
 }
@@ -71,29 +71,30 @@ impl GateState {
         name: &str,
         publisher: Publisher,
         options: &GateOptions,
-        watchdog: &str,
+        watchdog_device: &str,
         session: &Session,
         registry: &GateRegistry,
     ) -> GateState {
         let context = session.context.clone();
         GateState {
             on_expiry: options.on_expiry,
-            beat_timeout_ns: options.beat_timeout_ns,
-            beat_ns: AtomicU64::new(context.clock.boottime_ns()),
-            silent: AtomicBool::new(false),
-            doubted_ns: AtomicU64::new(0),
-            lost: AtomicBool::new(false),
+            watchdog_timeout_ns: options.watchdog_timeout_ns,
+            last_ping_ns: AtomicU64::new(context.clock.boottime_ns()),
+            watchdog_expired: AtomicBool::new(false),
+            clock_anomaly_ns: AtomicU64::new(0),
+            lease_lost: AtomicBool::new(false),
             closed: AtomicBool::new(false),
-            leaving: Mutex::default(),
-            watchdog: (!watchdog.is_empty()).then(|| Mutex::new(Watchdog::new(watchdog))),
+            pending_releases: Mutex::default(),
+            watchdog: (!watchdog_device.is_empty())
+                .then(|| Mutex::new(Watchdog::new(watchdog_device))),
             grace: GracePeriods::default(),
             name: name.to_owned(),
             cell: publisher.cell(),
             publisher: Mutex::new(publisher),
             changed: Condvar::new(),
             waiters: AtomicU64::new(0),
-            office: Mutex::default(),
-            offices: registry.offices.clone(),
+            campaign: Mutex::default(),
+            leases: registry.leases.clone(),
             epoch_writer: registry.epoch_writer.clone(),
             leader_view: Mutex::default(),
             unannounced: Mutex::default(),
@@ -119,7 +120,7 @@ impl GateState {
         let mut events = Vec::new();
         let now = ClockReading::now(&*self.context.clock, publisher.wants_tsc());
         let result = step(&mut publisher, &now, &mut events);
-        self.fence(&events);
+        self.apply_hard_fencing(&events);
         // Queue the events with the publisher still locked, to preserve their order.
         self.notify(&publisher, &events);
         drop(publisher);
@@ -159,12 +160,12 @@ impl GateState {
                 GateEvent::AtRisk { epoch, .. }
                 | GateEvent::Drained { epoch, .. }
                 | GateEvent::Overrun { epoch, .. } => (status.phase, status.reason, epoch),
-                GateEvent::ClockFallback | GateEvent::Refused(_) => {
+                GateEvent::ClockFallback | GateEvent::Rejected(_) => {
                     (status.phase, status.reason, status.epoch)
                 }
             };
             let (name, event) = (self.name.clone(), event.clone());
-            self.context.tell(Event::Gate { name, event, phase, reason, epoch });
+            self.context.emit(Event::Gate { name, event, phase, reason, epoch });
         }
     }
 
@@ -180,17 +181,17 @@ impl GateState {
     }
 
     /// Applies hard fencing. Runs before the events are delivered to the host.
-    fn fence(&self, events: &[GateEvent]) {
+    fn apply_hard_fencing(&self, events: &[GateEvent]) {
         for event in events {
             match event {
-                GateEvent::Granted { .. } => self.lost.store(false, SeqCst),
-                GateEvent::Lost { reason, .. } => self.lost.store(
+                GateEvent::Granted { .. } => self.lease_lost.store(false, SeqCst),
+                GateEvent::Lost { reason, .. } => self.lease_lost.store(
                     !matches!(reason, DenialReason::Closed | DenialReason::NeverGranted),
                     SeqCst,
                 ),
                 GateEvent::Overrun { .. } if self.on_expiry != OnExpiry::None => self.abort(event),
                 GateEvent::Drained { .. } => {
-                    if self.on_expiry == OnExpiry::AbortAlways && self.lost.load(SeqCst) {
+                    if self.on_expiry == OnExpiry::AbortAlways && self.lease_lost.load(SeqCst) {
                         self.abort(event);
                     }
                     self.disarm();
@@ -215,78 +216,87 @@ impl GateState {
     }
 
     /// Records a watchdog ping from the host.
-    pub(in crate::node) fn beat(&self) {
-        self.beat_ns.store(self.context.clock.boottime_ns(), SeqCst);
-        if self.silent.swap(false, SeqCst) {
+    pub(in crate::node) fn ping_watchdog(&self) {
+        self.last_ping_ns.store(self.context.clock.boottime_ns(), SeqCst);
+        if self.watchdog_expired.swap(false, SeqCst) {
             tracing::info!(gate = self.name, "watchdog pings have resumed");
-            self.session.state.hurry();
+            self.session.state.renew_now();
         }
     }
 
-    pub(in crate::node) fn is_silent(&self) -> bool {
-        self.silent.load(SeqCst)
+    pub(in crate::node) fn is_watchdog_expired(&self) -> bool {
+        self.watchdog_expired.load(SeqCst)
     }
 
-    pub(in crate::node) fn is_of(&self, session: SessionId) -> bool {
+    pub(in crate::node) fn belongs_to(&self, session: SessionId) -> bool {
         self.session.id() == session
     }
 
     /// Invalidates the gate's lease before it expires. After [`DenialReason::Clock`] another node
     /// may already hold the lock, so the gate also releases it and campaigns again.
-    pub(in crate::node) fn distrust(&self, reason: DenialReason) {
+    pub(in crate::node) fn invalidate_lease(&self, reason: DenialReason) {
         // Hold the mutex across the step, so that a concurrent response cannot reopen the gate.
-        let mut office = (reason == DenialReason::Clock).then(|| lock(&self.office));
-        if office.is_some() {
-            self.doubted_ns.store(self.context.clock.boottime_ns(), SeqCst);
+        let mut campaign = (reason == DenialReason::Clock).then(|| lock(&self.campaign));
+        if campaign.is_some() {
+            self.clock_anomaly_ns.store(self.context.clock.boottime_ns(), SeqCst);
         }
-        if let Err(error) = self.step(|p, _, events| p.distrust(reason, events)) {
+        if let Err(error) = self.step(|publisher, _, events| publisher.invalidate(reason, events)) {
             tracing::debug!(gate = self.name, %error, "cannot invalidate the lease");
         }
-        let doubted =
-            office.as_mut().and_then(|office| office.as_mut()).and_then(|office| office.give_up(0));
-        drop(office);
-        if let Some((key, token)) = doubted {
+        let grant = campaign
+            .as_mut()
+            .and_then(|campaign| campaign.as_mut())
+            .and_then(|campaign| campaign.take_grant(0));
+        drop(campaign);
+        if let Some((key, token)) = grant {
             self.session.release_later(key.as_bytes(), token);
         }
     }
 
     /// Invalidates the lease if the host has missed its watchdog ping.
-    fn listen(&self) {
-        let silence = self.context.clock.boottime_ns().saturating_sub(self.beat_ns.load(SeqCst));
-        if self.beat_timeout_ns != 0
+    fn check_watchdog(&self) {
+        let since_ping_ns =
+            self.context.clock.boottime_ns().saturating_sub(self.last_ping_ns.load(SeqCst));
+        if self.watchdog_timeout_ns != 0
             && !mutant!("hung-host-renewed")
-            && silence > self.beat_timeout_ns
-            && !self.silent.swap(true, SeqCst)
+            && since_ping_ns > self.watchdog_timeout_ns
+            && !self.watchdog_expired.swap(true, SeqCst)
         {
             tracing::warn!(
                 gate = self.name,
                 "no watchdog ping for {} ms; closing the gate and suspending renewals",
-                silence / 1_000_000
+                since_ping_ns / 1_000_000
             );
-            self.distrust(DenialReason::HostSilent);
+            self.invalidate_lease(DenialReason::WatchdogExpired);
         }
     }
 
     /// Runs the gate's part of a keeper round. Returns the time until the next one is due, in ns.
-    pub(in crate::node) fn keep(self: &Arc<GateState>) -> u64 {
-        self.listen();
+    pub(in crate::node) fn maintain(self: &Arc<GateState>) -> u64 {
+        self.check_watchdog();
         // One busy gate must not stall the keeper, which also serves all other gates.
         let next = match self.publisher.try_lock() {
-            Ok(publisher) => {
-                let next = self.step_locked(publisher, |p, now, events| {
-                    let next = p.tick(now, events);
+            Ok(guard) => {
+                let next = self.step_locked(guard, |publisher, now, events| {
+                    let next = publisher.tick(now, events);
                     // Feed the watchdog device with the publisher locked. Otherwise a concurrent
                     // drain could disarm the watchdog just before this call rearms it.
-                    if let Some(watchdog) = self.watchdog.as_ref().filter(|_| p.is_open()) {
+                    if let Some(watchdog) = self.watchdog.as_ref().filter(|_| publisher.is_open()) {
                         lock(watchdog).feed();
                     }
                     next
                 });
-                if self.beat_timeout_ns == 0 { next } else { next.min(self.beat_timeout_ns / 4) }
+                if self.watchdog_timeout_ns == 0 {
+                    next
+                } else {
+                    next.min(self.watchdog_timeout_ns / 4)
+                }
             }
-            Err(TryLockError::WouldBlock) => BUSY_NS,
-            Err(TryLockError::Poisoned(broken)) => {
-                self.step_locked(broken.into_inner(), |p, _, events| p.poison(events));
+            Err(TryLockError::WouldBlock) => BUSY_RETRY_NS,
+            Err(TryLockError::Poisoned(poisoned)) => {
+                self.step_locked(poisoned.into_inner(), |publisher, _, events| {
+                    publisher.poison(events)
+                });
                 u64::MAX
             }
         };
@@ -294,112 +304,125 @@ impl GateState {
             return next;
         }
         // A campaign needs an open session. The keeper is woken when the session opens.
-        if self.is_silent() || !self.session.state.clock_trusted() || self.session.id().0 == 0 {
+        if self.is_watchdog_expired()
+            || !self.session.state.clock_trusted()
+            || self.session.id().0 == 0
+        {
             return next;
         }
         // Read `draining` under the mutex: either this sees the flag, or a concurrent
-        // `GateState::leave_queue` sees the new request.
-        let campaign = lock(&self.office)
+        // `GateState::cancel_lease_request` sees the new request.
+        let request = lock(&self.campaign)
             .as_mut()
             .filter(|_| !self.context.draining.load(SeqCst))
-            .and_then(|office| office.campaign(self.context.now()));
-        if let Some((candidacy, key, options)) = campaign {
-            self.campaign(&candidacy, &key, &options);
+            .and_then(|pending| pending.next_request(self.context.now()));
+        if let Some((campaign_id, key, options)) = request {
+            self.request_lease(&campaign_id, &key, &options);
         }
         let unannounced = lock(&self.unannounced).take();
-        if let Some(office) = unannounced {
-            self.announce(&office);
+        if let Some(pending) = unannounced {
+            self.announce(&pending);
         }
         next
     }
 
     /// Records in the ledger that a lock is this gate's lease, so that operators can find it. Shard
     /// group leases need no record, because their reserved names identify them.
-    fn announce(self: &Arc<GateState>, office: &Key) {
-        if office.is_reserved() || self.context.engine.lock_service().is_some() {
+    fn announce(self: &Arc<GateState>, lease_key: &Key) {
+        if lease_key.is_reserved() || self.context.engine.lock_service().is_some() {
             return;
         }
-        let op = GateOp::Campaign { office: office.clone(), gate: self.name.clone() };
+        let op = GateOp::Campaign { lease_key: lease_key.clone(), gate: self.name.clone() };
         let op = Op::Component(ComponentOp::Gates(op));
         let request = Request { session: self.session.id(), seq: 0, op };
-        let (gate, office, session) = (Arc::downgrade(self), office.clone(), request.session);
-        let told = move |answer: Result<Outcome>| {
+        let (gate, lease_key, session) = (Arc::downgrade(self), lease_key.clone(), request.session);
+        let completion = move |result: Result<Outcome>| {
             let Some(gate) = gate.upgrade().filter(|gate| !gate.is_closed()) else { return };
-            match answer {
+            match result {
                 Ok(Outcome::Component(_)) => {}
-                Err(error) if error.status() == Status::Unavailable && gate.is_of(session) => {
-                    *lock(&gate.unannounced) = Some(office);
+                Err(error) if error.status() == Status::Unavailable && gate.belongs_to(session) => {
+                    *lock(&gate.unannounced) = Some(lease_key);
                 }
-                answer => {
-                    tracing::debug!(gate = gate.name, ?answer, "cannot register the lease")
+                result => {
+                    tracing::debug!(gate = gate.name, ?result, "cannot register the lease")
                 }
             }
         };
-        self.context.engine.submit(&request, Box::new(told));
+        self.context.engine.submit(&request, Box::new(completion));
     }
 
-    /// Requests the lock. [`GateState::elected`] handles the response.
-    fn campaign(self: &Arc<GateState>, candidacy: &CampaignId, key: &Key, options: &LockOptions) {
+    /// Requests the lock. [`GateState::handle_lease_result`] handles the response.
+    fn request_lease(
+        self: &Arc<GateState>,
+        campaign_id: &CampaignId,
+        key: &Key,
+        options: &LockOptions,
+    ) {
         self.announce(key);
         let (weak, session) = (Arc::downgrade(self), self.session.clone());
-        let (asked, of) = (key.clone(), candidacy.clone());
-        let elected = Box::new(move |result: Result<Token>| {
+        let (lease_key, request_campaign) = (key.clone(), campaign_id.clone());
+        let on_result = Box::new(move |result: Result<Token>| {
             let gate = weak.upgrade().filter(|gate| !gate.closed.load(SeqCst));
-            let taken = gate.is_some_and(|gate| gate.elected(&of, &result));
-            if let (Ok(token), false) = (result, taken) {
+            let accepted =
+                gate.is_some_and(|gate| gate.handle_lease_result(&request_campaign, &result));
+            if let (Ok(token), false) = (result, accepted) {
                 // The gate was closed or no longer wants the lease.
-                session.release_later(asked.as_bytes(), token);
+                session.release_later(lease_key.as_bytes(), token);
             }
         });
-        match self.session.request_gate_lease(key.clone(), options, elected) {
-            Ok(op) => {
-                let wanted = lock(&self.office)
+        match self.session.request_gate_lease(key.clone(), options, on_result) {
+            Ok(request_id) => {
+                let recorded = lock(&self.campaign)
                     .as_mut()
-                    .filter(|office| office.is_of(candidacy))
-                    .map(|office| office.asked(op));
-                if wanted.is_none() {
+                    .filter(|campaign| campaign.has_id(campaign_id))
+                    .map(|campaign| campaign.set_request_id(request_id));
+                if recorded.is_none() {
                     // The campaign was abandoned before the request ID was known.
-                    self.session.cancel(op);
+                    self.session.cancel(request_id);
                 }
             }
-            Err(error) => _ = self.elected(candidacy, &Err(error)),
+            Err(error) => _ = self.handle_lease_result(campaign_id, &Err(error)),
         }
     }
 
     /// Handles the response to a campaign request. Returns false if the gate does not want the
     /// grant, which the caller must then release.
-    fn elected(self: &Arc<GateState>, candidacy: &CampaignId, result: &Result<Token>) -> bool {
+    fn handle_lease_result(
+        self: &Arc<GateState>,
+        campaign_id: &CampaignId,
+        result: &Result<Token>,
+    ) -> bool {
         // Hold the mutex until the grant is recorded. A thread that abandons the campaign then
         // either finds the grant, or makes the ID check below fail.
-        let mut slot = lock(&self.office);
-        let Some(office) = slot.as_mut().filter(|office| office.is_of(candidacy)) else {
+        let mut slot = lock(&self.campaign);
+        let Some(campaign) = slot.as_mut().filter(|campaign| campaign.has_id(campaign_id)) else {
             return false;
         };
         let token = match result {
             Ok(token) => *token,
             Err(error) => {
                 if matches!(error.status(), Status::Unavailable | Status::Expired) {
-                    office.interrupted(self.context.now());
+                    campaign.retry_soon(self.context.now());
                 } else {
-                    office.failed(self.context.now());
+                    campaign.back_off(self.context.now());
                 }
                 tracing::warn!(gate = self.name, %error, "cannot acquire the gate's lease");
                 return true;
             }
         };
-        if self.is_silent() || !self.session.state.clock_trusted() {
+        if self.is_watchdog_expired() || !self.session.state.clock_trusted() {
             // A hung host, or one with an untrusted clock, must not block the other candidates.
-            office.failed(self.context.now());
+            campaign.back_off(self.context.now());
             return false;
         }
         // Add the gate to the lease index before checking the lease: a later loss then finds this
         // gate, and the check catches an earlier loss.
-        let entry = self.offices.add(token, self);
+        let entry = self.leases.add(token, self);
         if self.lease_of(token).is_none() {
-            office.failed(self.context.now());
+            campaign.back_off(self.context.now());
             return false;
         }
-        match office.won(entry) {
+        match campaign.record_grant(entry) {
             None if self.context.epochs.is_on_disk() => {
                 drop(slot);
                 self.epoch_writer.submit(self, token);
@@ -438,18 +461,19 @@ impl GateState {
     /// cannot open, releases the grant so that another node can acquire it.
     pub(super) fn open_with_stored_epoch(&self, token: Token, stored: &Result<()>) {
         // Hold the mutex while opening, so that the lease cannot be released concurrently.
-        let mut slot = lock(&self.office);
-        let Some(office) = slot.as_mut().filter(|office| office.held() == Some(token)) else {
+        let mut slot = lock(&self.campaign);
+        let Some(campaign) = slot.as_mut().filter(|campaign| campaign.held_token() == Some(token))
+        else {
             return;
         };
         if let Err(error) = stored {
             tracing::warn!(gate = self.name, %error, "cannot store the epoch");
         }
-        if stored.is_ok() && !self.is_silent() && self.extend(token) {
-            return office.assume();
+        if stored.is_ok() && !self.is_watchdog_expired() && self.extend(token) {
+            return campaign.activate();
         }
-        let key = office.key.clone();
-        office.failed(self.context.now());
+        let key = campaign.key.clone();
+        campaign.back_off(self.context.now());
         drop(slot);
         self.session.release_later(key.as_bytes(), token);
     }
@@ -463,11 +487,12 @@ impl GateState {
     /// Copies the grant's lease to the gate. Returns false only if the publisher rejects the epoch.
     fn extend(&self, token: Token) -> bool {
         let Some((ttl_ns, sent)) = self.lease_of(token) else { return true };
-        if sent.boottime_ns < self.doubted_ns.load(SeqCst) {
+        if sent.boottime_ns < self.clock_anomaly_ns.load(SeqCst) {
             // A lease that started before the clock anomaly may already have expired in the ledger.
             return true;
         }
-        let granted = self.step(|p, now, events| p.grant(token.0, ttl_ns, sent, now, events));
+        let granted =
+            self.step(|publisher, now, events| publisher.grant(token.0, ttl_ns, sent, now, events));
         if let Err(error) = &granted {
             tracing::warn!(gate = self.name, %error, "the gate rejected the lease's epoch");
         }
@@ -475,49 +500,57 @@ impl GateState {
     }
 
     /// Cancels the queued lease request during a node drain. The campaign resumes after undrain.
-    pub(super) fn leave_queue(&self) {
-        let waiting = lock(&self.office).as_mut().and_then(Office::leave_queue);
-        if let Some(op) = waiting {
-            self.session.cancel(op);
+    pub(super) fn cancel_lease_request(&self) {
+        let waiting = lock(&self.campaign).as_mut().and_then(GateCampaign::abandon_request);
+        if let Some(request_id) = waiting {
+            self.session.cancel(request_id);
         }
     }
 
     /// Opens the gate under a lease that it holds but has not yet activated.
-    pub(super) fn assume(&self, token: Token) -> Result<()> {
+    pub(super) fn activate(&self, token: Token) -> Result<()> {
         let not_held = || {
-            let text = format!("cannot open gate {}: it holds no lease with token {token}", self.name);
-            Error::new(Status::NotHolder, text)
+            let message =
+                format!("cannot open gate {}: it holds no lease with token {token}", self.name);
+            Error::new(Status::NotHolder, message)
         };
         // Hold the mutex while opening, so that the lease cannot be released concurrently.
-        let mut slot = lock(&self.office);
-        let office = slot.as_mut().filter(|o| o.held() == Some(token)).ok_or_else(not_held)?;
+        let mut slot = lock(&self.campaign);
+        let campaign =
+            slot.as_mut().filter(|o| o.held_token() == Some(token)).ok_or_else(not_held)?;
         let (ttl_ns, sent) = self.lease_of(token).ok_or_else(not_held)?;
-        let doubts = [
-            (self.is_silent(), "the host has missed its watchdog ping"),
+        let blockers = [
+            (self.is_watchdog_expired(), "the host has missed its watchdog ping"),
             (!self.session.state.clock_trusted(), "the local clock is unreliable"),
-            (sent.boottime_ns < self.doubted_ns.load(SeqCst), "the lease predates a clock anomaly"),
+            (
+                sent.boottime_ns < self.clock_anomaly_ns.load(SeqCst),
+                "the lease predates a clock anomaly",
+            ),
         ];
-        if let Some((_, why)) = doubts.into_iter().find(|(holds, _)| *holds) {
-            let text = format!("cannot open gate {}: {why}", self.name);
-            return Err(Error::new(Status::Denied, text));
+        if let Some((_, reason)) = blockers.into_iter().find(|(applies, _)| *applies) {
+            let message = format!("cannot open gate {}: {reason}", self.name);
+            return Err(Error::new(Status::Denied, message));
         }
-        let reply = self.step(|p, now, events| p.grant(token.0, ttl_ns, sent, now, events))?;
-        if let Some(refusal) = reply.refusal {
-            let text = format!("cannot open gate {}: {}", self.name, refusal.name());
-            return Err(Error::new(Status::Denied, text));
+        let reply = self
+            .step(|publisher, now, events| publisher.grant(token.0, ttl_ns, sent, now, events))?;
+        if let Some(rejection) = reply.rejection {
+            let message = format!("cannot open gate {}: {}", self.name, rejection.name());
+            return Err(Error::new(Status::Denied, message));
         }
-        office.assume();
+        campaign.activate();
         Ok(())
     }
 
-    /// Releases a lease that was never activated, and campaigns again after `pause`.
-    pub(super) fn decline(&self, token: Token, pause: Duration) {
-        let pause_ns = u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX);
-        let retry_ns = self.context.now().boottime_ns.saturating_add(pause_ns);
-        let declined = lock(&self.office)
+    /// Releases a lease that was never activated, and campaigns again after `backoff`.
+    pub(super) fn decline(&self, token: Token, backoff: Duration) {
+        let backoff_ns = u64::try_from(backoff.as_nanos()).unwrap_or(u64::MAX);
+        let retry_ns = self.context.now().boottime_ns.saturating_add(backoff_ns);
+        let declined = lock(&self.campaign)
             .as_mut()
-            .filter(|office| office.held() == Some(token) && office.assumed().is_none())
-            .and_then(|office| office.give_up(retry_ns));
+            .filter(|campaign| {
+                campaign.held_token() == Some(token) && campaign.active_token().is_none()
+            })
+            .and_then(|campaign| campaign.take_grant(retry_ns));
         if let Some((key, token)) = declined {
             self.session.release_later(key.as_bytes(), token);
         }
@@ -525,105 +558,111 @@ impl GateState {
 
     /// Extends the gate's deadline after a renewal of its session.
     pub(in crate::node) fn session_renewed(&self, session: SessionId) {
-        if self.session.id() != session || self.is_silent() {
+        if self.session.id() != session || self.is_watchdog_expired() {
             return;
         }
-        let office = lock(&self.office);
-        if let Some(token) = office.as_ref().and_then(Office::assumed) {
+        let campaign = lock(&self.campaign);
+        if let Some(token) = campaign.as_ref().and_then(GateCampaign::active_token) {
             self.extend(token);
         }
     }
 
     /// Extends the gate's deadline after a renewal of the individual grant.
-    pub(in crate::node) fn office_renewed(&self, token: Token) {
-        let office = lock(&self.office);
-        if office.as_ref().and_then(Office::assumed) == Some(token) {
+    pub(in crate::node) fn lease_renewed(&self, token: Token) {
+        let campaign = lock(&self.campaign);
+        if campaign.as_ref().and_then(GateCampaign::active_token) == Some(token) {
             self.extend(token);
         }
     }
 
     /// Closes the gate if the lost grant was its lease.
-    pub(in crate::node) fn office_lost(&self, token: Token) {
-        let mine = lock(&self.office).as_mut().is_some_and(|office| office.lost(token));
-        if mine
-            && let Err(error) = self.step(|p, _, events| p.revoke(DenialReason::Expired, events))
+    pub(in crate::node) fn handle_lease_loss(&self, token: Token) {
+        let is_own =
+            lock(&self.campaign).as_mut().is_some_and(|campaign| campaign.record_loss(token));
+        if is_own
+            && let Err(error) =
+                self.step(|publisher, _, events| publisher.revoke(DenialReason::Expired, events))
         {
             tracing::debug!(gate = self.name, %error, "cannot drop the gate's lease");
         }
     }
 
-    /// Closes the gate if the revoked grant is its lease. [`GateState::leave_offices`] releases it.
+    /// Closes the gate if the revoked grant is its lease. [`GateState::release_idle_leases`] releases it.
     pub(super) fn close_revoked(&self, token: Token) {
-        let mut slot = lock(&self.office);
-        let Some(revoked) = slot.as_mut().and_then(|office| office.detach(token)) else { return };
-        let until_ns = self.step(|p, now, events| {
-            let left_ns = p.remaining_ns(now.moment);
-            if let Err(error) = p.revoke(DenialReason::Expired, events) {
+        let mut slot = lock(&self.campaign);
+        let Some(revoked) = slot.as_mut().and_then(|campaign| campaign.detach(token)) else {
+            return;
+        };
+        let until_ns = self.step(|publisher, now, events| {
+            let remaining_ns = publisher.remaining_ns(now.moment);
+            if let Err(error) = publisher.revoke(DenialReason::Expired, events) {
                 tracing::debug!(gate = self.name, %error, "the revoked gate was already closed");
             }
-            now.moment.boottime_ns.saturating_add(left_ns)
+            now.moment.boottime_ns.saturating_add(remaining_ns)
         });
-        lock(&self.leaving).push((revoked, until_ns));
+        lock(&self.pending_releases).push((revoked, until_ns));
     }
 
     pub(in crate::node) fn poison(&self) {
-        self.step(|p, _, events| p.poison(events));
+        self.step(|publisher, _, events| publisher.poison(events));
     }
 
-    pub(super) fn office_token(&self) -> Option<Token> {
-        lock(&self.office).as_ref().and_then(Office::held)
+    pub(super) fn lease_token(&self) -> Option<Token> {
+        lock(&self.campaign).as_ref().and_then(GateCampaign::held_token)
     }
 
     pub(super) fn is_closed(&self) -> bool {
         self.closed.load(SeqCst)
     }
 
-    /// Closes the gate permanently. [`GateState::leave_offices`] releases its lease.
+    /// Closes the gate permanently. [`GateState::release_idle_leases`] releases its lease.
     pub(super) fn close(&self) {
         self.closed.store(true, SeqCst);
-        self.end_office(|p, events| p.close(events));
+        self.stop_campaign(|publisher, events| publisher.close(events));
         self.disarm();
     }
 
-    /// Closes the gate until the next campaign or heartbeat. [`GateState::leave_offices`] releases
+    /// Closes the gate until the next campaign or heartbeat. [`GateState::release_idle_leases`] releases
     /// its lease.
     pub(super) fn withdraw(&self) {
-        self.end_office(|p, events| {
-            if let Err(error) = p.reset(events) {
+        self.stop_campaign(|publisher, events| {
+            if let Err(error) = publisher.reset(events) {
                 tracing::debug!(gate = self.name, %error, "cannot drop the gate's lease");
             }
         });
     }
 
-    fn end_office(&self, end: impl FnOnce(&mut Publisher, &mut Vec<GateEvent>)) {
+    fn stop_campaign(&self, close_gate: impl FnOnce(&mut Publisher, &mut Vec<GateEvent>)) {
         // Hold the mutex, so that a concurrent caller cannot return before the gate is closed.
-        let mut office = lock(&self.office);
-        let until_ns = self.step(|p, now, events| {
-            let left_ns = p.remaining_ns(now.moment);
-            end(p, events);
-            now.moment.boottime_ns.saturating_add(left_ns)
+        let mut campaign = lock(&self.campaign);
+        let until_ns = self.step(|publisher, now, events| {
+            let remaining_ns = publisher.remaining_ns(now.moment);
+            close_gate(publisher, events);
+            now.moment.boottime_ns.saturating_add(remaining_ns)
         });
-        lock(&self.leaving).extend(office.take().map(|office| (office, until_ns)));
+        lock(&self.pending_releases).extend(campaign.take().map(|campaign| (campaign, until_ns)));
     }
 
-    /// Releases the leases in `leaving` once no write is in flight or their deadline has passed.
-    pub(super) fn leave_offices(&self) {
+    /// Releases the leases in `pending_releases` once no write is in flight or their deadline has passed.
+    pub(super) fn release_idle_leases(&self) {
         let now_ns = self.context.clock.boottime_ns();
-        let over: Vec<_> = {
-            let mut leaving = lock(&self.leaving);
+        let releasable: Vec<_> = {
+            let mut pending_releases = lock(&self.pending_releases);
             // Check with the list locked: every listed lease was added after the gate closed, so an
             // idle gate has no write left under any of them.
-            let idle = leaving.is_empty() || self.cell.is_idle() || mutant!("close-leaves-writes");
-            leaving.extract_if(.., |(_, until_ns)| idle || now_ns >= *until_ns).collect()
+            let idle = pending_releases.is_empty()
+                || self.cell.is_idle()
+                || mutant!("lease-released-before-drain");
+            pending_releases.extract_if(.., |(_, until_ns)| idle || now_ns >= *until_ns).collect()
         };
         if self.context.check().is_ok() {
-            over.into_iter().for_each(|(office, _)| office.leave(&self.session));
+            releasable.into_iter().for_each(|(campaign, _)| campaign.release_later(&self.session));
         }
     }
 
-    /// Returns whether a lease is still waiting for [`GateState::leave_offices`].
-    pub(super) fn is_leaving(&self) -> bool {
-        !lock(&self.leaving).is_empty()
+    /// Returns whether a lease is still waiting for [`GateState::release_idle_leases`].
+    pub(super) fn has_pending_releases(&self) -> bool {
+        !lock(&self.pending_releases).is_empty()
     }
 
     pub(in crate::node) fn name(&self) -> &str {
@@ -641,7 +680,7 @@ impl GateState {
 
     /// Returns the locally known holder of the lease most recently campaigned for.
     pub(super) fn leader(&self) -> Option<Leader> {
-        lock(&self.leader_view).as_mut().and_then(|sight| sight.look(&self.context.engine))
+        lock(&self.leader_view).as_mut().and_then(|view| view.current(&self.context.engine))
     }
 }
 
@@ -656,7 +695,7 @@ mod tests {
 
     // I-07.
     #[test]
-    fn an_answer_for_an_office_that_was_given_up_opens_no_gate() {
+    fn grant_for_abandoned_campaign_does_not_open_gate() {
         let mut config = Config::new();
         config.set("delivery", "fd").unwrap();
         let clock = Arc::new(VirtualClock::new(1_000_000_000_000));
@@ -666,11 +705,11 @@ mod tests {
         let (session, gate) = (node.session(), node.gate("master", &Config::new()).unwrap());
         let (state, now) = (&gate.state, session.context.now());
         gate.hold(b"first", Duration::from_secs(9)).unwrap();
-        let (first, ..) = lock(&state.office).as_mut().unwrap().campaign(now).unwrap();
+        let (first, ..) = lock(&state.campaign).as_mut().unwrap().next_request(now).unwrap();
         gate.reset().unwrap();
         gate.hold(b"second", Duration::from_secs(9)).unwrap();
         let token = session.try_acquire_token(b"first", &LockOptions::default()).unwrap();
-        assert!(!state.elected(&first, &Ok(token)));
+        assert!(!state.handle_lease_result(&first, &Ok(token)));
         assert!(gate.check().is_err(), "another node may hold the second lease");
     }
 }

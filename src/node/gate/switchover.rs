@@ -15,9 +15,9 @@ use crate::base::text::truncated;
 use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::{
-    ComponentOutcome, ComponentQuery, ComponentResult, GATES_WATCHED, GateOp, GateOutcome,
+    ComponentOutcome, ComponentQuery, ComponentResult, GATES_WATCH_KEY, GateOp, GateOutcome,
     GateQuery, GateQueryResult, KeyPattern, Outcome, Query, QueryResult, SWITCHOVER_FAILURE_MAX,
-    SwitchoverEnd, SwitchoverOrder,
+    SwitchoverCommand, SwitchoverResult,
 };
 use crate::node::context::NodeContext;
 use crate::node::convert::unexpected;
@@ -38,36 +38,38 @@ pub(super) struct SwitchoverInbox {
 impl GateRegistry {
     /// Records that a command was issued for `session`. Returns whether that session owns these
     /// gates.
-    pub(in crate::node) fn note_order(&self, session: SessionId) -> bool {
-        let is_own = self.are_of(session);
+    pub(in crate::node) fn notify_switchover(&self, session: SessionId) -> bool {
+        let is_own = self.belong_to(session);
         if is_own {
-            self.orders.is_unread.store(true, SeqCst);
+            self.switchovers.is_unread.store(true, SeqCst);
         }
         is_own
     }
 
     /// Starts a worker if there are unread commands and none is running. Does not block.
-    pub(in crate::node) fn follow_orders(self: &Arc<Self>, context: &Arc<NodeContext>) {
-        if self.hears_of_orders(context) {
-            self.orders.is_unread.store(true, SeqCst);
+    pub(in crate::node) fn poll_switchovers(self: &Arc<Self>, context: &Arc<NodeContext>) {
+        if self.watch_reports_switchover(context) {
+            self.switchovers.is_unread.store(true, SeqCst);
         }
-        if !self.orders.is_unread.load(SeqCst) || self.orders.is_busy.swap(true, SeqCst) {
+        if !self.switchovers.is_unread.load(SeqCst) || self.switchovers.is_busy.swap(true, SeqCst) {
             return;
         }
         let (registry, node) = (self.clone(), context.clone());
-        if let Err(error) = context.workers.submit(Box::new(move || registry.read_orders(&node))) {
+        if let Err(error) =
+            context.workers.submit(Box::new(move || registry.run_switchover_worker(&node)))
+        {
             tracing::warn!(%error, "cannot start the switchover worker");
-            self.orders.is_busy.store(false, SeqCst);
+            self.switchovers.is_busy.store(false, SeqCst);
         }
     }
 
     /// On a client, returns whether the watch has reported a change to the commands.
-    fn hears_of_orders(&self, context: &NodeContext) -> bool {
-        if !context.engine.is_client() || !self.offices.has_any() {
+    fn watch_reports_switchover(&self, context: &NodeContext) -> bool {
+        if !context.engine.is_client() || !self.leases.has_any() {
             return false;
         }
-        let Ok(key) = Key::new(GATES_WATCHED) else { return false };
-        let mut feed = lock(&self.orders.feed);
+        let Ok(key) = Key::new(GATES_WATCH_KEY) else { return false };
+        let mut feed = lock(&self.switchovers.feed);
         let feed = feed.get_or_insert_with(|| {
             let wake = context.wake.clone();
             LockFeed::new(KeyPattern::Key(key), Arc::new(move || wake.raise()))
@@ -75,84 +77,84 @@ impl GateRegistry {
         let now_us = context.clock.monotonic_ns() / 1_000;
         // A new watch starts with the current state, so reconnecting cannot miss a command.
         let changes = feed.take(&context.engine, now_us).unwrap_or_default();
-        changes.iter().any(|change| change.holding.as_ref().is_some_and(|now| now.token.0 != 0))
+        changes.iter().any(|change| change.holder.as_ref().is_some_and(|now| now.token.0 != 0))
     }
 
     /// Body of the worker job.
-    fn read_orders(self: &Arc<Self>, context: &Arc<NodeContext>) {
-        while self.orders.is_unread.swap(false, SeqCst) {
-            if let Err(error) = self.carry_out_orders(context) {
+    fn run_switchover_worker(self: &Arc<Self>, context: &Arc<NodeContext>) {
+        while self.switchovers.is_unread.swap(false, SeqCst) {
+            if let Err(error) = self.execute_switchovers(context) {
                 tracing::warn!(%error, "cannot process switchover commands");
             }
         }
-        self.orders.is_busy.store(false, SeqCst);
+        self.switchovers.is_busy.store(false, SeqCst);
         // A command that arrived since the last check may have found `is_busy` still set.
-        if self.orders.is_unread.load(SeqCst) {
+        if self.switchovers.is_unread.load(SeqCst) {
             context.wake.raise();
         }
     }
 
-    fn carry_out_orders(self: &Arc<Self>, context: &Arc<NodeContext>) -> Result<()> {
+    fn execute_switchovers(self: &Arc<Self>, context: &Arc<NodeContext>) -> Result<()> {
         let Some(session) = self.iter().next().map(|gate| gate.session.clone()) else {
             return Ok(());
         };
-        for order in orders(&context.engine, GateQuery::OrdersFor(session.id()))? {
-            let SwitchoverOrder { office, number, .. } = order.clone();
+        for command in commands(&context.engine, GateQuery::CommandsFor(session.id()))? {
+            let SwitchoverCommand { lease_key, id: number, .. } = command.clone();
             let sent = context.now();
-            let accept = GateOp::Accept { office: office.clone(), order: number };
-            let GateOutcome::Accepted { remaining_ms } = ask_of_gates(&session, accept)? else {
-                tracing::info!(%office, "skipping an expired switchover command");
+            let accept = GateOp::Accept { lease_key: lease_key.clone(), command_id: number };
+            let GateOutcome::Accepted { remaining_ms } = execute_gate_op(&session, accept)? else {
+                tracing::info!(%lease_key, "skipping an expired switchover command");
                 continue;
             };
             // The process may have been paused since it sent the request.
-            let spent = Duration::from_nanos(sent.elapsed_ns(context.now()));
-            let left = Duration::from_millis(remaining_ms).saturating_sub(spent);
-            let end = match self.carry_out(context, &order, left) {
-                Ok((to, refused)) => {
-                    let refused_us = u64::try_from(refused.as_micros()).unwrap_or(u64::MAX);
-                    SwitchoverEnd::HandedOver { to, refused_us }
+            let elapsed = Duration::from_nanos(sent.elapsed_ns(context.now()));
+            let remaining = Duration::from_millis(remaining_ms).saturating_sub(elapsed);
+            let result = match self.execute_switchover(context, &command, remaining) {
+                Ok((to, downtime)) => {
+                    let downtime_us = u64::try_from(downtime.as_micros()).unwrap_or(u64::MAX);
+                    SwitchoverResult::HandedOver { to, downtime_us }
                 }
-                Err(error) => SwitchoverEnd::Failed(
+                Err(error) => SwitchoverResult::Failed(
                     truncated(error.message(), SWITCHOVER_FAILURE_MAX).to_owned(),
                 ),
             };
-            tracing::info!(%office, ?end, "executed a switchover command");
-            ask_of_gates(&session, GateOp::Report { office, order: number, end })?;
+            tracing::info!(%lease_key, ?result, "executed a switchover command");
+            execute_gate_op(&session, GateOp::Report { lease_key, command_id: number, result })?;
         }
         Ok(())
     }
 
     /// Drains the gate and transfers its lease. Returns the successor and the write downtime.
-    fn carry_out(
+    fn execute_switchover(
         self: &Arc<Self>,
         context: &Arc<NodeContext>,
-        order: &SwitchoverOrder,
+        command: &SwitchoverCommand,
         timeout: Duration,
     ) -> Result<(String, Duration)> {
         if timeout.is_zero() {
             return Err(Error::new(Status::Timeout, "the command expired before it could start"));
         }
-        let state = self.offices.holder(order.token);
+        let state = self.leases.gate_of(command.token);
         let state = state.ok_or_else(|| Error::new(Status::Closed, "the gate was closed"))?;
         let gate = Gate { context: context.clone(), registry: self.clone(), state };
-        let to = match order.to.as_str() {
-            "" => next_candidate(&gate.state.session, &order.office)?,
+        let to = match command.to.as_str() {
+            "" => next_candidate(&gate.state.session, &command.lease_key)?,
             to => to.to_owned(),
         };
-        let handed = gate.switch_office_to(&to, timeout);
+        let transferred = gate.timed_transfer_to(&to, timeout);
         // The lease is still held after a drain times out, so resume serving writes.
-        if handed.as_ref().is_err_and(|error| error.status() == Status::Timeout)
+        if transferred.as_ref().is_err_and(|error| error.status() == Status::Timeout)
             && let Err(error) = gate.cancel_drain()
         {
             tracing::debug!(gate = gate.name(), %error, "cannot cancel the drain");
         }
-        Ok((to, handed?))
+        Ok((to, transferred?))
     }
 }
 
 /// Returns the name of the first waiter for the lease, excluding `session` itself.
-fn next_candidate(session: &Session, office: &Key) -> Result<String> {
-    let waiters = session.contenders(office.as_bytes())?.waiters.into_iter();
+fn next_candidate(session: &Session, lease_key: &Key) -> Result<String> {
+    let waiters = session.contenders(lease_key.as_bytes())?.waiters.into_iter();
     let next = waiters.map(|waiter| waiter.node).find(|node| node != session.name());
     next.ok_or_else(|| Error::new(Status::Unsafe, "the lease has no candidate"))
 }
@@ -161,10 +163,13 @@ fn next_candidate(session: &Session, office: &Key) -> Result<String> {
 ///
 /// # Errors
 /// Any engine error.
-pub(in crate::node) fn orders(engine: &Engine, query: GateQuery) -> Result<Vec<SwitchoverOrder>> {
+pub(in crate::node) fn commands(
+    engine: &Engine,
+    query: GateQuery,
+) -> Result<Vec<SwitchoverCommand>> {
     match engine.query(Query::Component(ComponentQuery::Gates(query)))? {
-        QueryResult::Component(ComponentResult::Gates(GateQueryResult::Orders(orders))) => {
-            Ok(orders)
+        QueryResult::Component(ComponentResult::Gates(GateQueryResult::Commands(commands))) => {
+            Ok(commands)
         }
         other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
     }
@@ -174,7 +179,7 @@ pub(in crate::node) fn orders(engine: &Engine, query: GateQuery) -> Result<Vec<S
 ///
 /// # Errors
 /// Any engine error, or the ledger's rejection.
-pub(in crate::node) fn ask_of_gates(session: &Session, op: GateOp) -> Result<GateOutcome> {
+pub(in crate::node) fn execute_gate_op(session: &Session, op: GateOp) -> Result<GateOutcome> {
     match session.context.engine.execute_op(session.id(), op)? {
         Outcome::Component(ComponentOutcome::Gates(outcome)) => Ok(outcome),
         other => Err(unexpected(other)),

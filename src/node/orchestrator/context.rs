@@ -7,12 +7,12 @@ use std::time::Duration;
 use super::OrchestratorCore;
 use crate::base::clock::NS_PER_MS;
 use crate::base::{Error, Moment, Result, Status, Token};
-use crate::ledger::schedules::{CHECKPOINT_MAX, OrchAnswer, OrchOp, Schedule, Throttle};
+use crate::ledger::schedules::{CHECKPOINT_MAX, OrchOp, OrchOutcome, Schedule, Throttle};
 use crate::orchestrator::calendar::Calendar;
 
 const NS_PER_S: u128 = 1_000_000_000;
 /// How often a throttled handler rereads the schedule's throttle while sleeping, in ns.
-const LOOK_NS: u64 = 1_000 * NS_PER_MS;
+const THROTTLE_POLL_NS: u64 = 1_000 * NS_PER_MS;
 
 /// Why an attempt must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub enum Stop {
 }
 
 impl Stop {
-    fn of(value: u8) -> Stop {
+    fn from_u8(value: u8) -> Stop {
         [
             Stop::No,
             Stop::Cancelled,
@@ -66,7 +66,7 @@ impl Stop {
 
 /// Returns how long the holder may rely on a lease after sending its renewal, in ns. To allow for
 /// clock drift, subtracts 2% of the TTL and a margin of 200 ms (at most a quarter of the TTL).
-fn believed_ns(lease_ms: u32) -> u64 {
+fn safe_lease_ns(lease_ms: u32) -> u64 {
     let lease = u64::from(lease_ms) * NS_PER_MS;
     lease - lease / 50 - (200 * NS_PER_MS).min(lease / 4)
 }
@@ -81,12 +81,12 @@ pub(super) struct RunAttempt {
     pub(super) tick_ms: i64,
     pub(super) params: Option<String>,
     /// Send time of the first acknowledged renewal. Unset until the ledger confirms the attempt.
-    began: OnceLock<Moment>,
+    started: OnceLock<Moment>,
     pub(super) progress: AtomicU16,
     stop: AtomicU8,
     /// Set before the attempt's outcome is reported. From then on the attempt no longer owns the
     /// run, even if its lease has time left.
-    over: AtomicBool,
+    is_finished: AtomicBool,
     /// Send time of the latest acknowledged renewal.
     acked: Mutex<Moment>,
     /// Send time of the latest renewal, acknowledged or not, in BOOTTIME ns.
@@ -94,7 +94,7 @@ pub(super) struct RunAttempt {
     /// Set when the first renewal is sent; cleared if that renewal fails with an error.
     pub(super) renewing: AtomicBool,
     /// Notified when the attempt must stop.
-    bell: (Mutex<()>, Condvar),
+    stop_signal: (Mutex<()>, Condvar),
 }
 
 impl RunAttempt {
@@ -113,31 +113,31 @@ impl RunAttempt {
             target,
             tick_ms,
             params,
-            began: OnceLock::new(),
+            started: OnceLock::new(),
             progress: AtomicU16::new(0),
             stop: AtomicU8::new(0),
-            over: AtomicBool::new(false),
+            is_finished: AtomicBool::new(false),
             acked: Mutex::default(),
             sent_ns: AtomicU64::new(0),
             renewing: AtomicBool::new(false),
-            bell: Default::default(),
+            stop_signal: Default::default(),
         }
     }
 
     pub(super) fn stop(&self) -> Stop {
-        Stop::of(self.stop.load(SeqCst))
+        Stop::from_u8(self.stop.load(SeqCst))
     }
 
     /// Signals the handlers to stop. The first reason wins, except that [`Stop::Lost`] overrides
     /// any other.
-    pub(super) fn tell(&self, why: Stop) {
+    pub(super) fn signal_stop(&self, reason: Stop) {
         let change = |old: u8| {
-            (old == 0 || (why == Stop::Lost && old != Stop::Lost as u8)).then_some(why as u8)
+            (old == 0 || (reason == Stop::Lost && old != Stop::Lost as u8)).then_some(reason as u8)
         };
         if self.stop.fetch_update(SeqCst, SeqCst, change).is_ok() {
             // Lock the mutex so that a waiter cannot miss the wakeup after checking `stop`.
-            let _guard = self.bell.0.lock().unwrap_or_else(PoisonError::into_inner);
-            self.bell.1.notify_all();
+            let _guard = self.stop_signal.0.lock().unwrap_or_else(PoisonError::into_inner);
+            self.stop_signal.1.notify_all();
         }
     }
 
@@ -146,16 +146,16 @@ impl RunAttempt {
     pub(super) fn confirm(&self, sent: Moment) -> bool {
         self.renewed(sent);
         self.sent_ns.store(sent.boottime_ns, SeqCst);
-        self.began.set(sent).is_ok()
+        self.started.set(sent).is_ok()
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
-        self.began.get().is_some()
+        self.started.get().is_some()
     }
 
     /// Returns the time since the attempt started, in ns.
-    pub(super) fn ran_ns(&self, now: Moment) -> u64 {
-        self.began.get().map_or(0, |began| began.elapsed_ns(now))
+    pub(super) fn elapsed_ns(&self, now: Moment) -> u64 {
+        self.started.get().map_or(0, |started| started.elapsed_ns(now))
     }
 
     pub(super) fn renewed(&self, sent: Moment) {
@@ -167,17 +167,17 @@ impl RunAttempt {
     }
 
     /// Returns the holder's conservative estimate of the remaining lease time, in ns.
-    pub(super) fn left_ns(&self, now: Moment) -> u64 {
+    pub(super) fn remaining_ns(&self, now: Moment) -> u64 {
         if self.stop() == Stop::Lost {
             return 0;
         }
         let acked = *self.acked.lock().unwrap_or_else(PoisonError::into_inner);
-        believed_ns(self.schedule.lease_ms).saturating_sub(acked.elapsed_ns(now))
+        safe_lease_ns(self.schedule.lease_ms).saturating_sub(acked.elapsed_ns(now))
     }
 
     /// Invalidates the local lease, so that a handler that is still running fails its next check.
     pub(super) fn close(&self) {
-        self.over.store(true, SeqCst);
+        self.is_finished.store(true, SeqCst);
     }
 
     pub(super) fn renewal_period_ns(&self) -> u64 {
@@ -185,12 +185,12 @@ impl RunAttempt {
     }
 
     fn wait_stop(&self, timeout: Duration) -> bool {
-        let guard = self.bell.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let going = |(): &mut ()| self.stop() == Stop::No;
+        let guard = self.stop_signal.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let keep_waiting = |(): &mut ()| self.stop() == Stop::No;
         let _unused = self
-            .bell
+            .stop_signal
             .1
-            .wait_timeout_while(guard, timeout, going)
+            .wait_timeout_while(guard, timeout, keep_waiting)
             .unwrap_or_else(PoisonError::into_inner);
         self.stop() != Stop::No
     }
@@ -211,7 +211,7 @@ pub(super) struct TaskTry {
     pub(super) task: usize,
     pub(super) number: u32,
     checkpoint: Mutex<Vec<u8>>,
-    shared: Weak<OrchestratorCore>,
+    core: Weak<OrchestratorCore>,
     finished: AtomicBool,
     /// Start of the current unit of work, in BOOTTIME ns.
     segment_ns: AtomicU64,
@@ -222,54 +222,54 @@ pub(super) struct TaskTry {
 #[derive(Default)]
 struct ThrottleBucket {
     /// Debt in bytes, scaled by 10^9 so that frequent updates lose nothing to rounding.
-    owed: u128,
+    debt: u128,
     /// Time up to which the bucket has been drained, in BOOTTIME ns.
-    paid_ns: u64,
+    drained_ns: u64,
 }
 
 impl ThrottleBucket {
     /// Adds bytes. Drains the bucket first, so that earlier idle time does not pay for them.
-    fn spend(&mut self, bytes: u64, rate: u64, now_ns: u64) {
-        self.pay(rate, now_ns);
-        self.owed = self.owed.saturating_add(u128::from(bytes) * NS_PER_S);
+    fn add(&mut self, bytes: u64, rate: u64, now_ns: u64) {
+        self.drain(rate, now_ns);
+        self.debt = self.debt.saturating_add(u128::from(bytes) * NS_PER_S);
     }
 
     /// Returns how long to sleep until the debt is at most one second's worth of bytes, in ns.
-    fn owes_ns(&mut self, rate: u64, now_ns: u64) -> u64 {
-        self.pay(rate, now_ns);
+    fn delay_ns(&mut self, rate: u64, now_ns: u64) -> u64 {
+        self.drain(rate, now_ns);
         if rate == 0 {
             return 0;
         }
         let rate = u128::from(rate);
-        u64::try_from(self.owed.saturating_sub(rate * NS_PER_S).div_ceil(rate)).unwrap_or(u64::MAX)
+        u64::try_from(self.debt.saturating_sub(rate * NS_PER_S).div_ceil(rate)).unwrap_or(u64::MAX)
     }
 
     /// Drains the bucket up to `until_ns`.
-    fn pay(&mut self, rate: u64, until_ns: u64) {
-        let paid = u128::from(until_ns.saturating_sub(self.paid_ns)) * u128::from(rate);
+    fn drain(&mut self, rate: u64, until_ns: u64) {
+        let drained = u128::from(until_ns.saturating_sub(self.drained_ns)) * u128::from(rate);
         // A rate of 0 means unlimited.
-        self.owed = if rate == 0 { 0 } else { self.owed.saturating_sub(paid) };
-        self.paid_ns = self.paid_ns.max(until_ns);
+        self.debt = if rate == 0 { 0 } else { self.debt.saturating_sub(drained) };
+        self.drained_ns = self.drained_ns.max(until_ns);
     }
 }
 
 impl Drop for TaskTry {
     fn drop(&mut self) {
-        self.end(Err("the handler dropped its task context without a result".to_owned()));
+        self.finish(Err("the handler dropped its task context without a result".to_owned()));
     }
 }
 
 impl TaskTry {
-    fn account(&self) -> MutexGuard<'_, ThrottleBucket> {
+    fn bucket(&self) -> MutexGuard<'_, ThrottleBucket> {
         self.bytes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn end(&self, result: TaskResult) {
+    fn finish(&self, result: TaskResult) {
         if self.finished.swap(true, SeqCst) {
             return;
         }
-        if let Some(shared) = self.shared.upgrade() {
-            shared.ended(self.attempt.run, self.attempt.token, self.task, result);
+        if let Some(core) = self.core.upgrade() {
+            core.queue_task_result(self.attempt.run, self.attempt.token, self.task, result);
         }
     }
 }
@@ -289,24 +289,24 @@ impl TaskContext {
         task: usize,
         number: u32,
         checkpoint: Vec<u8>,
-        shared: &Arc<OrchestratorCore>,
+        core: &Arc<OrchestratorCore>,
     ) -> TaskContext {
-        let now = shared.now().boottime_ns;
+        let now = core.now().boottime_ns;
         TaskContext(Arc::new(TaskTry {
             attempt,
             task,
             number,
             checkpoint: Mutex::new(checkpoint),
-            shared: Arc::downgrade(shared),
+            core: Arc::downgrade(core),
             finished: AtomicBool::new(false),
             segment_ns: AtomicU64::new(now),
-            bytes: Mutex::new(ThrottleBucket { owed: 0, paid_ns: now }),
+            bytes: Mutex::new(ThrottleBucket { debt: 0, drained_ns: now }),
         }))
     }
 
-    fn shared(&self) -> Result<Arc<OrchestratorCore>> {
+    fn core(&self) -> Result<Arc<OrchestratorCore>> {
         self.0
-            .shared
+            .core
             .upgrade()
             .ok_or_else(|| Error::new(Status::Closed, "the orchestrator is closed"))
     }
@@ -393,10 +393,10 @@ impl TaskContext {
             ));
         }
         let (run, token, task) = (self.run(), self.token(), self.0.task as u16);
-        let shared = self.shared()?;
-        match shared.execute(OrchOp::Checkpoint { run, token, task, data: data.to_vec() })? {
-            OrchAnswer::Done => {
-                shared.keep_checkpoint(run, token, self.0.task, data);
+        let core = self.core()?;
+        match core.execute(OrchOp::Checkpoint { run, token, task, data: data.to_vec() })? {
+            OrchOutcome::Done => {
+                core.cache_checkpoint(run, token, self.0.task, data);
                 *self.0.checkpoint.lock().unwrap_or_else(PoisonError::into_inner) = data.to_vec();
                 Ok(())
             }
@@ -423,17 +423,17 @@ impl TaskContext {
         while !left.is_zero() && self.stop() == Stop::No {
             // Wake at the lease deadline and check again: a renewal may have extended it.
             let step = left.min(self.remaining());
-            self.rest(step);
+            self.sleep(step);
             left = left.saturating_sub(step.max(Duration::from_millis(1)));
         }
         self.stop() != Stop::No
     }
 
     /// Sleeps on the orchestrator's clock, which may be virtual. A stop signal wakes it early.
-    fn rest(&self, time: Duration) {
-        match self.0.shared.upgrade().and_then(|s| s.pass.get().cloned()) {
+    fn sleep(&self, time: Duration) {
+        match self.0.core.upgrade().and_then(|s| s.clock_advancer.get().cloned()) {
             None => drop(self.0.attempt.wait_stop(time)),
-            Some(pass) => pass(time, &|| self.0.attempt.stop() != Stop::No),
+            Some(advance) => advance(time, &|| self.0.attempt.stop() != Stop::No),
         }
     }
 
@@ -456,20 +456,20 @@ impl TaskContext {
     /// Returns a conservative local estimate of the remaining lease time. Does not contact the
     /// ledger.
     pub fn remaining(&self) -> Duration {
-        let shared = self.0.shared.upgrade().filter(|_| !self.0.attempt.over.load(SeqCst));
-        shared.map_or(Duration::ZERO, |s| Duration::from_nanos(self.0.attempt.left_ns(s.now())))
+        let core = self.0.core.upgrade().filter(|_| !self.0.attempt.is_finished.load(SeqCst));
+        core.map_or(Duration::ZERO, |s| Duration::from_nanos(self.0.attempt.remaining_ns(s.now())))
     }
 
     /// Returns the throttle currently in effect, according to the schedule's latest definition.
     pub fn throttle(&self) -> Throttle {
-        let Ok(shared) = self.shared() else { return Throttle::default() };
-        let latest = shared.definition_of(self.schedule());
+        let Ok(core) = self.core() else { return Throttle::default() };
+        let latest = core.definition_of(self.schedule());
         let schedule = latest.unwrap_or_else(|| self.0.attempt.schedule.clone());
-        if schedule.throttle_at.is_empty() {
+        if schedule.throttle_windows.is_empty() {
             return schedule.throttle;
         }
         Calendar::new(&schedule)
-            .map_or(schedule.throttle, |c| c.throttle(shared.present_ms(), &schedule))
+            .map_or(schedule.throttle, |c| c.throttle(core.cluster_time_ms(), &schedule))
     }
 
     /// Sleeps as required by the schedule's duty cycle and byte rate. Call it after each unit of
@@ -478,31 +478,31 @@ impl TaskContext {
     /// Throttle changes take effect within a second. Returns false, without completing the sleep,
     /// if the handler must stop.
     pub fn pace(&self, bytes: u64) -> bool {
-        let Ok(shared) = self.shared() else { return false };
-        let now_ns = shared.now().boottime_ns;
+        let Ok(core) = self.core() else { return false };
+        let now_ns = core.now().boottime_ns;
         let worked_ns = now_ns.saturating_sub(self.0.segment_ns.load(Relaxed));
-        self.0.account().spend(bytes, self.throttle().bytes_per_s, now_ns);
-        let mut rested_ns = 0;
+        self.0.bucket().add(bytes, self.throttle().bytes_per_s, now_ns);
+        let mut slept_ns = 0;
         while self.stop() == Stop::No {
-            let (throttle, now) = (self.throttle(), shared.now().boottime_ns);
+            let (throttle, now) = (self.throttle(), core.now().boottime_ns);
             let intensity = u64::from(throttle.intensity.clamp(1, 1000));
-            let rest_ns =
-                (worked_ns.saturating_mul(1000 - intensity) / intensity).saturating_sub(rested_ns);
-            let left_ns = rest_ns.max(self.0.account().owes_ns(throttle.bytes_per_s, now));
-            if left_ns == 0 {
+            let idle_ns =
+                (worked_ns.saturating_mul(1000 - intensity) / intensity).saturating_sub(slept_ns);
+            let sleep_ns = idle_ns.max(self.0.bucket().delay_ns(throttle.bytes_per_s, now));
+            if sleep_ns == 0 {
                 break;
             }
-            let step_ns = left_ns.min(LOOK_NS);
+            let step_ns = sleep_ns.min(THROTTLE_POLL_NS);
             self.wait_stop(Duration::from_nanos(step_ns));
-            rested_ns += step_ns;
-            self.0.account().pay(throttle.bytes_per_s, now.saturating_add(step_ns));
+            slept_ns += step_ns;
+            self.0.bucket().drain(throttle.bytes_per_s, now.saturating_add(step_ns));
         }
-        self.0.segment_ns.store(shared.now().boottime_ns, Relaxed);
+        self.0.segment_ns.store(core.now().boottime_ns, Relaxed);
         self.stop() == Stop::No
     }
 
     /// Completes the try with a result. Only the first call has an effect.
     pub fn finish(&self, result: TaskResult) {
-        self.0.end(result);
+        self.0.finish(result);
     }
 }

@@ -24,15 +24,15 @@ pub(super) fn group_targets(engine: &Engine) -> Result<ShardList, String> {
         };
         for row in page.rows {
             let RouteRow::Group(group) = row else { continue };
-            let members = group.members.into_iter().filter(|member| member.in_sync);
-            groups.push((group.name, members.map(|member| member.node).collect()));
+            let replicas = group.replicas.into_iter().filter(|replica| replica.in_sync);
+            groups.push((group.name, replicas.map(|replica| replica.node).collect()));
         }
         after = page.next;
         if after.is_none() {
             break;
         }
     }
-    groups.retain(|(_, members)| !members.is_empty());
+    groups.retain(|(_, replicas)| !replicas.is_empty());
     if groups.is_empty() {
         return Err("no topology callback is set, and the routing table has no groups with \
              in-sync replicas"

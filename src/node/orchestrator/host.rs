@@ -9,33 +9,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
 use super::group_targets::group_targets;
-use super::phase::{GATE_LIMIT_NS, HostAnswer, POSTPONE_MS, RunEnd};
-use super::{HostGate, HostTopology, Orchestrator, OrchestratorCore};
+use super::phase::{CALLBACK_TIMEOUT_NS, HostResult, POSTPONE_MS, RunOutcome};
+use super::{HostTopology, Orchestrator, OrchestratorCore, Precondition};
 use crate::base::Result;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::ledger::schedules::{AttemptEnd, NAME_MAX, Schedule};
+use crate::ledger::schedules::{AttemptOutcome, NAME_MAX, Schedule};
 
 /// Maximum number of concurrent precondition checks. A hung check keeps its slot.
-const CALLS_MAX: u32 = 64;
+const MAX_CONCURRENT_CHECKS: u32 = 64;
 /// Cache TTL of a shard list, in ns. All targets of a tick are planned from the same list.
-const FRESH_NS: u64 = 1_000 * NS_PER_MS;
+const CACHE_TTL_NS: u64 = 1_000 * NS_PER_MS;
 /// Maximum number of shards per schedule.
 const SHARDS_MAX: usize = 4_096;
 /// Maximum number of schedules in the shard cache. Evicted entries are fetched again.
-const KNOWN_MAX: usize = 4_096;
+const MAX_CACHED_SCHEDULES: usize = 4_096;
 
 /// Shard names, each with the names of the nodes that hold the shard.
 pub type ShardList = Vec<(String, Vec<String>)>;
 
 /// Cached shard list of one schedule.
 #[derive(Default)]
-struct KnownShards {
+struct CachedShards {
     shards: Option<ShardList>,
     /// When the last lookup completed, in BOOTTIME ns.
-    heard_ns: Option<u64>,
+    completed_ns: Option<u64>,
     /// When the pending lookup was requested, in BOOTTIME ns.
-    asked_ns: Option<u64>,
+    requested_ns: Option<u64>,
     failure: Option<String>,
 }
 
@@ -43,66 +43,71 @@ struct KnownShards {
 #[derive(Default)]
 pub(super) struct ShardDirectory {
     topology: Option<Arc<HostTopology>>,
-    known: BTreeMap<String, KnownShards>,
-    wanted: Vec<Schedule>,
+    cache: BTreeMap<String, CachedShards>,
+    requested: Vec<Schedule>,
     /// Schedules to re-plan because their lookup has completed.
-    heard: BTreeSet<String>,
+    completed: BTreeSet<String>,
 }
 
 impl ShardDirectory {
     /// Returns a schedule's shards for the current planning round, or `None` if a lookup must
     /// complete first.
-    pub(super) fn of(&mut self, schedule: &Schedule, now_ns: u64) -> Option<ShardList> {
-        if self.known.len() >= KNOWN_MAX && !self.known.contains_key(&schedule.id) {
-            self.known.retain(|_, known| known.asked_ns.is_some());
+    pub(super) fn get(&mut self, schedule: &Schedule, now_ns: u64) -> Option<ShardList> {
+        if self.cache.len() >= MAX_CACHED_SCHEDULES && !self.cache.contains_key(&schedule.id) {
+            self.cache.retain(|_, cached| cached.requested_ns.is_some());
         }
-        let known = self.known.entry(schedule.id.clone()).or_default();
-        if known.heard_ns.is_some_and(|at| now_ns.saturating_sub(at) < FRESH_NS) {
-            return known.shards.clone();
+        let cached = self.cache.entry(schedule.id.clone()).or_default();
+        if cached.completed_ns.is_some_and(|at| now_ns.saturating_sub(at) < CACHE_TTL_NS) {
+            return cached.shards.clone();
         }
-        match known.asked_ns {
-            Some(since) if now_ns.saturating_sub(since) < GATE_LIMIT_NS => None,
+        match cached.requested_ns {
+            Some(since) if now_ns.saturating_sub(since) < CALLBACK_TIMEOUT_NS => None,
             Some(_) => {
-                known.failure = Some("the topology callback timed out".to_owned());
-                known.shards.clone()
+                cached.failure = Some("the topology callback timed out".to_owned());
+                cached.shards.clone()
             }
             None => {
-                known.asked_ns = Some(now_ns);
-                self.wanted.push(schedule.clone());
+                cached.requested_ns = Some(now_ns);
+                self.requested.push(schedule.clone());
                 None
             }
         }
     }
 
     /// Takes the schedules that need re-planning.
-    pub(super) fn take_heard(&mut self) -> BTreeSet<String> {
-        std::mem::take(&mut self.heard)
+    pub(super) fn take_completed(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.completed)
     }
 
-    fn answered(&mut self, id: &str, answer: std::result::Result<ShardList, String>, now_ns: u64) {
-        let known = self.known.entry(id.to_owned()).or_default();
-        (known.heard_ns, known.asked_ns) = (Some(now_ns), None);
-        match answer {
-            Ok(shards) => (known.shards, known.failure) = (Some(shards), None),
-            Err(why) => {
+    fn on_lookup_result(
+        &mut self,
+        id: &str,
+        result: std::result::Result<ShardList, String>,
+        now_ns: u64,
+    ) {
+        let cached = self.cache.entry(id.to_owned()).or_default();
+        (cached.completed_ns, cached.requested_ns) = (Some(now_ns), None);
+        match result {
+            Ok(shards) => (cached.shards, cached.failure) = (Some(shards), None),
+            Err(reason) => {
                 tracing::warn!(
                     schedule = id,
-                    why,
+                    reason,
                     "the topology lookup failed; using the last known shards"
                 );
-                known.failure = Some(why);
+                cached.failure = Some(reason);
             }
         }
-        self.heard.insert(id.to_owned());
+        self.completed.insert(id.to_owned());
     }
 
     /// Returns the result of the last topology lookup of each schedule.
     pub(super) fn status(&self) -> BTreeMap<String, TopologyStatus> {
-        let status = |known: &KnownShards| TopologyStatus {
-            count: known.shards.as_ref().map(Vec::len),
-            failure: known.failure.clone(),
+        let status = |cached: &CachedShards| TopologyStatus {
+            count: cached.shards.as_ref().map(Vec::len),
+            failure: cached.failure.clone(),
         };
-        self.known.iter().map(|(id, known)| (id.clone(), status(known))).collect()
+        self.cache.iter().map(|(id, cached)| (id.clone(), status(cached))).collect()
     }
 }
 
@@ -114,7 +119,7 @@ pub(super) struct TopologyStatus {
 }
 
 /// Validates the shard count, and that shard names are unique and of valid length.
-fn checked(shards: ShardList) -> std::result::Result<ShardList, String> {
+fn validate_shards(shards: ShardList) -> std::result::Result<ShardList, String> {
     if shards.len() > SHARDS_MAX {
         return Err(format!(
             "the topology callback returned {} shards; the limit is {SHARDS_MAX}",
@@ -138,14 +143,18 @@ fn checked(shards: ShardList) -> std::result::Result<ShardList, String> {
 }
 
 /// Evaluates the preconditions and returns the first rejection reason. A panic is a rejection.
-fn refusal(gates: &[Arc<HostGate>], schedule: &Schedule, target: &str) -> Option<String> {
-    gates.iter().find_map(|gate| {
-        let said = catch_unwind(AssertUnwindSafe(|| gate(schedule, target)));
-        said.unwrap_or(Some("a precondition panicked".to_owned()))
+fn first_rejection(
+    preconditions: &[Arc<Precondition>],
+    schedule: &Schedule,
+    target: &str,
+) -> Option<String> {
+    preconditions.iter().find_map(|precondition| {
+        let returned = catch_unwind(AssertUnwindSafe(|| precondition(schedule, target)));
+        returned.unwrap_or(Some("a precondition panicked".to_owned()))
     })
 }
 
-/// One of the [`CALLS_MAX`] slots. Dropping it frees the slot, even if the check never ran.
+/// One of the [`MAX_CONCURRENT_CHECKS`] slots. Dropping it frees the slot, even if the check never ran.
 struct CheckSlot(Arc<AtomicU32>);
 
 impl Drop for CheckSlot {
@@ -156,38 +165,39 @@ impl Drop for CheckSlot {
 
 impl OrchestratorCore {
     /// Starts an asynchronous check of the host's preconditions for a run.
-    pub(super) fn ask_gates(
+    pub(super) fn check_preconditions(
         self: &Arc<Self>,
         key: (u64, u64),
         schedule: &Arc<Schedule>,
         target: &str,
     ) {
-        let gates = lock(&self.gates).clone();
+        let preconditions = lock(&self.preconditions).clone();
         let postponed = |message: String| {
-            let end = AttemptEnd::Postponed { retry_ms: POSTPONE_MS };
-            HostAnswer::Refused(RunEnd { end, message })
+            let end = AttemptOutcome::Postponed { retry_ms: POSTPONE_MS };
+            HostResult::Rejected(RunOutcome { end, message })
         };
-        if self.gate_calls.fetch_add(1, SeqCst) >= CALLS_MAX {
-            self.gate_calls.fetch_sub(1, SeqCst);
-            let answer = postponed(format!("{CALLS_MAX} precondition checks are still running"));
-            lock(&self.lock_ends).push((key, answer));
+        if self.precondition_checks.fetch_add(1, SeqCst) >= MAX_CONCURRENT_CHECKS {
+            self.precondition_checks.fetch_sub(1, SeqCst);
+            let result =
+                postponed(format!("{MAX_CONCURRENT_CHECKS} precondition checks are still running"));
+            lock(&self.host_results).push((key, result));
             return self.wake.raise();
         }
         let (schedule, target, slot) =
-            (schedule.clone(), target.to_owned(), CheckSlot(self.gate_calls.clone()));
-        self.aside(key, move || {
-            let said = refusal(&gates, &schedule, &target);
+            (schedule.clone(), target.to_owned(), CheckSlot(self.precondition_checks.clone()));
+        self.run_blocking(key, move || {
+            let returned = first_rejection(&preconditions, &schedule, &target);
             drop(slot);
-            match said {
-                None => HostAnswer::GatesOpen,
-                Some(why) => {
+            match returned {
+                None => HostResult::PreconditionsPassed,
+                Some(reason) => {
                     tracing::info!(
                         schedule = schedule.id,
                         target,
-                        why,
+                        reason,
                         "a precondition postponed the run"
                     );
-                    postponed(why)
+                    postponed(reason)
                 }
             }
         });
@@ -195,49 +205,49 @@ impl OrchestratorCore {
 
     /// Starts the shard lookups requested by the last planning round. Returns true if they ran
     /// synchronously (manual mode), in which case the caller should plan again.
-    pub(super) fn ask_shards(self: &Arc<Self>) -> bool {
-        let (topology, wanted) = {
+    pub(super) fn start_shard_lookups(self: &Arc<Self>) -> bool {
+        let (topology, requested) = {
             let mut shards = lock(&self.shards);
-            (shards.topology.clone(), std::mem::take(&mut shards.wanted))
+            (shards.topology.clone(), std::mem::take(&mut shards.requested))
         };
-        if wanted.is_empty() {
+        if requested.is_empty() {
             return false;
         }
-        let shared = Arc::downgrade(self);
-        let ask = move || {
-            for schedule in wanted {
-                let said = catch_unwind(AssertUnwindSafe(|| match &topology {
+        let core = Arc::downgrade(self);
+        let lookup = move || {
+            for schedule in requested {
+                let returned = catch_unwind(AssertUnwindSafe(|| match &topology {
                     Some(topology) => topology(&schedule),
-                    None => shared.upgrade().map_or_else(
+                    None => core.upgrade().map_or_else(
                         || Err("the orchestrator is closed".to_owned()),
-                        |shared| group_targets(shared.engine()),
+                        |core| group_targets(core.engine()),
                     ),
                 }));
-                let answer = said
+                let result = returned
                     .unwrap_or_else(|_| Err("the topology callback panicked".to_owned()))
-                    .and_then(checked);
-                let Some(shared) = shared.upgrade() else { return };
-                let now_ns = shared.now().boottime_ns;
-                let mut shards = lock(&shared.shards);
+                    .and_then(validate_shards);
+                let Some(core) = core.upgrade() else { return };
+                let now_ns = core.now().boottime_ns;
+                let mut shards = lock(&core.shards);
                 // Discard the result if the topology callback was replaced during the call.
-                let is_present = match (&shards.topology, &topology) {
-                    (Some(present), Some(asked)) => Arc::ptr_eq(present, asked),
-                    (present, asked) => present.is_none() && asked.is_none(),
+                let is_current = match (&shards.topology, &topology) {
+                    (Some(current), Some(called)) => Arc::ptr_eq(current, called),
+                    (current, called) => current.is_none() && called.is_none(),
                 };
-                if is_present {
-                    shards.answered(&schedule.id, answer, now_ns);
+                if is_current {
+                    shards.on_lookup_result(&schedule.id, result, now_ns);
                 }
                 drop(shards);
-                shared.wake.raise();
+                core.wake.raise();
             }
         };
         if self.manual {
-            ask();
+            lookup();
             return true;
         }
-        if let Err(error) = self.session.context.workers.submit(Box::new(ask)) {
+        if let Err(error) = self.session.context.workers.submit(Box::new(lookup)) {
             tracing::warn!(%error, "cannot start a thread for the topology lookup");
-            lock(&self.shards).known.values_mut().for_each(|known| known.asked_ns = None);
+            lock(&self.shards).cache.values_mut().for_each(|cached| cached.requested_ns = None);
         }
         false
     }
@@ -252,9 +262,9 @@ impl Orchestrator {
     ///
     /// # Errors
     /// [`crate::base::Status::Closed`], [`crate::base::Status::Poisoned`].
-    pub fn add_gate(&self, gate: Arc<HostGate>) -> Result<()> {
-        self.0.shared.check()?;
-        lock(&self.0.shared.gates).push(gate);
+    pub fn add_precondition(&self, precondition: Arc<Precondition>) -> Result<()> {
+        self.0.core.check()?;
+        lock(&self.0.core.preconditions).push(precondition);
         Ok(())
     }
 
@@ -271,13 +281,13 @@ impl Orchestrator {
     /// # Errors
     /// [`crate::base::Status::Closed`], [`crate::base::Status::Poisoned`].
     pub fn set_topology(&self, topology: Option<Arc<HostTopology>>) -> Result<()> {
-        let shared = &self.0.shared;
-        shared.check()?;
-        let mut shards = lock(&shared.shards);
-        let heard = shards.known.keys().cloned().collect();
-        *shards = ShardDirectory { topology, heard, ..ShardDirectory::default() };
+        let core = &self.0.core;
+        core.check()?;
+        let mut shards = lock(&core.shards);
+        let completed = shards.cache.keys().cloned().collect();
+        *shards = ShardDirectory { topology, completed, ..ShardDirectory::default() };
         drop(shards);
-        shared.wake.raise();
+        core.wake.raise();
         Ok(())
     }
 }
@@ -295,10 +305,10 @@ mod tests {
         let node = Node::open(&Config::new()).unwrap();
         let options = OrchestratorOptions::default();
         let orchestrator = node.session().orchestrator(options, false).unwrap();
-        let core = &orchestrator.0.shared;
+        let core = &orchestrator.0.core;
         // A stopped pool drops the job, as does a pool that cannot spawn a thread.
         core.session.context.workers.stop();
-        core.ask_gates((1, 1), &Arc::default(), "");
-        assert_eq!(core.gate_calls.load(SeqCst), 0);
+        core.check_preconditions((1, 1), &Arc::default(), "");
+        assert_eq!(core.precondition_checks.load(SeqCst), 0);
     }
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
-use super::drive::ScheduleDriver;
+use super::driver::ScheduleDriver;
 use super::{Orchestrator, OrchestratorOptions, RunNow};
 use crate::base::json::parse_options;
 use crate::base::sync::lock;
 use crate::base::{Error, Result};
 use crate::engine::LedgerReader;
-use crate::ledger::schedules::{OrchQuery, STEP_MS};
+use crate::ledger::schedules::{MAX_SKEW_MS, OrchQuery};
 
 /// Maximum ramp-up, in ms: one day.
 const RAMP_UP_MAX_MS: u64 = 86_400_000;
@@ -77,9 +77,9 @@ impl Orchestrator {
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] for an unknown query name, and the common errors.
-    pub fn ask_about(&self, what: &str, name: &str, number: u64) -> Result<Value> {
+    pub fn query_json(&self, kind: &str, name: &str, number: u64) -> Result<Value> {
         let limit = u32::try_from(number).unwrap_or(u32::MAX);
-        let query = match what {
+        let query = match kind {
             "schedule" => OrchQuery::Schedule(name.to_owned()),
             "schedules" => OrchQuery::Schedules { after: name.to_owned(), limit },
             "history" => OrchQuery::History { schedule: name.to_owned(), limit },
@@ -95,7 +95,7 @@ impl Orchestrator {
             "handlers" => return Ok(json!(self.handlers())),
             other => return Err(Error::invalid("what", format_args!("unknown query {other:?}"))),
         };
-        Ok(json!(self.ask(query)?))
+        Ok(json!(self.query(query)?))
     }
 
     /// Returns the status of this orchestrator and of all schedules as JSON. It contains the fields
@@ -115,30 +115,30 @@ impl Orchestrator {
     /// # Errors
     /// The common errors.
     pub fn status(&self) -> Result<Value> {
-        let shared = self.shared()?;
-        let mut status = json!(shared.engine().orchestrator_status()?);
-        let figures = lock(&shared.figures).clone();
+        let core = self.core()?;
+        let mut status = json!(core.engine().orchestrator_status()?);
+        let metrics = lock(&core.metrics).clone();
         status["node"] = json!(self.node());
-        let election = lock(&shared.election);
+        let election = lock(&core.election);
         let driver = election.planner();
         status["drives"] = json!(driver.is_some());
         status["waiting"] = json!(driver.map(ScheduleDriver::waiting).unwrap_or_default());
         drop(election);
-        status["running"] = json!(lock(&shared.runs).len());
-        for (name, times) in [
-            ("start_lag", &figures.lags),
-            ("claim_latency", &figures.claims),
-            ("run_duration", &figures.durations),
+        status["running"] = json!(lock(&core.runs).len());
+        for (name, histogram) in [
+            ("start_lag", &metrics.lags),
+            ("claim_latency", &metrics.claims),
+            ("run_duration", &metrics.durations),
         ] {
-            status[format!("{name}_p50_ms")] = json!(times.share_ms(0.5));
-            status[format!("{name}_p99_ms")] = json!(times.share_ms(0.99));
+            status[format!("{name}_p50_ms")] = json!(histogram.quantile_ms(0.5));
+            status[format!("{name}_p99_ms")] = json!(histogram.quantile_ms(0.99));
         }
-        status["metrics"] = json!(figures);
+        status["metrics"] = json!(metrics);
         status["zone_data"] = json!(crate::orchestrator::calendar::zone_data());
-        status["shards"] = json!(lock(&shared.shards).status());
-        status["unsafe_options"] = json!(shared.weaker_modes());
-        status["warnings"] = json!(self.short_locks());
-        status["closed"] = json!(shared.closed.load(SeqCst));
+        status["shards"] = json!(lock(&core.shards).status());
+        status["unsafe_options"] = json!(core.unsafe_options());
+        status["warnings"] = json!(self.short_ttl_warnings());
+        status["closed"] = json!(core.closed.load(SeqCst));
         Ok(status)
     }
 
@@ -152,36 +152,39 @@ impl Orchestrator {
     /// # Errors
     /// The common errors.
     pub fn health(&self) -> Result<Value> {
-        let shared = self.shared()?;
-        let status = shared.engine().orchestrator_status()?;
+        let core = self.core()?;
+        let status = core.engine().orchestrator_status()?;
         let no_workers = status.schedules > 0 && status.workers.is_empty();
         let mut reasons = Vec::from_iter(no_workers.then(|| "no worker is registered".to_owned()));
         let failures = [
             (status.counts.stuck, "runs did not stop within the grace period"),
             (status.counts.lost, "attempts were lost with their worker"),
         ];
-        reasons
-            .extend(failures.iter().filter(|(n, _)| *n > 0).map(|(n, why)| format!("{n} {why}")));
-        for (id, topology) in lock(&shared.shards).status() {
-            reasons.extend(topology.failure.map(|why| format!("shards of {id}: {why}")));
+        reasons.extend(
+            failures.iter().filter(|(n, _)| *n > 0).map(|(n, reason)| format!("{n} {reason}")),
+        );
+        for (id, topology) in lock(&core.shards).status() {
+            reasons.extend(topology.failure.map(|reason| format!("shards of {id}: {reason}")));
         }
-        reasons.extend(status.unable.iter().map(|(id, why)| format!("schedule {id}: {why}")));
-        reasons.extend(self.short_locks());
-        for (node, ahead_ms) in status.clocks.into_iter().filter(|(_, ms)| ms.abs() > STEP_MS) {
+        reasons.extend(
+            status.unschedulable.iter().map(|(id, reason)| format!("schedule {id}: {reason}")),
+        );
+        reasons.extend(self.short_ttl_warnings());
+        for (node, ahead_ms) in status.clocks.into_iter().filter(|(_, ms)| ms.abs() > MAX_SKEW_MS) {
             let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
             reasons.push(format!(
                 "the clock of {node} is {} s {direction} cluster time; synchronize it",
                 ahead_ms.abs() / 1_000
             ));
         }
-        for (id, upto_ms) in status.judged_ahead {
-            let ahead_s = upto_ms.saturating_sub(shared.present_ms()) / 1_000;
+        for (id, upto_ms) in status.future_watermarks {
+            let ahead_s = upto_ms.saturating_sub(core.cluster_time_ms()) / 1_000;
             reasons.push(format!(
                 "schedule {id} is idle for {ahead_s} s: a fast clock already started or \
                  skipped its ticks until then; reset the schedule to run them on time"
             ));
         }
-        reasons.extend(shared.weaker_modes());
+        reasons.extend(core.unsafe_options());
         let health = match (no_workers, reasons.is_empty()) {
             (true, _) => "unhealthy",
             (false, false) => "degraded",

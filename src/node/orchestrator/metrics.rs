@@ -3,7 +3,7 @@
 use crate::base::histogram::DurationSummary;
 
 /// Inclusive upper bounds of the histogram buckets, in ms.
-const CLASSES_MS: [u64; 15] =
+const BUCKET_BOUNDS_MS: [u64; 15] =
     [1, 2, 5, 10, 20, 50, 100, 250, 500, 1_000, 5_000, 60_000, 600_000, 3_600_000, 86_400_000];
 
 /// Histogram of durations. The last bucket is the overflow bucket.
@@ -14,27 +14,30 @@ pub(super) struct DurationHistogram([u64; 16]);
 impl DurationHistogram {
     /// Exports the histogram in seconds. `sum_ms` is the sum of all samples.
     pub(super) fn summary(&self, sum_ms: u64) -> DurationSummary {
-        let bounds = CLASSES_MS.iter().map(|ms| *ms as f64 / 1e3).chain([f64::INFINITY]);
+        let bounds = BUCKET_BOUNDS_MS.iter().map(|ms| *ms as f64 / 1e3).chain([f64::INFINITY]);
         DurationSummary {
             buckets: bounds.zip(self.0.iter().copied()).collect(),
             sum_s: sum_ms as f64 / 1e3,
         }
     }
 
-    pub(super) fn count(&mut self, ms: u64) {
-        let class = CLASSES_MS.iter().position(|bound| ms <= *bound).unwrap_or(CLASSES_MS.len());
-        self.0[class] += 1;
+    pub(super) fn record(&mut self, ms: u64) {
+        let bucket = BUCKET_BOUNDS_MS
+            .iter()
+            .position(|bound| ms <= *bound)
+            .unwrap_or(BUCKET_BOUNDS_MS.len());
+        self.0[bucket] += 1;
     }
 
     /// Returns the upper bound of the bucket that contains quantile `p`, in ms. Returns 0 for an
     /// empty histogram and `u64::MAX` for the overflow bucket.
-    pub(super) fn share_ms(&self, p: f64) -> u64 {
-        let wanted = (self.0.iter().sum::<u64>() as f64 * p).ceil() as u64;
+    pub(super) fn quantile_ms(&self, p: f64) -> u64 {
+        let rank = (self.0.iter().sum::<u64>() as f64 * p).ceil() as u64;
         let mut seen = 0;
-        for (class, count) in self.0.iter().enumerate() {
+        for (bucket, count) in self.0.iter().enumerate() {
             seen += count;
-            if seen >= wanted && seen > 0 {
-                return CLASSES_MS.get(class).copied().unwrap_or(u64::MAX);
+            if seen >= rank && seen > 0 {
+                return BUCKET_BOUNDS_MS.get(bucket).copied().unwrap_or(u64::MAX);
             }
         }
         0
@@ -63,15 +66,15 @@ pub(super) struct OrchestratorMetrics {
 impl OrchestratorMetrics {
     pub(super) fn started(&mut self, lag_ms: u64) {
         self.started += 1;
-        self.lags.count(lag_ms);
+        self.lags.record(lag_ms);
         self.lag_sum_ms += lag_ms;
     }
 
-    pub(super) fn renewal(&mut self, gap_ns: u64) {
+    pub(super) fn record_renewal(&mut self, gap_ns: u64) {
         self.renewal_gap_max_ms = self.renewal_gap_max_ms.max(gap_ns / 1_000_000);
     }
 
-    pub(super) fn answered(&mut self, answer: &str) {
-        *self.proposals.entry(answer.to_owned()).or_default() += 1;
+    pub(super) fn record_response(&mut self, label: &str) {
+        *self.proposals.entry(label.to_owned()).or_default() += 1;
     }
 }

@@ -8,9 +8,10 @@
 //! attempts. The renewal thread only renews run leases. Neither blocks on the ledger: responses
 //! arrive on other threads, which wake the main thread.
 
+mod api;
 mod clock_report;
 mod context;
-mod drive;
+mod driver;
 mod group_targets;
 mod host;
 mod json;
@@ -19,7 +20,6 @@ mod phase;
 mod run_lock;
 mod runner;
 mod themis_api;
-mod verbs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
@@ -27,9 +27,9 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+pub use api::RunNow;
 pub use context::{Stop, TaskContext, TaskResult};
 pub use host::ShardList;
-pub use verbs::RunNow;
 
 pub use crate::ledger::schedules::{
     FoldPolicy, GapPolicy, MisfirePolicy, OverlapPolicy, PlacementPolicy, RetryPolicy, RunScope,
@@ -38,15 +38,15 @@ pub use crate::ledger::schedules::{
 };
 
 use self::clock_report::WallClockReport;
-use self::drive::ScheduleDriver;
+use self::driver::ScheduleDriver;
 use self::host::ShardDirectory;
 use self::metrics::OrchestratorMetrics;
-use self::phase::HostAnswer;
+use self::phase::HostResult;
 use self::run_lock::RunLockService;
 use self::runner::AttemptState;
 use self::themis_api::ChangeRateLimiter;
 use super::Node;
-use super::elected::{PlannerElection, Proposal, propose};
+use super::planner_election::{PlannerElection, Proposal, propose};
 use super::session::Session;
 use super::subsystems::NodeSubsystem;
 use super::wake::{Deadline, WakeSignal};
@@ -56,17 +56,17 @@ use crate::base::interrupt::{is_interrupted, receive_within};
 use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, SessionId, Status, Token, process};
 use crate::engine::Engine;
-use crate::ledger::schedules::{OrchAnswer, OrchOp, check_labels};
+use crate::ledger::schedules::{OrchOp, OrchOutcome, check_labels};
 
 /// Maximum sleep of the orchestrator's threads. Bounds the delay in noticing a wall clock step.
-const LONGEST: Duration = Duration::from_secs(1);
+const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 /// Host callback that returns a schedule's shards, each with the names of the nodes that hold it,
 /// or an error message.
 pub type HostTopology = dyn Fn(&Schedule) -> std::result::Result<ShardList, String> + Send + Sync;
 /// Host precondition for starting a run. Receives the schedule and the
 /// target. Returns `None` to allow the start, or the reason to postpone it.
-pub type HostGate = dyn Fn(&Schedule, &str) -> Option<String> + Send + Sync;
+pub type Precondition = dyn Fn(&Schedule, &str) -> Option<String> + Send + Sync;
 
 /// Advances a virtual clock by the given duration, stopping early once the condition is true.
 pub(in crate::node) type ClockAdvancer = dyn Fn(Duration, &dyn Fn() -> bool) + Send + Sync;
@@ -136,28 +136,28 @@ impl Default for OrchestratorOptions {
 /// Worker registration state. A registration is identified by (session, number of task kinds).
 #[derive(Default)]
 struct WorkerRegistration {
-    known: (SessionId, usize),
+    confirmed: (SessionId, usize),
     /// The registration request in flight, if any.
-    asked: Option<(SessionId, usize)>,
+    in_flight: Option<(SessionId, usize)>,
 }
 
 /// Result of a try, queued for the main thread: (run, token, task, result).
-type TaskEnd = (u64, Token, usize, TaskResult);
+type TaskCompletion = (u64, Token, usize, TaskResult);
 
 pub(super) struct OrchestratorCore {
     session: Session,
     options: OrchestratorOptions,
     /// Whether this node can dispatch and execute runs. False on clients.
-    works: bool,
+    is_worker: bool,
     manual: bool,
-    pass: OnceLock<Arc<ClockAdvancer>>,
+    clock_advancer: OnceLock<Arc<ClockAdvancer>>,
     handlers: Mutex<BTreeMap<String, Handler>>,
-    gates: Mutex<Vec<Arc<HostGate>>>,
+    preconditions: Mutex<Vec<Arc<Precondition>>>,
     /// Number of precondition checks in progress.
-    gate_calls: Arc<AtomicU32>,
+    precondition_checks: Arc<AtomicU32>,
     shards: Mutex<ShardDirectory>,
-    joined: Mutex<WorkerRegistration>,
-    dial: Mutex<WallClockReport>,
+    registration: Mutex<WorkerRegistration>,
+    clock_report: Mutex<WallClockReport>,
     election: Mutex<PlannerElection<ScheduleDriver>>,
     /// Ramp-up counter: (BOOTTIME second, starts in that second). It outlives the driver, so the
     /// rate limit holds even if this node is elected twice within a second.
@@ -168,17 +168,17 @@ pub(super) struct OrchestratorCore {
     /// and those assigned before this orchestrator was opened, which a previous orchestrator may
     /// have started. Their leases are left to expire.
     excluded_attempts: Mutex<BTreeSet<(u64, u64)>>,
-    /// Whether this orchestrator holds the session's `orchestrated` flag.
+    /// Whether this orchestrator holds the session's `has_orchestrator` flag.
     claims_session: AtomicBool,
-    ends: Mutex<Vec<TaskEnd>>,
+    task_results: Mutex<Vec<TaskCompletion>>,
     /// Lock service for the optional lock around each run.
     locks: Mutex<Option<Arc<RunLockService>>>,
     /// Results of precondition checks and lock calls, queued for the main thread.
-    lock_ends: Mutex<Vec<((u64, u64), HostAnswer)>>,
-    churn: Mutex<ChangeRateLimiter>,
+    host_results: Mutex<Vec<((u64, u64), HostResult)>>,
+    change_limiter: Mutex<ChangeRateLimiter>,
     /// Session and state version at which the assigned runs were last read.
     seen: Mutex<(SessionId, u64)>,
-    figures: Mutex<OrchestratorMetrics>,
+    metrics: Mutex<OrchestratorMetrics>,
     wake: Arc<WakeSignal>,
     renewals: Arc<WakeSignal>,
     closed: AtomicBool,
@@ -192,43 +192,43 @@ pub(super) struct OrchestratorCore {
 pub struct Orchestrator(Arc<OpenOrchestrator>);
 
 pub(in crate::node) struct OpenOrchestrator {
-    shared: Arc<OrchestratorCore>,
+    core: Arc<OrchestratorCore>,
     /// In `lock_only` mode, the private in-memory node that stores the schedules.
-    own: Option<Node>,
+    private_node: Option<Node>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl std::fmt::Debug for Orchestrator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Orchestrator")
-            .field("node", &self.0.shared.session.name())
+            .field("node", &self.0.core.session.name())
             .finish_non_exhaustive()
     }
 }
 
 impl OrchestratorCore {
     /// Releases the session so that another orchestrator can be opened on it.
-    fn leave_place(&self) {
+    fn release_session(&self) {
         if self.claims_session.swap(false, SeqCst) {
-            self.session.state.orchestrated.store(false, SeqCst);
+            self.session.state.has_orchestrator.store(false, SeqCst);
         }
     }
 }
 
 impl Drop for OrchestratorCore {
     fn drop(&mut self) {
-        self.leave_place();
+        self.release_session();
     }
 }
 
 impl Drop for OpenOrchestrator {
     fn drop(&mut self) {
-        if !self.shared.closed.swap(true, SeqCst) {
-            self.shared.leave();
+        if !self.core.closed.swap(true, SeqCst) {
+            self.core.deregister();
         }
-        self.shared.tell_all(Stop::Closing);
-        self.shared.wake.stop();
-        self.shared.renewals.stop();
+        self.core.stop_all(Stop::Closing);
+        self.core.wake.stop();
+        self.core.renewals.stop();
     }
 }
 
@@ -238,8 +238,8 @@ impl NodeSubsystem for OpenOrchestrator {
     }
 
     fn start_lags(&self) -> Option<DurationSummary> {
-        let figures = lock(&self.shared.figures);
-        Some(figures.lags.summary(figures.lag_sum_ms))
+        let metrics = lock(&self.core.metrics);
+        Some(metrics.lags.summary(metrics.lag_sum_ms))
     }
 }
 
@@ -257,11 +257,11 @@ impl Session {
         self.context.check()?;
         check_labels(&options.labels)?;
         let orchestrator = if options.lock_only {
-            self.alone(options, manual)
+            self.open_lock_only(options, manual)
         } else {
             self.open_orchestrator(options, manual, None)
         }?;
-        if orchestrator.0.shared.works && !manual {
+        if orchestrator.0.core.is_worker && !manual {
             let component: Weak<OpenOrchestrator> = Arc::downgrade(&orchestrator.0);
             self.context.subsystems.add(component);
         }
@@ -270,7 +270,7 @@ impl Session {
 
     /// Opens a `lock_only` orchestrator: a private in-memory ledger, with this session's locks
     /// around the runs.
-    fn alone(&self, options: OrchestratorOptions, manual: bool) -> Result<Orchestrator> {
+    fn open_lock_only(&self, options: OrchestratorOptions, manual: bool) -> Result<Orchestrator> {
         if manual {
             return Err(Error::invalid(
                 "lock_only",
@@ -279,8 +279,9 @@ impl Session {
         }
         let mut config = Config::new();
         config.set("node_id", self.name())?;
-        let own = Node::open(&config)?;
-        let orchestrator = own.session().open_orchestrator(options, false, Some(own))?;
+        let private_node = Node::open(&config)?;
+        let orchestrator =
+            private_node.session().open_orchestrator(options, false, Some(private_node))?;
         orchestrator.set_distributed_lock(Some(self.lock_service()))?;
         Ok(orchestrator)
     }
@@ -289,95 +290,103 @@ impl Session {
         &self,
         options: OrchestratorOptions,
         manual: bool,
-        own: Option<Node>,
+        private_node: Option<Node>,
     ) -> Result<Orchestrator> {
-        self.context.engine.check_stores("schedules")?;
+        self.context.engine.check_can_store("schedules")?;
         // Clients can read and write schedules, but only members can see which runs are due.
-        let works = !self.context.engine.is_client();
+        let is_worker = !self.context.engine.is_client();
         // Two orchestrators on one session would both start the runs assigned to that session.
-        if works && self.state.orchestrated.swap(true, SeqCst) {
+        if is_worker && self.state.has_orchestrator.swap(true, SeqCst) {
             return Err(Error::new(
                 Status::Misuse,
                 format!("cannot open an orchestrator: {} already has one", self.name()),
             ));
         }
         let session = self.id();
-        let left = self
+        let inherited = self
             .context
             .engine
-            .orch(move |state, _| state.runs_of(session).map(|r| (r.id, r.token.0)).collect())
+            .with_schedules(move |state, _| {
+                state.runs_of(session).map(|r| (r.id, r.token.0)).collect()
+            })
             .unwrap_or_default();
         let wake = Arc::<WakeSignal>::default();
-        let shared = Arc::new(OrchestratorCore {
+        let core = Arc::new(OrchestratorCore {
             session: self.clone(),
             options,
-            works,
+            is_worker,
             manual,
-            pass: OnceLock::new(),
+            clock_advancer: OnceLock::new(),
             handlers: Mutex::default(),
-            gates: Mutex::default(),
-            gate_calls: Arc::default(),
+            preconditions: Mutex::default(),
+            precondition_checks: Arc::default(),
             shards: Mutex::default(),
-            joined: Mutex::default(),
-            dial: Mutex::default(),
+            registration: Mutex::default(),
+            clock_report: Mutex::default(),
             election: Mutex::new(PlannerElection::new(self.clone(), wake.clone(), manual)),
             starts_in_second: Mutex::default(),
             runs: Mutex::default(),
-            excluded_attempts: Mutex::new(left),
-            claims_session: AtomicBool::new(works),
-            ends: Mutex::default(),
+            excluded_attempts: Mutex::new(inherited),
+            claims_session: AtomicBool::new(is_worker),
+            task_results: Mutex::default(),
             locks: Mutex::default(),
-            lock_ends: Mutex::default(),
-            churn: Mutex::default(),
+            host_results: Mutex::default(),
+            change_limiter: Mutex::default(),
             seen: Mutex::new((SessionId(0), u64::MAX)),
-            figures: Mutex::default(),
+            metrics: Mutex::default(),
             wake,
             renewals: Arc::default(),
             closed: AtomicBool::new(false),
         });
         // A client neither dispatches nor executes runs, so it needs no threads.
-        let threads_wanted = !manual && !shared.is_client();
-        let weak = Arc::downgrade(&shared);
-        self.context.subsystems.listen(Box::new(move |session| ring(&weak, session)));
+        let needs_threads = !manual && !core.is_client();
+        let weak = Arc::downgrade(&core);
+        self.context.subsystems.listen(Box::new(move |session| wake_if_relevant(&weak, session)));
         let mut threads = Vec::new();
-        if threads_wanted {
-            let (weak, wake) = (Arc::downgrade(&shared), shared.wake.clone());
+        if needs_threads {
+            let (weak, wake) = (Arc::downgrade(&core), core.wake.clone());
             threads.push(process::spawn("tenure-orch", move || {
-                turn(&weak, &wake, |shared| Duration::from_nanos(shared.step()).min(LONGEST))
+                run_loop(&weak, &wake, |core| Duration::from_nanos(core.step()).min(MAX_SLEEP))
             })?);
-            let (weak, wake) = (Arc::downgrade(&shared), shared.renewals.clone());
+            let (weak, wake) = (Arc::downgrade(&core), core.renewals.clone());
             threads.push(process::spawn("tenure-lease", move || {
-                turn(&weak, &wake, |shared| Duration::from_nanos(shared.renew_step()).min(LONGEST));
+                run_loop(&weak, &wake, |core| {
+                    Duration::from_nanos(core.renew_step()).min(MAX_SLEEP)
+                });
             })?);
         }
-        Ok(Orchestrator(Arc::new(OpenOrchestrator { shared, own, threads: Mutex::new(threads) })))
+        Ok(Orchestrator(Arc::new(OpenOrchestrator {
+            core,
+            private_node,
+            threads: Mutex::new(threads),
+        })))
     }
 }
 
 /// Wakes the orchestrator if a ledger change concerns its session or the driver (session 0).
 /// Returns false once the orchestrator has been dropped.
-fn ring(shared: &Weak<OrchestratorCore>, session: SessionId) -> bool {
-    let Some(shared) = shared.upgrade() else { return false };
-    if session.0 == 0 || session == shared.session.id() {
-        shared.wake.raise();
+fn wake_if_relevant(core: &Weak<OrchestratorCore>, session: SessionId) -> bool {
+    let Some(core) = core.upgrade() else { return false };
+    if session.0 == 0 || session == core.session.id() {
+        core.wake.raise();
     }
     true
 }
 
 /// Loop of both orchestrator threads. Holds a strong reference only during a step, so that a
 /// sleeping thread does not keep the orchestrator alive.
-fn turn(
-    shared: &Weak<OrchestratorCore>,
+fn run_loop(
+    core: &Weak<OrchestratorCore>,
     wake: &WakeSignal,
     step: impl Fn(&Arc<OrchestratorCore>) -> Duration,
 ) {
     loop {
         let next = {
-            let Some(shared) = shared.upgrade() else { return };
-            if shared.session.context.check().is_err() {
+            let Some(core) = core.upgrade() else { return };
+            if core.session.context.check().is_err() {
                 return;
             }
-            step(&shared)
+            step(&core)
         };
         if !wake.wait(next) {
             return;
@@ -394,7 +403,7 @@ impl OrchestratorCore {
         self.engine().is_client()
     }
 
-    /// Returns the raw wall clock, in Unix ms. Scheduling uses [`OrchestratorCore::present_ms`].
+    /// Returns the raw wall clock, in Unix ms. Scheduling uses [`OrchestratorCore::cluster_time_ms`].
     fn wall_ms(&self) -> i64 {
         let now_ms = i64::try_from(self.clock().realtime_ns() / NS_PER_MS).unwrap_or(i64::MAX);
         now_ms.saturating_add(self.options.wall_offset_ms)
@@ -404,7 +413,7 @@ impl OrchestratorCore {
         self.clock().monotonic_ns() / NS_PER_MS
     }
 
-    fn lot(&self) -> u64 {
+    fn random(&self) -> u64 {
         self.session.context.with_rng(|rng| rng.next_u64())
     }
 
@@ -416,13 +425,13 @@ impl OrchestratorCore {
         Ok(())
     }
 
-    fn execute(&self, op: OrchOp) -> Result<OrchAnswer> {
+    fn execute(&self, op: OrchOp) -> Result<OrchOutcome> {
         self.execute_as(SessionId(0), op)
     }
 
-    fn execute_as(&self, session: SessionId, op: OrchOp) -> Result<OrchAnswer> {
+    fn execute_as(&self, session: SessionId, op: OrchOp) -> Result<OrchOutcome> {
         self.session.context.check()?;
-        OrchOp::answer(self.engine().execute_op(session, op)?)
+        OrchOp::parse_response(self.engine().execute_op(session, op)?)
     }
 
     fn submit(&self, op: OrchOp) {
@@ -432,27 +441,27 @@ impl OrchestratorCore {
     /// Submits an operation on behalf of `session` (0 for none). `done` receives the response once,
     /// on any thread, possibly before this call returns. It is not called if the orchestrator has
     /// been dropped by then.
-    fn ask_ledger(
+    fn submit_with_callback(
         self: &Arc<Self>,
         session: SessionId,
         op: OrchOp,
-        done: impl FnOnce(&Arc<OrchestratorCore>, Result<OrchAnswer>) + Send + 'static,
+        done: impl FnOnce(&Arc<OrchestratorCore>, Result<OrchOutcome>) + Send + 'static,
     ) {
         let weak = Arc::downgrade(self);
-        propose(self.engine(), session, op, move |answer| {
-            if let Some(shared) = weak.upgrade() {
-                done(&shared, answer);
+        propose(self.engine(), session, op, move |response| {
+            if let Some(core) = weak.upgrade() {
+                done(&core, response);
             }
         });
     }
 
     /// Runs one iteration of the main thread. Returns the time until the next iteration, in ns.
     fn step(self: &Arc<Self>) -> u64 {
-        if !self.works {
+        if !self.is_worker {
             return u64::MAX;
         }
-        self.tell_time();
-        self.join();
+        self.report_time_if_due();
+        self.register_worker();
         let work = self.run_step();
         let drive = self.drive_step();
         // Immediately start any run that the driver has just assigned to this node.
@@ -467,18 +476,18 @@ impl OrchestratorCore {
 
     /// Registers this node as a worker, unless the registration already covers its current session
     /// and handlers.
-    fn join(self: &Arc<Self>) {
+    fn register_worker(self: &Arc<Self>) {
         let kinds: Vec<String> = lock(&self.handlers).keys().cloned().collect();
-        let now = (self.session.id(), kinds.len());
-        if now.0.0 == 0 || kinds.is_empty() || self.is_closed() {
+        let current = (self.session.id(), kinds.len());
+        if current.0.0 == 0 || kinds.is_empty() || self.is_closed() {
             return;
         }
         {
-            let mut joined = lock(&self.joined);
-            if joined.known == now || joined.asked.is_some() {
+            let mut registration = lock(&self.registration);
+            if registration.confirmed == current || registration.in_flight.is_some() {
                 return;
             }
-            joined.asked = Some(now);
+            registration.in_flight = Some(current);
         }
         let op = OrchOp::Join {
             kinds,
@@ -487,18 +496,24 @@ impl OrchestratorCore {
             capacity: self.options.capacity,
             now_ms: self.wall_ms(),
         };
-        self.ask_ledger(now.0, op, move |shared, answer| shared.has_joined(now, answer));
+        self.submit_with_callback(current.0, op, move |core, response| {
+            core.on_register_response(current, response)
+        });
     }
 
-    fn has_joined(self: &Arc<Self>, who: (SessionId, usize), answer: Result<OrchAnswer>) {
-        lock(&self.joined).asked = None;
-        match answer {
-            Ok(OrchAnswer::Done) => {
-                lock(&self.joined).known = who;
+    fn on_register_response(
+        self: &Arc<Self>,
+        registration: (SessionId, usize),
+        response: Result<OrchOutcome>,
+    ) {
+        lock(&self.registration).in_flight = None;
+        match response {
+            Ok(OrchOutcome::Done) => {
+                lock(&self.registration).confirmed = registration;
                 self.wake.raise();
                 if self.is_closed() {
                     // The orchestrator closed while the registration was in flight.
-                    self.leave();
+                    self.deregister();
                 }
             }
             Ok(other) => tracing::warn!(
@@ -513,8 +528,8 @@ impl OrchestratorCore {
     }
 
     /// Resigns as driver and deregisters as a worker, without waiting.
-    fn leave(&self) {
-        if !self.works || self.session.context.check().is_err() {
+    fn deregister(&self) {
+        if !self.is_worker || self.session.context.check().is_err() {
             return;
         }
         lock(&self.election).resign();
@@ -527,7 +542,7 @@ impl OrchestratorCore {
     fn definition_of(&self, id: &str) -> Option<Arc<Schedule>> {
         let id = id.to_owned();
         self.engine()
-            .orch(move |state, _| state.schedule(&id).map(|e| e.definition.clone()))
+            .with_schedules(move |state, _| state.schedule(&id).map(|e| e.definition.clone()))
             .ok()
             .flatten()
     }
@@ -540,19 +555,19 @@ impl Orchestrator {
     /// Blocking handlers run inside this call. Ledger responses that arrive later are handled by
     /// the next call.
     pub fn step(&self) -> Duration {
-        let shared = &self.0.shared;
-        let mut next = shared.step();
+        let core = &self.0.core;
+        let mut next = core.step();
         // A task that finished in this iteration may unblock the next task.
-        while !lock(&shared.ends).is_empty() || !lock(&shared.lock_ends).is_empty() {
-            next = shared.step();
+        while !lock(&core.task_results).is_empty() || !lock(&core.host_results).is_empty() {
+            next = core.step();
         }
-        Duration::from_nanos(next.min(shared.renew_step()))
+        Duration::from_nanos(next.min(core.renew_step()))
     }
 
     /// Sets the function that advances virtual time when a handler sleeps. Only the first call has
     /// an effect.
-    pub(in crate::node) fn let_pass(&self, pass: Arc<ClockAdvancer>) {
-        let _ = self.0.shared.pass.set(pass);
+    pub(in crate::node) fn set_clock_advancer(&self, clock_advancer: Arc<ClockAdvancer>) {
+        let _ = self.0.core.clock_advancer.set(clock_advancer);
     }
 
     /// Closes the orchestrator: stops accepting work and signals its runs to stop. Records the
@@ -564,63 +579,63 @@ impl Orchestrator {
     /// - [`Status::WouldDeadlock`] if called from a blocking handler or a callback. The
     ///   orchestrator stays open.
     pub fn close(&self, timeout: Duration) -> Result<()> {
-        let shared = &self.0.shared;
+        let core = &self.0.core;
         super::delivery::check_may_block()?;
-        if runner::is_inside(shared) {
-            let why = "cannot close the orchestrator from one of its handlers: it would \
+        if runner::is_in_handler(core) {
+            let message = "cannot close the orchestrator from one of its handlers: it would \
                  deadlock; close it from another thread";
-            return Err(Error::new(Status::WouldDeadlock, why));
+            return Err(Error::new(Status::WouldDeadlock, message));
         }
-        if shared.closed.swap(true, SeqCst) {
+        if core.closed.swap(true, SeqCst) {
             return Ok(());
         }
         let deadline = Deadline::after(timeout);
-        let session = shared.session.id();
-        if shared.works && session.0 != 0 && shared.session.context.check().is_ok() {
-            if shared.manual {
-                let _ = shared.execute_as(session, OrchOp::Leave);
+        let session = core.session.id();
+        if core.is_worker && session.0 != 0 && core.session.context.check().is_ok() {
+            if core.manual {
+                let _ = core.execute_as(session, OrchOp::Leave);
             } else {
-                let (tell, told) = std::sync::mpsc::channel();
-                shared.engine().submit_op(
+                let (sender, receiver) = std::sync::mpsc::channel();
+                core.engine().submit_op(
                     session,
                     OrchOp::Leave,
-                    Box::new(move |_| _ = tell.send(())),
+                    Box::new(move |_| _ = sender.send(())),
                 );
                 // Signal the runs first: without a quorum, this wait uses up the whole timeout.
-                shared.tell_all(Stop::Closing);
-                let _ = receive_within(&told, deadline.left());
+                core.stop_all(Stop::Closing);
+                let _ = receive_within(&receiver, deadline.remaining());
             }
         }
-        let mut left = shared.tell_all(Stop::Closing);
-        let is_over = || deadline.left().is_zero() || is_interrupted();
-        while left > 0 && !is_over() && shared.session.context.check().is_ok() {
-            if self.0.shared.manual {
+        let mut running = core.stop_all(Stop::Closing);
+        let should_stop = || deadline.remaining().is_zero() || is_interrupted();
+        while running > 0 && !should_stop() && core.session.context.check().is_ok() {
+            if self.0.core.manual {
                 self.step();
             } else {
-                shared.wake.raise();
+                core.wake.raise();
             }
-            left = lock(&shared.runs).len();
-            if left > 0 {
+            running = lock(&core.runs).len();
+            if running > 0 {
                 std::thread::sleep(Duration::from_millis(2));
             }
         }
-        lock(&shared.election).resign();
-        shared.wake.stop();
-        shared.renewals.stop();
+        lock(&core.election).resign();
+        core.wake.stop();
+        core.renewals.stop();
         for thread in std::mem::take(&mut *lock(&self.0.threads)) {
             if thread.thread().id() != std::thread::current().id() {
                 // A panic in that thread has already been logged.
                 let _ = thread.join();
             }
         }
-        shared.leave_place();
-        if let Some(own) = &self.0.own {
-            own.close(deadline.left())?;
+        core.release_session();
+        if let Some(private_node) = &self.0.private_node {
+            private_node.close(deadline.remaining())?;
         }
-        if left == 0 {
+        if running == 0 {
             Ok(())
         } else {
-            Err(Error::new(Status::Timeout, format!("{left} runs did not stop in time")))
+            Err(Error::new(Status::Timeout, format!("{running} runs did not stop in time")))
         }
     }
 }

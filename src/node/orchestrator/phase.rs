@@ -13,19 +13,19 @@ use std::sync::Arc;
 use super::context::Stop;
 use super::run_lock::{RunLockGuard, RunLockService};
 use crate::base::clock::NS_PER_MS;
-use crate::ledger::schedules::{AttemptEnd, Schedule};
+use crate::ledger::schedules::{AttemptOutcome, Schedule};
 
 /// Retry interval for an unacknowledged operation, in ns.
 pub(super) const RESEND_NS: u64 = 300 * NS_PER_MS;
 /// Timeout for host callbacks, in ns.
-pub(super) const GATE_LIMIT_NS: u64 = 5_000 * NS_PER_MS;
+pub(super) const CALLBACK_TIMEOUT_NS: u64 = 5_000 * NS_PER_MS;
 /// Retry delay after a failed precondition, in ms.
 pub(super) const POSTPONE_MS: u32 = 5_000;
 
 /// Outcome of an attempt, as reported to the ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RunEnd {
-    pub(super) end: AttemptEnd,
+pub(super) struct RunOutcome {
+    pub(super) end: AttemptOutcome,
     pub(super) message: String,
 }
 
@@ -34,12 +34,12 @@ pub(super) enum RunPhase {
     /// Waiting for the ledger to acknowledge the first renewal. No host code runs before that.
     Confirming,
     /// Waiting for the host's preconditions.
-    AskingGates {
+    CheckingPreconditions {
         /// When the check started, in BOOTTIME ns.
         since_ns: u64,
     },
     /// Waiting for the lock service to grant the run lock.
-    TakingLock,
+    AcquiringLock,
     /// Tasks are executing. An attempt that is stopped before any task starts also passes through
     /// this phase on its way to [`RunPhase::Stopping`].
     Running { lock: Option<RunLockGuard> },
@@ -50,32 +50,32 @@ pub(super) enum RunPhase {
         since_ns: u64,
     },
     /// The attempt has finished, and its run lock is being released.
-    ReleasingLock { end: RunEnd },
+    ReleasingLock { end: RunOutcome },
     /// The outcome is being written to the ledger.
     Reporting {
-        end: RunEnd,
+        end: RunOutcome,
         /// When the outcome was last sent, in BOOTTIME ns.
         sent_ns: Option<u64>,
     },
     /// Terminal state.
     #[default]
-    Over,
+    Finished,
 }
 
 /// Result of a precondition check or a run lock call.
-pub(super) enum HostAnswer {
+pub(super) enum HostResult {
     /// All preconditions passed.
-    GatesOpen,
-    LockTaken(RunLockGuard),
+    PreconditionsPassed,
+    LockAcquired(RunLockGuard),
     LockReleased,
     /// The attempt finishes with this outcome without running any task.
-    Refused(RunEnd),
+    Rejected(RunOutcome),
 }
 
 /// Progress of an attempt's tasks.
 pub(super) enum RunProgress {
     /// No task is running, and none will start.
-    Over(RunEnd),
+    Finished(RunOutcome),
     Unfinished {
         /// Tasks that can start now.
         ready: Vec<usize>,
@@ -85,7 +85,7 @@ pub(super) enum RunProgress {
 }
 
 /// Inputs to a state transition.
-pub(super) struct RunFacts<'a> {
+pub(super) struct PhaseInputs<'a> {
     pub(super) run: u64,
     pub(super) schedule: &'a Schedule,
     /// Current time, in BOOTTIME ns.
@@ -98,10 +98,10 @@ pub(super) struct RunFacts<'a> {
     /// Time until the first renewal must be sent or resent, in ns.
     pub(super) renewal_due_ns: u64,
     /// Whether the host has registered preconditions.
-    pub(super) gated: bool,
+    pub(super) has_preconditions: bool,
     /// Lock service for run locks, if configured.
     pub(super) locks: Option<&'a Arc<RunLockService>>,
-    pub(super) answer: Option<HostAnswer>,
+    pub(super) result: Option<HostResult>,
     /// Task progress. Used only in the phases that run tasks.
     pub(super) progress: RunProgress,
 }
@@ -109,13 +109,13 @@ pub(super) struct RunFacts<'a> {
 /// Side effect of a transition. The caller executes it with no mutex held.
 pub(super) enum RunAction {
     /// Run the next transition immediately.
-    LookAgain,
+    Continue,
     /// Run the next transition after this many ns, or when the thread is woken.
     Wait(u64),
     /// Send the first renewal.
     Confirm,
-    AskGates,
-    TakeLock(Arc<RunLockService>),
+    CheckPreconditions,
+    AcquireLock(Arc<RunLockService>),
     ReleaseLock(RunLockGuard),
     StartTasks {
         tasks: Vec<usize>,
@@ -124,14 +124,14 @@ pub(super) enum RunAction {
     },
     /// Send the outcome to the ledger.
     Report {
-        end: RunEnd,
+        end: RunOutcome,
         /// Whether this is a retransmission.
-        again: bool,
+        is_retry: bool,
     },
     /// Remove an attempt that never started. It is adopted again if the ledger still lists it.
     Discard,
     /// Remove the attempt and never start it again.
-    Forget,
+    Retire,
 }
 
 impl RunPhase {
@@ -141,8 +141,11 @@ impl RunPhase {
     }
 
     /// Returns whether the attempt has finished and no longer owns the run.
-    pub(super) fn has_ended(&self) -> bool {
-        matches!(self, RunPhase::ReleasingLock { .. } | RunPhase::Reporting { .. } | RunPhase::Over)
+    pub(super) fn is_finished(&self) -> bool {
+        matches!(
+            self,
+            RunPhase::ReleasingLock { .. } | RunPhase::Reporting { .. } | RunPhase::Finished
+        )
     }
 
     /// Returns the run lock, if tasks are running under one.
@@ -155,45 +158,49 @@ impl RunPhase {
 
     /// Returns the next phase and the action to execute. A lock granted after the attempt has
     /// finished is dropped, which releases it.
-    pub(super) fn next(self, mut facts: RunFacts<'_>) -> (RunPhase, RunAction) {
-        let (now_ns, stop, answer) = (facts.now_ns, facts.stop, facts.answer.take());
+    pub(super) fn next(self, mut inputs: PhaseInputs<'_>) -> (RunPhase, RunAction) {
+        let (now_ns, stop, result) = (inputs.now_ns, inputs.stop, inputs.result.take());
         match self {
-            RunPhase::Confirming if facts.confirmed => {
-                if facts.gated && stop == Stop::No {
-                    return (RunPhase::AskingGates { since_ns: now_ns }, RunAction::AskGates);
+            RunPhase::Confirming if inputs.confirmed => {
+                if inputs.has_preconditions && stop == Stop::No {
+                    return (
+                        RunPhase::CheckingPreconditions { since_ns: now_ns },
+                        RunAction::CheckPreconditions,
+                    );
                 }
-                after_gates(facts)
+                after_preconditions(inputs)
             }
-            RunPhase::Confirming if stop == Stop::Lost => (RunPhase::Over, RunAction::Discard),
-            RunPhase::Confirming if facts.renewal_due_ns == 0 => {
+            RunPhase::Confirming if stop == Stop::Lost => (RunPhase::Finished, RunAction::Discard),
+            RunPhase::Confirming if inputs.renewal_due_ns == 0 => {
                 (RunPhase::Confirming, RunAction::Confirm)
             }
-            RunPhase::Confirming => (RunPhase::Confirming, RunAction::Wait(facts.renewal_due_ns)),
-            RunPhase::AskingGates { since_ns } => match answer {
-                Some(HostAnswer::Refused(end)) => ended(end, None, stop),
-                Some(_) => after_gates(facts),
-                None if stop != Stop::No => {
-                    (RunPhase::Running { lock: None }, RunAction::LookAgain)
-                }
+            RunPhase::Confirming => (RunPhase::Confirming, RunAction::Wait(inputs.renewal_due_ns)),
+            RunPhase::CheckingPreconditions { since_ns } => match result {
+                Some(HostResult::Rejected(end)) => finish_attempt(end, None, stop),
+                Some(_) => after_preconditions(inputs),
+                None if stop != Stop::No => (RunPhase::Running { lock: None }, RunAction::Continue),
                 None => {
-                    let left_ns = GATE_LIMIT_NS.saturating_sub(now_ns.saturating_sub(since_ns));
+                    let left_ns =
+                        CALLBACK_TIMEOUT_NS.saturating_sub(now_ns.saturating_sub(since_ns));
                     if left_ns == 0 {
-                        return ended(late_gate(), None, stop);
+                        return finish_attempt(precondition_timeout(), None, stop);
                     }
-                    let next_ns = left_ns.min(facts.lease_left_ns.max(1));
-                    (RunPhase::AskingGates { since_ns }, RunAction::Wait(next_ns))
+                    let next_ns = left_ns.min(inputs.lease_left_ns.max(1));
+                    (RunPhase::CheckingPreconditions { since_ns }, RunAction::Wait(next_ns))
                 }
             },
-            RunPhase::TakingLock => match answer {
-                Some(HostAnswer::LockTaken(lock)) => {
-                    (RunPhase::Running { lock: Some(lock) }, RunAction::LookAgain)
+            RunPhase::AcquiringLock => match result {
+                Some(HostResult::LockAcquired(lock)) => {
+                    (RunPhase::Running { lock: Some(lock) }, RunAction::Continue)
                 }
-                Some(HostAnswer::Refused(end)) => ended(end, None, stop),
-                _ => (RunPhase::TakingLock, RunAction::Wait(facts.lease_left_ns.max(NS_PER_MS))),
+                Some(HostResult::Rejected(end)) => finish_attempt(end, None, stop),
+                _ => {
+                    (RunPhase::AcquiringLock, RunAction::Wait(inputs.lease_left_ns.max(NS_PER_MS)))
+                }
             },
-            RunPhase::Running { lock } if stop != Stop::No => stopping(lock, now_ns, facts),
-            RunPhase::Running { lock } => match facts.progress {
-                RunProgress::Over(end) => ended(end, lock, stop),
+            RunPhase::Running { lock } if stop != Stop::No => stopping(lock, now_ns, inputs),
+            RunPhase::Running { lock } => match inputs.progress {
+                RunProgress::Finished(end) => finish_attempt(end, lock, stop),
                 RunProgress::Unfinished { ready, next_ns } if ready.is_empty() => {
                     (RunPhase::Running { lock }, RunAction::Wait(next_ns))
                 }
@@ -201,37 +208,39 @@ impl RunPhase {
                     (RunPhase::Running { lock }, RunAction::StartTasks { tasks, next_ns })
                 }
             },
-            RunPhase::Stopping { lock, since_ns } => stopping(lock, since_ns, facts),
+            RunPhase::Stopping { lock, since_ns } => stopping(lock, since_ns, inputs),
             // Report the outcome even if the release failed: the lock will expire.
-            RunPhase::ReleasingLock { end } if answer.is_some() => {
-                (RunPhase::Reporting { end, sent_ns: None }, RunAction::LookAgain)
+            RunPhase::ReleasingLock { end } if result.is_some() => {
+                (RunPhase::Reporting { end, sent_ns: None }, RunAction::Continue)
             }
             RunPhase::ReleasingLock { end } => (
                 RunPhase::ReleasingLock { end },
-                RunAction::Wait(facts.lease_left_ns.max(NS_PER_MS)),
+                RunAction::Wait(inputs.lease_left_ns.max(NS_PER_MS)),
             ),
-            RunPhase::Reporting { .. } if stop == Stop::Lost => (RunPhase::Over, RunAction::Forget),
+            RunPhase::Reporting { .. } if stop == Stop::Lost => {
+                (RunPhase::Finished, RunAction::Retire)
+            }
             RunPhase::Reporting { end, sent_ns } => {
                 let wait_ns =
                     sent_ns.map_or(0, |sent_ns| (sent_ns + RESEND_NS).saturating_sub(now_ns));
                 if wait_ns > 0 {
                     return (RunPhase::Reporting { end, sent_ns }, RunAction::Wait(wait_ns));
                 }
-                let report = RunAction::Report { end: end.clone(), again: sent_ns.is_some() };
+                let report = RunAction::Report { end: end.clone(), is_retry: sent_ns.is_some() };
                 (RunPhase::Reporting { end, sent_ns: Some(now_ns) }, report)
             }
-            RunPhase::Over => (RunPhase::Over, RunAction::Forget),
+            RunPhase::Finished => (RunPhase::Finished, RunAction::Retire),
         }
     }
 }
 
 /// Transition after the preconditions pass: acquires the run lock if one is required.
-fn after_gates(facts: RunFacts<'_>) -> (RunPhase, RunAction) {
-    match facts.locks {
-        Some(locks) if facts.stop == Stop::No => {
-            (RunPhase::TakingLock, RunAction::TakeLock(locks.clone()))
+fn after_preconditions(inputs: PhaseInputs<'_>) -> (RunPhase, RunAction) {
+    match inputs.locks {
+        Some(locks) if inputs.stop == Stop::No => {
+            (RunPhase::AcquiringLock, RunAction::AcquireLock(locks.clone()))
         }
-        _ => (RunPhase::Running { lock: None }, RunAction::LookAgain),
+        _ => (RunPhase::Running { lock: None }, RunAction::Continue),
     }
 }
 
@@ -240,44 +249,49 @@ fn after_gates(facts: RunFacts<'_>) -> (RunPhase, RunAction) {
 fn stopping(
     lock: Option<RunLockGuard>,
     since_ns: u64,
-    facts: RunFacts<'_>,
+    inputs: PhaseInputs<'_>,
 ) -> (RunPhase, RunAction) {
-    if let RunProgress::Over(end) = facts.progress {
-        return ended(end, lock, facts.stop);
+    if let RunProgress::Finished(end) = inputs.progress {
+        return finish_attempt(end, lock, inputs.stop);
     }
-    let grace_ns = u64::from(facts.schedule.grace_ms) * NS_PER_MS;
-    let left_ns = grace_ns.saturating_sub(facts.now_ns.saturating_sub(since_ns));
+    let grace_ns = u64::from(inputs.schedule.grace_ms) * NS_PER_MS;
+    let left_ns = grace_ns.saturating_sub(inputs.now_ns.saturating_sub(since_ns));
     if left_ns > 0 {
         // No task can start now, and a handler that stops wakes the thread. Ignore a lost lease:
         // its remaining time of 0 would cause a busy loop.
-        let lease_ns = if facts.stop == Stop::Lost { u64::MAX } else { facts.lease_left_ns.max(1) };
+        let lease_ns =
+            if inputs.stop == Stop::Lost { u64::MAX } else { inputs.lease_left_ns.max(1) };
         return (RunPhase::Stopping { lock, since_ns }, RunAction::Wait(left_ns.min(lease_ns)));
     }
-    let why = facts.stop.as_str();
+    let reason = inputs.stop.as_str();
     tracing::error!(
-        schedule = facts.schedule.id,
-        run = facts.run,
-        why,
+        schedule = inputs.schedule.id,
+        run = inputs.run,
+        reason,
         "a handler did not stop within the grace period; its token will be fenced"
     );
-    let message = format!("did not stop within the grace period ({why})");
-    ended(RunEnd { end: AttemptEnd::Stuck, message }, lock, facts.stop)
+    let message = format!("did not stop within the grace period ({reason})");
+    finish_attempt(RunOutcome { end: AttemptOutcome::Stuck, message }, lock, inputs.stop)
 }
 
 /// Transition for a finished attempt. The run lock is released before the outcome is reported. A
 /// lost attempt reports nothing and drops its lock, which releases it in the background.
-fn ended(end: RunEnd, lock: Option<RunLockGuard>, stop: Stop) -> (RunPhase, RunAction) {
+fn finish_attempt(
+    end: RunOutcome,
+    lock: Option<RunLockGuard>,
+    stop: Stop,
+) -> (RunPhase, RunAction) {
     match lock {
-        _ if stop == Stop::Lost => (RunPhase::Over, RunAction::Forget),
+        _ if stop == Stop::Lost => (RunPhase::Finished, RunAction::Retire),
         Some(lock) => (RunPhase::ReleasingLock { end }, RunAction::ReleaseLock(lock)),
-        None => (RunPhase::Reporting { end, sent_ns: None }, RunAction::LookAgain),
+        None => (RunPhase::Reporting { end, sent_ns: None }, RunAction::Continue),
     }
 }
 
 /// Returns the outcome for a precondition timeout.
-fn late_gate() -> RunEnd {
-    RunEnd {
-        end: AttemptEnd::Postponed { retry_ms: POSTPONE_MS },
+fn precondition_timeout() -> RunOutcome {
+    RunOutcome {
+        end: AttemptOutcome::Postponed { retry_ms: POSTPONE_MS },
         message: "a precondition timed out".to_owned(),
     }
 }
@@ -323,45 +337,45 @@ mod tests {
     }
 
     /// Test harness: an attempt's phase and the inputs to its next transitions.
-    struct Walk {
+    struct PhaseHarness {
         phase: RunPhase,
         schedule: Schedule,
         now_ns: u64,
         stop: Stop,
         confirmed: bool,
-        gated: bool,
+        has_preconditions: bool,
         locks: Arc<RunLockService>,
         released: Receiver<u64>,
     }
 
-    impl Walk {
+    impl PhaseHarness {
         /// Starts in `phase`, with preconditions and a lock service configured.
-        fn from(phase: RunPhase) -> Walk {
+        fn from(phase: RunPhase) -> PhaseHarness {
             let (send, released) = channel();
             let workers = crate::base::worker_pool::WorkerPool::unbounded("test");
             let service = Arc::new(ReportingLocks(Mutex::new(send)));
             let locks = RunLockService::new(service, workers).unwrap();
-            Walk {
+            PhaseHarness {
                 phase,
                 schedule: Schedule { grace_ms: 2_000, ..Schedule::default() },
                 now_ns: 100 * S,
                 stop: Stop::No,
                 confirmed: true,
-                gated: true,
+                has_preconditions: true,
                 locks: Arc::new(locks),
                 released,
             }
         }
 
         fn lock(&self) -> RunLockGuard {
-            match self.locks.take("run", Duration::from_secs(60), self.now_ns) {
-                RunLockOutcome::Held(held) => held,
+            match self.locks.acquire("run", Duration::from_secs(60), self.now_ns) {
+                RunLockOutcome::Acquired(held) => held,
                 _ => panic!("the lock is not free"),
             }
         }
 
-        fn step(&mut self, answer: Option<HostAnswer>, progress: RunProgress) -> RunAction {
-            let facts = RunFacts {
+        fn step(&mut self, result: Option<HostResult>, progress: RunProgress) -> RunAction {
+            let inputs = PhaseInputs {
                 run: 1,
                 schedule: &self.schedule,
                 now_ns: self.now_ns,
@@ -369,22 +383,22 @@ mod tests {
                 lease_left_ns: if self.stop == Stop::Lost { 0 } else { 10 * S },
                 confirmed: self.confirmed,
                 renewal_due_ns: 0,
-                gated: self.gated,
+                has_preconditions: self.has_preconditions,
                 locks: Some(&self.locks),
-                answer,
+                result,
                 progress,
             };
-            let (phase, action) = std::mem::take(&mut self.phase).next(facts);
+            let (phase, action) = std::mem::take(&mut self.phase).next(inputs);
             self.phase = phase;
             action
         }
 
-        fn look(&mut self) -> RunAction {
-            self.step(None, going(&[]))
+        fn poll(&mut self) -> RunAction {
+            self.step(None, unfinished_with(&[]))
         }
 
-        fn answer(&mut self, answer: HostAnswer) -> RunAction {
-            self.step(Some(answer), going(&[]))
+        fn deliver(&mut self, result: HostResult) -> RunAction {
+            self.step(Some(result), unfinished_with(&[]))
         }
 
         /// Waits for the background release and returns whether it happened.
@@ -393,140 +407,155 @@ mod tests {
         }
     }
 
-    fn going(ready: &[usize]) -> RunProgress {
+    fn unfinished_with(ready: &[usize]) -> RunProgress {
         RunProgress::Unfinished { ready: ready.to_vec(), next_ns: 5 * S }
     }
 
-    fn end(end: AttemptEnd) -> RunEnd {
-        RunEnd { end, message: String::new() }
+    fn end(end: AttemptOutcome) -> RunOutcome {
+        RunOutcome { end, message: String::new() }
     }
 
-    fn over(how: AttemptEnd) -> RunProgress {
-        RunProgress::Over(end(how))
+    fn finished(outcome: AttemptOutcome) -> RunProgress {
+        RunProgress::Finished(end(outcome))
     }
 
     #[test]
-    fn an_attempt_goes_through_all_phases_and_its_end_is_sent_until_it_is_answered() {
-        let mut walk = Walk::from(RunPhase::Confirming);
-        walk.confirmed = false;
-        assert!(matches!(walk.look(), RunAction::Confirm));
-        walk.confirmed = true;
-        assert!(matches!(walk.look(), RunAction::AskGates));
-        assert!(matches!(walk.look(), RunAction::Wait(GATE_LIMIT_NS)));
-        assert!(matches!(walk.answer(HostAnswer::GatesOpen), RunAction::TakeLock(_)));
-        let taken = HostAnswer::LockTaken(walk.lock());
-        assert!(matches!(walk.answer(taken), RunAction::LookAgain));
-        let RunAction::StartTasks { tasks, .. } = walk.step(None, going(&[0, 2])) else {
+    fn attempt_passes_all_phases_and_resends_its_outcome() {
+        let mut harness = PhaseHarness::from(RunPhase::Confirming);
+        harness.confirmed = false;
+        assert!(matches!(harness.poll(), RunAction::Confirm));
+        harness.confirmed = true;
+        assert!(matches!(harness.poll(), RunAction::CheckPreconditions));
+        assert!(matches!(harness.poll(), RunAction::Wait(CALLBACK_TIMEOUT_NS)));
+        assert!(matches!(
+            harness.deliver(HostResult::PreconditionsPassed),
+            RunAction::AcquireLock(_)
+        ));
+        let acquired = HostResult::LockAcquired(harness.lock());
+        assert!(matches!(harness.deliver(acquired), RunAction::Continue));
+        let RunAction::StartTasks { tasks, .. } = harness.step(None, unfinished_with(&[0, 2]))
+        else {
             panic!("no task was started");
         };
         assert_eq!(tasks, [0, 2]);
-        assert!(matches!(walk.look(), RunAction::Wait(next) if next == 5 * S));
-        assert!(!walk.phase.has_ended());
+        assert!(matches!(harness.poll(), RunAction::Wait(next) if next == 5 * S));
+        assert!(!harness.phase.is_finished());
 
-        let done = walk.step(None, over(AttemptEnd::Succeeded));
-        assert!(matches!(done, RunAction::ReleaseLock(_)) && walk.phase.has_ended());
-        assert!(matches!(walk.look(), RunAction::Wait(_)), "the lock is released first");
-        assert!(matches!(walk.answer(HostAnswer::LockReleased), RunAction::LookAgain));
-        assert!(matches!(walk.look(), RunAction::Report { again: false, .. }));
-        assert!(matches!(walk.look(), RunAction::Wait(RESEND_NS)));
-        walk.now_ns += RESEND_NS;
-        let RunAction::Report { end: sent, again: true } = walk.look() else {
+        let done = harness.step(None, finished(AttemptOutcome::Succeeded));
+        assert!(matches!(done, RunAction::ReleaseLock(_)) && harness.phase.is_finished());
+        assert!(matches!(harness.poll(), RunAction::Wait(_)), "the lock is released first");
+        assert!(matches!(harness.deliver(HostResult::LockReleased), RunAction::Continue));
+        assert!(matches!(harness.poll(), RunAction::Report { is_retry: false, .. }));
+        assert!(matches!(harness.poll(), RunAction::Wait(RESEND_NS)));
+        harness.now_ns += RESEND_NS;
+        let RunAction::Report { end: sent, is_retry: true } = harness.poll() else {
             panic!("the outcome was not resent");
         };
-        assert_eq!(sent, end(AttemptEnd::Succeeded));
+        assert_eq!(sent, end(AttemptOutcome::Succeeded));
         // Another attempt may own the run by now.
-        walk.stop = Stop::Lost;
-        assert!(matches!(walk.look(), RunAction::Forget));
+        harness.stop = Stop::Lost;
+        assert!(matches!(harness.poll(), RunAction::Retire));
     }
 
     #[test]
-    fn phases_that_a_run_does_not_need_are_left_out() {
-        let mut walk = Walk::from(RunPhase::Confirming);
-        walk.gated = false;
-        assert!(matches!(walk.look(), RunAction::TakeLock(_)));
-        let mut walk = Walk::from(RunPhase::Confirming);
-        walk.stop = Stop::Cancelled;
-        assert!(matches!(walk.look(), RunAction::LookAgain));
-        assert!(matches!(walk.phase, RunPhase::Running { lock: None }));
+    fn unneeded_phases_are_skipped() {
+        let mut harness = PhaseHarness::from(RunPhase::Confirming);
+        harness.has_preconditions = false;
+        assert!(matches!(harness.poll(), RunAction::AcquireLock(_)));
+        let mut harness = PhaseHarness::from(RunPhase::Confirming);
+        harness.stop = Stop::Cancelled;
+        assert!(matches!(harness.poll(), RunAction::Continue));
+        assert!(matches!(harness.phase, RunPhase::Running { lock: None }));
     }
 
     #[test]
-    fn an_attempt_that_the_ledger_refuses_is_not_begun() {
-        let mut walk = Walk::from(RunPhase::Confirming);
-        (walk.confirmed, walk.stop) = (false, Stop::Lost);
-        assert!(matches!(walk.look(), RunAction::Discard));
+    fn attempt_rejected_by_ledger_never_starts() {
+        let mut harness = PhaseHarness::from(RunPhase::Confirming);
+        (harness.confirmed, harness.stop) = (false, Stop::Lost);
+        assert!(matches!(harness.poll(), RunAction::Discard));
     }
 
     #[test]
-    fn the_lock_of_a_run_that_is_lost_meanwhile_is_given_back() {
-        let mut walk = Walk::from(RunPhase::TakingLock);
-        walk.stop = Stop::Lost;
-        assert!(matches!(walk.look(), RunAction::Wait(NS_PER_MS)));
-        let taken = HostAnswer::LockTaken(walk.lock());
-        assert!(matches!(walk.answer(taken), RunAction::LookAgain));
-        assert!(matches!(walk.step(None, over(AttemptEnd::Failed)), RunAction::Forget));
-        assert!(matches!(walk.phase, RunPhase::Over) && walk.is_released());
+    fn lost_attempt_releases_its_lock() {
+        let mut harness = PhaseHarness::from(RunPhase::AcquiringLock);
+        harness.stop = Stop::Lost;
+        assert!(matches!(harness.poll(), RunAction::Wait(NS_PER_MS)));
+        let acquired = HostResult::LockAcquired(harness.lock());
+        assert!(matches!(harness.deliver(acquired), RunAction::Continue));
+        assert!(matches!(harness.step(None, finished(AttemptOutcome::Failed)), RunAction::Retire));
+        assert!(matches!(harness.phase, RunPhase::Finished) && harness.is_released());
     }
 
     #[test]
-    fn a_lock_that_comes_after_the_end_is_given_back() {
-        let mut walk =
-            Walk::from(RunPhase::Reporting { end: end(AttemptEnd::Failed), sent_ns: None });
-        let taken = HostAnswer::LockTaken(walk.lock());
-        assert!(matches!(walk.answer(taken), RunAction::Report { .. }) && walk.is_released());
+    fn lock_granted_after_finish_is_released() {
+        let mut harness = PhaseHarness::from(RunPhase::Reporting {
+            end: end(AttemptOutcome::Failed),
+            sent_ns: None,
+        });
+        let acquired = HostResult::LockAcquired(harness.lock());
+        assert!(
+            matches!(harness.deliver(acquired), RunAction::Report { .. }) && harness.is_released()
+        );
     }
 
     #[test]
-    fn a_run_that_is_cancelled_while_gates_are_asked_ends_without_their_answer() {
-        let mut walk = Walk::from(RunPhase::AskingGates { since_ns: 100 * S });
-        walk.stop = Stop::Cancelled;
-        assert!(matches!(walk.look(), RunAction::LookAgain));
-        assert!(matches!(walk.step(None, over(AttemptEnd::Cancelled)), RunAction::LookAgain));
+    fn cancellation_does_not_wait_for_preconditions() {
+        let mut harness = PhaseHarness::from(RunPhase::CheckingPreconditions { since_ns: 100 * S });
+        harness.stop = Stop::Cancelled;
+        assert!(matches!(harness.poll(), RunAction::Continue));
+        assert!(matches!(
+            harness.step(None, finished(AttemptOutcome::Cancelled)),
+            RunAction::Continue
+        ));
         // The late precondition result is ignored.
-        let RunAction::Report { end: sent, .. } = walk.answer(HostAnswer::GatesOpen) else {
+        let RunAction::Report { end: sent, .. } = harness.deliver(HostResult::PreconditionsPassed)
+        else {
             panic!("the outcome was not reported");
         };
-        assert_eq!(sent, end(AttemptEnd::Cancelled));
+        assert_eq!(sent, end(AttemptOutcome::Cancelled));
     }
 
     #[test]
-    fn a_gate_that_refuses_or_is_late_puts_the_run_off() {
-        let postponed = AttemptEnd::Postponed { retry_ms: POSTPONE_MS };
-        let mut walk = Walk::from(RunPhase::AskingGates { since_ns: 100 * S });
-        assert!(matches!(walk.answer(HostAnswer::Refused(end(postponed))), RunAction::LookAgain));
-        assert!(matches!(&walk.phase, RunPhase::Reporting { end, .. } if end.end == postponed));
+    fn failed_or_slow_precondition_postpones_the_run() {
+        let postponed = AttemptOutcome::Postponed { retry_ms: POSTPONE_MS };
+        let mut harness = PhaseHarness::from(RunPhase::CheckingPreconditions { since_ns: 100 * S });
+        assert!(matches!(
+            harness.deliver(HostResult::Rejected(end(postponed))),
+            RunAction::Continue
+        ));
+        assert!(matches!(&harness.phase, RunPhase::Reporting { end, .. } if end.end == postponed));
 
-        let mut walk = Walk::from(RunPhase::AskingGates { since_ns: 100 * S });
-        walk.now_ns += GATE_LIMIT_NS - 1;
-        assert!(matches!(walk.look(), RunAction::Wait(1)));
-        walk.now_ns += 1;
-        assert!(matches!(walk.look(), RunAction::LookAgain));
-        assert!(matches!(&walk.phase, RunPhase::Reporting { end, .. } if end.end == postponed));
+        let mut harness = PhaseHarness::from(RunPhase::CheckingPreconditions { since_ns: 100 * S });
+        harness.now_ns += CALLBACK_TIMEOUT_NS - 1;
+        assert!(matches!(harness.poll(), RunAction::Wait(1)));
+        harness.now_ns += 1;
+        assert!(matches!(harness.poll(), RunAction::Continue));
+        assert!(matches!(&harness.phase, RunPhase::Reporting { end, .. } if end.end == postponed));
     }
 
     #[test]
-    fn a_handler_that_does_not_stop_within_the_grace_is_stuck() {
-        let mut walk = Walk::from(RunPhase::Confirming);
-        walk.phase = RunPhase::Running { lock: Some(walk.lock()) };
-        walk.stop = Stop::TimedOut;
-        assert!(matches!(walk.look(), RunAction::Wait(left) if left == 2 * S));
-        walk.now_ns += 2 * S - 1;
-        assert!(matches!(walk.look(), RunAction::Wait(1)) && !walk.phase.has_ended());
-        walk.now_ns += 1;
-        assert!(matches!(walk.look(), RunAction::ReleaseLock(_)));
-        let RunPhase::ReleasingLock { end } = &walk.phase else {
+    fn handler_that_outlasts_grace_period_is_stuck() {
+        let mut harness = PhaseHarness::from(RunPhase::Confirming);
+        harness.phase = RunPhase::Running { lock: Some(harness.lock()) };
+        harness.stop = Stop::TimedOut;
+        assert!(matches!(harness.poll(), RunAction::Wait(left) if left == 2 * S));
+        harness.now_ns += 2 * S - 1;
+        assert!(matches!(harness.poll(), RunAction::Wait(1)) && !harness.phase.is_finished());
+        harness.now_ns += 1;
+        assert!(matches!(harness.poll(), RunAction::ReleaseLock(_)));
+        let RunPhase::ReleasingLock { end } = &harness.phase else {
             panic!("the lock was not released")
         };
-        assert_eq!(end.end, AttemptEnd::Stuck);
+        assert_eq!(end.end, AttemptOutcome::Stuck);
         assert_eq!(end.message, "did not stop within the grace period (timed_out)");
     }
 
     // Regression test: the main thread used to spin until the handler returned.
     #[test]
-    fn a_lost_run_whose_handler_goes_on_is_not_looked_at_again_at_once() {
-        let mut walk = Walk::from(RunPhase::Running { lock: None });
-        walk.stop = Stop::Lost;
+    fn lost_attempt_with_running_handler_does_not_spin() {
+        let mut harness = PhaseHarness::from(RunPhase::Running { lock: None });
+        harness.stop = Stop::Lost;
         let unfinished = RunProgress::Unfinished { ready: Vec::new(), next_ns: 0 };
-        assert!(matches!(walk.step(None, unfinished), RunAction::Wait(left) if left == 2 * S));
+        assert!(matches!(harness.step(None, unfinished), RunAction::Wait(left) if left == 2 * S));
     }
 }

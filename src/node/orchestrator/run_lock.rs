@@ -9,19 +9,19 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use super::phase::{HostAnswer, RunEnd};
+use super::phase::{HostResult, RunOutcome};
 use super::{Orchestrator, OrchestratorCore};
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Error, Result, Status, Token};
-use crate::ledger::schedules::{AttemptEnd, Schedule};
+use crate::ledger::schedules::{AttemptOutcome, Schedule};
 use crate::node::options::{LockOptions, Renew, TTL_MAX, TTL_MIN};
 use crate::node::session::Session;
 use crate::orchestrator::themis;
 use crate::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 
 /// Timeout for lock service calls.
-const LIMIT: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry delay when the state of the lock cannot be determined, in ms.
 const RETRY_MS: u32 = 5_000;
 
@@ -36,9 +36,9 @@ pub(super) struct RunLockService {
 }
 
 pub(super) enum RunLockOutcome {
-    Held(RunLockGuard),
+    Acquired(RunLockGuard),
     /// Held by the named node; `<unknown>` if the service does not report the holder.
-    Peer(String),
+    HeldByPeer(String),
     Unknown(Error),
 }
 
@@ -58,59 +58,61 @@ impl RunLockService {
         })
     }
 
-    fn turn(&self, key: &str) -> Arc<Mutex<()>> {
+    fn key_mutex(&self, key: &str) -> Arc<Mutex<()>> {
         lock(&self.keys).entry(key.to_owned()).or_default().clone()
     }
 
     /// Returns the service's maximum TTL, in ns.
-    fn most_ns(&self) -> u64 {
+    fn max_ttl_ns(&self) -> u64 {
         u64::try_from(self.caps.ttl_max.as_nanos()).unwrap_or(u64::MAX)
     }
 
     /// Acquires a lock for the duration `duration`, starting at `now_ns`. If that exceeds the
-    /// service's maximum TTL, `RunLockGuard::prolong` renews the lock during the run.
-    pub(super) fn take(
+    /// service's maximum TTL, `RunLockGuard::renew_if_due` renews the lock during the run.
+    pub(super) fn acquire(
         self: &Arc<Self>,
         key: &str,
-        wanted: Duration,
+        duration: Duration,
         now_ns: u64,
     ) -> RunLockOutcome {
-        let turn = self.turn(key);
-        let _one = lock(&turn);
-        let ttl = self.caps.ttl(wanted).min(self.caps.ttl_max);
-        let mine = lock(&self.held).contains(key);
-        let asked = if mine {
+        let key_mutex = self.key_mutex(key);
+        let _guard = lock(&key_mutex);
+        let ttl = self.caps.round_ttl(duration).min(self.caps.ttl_max);
+        let is_held_locally = lock(&self.held).contains(key);
+        let result = if is_held_locally {
             Ok(AcquireOutcome::Held { token: 0 })
         } else {
-            self.service.try_acquire(key.as_bytes(), ttl, LIMIT)
+            self.service.try_acquire(key.as_bytes(), ttl, CALL_TIMEOUT)
         };
-        match asked {
+        match result {
             Ok(AcquireOutcome::Acquired { token }) => {
                 lock(&self.held).insert(key.to_owned());
-                let wanted_ns =
-                    now_ns.saturating_add(u64::try_from(wanted.as_nanos()).unwrap_or(u64::MAX));
-                RunLockOutcome::Held(RunLockGuard {
+                let needed_until_ns =
+                    now_ns.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
+                RunLockOutcome::Acquired(RunLockGuard {
                     locks: self.clone(),
                     key: key.to_owned(),
                     token,
-                    given: false,
-                    wanted_ns,
-                    taken_ns: now_ns,
+                    is_released: false,
+                    needed_until_ns,
+                    renewed_ns: now_ns,
                 })
             }
             Ok(AcquireOutcome::Held { .. }) => {
-                let holder = self.service.holder(key.as_bytes(), LIMIT).ok().flatten();
-                RunLockOutcome::Peer(holder.map_or_else(|| "<unknown>".to_owned(), |h| h.node))
+                let holder = self.service.holder(key.as_bytes(), CALL_TIMEOUT).ok().flatten();
+                RunLockOutcome::HeldByPeer(
+                    holder.map_or_else(|| "<unknown>".to_owned(), |h| h.node),
+                )
             }
             Err(error) => RunLockOutcome::Unknown(error),
         }
     }
 
-    fn give(&self, key: &str, token: u64) {
-        let turn = self.turn(key);
-        let _one = lock(&turn);
+    fn release(&self, key: &str, token: u64) {
+        let key_mutex = self.key_mutex(key);
+        let _guard = lock(&key_mutex);
         lock(&self.held).remove(key);
-        match self.service.release(key.as_bytes(), token, LIMIT) {
+        match self.service.release(key.as_bytes(), token, CALL_TIMEOUT) {
             Ok(true) => {}
             Ok(false) => tracing::debug!(key, "the run lock expired before the run finished"),
             Err(error) => {
@@ -125,32 +127,37 @@ pub(super) struct RunLockGuard {
     locks: Arc<RunLockService>,
     key: String,
     token: u64,
-    given: bool,
+    is_released: bool,
     /// Time until which the lock is needed, in BOOTTIME ns.
-    wanted_ns: u64,
+    needed_until_ns: u64,
     /// When the lock was acquired or last renewed, in BOOTTIME ns.
-    taken_ns: u64,
+    renewed_ns: u64,
 }
 
 impl RunLockGuard {
     /// Renews the lock at half its TTL if it is needed beyond its current expiry. Renews in the
     /// background, or inline if `manual` is set.
-    pub(super) fn prolong(&mut self, now_ns: u64, manual: bool) {
-        let most_ns = self.locks.most_ns();
-        let ends_ns = self.taken_ns.saturating_add(most_ns);
+    pub(super) fn renew_if_due(&mut self, now_ns: u64, manual: bool) {
+        let max_ttl_ns = self.locks.max_ttl_ns();
+        let expiry_ns = self.renewed_ns.saturating_add(max_ttl_ns);
         if !self.locks.caps.renew
-            || self.wanted_ns <= ends_ns
-            || now_ns < self.taken_ns.saturating_add(most_ns / 2)
+            || self.needed_until_ns <= expiry_ns
+            || now_ns < self.renewed_ns.saturating_add(max_ttl_ns / 2)
         {
             return;
         }
-        self.taken_ns = now_ns;
-        let ttl = Duration::from_nanos(self.wanted_ns.saturating_sub(now_ns).min(most_ns));
+        self.renewed_ns = now_ns;
+        let ttl = Duration::from_nanos(self.needed_until_ns.saturating_sub(now_ns).min(max_ttl_ns));
         let (locks, key, token) = (self.locks.clone(), self.key.clone(), self.token);
         let renew = move || {
-            let turn = locks.turn(&key);
-            let _one = lock(&turn);
-            match locks.service.renew(key.as_bytes(), token, locks.caps.ttl(ttl), LIMIT) {
+            let key_mutex = locks.key_mutex(&key);
+            let _guard = lock(&key_mutex);
+            match locks.service.renew(
+                key.as_bytes(),
+                token,
+                locks.caps.round_ttl(ttl),
+                CALL_TIMEOUT,
+            ) {
                 Ok(true) => {}
                 Ok(false) => tracing::warn!(key, "the run lock expired during the run"),
                 Err(error) => tracing::warn!(key, %error, "cannot renew the run lock"),
@@ -163,10 +170,10 @@ impl RunLockGuard {
         }
     }
 
-    fn give(mut self) {
-        self.given = true;
-        let give = || self.locks.give(&self.key, self.token);
-        if catch_unwind(AssertUnwindSafe(give)).is_err() {
+    fn release(mut self) {
+        self.is_released = true;
+        let release = || self.locks.release(&self.key, self.token);
+        if catch_unwind(AssertUnwindSafe(release)).is_err() {
             tracing::error!(key = self.key, "the lock service panicked");
         }
     }
@@ -174,22 +181,28 @@ impl RunLockGuard {
 
 impl Drop for RunLockGuard {
     fn drop(&mut self) {
-        if self.given {
+        if self.is_released {
             return;
         }
         let (locks, key, token) = (self.locks.clone(), self.key.clone(), self.token);
         // Build the new guard inside the job. If `submit` fails and drops the job, a captured guard
         // would re-enter this destructor.
-        let held =
-            move || RunLockGuard { locks, key, token, given: false, wanted_ns: 0, taken_ns: 0 };
-        if let Err(error) = self.locks.workers.submit(Box::new(move || held().give())) {
+        let held = move || RunLockGuard {
+            locks,
+            key,
+            token,
+            is_released: false,
+            needed_until_ns: 0,
+            renewed_ns: 0,
+        };
+        if let Err(error) = self.locks.workers.submit(Box::new(move || held().release())) {
             tracing::warn!(key = self.key, %error, "cannot release the run lock; it will expire");
         }
     }
 }
 
-fn refused(end: AttemptEnd, message: String) -> HostAnswer {
-    HostAnswer::Refused(RunEnd { end, message })
+fn rejected(end: AttemptOutcome, message: String) -> HostResult {
+    HostResult::Rejected(RunOutcome { end, message })
 }
 
 /// Returns the run lock TTL: ThemisDB's formula, with a 24-hour window for other schedules.
@@ -199,36 +212,36 @@ fn ttl_of(schedule: &Schedule) -> Duration {
 
 impl OrchestratorCore {
     /// Runs a blocking call on the thread pool and queues its result for the main thread.
-    pub(super) fn aside(
+    pub(super) fn run_blocking(
         self: &Arc<Self>,
         key: (u64, u64),
-        call: impl FnOnce() -> HostAnswer + Send + 'static,
+        call: impl FnOnce() -> HostResult + Send + 'static,
     ) {
-        let shared: Weak<OrchestratorCore> = Arc::downgrade(self);
+        let core: Weak<OrchestratorCore> = Arc::downgrade(self);
         let body = move || {
-            let answer = catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| {
-                refused(AttemptEnd::Failed, "the lock service panicked".to_owned())
+            let result = catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| {
+                rejected(AttemptOutcome::Failed, "the lock service panicked".to_owned())
             });
-            if let Some(shared) = shared.upgrade() {
-                lock(&shared.lock_ends).push((key, answer));
-                shared.wake.raise();
+            if let Some(core) = core.upgrade() {
+                lock(&core.host_results).push((key, result));
+                core.wake.raise();
             }
         };
         if self.manual {
             return body();
         }
         if let Err(error) = self.session.context.workers.submit(Box::new(body)) {
-            let answer = refused(
-                AttemptEnd::Postponed { retry_ms: RETRY_MS },
+            let result = rejected(
+                AttemptOutcome::Postponed { retry_ms: RETRY_MS },
                 format!("cannot start a thread for the pre-run checks: {error}"),
             );
-            lock(&self.lock_ends).push((key, answer));
+            lock(&self.host_results).push((key, result));
             self.wake.raise();
         }
     }
 
     /// Starts acquiring a run lock asynchronously.
-    pub(super) fn take_lock(
+    pub(super) fn acquire_lock(
         self: &Arc<Self>,
         key: (u64, u64),
         locks: Arc<RunLockService>,
@@ -237,15 +250,15 @@ impl OrchestratorCore {
     ) {
         let (schedule, target, now_ns) =
             (schedule.clone(), target.to_owned(), self.now().boottime_ns);
-        self.aside(key, move || {
+        self.run_blocking(key, move || {
             let id = schedule.id.as_str();
             let name = if target.is_empty() { id.to_owned() } else { format!("{id}/{target}") };
-            match locks.take(&name, ttl_of(&schedule), now_ns) {
-                RunLockOutcome::Held(held) => HostAnswer::LockTaken(held),
-                RunLockOutcome::Peer(node) => {
+            match locks.acquire(&name, ttl_of(&schedule), now_ns) {
+                RunLockOutcome::Acquired(held) => HostResult::LockAcquired(held),
+                RunLockOutcome::HeldByPeer(node) => {
                     tracing::debug!("schedule {id} skipped — lock held by peer {node}");
-                    refused(
-                        AttemptEnd::Skipped,
+                    rejected(
+                        AttemptOutcome::Skipped,
                         format!("Skipped: distributed lock held by peer {node}"),
                     )
                 }
@@ -255,8 +268,8 @@ impl OrchestratorCore {
                         %error,
                         "cannot acquire the run lock; postponing the run"
                     );
-                    refused(
-                        AttemptEnd::Postponed { retry_ms: RETRY_MS },
+                    rejected(
+                        AttemptOutcome::Postponed { retry_ms: RETRY_MS },
                         format!("cannot acquire the run lock: {error}"),
                     )
                 }
@@ -265,10 +278,10 @@ impl OrchestratorCore {
     }
 
     /// Starts releasing a run lock. The run's outcome is reported after the release completes.
-    pub(super) fn give_lock(self: &Arc<Self>, key: (u64, u64), held: RunLockGuard) {
-        self.aside(key, move || {
-            held.give();
-            HostAnswer::LockReleased
+    pub(super) fn release_lock(self: &Arc<Self>, key: (u64, u64), held: RunLockGuard) {
+        self.run_blocking(key, move || {
+            held.release();
+            HostResult::LockReleased
         });
     }
 }
@@ -277,16 +290,16 @@ impl Orchestrator {
     /// Rejects a schedule whose run lock TTL exceeds the maximum of this node's lock service,
     /// unless the service supports renewal.
     pub(super) fn check_lock(&self, schedule: &Schedule) -> Result<()> {
-        let Some(locks) = lock(&self.0.shared.locks).clone() else { return Ok(()) };
-        let (ttl, most) = (ttl_of(schedule), locks.caps.ttl_max);
-        if !themis::has_ttl(schedule) || locks.caps.renew || ttl <= most {
+        let Some(locks) = lock(&self.0.core.locks).clone() else { return Ok(()) };
+        let (ttl, max_ttl) = (ttl_of(schedule), locks.caps.ttl_max);
+        if !themis::has_ttl(schedule) || locks.caps.renew || ttl <= max_ttl {
             return Ok(());
         }
-        let (ttl, most) = (ttl.as_millis(), most.as_millis());
+        let (ttl, max_ttl) = (ttl.as_millis(), max_ttl.as_millis());
         Err(Error::invalid(
             "lock_ttl_ms",
             format_args!(
-                "runs need a lock TTL of {ttl} ms, but the lock service's maximum is {most} ms"
+                "runs need a lock TTL of {ttl} ms, but the lock service's maximum is {max_ttl} ms"
             ),
         ))
     }
@@ -302,11 +315,11 @@ impl Orchestrator {
     /// [`Status::InvalidArgument`] if the service's capabilities are inconsistent;
     /// [`Status::Closed`].
     pub fn set_distributed_lock(&self, service: Option<Arc<dyn LockService>>) -> Result<()> {
-        self.0.shared.check()?;
-        let workers = self.0.shared.session.context.workers.clone();
+        self.0.core.check()?;
+        let workers = self.0.core.session.context.workers.clone();
         let locks =
             service.map(|service| RunLockService::new(service, workers)).transpose()?.map(Arc::new);
-        *lock(&self.0.shared.locks) = locks;
+        *lock(&self.0.core.locks) = locks;
         Ok(())
     }
 }
@@ -339,7 +352,7 @@ impl LockService for SessionLockService {
         }
     }
 
-    fn try_acquire(&self, key: &[u8], ttl: Duration, _limit: Duration) -> Result<AcquireOutcome> {
+    fn try_acquire(&self, key: &[u8], ttl: Duration, _timeout: Duration) -> Result<AcquireOutcome> {
         let options = LockOptions { ttl, renew: Renew::Manual, ..LockOptions::default() };
         match self.0.try_acquire_token(key, &options) {
             Ok(token) => Ok(AcquireOutcome::Acquired { token: token.0 }),
@@ -350,7 +363,7 @@ impl LockService for SessionLockService {
         }
     }
 
-    fn release(&self, key: &[u8], token: u64, _limit: Duration) -> Result<bool> {
+    fn release(&self, key: &[u8], token: u64, _timeout: Duration) -> Result<bool> {
         match self.0.release(key, Token(token)) {
             Ok(()) => Ok(true),
             Err(e) if e.status() == Status::NotHolder => Ok(false),
@@ -358,7 +371,7 @@ impl LockService for SessionLockService {
         }
     }
 
-    fn renew(&self, key: &[u8], token: u64, ttl: Duration, _limit: Duration) -> Result<bool> {
+    fn renew(&self, key: &[u8], token: u64, ttl: Duration, _timeout: Duration) -> Result<bool> {
         match self.0.renew(key, Token(token), ttl) {
             Ok(_) => Ok(true),
             Err(e) if e.status() == Status::NotHolder => Ok(false),
@@ -366,7 +379,7 @@ impl LockService for SessionLockService {
         }
     }
 
-    fn holder(&self, key: &[u8], _limit: Duration) -> Result<Option<ReportedHolder>> {
+    fn holder(&self, key: &[u8], _timeout: Duration) -> Result<Option<ReportedHolder>> {
         let holder = self.0.holder(key)?;
         Ok(holder.map(|h| ReportedHolder {
             node: h.node,

@@ -20,32 +20,33 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use super::context::{RunAttempt, Stop, TaskContext, TaskResult};
 use super::phase::{
-    GATE_LIMIT_NS, HostAnswer, RESEND_NS, RunAction, RunEnd, RunFacts, RunPhase, RunProgress,
+    CALLBACK_TIMEOUT_NS, HostResult, PhaseInputs, RESEND_NS, RunAction, RunOutcome, RunPhase,
+    RunProgress,
 };
 use super::{Handler, OrchestratorCore};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Clock, Moment, Token};
 use crate::ledger::schedules::{
-    self, AttemptEnd, OrchAnswer, OrchOp, RunState, Schedule, TaskRecord, WindowClosePolicy,
+    self, AttemptOutcome, OrchOp, OrchOutcome, RunState, Schedule, TaskRecord, WindowClosePolicy,
 };
 use crate::ledger::{ComponentOutcome, Outcome};
-use crate::orchestrator::dag::{DagDecision, TaskStage, advance, pause_ms, tries_again};
+use crate::orchestrator::dag::{DagDecision, TaskStage, advance, backoff_ms, should_retry};
 
 #[derive(Default)]
 struct TaskProgress {
     tries: u32,
     /// Earliest time of the next try after a failure, in BOOTTIME ns.
-    again_ns: Option<u64>,
+    retry_ns: Option<u64>,
     /// Start of the current try, in BOOTTIME ns.
-    began_ns: u64,
+    started_ns: u64,
     checkpoint: Vec<u8>,
 }
 
 pub(super) struct AttemptState {
     attempt: Arc<RunAttempt>,
     phase: RunPhase,
-    steps: Vec<TaskStage>,
+    stages: Vec<TaskStage>,
     tasks: Vec<TaskProgress>,
     /// Error message of the first failed task.
     message: String,
@@ -57,81 +58,81 @@ impl AttemptState {
     /// has failed under `halt_on_failure`. Returns the time until the next check, in ns.
     fn check_limits(&self, now: Moment, wall_ms: i64) -> u64 {
         let (attempt, definition) = (&self.attempt, &self.attempt.schedule);
-        let mut next = attempt.left_ns(now);
+        let mut next = attempt.remaining_ns(now);
         if definition.max_runtime_ms != 0 {
             let bound = definition.max_runtime_ms.saturating_mul(NS_PER_MS);
-            let left = bound.saturating_sub(attempt.ran_ns(now));
+            let left = bound.saturating_sub(attempt.elapsed_ns(now));
             if left == 0 {
-                attempt.tell(Stop::TimedOut);
+                attempt.signal_stop(Stop::TimedOut);
             }
             next = next.min(left.max(1));
         }
         for (at, task) in self.tasks.iter().enumerate() {
             let bound = definition.tasks[at].max_runtime_ms.saturating_mul(NS_PER_MS);
-            if bound != 0 && self.steps[at] == TaskStage::Running {
-                let left = bound.saturating_sub(now.boottime_ns.saturating_sub(task.began_ns));
+            if bound != 0 && self.stages[at] == TaskStage::Running {
+                let left = bound.saturating_sub(now.boottime_ns.saturating_sub(task.started_ns));
                 if left == 0 {
-                    attempt.tell(Stop::TimedOut);
+                    attempt.signal_stop(Stop::TimedOut);
                 }
                 next = next.min(left.max(1));
             }
         }
-        if self.closes_ms != i64::MAX && definition.on_close != WindowClosePolicy::Finish {
+        if self.closes_ms != i64::MAX && definition.on_window_close != WindowClosePolicy::Finish {
             let left = self.closes_ms.saturating_sub(wall_ms);
             if left <= 0 {
-                attempt.tell(Stop::WindowClosed);
+                attempt.signal_stop(Stop::WindowClosed);
             }
             next = next.min((left.max(1) as u64).saturating_mul(NS_PER_MS));
         }
-        if definition.halt_on_failure && self.steps.contains(&TaskStage::Ended(false)) {
-            attempt.tell(Stop::Halted);
+        if definition.halt_on_failure && self.stages.contains(&TaskStage::Finished(false)) {
+            attempt.signal_stop(Stop::Halted);
         }
         next
     }
 
     fn begin_try(&mut self, task: usize, now: Moment) {
         let state = &mut self.tasks[task];
-        (state.again_ns, state.tries, state.began_ns) = (None, state.tries + 1, now.boottime_ns);
-        self.steps[task] = TaskStage::Running;
+        (state.retry_ns, state.tries, state.started_ns) = (None, state.tries + 1, now.boottime_ns);
+        self.stages[task] = TaskStage::Running;
     }
 
     /// Advances the task DAG. `limit_ns` is the time until the next limit expires.
     fn progress(&mut self, stop: Stop, limit_ns: u64, now: Moment) -> RunProgress {
-        let mut ready = match advance(&self.attempt.schedule, &mut self.steps, stop != Stop::No) {
-            DagDecision::Over(ok) => return RunProgress::Over(self.end(stop, ok)),
+        let mut ready = match advance(&self.attempt.schedule, &mut self.stages, stop != Stop::No) {
+            DagDecision::Finished(ok) => return RunProgress::Finished(self.outcome(stop, ok)),
             DagDecision::Start(tasks) => tasks,
         };
-        ready.retain(|task| self.tasks[*task].again_ns.is_none_or(|at| at <= now.boottime_ns));
-        let pauses = self.tasks.iter().enumerate().filter(|(at, _)| !ready.contains(at));
-        let pause_ns = pauses
-            .filter_map(|(_, task)| task.again_ns)
+        ready.retain(|task| self.tasks[*task].retry_ns.is_none_or(|at| at <= now.boottime_ns));
+        let backoffs = self.tasks.iter().enumerate().filter(|(at, _)| !ready.contains(at));
+        let next_retry_ns = backoffs
+            .filter_map(|(_, task)| task.retry_ns)
             .filter(|at| *at > now.boottime_ns)
             .map(|at| at - now.boottime_ns)
             .min();
-        RunProgress::Unfinished { ready, next_ns: limit_ns.min(pause_ns.unwrap_or(u64::MAX)) }
+        RunProgress::Unfinished { ready, next_ns: limit_ns.min(next_retry_ns.unwrap_or(u64::MAX)) }
     }
 
     /// Returns the attempt's outcome once no task is running and none will start.
-    fn end(&self, stop: Stop, ok: bool) -> RunEnd {
+    fn outcome(&self, stop: Stop, ok: bool) -> RunOutcome {
         let end = match stop {
-            _ if ok => AttemptEnd::Succeeded,
+            _ if ok => AttemptOutcome::Succeeded,
             // No task has started, so requeue the run for another node.
             Stop::Closing if self.tasks.iter().all(|task| task.tries == 0) => {
-                AttemptEnd::Postponed { retry_ms: 0 }
+                AttemptOutcome::Postponed { retry_ms: 0 }
             }
-            Stop::Cancelled | Stop::Closing => AttemptEnd::Cancelled,
-            Stop::TimedOut => AttemptEnd::TimedOut,
+            Stop::Cancelled | Stop::Closing => AttemptOutcome::Cancelled,
+            Stop::TimedOut => AttemptOutcome::TimedOut,
             Stop::WindowClosed
-                if self.attempt.schedule.on_close == WindowClosePolicy::Checkpoint =>
+                if self.attempt.schedule.on_window_close == WindowClosePolicy::Checkpoint =>
             {
-                AttemptEnd::WindowClosed
+                AttemptOutcome::WindowClosed
             }
-            Stop::WindowClosed => AttemptEnd::Cancelled,
-            Stop::No | Stop::Halted | Stop::Lost => AttemptEnd::Failed,
+            Stop::WindowClosed => AttemptOutcome::Cancelled,
+            Stop::No | Stop::Halted | Stop::Lost => AttemptOutcome::Failed,
         };
         let reason = if ok { "" } else { stop.as_str() };
         let message = if self.message.is_empty() { reason } else { &self.message };
-        RunEnd { end, message: message.to_owned() }
+        RunOutcome { end, message: message.to_owned() }
     }
 }
 
@@ -154,31 +155,31 @@ type AttemptTable = BTreeMap<(u64, u64), AttemptState>;
 impl OrchestratorCore {
     /// Advances all attempts. Returns the time until the next round, in ns.
     pub(super) fn run_step(self: &Arc<Self>) -> u64 {
-        self.find_runs();
-        self.take_ends();
+        self.reconcile_runs();
+        self.process_task_results();
         // Results for attempts that no longer exist are dropped, which releases their locks.
-        let mut answers: BTreeMap<(u64, u64), HostAnswer> =
-            std::mem::take(&mut *lock(&self.lock_ends)).into_iter().collect();
+        let mut host_results: BTreeMap<(u64, u64), HostResult> =
+            std::mem::take(&mut *lock(&self.host_results)).into_iter().collect();
         let now = self.now();
         let keys: Vec<(u64, u64)> = lock(&self.runs).keys().copied().collect();
         let mut next = u64::MAX;
         for key in keys {
-            next = next.min(self.look_at(key, answers.remove(&key), now));
+            next = next.min(self.advance_attempt(key, host_results.remove(&key), now));
         }
         next
     }
 
     /// Reconciles local attempts with the ledger: adopts new assignments, and stops attempts that
     /// were cancelled or lost.
-    fn find_runs(self: &Arc<Self>) {
+    fn reconcile_runs(self: &Arc<Self>) {
         let session = self.session.id();
         let seen = *lock(&self.seen);
-        let found = self.engine().orch(move |state, _| {
+        let assigned = self.engine().with_schedules(move |state, _| {
             let version = (session, state.version());
             if version == seen {
                 return None;
             }
-            let found = state.runs_of(session).map(|r| AssignedRun {
+            let assigned = state.runs_of(session).map(|r| AssignedRun {
                 run: r.id,
                 token: r.token,
                 attempt: r.attempt,
@@ -190,23 +191,24 @@ impl OrchestratorCore {
                 closes_ms: r.closes_ms,
                 cancelling: r.state == RunState::Cancelling,
             });
-            Some((version, found.collect::<Vec<_>>()))
+            Some((version, assigned.collect::<Vec<_>>()))
         });
-        let Ok(Some((version, found))) = found else { return };
+        let Ok(Some((version, assigned))) = assigned else { return };
         *lock(&self.seen) = version;
-        let (mut runs, mut left) = (lock(&self.runs), lock(&self.excluded_attempts));
-        left.retain(|key| found.iter().any(|f| (f.run, f.token.0) == *key));
+        let (mut runs, mut excluded) = (lock(&self.runs), lock(&self.excluded_attempts));
+        excluded.retain(|key| assigned.iter().any(|f| (f.run, f.token.0) == *key));
         for (key, running) in runs.iter() {
-            if !running.phase.has_ended() && !found.iter().any(|f| (f.run, f.token.0) == *key) {
-                running.attempt.tell(Stop::Lost);
+            if !running.phase.is_finished() && !assigned.iter().any(|f| (f.run, f.token.0) == *key)
+            {
+                running.attempt.signal_stop(Stop::Lost);
             }
         }
-        for f in found {
-            if left.contains(&(f.run, f.token.0)) {
+        for f in assigned {
+            if excluded.contains(&(f.run, f.token.0)) {
                 continue;
             }
             match runs.get(&(f.run, f.token.0)) {
-                Some(running) if f.cancelling => running.attempt.tell(Stop::Cancelled),
+                Some(running) if f.cancelling => running.attempt.signal_stop(Stop::Cancelled),
                 Some(_) => {}
                 None => {
                     let running = self.adopt(f);
@@ -218,16 +220,16 @@ impl OrchestratorCore {
 
     /// Removes a finished attempt and excludes it from adoption, because the ledger or the local
     /// replica may still list it as assigned.
-    fn forget(&self, runs: &mut AttemptTable, key: (u64, u64)) {
+    fn retire(&self, runs: &mut AttemptTable, key: (u64, u64)) {
         runs.remove(&key);
         lock(&self.excluded_attempts).insert(key);
     }
 
     fn adopt(&self, f: AssignedRun) -> AttemptState {
-        let step = |mark: &TaskRecord| {
-            if mark.ended == Some(true) { TaskStage::Ended(true) } else { TaskStage::Waiting }
+        let stage = |record: &TaskRecord| {
+            if record.ended == Some(true) { TaskStage::Finished(true) } else { TaskStage::Waiting }
         };
-        let steps = f.tasks.iter().map(step).collect();
+        let stages = f.tasks.iter().map(stage).collect();
         let tasks = f
             .tasks
             .into_iter()
@@ -236,12 +238,12 @@ impl OrchestratorCore {
         let attempt =
             RunAttempt::new((f.run, f.token, f.attempt), f.schedule, f.target, f.tick_ms, f.params);
         if f.cancelling {
-            attempt.tell(Stop::Cancelled);
+            attempt.signal_stop(Stop::Cancelled);
         }
         AttemptState {
             attempt: Arc::new(attempt),
             phase: RunPhase::Confirming,
-            steps,
+            stages,
             tasks,
             message: String::new(),
             closes_ms: f.closes_ms,
@@ -249,9 +251,9 @@ impl OrchestratorCore {
     }
 
     /// Processes the results that handlers have reported.
-    fn take_ends(self: &Arc<Self>) {
-        let ends = std::mem::take(&mut *lock(&self.ends));
-        for (run, token, task, result) in ends {
+    fn process_task_results(self: &Arc<Self>) {
+        let results = std::mem::take(&mut *lock(&self.task_results));
+        for (run, token, task, result) in results {
             let now_ns = self.now().boottime_ns;
             let mut runs = lock(&self.runs);
             let Some(running) = runs.get_mut(&(run, token.0)) else { continue };
@@ -260,11 +262,11 @@ impl OrchestratorCore {
             match result {
                 Err(message)
                     if running.attempt.stop() == Stop::No
-                        && tries_again(&definition.tasks[task], tries, &message) =>
+                        && should_retry(&definition.tasks[task], tries, &message) =>
                 {
-                    let pause = pause_ms(&definition.tasks[task], tries, self.lot());
-                    running.tasks[task].again_ns = Some(now_ns + pause * NS_PER_MS);
-                    running.steps[task] = TaskStage::Waiting;
+                    let delay_ms = backoff_ms(&definition.tasks[task], tries, self.random());
+                    running.tasks[task].retry_ns = Some(now_ns + delay_ms * NS_PER_MS);
+                    running.stages[task] = TaskStage::Waiting;
                     tracing::info!(
                         schedule = definition.id,
                         task = definition.tasks[task].name(),
@@ -275,16 +277,16 @@ impl OrchestratorCore {
                 }
                 result => {
                     let ok = result.is_ok();
-                    running.steps[task] = TaskStage::Ended(ok);
+                    running.stages[task] = TaskStage::Finished(ok);
                     if let Err(message) = result
                         && running.message.is_empty()
                     {
                         running.message = format!("{}: {message}", definition.tasks[task].name());
                     }
-                    let several = definition.tasks.len() > 1;
+                    let is_multi_task = definition.tasks.len() > 1;
                     drop(runs);
                     // For a single-task run, `Finish` already carries the result.
-                    if several {
+                    if is_multi_task {
                         self.submit(OrchOp::TaskEnd { run, token, task: task as u16, ok });
                     }
                 }
@@ -294,16 +296,16 @@ impl OrchestratorCore {
 
     /// Advances an attempt's state machine until it has to wait. Returns the time until the next
     /// transition is due, in ns.
-    fn look_at(
+    fn advance_attempt(
         self: &Arc<Self>,
         key: (u64, u64),
-        mut answer: Option<HostAnswer>,
+        mut result: Option<HostResult>,
         now: Moment,
     ) -> u64 {
-        while let Some((attempt, action)) = self.next_action(key, answer.take(), now) {
-            let lease_left_ns = attempt.left_ns(now).max(1);
+        while let Some((attempt, action)) = self.next_action(key, result.take(), now) {
+            let lease_left_ns = attempt.remaining_ns(now).max(1);
             match action {
-                RunAction::LookAgain => {}
+                RunAction::Continue => {}
                 RunAction::Wait(next_ns) => return next_ns,
                 RunAction::Confirm => {
                     self.confirm(&attempt, now);
@@ -312,31 +314,31 @@ impl OrchestratorCore {
                         return RESEND_NS;
                     }
                 }
-                RunAction::AskGates => {
-                    self.ask_gates(key, &attempt.schedule, &attempt.target);
-                    return GATE_LIMIT_NS.min(lease_left_ns);
+                RunAction::CheckPreconditions => {
+                    self.check_preconditions(key, &attempt.schedule, &attempt.target);
+                    return CALLBACK_TIMEOUT_NS.min(lease_left_ns);
                 }
-                RunAction::TakeLock(locks) => {
-                    self.take_lock(key, locks, &attempt.schedule, &attempt.target);
+                RunAction::AcquireLock(locks) => {
+                    self.acquire_lock(key, locks, &attempt.schedule, &attempt.target);
                     return lease_left_ns;
                 }
                 RunAction::ReleaseLock(held) => {
-                    self.give_lock(key, held);
+                    self.release_lock(key, held);
                     return u64::MAX;
                 }
                 RunAction::StartTasks { tasks, next_ns } => {
                     self.start_tasks(key, &tasks);
                     return next_ns;
                 }
-                RunAction::Report { end, again } => {
-                    if !again {
-                        lock(&self.figures).durations.count(attempt.ran_ns(now) / NS_PER_MS);
+                RunAction::Report { end, is_retry } => {
+                    if !is_retry {
+                        lock(&self.metrics).durations.record(attempt.elapsed_ns(now) / NS_PER_MS);
                     }
                     self.report(key, end);
                     return RESEND_NS;
                 }
                 RunAction::Discard => drop(lock(&self.runs).remove(&key)),
-                RunAction::Forget => self.forget(&mut lock(&self.runs), key),
+                RunAction::Retire => self.retire(&mut lock(&self.runs), key),
             }
         }
         u64::MAX
@@ -346,22 +348,23 @@ impl OrchestratorCore {
     fn next_action(
         &self,
         key: (u64, u64),
-        answer: Option<HostAnswer>,
+        result: Option<HostResult>,
         now: Moment,
     ) -> Option<(Arc<RunAttempt>, RunAction)> {
-        let (gated, locks) = (!lock(&self.gates).is_empty(), lock(&self.locks).clone());
+        let (has_preconditions, locks) =
+            (!lock(&self.preconditions).is_empty(), lock(&self.locks).clone());
         let mut runs = lock(&self.runs);
         let running = runs.get_mut(&key)?;
         let attempt = running.attempt.clone();
         let confirmed = attempt.is_confirmed();
-        if confirmed && attempt.left_ns(now) == 0 {
-            attempt.tell(Stop::Lost);
+        if confirmed && attempt.remaining_ns(now) == 0 {
+            attempt.signal_stop(Stop::Lost);
         }
         if let Some(held) = running.phase.lock_mut() {
-            held.prolong(now.boottime_ns, self.manual);
+            held.renew_if_due(now.boottime_ns, self.manual);
         }
         let limit_ns = if running.phase.runs_tasks() {
-            running.check_limits(now, self.present_ms())
+            running.check_limits(now, self.cluster_time_ms())
         } else {
             u64::MAX
         };
@@ -372,26 +375,26 @@ impl OrchestratorCore {
             0
         };
         let stop = attempt.stop();
-        let facts = RunFacts {
+        let inputs = PhaseInputs {
             run: attempt.run,
             schedule: &attempt.schedule,
             now_ns: now.boottime_ns,
             stop,
-            lease_left_ns: attempt.left_ns(now),
+            lease_left_ns: attempt.remaining_ns(now),
             confirmed,
             renewal_due_ns,
-            gated,
+            has_preconditions,
             locks: locks.as_ref(),
-            answer,
+            result,
             progress: running.progress(stop, limit_ns, now),
         };
-        let (phase, action) = std::mem::take(&mut running.phase).next(facts);
+        let (phase, action) = std::mem::take(&mut running.phase).next(inputs);
         running.phase = phase;
         if let RunAction::StartTasks { tasks, .. } = &action {
             // Mark the tasks as running under the mutex, so that no other thread starts them too.
             tasks.iter().for_each(|task| running.begin_try(*task, now));
         }
-        if running.phase.has_ended() {
+        if running.phase.is_finished() {
             // Invalidate the local lease before anyone can observe the outcome, in particular the
             // next holder of the run lock.
             attempt.close();
@@ -405,22 +408,22 @@ impl OrchestratorCore {
         attempt.sent_ns.store(now.boottime_ns, SeqCst);
         let (weak, attempt) = (Arc::downgrade(self), attempt.clone());
         let op = OrchOp::Renew { run: attempt.run, token: attempt.token, progress: 0 };
-        let done = Box::new(move |answer: crate::base::Result<Outcome>| {
-            let Some(shared) = weak.upgrade() else { return };
-            match answer {
+        let done = Box::new(move |result: crate::base::Result<Outcome>| {
+            let Some(core) = weak.upgrade() else { return };
+            match result {
                 // The first renewal may be sent more than once. Only the first response matters.
                 _ if attempt.is_confirmed() => {}
-                Ok(Outcome::Component(ComponentOutcome::Schedules(OrchAnswer::Renewed {
+                Ok(Outcome::Component(ComponentOutcome::Schedules(OrchOutcome::Renewed {
                     ..
                 }))) => {
                     if attempt.confirm(now) {
                         // The attempt counts as started, although host preconditions and the run
                         // lock may still delay its tasks.
-                        let lag_ms = shared.present_ms().saturating_sub(attempt.tick_ms).max(0);
-                        lock(&shared.figures).started(lag_ms as u64);
+                        let lag_ms = core.cluster_time_ms().saturating_sub(attempt.tick_ms).max(0);
+                        lock(&core.metrics).started(lag_ms as u64);
                     }
                 }
-                Ok(_) => attempt.tell(Stop::Lost),
+                Ok(_) => attempt.signal_stop(Stop::Lost),
                 Err(error) => {
                     attempt.renewing.store(false, SeqCst);
                     tracing::warn!(
@@ -430,7 +433,7 @@ impl OrchestratorCore {
                     );
                 }
             }
-            shared.wake.raise();
+            core.wake.raise();
         });
         self.engine().submit_op(crate::base::SessionId(0), op, done);
     }
@@ -464,18 +467,20 @@ impl OrchestratorCore {
                 }
             }
             Some(Handler::Blocking(handler)) => {
-                let inside = Arc::as_ptr(self) as usize;
+                let orchestrator_address = Arc::as_ptr(self) as usize;
                 let body = move |context: TaskContext| {
-                    let result =
-                        catch_unwind(AssertUnwindSafe(|| within(inside, || handler(&context))));
+                    let result = catch_unwind(AssertUnwindSafe(|| {
+                        run_as_handler(orchestrator_address, || handler(&context))
+                    }));
                     context
                         .finish(result.unwrap_or_else(|_| Err("the handler panicked".to_owned())));
                 };
                 if self.manual {
                     return body(context);
                 }
-                let own = context.clone();
-                if let Err(error) = self.session.context.workers.submit(Box::new(move || body(own)))
+                let task_context = context.clone();
+                if let Err(error) =
+                    self.session.context.workers.submit(Box::new(move || body(task_context)))
                 {
                     context.finish(Err(format!("cannot start a thread for the handler: {error}")));
                 }
@@ -484,35 +489,41 @@ impl OrchestratorCore {
     }
 
     /// Queues the result of a try for the main thread.
-    pub(super) fn ended(&self, run: u64, token: Token, task: usize, result: TaskResult) {
-        lock(&self.ends).push((run, token, task, result));
+    pub(super) fn queue_task_result(
+        &self,
+        run: u64,
+        token: Token,
+        task: usize,
+        result: TaskResult,
+    ) {
+        lock(&self.task_results).push((run, token, task, result));
         self.wake.raise();
     }
 
     /// Caches a saved checkpoint for the task's next try.
-    pub(super) fn keep_checkpoint(&self, run: u64, token: Token, task: usize, data: &[u8]) {
+    pub(super) fn cache_checkpoint(&self, run: u64, token: Token, task: usize, data: &[u8]) {
         if let Some(running) = lock(&self.runs).get_mut(&(run, token.0)) {
             running.tasks[task].checkpoint = data.to_vec();
         }
     }
 
     /// Sends an attempt's outcome to the ledger.
-    fn report(self: &Arc<Self>, key: (u64, u64), RunEnd { end, message }: RunEnd) {
+    fn report(self: &Arc<Self>, key: (u64, u64), RunOutcome { end, message }: RunOutcome) {
         let op = OrchOp::Finish {
             run: key.0,
             token: Token(key.1),
             end,
-            message: schedules::cut(&message),
-            now_ms: self.present_ms(),
+            message: schedules::truncate_message(&message),
+            now_ms: self.cluster_time_ms(),
         };
         let weak = Arc::downgrade(self);
-        let done = Box::new(move |answer: crate::base::Result<Outcome>| {
-            let Some(shared) = weak.upgrade() else { return };
+        let done = Box::new(move |result: crate::base::Result<Outcome>| {
+            let Some(core) = weak.upgrade() else { return };
             // Any response is final: either the outcome was recorded or the token is stale.
-            if let Ok(Outcome::Component(ComponentOutcome::Schedules(_))) = answer {
-                shared.forget(&mut lock(&shared.runs), key);
+            if let Ok(Outcome::Component(ComponentOutcome::Schedules(_))) = result {
+                core.retire(&mut lock(&core.runs), key);
             }
-            shared.wake.raise();
+            core.wake.raise();
         });
         self.engine().submit_op(crate::base::SessionId(0), op, done);
     }
@@ -523,14 +534,14 @@ impl OrchestratorCore {
         let now = self.now();
         let attempts: Vec<Arc<RunAttempt>> = lock(&self.runs)
             .values()
-            .filter(|r| r.attempt.is_confirmed() && !r.phase.has_ended())
+            .filter(|r| r.attempt.is_confirmed() && !r.phase.is_finished())
             .filter(|r| r.attempt.stop() != Stop::Lost)
             .map(|r| r.attempt.clone())
             .collect();
         let mut next = u64::MAX;
         for attempt in attempts {
-            if attempt.left_ns(now) == 0 {
-                attempt.tell(Stop::Lost);
+            if attempt.remaining_ns(now) == 0 {
+                attempt.signal_stop(Stop::Lost);
                 self.wake.raise();
                 continue;
             }
@@ -544,33 +555,33 @@ impl OrchestratorCore {
             }
             next = next.min(period);
             attempt.sent_ns.store(now.boottime_ns, SeqCst);
-            lock(&self.figures).renewal(since);
-            let (weak, own) = (Arc::downgrade(self), attempt.clone());
+            lock(&self.metrics).record_renewal(since);
+            let (weak, renewing) = (Arc::downgrade(self), attempt.clone());
             let op = OrchOp::Renew {
                 run: attempt.run,
                 token: attempt.token,
                 progress: attempt.progress.load(SeqCst),
             };
-            let done = Box::new(move |answer: crate::base::Result<Outcome>| {
-                let Some(shared) = weak.upgrade() else { return };
-                match answer {
-                    Ok(Outcome::Component(ComponentOutcome::Schedules(OrchAnswer::Renewed {
+            let done = Box::new(move |result: crate::base::Result<Outcome>| {
+                let Some(core) = weak.upgrade() else { return };
+                match result {
+                    Ok(Outcome::Component(ComponentOutcome::Schedules(OrchOutcome::Renewed {
                         cancel,
                         ..
                     }))) => {
                         // `now` precedes the send, so a slow response cannot overextend the lease.
-                        own.renewed(now);
+                        renewing.renewed(now);
                         if cancel {
-                            own.tell(Stop::Cancelled);
-                            shared.wake.raise();
+                            renewing.signal_stop(Stop::Cancelled);
+                            core.wake.raise();
                         }
                     }
                     Ok(_) => {
-                        own.tell(Stop::Lost);
-                        shared.wake.raise();
+                        renewing.signal_stop(Stop::Lost);
+                        core.wake.raise();
                     }
                     Err(error) => {
-                        tracing::warn!(run = own.run, %error, "cannot renew the run's lease");
+                        tracing::warn!(run = renewing.run, %error, "cannot renew the run's lease");
                     }
                 }
             });
@@ -579,9 +590,9 @@ impl OrchestratorCore {
         next
     }
 
-    pub(super) fn tell_all(&self, why: Stop) -> usize {
+    pub(super) fn stop_all(&self, reason: Stop) -> usize {
         let runs: &AttemptTable = &lock(&self.runs);
-        runs.values().for_each(|r| r.attempt.tell(why));
+        runs.values().for_each(|r| r.attempt.signal_stop(reason));
         runs.len()
     }
 
@@ -596,17 +607,17 @@ impl OrchestratorCore {
 
 thread_local! {
     /// Address of the orchestrator whose blocking handler is running on this thread; 0 for none.
-    static INSIDE: Cell<usize> = const { Cell::new(0) };
+    static CURRENT_ORCHESTRATOR: Cell<usize> = const { Cell::new(0) };
 }
 
-fn within<R>(orchestrator: usize, handler: impl FnOnce() -> R) -> R {
-    let before = INSIDE.replace(orchestrator);
+fn run_as_handler<R>(orchestrator: usize, handler: impl FnOnce() -> R) -> R {
+    let before = CURRENT_ORCHESTRATOR.replace(orchestrator);
     let result = handler();
-    INSIDE.set(before);
+    CURRENT_ORCHESTRATOR.set(before);
     result
 }
 
 /// Returns whether this thread is inside one of the orchestrator's blocking handlers.
-pub(super) fn is_inside(orchestrator: &Arc<OrchestratorCore>) -> bool {
-    INSIDE.get() == Arc::as_ptr(orchestrator) as usize
+pub(super) fn is_in_handler(orchestrator: &Arc<OrchestratorCore>) -> bool {
+    CURRENT_ORCHESTRATOR.get() == Arc::as_ptr(orchestrator) as usize
 }

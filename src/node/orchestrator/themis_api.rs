@@ -25,15 +25,15 @@ pub(super) struct ChangeRateLimiter(HashMap<String, (u64, u64)>);
 impl ChangeRateLimiter {
     /// Counts a change to a schedule. Fails if the current window already has `limit` changes; 0
     /// means no limit.
-    fn count(&mut self, id: &str, most: u64, now_ms: u64) -> Result<()> {
+    fn count(&mut self, id: &str, limit: u64, now_ms: u64) -> Result<()> {
         self.0.retain(|_, (since, _)| now_ms.saturating_sub(*since) < INTERVAL_MS);
         let (_, count) = self.0.entry(id.to_owned()).or_insert((now_ms, 0));
-        if most != 0 && *count >= most {
+        if limit != 0 && *count >= limit {
             return Err(Error::new(
                 Status::Limit,
                 format!(
                     "cannot change schedule {id}: {count} changes within a minute; \
-                     max_schedule_changes_per_interval is {most}"
+                     max_schedule_changes_per_interval is {limit}"
                 ),
             ));
         }
@@ -43,9 +43,9 @@ impl ChangeRateLimiter {
 }
 
 impl Orchestrator {
-    fn count_change(&self, id: &str, allowed: &Schedule) -> Result<()> {
-        let shared = &self.0.shared;
-        lock(&shared.churn).count(id, themis::changes_allowed(allowed).into(), shared.local_ms())
+    fn count_change(&self, id: &str, schedule: &Schedule) -> Result<()> {
+        let core = &self.0.core;
+        lock(&core.change_limiter).count(id, themis::change_limit(schedule).into(), core.local_ms())
     }
 
     /// Writes a schedule in ThemisDB's JSON format. See [`themis`] for the field mapping and
@@ -67,7 +67,7 @@ impl Orchestrator {
     /// As [`Orchestrator::put_themis`]; [`Status::InvalidArgument`] if the schedule does not exist.
     pub fn replace_themis(&self, id: &str, text: &str) -> Result<u64> {
         let ScheduleInfo { definition: old, revision, .. } = self.schedule(id)?;
-        let new = themis::replaced(&old, &json::parse_object("schedule", text)?)?;
+        let new = themis::parse_replacement(&old, &json::parse_object("schedule", text)?)?;
         self.count_change(id, &old)?;
         self.put(&new, Some(revision))
     }
@@ -86,13 +86,13 @@ impl Orchestrator {
 
     /// Converts a schedule to ThemisDB's format.
     pub(super) fn export_themis(&self, info: &ScheduleInfo) -> Result<ThemisSchedule> {
-        let next = Calendar::new(&info.definition)?.next(self.0.shared.present_ms());
+        let next = Calendar::new(&info.definition)?.next(self.0.core.cluster_time_ms());
         Ok(ThemisSchedule::export(info, next))
     }
 
     /// Returns the schedules of a tenant, or all for an empty name, sorted by ID.
     pub(super) fn list_themis(&self, tenant: &str) -> Result<Vec<ThemisSchedule>> {
-        let all = self.shared()?.engine().list_schedules("", LIST_MAX)?;
+        let all = self.core()?.engine().list_schedules("", LIST_MAX)?;
         let mut all = all.iter().map(|s| self.export_themis(s)).collect::<Result<Vec<_>>>()?;
         all.retain(|schedule| tenant.is_empty() || schedule.tenant_id == tenant);
         Ok(all)
@@ -100,7 +100,7 @@ impl Orchestrator {
 
     /// Returns a run as a ThemisDB job; null if it does not exist.
     pub(super) fn themis_job(&self, run: u64) -> Result<Value> {
-        Ok(match self.ask(OrchQuery::Run(run))? {
+        Ok(match self.query(OrchQuery::Run(run))? {
             OrchQueryResult::ActiveRun(run) => themis::active_job(&run),
             OrchQueryResult::FinishedRun { schedule, record } => {
                 themis::finished_job(&schedule, &record)
@@ -111,7 +111,7 @@ impl Orchestrator {
 
     /// Returns the active runs as ThemisDB jobs, then the finished ones unless `active_only`.
     pub(super) fn themis_jobs(&self, active_only: bool) -> Result<Vec<Value>> {
-        let ledger = self.shared()?.engine();
+        let ledger = self.core()?.engine();
         let mut jobs: Vec<_> =
             ledger.active_runs(LIST_MAX)?.iter().map(themis::active_job).collect();
         if !active_only {

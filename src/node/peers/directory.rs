@@ -16,7 +16,7 @@ use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::engine::{ClientEngine, LedgerReader};
 use crate::ledger::gossip::{
-    GOSSIP_HOSTS_MAX, GOSSIP_WATCHED, GossipKeys, GossipOp, GossipOutcome, GossipPage, GossipRow,
+    GOSSIP_HOSTS_MAX, GOSSIP_WATCH_KEY, GossipKeys, GossipOp, GossipOutcome, GossipPage, GossipRow,
     ParticipantStatus,
 };
 use crate::ledger::routes::{self, RouteQuery, RouteQueryResult};
@@ -30,14 +30,14 @@ use crate::node::session::Session;
 use crate::node::table_feed::{LockFeed, query_table};
 
 /// Minimum interval between directory reads, which batches changes.
-const BATCH: Duration = Duration::from_millis(100);
+const READ_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Interval at which the task checks whether this process has a new session.
-const LOOK: Duration = Duration::from_millis(500);
+const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Backoff after a registration is rejected for a limit or permission, which is unlikely to clear
 /// soon.
-const REFUSED_US: u64 = 10_000_000;
+const REJECTION_BACKOFF_US: u64 = 10_000_000;
 /// How long a departed session remains in the published directory.
-const DEPARTED_US: u64 = 3_600_000_000;
+const DEPARTURE_RETENTION_US: u64 = 3_600_000_000;
 
 /// A copy of the ledger's gossip participants and keys.
 #[derive(Default)]
@@ -74,15 +74,16 @@ impl HostList {
             rows.append(&mut page.rows);
         }
         if page.floor > since {
-            let text = "cannot read the gossip participants: they change faster than they are read";
-            return Err(Error::new(Status::Unavailable, text));
+            let message =
+                "cannot read the gossip participants: they change faster than they are read";
+            return Err(Error::new(Status::Unavailable, message));
         }
         let mut departed = Vec::new();
         if is_reload {
             let known: HashSet<u64> = rows.iter().map(|row| row.session.0).collect();
             self.hosts.retain(|_, host| {
                 let is_known = known.contains(&host.session);
-                departed.extend((!is_known).then(|| (host.clone(), Departure::RanOut)));
+                departed.extend((!is_known).then(|| (host.clone(), Departure::Expired)));
                 is_known
             });
         }
@@ -98,15 +99,15 @@ impl HostList {
             ParticipantStatus::Listed(address) => {
                 let host = ListedHost { name: name.clone(), address, session };
                 let replaced = self.hosts.insert(name, host).filter(|old| old.session != session);
-                return replaced.map(|old| (old, Departure::RanOut));
+                return replaced.map(|old| (old, Departure::Expired));
             }
             ParticipantStatus::Closed => Departure::Closed,
-            ParticipantStatus::Expired => Departure::RanOut,
+            ParticipantStatus::Expired => Departure::Expired,
         };
         // A reload also returns departures that are older than the participant's current session.
         self.hosts.get(&name).filter(|host| host.session <= session)?;
         let host = self.hosts.remove(&name)?;
-        let departure = if host.session == session { departure } else { Departure::RanOut };
+        let departure = if host.session == session { departure } else { Departure::Expired };
         Some((host, departure))
     }
 }
@@ -118,11 +119,11 @@ struct FollowerState {
     /// Departed sessions, oldest first, each with the time this process learned of it (µs).
     departed: VecDeque<(u64, (String, u64, Departure))>,
     /// The session under which this process last registered.
-    listed: SessionId,
+    registered_session: SessionId,
     /// Earliest time of the next registration attempt.
     retry_us: u64,
     /// Time of the last directory read.
-    read_us: u64,
+    last_read_us: u64,
 }
 
 /// A copy of the directory, kept current by a background task.
@@ -137,7 +138,7 @@ pub(in crate::node) struct DirectoryFollower {
     /// Set if the directory must be reread even without a change notification.
     is_stale: AtomicBool,
     /// Wakes the task.
-    bell: Arc<Notify>,
+    wakeup: Arc<Notify>,
     closed: AtomicBool,
 }
 
@@ -148,12 +149,12 @@ impl DirectoryFollower {
         address: String,
         runtime: &Handle,
     ) -> Result<Arc<DirectoryFollower>> {
-        let bell: Arc<Notify> = Arc::default();
+        let wakeup: Arc<Notify> = Arc::default();
         let feed = |key: Key| {
-            let ring = bell.clone();
-            LockFeed::new(KeyPattern::Key(key), Arc::new(move || ring.notify_one()))
+            let notify = wakeup.clone();
+            LockFeed::new(KeyPattern::Key(key), Arc::new(move || notify.notify_one()))
         };
-        let changes = [Key::new(GOSSIP_WATCHED)?, Key::new(routes::WATCHED)?].map(feed);
+        let changes = [Key::new(GOSSIP_WATCH_KEY)?, Key::new(routes::ROUTES_WATCH_KEY)?].map(feed);
         let follower = Arc::new(DirectoryFollower {
             session: session.clone(),
             address,
@@ -161,17 +162,17 @@ impl DirectoryFollower {
                 changes,
                 list: HostList::default(),
                 departed: VecDeque::new(),
-                listed: SessionId(0),
+                registered_session: SessionId(0),
                 retry_us: 0,
-                read_us: 0,
+                last_read_us: 0,
             }),
             directory: watch::Sender::new(Arc::default()),
             routes_rev: AtomicU64::new(0),
             is_stale: AtomicBool::new(true),
-            bell: bell.clone(),
+            wakeup: wakeup.clone(),
             closed: AtomicBool::new(false),
         });
-        drop(runtime.spawn(follow(Arc::downgrade(&follower), bell)));
+        drop(runtime.spawn(follow(Arc::downgrade(&follower), wakeup)));
         Ok(follower)
     }
 
@@ -187,18 +188,18 @@ impl DirectoryFollower {
     /// Schedules a directory read, for example because a peer has a newer revision.
     pub(super) fn refresh(&self) {
         self.is_stale.store(true, SeqCst);
-        self.bell.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Returns whether this process is a client connected to the member `name`.
     pub(super) fn uses_member(&self, name: &str) -> bool {
-        self.client().and_then(ClientEngine::member_in_use).is_some_and(|member| member == name)
+        self.client().and_then(ClientEngine::current_member).is_some_and(|member| member == name)
     }
 
-    /// See [`ClientEngine::leave_member`].
-    pub(super) fn leave_member(&self, name: &str) {
+    /// See [`ClientEngine::fail_over_from`].
+    pub(super) fn disconnect_from_member(&self, name: &str) {
         if let Some(client) = self.client() {
-            client.leave_member(name);
+            client.fail_over_from(name);
         }
     }
 
@@ -208,15 +209,15 @@ impl DirectoryFollower {
 
     /// Fault injection: drops all further change notifications from the ledger.
     #[cfg(test)]
-    pub(super) fn lose_news(&self) -> Result<()> {
-        lock(&self.state).changes = [LockFeed::deaf()?, LockFeed::deaf()?];
+    pub(super) fn drop_notifications(&self) -> Result<()> {
+        lock(&self.state).changes = [LockFeed::disconnected()?, LockFeed::disconnected()?];
         Ok(())
     }
 
     /// Stops the task.
     pub(super) fn close(&self) {
         self.closed.store(true, SeqCst);
-        self.bell.notify_one();
+        self.wakeup.notify_one();
     }
 
     fn now_us(&self) -> u64 {
@@ -232,13 +233,19 @@ impl DirectoryFollower {
     /// key. The first process in the directory is responsible for supplying keys.
     fn is_registration_due(&self, state: &FollowerState) -> bool {
         let (session, now_us) = (self.session.id(), self.now_us());
-        let (clock_ms, read_us) = (state.list.clock_ms, state.read_us);
+        let (clock_ms, last_read_us) = (state.list.clock_ms, state.last_read_us);
         let is_first =
             state.list.hosts.values().next().is_some_and(|host| host.session == session.0);
         let is_key_due = || {
-            is_first && state.list.keys.is_due(clock_ms + now_us.saturating_sub(read_us) / 1_000)
+            is_first
+                && state
+                    .list
+                    .keys
+                    .is_rotation_due(clock_ms + now_us.saturating_sub(last_read_us) / 1_000)
         };
-        session.0 != 0 && now_us >= state.retry_us && (session != state.listed || is_key_due())
+        session.0 != 0
+            && now_us >= state.retry_us
+            && (session != state.registered_session || is_key_due())
     }
 
     /// Refreshes the directory and registers this process if necessary. Blocks.
@@ -268,11 +275,11 @@ impl DirectoryFollower {
             state.list.update(engine)
         });
         let departed = updated.inspect_err(|_| self.is_stale.store(true, SeqCst))?;
-        state.read_us = now_us;
+        state.last_read_us = now_us;
         if !state.list.hosts.contains_key(self.session.name()) {
-            state.listed = SessionId(0);
+            state.registered_session = SessionId(0);
         }
-        note_departures(state, departed, now_us);
+        record_departures(state, departed, now_us);
         self.publish(state);
         Ok(())
     }
@@ -285,7 +292,7 @@ impl DirectoryFollower {
             departed: state.departed.iter().map(|(_, departed)| departed.clone()).collect(),
             keys: KeyRing {
                 keys: keys.keys.iter().map(|key| (key.id, key.secret.0)).collect(),
-                in_use: keys.in_use,
+                in_use: keys.active,
             },
         }));
     }
@@ -295,56 +302,58 @@ impl DirectoryFollower {
         let session = self.session.id();
         let (address, secret) = (self.address.clone(), self.session.context.gossip_secret());
         let request = Request { session, seq: 0, op: GossipOp::Join { address, secret }.into() };
-        let answer = self.session.context.engine.execute(&request);
-        let error = match answer {
+        let result = self.session.context.engine.execute(&request);
+        let error = match result {
             Ok(Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Joined))) => {
                 // The next round reads the row.
                 self.is_stale.store(true, SeqCst);
-                state.listed = session;
+                state.registered_session = session;
                 return Ok(());
             }
-            Ok(Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Refused(_)))) => {
-                let text = format!("the limit of {GOSSIP_HOSTS_MAX} gossip participants is reached");
-                Error::new(Status::Limit, text)
+            Ok(Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Rejected(_)))) => {
+                let message =
+                    format!("the limit of {GOSSIP_HOSTS_MAX} gossip participants is reached");
+                Error::new(Status::Limit, message)
             }
             Ok(other) => unexpected(other),
             Err(error) => error,
         };
         if matches!(error.status(), Status::Limit | Status::Forbidden) {
             tracing::warn!(node = self.session.name(), %error, "cannot join gossip");
-            state.retry_us = self.now_us() + REFUSED_US;
+            state.retry_us = self.now_us() + REJECTION_BACKOFF_US;
         }
         Err(error)
     }
 }
 
 /// Records departures and prunes old ones.
-fn note_departures(state: &mut FollowerState, hosts: Vec<(ListedHost, Departure)>, now_us: u64) {
+fn record_departures(state: &mut FollowerState, hosts: Vec<(ListedHost, Departure)>, now_us: u64) {
     for (host, departure) in hosts {
         state.departed.push_back((now_us, (host.name, host.session, departure)));
     }
-    let is_old = |(since_us, _): &(u64, _)| now_us.saturating_sub(*since_us) > DEPARTED_US;
+    let is_old =
+        |(since_us, _): &(u64, _)| now_us.saturating_sub(*since_us) > DEPARTURE_RETENTION_US;
     while state.departed.len() > GOSSIP_HOSTS_MAX || state.departed.front().is_some_and(is_old) {
         state.departed.pop_front();
     }
 }
 
 /// Body of the task. It holds a strong reference to the follower only during a round.
-async fn follow(follower: Weak<DirectoryFollower>, bell: Arc<Notify>) {
-    let mut rung = true;
+async fn follow(follower: Weak<DirectoryFollower>, wakeup: Arc<Notify>) {
+    let mut notified = true;
     loop {
         let Some(strong) = follower.upgrade() else { return };
         if strong.closed.load(SeqCst) || strong.session.context.check().is_err() {
             return;
         }
-        if rung || strong.is_due() {
+        if notified || strong.is_due() {
             // Engine calls block and may depend on this runtime, so run them off its threads.
             let _ = tokio::task::spawn_blocking(move || strong.round()).await;
-            tokio::time::sleep(BATCH).await;
+            tokio::time::sleep(READ_INTERVAL_MIN).await;
         } else {
             drop(strong);
         }
-        rung = tokio::time::timeout(LOOK, bell.notified()).await.is_ok();
+        notified = tokio::time::timeout(SESSION_POLL_INTERVAL, wakeup.notified()).await.is_ok();
     }
 }
 
@@ -362,8 +371,8 @@ mod tests {
     impl LedgerReader for PagedRows {
         fn query(&self, query: Query) -> Result<QueryResult> {
             let Query::Component(ComponentQuery::Gossip(after)) = query else { unreachable!() };
-            let found = self.rows.iter().find(|(rev, ..)| *rev > after);
-            let row = found.cloned().map(|(_, name, session, status)| GossipRow {
+            let entry = self.rows.iter().find(|(rev, ..)| *rev > after);
+            let row = entry.cloned().map(|(_, name, session, status)| GossipRow {
                 name: name.into(),
                 session: SessionId(session),
                 status,
@@ -374,7 +383,7 @@ mod tests {
                 clock_ms: 0,
                 keys: GossipKeys::default(),
                 rows: row.into_iter().collect(),
-                next: found.map(|(rev, ..)| *rev),
+                next: entry.map(|(rev, ..)| *rev),
             })))
         }
     }
@@ -394,7 +403,7 @@ mod tests {
         assert_eq!(update(0, rows), [(1, Departure::Closed)]);
         // The departure of `c` was discarded before this copy read it.
         let rows = vec![b, closed, restarted, (9, "d", 5, listed())];
-        assert_eq!(update(8, rows), [(3, Departure::RanOut)]);
+        assert_eq!(update(8, rows), [(3, Departure::Expired)]);
         assert_eq!(list.hosts.keys().collect::<Vec<_>>(), ["a", "b", "d"]);
     }
 }

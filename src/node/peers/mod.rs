@@ -1,6 +1,6 @@
 //! Gossip-based failure detection between the cluster's processes. Its results are only hints.
 
-mod access;
+mod api;
 mod directory;
 mod service;
 #[cfg(test)]
@@ -8,8 +8,8 @@ mod service;
 mod service_test;
 mod settings;
 
-pub use self::access::NodePeer;
-pub(super) use self::access::NodePeers;
+pub use self::api::NodePeer;
+pub(super) use self::api::NodePeers;
 #[cfg(test)]
 pub(super) use self::directory::HostList;
 pub use self::service::{PeerService, PeerSettings, PeerSubscriber};

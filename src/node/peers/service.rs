@@ -23,16 +23,16 @@ use crate::net::{DATAGRAM_MAX, DatagramSealer, Datagrams, DropCounts, DropReason
 const _: () = assert!(MESSAGE_MAX + ENVELOPE == DATAGRAM_MAX);
 
 /// Maximum number of datagrams read between deadline checks.
-const TURN: usize = 256;
+const RECEIVE_BATCH_MAX: usize = 256;
 /// Pause after a full batch, so that a datagram flood cannot starve the engine of its runtime
 /// thread.
-const REST: Duration = Duration::from_millis(10);
+const FLOOD_PAUSE: Duration = Duration::from_millis(10);
 /// Capacity of the queue of probe requests.
-const DOUBTS_MAX: usize = 256;
+const PROBE_QUEUE_CAPACITY: usize = 256;
 /// Minimum interval between directory refresh requests.
-const ASK_EVERY_MS: u64 = 1_000;
+const REFRESH_INTERVAL_MIN_MS: u64 = 1_000;
 /// Maximum time that `close` waits for the socket to close.
-const CLOSE_WAIT: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Settings of a [`PeerService`].
 pub struct PeerSettings {
@@ -44,9 +44,9 @@ pub struct PeerSettings {
     pub clock: Arc<dyn Clock>,
     /// Called at most once per second when peers have a newer directory or an unknown key. Must not
     /// block.
-    pub ask_for_directory: Box<dyn Fn() + Send + Sync>,
+    pub refresh_directory: Box<dyn Fn() + Send + Sync>,
     /// Called with the name of a peer that has become unreachable. Must not block.
-    pub on_silence: Box<dyn Fn(&str) + Send + Sync>,
+    pub on_unreachable: Box<dyn Fn(&str) + Send + Sync>,
 }
 
 /// Receives each peer's current state, then every change in order. Runs on a library thread, and
@@ -60,7 +60,7 @@ struct PeerServiceState {
     sent: u64,
     received: u64,
     /// Time of the last directory refresh request.
-    asked_ms: Option<u64>,
+    last_refresh_ms: Option<u64>,
 }
 
 #[derive(Default)]
@@ -77,17 +77,17 @@ struct PeerServiceCore {
     /// Locked before `state`, and held while calling subscribers so that all see the same order.
     subscribers: Mutex<PeerSubscribers>,
     clock: Arc<dyn Clock>,
-    ask_for_directory: Box<dyn Fn() + Send + Sync>,
-    on_silence: Box<dyn Fn(&str) + Send + Sync>,
+    refresh_directory: Box<dyn Fn() + Send + Sync>,
+    on_unreachable: Box<dyn Fn(&str) + Send + Sync>,
 }
 
 /// A process's gossip service. Thread-safe. Dropping it stops gossip.
 pub struct PeerService {
     core: Arc<PeerServiceCore>,
     /// Sends the task the names of peers to probe. Dropping the sender stops the task.
-    doubts: Mutex<Option<mpsc::Sender<String>>>,
+    probes: Mutex<Option<mpsc::Sender<String>>>,
     /// Disconnects when the task exits.
-    ended: Mutex<channel::Receiver<()>>,
+    exited: Mutex<channel::Receiver<()>>,
 }
 
 impl PeerService {
@@ -111,20 +111,20 @@ impl PeerService {
             drops: DropCounts::default(),
             sent: 0,
             received: 0,
-            asked_ms: None,
+            last_refresh_ms: None,
         };
         let core = Arc::new(PeerServiceCore {
             state: Mutex::new(state),
             subscribers: Mutex::default(),
             clock: settings.clock,
-            ask_for_directory: settings.ask_for_directory,
-            on_silence: settings.on_silence,
+            refresh_directory: settings.refresh_directory,
+            on_unreachable: settings.on_unreachable,
         });
-        let (doubts, doubted) = mpsc::channel(DOUBTS_MAX);
-        let (end, ended) = channel::channel();
-        let task = PeerTask { core: core.clone(), datagrams, _end: end };
-        drop(runtime.spawn(task.run(directory, doubted)));
-        Ok(PeerService { core, doubts: Mutex::new(Some(doubts)), ended: Mutex::new(ended) })
+        let (probes, probe_requests) = mpsc::channel(PROBE_QUEUE_CAPACITY);
+        let (exit, exited) = channel::channel();
+        let task = PeerTask { core: core.clone(), datagrams, _exit: exit };
+        drop(runtime.spawn(task.run(directory, probe_requests)));
+        Ok(PeerService { core, probes: Mutex::new(Some(probes)), exited: Mutex::new(exited) })
     }
 
     /// Returns the peers, sorted by name.
@@ -137,7 +137,7 @@ impl PeerService {
     pub fn watch(&self, subscriber: PeerSubscriber) -> u64 {
         let mut subscribers = lock(&self.core.subscribers);
         for PeerRecord { name, state, incarnation, .. } in self.peers() {
-            subscriber(&PeerChange { name, old: None, now: state, incarnation });
+            subscriber(&PeerChange { name, old: None, new: state, incarnation });
         }
         subscribers.last_id += 1;
         let id = subscribers.last_id;
@@ -153,7 +153,7 @@ impl PeerService {
     /// Removes a subscriber. It is never called after this returns.
     pub fn unwatch(&self, id: u64) {
         let mut subscribers = lock(&self.core.subscribers);
-        let at = subscribers.list.iter().position(|(known, _)| *known == id);
+        let at = subscribers.list.iter().position(|(subscriber_id, _)| *subscriber_id == id);
         let removed = at.map(|at| subscribers.list.remove(at));
         drop(subscribers);
         drop(removed);
@@ -162,8 +162,8 @@ impl PeerService {
     /// Returns when a peer became unreachable from this process, was declared dead or left, on the
     /// clock of [`PeerService::now_ms`]. Returns `None` if it is healthy or only suspected by other
     /// nodes.
-    pub fn silent_since_ms(&self, name: &str) -> Option<u64> {
-        lock(&self.core.state).detector.silent_since_ms(name)
+    pub fn unreachable_since_ms(&self, name: &str) -> Option<u64> {
+        lock(&self.core.state).detector.unreachable_since_ms(name)
     }
 
     /// Returns the service's current time (BOOTTIME), in ms.
@@ -173,18 +173,18 @@ impl PeerService {
 
     /// Probes a peer that may have failed, for example because its connection closed, or because
     /// others suspect it and this process depends on it.
-    pub fn doubt(&self, name: &str) {
-        if let Some(doubts) = &*lock(&self.doubts) {
+    pub fn probe(&self, name: &str) {
+        if let Some(probes) = &*lock(&self.probes) {
             // If the queue is full, the task is so far behind that one more probe would not help.
-            let _ = doubts.try_send(name.to_owned());
+            let _ = probes.try_send(name.to_owned());
         }
     }
 
     /// Rekeys this process's outgoing datagrams. Call it after the machine is restored or cloned,
     /// because two processes must never encrypt with the same key.
-    pub fn renew_key(&self) {
+    pub fn rekey(&self) {
         match SystemRng::new() {
-            Ok(mut rng) => lock(&self.core.state).sealer.renew(rng.next_u64()),
+            Ok(mut rng) => lock(&self.core.state).sealer.set_instance_id(rng.next_u64()),
             Err(error) => tracing::error!(%error, "cannot rekey gossip datagrams"),
         }
     }
@@ -207,16 +207,16 @@ impl PeerService {
             "sent": state.sent,
             "received": state.received,
             "dropped": state.drops.counts(),
-            "skipped_claims": state.detector.skipped_claims(),
+            "skipped_claims": state.detector.skipped_updates(),
         })
     }
 
     /// Announces this process's departure to some peers, closes the socket and drops the
     /// subscribers. Call it before closing the session. Blocks for at most one second. Idempotent.
     pub fn close(&self) {
-        drop(lock(&self.doubts).take());
+        drop(lock(&self.probes).take());
         // Nothing is sent on this channel. It disconnects when the task exits.
-        let _ = lock(&self.ended).recv_timeout(CLOSE_WAIT);
+        let _ = lock(&self.exited).recv_timeout(CLOSE_TIMEOUT);
     }
 }
 
@@ -240,17 +240,17 @@ impl PeerServiceState {
     fn receive(&mut self, now_ms: u64, datagram: &mut [u8]) -> GossipOutputs {
         self.received += 1;
         match self.sealer.open(datagram) {
-            Ok(message) => self.detector.on(now_ms, GossipInput::Message(message)),
+            Ok(message) => self.detector.handle(now_ms, GossipInput::Message(message)),
             Err(reason) => {
-                self.drops.note(reason);
+                self.drops.record(reason);
                 GossipOutputs { is_behind: reason == DropReason::Key, ..GossipOutputs::default() }
             }
         }
     }
 
-    fn adopt(&mut self, now_ms: u64, directory: &Directory) -> GossipOutputs {
+    fn apply_directory(&mut self, now_ms: u64, directory: &Directory) -> GossipOutputs {
         self.sealer.set_keys(&directory.keys.keys, directory.keys.in_use);
-        self.detector.on(now_ms, GossipInput::Directory(directory))
+        self.detector.handle(now_ms, GossipInput::Directory(directory))
     }
 }
 
@@ -259,7 +259,7 @@ struct PeerTask {
     core: Arc<PeerServiceCore>,
     datagrams: Arc<dyn Datagrams>,
     /// Dropped last, after the socket.
-    _end: channel::Sender<()>,
+    _exit: channel::Sender<()>,
 }
 
 impl Drop for PeerTask {
@@ -272,27 +272,27 @@ impl PeerTask {
     async fn run(
         self,
         mut directory: watch::Receiver<Arc<Directory>>,
-        mut doubts: mpsc::Receiver<String>,
+        mut probes: mpsc::Receiver<String>,
     ) {
         directory.mark_changed();
         loop {
-            let is_flooded = self.receive() == TURN;
-            let pause = self.reach_deadline();
-            let pause = if is_flooded { REST } else { pause };
+            let is_flooded = self.receive() == RECEIVE_BATCH_MAX;
+            let pause = self.fire_deadline();
+            let pause = if is_flooded { FLOOD_PAUSE } else { pause };
             tokio::select! {
                 biased;
-                doubted = doubts.recv() => {
-                    self.step(|state, now_ms| match &doubted {
-                        Some(name) => state.detector.on(now_ms, GossipInput::Doubt(name)),
-                        None => state.detector.on(now_ms, GossipInput::Leave),
+                target = probes.recv() => {
+                    self.step(|state, now_ms| match &target {
+                        Some(name) => state.detector.handle(now_ms, GossipInput::ExtraProbe(name)),
+                        None => state.detector.handle(now_ms, GossipInput::Leave),
                     });
-                    if doubted.is_none() {
+                    if target.is_none() {
                         return;
                     }
                 }
                 Ok(()) = directory.changed() => {
                     let latest = directory.borrow_and_update().clone();
-                    self.step(|state, now_ms| state.adopt(now_ms, &latest));
+                    self.step(|state, now_ms| state.apply_directory(now_ms, &latest));
                 }
                 () = self.datagrams.readable(), if !is_flooded => {}
                 () = sleep(pause) => {}
@@ -300,20 +300,22 @@ impl PeerTask {
         }
     }
 
-    /// Processes up to [`TURN`] pending datagrams and returns their count.
+    /// Processes up to [`RECEIVE_BATCH_MAX`] pending datagrams and returns their count.
     fn receive(&self) -> usize {
         let mut buffer = [0; DATAGRAM_MAX + 1];
-        for count in 0..TURN {
+        for count in 0..RECEIVE_BATCH_MAX {
             let Some(length) = self.datagrams.try_receive(&mut buffer) else { return count };
             self.step(|state, now_ms| state.receive(now_ms, &mut buffer[..length]));
         }
-        TURN
+        RECEIVE_BATCH_MAX
     }
 
     /// Fires any expired deadline and returns the time until the next one.
-    fn reach_deadline(&self) -> Duration {
+    fn fire_deadline(&self) -> Duration {
         self.step(|state, now_ms| match state.detector.next_deadline_ms() {
-            Some(due_ms) if due_ms <= now_ms => state.detector.on(now_ms, GossipInput::Deadline),
+            Some(due_ms) if due_ms <= now_ms => {
+                state.detector.handle(now_ms, GossipInput::Deadline)
+            }
             _ => GossipOutputs::default(),
         });
         let due_ms = lock(&self.core.state).detector.next_deadline_ms();
@@ -329,9 +331,9 @@ impl PeerTask {
         let mut state = lock(&core.state);
         let outputs = input(&mut state, now_ms);
         for rejection in outputs.rejected {
-            state.drops.note(match rejection {
+            state.drops.record(match rejection {
                 GossipRejection::Malformed => DropReason::Malformed,
-                GossipRejection::Former => DropReason::Former,
+                GossipRejection::OldSession => DropReason::OldSession,
                 GossipRejection::Unlisted => DropReason::Unlisted,
             });
         }
@@ -341,19 +343,21 @@ impl PeerTask {
                 state.sent += 1;
             }
         }
-        let may_ask = state.asked_ms.is_none_or(|asked_ms| asked_ms + ASK_EVERY_MS <= now_ms);
-        let asks = outputs.is_behind && may_ask;
-        if asks {
-            state.asked_ms = Some(now_ms);
+        let may_refresh = state
+            .last_refresh_ms
+            .is_none_or(|last_refresh_ms| last_refresh_ms + REFRESH_INTERVAL_MIN_MS <= now_ms);
+        let should_refresh = outputs.is_behind && may_refresh;
+        if should_refresh {
+            state.last_refresh_ms = Some(now_ms);
         }
         drop(state);
         for change in &outputs.changes {
             subscribers.list.iter().for_each(|(_, subscriber)| subscriber(change));
         }
         drop(subscribers);
-        outputs.silent.iter().for_each(|name| (core.on_silence)(name));
-        if asks {
-            (core.ask_for_directory)();
+        outputs.unreachable.iter().for_each(|name| (core.on_unreachable)(name));
+        if should_refresh {
+            (core.refresh_directory)();
         }
     }
 }

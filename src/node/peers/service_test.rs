@@ -26,10 +26,10 @@ const KEY: [u8; 32] = [5; 32];
 fn detector_options() -> DetectorOptions {
     DetectorOptions {
         interval_ms: scaled_ms(700),
-        direct_ms: scaled_ms(300),
-        indirect_ms: scaled_ms(300),
-        helpers: 3,
-        suspicion: 1,
+        direct_timeout_ms: scaled_ms(300),
+        indirect_timeout_ms: scaled_ms(300),
+        indirect_probes: 3,
+        suspicion_multiplier: 1,
         suspicion_min_ms: scaled_ms(600),
     }
 }
@@ -61,7 +61,7 @@ struct TestPeer {
     service: PeerService,
     directory: watch::Sender<Arc<Directory>>,
     address: String,
-    asked: Arc<AtomicU64>,
+    refreshes: Arc<AtomicU64>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -78,29 +78,30 @@ impl TestPeer {
         session: u64,
         wrap: impl FnOnce(UdpDatagrams) -> Arc<dyn Datagrams>,
     ) -> TestPeer {
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let (stop, stopped) = oneshot::channel::<()>();
         let thread = std::thread::spawn(move || {
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            tell.send(runtime.handle().clone()).unwrap();
+            sender.send(runtime.handle().clone()).unwrap();
             drop(runtime.block_on(stopped));
         });
-        let runtime = told.recv().unwrap();
+        let runtime = receiver.recv().unwrap();
         let datagrams = wrap(UdpDatagrams::bind(address, &runtime).unwrap());
-        let (directory, followed) = watch::channel(Arc::default());
-        let asked = Arc::new(AtomicU64::new(0));
-        let (address, count) = (datagrams.address(), asked.clone());
+        let (directory, directory_updates) = watch::channel(Arc::default());
+        let refreshes = Arc::new(AtomicU64::new(0));
+        let (address, count) = (datagrams.address(), refreshes.clone());
         let settings = PeerSettings {
             cluster: "c".into(),
             detector: detector_options(),
             clock: Arc::new(SystemClock),
-            ask_for_directory: Box::new(move || _ = count.fetch_add(1, SeqCst)),
-            on_silence: Box::new(|_| {}),
+            refresh_directory: Box::new(move || _ = count.fetch_add(1, SeqCst)),
+            on_unreachable: Box::new(|_| {}),
         };
         let own = ListedHost { name: name.into(), address: address.clone(), session };
-        let service = PeerService::start(settings, own, datagrams, runtime, followed).unwrap();
-        TestPeer { service, directory, address, asked, stop: Some(stop), thread: Some(thread) }
+        let service =
+            PeerService::start(settings, own, datagrams, runtime, directory_updates).unwrap();
+        TestPeer { service, directory, address, refreshes, stop: Some(stop), thread: Some(thread) }
     }
 
     /// Stops the peer without announcing its departure.
@@ -113,7 +114,7 @@ impl TestPeer {
         self.service.peers().into_iter().find(|peer| peer.name == name).map(|peer| peer.state)
     }
 
-    fn number(&self, name: &str) -> u64 {
+    fn counter(&self, name: &str) -> u64 {
         self.service.status()[name].as_u64().unwrap()
     }
 
@@ -129,19 +130,19 @@ impl Drop for TestPeer {
 }
 
 /// Stands in for the ledger's directory: addresses and sessions by name.
-struct TestList {
+struct TestDirectory {
     rev: u64,
     hosts: BTreeMap<String, (String, u64)>,
     keys: KeyRing,
 }
 
-impl TestList {
-    fn new() -> TestList {
+impl TestDirectory {
+    fn new() -> TestDirectory {
         let keys = KeyRing { keys: vec![(1, KEY)], in_use: 1 };
-        TestList { rev: 0, hosts: BTreeMap::new(), keys }
+        TestDirectory { rev: 0, hosts: BTreeMap::new(), keys }
     }
 
-    fn list(&mut self, name: &str, address: &str, session: u64) {
+    fn register(&mut self, name: &str, address: &str, session: u64) {
         self.hosts.insert(name.into(), (address.into(), session));
     }
 
@@ -163,21 +164,25 @@ impl TestList {
 }
 
 #[test]
-fn processes_notice_who_crashes_leaves_and_returns() {
+fn peers_detect_crash_departure_and_restart() {
     let names = ["a", "b", "c", "d"];
-    let (mut list, mut peers) = (TestList::new(), Vec::new());
+    let (mut list, mut peers) = (TestDirectory::new(), Vec::new());
     for (session, name) in (1..).zip(names) {
         let peer = TestPeer::start(name, "127.0.0.1:0", session << 24);
-        list.list(name, &peer.address, session << 24);
+        list.register(name, &peer.address, session << 24);
         peers.push(peer);
     }
     list.publish(&peers);
-    wait_until("all peers receive datagrams", || peers.iter().all(|peer| peer.number("received") > 5));
+    wait_until("all peers receive datagrams", || {
+        peers.iter().all(|peer| peer.counter("received") > 5)
+    });
     let sees = |peer: &TestPeer, name, state| peer.state_of(name) == Some(state);
     wait_until("b is alive", || sees(&peers[0], "b", PeerState::Alive));
 
     peers[1].kill();
-    wait_until("b is declared dead", || [0, 2, 3].iter().all(|i| sees(&peers[*i], "b", PeerState::Dead)));
+    wait_until("b is declared dead", || {
+        [0, 2, 3].iter().all(|i| sees(&peers[*i], "b", PeerState::Dead))
+    });
 
     peers[2].service.close();
     wait_until("c has left", || [0, 3].iter().all(|i| sees(&peers[*i], "c", PeerState::Left)));
@@ -185,23 +190,25 @@ fn processes_notice_who_crashes_leaves_and_returns() {
     // The port is free again.
     let address = peers[1].address.clone();
     peers[1] = TestPeer::start("b", &address, 9 << 24);
-    list.list("b", &address, 9 << 24);
+    list.register("b", &address, 9 << 24);
     list.publish(&peers);
-    wait_until("b is alive again", || [0, 3].iter().all(|i| sees(&peers[*i], "b", PeerState::Alive)));
-    wait_until("the restarted b receives datagrams", || peers[1].number("received") > 5);
+    wait_until("b is alive again", || {
+        [0, 3].iter().all(|i| sees(&peers[*i], "b", PeerState::Alive))
+    });
+    wait_until("the restarted b receives datagrams", || peers[1].counter("received") > 5);
     assert_eq!(peers[0].dropped("mac"), 0);
 }
 
 // F39.
 #[test]
-fn what_no_peer_has_sent_is_counted_and_has_no_effect() {
+fn invalid_datagrams_are_counted_and_ignored() {
     let b = TestPeer::start("b", "127.0.0.1:0", 7 << 24);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_read_timeout(Some(*LIMIT)).unwrap();
     let address = socket.local_addr().unwrap().to_string();
-    let mut list = TestList::new();
-    list.list("a", &address, 3 << 24);
-    list.list("b", &b.address, 7 << 24);
+    let mut list = TestDirectory::new();
+    list.register("a", &address, 3 << 24);
+    list.register("b", &b.address, 7 << 24);
     list.publish([&b]);
     wait_until("b is registered", || b.service.status()["listing"] == "listed");
 
@@ -210,8 +217,8 @@ fn what_no_peer_has_sent_is_counted_and_has_no_effect() {
     // A ping from `a` that also claims that `b` has left.
     let ping = sample_messages().swap_remove(0);
     let send = |datagram: &[u8]| assert!(socket.send_to(datagram, &b.address).is_ok());
-    let good = a.seal("b", &ping).unwrap();
-    send(&good);
+    let valid = a.seal("b", &ping).unwrap();
+    send(&valid);
     let mut buffer = [0; 1_500];
     let (length, _) = socket.recv_from(&mut buffer).unwrap();
     assert!(a.open(&mut buffer[..length]).is_ok(), "the ping is acknowledged");
@@ -226,23 +233,23 @@ fn what_no_peer_has_sent_is_counted_and_has_no_effect() {
             b.dropped(reason) > count
         });
     };
-    expect("replay", &good);
+    expect("replay", &valid);
     expect("mac", &a.seal("c", &ping).unwrap());
-    let mut changed = a.seal("b", &ping).unwrap();
-    changed[40] ^= 1;
-    expect("mac", &changed);
+    let mut tampered = a.seal("b", &ping).unwrap();
+    tampered[40] ^= 1;
+    expect("mac", &tampered);
     expect("oversize", &[1; 1_400]);
     expect("version", &[2; 100]);
     expect("malformed", &[1; 10]);
     expect("malformed", &a.seal("b", b"?").unwrap());
     let mut other = DatagramSealer::new("c", "a", 2);
     other.set_keys(&[(2, KEY)], 2);
-    let asked = b.asked.load(SeqCst);
+    let refreshes = b.refreshes.load(SeqCst);
     expect("key", &other.seal("b", &ping).unwrap());
-    wait_until("a directory refresh is requested", || b.asked.load(SeqCst) > asked);
+    wait_until("a directory refresh is requested", || b.refreshes.load(SeqCst) > refreshes);
 
     let late = a.seal("b", &ping).unwrap();
-    list.list("a", &address, 4 << 24);
+    list.register("a", &address, 4 << 24);
     list.publish([&b]);
     wait_until("a has a new incarnation", || b.service.peers()[0].incarnation >= 4 << 20);
     expect("old_session", &late);
@@ -254,24 +261,26 @@ fn what_no_peer_has_sent_is_counted_and_has_no_effect() {
 }
 
 #[test]
-fn who_misses_a_change_of_keys_under_losses_asks_for_them_and_returns() {
+fn peer_that_misses_key_rotation_refreshes_and_rejoins() {
     let peers = ["a", "b", "c"].map(|name| {
         let lossy = |datagrams| -> Arc<dyn Datagrams> {
             Arc::new(LossyDatagrams(datagrams, Mutex::new(SeededRng::new(1))))
         };
         TestPeer::start_with(name, "127.0.0.1:0", 1 << 24, lossy)
     });
-    let mut list = TestList::new();
+    let mut list = TestDirectory::new();
     for (name, peer) in ["a", "b", "c"].into_iter().zip(&peers) {
-        list.list(name, &peer.address, 1 << 24);
+        list.register(name, &peer.address, 1 << 24);
     }
     list.publish(&peers);
-    wait_until("all peers receive datagrams", || peers.iter().all(|peer| peer.number("received") > 5));
+    wait_until("all peers receive datagrams", || {
+        peers.iter().all(|peer| peer.counter("received") > 5)
+    });
 
     // `c` misses both directory updates: the switch to a new key, then the removal of the old one.
     list.keys = KeyRing { keys: vec![(1, KEY), (2, [6; 32])], in_use: 2 };
     list.publish(&peers[..2]);
-    wait_until("a directory refresh is requested", || peers[2].asked.load(SeqCst) > 0);
+    wait_until("a directory refresh is requested", || peers[2].refreshes.load(SeqCst) > 0);
     list.keys.keys.remove(0);
     list.publish(&peers[..2]);
     let sees = |name, state| peers[..2].iter().all(|peer| peer.state_of(name) == Some(state));
@@ -283,30 +292,30 @@ fn who_misses_a_change_of_keys_under_losses_asks_for_them_and_returns() {
 }
 
 #[test]
-fn a_callback_that_blocks_stops_no_pings() {
+fn blocked_callback_does_not_stop_pings() {
     let peers = ["a", "b"].map(|name| TestPeer::start(name, "127.0.0.1:0", 1 << 24));
-    let mut list = TestList::new();
-    list.list("a", &peers[0].address, 1 << 24);
-    list.list("b", &peers[1].address, 1 << 24);
+    let mut list = TestDirectory::new();
+    list.register("a", &peers[0].address, 1 << 24);
+    list.register("b", &peers[1].address, 1 << 24);
 
     let delivery = Arc::new(HostDelivery::new(DeliveryMode::Thread).unwrap());
     delivery.start().unwrap();
     let (release, released) = mpsc::channel::<()>();
-    let (tell, told) = mpsc::channel::<PeerChange>();
+    let (sender, receiver) = mpsc::channel::<PeerChange>();
     let (released, deliver) = (Arc::new(Mutex::new(released)), delivery.clone());
     peers[0].service.watch(Box::new(move |change| {
-        let (change, tell, released) = (change.clone(), tell.clone(), released.clone());
+        let (change, sender, released) = (change.clone(), sender.clone(), released.clone());
         deliver.complete(Box::new(move || {
-            tell.send(change).unwrap();
+            sender.send(change).unwrap();
             let _ = lock(&released).recv();
         }));
     }));
     list.publish(&peers);
-    let first = told.recv_timeout(*LIMIT).unwrap();
-    assert_eq!((&*first.name, first.old, first.now), ("b", None, PeerState::Alive));
+    let first = receiver.recv_timeout(*LIMIT).unwrap();
+    assert_eq!((&*first.name, first.old, first.new), ("b", None, PeerState::Alive));
     // The callback blocks from here on.
-    let count = peers[1].number("received");
-    wait_until("pings", || peers[1].number("received") > count + 10);
+    let count = peers[1].counter("received");
+    wait_until("pings", || peers[1].counter("received") > count + 10);
     drop(release);
     peers[0].service.close();
     delivery.close();

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::super::member::{dialled, split};
+use super::super::cluster_settings::{split_address, validate_dial_address};
 use crate::base::{Config, Error, Result};
 use crate::membership::DetectorOptions;
 
@@ -27,34 +27,39 @@ impl GossipSettings {
             }
             return Ok(None);
         }
-        let (host, _) = split("gossip_listen", listen)?;
+        let (host, _) = split_address("gossip_listen", listen)?;
         if config.get("listen")?.is_empty() && config.get("connect")?.is_empty() {
-            let why = "requires listen or connect: only cluster members and clients can gossip";
-            return Err(Error::invalid("gossip_listen", why));
+            let message = "requires listen or connect: only cluster members and clients can gossip";
+            return Err(Error::invalid("gossip_listen", message));
         }
         if !advertise.is_empty() {
-            dialled("gossip_advertise", advertise)?;
+            validate_dial_address("gossip_advertise", advertise)?;
         } else if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
-            let why = format_args!("is required, because {listen} is a wildcard address");
-            return Err(Error::invalid("gossip_advertise", why));
+            let message = format_args!("is required, because {listen} is a wildcard address");
+            return Err(Error::invalid("gossip_advertise", message));
         }
         let detector = DetectorOptions {
             interval_ms: config.number("gossip_interval_ms")?,
-            direct_ms: config.number("gossip_direct_ms")?,
-            indirect_ms: config.number("gossip_indirect_ms")?,
-            helpers: usize::try_from(config.number("gossip_indirect_probes")?).unwrap_or(usize::MAX),
-            suspicion: u32::try_from(config.number("gossip_suspicion")?).unwrap_or(u32::MAX),
+            direct_timeout_ms: config.number("gossip_direct_ms")?,
+            indirect_timeout_ms: config.number("gossip_indirect_ms")?,
+            indirect_probes: usize::try_from(config.number("gossip_indirect_probes")?)
+                .unwrap_or(usize::MAX),
+            suspicion_multiplier: u32::try_from(config.number("gossip_suspicion")?)
+                .unwrap_or(u32::MAX),
             suspicion_min_ms: config.number("gossip_suspicion_min_ms")?,
         };
-        let answer_ms = detector.direct_ms + detector.indirect_ms;
+        let probe_ms = detector.direct_timeout_ms + detector.indirect_timeout_ms;
         let bounds = [
-            ("gossip_interval_ms", detector.interval_ms, answer_ms + 1),
-            ("gossip_suspicion_min_ms", detector.suspicion_min_ms, answer_ms),
+            ("gossip_interval_ms", detector.interval_ms, probe_ms + 1),
+            ("gossip_suspicion_min_ms", detector.suspicion_min_ms, probe_ms),
         ];
-        for (name, ms, least) in bounds {
-            if ms < least {
-                let sum = format_args!("gossip_direct_ms + gossip_indirect_ms = {answer_ms}");
-                return Err(Error::invalid(name, format_args!("{ms} must be at least {least}: {sum}")));
+        for (name, ms, min_ms) in bounds {
+            if ms < min_ms {
+                let sum = format_args!("gossip_direct_ms + gossip_indirect_ms = {probe_ms}");
+                return Err(Error::invalid(
+                    name,
+                    format_args!("{ms} must be at least {min_ms}: {sum}"),
+                ));
             }
         }
         Ok(Some(GossipSettings {
@@ -80,24 +85,27 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_named() {
+    fn conflicting_settings_are_named_in_error() {
         assert!(read(&[("connect", "h:1")]).unwrap().is_none(), "gossip is disabled");
-        let good = [("connect", "h:1"), ("gossip_listen", "127.0.0.1:0")];
-        assert_eq!(read(&good).unwrap().unwrap().detector.interval_ms, 1_000);
+        let valid = [("connect", "h:1"), ("gossip_listen", "127.0.0.1:0")];
+        assert_eq!(read(&valid).unwrap().unwrap().detector.interval_ms, 1_000);
         let cases: &[(&str, &[(&str, &str)])] = &[
             ("gossip_listen: ", &[("gossip_listen", "127.0.0.1:1")]),
             ("gossip_listen: ", &[("connect", "h:1"), ("gossip_listen", "127.0.0.1")]),
             ("gossip_advertise: ", &[("connect", "h:1"), ("gossip_advertise", "h:2")]),
             ("gossip_advertise: ", &[("connect", "h:1"), ("gossip_listen", "0.0.0.0:1")]),
-            ("gossip_advertise: ", &[good[0], good[1], ("gossip_advertise", "h:0")]),
-            ("gossip_interval_ms: ", &[good[0], good[1], ("gossip_interval_ms", "600")]),
-            ("gossip_interval_ms: ", &[good[0], good[1], ("gossip_direct_ms", "700")]),
-            ("gossip_suspicion_min_ms: ", &[good[0], good[1], ("gossip_suspicion_min_ms", "599")]),
+            ("gossip_advertise: ", &[valid[0], valid[1], ("gossip_advertise", "h:0")]),
+            ("gossip_interval_ms: ", &[valid[0], valid[1], ("gossip_interval_ms", "600")]),
+            ("gossip_interval_ms: ", &[valid[0], valid[1], ("gossip_direct_ms", "700")]),
+            (
+                "gossip_suspicion_min_ms: ",
+                &[valid[0], valid[1], ("gossip_suspicion_min_ms", "599")],
+            ),
         ];
-        for (start, settings) in cases {
-            let refused = read(settings).unwrap_err();
-            assert_eq!(refused.status(), Status::InvalidArgument);
-            assert!(refused.message().starts_with(start), "{settings:?}: {refused}");
+        for (prefix, settings) in cases {
+            let error = read(settings).unwrap_err();
+            assert_eq!(error.status(), Status::InvalidArgument);
+            assert!(error.message().starts_with(prefix), "{settings:?}: {error}");
         }
     }
 }

@@ -19,7 +19,9 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, KeyRef, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{Op, Outcome, RenewalMode, Request};
-use crate::node::convert::{TokenSlot, granted, several, spec, tracked, unexpected};
+use crate::node::convert::{
+    TokenSlot, granted_token, lock_spec, needs_tracking, parse_keys, unexpected,
+};
 use crate::node::delivery::check_may_block;
 use crate::node::options::{LockOptions, LockTerms, Renew, not_reentrant};
 
@@ -32,25 +34,25 @@ type AcquireCallback = Box<dyn FnOnce(Result<Token>) + Send>;
 
 /// Maximum number of attempts to refresh a new grant before releasing it. A grant is useless if
 /// responses take longer than half its TTL.
-const RENEWALS: u32 = 5;
+const REFRESH_ATTEMPTS_MAX: u32 = 5;
 
-/// Lower bound of [`Session::shortest_wait`], which covers scheduling delays on a fast network.
+/// Lower bound of [`Session::min_response_wait`], which covers scheduling delays on a fast network.
 const RESPONSE_WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// A lock request in progress.
 pub(super) struct AcquireRequest {
     pub(super) session: SessionId,
     /// Request ID known to the caller.
-    pub(super) number: u64,
+    pub(super) caller_id: u64,
     /// Request ID known to the ledger. Differs from `caller_id` during a probe for inherited locks.
-    pub(super) req: u64,
+    pub(super) ledger_id: u64,
     pub(super) options: LockOptions,
     /// The request is for the lease of a gate.
     for_gate: bool,
     /// Start of the grants' leases, unless the session was renewed later.
     sent: Moment,
     /// Time of the original call, for latency metrics.
-    began: Moment,
+    started: Moment,
     /// Number of attempts to refresh the grants so far.
     renewals: u32,
     done: AcquireCallback,
@@ -58,13 +60,13 @@ pub(super) struct AcquireRequest {
 
 impl AcquireRequest {
     pub(super) fn op(&self, keys: Vec<Key>, wait_ms: Option<u64>) -> Op {
-        let (mut spec, req) = (spec(&self.options.terms()), self.req);
+        let (mut spec, ledger_id) = (lock_spec(&self.options.terms()), self.ledger_id);
         if self.for_gate {
             spec.renew = RenewalMode::Gate;
         }
         match <[Key; 1]>::try_from(keys) {
-            Ok([key]) => Op::Acquire { key, spec, wait_ms, req },
-            Err(keys) => Op::AcquireAll { keys, spec, wait_ms, req },
+            Ok([key]) => Op::Acquire { key, spec, wait_ms, req: ledger_id },
+            Err(keys) => Op::AcquireAll { keys, spec, wait_ms, req: ledger_id },
         }
     }
 }
@@ -72,13 +74,13 @@ impl AcquireRequest {
 /// Collects the responses to renewals of nearly expired new grants. The last response resumes the
 /// request.
 struct LateGrantRenewal {
-    left: usize,
-    failed: Option<Error>,
-    asked: Option<(AcquireRequest, Token)>,
+    pending: usize,
+    failure: Option<Error>,
+    request: Option<(AcquireRequest, Token)>,
 }
 
 #[cold]
-fn lost_early() -> Error {
+fn lost_before_delivery() -> Error {
     Error::new(
         Status::Unavailable,
         "the lock was granted, but was lost before the grant could be returned",
@@ -93,7 +95,7 @@ impl Session {
     /// the common errors.
     #[inline]
     pub fn try_acquire_token(&self, key: &[u8], options: &LockOptions) -> Result<Token> {
-        self.try_acquire_on(key, &options.terms())
+        self.try_acquire_with_terms(key, &options.terms())
     }
 
     /// Like [`Session::try_acquire_token`], but takes borrowed options that need no allocation.
@@ -101,9 +103,9 @@ impl Session {
     /// # Errors
     /// See [`Session::try_acquire_token`].
     #[inline(always)]
-    pub fn try_acquire_on(&self, key: &[u8], terms: &LockTerms<'_>) -> Result<Token> {
+    pub fn try_acquire_with_terms(&self, key: &[u8], terms: &LockTerms<'_>) -> Result<Token> {
         let session = self.ready()?;
-        let key = KeyRef::of_host(key)?;
+        let key = KeyRef::for_host(key)?;
         if terms.owner != 0
             && let Some(token) = self.acquire_nested(key.to_key(), terms)?
         {
@@ -112,7 +114,7 @@ impl Session {
         let Some(engine) = self.context.engine.as_memory() else {
             return self.try_acquire_slow(session, key.to_key(), &(*terms).into());
         };
-        let tracked = tracked(terms)?;
+        let tracked = needs_tracking(terms)?;
         // Avoid reading the clock if possible. An automatically renewed grant whose TTL is at least
         // the session's can count from the last session renewal instead of from this request.
         let shorter = terms.ttl_ms < u64::from(self.state.ttl_ms());
@@ -121,19 +123,19 @@ impl Session {
         } else {
             Moment::default()
         };
-        let mut refusal = None;
+        let mut rejection = None;
         let read = |outcome| match outcome {
             Outcome::Granted { token, .. } => Some(token),
             other => {
-                refusal = Some(other);
+                rejection = Some(other);
                 None
             }
         };
-        let Some(token) = engine.try_acquire_with(session, key, &spec(terms), 0, read)? else {
-            return self.not_granted(key.to_key(), terms, refusal);
+        let Some(token) = engine.try_acquire_with(session, key, &lock_spec(terms), 0, read)? else {
+            return self.not_granted(key.to_key(), terms, rejection);
         };
         if tracked && !self.track(session, key.to_key(), token, terms, sent) {
-            return Err(lost_early());
+            return Err(lost_before_delivery());
         }
         Ok(token)
     }
@@ -157,7 +159,7 @@ impl Session {
         if self.inherited_token(&outcome).is_some() {
             return self.acquire_inherited(key, &(*terms).into());
         }
-        granted(outcome)
+        granted_token(outcome)
     }
 
     /// Acquire path for durable, cluster and lock service engines.
@@ -167,18 +169,24 @@ impl Session {
         key: Key,
         options: &LockOptions,
     ) -> Result<Token> {
-        let tracked = self.tracks(options)?;
-        let (sent, req) = (self.context.now(), self.state.next_req.fetch_add(1, SeqCst));
-        let op = Op::Acquire { key: key.clone(), spec: spec(&options.terms()), wait_ms: None, req };
-        let answer = self.context.engine.execute_op(session, op);
-        if answer.as_ref().is_err_and(in_doubt) {
-            self.state.cancel_in_doubt(vec![key.clone()], req);
+        let tracked = self.is_tracked(options)?;
+        let (sent, ledger_id) =
+            (self.context.now(), self.state.next_request_id.fetch_add(1, SeqCst));
+        let op = Op::Acquire {
+            key: key.clone(),
+            spec: lock_spec(&options.terms()),
+            wait_ms: None,
+            req: ledger_id,
+        };
+        let response = self.context.engine.execute_op(session, op);
+        if response.as_ref().is_err_and(in_doubt) {
+            self.state.cancel_in_doubt(vec![key.clone()], ledger_id);
         }
-        let outcome = answer?;
+        let outcome = response?;
         if self.inherited_token(&outcome).is_some() {
             return self.acquire_inherited(key, options);
         }
-        let token = granted(outcome)?;
+        let token = granted_token(outcome)?;
         if !tracked {
             return Ok(token);
         }
@@ -186,28 +194,28 @@ impl Session {
             if self.track(session, key.clone(), token, &options.terms(), sent) {
                 return Ok(token);
             }
-            self.state.cancel_in_doubt(vec![key], req);
-            return Err(lost_early());
+            self.state.cancel_in_doubt(vec![key], ledger_id);
+            return Err(lost_before_delivery());
         }
         let pending = PendingAcquire { keys: vec![key.clone()], cancelled: None };
-        self.state.pending().insert(req, pending);
-        let (tell, told) = mpsc::sync_channel(1);
-        let done = Box::new(move |result| _ = tell.send(result));
-        self.renew_new(
+        self.state.pending().insert(ledger_id, pending);
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let done = Box::new(move |result| _ = sender.send(result));
+        self.refresh_new_grants(
             AcquireRequest {
                 session,
-                number: req,
-                req,
+                caller_id: ledger_id,
+                ledger_id,
                 options: options.clone(),
                 for_gate: false,
                 sent,
-                began: sent,
+                started: sent,
                 renewals: 0,
                 done,
             },
             token,
         );
-        self.receive_token(AcquireId(req), &key, &told)
+        self.receive_token(AcquireId(ledger_id), &key, &receiver)
     }
 
     /// Waits for the result of a lock request. If the caller is interrupted, cancels the request
@@ -216,12 +224,12 @@ impl Session {
         &self,
         request: AcquireId,
         key: &Key,
-        told: &mpsc::Receiver<Result<Token>>,
+        receiver: &mpsc::Receiver<Result<Token>>,
     ) -> Result<Token> {
-        receive(told).unwrap_or_else(|interrupted| {
+        receive(receiver).unwrap_or_else(|interrupted| {
             // If it is too late to cancel, the result is already in the channel or about to be.
             if !self.cancel(request)
-                && let Ok(Ok(token)) = told.recv()
+                && let Ok(Ok(token)) = receiver.recv()
             {
                 self.release_later(key.as_bytes(), token);
             }
@@ -231,18 +239,18 @@ impl Session {
 
     /// Returns whether the grant is tracked in the holder's view. A manually renewed grant needs no
     /// tracking if the ledger can always be queried.
-    fn tracks(&self, options: &LockOptions) -> Result<bool> {
-        Ok(tracked(&options.terms())?
-            || self.context.engine.counts_each_grant()
-            || self.context.engine.answers_may_be_lost())
+    fn is_tracked(&self, options: &LockOptions) -> Result<bool> {
+        Ok(needs_tracking(&options.terms())?
+            || self.context.engine.has_per_grant_deadlines()
+            || self.context.engine.outcome_may_be_unknown())
     }
 
     /// Returns the lease start for a grant requested at `sent`.
-    fn counts_from(&self, key: &Key, token: Token, renew: Renew, sent: Moment) -> LeaseStart {
-        match self.context.engine.since(self.id(), key, token) {
+    fn lease_start(&self, key: &Key, token: Token, renew: Renew, sent: Moment) -> LeaseStart {
+        match self.context.engine.last_renewed_at(self.id(), key, token) {
             Some(renewed) => LeaseStart::Own(renewed),
             None if renew == Renew::Manual => LeaseStart::Own(sent),
-            None => LeaseStart::Session { asked: sent },
+            None => LeaseStart::Session { requested_at: sent },
         }
     }
 
@@ -258,8 +266,8 @@ impl Session {
     ) -> bool {
         let ttl_ns = terms.ttl_ms * NS_PER_MS;
         let period = self.state.period_ns();
-        let from = self.counts_from(&key, token, terms.renew, sent);
-        if !self.state.grants.add(key, token, ttl_ns, from, terms.renew == Renew::Auto) {
+        let start = self.lease_start(&key, token, terms.renew, sent);
+        if !self.state.grants.add(key, token, ttl_ns, start, terms.renew == Renew::Auto) {
             return false;
         }
         // Check after adding: if the session ends after this check, it removes the grant itself.
@@ -279,10 +287,10 @@ impl Session {
     /// Returns whether a new grant has enough time left to be returned to the caller. Always true
     /// on a lock service, whose grants the engine renews.
     fn is_fresh(&self, key: &Key, token: Token, options: &LockOptions, sent: Moment) -> bool {
-        let from = self.counts_from(key, token, options.renew, sent);
-        self.context.engine.counts_each_grant()
+        let start = self.lease_start(key, token, options.renew, sent);
+        self.context.engine.has_per_grant_deadlines()
             || mutant!("stale-grant-handed-out")
-            || self.state.grants.is_fresh(options.ttl.as_nanos() as u64, from, self.context.now())
+            || self.state.grants.is_fresh(options.ttl.as_nanos() as u64, start, self.context.now())
     }
 
     /// Acquires the lock and returns its fencing token, waiting in the queue for up to `timeout`
@@ -298,7 +306,7 @@ impl Session {
         options: &LockOptions,
         timeout: Option<Duration>,
     ) -> Result<Token> {
-        let key = Key::of_host(key)?;
+        let key = Key::for_host(key)?;
         let tokens = self.acquire_keys(vec![key], options, timeout)?;
         tokens.first().copied().ok_or_else(|| Status::Internal.into())
     }
@@ -314,7 +322,7 @@ impl Session {
         options: &LockOptions,
         timeout: Option<Duration>,
     ) -> Result<Vec<Token>> {
-        self.acquire_keys(several(keys)?, options, timeout)
+        self.acquire_keys(parse_keys(keys)?, options, timeout)
     }
 
     fn acquire_keys(
@@ -326,15 +334,15 @@ impl Session {
         check_may_block()?;
         self.ready()?;
         let slot = Arc::new(TokenSlot::default());
-        let set = slot.clone();
-        let done = Box::new(move |result| set.set(result));
-        let req = self.ask(keys.clone(), options, timeout, done)?;
-        let result = match slot.wait(timeout.map(|timeout| timeout.max(self.shortest_wait()))) {
+        let sender_slot = slot.clone();
+        let done = Box::new(move |result| sender_slot.set(result));
+        let ledger_id = self.request_locks(keys.clone(), options, timeout, done)?;
+        let result = match slot.wait(timeout.map(|timeout| timeout.max(self.min_response_wait()))) {
             Some(result) => result,
             // The ledger also times the wait out, but this bound holds even if it is unreachable.
-            None if self.cancel(req) => Err(Status::Timeout.into()),
+            None if self.cancel(ledger_id) => Err(Status::Timeout.into()),
             // Too late to cancel: the request has just completed and its result is imminent.
-            None => interrupt::patiently(|| slot.wait(None))
+            None => interrupt::uninterruptible(|| slot.wait(None))
                 .unwrap_or_else(|| Err(Status::Internal.into())),
         };
         let tokens = |first: Token| (first.0..).map(Token).take(keys.len());
@@ -345,7 +353,7 @@ impl Session {
             return Err(interrupted);
         }
         match result {
-            Err(error) if error.status() == Status::Timeout => Err(self.not_free(&keys, true)),
+            Err(error) if error.status() == Status::Timeout => Err(self.timeout_error(&keys, true)),
             result => Ok(tokens(result?).collect()),
         }
     }
@@ -353,7 +361,7 @@ impl Session {
     /// Returns the minimum time that a blocking request waits for the ledger's response. The
     /// caller's timeout limits the wait in the lock's queue; a timeout below the round-trip time
     /// must not fail a request for a free lock.
-    pub fn shortest_wait(&self) -> Duration {
+    pub fn min_response_wait(&self) -> Duration {
         if self.context.engine.as_memory().is_some() {
             return Duration::ZERO;
         }
@@ -362,7 +370,7 @@ impl Session {
 
     /// Sends a lock request. `done` receives the first token, on whichever thread completes the
     /// request.
-    pub(in crate::node) fn ask(
+    pub(in crate::node) fn request_locks(
         &self,
         keys: Vec<Key>,
         options: &LockOptions,
@@ -392,13 +400,13 @@ impl Session {
         done: AcquireCallback,
     ) -> Result<AcquireId> {
         let session = self.check()?;
-        self.tracks(options)?;
-        let number = self.state.next_req.fetch_add(1, SeqCst);
+        self.is_tracked(options)?;
+        let caller_id = self.state.next_request_id.fetch_add(1, SeqCst);
         if options.owner != 0 {
             let [key] = &keys[..] else { return Err(not_reentrant()) };
             if let Some(token) = self.acquire_nested(key.clone(), &options.terms())? {
                 done(Ok(token));
-                return Ok(AcquireId(number));
+                return Ok(AcquireId(caller_id));
             }
         }
         let wait_ms = match timeout {
@@ -406,160 +414,170 @@ impl Session {
             Some(Duration::ZERO) => None,
             Some(t) => Some(u64::try_from(t.as_millis()).unwrap_or(u64::MAX).max(1)),
         };
-        self.state.pending().insert(number, PendingAcquire { keys: keys.clone(), cancelled: None });
+        self.state
+            .pending()
+            .insert(caller_id, PendingAcquire { keys: keys.clone(), cancelled: None });
         let now = self.context.now();
-        let asked = AcquireRequest {
+        let acquire = AcquireRequest {
             session,
-            number,
-            req: number,
+            caller_id,
+            ledger_id: caller_id,
             options: options.clone(),
             for_gate,
             sent: now,
-            began: now,
+            started: now,
             renewals: 0,
             done,
         };
-        if self.state.has_heritage() {
-            self.send_as_heir(keys, wait_ms, asked)
+        if self.state.has_inherited_locks() {
+            self.send_with_inherited_locks(keys, wait_ms, acquire)
         } else {
-            self.send(keys, wait_ms, asked)
+            self.send(keys, wait_ms, acquire)
         }
-        Ok(AcquireId(number))
+        Ok(AcquireId(caller_id))
     }
 
-    pub(super) fn send(&self, keys: Vec<Key>, wait_ms: Option<u64>, asked: AcquireRequest) {
-        let request = Request { session: asked.session, seq: 0, op: asked.op(keys, wait_ms) };
+    pub(super) fn send(&self, keys: Vec<Key>, wait_ms: Option<u64>, acquire: AcquireRequest) {
+        let request = Request { session: acquire.session, seq: 0, op: acquire.op(keys, wait_ms) };
         let this = self.clone();
         self.context.engine.submit(
             &request,
-            Box::new(move |outcome| this.answered(asked, outcome.and_then(granted))),
+            Box::new(move |outcome| this.handle_response(acquire, outcome.and_then(granted_token))),
         );
     }
 
     /// Returns a request's keys, and whether it has completed or been cancelled.
-    pub(super) fn asked_keys(&self, number: u64) -> (Vec<Key>, bool) {
+    pub(super) fn pending_keys(&self, caller_id: u64) -> (Vec<Key>, bool) {
         self.state
             .pending()
-            .get(&number)
+            .get(&caller_id)
             .map_or((Vec::new(), true), |p| (p.keys.clone(), p.cancelled.is_some()))
     }
 
     /// Handles the ledger's response to a request.
-    pub(super) fn answered(&self, asked: AcquireRequest, result: Result<Token>) {
+    pub(super) fn handle_response(&self, acquire: AcquireRequest, result: Result<Token>) {
         if let Ok(first) = result
-            && self.tracks(&asked.options).unwrap_or(false)
+            && self.is_tracked(&acquire.options).unwrap_or(false)
         {
-            let (keys, cancelled) = self.asked_keys(asked.number);
+            let (keys, cancelled) = self.pending_keys(acquire.caller_id);
             let fresh = |(key, token): (&Key, u64)| {
-                self.is_fresh(key, Token(token), &asked.options, asked.sent)
+                self.is_fresh(key, Token(token), &acquire.options, acquire.sent)
             };
             if !cancelled && !keys.iter().zip(first.0..).all(fresh) {
-                return self.renew_new(asked, first);
+                return self.refresh_new_grants(acquire, first);
             }
         }
-        self.end(asked, result);
+        self.complete(acquire, result);
     }
 
     /// Renews new grants that have too little time left for their caller.
-    fn renew_new(&self, mut asked: AcquireRequest, first: Token) {
-        let ttl_ms = asked.options.ttl.as_millis() as u32;
-        if asked.renewals == RENEWALS {
-            let why = format!(
+    fn refresh_new_grants(&self, mut acquire: AcquireRequest, first: Token) {
+        let ttl_ms = acquire.options.ttl.as_millis() as u32;
+        if acquire.renewals == REFRESH_ATTEMPTS_MAX {
+            let message = format!(
                 "the lock was granted and released again: responses are too slow for a TTL of \
                  {ttl_ms} ms; use a longer TTL"
             );
-            return self.end(asked, Err(Error::new(Status::Unavailable, why)));
+            return self.complete(acquire, Err(Error::new(Status::Unavailable, message)));
         }
-        (asked.renewals, asked.sent) = (asked.renewals + 1, self.context.now());
-        let (session, sent) = (asked.session, asked.sent);
-        let (keys, _) = self.asked_keys(asked.number);
+        (acquire.renewals, acquire.sent) = (acquire.renewals + 1, self.context.now());
+        let (session, sent) = (acquire.session, acquire.sent);
+        let (keys, _) = self.pending_keys(acquire.caller_id);
         let renewal = |(key, token)| Op::Renew { key, token: Token(token), ttl_ms };
         let mut ops: Vec<Op> = keys.into_iter().zip(first.0..).map(renewal).collect();
-        if self.state.grants.session_is_old(sent) {
+        if self.state.grants.session_needs_refresh(sent) {
             ops.push(Op::RenewSession);
         }
         let renewing = Arc::new(Mutex::new(LateGrantRenewal {
-            left: ops.len(),
-            failed: None,
-            asked: Some((asked, first)),
+            pending: ops.len(),
+            failure: None,
+            request: Some((acquire, first)),
         }));
         for op in ops {
             let (this, renewing) = (self.clone(), renewing.clone());
             let renews_session = matches!(op, Op::RenewSession);
-            let done = Box::new(move |answer: Result<Outcome>| {
-                if renews_session && matches!(answer, Ok(Outcome::Renewed { .. })) {
-                    this.state.finish_renewal(session, sent, answer.clone());
+            let done = Box::new(move |result: Result<Outcome>| {
+                if renews_session && matches!(result, Ok(Outcome::Renewed { .. })) {
+                    this.state.finish_renewal(session, sent, result.clone());
                 }
-                this.new_renewed(&renewing, answer);
+                this.finish_refresh(&renewing, result);
             });
             self.context.engine.submit_op(session, op, done);
         }
     }
 
-    fn new_renewed(&self, renewing: &Mutex<LateGrantRenewal>, answer: Result<Outcome>) {
-        let failed = match answer {
+    fn finish_refresh(&self, renewing: &Mutex<LateGrantRenewal>, result: Result<Outcome>) {
+        let failure = match result {
             Ok(Outcome::Renewed { .. }) => None,
-            Ok(Outcome::NotHolder { .. }) => Some(lost_early()),
+            Ok(Outcome::NotHolder { .. }) => Some(lost_before_delivery()),
             Ok(other) => Some(unexpected(other)),
             Err(error) => Some(error),
         };
         // Mutex poisoning is harmless: no update leaves the data inconsistent.
-        let mut all = lock(renewing);
-        all.left -= 1;
-        all.failed = all.failed.take().or(failed);
-        if all.left != 0 {
+        let mut progress = lock(renewing);
+        progress.pending -= 1;
+        progress.failure = progress.failure.take().or(failure);
+        if progress.pending != 0 {
             return;
         }
-        let (failed, asked) = (all.failed.take(), all.asked.take());
-        drop(all);
-        match (failed, asked) {
-            (None, Some((asked, first))) => self.answered(asked, Ok(first)),
-            (Some(error), Some((asked, _))) => self.end(asked, Err(error)),
+        let (failure, acquire) = (progress.failure.take(), progress.request.take());
+        drop(progress);
+        match (failure, acquire) {
+            (None, Some((acquire, first))) => self.handle_response(acquire, Ok(first)),
+            (Some(error), Some((acquire, _))) => self.complete(acquire, Err(error)),
             (_, None) => {}
         }
     }
 
     /// Adds the request's grants to the holder's view. Adds none and returns false if any of them
     /// is already lost.
-    fn take_on(&self, asked: &AcquireRequest, keys: &[Key], first: Token) -> bool {
-        if !self.tracks(&asked.options).unwrap_or(false) {
+    fn track_all(&self, acquire: &AcquireRequest, keys: &[Key], first: Token) -> bool {
+        if !self.is_tracked(&acquire.options).unwrap_or(false) {
             return true;
         }
         let track = |(key, token): (&Key, u64)| {
-            self.track(asked.session, key.clone(), Token(token), &asked.options.terms(), asked.sent)
+            self.track(
+                acquire.session,
+                key.clone(),
+                Token(token),
+                &acquire.options.terms(),
+                acquire.sent,
+            )
         };
-        let all = keys.iter().zip(first.0..).all(track);
-        if !all {
+        let all_tracked = keys.iter().zip(first.0..).all(track);
+        if !all_tracked {
             for (token, _) in (first.0..).zip(keys) {
                 self.state.grants.remove(Token(token));
             }
         }
-        all
+        all_tracked
     }
 
     /// Completes a request and passes the result to the caller.
-    pub(super) fn end(&self, asked: AcquireRequest, result: Result<Token>) {
-        let pending = self.state.pending().remove(&asked.number);
+    pub(super) fn complete(&self, acquire: AcquireRequest, result: Result<Token>) {
+        let pending = self.state.pending().remove(&acquire.caller_id);
         let (keys, cancelled) = pending.map_or_else(Default::default, |p| (p.keys, p.cancelled));
-        let may_hold = asked.renewals > 0 || result.as_ref().map_or_else(in_doubt, |_| true);
+        let may_hold = acquire.renewals > 0 || result.as_ref().map_or_else(in_doubt, |_| true);
         let result = match (cancelled, result) {
             (Some(status), _) => Err(status.into()),
             (None, Err(_)) if self.state.closed.load(SeqCst) => Err(Status::Closed.into()),
-            (None, Ok(first)) if !self.take_on(&asked, &keys, first) => Err(lost_early()),
+            (None, Ok(first)) if !self.track_all(&acquire, &keys, first) => {
+                Err(lost_before_delivery())
+            }
             (None, Err(error)) if error.status() == Status::Timeout => {
-                Err(self.not_free(&keys, false))
+                Err(self.timeout_error(&keys, false))
             }
             (None, result) => result,
         };
         if result.is_ok() {
-            let took_ns = asked.began.elapsed_ns(self.context.now());
-            self.context.acquire_times.add(took_ns / 1_000);
+            let latency_ns = acquire.started.elapsed_ns(self.context.now());
+            self.context.acquire_latency.record(latency_ns / 1_000);
         }
         // Undo a possible grant by cancelling the request ID. The token may be unknown.
         if may_hold && result.is_err() {
-            self.state.cancel_in_doubt(keys, asked.req);
+            self.state.cancel_in_doubt(keys, acquire.ledger_id);
         }
-        (asked.done)(result);
+        (acquire.done)(result);
     }
 
     /// Asynchronous form of [`Session::acquire_token`]. `done` is called exactly once, never from
@@ -575,7 +593,7 @@ impl Session {
         timeout: Option<Duration>,
         done: Box<dyn FnOnce(Result<Token>) + Send>,
     ) -> Result<AcquireId> {
-        self.submit_keys(vec![Key::of_host(key)?], options, timeout, done)
+        self.submit_keys(vec![Key::for_host(key)?], options, timeout, done)
     }
 
     /// Asynchronous form of [`Session::acquire_all_tokens`]. `done` is called as in
@@ -591,7 +609,7 @@ impl Session {
         timeout: Option<Duration>,
         done: Box<dyn FnOnce(Result<Token>) + Send>,
     ) -> Result<AcquireId> {
-        self.submit_keys(several(keys)?, options, timeout, done)
+        self.submit_keys(parse_keys(keys)?, options, timeout, done)
     }
 
     fn submit_keys(
@@ -603,7 +621,7 @@ impl Session {
     ) -> Result<AcquireId> {
         self.context.delivery.start()?;
         let context = self.context.clone();
-        self.ask(
+        self.request_locks(
             keys,
             options,
             timeout,
@@ -624,8 +642,8 @@ impl Session {
         };
         let (state, session) = (self.state.clone(), self.state.id());
         let request = Request { session, seq: 0, op: Op::Cancel { keys: keys.clone(), req: op.0 } };
-        let done = move |answer: Result<Outcome>| {
-            if answer.is_err_and(|error| in_doubt(&error)) && state.id() == session {
+        let done = move |result: Result<Outcome>| {
+            if result.is_err_and(|error| in_doubt(&error)) && state.id() == session {
                 state.retry_later(InDoubtRequest::Acquire(keys, op.0));
             }
         };

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 
 use super::*;
-use crate::base::interrupt::{CallerAnswer, interruptible};
+use crate::base::interrupt::{InterruptPoll, interruptible};
 use crate::base::{Config, SeededRng, VirtualClock};
 use crate::node::{Env, Node};
 
@@ -16,124 +16,132 @@ fn node() -> Node {
 }
 
 /// Acquires `keys` in the ledger, runs `meanwhile`, then delivers the response to the session.
-fn late(session: &Session, keys: &[&[u8]], meanwhile: impl FnOnce(AcquireId)) -> Result<Token> {
+fn deliver_late(
+    session: &Session,
+    keys: &[&[u8]],
+    meanwhile: impl FnOnce(AcquireId),
+) -> Result<Token> {
     let options = LockOptions::default();
-    let (id, number) = (session.id(), session.state.next_req.fetch_add(1, SeqCst));
-    let (tell, told) = mpsc::sync_channel(1);
-    let done = Box::new(move |result| tell.send(result).unwrap());
-    let asked = AcquireRequest {
+    let (id, request_id) = (session.id(), session.state.next_request_id.fetch_add(1, SeqCst));
+    let (sender, receiver) = mpsc::sync_channel(1);
+    let done = Box::new(move |result| sender.send(result).unwrap());
+    let request = AcquireRequest {
         session: id,
-        number,
-        req: number,
+        caller_id: request_id,
+        ledger_id: request_id,
         options,
         for_gate: false,
         sent: session.context.now(),
-        began: session.context.now(),
+        started: session.context.now(),
         renewals: 0,
         done,
     };
-    let keys = several(keys).unwrap();
-    session.state.pending().insert(number, PendingAcquire { keys: keys.clone(), cancelled: None });
+    let keys = parse_keys(keys).unwrap();
+    session
+        .state
+        .pending()
+        .insert(request_id, PendingAcquire { keys: keys.clone(), cancelled: None });
     let granted = session
         .context
         .engine
-        .execute(&Request { session: id, seq: 0, op: asked.op(keys, None) })
-        .and_then(granted);
+        .execute(&Request { session: id, seq: 0, op: request.op(keys, None) })
+        .and_then(granted_token);
     assert!(granted.is_ok());
-    meanwhile(AcquireId(number));
-    session.answered(asked, granted);
-    told.recv().unwrap()
+    meanwhile(AcquireId(request_id));
+    session.handle_response(request, granted);
+    receiver.recv().unwrap()
 }
 
 // I-01, I-03.
 #[test]
-fn a_grant_that_was_taken_away_before_its_answer_came_is_not_believed_in() {
+fn grant_revoked_before_its_response_is_not_returned() {
     let node = node();
-    let (mine, other) =
+    let (own, other) =
         (node.session(), node.open_session("other", Duration::from_secs(9)).unwrap());
     for keys in [&[&b"a"[..]][..], &[b"a", b"b"]] {
-        let answer =
-            late(&mine, keys, |_| assert!(other.force_release(b"a", Duration::ZERO).unwrap()));
-        assert_eq!(answer.unwrap_err().status(), Status::Unavailable);
+        let result = deliver_late(&own, keys, |_| {
+            assert!(other.force_release(b"a", Duration::ZERO).unwrap())
+        });
+        assert_eq!(result.unwrap_err().status(), Status::Unavailable);
         for key in keys {
-            let theirs = other.try_acquire(key, &LockOptions::default()).unwrap();
-            assert!(theirs.is_some(), "all keys were released");
+            let other_grant = other.try_acquire(key, &LockOptions::default()).unwrap();
+            assert!(other_grant.is_some(), "all keys were released");
         }
     }
 }
 
 // I-01, I-03.
 #[test]
-fn a_grant_of_a_session_that_has_ended_is_not_the_next_ones() {
+fn grant_of_expired_session_is_not_adopted_after_reopening() {
     let node = node();
-    let mine = node.session();
-    let id = mine.id();
-    let answer = late(&mine, &[b"a"], |_| {
-        mine.context
-            .engine
-            .execute(&Request { session: id, seq: 0, op: Op::CloseSession })
-            .unwrap();
-        mine.state.ended(id, crate::node::LossReason::SessionExpired);
-        mine.state.open().unwrap();
+    let own = node.session();
+    let id = own.id();
+    let result = deliver_late(&own, &[b"a"], |_| {
+        own.context.engine.execute(&Request { session: id, seq: 0, op: Op::CloseSession }).unwrap();
+        own.state.handle_termination(id, crate::node::LossReason::SessionExpired);
+        own.state.open().unwrap();
     });
-    assert_eq!(answer.unwrap_err().status(), Status::Unavailable);
+    assert_eq!(result.unwrap_err().status(), Status::Unavailable);
 }
 
 #[test]
-fn a_grant_that_arrives_while_its_node_is_closed_is_given_back() {
+fn grant_arriving_during_close_is_released() {
     let node = node();
-    let mine = node.session();
-    let answer = late(&mine, &[b"a"], |_| mine.state.cancel_all());
-    assert_eq!(answer.unwrap_err().status(), Status::Closed);
-    assert!(mine.holder(b"a").unwrap().is_none());
+    let own = node.session();
+    let result = deliver_late(&own, &[b"a"], |_| own.state.cancel_all());
+    assert_eq!(result.unwrap_err().status(), Status::Closed);
+    assert!(own.holder(b"a").unwrap().is_none());
 }
 
 // I-01.
 #[test]
 fn cancelling_a_nested_acquisition_does_not_release_the_outer_one() {
     let node = node();
-    let mine = node.session();
+    let own = node.session();
     let options = LockOptions { owner: 1, ..LockOptions::default() };
-    let token = mine.try_acquire_token(b"a", &options).unwrap();
-    let nested = mine.submit_acquire(b"a", &options, None, Box::new(|_| {})).unwrap();
-    assert!(!mine.cancel(nested), "the request has already completed");
-    mine.release(b"a", token).unwrap();
-    assert!(mine.is_held(b"a", token) && mine.holder(b"a").unwrap().is_some());
-    mine.release(b"a", token).unwrap();
-    assert!(mine.holder(b"a").unwrap().is_none());
+    let token = own.try_acquire_token(b"a", &options).unwrap();
+    let nested = own.submit_acquire(b"a", &options, None, Box::new(|_| {})).unwrap();
+    assert!(!own.cancel(nested), "the request has already completed");
+    own.release(b"a", token).unwrap();
+    assert!(own.is_held(b"a", token) && own.holder(b"a").unwrap().is_some());
+    own.release(b"a", token).unwrap();
+    assert!(own.holder(b"a").unwrap().is_none());
 }
 
 thread_local! {
     /// A response that arrives while the caller is being interrupted.
-    static LATE: Cell<Option<(mpsc::SyncSender<Result<Token>>, Token)>> = const { Cell::new(None) };
+    static LATE_RESPONSE: Cell<Option<(mpsc::SyncSender<Result<Token>>, Token)>> = const { Cell::new(None) };
 }
 
 // I-01.
 #[test]
-fn a_caller_that_is_told_to_stop_leaves_no_lock_held() {
+fn interrupted_caller_holds_no_lock() {
     let node = node();
-    let mine = node.session();
-    let key = several(&[b"a"]).unwrap().remove(0);
-    let stopped = |request, told: &mpsc::Receiver<Result<Token>>| {
+    let own = node.session();
+    let key = parse_keys(&[b"a"]).unwrap().remove(0);
+    let receive_interrupted = |request, receiver: &mpsc::Receiver<Result<Token>>| {
         let stop = || {
-            if let Some((tell, token)) = LATE.take() {
-                tell.send(Ok(token)).unwrap();
+            if let Some((sender, token)) = LATE_RESPONSE.take() {
+                sender.send(Ok(token)).unwrap();
             }
-            CallerAnswer::Stop
+            InterruptPoll::Stop
         };
-        interruptible(stop, || mine.receive_token(request, &key, told))
+        interruptible(stop, || own.receive_token(request, &key, receiver))
     };
-    let token = mine.try_acquire_token(b"a", &LockOptions::default()).unwrap();
-    let (tell, told) = mpsc::sync_channel(1);
-    LATE.set(Some((tell, token)));
-    let ended = AcquireId(u64::MAX);
-    assert_eq!(stopped(ended, &told).unwrap_err().status(), Status::Unavailable);
-    assert!(mine.holder(b"a").unwrap().is_none());
+    let token = own.try_acquire_token(b"a", &LockOptions::default()).unwrap();
+    let (sender, receiver) = mpsc::sync_channel(1);
+    LATE_RESPONSE.set(Some((sender, token)));
+    let completed = AcquireId(u64::MAX);
+    assert_eq!(
+        receive_interrupted(completed, &receiver).unwrap_err().status(),
+        Status::Unavailable
+    );
+    assert!(own.holder(b"a").unwrap().is_none());
     // Now interrupt a request that is still pending.
-    let answer = late(&mine, &[b"a"], |request| {
-        let (_tell, told) = mpsc::sync_channel(1);
-        assert!(stopped(request, &told).is_err());
+    let result = deliver_late(&own, &[b"a"], |request| {
+        let (_sender, receiver) = mpsc::sync_channel(1);
+        assert!(receive_interrupted(request, &receiver).is_err());
     });
-    assert_eq!(answer.unwrap_err().status(), Status::Cancelled);
-    assert!(mine.holder(b"a").unwrap().is_none());
+    assert_eq!(result.unwrap_err().status(), Status::Cancelled);
+    assert!(own.holder(b"a").unwrap().is_none());
 }

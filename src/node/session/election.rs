@@ -38,30 +38,30 @@ pub(in crate::node) struct LeaderView {
     key: Key,
     /// Watch on the election's lock. `None` if this process reads its own ledger replica instead.
     watch: Option<engine::KeyWatch>,
-    seen: Option<Leader>,
+    last_seen: Option<Leader>,
 }
 
 impl LeaderView {
     pub(in crate::node) fn new(engine: &Engine, key: &Key) -> Result<LeaderView> {
         Ok(LeaderView {
             key: key.clone(),
-            watch: engine.watch_later(KeyPattern::Key(key.clone()))?,
-            seen: None,
+            watch: engine.watch_async(KeyPattern::Key(key.clone()))?,
+            last_seen: None,
         })
     }
 
-    pub(in crate::node) fn look(&mut self, engine: &Engine) -> Option<Leader> {
+    pub(in crate::node) fn current(&mut self, engine: &Engine) -> Option<Leader> {
         match &self.watch {
             Some(watch) => {
                 while let Ok(Some(change)) = watch.try_next() {
-                    self.seen = change.holding.map(|h| Leader {
+                    self.last_seen = change.holder.map(|h| Leader {
                         node: h.name,
                         session: h.session,
                         token: h.token,
                         value: h.metadata,
                     });
                 }
-                self.seen.clone()
+                self.last_seen.clone()
             }
             None => {
                 let held = engine.lock_local(&self.key).ok()?.value?.holders.into_iter().next()?;
@@ -79,7 +79,7 @@ impl LeaderView {
 impl Election {
     pub(super) fn new(session: Session, name: &[u8], ttl: Duration) -> Result<Election> {
         ttl_ms(ttl)?;
-        Ok(Election { session, key: Key::of_host(name)?, ttl })
+        Ok(Election { session, key: Key::for_host(name)?, ttl })
     }
 
     /// Returns the election's name.

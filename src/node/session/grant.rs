@@ -13,12 +13,12 @@ pub struct Grant {
     session: Session,
     key: Key,
     token: Token,
-    given_back: bool,
+    released: bool,
 }
 
 impl Grant {
     pub(super) fn new(session: Session, key: Key, token: Token) -> Grant {
-        Grant { session, key, token, given_back: false }
+        Grant { session, key, token, released: false }
     }
 
     /// Returns the lock's name.
@@ -49,17 +49,17 @@ impl Grant {
         self.session.renew(self.key.as_bytes(), self.token, ttl)
     }
 
-    /// Fails unless the grant has at least `min_ttl` remaining. See [`Session::ensure`].
+    /// Fails unless the grant has at least `min_ttl` remaining. See [`Session::require_ttl`].
     ///
     /// # Errors
-    /// See [`Session::ensure`].
-    pub fn ensure(&self, left: Duration) -> Result<Duration> {
-        self.session.ensure(self.key.as_bytes(), self.token, left)
+    /// See [`Session::require_ttl`].
+    pub fn require_ttl(&self, min_ttl: Duration) -> Result<Duration> {
+        self.session.require_ttl(self.key.as_bytes(), self.token, min_ttl)
     }
 
     /// Returns why the lock was lost, or `None` while it is held.
-    pub fn loss(&self) -> Option<LossReason> {
-        self.session.loss(self.token)
+    pub fn loss_reason(&self) -> Option<LossReason> {
+        self.session.loss_reason(self.token)
     }
 
     /// Replaces the grant's metadata; see [`Session::annotate`].
@@ -75,14 +75,14 @@ impl Grant {
     /// # Errors
     /// See [`Session::release`].
     pub fn release(mut self) -> Result<()> {
-        self.given_back = true;
+        self.released = true;
         self.session.release(self.key.as_bytes(), self.token)
     }
 }
 
 impl Drop for Grant {
     fn drop(&mut self) {
-        if !self.given_back {
+        if !self.released {
             self.session.release_later(self.key.as_bytes(), self.token);
         }
     }

@@ -17,7 +17,7 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::{Completion, GRANTS_PER_QUERY};
-use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Refusal};
+use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Rejection};
 
 /// Time within which every replica applies a release, unless the leader fails.
 const CONFIRM_AFTER_NS: u64 = 400 * NS_PER_MS;
@@ -26,9 +26,9 @@ const CONFIRM_AFTER_NS: u64 = 400 * NS_PER_MS;
 /// many releases, each of which is at least [`CONFIRM_AFTER_NS`] old.
 #[derive(Default)]
 pub(super) struct UnconfirmedReleases {
-    young: Vec<GrantId>,
-    old: Vec<GrantId>,
-    /// Time at which `old` is checked, in BOOTTIME ns.
+    recent: Vec<GrantId>,
+    aged: Vec<GrantId>,
+    /// Time at which `aged` is checked, in BOOTTIME ns.
     due_ns: u64,
 }
 
@@ -41,15 +41,15 @@ impl SessionState {
     /// Queues a request for retry after the next successful renewal, and schedules that renewal
     /// early.
     pub(super) fn retry_later(&self, request: InDoubtRequest) {
-        self.doubts().push(request);
+        self.in_doubt().push(request);
         self.renew_soon();
     }
 
     /// Retries the in-doubt requests. Called when a renewal shows that the cluster is reachable.
-    pub(super) fn resolve_doubts(self: &Arc<SessionState>) {
-        let doubts = std::mem::take(&mut *self.doubts());
-        for doubt in doubts {
-            match doubt {
+    pub(super) fn retry_in_doubt(self: &Arc<SessionState>) {
+        let requests = std::mem::take(&mut *self.in_doubt());
+        for in_doubt_request in requests {
+            match in_doubt_request {
                 InDoubtRequest::Acquire(keys, req) => self.cancel_in_doubt(keys, req),
                 InDoubtRequest::Release(key, token) => self.release_lost(key, token),
             }
@@ -66,20 +66,24 @@ impl SessionState {
         first_result: Completion,
     ) {
         let (state, op) = (self.clone(), Op::Release { key: key.clone(), token });
-        let done = Box::new(move |answer: Result<Outcome>| {
-            match &answer {
+        let done = Box::new(move |result: Result<Outcome>| {
+            match &result {
                 // If the session has ended, its locks were released with it.
-                Err(e) if in_doubt(e) && state.id() == session && !mutant!("release-forgotten") => {
+                Err(e)
+                    if in_doubt(e)
+                        && state.id() == session
+                        && !mutant!("in-doubt-release-not-retried") =>
+                {
                     state.retry_later(InDoubtRequest::Release(key, token));
                 }
-                Ok(Outcome::Refused(Refusal::Forgotten)) => {
+                Ok(Outcome::Rejected(Rejection::OutcomeEvicted)) => {
                     state.retry_later(InDoubtRequest::Release(key, token));
-                    return first_result(Err(Refusal::Forgotten.into()));
+                    return first_result(Err(Rejection::OutcomeEvicted.into()));
                 }
                 Ok(Outcome::Released) => state.confirm_later(GrantId { session, key, token }),
                 Ok(_) | Err(_) => {}
             }
-            first_result(answer);
+            first_result(result);
         });
         self.context.engine.submit_op(session, op, done);
     }
@@ -93,12 +97,12 @@ impl SessionState {
     }
 
     fn confirm_later(&self, grant: GrantId) {
-        if !self.context.engine.answers_may_be_lost() {
+        if !self.context.engine.outcome_may_be_unknown() {
             return;
         }
         let mut releases = lock(&self.unconfirmed);
-        let was_idle = releases.young.is_empty() && releases.old.is_empty();
-        releases.young.push(grant);
+        let was_idle = releases.recent.is_empty() && releases.aged.is_empty();
+        releases.recent.push(grant);
         drop(releases);
         if was_idle {
             self.wake_keeper();
@@ -108,14 +112,14 @@ impl SessionState {
     /// Checks the acknowledged releases that are due. Returns the time until the next check, in ns.
     pub(super) fn confirm_releases(self: &Arc<SessionState>, now: Moment) -> u64 {
         let mut releases = lock(&self.unconfirmed);
-        if releases.young.is_empty() && releases.old.is_empty() {
+        if releases.recent.is_empty() && releases.aged.is_empty() {
             return u64::MAX;
         }
         if now.boottime_ns < releases.due_ns {
             return releases.due_ns - now.boottime_ns;
         }
-        let young = std::mem::take(&mut releases.young);
-        let mut due = std::mem::replace(&mut releases.old, young);
+        let recent = std::mem::take(&mut releases.recent);
+        let mut due = std::mem::replace(&mut releases.aged, recent);
         releases.due_ns = now.boottime_ns + CONFIRM_AFTER_NS;
         drop(releases);
         // Grants of an earlier ledger session ended with that session.
@@ -149,7 +153,7 @@ impl SessionState {
         }
         let (state, session) = (self.clone(), self.id());
         let op = Op::Cancel { keys: keys.clone(), req };
-        let done = Box::new(move |answer: Result<Outcome>| match answer {
+        let done = Box::new(move |result: Result<Outcome>| match result {
             Err(e) if in_doubt(&e) && state.id() == session => {
                 state.retry_later(InDoubtRequest::Acquire(keys, req))
             }

@@ -74,7 +74,7 @@ fn acknowledged_release_is_retried_until_it_commits() {
         let (faults, clock) = (Arc::new(Mutex::new(faults)), VirtualClock::new(1_000_000_000_000));
         let rng = Box::new(SeededRng::new(7));
         let env = Env { clock: Arc::new(clock.clone()), rng, manual: true };
-        let node = Node::open_over(&Config::new(), env, |sink| {
+        let node = Node::open_with_engine(&Config::new(), env, |sink| {
             let memory = MemoryEngine::new(Params::default(), 1, Arc::new(clock.clone()), sink);
             Ok((Engine::boxed(LossyBackend(memory, faults.clone())), NodeId::new("n")?))
         })

@@ -4,11 +4,11 @@ mod acquire;
 mod election;
 mod grant;
 mod grants;
-mod heir;
 mod in_doubt;
-mod not_free;
+mod methods;
 mod state;
-mod verbs;
+mod takeover;
+mod timeout_error;
 
 pub use self::acquire::AcquireId;
 pub(super) use self::election::LeaderView;
@@ -64,7 +64,7 @@ impl Session {
             return Err(Error::new(Status::Closed, "the session has been closed"));
         }
         match self.state.id() {
-            SessionId(0) => Err(self.state.unopened_error(Status::Unavailable)),
+            SessionId(0) => Err(self.state.not_open_error(Status::Unavailable)),
             id => Ok(id),
         }
     }
@@ -76,7 +76,7 @@ impl Session {
         if id.0 != 0 && self.context.is_running() && !self.state.closed.load(SeqCst) {
             return Ok(id);
         }
-        self.opened()
+        self.wait_until_open()
     }
 
     /// Waits up to `timeout` for the session to open. In a cluster this requires a quorum. Other
@@ -85,7 +85,7 @@ impl Session {
     /// # Errors
     /// - [`Status::Timeout`]: the message lists the unreachable members.
     /// - [`Status::Forbidden`] if a client lacks permission, or [`Status::Limit`] if it has
-    ///   exhausted its session quota. See [`super::Node::set_rights`].
+    ///   exhausted its session quota. See [`super::Node::set_acl`].
     /// - [`Status::WouldDeadlock`] inside a callback.
     /// - [`Status::Closed`], [`Status::Poisoned`] or [`Status::Forked`] if the node is unusable.
     pub fn wait_ready(&self, timeout: Duration) -> Result<()> {
@@ -93,7 +93,7 @@ impl Session {
         if self.state.wait_open(timeout)? {
             return Ok(());
         }
-        Err(self.state.unopened_error(Status::Timeout))
+        Err(self.state.not_open_error(Status::Timeout))
     }
 
     /// Returns the `request_timeout_ms` setting, which bounds every call that does not wait for a
@@ -103,7 +103,7 @@ impl Session {
     }
 
     #[cold]
-    fn opened(&self) -> Result<SessionId> {
+    fn wait_until_open(&self) -> Result<SessionId> {
         if self.id().0 == 0 && self.context.engine.needs_quorum() && !in_callback() {
             self.state.wait_open(self.request_timeout())?;
         }
@@ -128,11 +128,11 @@ impl Session {
             return Ok(());
         }
         let this = self.clone();
-        let ended = Box::new(move |outcome: Result<Outcome>| {
-            let result = this.answered_release(token, outcome);
+        let on_result = Box::new(move |outcome: Result<Outcome>| {
+            let result = this.finish_release(token, outcome);
             this.context.delivery.complete(Box::new(move || done(result)));
         });
-        self.state.release_with_retry(session, key, token, ended);
+        self.state.release_with_retry(session, key, token, on_result);
         Ok(())
     }
 
@@ -164,20 +164,20 @@ impl Session {
                 self.state.grants.remove(token);
                 Ok(())
             }
-            Some(outcome) => self.released(token, outcome),
+            Some(outcome) => self.apply_release_outcome(token, outcome),
         }
     }
 
     /// Release path for durable, cluster and lock service engines.
     fn release_slow(&self, session: SessionId, key: Key, token: Token) -> Result<()> {
-        if !self.context.engine.answers_may_be_lost() {
-            let answer = self.context.engine.execute_op(session, Op::Release { key, token });
-            return self.answered_release(token, answer);
+        if !self.context.engine.outcome_may_be_unknown() {
+            let result = self.context.engine.execute_op(session, Op::Release { key, token });
+            return self.finish_release(token, result);
         }
-        let (tell, told) = mpsc::sync_channel(1);
-        let done = Box::new(move |answer| _ = tell.send(answer));
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let done = Box::new(move |result| _ = sender.send(result));
         self.state.release_with_retry(session, key, token, done);
-        self.answered_release(token, receive(&told).and_then(|answer| answer))
+        self.finish_release(token, receive(&receiver).and_then(|result| result))
     }
 
     /// Handles the releases that send no request: those of a nested acquisition, and of a gate's
@@ -187,15 +187,15 @@ impl Session {
         self.state.grants.release_nested(key, token) || self.state.release_through_gate(token)
     }
 
-    fn answered_release(&self, token: Token, answer: Result<Outcome>) -> Result<()> {
-        if answer.as_ref().is_err_and(in_doubt) {
+    fn finish_release(&self, token: Token, result: Result<Outcome>) -> Result<()> {
+        if result.as_ref().is_err_and(in_doubt) {
             // The release may have taken effect, so another session may already hold the lock.
             self.state.grants.remove(token);
         }
-        self.released(token, answer?)
+        self.apply_release_outcome(token, result?)
     }
 
-    fn released(&self, token: Token, outcome: Outcome) -> Result<()> {
+    fn apply_release_outcome(&self, token: Token, outcome: Outcome) -> Result<()> {
         match outcome {
             Outcome::Released => {
                 self.state.grants.remove(token);
@@ -219,13 +219,13 @@ impl Session {
     pub fn hand_over(&self, key: &[u8], token: Token, to: &str) -> Result<bool> {
         let session = self.ready()?;
         if self.state.is_gate_lease(token) {
-            let text = "cannot hand over the lease of a gate directly; use the gate's resign_to";
-            return Err(Error::new(Status::Misuse, text));
+            let message = "cannot hand over the lease of a gate directly; use the gate's resign_to";
+            return Err(Error::new(Status::Misuse, message));
         }
         let op = Op::HandOver { key: Key::new(key)?, token, to: to.to_owned() };
         match self.context.engine.execute_op(session, op)? {
             Outcome::NoSuccessor => Ok(false),
-            outcome => self.released(token, outcome).map(|()| true),
+            outcome => self.apply_release_outcome(token, outcome).map(|()| true),
         }
     }
 
@@ -246,7 +246,7 @@ impl Session {
     /// session. A lock service has no sessions, so no such bound applies to it.
     pub(in crate::node) fn check_lease_ttl(&self, argument: &str, ttl: Duration) -> Result<()> {
         let max = self.state.ttl();
-        if ttl <= max || self.context.engine.counts_each_grant() {
+        if ttl <= max || self.context.engine.has_per_grant_deadlines() {
             return Ok(());
         }
         let (ttl, max) = (ttl.as_millis(), max.as_millis());
@@ -267,18 +267,18 @@ impl Session {
         // An automatically renewed grant keeps its TTL, which determines the renewal interval.
         let ttl = self.state.grants.ttl_ns(token).map_or(ttl, Duration::from_nanos);
         let (ttl_ms, sent) = (ttl_ms(ttl)?, self.context.now());
-        if !self.context.engine.counts_each_grant() {
-            self.state.grants.renewing(token, ttl.as_nanos() as u64, sent);
+        if !self.context.engine.has_per_grant_deadlines() {
+            self.state.grants.begin_renewal(token, ttl.as_nanos() as u64, sent);
         }
         match self.context.engine.execute_op(session, Op::Renew { key, token, ttl_ms })? {
             Outcome::Renewed { remaining_ms, .. } => {
                 let ttl_ns = ttl.as_nanos() as u64;
-                self.state.grants.confirmed(token, sent);
+                self.state.grants.confirm(token, sent);
                 self.state.grants.grant_renewed(token, ttl_ns, sent);
-                let spent = sent.elapsed_ns(self.context.now());
-                let own = holder_ttl(ttl_ns.min(remaining_ms.saturating_mul(NS_PER_MS)))
-                    .saturating_sub(spent);
-                Ok(Duration::from_nanos(own))
+                let elapsed_ns = sent.elapsed_ns(self.context.now());
+                let remaining_ns = holder_ttl(ttl_ns.min(remaining_ms.saturating_mul(NS_PER_MS)))
+                    .saturating_sub(elapsed_ns);
+                Ok(Duration::from_nanos(remaining_ns))
             }
             Outcome::NotHolder { current } => {
                 self.state.grants.remove(token);
@@ -296,11 +296,11 @@ impl Session {
     /// the releases are retried in the background until they get a response.
     pub fn release_all(&self) -> Result<u64> {
         let session = self.check()?;
-        if let Some(offices) = self.state.offices() {
-            return self.release_all_but(&offices);
+        if let Some(gate_leases) = self.state.gate_lease_tokens() {
+            return self.release_all_except(&gate_leases);
         }
-        let answer = self.context.engine.execute_op(session, Op::ReleaseAll);
-        if answer.as_ref().is_err_and(in_doubt) {
+        let result = self.context.engine.execute_op(session, Op::ReleaseAll);
+        if result.as_ref().is_err_and(in_doubt) {
             // Retry per grant: resending `ReleaseAll` would also release locks acquired later.
             self.state
                 .grants
@@ -308,7 +308,7 @@ impl Session {
                 .into_iter()
                 .for_each(|(key, token)| self.state.release_lost(key, token));
         }
-        match answer? {
+        match result? {
             Outcome::ReleasedMany { count } => {
                 self.state.grants.take_all();
                 Ok(count)
@@ -317,8 +317,8 @@ impl Session {
         }
     }
 
-    fn release_all_but(&self, kept: &HashSet<Token>) -> Result<u64> {
-        let (mut count, mut failed) = (0, None);
+    fn release_all_except(&self, kept: &HashSet<Token>) -> Result<u64> {
+        let (mut count, mut failure) = (0, None);
         for (key, token) in self.state.grants.list() {
             if kept.contains(&token) {
                 continue;
@@ -328,10 +328,10 @@ impl Session {
                 Ok(()) => count += 1,
                 // The grant was lost concurrently.
                 Err(error) if error.status() == Status::NotHolder => {}
-                Err(error) => failed = failed.or(Some(error)),
+                Err(error) => failure = failure.or(Some(error)),
             }
         }
-        failed.map_or(Ok(count), Err)
+        failure.map_or(Ok(count), Err)
     }
 
     /// Operator command: revokes a lock from all its holders, and blocks new grants for `delay`.
@@ -378,27 +378,28 @@ impl Session {
         if let Some(ns) = self.state.grants.remaining_ns(token, self.context.now()) {
             return Duration::from_nanos(ns);
         }
-        if self.context.engine.counts_each_grant() || self.state.loss(token).is_some() {
+        if self.context.engine.has_per_grant_deadlines() || self.state.loss_reason(token).is_some()
+        {
             return Duration::ZERO;
         }
         let sent = self.context.now();
         let Ok(Some(info)) = Key::new(key).and_then(|k| self.context.engine.lock(&k)) else {
             return Duration::ZERO;
         };
-        let mine = info.holders.iter().find(|h| h.token == token && h.session == self.id());
-        let left = Duration::from_millis(mine.map_or(0, |h| holder_ttl(h.remaining_ms)));
-        left.saturating_sub(Duration::from_nanos(sent.elapsed_ns(self.context.now())))
+        let own_grant = info.holders.iter().find(|h| h.token == token && h.session == self.id());
+        let remaining = Duration::from_millis(own_grant.map_or(0, |h| holder_ttl(h.remaining_ms)));
+        remaining.saturating_sub(Duration::from_nanos(sent.elapsed_ns(self.context.now())))
     }
 
     /// Returns whether an automatically renewed grant is held, using only the local clocks. Never
     /// queries the ledger, even if the grant is lost.
-    pub(crate) fn believes(&self, token: Token) -> bool {
+    pub(crate) fn is_held_locally(&self, token: Token) -> bool {
         self.check().is_ok()
             && self
                 .state
                 .grants
                 .remaining_ns(token, self.context.now())
-                .is_some_and(|left| left > 0)
+                .is_some_and(|remaining| remaining > 0)
     }
 
     /// Returns whether the grant is held in the holder's view. See [`Session::remaining`].
@@ -435,13 +436,13 @@ impl Session {
     /// Like [`Session::close`], but does not block or report errors. For use in destructors.
     pub fn close_later(&self) {
         if self.context.check().is_ok() && !self.state.closed.load(SeqCst) {
-            self.state.end(Box::new(|| {}));
+            self.state.close_async(Box::new(|| {}));
         }
     }
 
     /// Poisons the session's node. See [`super::Node::poison`].
-    pub fn poison_node(&self, why: &str) {
-        self.state.tell(|node| node.poison_node(why));
+    pub fn poison_node(&self, reason: &str) {
+        self.state.notify(|node| node.poison_node(reason));
     }
 
     /// Closes the session, releasing its locks and cancelling its pending requests. Idempotent.
@@ -454,12 +455,12 @@ impl Session {
         if self.state.closed.swap(true, SeqCst) {
             return Ok(());
         }
-        let id = self.state.leave();
+        let id = self.state.close_locally();
         if id.0 == 0 {
             return Ok(());
         }
         match self.context.engine.execute_op(id, Op::CloseSession)? {
-            Outcome::Closed | Outcome::Refused(ledger::Refusal::NoSession) => Ok(()),
+            Outcome::Closed | Outcome::Rejected(ledger::Rejection::NoSession) => Ok(()),
             other => Err(unexpected(other)),
         }
     }

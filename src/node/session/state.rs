@@ -25,20 +25,20 @@ use crate::node::convert::unexpected;
 use crate::node::event::{Event, LossReason};
 use crate::node::wake::Deadline;
 
-/// Value of `tried_ns` that makes a renewal due immediately, even just after boot, when BOOTTIME is
+/// Value of `period_start_ns` that makes a renewal due immediately, even just after boot, when BOOTTIME is
 /// still less than one renewal period.
 const NEVER_NS: i64 = i64::MIN / 2;
 /// Minimum delay after a failed attempt to open the session.
-const REOPEN_NS: u64 = 100 * NS_PER_MS;
+const REOPEN_DELAY_NS: u64 = 100 * NS_PER_MS;
 /// Time after which a failure to open the session is logged as a warning. Long enough to avoid
 /// warnings during normal cluster startup.
-const UNOPENED_NS: u64 = 5_000 * NS_PER_MS;
+const OPEN_WARNING_DELAY_NS: u64 = 5_000 * NS_PER_MS;
 /// Delay before a failed renewal is retried, in ns.
-const RETRY_NS: u64 = 100 * NS_PER_MS;
+const RENEWAL_RETRY_DELAY_NS: u64 = 100 * NS_PER_MS;
 /// Maximum number of renewals in flight. A slow renewal does not delay the next one.
-const RENEWALS_IN_FLIGHT: u32 = 3;
+const RENEWALS_IN_FLIGHT_MAX: u32 = 3;
 /// Poll interval while waiting for a session ID. Each poll checks that the node is still running.
-const LOOK: Duration = Duration::from_millis(50);
+const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A request to replace a live session.
 #[derive(Clone, Copy)]
@@ -46,7 +46,7 @@ pub(in crate::node) struct Takeover {
     /// Secret of the old session.
     pub(in crate::node) secret: u128,
     /// Inherit the old session's locks.
-    pub(in crate::node) keep: bool,
+    pub(in crate::node) keep_locks: bool,
     /// The old session's process is known to have exited, so its gates are closed.
     pub(in crate::node) predecessor_exited: bool,
 }
@@ -84,12 +84,12 @@ pub(in crate::node) trait SessionObserver: Send + Sync {
     /// Closes the gate that holds this lease, and releases the lease once no write is in flight.
     fn release_gate_lease(&self, token: Token);
     /// Returns the tokens of the session's gate leases, or `None` if it has no gate.
-    fn offices(&self, id: SessionId) -> Option<HashSet<Token>>;
+    fn gate_lease_tokens(&self, id: SessionId) -> Option<HashSet<Token>>;
     /// Returns whether any of the session's gates has missed the host's watchdog ping. If so, the
     /// session is not renewed.
-    fn host_silent(&self, id: SessionId) -> bool;
+    fn is_watchdog_expired(&self, id: SessionId) -> bool;
     /// Poisons the node because the host can no longer trust its own state.
-    fn poison_node(&self, why: &str);
+    fn poison_node(&self, reason: &str);
 }
 
 /// State of one session of this node. When the ledger session behind it expires, its locks are
@@ -114,36 +114,36 @@ pub(in crate::node) struct SessionState {
     renewal_error: Mutex<Option<Error>>,
     /// Start of the current renewal period (BOOTTIME): normally the send time of the last renewal
     /// or open request. Shifted to schedule retries, so it can be negative. See also [`NEVER_NS`].
-    tried_ns: AtomicI64,
-    pub(super) next_req: AtomicU64,
+    period_start_ns: AtomicI64,
+    pub(super) next_request_id: AtomicU64,
     pending: Mutex<HashMap<u64, PendingAcquire>>,
-    doubts: Mutex<Vec<InDoubtRequest>>,
+    in_doubt: Mutex<Vec<InDoubtRequest>>,
     pub(super) unconfirmed: Mutex<UnconfirmedReleases>,
     pub(in crate::node) grants: Grants,
     /// Cross-checks the local clock against the ledger clock.
-    cross: Mutex<LedgerClockCheck>,
+    clock_check: Mutex<LedgerClockCheck>,
     /// Notified when the ledger session is open.
     opened_signal: (Mutex<()>, Condvar),
     identity: Mutex<SessionIdentity>,
     /// Set while renewals are failing or overdue.
-    unanswered: AtomicBool,
+    renewals_failing: AtomicBool,
     /// Set while an orchestrator uses this session.
-    pub(in crate::node) orchestrated: AtomicBool,
+    pub(in crate::node) has_orchestrator: AtomicBool,
     /// Set while a catalog host uses this session.
     pub(in crate::node) has_catalog: AtomicBool,
     /// Set while the session cannot be opened.
-    failed_opening: Mutex<Option<FailedOpening>>,
+    open_failure: Mutex<Option<OpenFailure>>,
     /// Recent losses and their reasons.
     losses: Mutex<VecDeque<(Token, LossReason)>>,
 }
 
 /// A series of consecutive failures to open the session.
-struct FailedOpening {
+struct OpenFailure {
     /// Time of the first failure, in BOOTTIME ns.
     since: u64,
     logged: bool,
     /// The last attempt's error, if the cluster rejected it.
-    refusal: Option<Error>,
+    rejection: Option<Error>,
 }
 
 /// The session's credentials and takeover state.
@@ -161,7 +161,7 @@ struct SessionIdentity {
 /// Capacity of `SessionState::losses`.
 const LOSSES_MAX: usize = 1_024;
 /// Maximum number of simultaneous losses that are logged individually.
-const LOSSES_NAMED: usize = 20;
+const LOSSES_LOGGED_MAX: usize = 20;
 
 impl SessionState {
     pub(in crate::node) fn new(
@@ -174,8 +174,8 @@ impl SessionState {
     ) -> SessionState {
         // Start at a random ID, so that the ledger does not confuse these requests with those of a
         // session whose locks are taken over.
-        let first_req = context.nonce() as u32;
-        let lives_ns = if context.engine.counts_each_grant() {
+        let first_request_id = context.nonce() as u32;
+        let session_ttl_ns = if context.engine.has_per_grant_deadlines() {
             u64::MAX
         } else {
             u64::from(ttl_ms) * NS_PER_MS
@@ -193,33 +193,33 @@ impl SessionState {
             renewals_in_flight: AtomicU32::new(0),
             latency_ns: AtomicU64::new(0),
             renewal_error: Mutex::default(),
-            tried_ns: AtomicI64::new(NEVER_NS),
-            next_req: AtomicU64::new(u64::from(first_req).max(1)),
+            period_start_ns: AtomicI64::new(NEVER_NS),
+            next_request_id: AtomicU64::new(u64::from(first_request_id).max(1)),
             pending: Mutex::default(),
-            doubts: Mutex::default(),
+            in_doubt: Mutex::default(),
             unconfirmed: Mutex::default(),
-            grants: Grants::new(lives_ns),
-            cross: Mutex::default(),
+            grants: Grants::new(session_ttl_ns),
+            clock_check: Mutex::default(),
             opened_signal: Default::default(),
             identity: Mutex::new(SessionIdentity { takeover, ..SessionIdentity::default() }),
-            unanswered: AtomicBool::new(false),
-            orchestrated: AtomicBool::new(false),
+            renewals_failing: AtomicBool::new(false),
+            has_orchestrator: AtomicBool::new(false),
             has_catalog: AtomicBool::new(false),
-            failed_opening: Mutex::default(),
+            open_failure: Mutex::default(),
             losses: Mutex::default(),
         }
     }
 
     /// Notifies the observer, unless the node has been dropped.
-    pub(super) fn tell(&self, change: impl FnOnce(&dyn SessionObserver)) {
+    pub(super) fn notify(&self, change: impl FnOnce(&dyn SessionObserver)) {
         if let Some(node) = self.observer.upgrade() {
             change(&*node);
         }
     }
 
     /// Returns the tokens of the session's gate leases, or `None` if it has no gate.
-    pub(super) fn offices(&self) -> Option<HashSet<Token>> {
-        self.observer.upgrade().and_then(|node| node.offices(self.id()))
+    pub(super) fn gate_lease_tokens(&self) -> Option<HashSet<Token>> {
+        self.observer.upgrade().and_then(|node| node.gate_lease_tokens(self.id()))
     }
 
     #[inline]
@@ -234,7 +234,7 @@ impl SessionState {
     pub(super) fn release_through_gate(&self, token: Token) -> bool {
         let is_gate_lease = self.is_gate_lease(token);
         if is_gate_lease {
-            self.tell(|node| node.release_gate_lease(token));
+            self.notify(|node| node.release_gate_lease(token));
         }
         is_gate_lease
     }
@@ -244,9 +244,9 @@ impl SessionState {
         lock(&self.pending)
     }
 
-    pub(super) fn doubts(&self) -> MutexGuard<'_, Vec<InDoubtRequest>> {
+    pub(super) fn in_doubt(&self) -> MutexGuard<'_, Vec<InDoubtRequest>> {
         // Mutex poisoning is harmless: no update leaves the list inconsistent.
-        lock(&self.doubts)
+        lock(&self.in_doubt)
     }
 
     pub(in crate::node) fn id(&self) -> SessionId {
@@ -255,11 +255,11 @@ impl SessionState {
 
     /// Returns whether `id` is the current ledger session and, in the holder's view, is still alive
     /// at time `at`.
-    pub(in crate::node) fn lives_at(&self, id: SessionId, at: Moment) -> bool {
+    pub(in crate::node) fn is_alive_at(&self, id: SessionId, at: Moment) -> bool {
         // Read the renewal before the ID, so that a newer ledger session's renewal cannot be
         // attributed to `id`.
         let renewed = self.grants.last_renewal();
-        id.0 != 0 && self.id() == id && self.grants.session_lives(renewed, at)
+        id.0 != 0 && self.id() == id && self.grants.is_session_alive(renewed, at)
     }
 
     pub(in crate::node) fn ttl(&self) -> Duration {
@@ -277,7 +277,7 @@ impl SessionState {
     /// Returns the renewal interval: a third of the shortest TTL that session renewals extend.
     pub(super) fn period_ns(&self) -> u64 {
         let session = u64::from(self.ttl_ms) * NS_PER_MS;
-        match self.grants.shortest_ns() {
+        match self.grants.min_ttl_ns() {
             0 => session / 3,
             shortest => session.min(shortest) / 3,
         }
@@ -289,43 +289,48 @@ impl SessionState {
     }
 
     /// Builds the request that opens a ledger session or takes over an old one.
-    fn opening(&self) -> Result<Request> {
+    fn open_request(&self) -> Result<Request> {
         let nonce = self.context.nonce();
         // Persist the secret before opening the session. A crash in between is harmless: the next
         // process finds no session for this secret.
-        self.context.remember_secret(&self.name, nonce)?;
+        self.context.persist_secret(&self.name, nonce)?;
         let mut identity = self.identity();
         identity.nonce = nonce;
         let (name, ttl_ms) = (self.name.clone(), self.ttl_ms);
         let op = match identity.takeover {
-            Some(Takeover { secret: old, keep, predecessor_exited }) => {
-                Op::TakeOver { old, nonce, name, ttl_ms, keep, predecessor_exited }
-            }
-            None => Op::OpenSession { nonce, name, ttl_ms },
+            Some(Takeover { secret: old, keep_locks: keep, predecessor_exited }) => Op::TakeOver {
+                old_secret: old,
+                secret: nonce,
+                name,
+                ttl_ms,
+                keep_locks: keep,
+                predecessor_exited,
+            },
+            None => Op::OpenSession { secret: nonce, name, ttl_ms },
         };
         Ok(Request { session: SessionId(0), seq: 0, op })
     }
 
-    fn cross(&self) -> MutexGuard<'_, LedgerClockCheck> {
-        lock(&self.cross)
+    fn clock_check(&self) -> MutexGuard<'_, LedgerClockCheck> {
+        lock(&self.clock_check)
     }
 
     /// Returns false for a few renewals after the local clock was found slow against the ledger
     /// clock. Gates do not campaign during that time.
     pub(in crate::node) fn clock_trusted(&self) -> bool {
-        self.cross().trusted()
+        self.clock_check().is_trusted()
     }
 
     /// Makes the next renewal due immediately.
-    pub(in crate::node) fn hurry(&self) {
-        self.tried_ns.store(NEVER_NS, SeqCst);
+    pub(in crate::node) fn renew_now(&self) {
+        self.period_start_ns.store(NEVER_NS, SeqCst);
         self.wake_keeper();
     }
 
-    /// Makes the next renewal due within [`RETRY_NS`].
+    /// Makes the next renewal due within [`RENEWAL_RETRY_DELAY_NS`].
     pub(super) fn renew_soon(&self) {
-        let due = self.context.now().boottime_ns.saturating_add(RETRY_NS) as i64;
-        self.tried_ns.fetch_min(due - self.period_ns() as i64, SeqCst);
+        let due = self.context.now().boottime_ns.saturating_add(RENEWAL_RETRY_DELAY_NS) as i64;
+        self.period_start_ns.fetch_min(due - self.period_ns() as i64, SeqCst);
         self.wake_keeper();
     }
 
@@ -342,8 +347,8 @@ impl SessionState {
     /// Opens the ledger session synchronously.
     pub(in crate::node) fn open(self: &Arc<SessionState>) -> Result<()> {
         let sent = self.context.now();
-        let outcome = self.context.engine.execute(&self.opening()?)?;
-        self.opened(sent, outcome)
+        let outcome = self.context.engine.execute(&self.open_request()?)?;
+        self.handle_open_response(sent, outcome)
     }
 
     pub(super) fn secret(&self) -> u128 {
@@ -351,67 +356,69 @@ impl SessionState {
     }
 
     /// Returns whether there may be inherited locks that the host has not collected yet.
-    pub(super) fn has_heritage(&self) -> bool {
+    pub(super) fn has_inherited_locks(&self) -> bool {
         self.identity().inherited.is_some()
     }
 
     /// Returns whether the grant `token` was inherited and is not yet tracked.
-    pub(super) fn inherits(&self, token: Token) -> bool {
-        self.identity().inherited.is_some_and(|upto| token <= upto)
+    pub(super) fn is_inherited(&self, token: Token) -> bool {
+        self.identity().inherited.is_some_and(|max_token| token <= max_token)
             && self.grants.ttl_ns(token).is_none()
     }
 
     /// Returns the inherited locks and starts tracking those that are renewed automatically. Later
     /// calls return an empty list.
     pub(super) fn take_inherited(&self) -> Result<Vec<(Key, Token)>> {
-        let Some(upto) = self.identity().inherited else { return Ok(Vec::new()) };
+        let Some(max_token) = self.identity().inherited else { return Ok(Vec::new()) };
         let held = self.context.engine.held_by(self.id())?;
         // Consume the marker only after the query succeeds. One concurrent caller wins.
         if self.identity().inherited.take().is_none() {
             return Ok(Vec::new());
         }
-        let mut found = Vec::new();
-        for SessionGrant { key, token, ttl_ms, renew } in
-            held.into_iter().filter(|h| h.token <= upto && self.grants.ttl_ns(h.token).is_none())
+        let mut inherited = Vec::new();
+        for SessionGrant { key, token, ttl_ms, renew } in held
+            .into_iter()
+            .filter(|h| h.token <= max_token && self.grants.ttl_ns(h.token).is_none())
         {
             if renew == RenewalMode::Session {
-                let from = LeaseStart::Session { asked: Moment::default() };
-                if !self.grants.add(key.clone(), token, u64::from(ttl_ms) * NS_PER_MS, from, true) {
+                let start = LeaseStart::Session { requested_at: Moment::default() };
+                if !self.grants.add(key.clone(), token, u64::from(ttl_ms) * NS_PER_MS, start, true)
+                {
                     continue;
                 }
             }
-            found.push((key, token));
+            inherited.push((key, token));
         }
         self.wake_keeper();
-        Ok(found)
+        Ok(inherited)
     }
 
     /// Logs a lost grant, records the reason and notifies the host.
-    pub(in crate::node) fn tell_lost(
+    pub(in crate::node) fn report_loss(
         &self,
         session: SessionId,
         key: Key,
         token: Token,
         reason: LossReason,
     ) {
-        self.log_lost(0, &key, token, reason);
-        self.note_lost(session, key, token, reason);
+        self.log_loss(0, &key, token, reason);
+        self.record_loss(session, key, token, reason);
     }
 
-    /// Logs the `nth` (zero-based) of a batch of simultaneous losses. A session may hold many
-    /// grants, so only the first [`LOSSES_NAMED`] are logged individually.
-    fn log_lost(&self, nth: usize, key: &Key, token: Token, reason: LossReason) {
-        match nth {
+    /// Logs the `index` (zero-based) of a batch of simultaneous losses. A session may hold many
+    /// grants, so only the first [`LOSSES_LOGGED_MAX`] are logged individually.
+    fn log_loss(&self, index: usize, key: &Key, token: Token, reason: LossReason) {
+        match index {
             _ if reason == LossReason::Closed => {
                 let (session, token) = (self.name.as_str(), token.0);
                 tracing::debug!(session, %key, token, "a lock was released with its session");
             }
-            0..LOSSES_NAMED => {
+            0..LOSSES_LOGGED_MAX => {
                 let renewal_error = lock(&self.renewal_error).as_ref().map(Error::to_string);
                 let (session, token, reason) = (self.name.as_str(), token.0, reason.as_str());
                 tracing::warn!(session, %key, token, reason, renewal_error, "a lock was lost")
             }
-            LOSSES_NAMED => tracing::warn!(
+            LOSSES_LOGGED_MAX => tracing::warn!(
                 session = self.name,
                 reason = reason.as_str(),
                 "further locks were lost at the same time"
@@ -420,7 +427,7 @@ impl SessionState {
         }
     }
 
-    fn note_lost(&self, session: SessionId, key: Key, token: Token, reason: LossReason) {
+    fn record_loss(&self, session: SessionId, key: Key, token: Token, reason: LossReason) {
         {
             let mut losses = lock(&self.losses);
             if losses.len() == LOSSES_MAX {
@@ -428,11 +435,11 @@ impl SessionState {
             }
             losses.push_back((token, reason));
         }
-        self.context.tell(Event::Lost { session, key, token, reason });
+        self.context.emit(Event::Lost { session, key, token, reason });
     }
 
     /// Returns why a grant was lost, if the loss has been reported.
-    pub(super) fn loss(&self, token: Token) -> Option<LossReason> {
+    pub(super) fn loss_reason(&self, token: Token) -> Option<LossReason> {
         let losses = lock(&self.losses);
         losses.iter().rev().find(|(t, _)| *t == token).map(|(_, reason)| *reason)
     }
@@ -444,30 +451,31 @@ impl SessionState {
         }
         let state = self.clone();
         if !self.context.stores_secret_of(&self.name) {
-            state.submit_opening();
-        } else if let Err(error) = self.context.run_disk_job(move || state.submit_opening()) {
-            self.finish_opening(Err(error));
+            state.submit_open();
+        } else if let Err(error) = self.context.run_disk_job(move || state.submit_open()) {
+            self.finish_open(Err(error));
         }
     }
 
-    fn submit_opening(self: Arc<SessionState>) {
-        let request = match self.opening() {
+    fn submit_open(self: Arc<SessionState>) {
+        let request = match self.open_request() {
             Ok(request) => request,
-            Err(error) => return self.finish_opening(Err(error)),
+            Err(error) => return self.finish_open(Err(error)),
         };
         let (sent, state) = (self.context.now(), self.clone());
         let done = move |outcome: Result<Outcome>| {
-            state.finish_opening(outcome.and_then(|outcome| state.opened(sent, outcome)));
+            state
+                .finish_open(outcome.and_then(|outcome| state.handle_open_response(sent, outcome)));
         };
         self.context.engine.submit(&request, Box::new(done));
     }
 
-    fn finish_opening(&self, result: Result<()>) {
+    fn finish_open(&self, result: Result<()>) {
         if let Err(error) = result {
             tracing::debug!(session = self.name, %error, "the session is not open yet");
-            self.note_unopened(error);
-            let again = self.context.now().boottime_ns.saturating_add(REOPEN_NS) as i64;
-            self.tried_ns.store(again - self.period_ns() as i64, SeqCst);
+            self.record_open_failure(error);
+            let retry_ns = self.context.now().boottime_ns.saturating_add(REOPEN_DELAY_NS) as i64;
+            self.period_start_ns.store(retry_ns - self.period_ns() as i64, SeqCst);
         }
         self.is_opening.store(false, SeqCst);
         self.wake_keeper();
@@ -475,48 +483,53 @@ impl SessionState {
 
     /// Records why the session cannot be opened, and logs it once per outage. This is the
     /// operator's only clue as to why a campaigning gate stays closed.
-    fn note_unopened(&self, error: Error) {
+    fn record_open_failure(&self, error: Error) {
         let now = self.context.now().boottime_ns;
-        let mut unopened = lock(&self.failed_opening);
-        let failed =
-            unopened.get_or_insert(FailedOpening { since: now, logged: false, refusal: None });
-        failed.refusal =
+        let mut open_failure = lock(&self.open_failure);
+        let failure =
+            open_failure.get_or_insert(OpenFailure { since: now, logged: false, rejection: None });
+        failure.rejection =
             matches!(error.status(), Status::Forbidden | Status::Limit).then_some(error);
-        if failed.logged || now.saturating_sub(failed.since) < UNOPENED_NS {
+        if failure.logged || now.saturating_sub(failure.since) < OPEN_WARNING_DELAY_NS {
             return;
         }
-        failed.logged = true;
-        drop(unopened);
+        failure.logged = true;
+        drop(open_failure);
         tracing::warn!(
             session = self.name,
             "{}",
-            self.unopened_error(Status::Unavailable).message()
+            self.not_open_error(Status::Unavailable).message()
         );
     }
 
     /// Explains why the session is not open. Returns the cluster's rejection if there was one, and
     /// otherwise an error with the status `fallback`.
     #[cold]
-    pub(super) fn unopened_error(&self, unanswered: Status) -> Error {
-        self.refusal().unwrap_or_else(|| Error::new(unanswered, self.context.explain_unopened()))
+    pub(super) fn not_open_error(&self, fallback: Status) -> Error {
+        self.rejection()
+            .unwrap_or_else(|| Error::new(fallback, self.context.explain_session_not_open()))
     }
 
-    fn refusal(&self) -> Option<Error> {
-        lock(&self.failed_opening).as_ref().and_then(|failed| failed.refusal.clone())
+    fn rejection(&self) -> Option<Error> {
+        lock(&self.open_failure).as_ref().and_then(|failure| failure.rejection.clone())
     }
 
     /// Handles the response to an open or takeover request.
-    fn opened(self: &Arc<SessionState>, sent: Moment, outcome: Outcome) -> Result<()> {
+    fn handle_open_response(
+        self: &Arc<SessionState>,
+        sent: Moment,
+        outcome: Outcome,
+    ) -> Result<()> {
         let id = match outcome {
             Outcome::Session { id, .. } => id,
-            Outcome::TakenOver { id, upto, .. } => {
+            Outcome::TakenOver { id, max_token, .. } => {
                 let mut identity = self.identity();
-                let keep = identity.takeover.is_some_and(|takeover| takeover.keep);
-                identity.inherited = keep.then_some(upto);
+                let keep = identity.takeover.is_some_and(|takeover| takeover.keep_locks);
+                identity.inherited = keep.then_some(max_token);
                 id
             }
             other => {
-                if other == Outcome::Refused(ledger::Refusal::NoSession) {
+                if other == Outcome::Rejected(ledger::Rejection::NoSession) {
                     // The old session is gone, so the next attempt opens a fresh one.
                     self.identity().takeover = None;
                 }
@@ -524,18 +537,18 @@ impl SessionState {
             }
         };
         self.identity().takeover = None;
-        self.tried_ns.store(sent.boottime_ns as i64, SeqCst);
+        self.period_start_ns.store(sent.boottime_ns as i64, SeqCst);
         let now = self.context.now();
         self.latency_ns.store(sent.elapsed_ns(now), SeqCst);
         self.grants.renewed(sent, now);
         *lock(&self.renewal_error) = None;
-        *lock(&self.failed_opening) = None;
+        *lock(&self.open_failure) = None;
         self.id.store(id.0, SeqCst);
-        self.tell(|node| node.session_opened(self));
+        self.notify(|node| node.session_opened(self));
         if self.closed.load(SeqCst) {
             // The host closed the session while the request was in flight, before it had an ID to
             // close in the ledger.
-            self.tell(|node| node.session_ended(id));
+            self.notify(|node| node.session_ended(id));
             self.context.engine.submit_op(id, Op::CloseSession, Box::new(|_| {}));
         }
         // Pass through the mutex, so that a waiter cannot miss the notification between checking
@@ -557,38 +570,38 @@ impl SessionState {
             if self.id().0 != 0 {
                 return Ok(true);
             }
-            if let Some(refusal) = self.refusal().filter(|e| e.status() == Status::Forbidden) {
-                return Err(refusal);
+            if let Some(rejection) = self.rejection().filter(|e| e.status() == Status::Forbidden) {
+                return Err(rejection);
             }
-            let left = deadline.left();
-            if left.is_zero() || self.closed.load(SeqCst) {
+            let remaining = deadline.remaining();
+            if remaining.is_zero() || self.closed.load(SeqCst) {
                 return Ok(false);
             }
-            drop(self.opened_signal.1.wait_timeout(guard, left.min(LOOK)));
+            drop(self.opened_signal.1.wait_timeout(guard, remaining.min(OPEN_POLL_INTERVAL)));
             interrupt::check()?;
         }
     }
 
     /// Returns whether the session is open and its last renewal received a response.
-    pub(in crate::node) fn is_answered(&self) -> bool {
-        self.id().0 != 0 && !self.unanswered.load(SeqCst)
+    pub(in crate::node) fn is_responding(&self) -> bool {
+        self.id().0 != 0 && !self.renewals_failing.load(SeqCst)
     }
 
     /// Handles the termination of ledger session `id`, which loses all its grants.
-    pub(in crate::node) fn ended(&self, id: SessionId, reason: LossReason) {
+    pub(in crate::node) fn handle_termination(&self, id: SessionId, reason: LossReason) {
         // Both a ledger event and a rejected renewal can report this. Handle it only once.
         if self.id.compare_exchange(id.0, 0, SeqCst, SeqCst).is_err() {
             return;
         }
-        self.tell(|node| node.session_ended(id));
-        self.doubts().clear();
-        self.cross().clear();
+        self.notify(|node| node.session_ended(id));
+        self.in_doubt().clear();
+        self.clock_check().clear();
         // Have the keeper open a new ledger session immediately.
-        self.hurry();
-        for (nth, (key, token)) in self.grants.take_all().into_iter().enumerate() {
-            self.tell(|node| node.grant_lost(token));
-            self.log_lost(nth, &key, token, reason);
-            self.note_lost(id, key, token, reason);
+        self.renew_now();
+        for (index, (key, token)) in self.grants.take_all().into_iter().enumerate() {
+            self.notify(|node| node.grant_lost(token));
+            self.log_loss(index, &key, token, reason);
+            self.record_loss(id, key, token, reason);
         }
     }
 
@@ -600,23 +613,26 @@ impl SessionState {
 
     /// Stops renewing a session that the host is closing, and reports its unreleased grants as
     /// lost. Returns the ledger session ID (0 if none), which the caller must close.
-    pub(super) fn leave(self: &Arc<SessionState>) -> SessionId {
+    pub(super) fn close_locally(self: &Arc<SessionState>) -> SessionId {
         let id = self.id();
-        self.tell(|node| node.session_closed(self));
-        for (nth, (key, token)) in self.grants.take_all().into_iter().enumerate() {
+        self.notify(|node| node.session_closed(self));
+        for (index, (key, token)) in self.grants.take_all().into_iter().enumerate() {
             // A gate must close before closing the session frees its lease.
-            self.tell(|node| node.grant_lost(token));
-            self.log_lost(nth, &key, token, LossReason::Closed);
-            self.note_lost(id, key, token, LossReason::Closed);
+            self.notify(|node| node.grant_lost(token));
+            self.log_loss(index, &key, token, LossReason::Closed);
+            self.record_loss(id, key, token, LossReason::Closed);
         }
         id
     }
 
     /// Closes the session without blocking, and calls `done` when the ledger responds. Returns
     /// false, without calling `done`, if there is no ledger session.
-    pub(in crate::node) fn end(self: &Arc<SessionState>, done: Box<dyn FnOnce() + Send>) -> bool {
+    pub(in crate::node) fn close_async(
+        self: &Arc<SessionState>,
+        done: Box<dyn FnOnce() + Send>,
+    ) -> bool {
         self.closed.store(true, SeqCst);
-        let id = self.leave();
+        let id = self.close_locally();
         if id.0 == 0 {
             return false;
         }
@@ -626,32 +642,27 @@ impl SessionState {
 
     /// Runs the session's part of a keeper round: reports grants that have expired or soon will,
     /// and sends a renewal if one is due. Returns the time until the next round is due, in ns.
-    pub(in crate::node) fn keep(self: &Arc<SessionState>, now: Moment) -> u64 {
+    pub(in crate::node) fn maintain(self: &Arc<SessionState>, now: Moment) -> u64 {
         if self.closed.load(SeqCst) {
             return u64::MAX;
         }
         let id = self.id();
-        for (nth, change) in self.grants.take_alerts(now).into_iter().enumerate() {
-            match change {
+        for (index, alert) in self.grants.take_alerts(now).into_iter().enumerate() {
+            match alert {
                 GrantAlert::AtRisk { key, token, remaining_ns } => {
                     let remaining = Duration::from_nanos(remaining_ns);
-                    self.context.tell(Event::AtRisk { session: id, key, token, remaining });
+                    self.context.emit(Event::AtRisk { session: id, key, token, remaining });
                 }
-                GrantAlert::Lost {
-                    key,
-                    token,
-                    clocks_disagree,
-                    session_renews,
-                } => {
-                    self.tell(|node| node.grant_lost(token));
-                    let reason = match (clocks_disagree, self.unanswered.load(SeqCst)) {
+                GrantAlert::Lost { key, token, clocks_disagree, session_renews } => {
+                    self.notify(|node| node.grant_lost(token));
+                    let reason = match (clocks_disagree, self.renewals_failing.load(SeqCst)) {
                         (true, _) => LossReason::Clock,
                         (false, true) => LossReason::NodeLost,
                         (false, false) => LossReason::Expired,
                     };
-                    self.log_lost(nth, &key, token, reason);
-                    self.note_lost(id, key.clone(), token, reason);
-                    if session_renews || self.context.engine.counts_each_grant() {
+                    self.log_loss(index, &key, token, reason);
+                    self.record_loss(id, key.clone(), token, reason);
+                    if session_renews || self.context.engine.has_per_grant_deadlines() {
                         // The grant may still be alive in the ledger, where further renewals would
                         // keep it indefinitely although the host no longer uses it.
                         self.release_lost(key, token);
@@ -665,11 +676,11 @@ impl SessionState {
     /// Returns the time until the next renewal is due, in ns.
     fn renew_if_due(self: &Arc<SessionState>, now: Moment) -> u64 {
         let (id, period) = (self.id(), self.period_ns());
-        if id.0 != 0 && self.observer.upgrade().is_some_and(|node| node.host_silent(id)) {
+        if id.0 != 0 && self.observer.upgrade().is_some_and(|node| node.is_watchdog_expired(id)) {
             // Stop renewing, so that a hung host's locks expire and others can proceed.
             return period;
         }
-        let due = (self.tried_ns.load(SeqCst) + period as i64).max(0) as u64;
+        let due = (self.period_start_ns.load(SeqCst) + period as i64).max(0) as u64;
         if now.boottime_ns >= due {
             self.renew_session(now);
             return self.period_ns();
@@ -680,23 +691,23 @@ impl SessionState {
     fn renew_session(self: &Arc<SessionState>, sent: Moment) {
         let id = self.id();
         if id.0 == 0 {
-            self.tried_ns.store(sent.boottime_ns as i64, SeqCst);
+            self.period_start_ns.store(sent.boottime_ns as i64, SeqCst);
             self.open_later();
             return;
         }
         let in_flight = self.renewals_in_flight.load(SeqCst);
         if in_flight > 0 {
             // The previous renewal has been pending for a whole period.
-            self.unanswered.store(true, SeqCst);
+            self.renewals_failing.store(true, SeqCst);
         }
-        if in_flight >= RENEWALS_IN_FLIGHT {
+        if in_flight >= RENEWALS_IN_FLIGHT_MAX {
             return;
         }
         self.renewals_in_flight.fetch_add(1, SeqCst);
-        self.tried_ns.store(sent.boottime_ns as i64, SeqCst);
+        self.period_start_ns.store(sent.boottime_ns as i64, SeqCst);
         let state = self.clone();
         let done = Box::new(move |outcome: Result<Outcome>| {
-            if state.renewals_in_flight.fetch_sub(1, SeqCst) == RENEWALS_IN_FLIGHT {
+            if state.renewals_in_flight.fetch_sub(1, SeqCst) == RENEWALS_IN_FLIGHT_MAX {
                 state.wake_keeper();
             }
             state.finish_renewal(id, sent, outcome);
@@ -714,7 +725,7 @@ impl SessionState {
         if self.id() != id || sent.boottime_ns < self.grants.last_renewal().boottime_ns {
             return;
         }
-        self.unanswered.store(outcome.is_err(), SeqCst);
+        self.renewals_failing.store(outcome.is_err(), SeqCst);
         let error = outcome.as_ref().err().cloned();
         let was_failing = std::mem::replace(&mut *lock(&self.renewal_error), error).is_some();
         match outcome {
@@ -723,19 +734,19 @@ impl SessionState {
                 self.latency_ns.store(sent.elapsed_ns(now), SeqCst);
                 let sent = if mutant!("deadline-from-receipt") { now } else { sent };
                 self.grants.renewed(sent, now);
-                self.resolve_doubts();
-                if self.cross().renewed(sent, self.context.now(), clock_ms) {
+                self.retry_in_doubt();
+                if self.clock_check().record_renewal(sent, self.context.now(), clock_ms) {
                     tracing::warn!(
                         session = self.name,
                         "the local clock is slow or was stopped; closing gates"
                     );
-                    self.tell(|node| node.clock_is_slow(id));
+                    self.notify(|node| node.clock_is_slow(id));
                 } else {
-                    self.tell(|node| node.session_renewed(id));
+                    self.notify(|node| node.session_renewed(id));
                 }
             }
-            Ok(Outcome::Refused(ledger::Refusal::NoSession)) => {
-                self.ended(id, LossReason::SessionExpired)
+            Ok(Outcome::Rejected(ledger::Rejection::NoSession)) => {
+                self.handle_termination(id, LossReason::SessionExpired)
             }
             Ok(other) => {
                 tracing::error!(session = self.name, ?other, "unexpected response to a renewal")

@@ -19,51 +19,51 @@ use crate::base::sync::lock;
 use crate::base::{Key, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::routes::{
-    self, MoveKind, MoveRecord, RouteOp, RouteOrder, RouteOutcome, RouteSettings, RouteTable,
-    ShardRun,
+    self, FinishedMigration, MigrationKind, RouteCommand, RouteOp, RouteOutcome, RouteSettings,
+    RouteTable, ShardRange,
 };
 use crate::ledger::{GranterLock, Outcome};
-use crate::node::elected::{ElectedPlanner, PlannerElection, Proposal};
 use crate::node::options::LockOptions;
+use crate::node::planner_election::{ElectedPlanner, PlannerElection, Proposal};
 use crate::node::session::Session;
 use crate::node::wake::WakeSignal;
-use crate::shards::{BalancePlan, Balancer, GroupLeader, LoadReport};
+use crate::shards::{BalancePlan, Balancer, GroupPrimary, LoadReport};
 
 /// Debounce delay between a topology change and the next plan. Also the interval at which the other
 /// nodes try to become the rebalancer.
-const SOON_US: u64 = 2_000_000;
+const DEBOUNCE_US: u64 = 2_000_000;
 /// Minimum delay between the end of a task and the next plan.
-const PAUSE_US: u64 = 200_000;
+const MIN_PLAN_INTERVAL_US: u64 = 200_000;
 /// Page size for reading load reports.
-const REPORTS: usize = 1_000;
+const REPORT_PAGE_SIZE: usize = 1_000;
 
 /// Snapshot of the routing state, as input for a plan.
 pub(super) struct ShardsSnapshot {
     pub(super) table: RouteTable,
-    pub(super) leaders: BTreeMap<String, GroupLeader>,
+    pub(super) primaries: BTreeMap<String, GroupPrimary>,
     /// Local estimate of the ledger clock.
     pub(super) clock_ms: u64,
 }
 
 /// A node's load reporting and rebalancer election.
-pub(super) struct BalanceDuty {
+pub(super) struct BalanceRunner {
     election: Mutex<PlannerElection<ElectedBalancer>>,
-    times: Mutex<BalanceTimes>,
+    schedule: Mutex<BalanceSchedule>,
     /// Token of this node's load lock, and the last report published in it.
     report: Mutex<Option<(Token, Vec<u8>)>>,
 }
 
 /// Schedule of tasks, on the node's monotonic clock.
 #[derive(Default)]
-struct BalanceTimes {
+struct BalanceSchedule {
     is_running: bool,
     is_closed: bool,
     /// True if this node was the rebalancer in its last task.
     is_elected: bool,
     /// Time of the next plan or election attempt.
-    plan_us: u64,
+    next_plan_us: u64,
     /// Time of the next load report.
-    report_us: u64,
+    next_report_us: u64,
     planned: PlannedState,
 }
 
@@ -73,47 +73,48 @@ struct PlannedState {
     settings: RouteSettings,
     rev: u64,
     /// True if replicas needed replacing.
-    mends: bool,
+    has_repairs: bool,
 }
 
 impl PlannedState {
     /// Returns whether a new plan is needed before the regular interval: the settings or a node
     /// changed, a group was created, or a replica migration finished while repairs were pending.
     fn is_outdated(&self, table: &RouteTable) -> bool {
-        let has_ended = |ended: &MoveRecord| {
-            ended.row.rev > self.rev && matches!(ended.row.kind, MoveKind::Member { .. })
+        let is_finished_since = |ended: &FinishedMigration| {
+            ended.row.rev > self.rev && matches!(ended.row.kind, MigrationKind::Replica { .. })
         };
         table.rev != self.rev
             && (table.settings != self.settings
                 || table.nodes.values().any(|node| node.rev > self.rev)
-                || self.mends && table.history.iter().any(has_ended))
+                || self.has_repairs && table.history.iter().any(is_finished_since))
     }
 }
 
 /// Guard for one task. Dropping it allows the next task, whether or not this one ran.
-pub(super) struct BalanceTurn(Arc<ShardsCore>);
+pub(super) struct BalanceTask(Arc<ShardsCore>);
 
-impl Drop for BalanceTurn {
+impl Drop for BalanceTask {
     fn drop(&mut self) {
-        let duty = &self.0.balance;
+        let runner = &self.0.balance;
         let is_closed = {
-            let mut times = lock(&duty.times);
-            times.is_running = false;
+            let mut schedule = lock(&runner.schedule);
+            schedule.is_running = false;
             // Back off, so that a failed plan is not retried immediately.
-            times.plan_us = times.plan_us.max(self.0.now_us() + PAUSE_US);
-            times.is_closed
+            schedule.next_plan_us =
+                schedule.next_plan_us.max(self.0.now_us() + MIN_PLAN_INTERVAL_US);
+            schedule.is_closed
         };
         if is_closed {
-            duty.resign(&self.0.session);
+            runner.resign(&self.0.session);
         }
     }
 }
 
-impl BalanceTurn {
+impl BalanceTask {
     pub(super) fn run(self) {
         let core = self.0.clone();
-        let worked = catch_unwind(AssertUnwindSafe(|| core.balance.work(&core)));
-        if worked.is_err() {
+        let result = catch_unwind(AssertUnwindSafe(|| core.balance.run_due(&core)));
+        if result.is_err() {
             tracing::error!(node = core.session.name(), "the rebalancer panicked");
         }
         drop(self);
@@ -121,44 +122,46 @@ impl BalanceTurn {
     }
 }
 
-impl BalanceDuty {
-    pub(super) fn new(session: &Session, wake: &Arc<WakeSignal>) -> BalanceDuty {
+impl BalanceRunner {
+    pub(super) fn new(session: &Session, wake: &Arc<WakeSignal>) -> BalanceRunner {
         let election = PlannerElection::new(session.clone(), wake.clone(), false);
-        BalanceDuty {
+        BalanceRunner {
             election: Mutex::new(election),
-            times: Mutex::default(),
+            schedule: Mutex::default(),
             report: Mutex::default(),
         }
     }
 
     /// Returns a task if one is due, and the time at which to call again, in microseconds.
-    pub(super) fn turn(
+    pub(super) fn next_task(
         core: &Arc<ShardsCore>,
         table: &RouteTable,
         now_us: u64,
-    ) -> (Option<BalanceTurn>, u64) {
-        let mut times = lock(&core.balance.times);
-        if times.is_running || times.is_closed {
+    ) -> (Option<BalanceTask>, u64) {
+        let mut schedule = lock(&core.balance.schedule);
+        if schedule.is_running || schedule.is_closed {
             return (None, u64::MAX);
         }
-        if times.is_elected && times.plan_us > now_us + SOON_US && times.planned.is_outdated(table)
+        if schedule.is_elected
+            && schedule.next_plan_us > now_us + DEBOUNCE_US
+            && schedule.planned.is_outdated(table)
         {
-            times.plan_us = now_us + SOON_US;
+            schedule.next_plan_us = now_us + DEBOUNCE_US;
         }
-        let next_us = times.plan_us.min(times.report_us);
+        let next_us = schedule.next_plan_us.min(schedule.next_report_us);
         if next_us > now_us {
             return (None, next_us);
         }
-        times.is_running = true;
-        (Some(BalanceTurn(core.clone())), u64::MAX)
+        schedule.is_running = true;
+        (Some(BalanceTask(core.clone())), u64::MAX)
     }
 
     /// Releases the rebalancer and load locks, now or when the running task finishes.
     pub(super) fn close(&self, session: &Session) {
         let is_running = {
-            let mut times = lock(&self.times);
-            times.is_closed = true;
-            times.is_running
+            let mut schedule = lock(&self.schedule);
+            schedule.is_closed = true;
+            schedule.is_running
         };
         if !is_running {
             self.resign(session);
@@ -173,21 +176,21 @@ impl BalanceDuty {
     }
 
     /// Reports the load and runs the rebalancer, each only if due.
-    fn work(&self, core: &ShardsCore) {
+    fn run_due(&self, core: &ShardsCore) {
         let round_us = core.options.balance_ms.saturating_mul(1_000);
         let now_us = core.now_us();
-        let (reports, plans) = {
-            let mut times = lock(&self.times);
-            let reports = times.report_us <= now_us;
-            if reports {
-                times.report_us = now_us + round_us;
+        let (report_due, plan_due) = {
+            let mut schedule = lock(&self.schedule);
+            let report_due = schedule.next_report_us <= now_us;
+            if report_due {
+                schedule.next_report_us = now_us + round_us;
             }
-            (reports, times.plan_us <= now_us)
+            (report_due, schedule.next_plan_us <= now_us)
         };
-        if reports && let Err(error) = self.report(core) {
+        if report_due && let Err(error) = self.report(core) {
             tracing::debug!(node = core.session.name(), %error, "cannot publish the load report");
         }
-        if !plans {
+        if !plan_due {
             return;
         }
         let mut election = lock(&self.election);
@@ -195,10 +198,10 @@ impl BalanceDuty {
         if is_elected {
             election.run(core);
         }
-        let mut times = lock(&self.times);
-        times.is_elected = is_elected;
+        let mut schedule = lock(&self.schedule);
+        schedule.is_elected = is_elected;
         if !is_elected {
-            times.plan_us = core.now_us() + SOON_US.min(round_us);
+            schedule.next_plan_us = core.now_us() + DEBOUNCE_US.min(round_us);
         }
     }
 
@@ -206,37 +209,40 @@ impl BalanceDuty {
     fn report(&self, core: &ShardsCore) -> Result<()> {
         let Some(load) = core.host().map_or(Ok(None), |host| host.load())? else { return Ok(()) };
         let (session, key) = (&core.session, report_key(&core.session)?);
-        let (led, followed) = core.look(|state| {
+        let (primary_shards, replica_shards) = core.with_state(|state| {
             let view = state.view();
-            let leads = |group: &str| {
-                view.leaders.get(group).is_some_and(|leader| leader.node == session.name())
+            let is_primary = |group: &str| {
+                view.primaries.get(group).is_some_and(|primary| primary.node == session.name())
             };
-            let (mut led, mut followed): (Vec<ShardRun>, Vec<ShardRun>) = Default::default();
-            for (run, owner) in view.table.runs(0) {
+            let (mut primary_shards, mut replica_shards): (Vec<ShardRange>, Vec<ShardRange>) =
+                Default::default();
+            for (range, owner) in view.table.ranges(0) {
                 match view.table.groups.get(&owner) {
-                    Some(group) if leads(&group.name) => led.push(run),
-                    Some(group) if group.member(session.name()).is_some() => followed.push(run),
+                    Some(group) if is_primary(&group.name) => primary_shards.push(range),
+                    Some(group) if group.replica(session.name()).is_some() => {
+                        replica_shards.push(range)
+                    }
                     _ => {}
                 }
             }
-            (led, followed)
+            (primary_shards, replica_shards)
         })?;
-        let bytes = LoadReport::new(&load, &led, &followed).encode()?;
+        let bytes = LoadReport::new(&load, &primary_shards, &replica_shards).encode()?;
         let mut report = lock(&self.report);
         let token = match &*report {
-            Some((token, known)) if session.believes(*token) => {
-                if *known != bytes {
+            Some((token, published)) if session.is_held_locally(*token) => {
+                if *published != bytes {
                     session.annotate(key.as_bytes(), *token, &bytes)?;
                 }
                 *token
             }
             _ => {
-                let (tell, told) = mpsc::sync_channel(1);
+                let (sender, receiver) = mpsc::sync_channel(1);
                 let metadata = bytes.clone();
                 let options = LockOptions { metadata, ..LockOptions::default() };
-                let done = Box::new(move |answer| _ = tell.send(answer));
-                session.ask(vec![key], &options, Some(Duration::ZERO), done)?;
-                told.recv().unwrap_or_else(|_| Err(Status::Closed.into()))?
+                let done = Box::new(move |response| _ = sender.send(response));
+                session.request_locks(vec![key], &options, Some(Duration::ZERO), done)?;
+                receiver.recv().unwrap_or_else(|_| Err(Status::Closed.into()))?
             }
         };
         *report = Some((token, bytes));
@@ -253,17 +259,18 @@ impl BalanceDuty {
 }
 
 fn report_key(session: &Session) -> Result<Key> {
-    Key::new(&[routes::LOADS, session.name().as_bytes()].concat())
+    Key::new(&[routes::LOAD_LOCK_PREFIX, session.name().as_bytes()].concat())
 }
 
 /// Reads all nodes' load reports.
 fn read_loads(core: &ShardsCore) -> Result<BTreeMap<String, LoadReport>> {
     let (mut loads, mut after) = (BTreeMap::new(), None);
     loop {
-        let found = core.engine().locks(routes::LOADS, after.as_ref(), REPORTS)?;
-        let Some(last) = found.last() else { return Ok(loads) };
+        let locks =
+            core.engine().locks(routes::LOAD_LOCK_PREFIX, after.as_ref(), REPORT_PAGE_SIZE)?;
+        let Some(last) = locks.last() else { return Ok(loads) };
         after = Some(last.key.clone());
-        for holder in found.into_iter().filter_map(|lock| lock.holders.into_iter().next()) {
+        for holder in locks.into_iter().filter_map(|lock| lock.holders.into_iter().next()) {
             match LoadReport::decode(&holder.metadata) {
                 Ok(report) => drop(loads.insert(holder.name, report)),
                 Err(error) => {
@@ -283,16 +290,16 @@ struct ElectedBalancer {
 }
 
 impl Proposal for RouteOp {
-    type Answer = RouteOutcome;
-    const NAMES_SESSION: bool = true;
+    type Response = RouteOutcome;
+    const NEEDS_SESSION: bool = true;
 
-    fn answer(outcome: Outcome) -> Result<RouteOutcome> {
+    fn parse_response(outcome: Outcome) -> Result<RouteOutcome> {
         super::core::outcome(Ok(outcome))
     }
 }
 
 impl ElectedPlanner for ElectedBalancer {
-    const KEY: &'static [u8] = routes::BALANCER;
+    const KEY: &'static [u8] = routes::BALANCER_KEY;
     type Op = RouteOp;
     type Owner = ShardsCore;
 
@@ -302,42 +309,44 @@ impl ElectedPlanner for ElectedBalancer {
 
     fn plan(&mut self, core: &ShardsCore) -> Result<(Vec<RouteOp>, Option<u64>)> {
         let now_us = core.now_us();
-        if lock(&core.balance.times).plan_us > now_us {
+        if lock(&core.balance.schedule).next_plan_us > now_us {
             return Ok((Vec::new(), None));
         }
         let (loads, state) = (read_loads(core)?, core.snapshot()?);
         let balancer = self.balancer.get_or_insert_with(|| Balancer::new(core.options.clone()));
-        let plan = balancer.plan(&state.table, &state.leaders, &loads, state.clock_ms);
-        if !plan.orders.is_empty() || !plan.notes.is_empty() {
-            let (orders, notes) = (plan.orders.len(), plan.notes.join("; "));
-            tracing::info!(node = core.session.name(), orders, notes, "rebalancing plan");
+        let plan = balancer.plan(&state.table, &state.primaries, &loads, state.clock_ms);
+        if !plan.commands.is_empty() || !plan.notes.is_empty() {
+            let (commands, notes) = (plan.commands.len(), plan.notes.join("; "));
+            tracing::info!(node = core.session.name(), commands, notes, "rebalancing plan");
         }
-        let mut times = lock(&core.balance.times);
-        times.plan_us = now_us + core.options.balance_ms.saturating_mul(1_000);
+        let mut schedule = lock(&core.balance.schedule);
+        schedule.next_plan_us = now_us + core.options.balance_ms.saturating_mul(1_000);
         let RouteTable { settings, rev, .. } = state.table;
-        times.planned = PlannedState { settings, rev, mends: plan.mends };
-        let office = GranterLock { key: Key::new(routes::BALANCER)?, term: self.token };
-        let propose = |order| RouteOp::Rebalance { office: office.clone(), order, expected: rev };
-        Ok((plan.orders.into_iter().map(propose).collect(), None))
+        schedule.planned = PlannedState { settings, rev, has_repairs: plan.has_repairs };
+        let lease = GranterLock { key: Key::new(routes::BALANCER_KEY)?, term: self.token };
+        let propose = |command| RouteOp::Rebalance { lock: lease.clone(), command, expected: rev };
+        Ok((plan.commands.into_iter().map(propose).collect(), None))
     }
 
-    fn take_answers(
+    fn handle_responses(
         &mut self,
         _core: &ShardsCore,
         ops: &[RouteOp],
-        answers: Vec<Result<RouteOutcome>>,
-        _took_ms: u64,
+        responses: Vec<Result<RouteOutcome>>,
+        _elapsed_ms: u64,
     ) -> Vec<RouteOp> {
-        ops.iter().zip(answers).for_each(|(op, answer)| log_refusal(op, &answer));
+        ops.iter().zip(responses).for_each(|(op, response)| log_rejection(op, &response));
         Vec::new()
     }
 }
 
 /// Logs a command that failed or was rejected. It is not retried: the next plan reconsiders it.
-fn log_refusal(op: &RouteOp, answer: &Result<RouteOutcome>) {
-    match answer {
-        Ok(RouteOutcome::Done { .. } | RouteOutcome::Moving { .. }) => {}
-        Ok(RouteOutcome::Refused(why)) => tracing::info!(?op, ?why, "a rebalancer command failed"),
+fn log_rejection(op: &RouteOp, response: &Result<RouteOutcome>) {
+    match response {
+        Ok(RouteOutcome::Done { .. } | RouteOutcome::Migrating { .. }) => {}
+        Ok(RouteOutcome::Rejected(reason)) => {
+            tracing::info!(?op, ?reason, "a rebalancer command failed")
+        }
         Err(error) => tracing::info!(?op, %error, "a rebalancer command failed"),
     }
 }
@@ -351,22 +360,22 @@ impl ShardsCore {
     /// errors.
     pub(super) fn dry_run(
         &self,
-        order: Option<&RouteOrder>,
-    ) -> Result<std::result::Result<(BalancePlan, u64), routes::RouteObjection>> {
+        command: Option<&RouteCommand>,
+    ) -> Result<std::result::Result<(BalancePlan, u64), routes::RouteRejection>> {
         let (loads, mut state) = (read_loads(self)?, self.snapshot()?);
         let rev = state.table.rev;
-        if let Some(order) = order {
-            let has_leader = match order {
-                RouteOrder::Move { to, .. } => state.leaders.contains_key(to),
+        if let Some(command) = command {
+            let has_primary = match command {
+                RouteCommand::Migrate { to, .. } => state.primaries.contains_key(to),
                 _ => true,
             };
-            match state.table.after(order, has_leader, state.clock_ms) {
+            match state.table.dry_run(command, has_primary, state.clock_ms) {
                 Ok(table) => state.table = table,
-                Err(why) => return Ok(Err(why)),
+                Err(reason) => return Ok(Err(reason)),
             }
         }
         let mut balancer = self.balance.balancer(self);
-        Ok(Ok((balancer.plan(&state.table, &state.leaders, &loads, state.clock_ms), rev)))
+        Ok(Ok((balancer.plan(&state.table, &state.primaries, &loads, state.clock_ms), rev)))
     }
 
     /// Runs the rebalancer once, even if automatic balancing is disabled.
@@ -374,14 +383,14 @@ impl ShardsCore {
     /// # Errors
     /// The common errors.
     pub(super) fn balance_now(&self) -> Result<()> {
-        let Ok((plan, rev)) = self.dry_run(Some(&RouteOrder::Balance(true)))? else {
+        let Ok((plan, rev)) = self.dry_run(Some(&RouteCommand::Balance(true)))? else {
             return Ok(());
         };
-        for order in plan.orders {
-            let op = RouteOp::Order { order, expected: Some(rev) };
-            let answer = self.execute(SessionId(0), op.clone());
-            log_refusal(&op, &answer);
-            answer?;
+        for command in plan.commands {
+            let op = RouteOp::Command { command, expected: Some(rev) };
+            let response = self.execute(SessionId(0), op.clone());
+            log_rejection(&op, &response);
+            response?;
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::base::json::{self, JsonObject};
 use crate::base::{Error, Result};
-use crate::ledger::routes::{GroupOrder, RouteOrder, ShardRun};
+use crate::ledger::routes::{GroupSpec, RouteCommand, ShardRange};
 
 /// A command for [`super::Shards::execute`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub enum ShardCommand {
     /// Changes the routing table.
     Change {
         /// The change.
-        change: RouteOrder,
+        change: RouteCommand,
         /// If set, the command fails if a row that it names has changed since this revision.
         revision: Option<u64>,
     },
@@ -27,13 +27,13 @@ pub struct ShardPlan {
     /// Reasons for which the command would be rejected; empty if it would be accepted.
     pub rejections: Vec<String>,
     /// Changes that the rebalancer would make after the command.
-    pub changes: Vec<RouteOrder>,
+    pub changes: Vec<RouteCommand>,
     /// Explanations for operators.
     pub notes: Vec<String>,
 }
 
-impl From<RouteOrder> for ShardCommand {
-    fn from(change: RouteOrder) -> ShardCommand {
+impl From<RouteCommand> for ShardCommand {
+    fn from(change: RouteCommand) -> ShardCommand {
         ShardCommand::Change { change, revision: None }
     }
 }
@@ -72,41 +72,45 @@ impl ShardCommand {
         let optional = |name: &str| field::<Option<String>>(object, name);
         let number = |name: &str| field::<Option<u32>>(object, name).map(|n| n.unwrap_or(0));
         let change = match name {
-            "define" => RouteOrder::Define(field(object, name)?),
-            "dissolve" => RouteOrder::Dissolve(string(name)?),
-            "migrate" => RouteOrder::Move {
-                runs: parse_runs(&string(name)?)?,
+            "define" => RouteCommand::DefineShards(field(object, name)?),
+            "dissolve" => RouteCommand::DropGroup(string(name)?),
+            "migrate" => RouteCommand::Migrate {
+                ranges: parse_ranges(&string(name)?)?,
                 to: string("to")?,
                 budget_ms: number("pause_ms")?,
             },
-            "replica" | "replaces" => RouteOrder::Member {
+            "replica" | "replaces" => RouteCommand::ChangeReplica {
                 group: string("group")?,
                 node: optional("replica")?.unwrap_or_default(),
                 replaces: optional("replaces")?.unwrap_or_default(),
             },
-            "primary" => RouteOrder::Lead { group: string("group")?, node: string(name)? },
-            "evacuate" => RouteOrder::Drain(string(name)?),
-            "restore" => RouteOrder::Undrain(string(name)?),
-            "decommission" => RouteOrder::Leave(field(object, name)?),
-            "abort" => RouteOrder::Abort(field(object, name)?),
-            "accept_loss" => RouteOrder::AcceptLoss { group: string(name)?, node: string("node")? },
+            "primary" => RouteCommand::Switchover { group: string("group")?, node: string(name)? },
+            "evacuate" => RouteCommand::Evacuate(string(name)?),
+            "restore" => RouteCommand::Restore(string(name)?),
+            "decommission" => RouteCommand::Decommission(field(object, name)?),
+            "abort" => RouteCommand::Abort(field(object, name)?),
+            "accept_loss" => {
+                RouteCommand::AcceptLoss { group: string(name)?, node: string("node")? }
+            }
             "balance" => match (string(name)?.as_str(), revision) {
-                ("on", _) => RouteOrder::Balance(true),
-                ("off", _) => RouteOrder::Balance(false),
+                ("on", _) => RouteCommand::Balance(true),
+                ("off", _) => RouteCommand::Balance(false),
                 ("now", None) => return Ok(ShardCommand::Rebalance),
                 ("now", Some(_)) => return Err(Error::invalid("rev", "not valid with \"now\"")),
                 _ => return Err(Error::invalid(name, "expected \"on\", \"off\" or \"now\"")),
             },
-            "assign" => RouteOrder::Assign { runs: parse_runs(&string(name)?)?, to: string("to")? },
-            "confirm" if field(object, name)? => RouteOrder::Confirm,
+            "assign" => {
+                RouteCommand::Assign { ranges: parse_ranges(&string(name)?)?, to: string("to")? }
+            }
+            "confirm" if field(object, name)? => RouteCommand::Confirm,
             "confirm" => return Err(Error::invalid(name, "expected true")),
-            _ => RouteOrder::Group(GroupOrder {
+            _ => RouteCommand::CreateGroup(GroupSpec {
                 name: string(name)?,
-                members: field(object, "replicas")?,
+                replicas: field(object, "replicas")?,
                 size: number("size")?,
                 min_in_sync: number("min_in_sync")?,
                 durable: field::<Option<bool>>(object, "durable")?.unwrap_or(true),
-                runs: optional("shards")?.as_deref().map_or(Ok(Vec::new()), parse_runs)?,
+                ranges: optional("shards")?.as_deref().map_or(Ok(Vec::new()), parse_ranges)?,
             }),
         };
         Ok(ShardCommand::Change { change, revision })
@@ -118,8 +122,9 @@ fn command_name(object: &JsonObject) -> Result<&'static str> {
     let mut fields = object.keys().map(String::as_str);
     let Some((name, arguments)) = COMMANDS.into_iter().find(|(name, _)| object.contains_key(*name))
     else {
-        let (found, expected) = (Vec::from_iter(fields), COMMANDS.map(|(name, _)| name).join(", "));
-        let cause = format_args!("no command among {found:?}; expected one of {expected}");
+        let (present, expected) =
+            (Vec::from_iter(fields), COMMANDS.map(|(name, _)| name).join(", "));
+        let cause = format_args!("no command among {present:?}; expected one of {expected}");
         return Err(Error::invalid("command", cause));
     };
     let accepted = [&[name][..], arguments, &["rev"]].concat();
@@ -146,57 +151,59 @@ impl ShardPlan {
 }
 
 /// Returns a change that the rebalancer makes, in the form that [`ShardCommand::from_json`] reads.
-fn change_to_json(change: &RouteOrder) -> Value {
+fn change_to_json(change: &RouteCommand) -> Value {
     match change {
-        RouteOrder::Move { runs, to, .. } => json!({"migrate": format_runs(runs), "to": to}),
-        RouteOrder::Member { group, node, replaces } => {
+        RouteCommand::Migrate { ranges, to, .. } => {
+            json!({"migrate": format_ranges(ranges), "to": to})
+        }
+        RouteCommand::ChangeReplica { group, node, replaces } => {
             let fields = [("group", group), ("replica", node), ("replaces", replaces)].into_iter();
             fields.filter(|(_, name)| !name.is_empty()).map(|(key, name)| (key, &**name)).collect()
         }
-        RouteOrder::Lead { group, node } => json!({"primary": node, "group": group}),
-        RouteOrder::Abort(id) => json!({"abort": id}),
+        RouteCommand::Switchover { group, node } => json!({"primary": node, "group": group}),
+        RouteCommand::Abort(id) => json!({"abort": id}),
         other => json!(format!("{other:?}")),
     }
 }
 
 /// Formats shards as `0-4095,5000`.
-pub(crate) fn format_runs(runs: &[ShardRun]) -> String {
-    let format = |run: &ShardRun| match run.first == run.last {
-        true => run.first.to_string(),
-        false => format!("{}-{}", run.first, run.last),
+pub(crate) fn format_ranges(ranges: &[ShardRange]) -> String {
+    let format = |range: &ShardRange| match range.first == range.last {
+        true => range.first.to_string(),
+        false => format!("{}-{}", range.first, range.last),
     };
-    runs.iter().map(format).collect::<Vec<_>>().join(",")
+    ranges.iter().map(format).collect::<Vec<_>>().join(",")
 }
 
 /// Parses shard ranges such as `0-4095,5000`, in any order. Returns them sorted and merged.
-pub(crate) fn parse_runs(text: &str) -> Result<Vec<ShardRun>> {
+pub(crate) fn parse_ranges(text: &str) -> Result<Vec<ShardRange>> {
     let number = |part: &str| -> Result<u32> {
-        let wrong = |_| Error::invalid("shards", format_args!("{part:?} is not a number"));
-        part.trim().parse().map_err(wrong)
+        let invalid = |_| Error::invalid("shards", format_args!("{part:?} is not a number"));
+        part.trim().parse().map_err(invalid)
     };
-    let mut runs = Vec::new();
+    let mut ranges = Vec::new();
     for part in text.split(',').filter(|part| !part.trim().is_empty()) {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let run = ShardRun { first: number(first)?, last: number(last)? };
-        if run.first > run.last {
+        let range = ShardRange { first: number(first)?, last: number(last)? };
+        if range.first > range.last {
             return Err(Error::invalid("shards", format_args!("range {part:?} is reversed")));
         }
-        runs.push(run);
+        ranges.push(range);
     }
-    runs.sort_unstable();
-    if runs.is_empty() {
+    ranges.sort_unstable();
+    if ranges.is_empty() {
         return Err(Error::invalid("shards", "expected at least one shard, as in 0-4095,5000"));
     }
-    let mut joined: Vec<ShardRun> = Vec::new();
-    for run in runs {
-        match joined.last_mut() {
-            Some(last) if run.first <= last.last.saturating_add(1) => {
-                last.last = last.last.max(run.last);
+    let mut merged: Vec<ShardRange> = Vec::new();
+    for range in ranges {
+        match merged.last_mut() {
+            Some(last) if range.first <= last.last.saturating_add(1) => {
+                last.last = last.last.max(range.last);
             }
-            _ => joined.push(run),
+            _ => merged.push(range),
         }
     }
-    Ok(joined)
+    Ok(merged)
 }
 
 #[cfg(test)]
@@ -224,10 +231,13 @@ mod tests {
     ];
 
     #[test]
-    fn runs_are_sorted_and_joined() {
-        let run = |first, last| ShardRun { first, last };
-        assert_eq!(parse_runs("7, 0-2,3-4,9-9").unwrap(), [run(0, 4), run(7, 7), run(9, 9)]);
-        assert!(["4-3", "x", " "].into_iter().all(|text| parse_runs(text).is_err()));
+    fn ranges_are_sorted_and_merged() {
+        let range = |first, last| ShardRange { first, last };
+        assert_eq!(
+            parse_ranges("7, 0-2,3-4,9-9").unwrap(),
+            [range(0, 4), range(7, 7), range(9, 9)]
+        );
+        assert!(["4-3", "x", " "].into_iter().all(|text| parse_ranges(text).is_err()));
     }
 
     #[test]
@@ -266,7 +276,7 @@ mod tests {
 
     #[test]
     fn revision_is_optional() {
-        let expected = ShardCommand::Change { change: RouteOrder::Abort(1), revision: Some(7) };
+        let expected = ShardCommand::Change { change: RouteCommand::Abort(1), revision: Some(7) };
         assert_eq!(ShardCommand::from_json(r#"{"abort":1,"rev":7}"#).unwrap(), expected);
         let rebalance = ShardCommand::from_json(r#"{"balance":"now"}"#);
         assert_eq!(rebalance.unwrap(), ShardCommand::Rebalance);

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
-use super::answers::TableView;
-use super::balance::{BalanceDuty, ShardsSnapshot};
-use super::hints::LeaderHints;
+use super::balance::{BalanceRunner, ShardsSnapshot};
+use super::hints::PrimaryHints;
 use super::host::ShardHost;
+use super::views::TableView;
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::interrupt;
 use crate::base::sync::lock;
@@ -22,7 +22,7 @@ use crate::base::{Config, Error, Key, Result, SessionId, Status, Token};
 use crate::engine::{Engine, LedgerReader};
 use crate::gate::{RoutePublisher, RouteState};
 use crate::ledger::routes::{
-    self, DriveOp, GroupRow, KeptData, MoveStep, RouteOp, RouteOutcome, RouteQuery,
+    self, GroupRow, MigrationStep, PrimaryOp, RetainedData, RouteOp, RouteOutcome, RouteQuery,
     RouteQueryResult, RouteRow, RouteTable,
 };
 use crate::ledger::{ComponentOp, ComponentOutcome, GranterLock, KeyPattern, Op, Outcome, Request};
@@ -34,78 +34,78 @@ use crate::node::session::Session;
 use crate::node::table_feed::{LockFeed, TableUpdate, query_table, read_table};
 use crate::node::wake::{Deadline, WakeSignal};
 use crate::shards::{
-    CallAnswer, CallId, DriverCommand, GroupLeader, HostCall, MoveEvent, MoveNews, Replication,
-    ShardDriver, ShardOptions,
+    CallId, CallResult, DriverCommand, GroupPrimary, HostCall, MigrationEvent, MigrationNotice,
+    Replication, ShardDriver, ShardOptions,
 };
 
 /// Maximum sleep between rounds.
-const LONGEST_MS: u64 = 1_000;
+const MAX_SLEEP_MS: u64 = 1_000;
 /// Fallback poll interval: the table is read this often even without a notification.
-const LOOK_US: u64 = 30_000_000;
+const TABLE_POLL_INTERVAL_US: u64 = 30_000_000;
 /// Page size for reading the group locks.
-const LEADERS: usize = 1_000;
+const LOCK_PAGE_SIZE: usize = 1_000;
 /// Backoff after a failed read of the table.
 const RETRY_MS: u64 = 200;
 /// Backoff before campaigning again after declining a lease.
-const DECLINED: Duration = Duration::from_secs(10);
+const CAMPAIGN_BACKOFF: Duration = Duration::from_secs(10);
 /// Maximum time that a switchover waits for writes in flight.
-const HANDOVER: Duration = Duration::from_secs(1);
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Input for the shard driver, queued by other threads.
 enum DriverInput {
     Elected(String, Token),
-    Answer(CallId, CallAnswer),
+    Completed(CallId, CallResult),
 }
 
 /// The gate of a group that has a replica on this node.
 struct GroupGate {
     gate: Gate,
     /// The gate's index in the lock-free routing entries.
-    number: u32,
+    index: u32,
     /// Epoch of the lease that was last reported to the driver.
-    office: Option<Token>,
+    epoch: Option<Token>,
 }
 
 /// State written by the `tenure-shards` thread and read by callers.
 pub(super) struct ShardsState {
     driver: ShardDriver,
-    hints: LeaderHints,
+    hints: PrimaryHints,
     publisher: Option<RoutePublisher>,
     gates: BTreeMap<String, GroupGate>,
     /// Indexes of closed gates. No routing entry refers to them, so they can be reused.
-    free_numbers: Vec<u32>,
+    free_indexes: Vec<u32>,
     /// Groups whose campaign failed to start, each with its retry time in microseconds.
-    unopened: BTreeMap<String, u64>,
+    campaign_retries: BTreeMap<String, u64>,
     /// Table revision and `gate_generation` at which the routing entries were last published.
     published: Option<(u64, u64)>,
     /// Incremented whenever a gate is added to `gates`.
-    gate_changes: u64,
+    gate_generation: u64,
     /// True once the table has been read.
     synced: bool,
     /// True if the table may have changed since the last read.
     stale: bool,
     /// Time of the last read of the table.
-    read_us: u64,
+    last_read_us: u64,
     /// Time at which this node last saw each group gain shards, by group ID.
     gained_us: BTreeMap<u32, u64>,
     /// Time of the last full read of the table.
-    copied_us: u64,
+    last_full_read_us: u64,
     /// True if the table may belong to the wrong cluster. The node then does not register.
-    is_apart: bool,
+    is_foreign_cluster: bool,
     /// Error from the last read of the table, if it failed.
-    trouble: Option<Error>,
+    read_error: Option<Error>,
 }
 
 impl ShardsState {
     pub(super) fn view(&self) -> TableView<'_> {
-        let (table, leaders) = (self.driver.table(), self.driver.leaders());
-        TableView { table, leaders, hints: &self.hints }
+        let (table, primaries) = (self.driver.table(), self.driver.primaries());
+        TableView { table, primaries, hints: &self.hints }
     }
 
     /// Returns when this node last saw a group gain shards. A full read of the table counts as a
     /// gain for every group, because it does not show what changed.
     pub(super) fn gained_us(&self, group: u32) -> u64 {
-        self.gained_us.get(&group).copied().unwrap_or(0).max(self.copied_us)
+        self.gained_us.get(&group).copied().unwrap_or(0).max(self.last_full_read_us)
     }
 }
 
@@ -115,18 +115,18 @@ pub(super) struct ShardsCore {
     host: Option<Arc<dyn ShardHost>>,
     pub(super) options: ShardOptions,
     state: Mutex<ShardsState>,
-    pub(super) balance: BalanceDuty,
+    pub(super) balance: BalanceRunner,
     /// Signalled after each round.
-    turned: Condvar,
+    round_done: Condvar,
     /// Replicas that must acknowledge a write, by group name.
     acks: RwLock<HashMap<String, Arc<Vec<String>>>>,
     inputs: Mutex<Vec<DriverInput>>,
     /// Random instance ID, with which the ledger distinguishes a restart from a new session.
-    process: u64,
+    instance_id: u64,
     /// Watch on the routing table.
-    changes: Mutex<LockFeed>,
+    table_feed: Mutex<LockFeed>,
     /// Watch on the group locks.
-    offices: Mutex<LockFeed>,
+    lease_feed: Mutex<LockFeed>,
     pool: Arc<WorkerPool>,
     pub(super) wake: Arc<WakeSignal>,
     pub(super) closed: AtomicBool,
@@ -149,34 +149,42 @@ impl ShardsCore {
         let publisher =
             host.as_ref().map(|_| RoutePublisher::new(routes::SHARDS_MAX)).transpose()?;
         Ok(ShardsCore {
-            changes: LockFeed::new(KeyPattern::Key(Key::new(routes::WATCHED)?), ready()).into(),
-            offices: LockFeed::new(KeyPattern::Prefix(routes::OFFICES.to_vec()), ready()).into(),
+            table_feed: LockFeed::new(
+                KeyPattern::Key(Key::new(routes::ROUTES_WATCH_KEY)?),
+                ready(),
+            )
+            .into(),
+            lease_feed: LockFeed::new(
+                KeyPattern::Prefix(routes::GROUP_LOCK_PREFIX.to_vec()),
+                ready(),
+            )
+            .into(),
             session: session.clone(),
             registry: registry.clone(),
             host,
             options: options.clone(),
-            balance: BalanceDuty::new(session, &wake),
+            balance: BalanceRunner::new(session, &wake),
             state: Mutex::new(ShardsState {
                 driver: ShardDriver::new(session.name(), options.clone()),
-                hints: LeaderHints::new(peers, options.office_ttl_ms),
+                hints: PrimaryHints::new(peers, options.lease_ttl_ms),
                 publisher,
                 gates: BTreeMap::new(),
-                free_numbers: Vec::new(),
-                unopened: BTreeMap::new(),
+                free_indexes: Vec::new(),
+                campaign_retries: BTreeMap::new(),
                 published: None,
-                gate_changes: 0,
+                gate_generation: 0,
                 synced: false,
                 stale: true,
-                read_us: 0,
+                last_read_us: 0,
                 gained_us: BTreeMap::new(),
-                copied_us: 0,
-                is_apart: false,
-                trouble: None,
+                last_full_read_us: 0,
+                is_foreign_cluster: false,
+                read_error: None,
             }),
-            turned: Condvar::new(),
+            round_done: Condvar::new(),
             acks: RwLock::default(),
             inputs: Mutex::default(),
-            process: session.context.with_rng(|rng| rng.next_u64()),
+            instance_id: session.context.with_rng(|rng| rng.next_u64()),
             pool: WorkerPool::new("tenure-move", 8),
             wake,
             closed: AtomicBool::new(false),
@@ -185,8 +193,8 @@ impl ShardsCore {
 
     /// Drops all further notifications from the routing table watch.
     #[cfg(test)]
-    pub(super) fn lose_news(&self) -> Result<()> {
-        *lock(&self.changes) = LockFeed::deaf()?;
+    pub(super) fn drop_notifications(&self) -> Result<()> {
+        *lock(&self.table_feed) = LockFeed::disconnected()?;
         Ok(())
     }
 
@@ -203,58 +211,58 @@ impl ShardsCore {
     /// # Errors
     /// If the table has not been read within the request timeout: the last read error, or else
     /// [`Status::Unavailable`].
-    pub(super) fn look<R>(&self, look: impl FnOnce(&ShardsState) -> R) -> Result<R> {
+    pub(super) fn with_state<R>(&self, read: impl FnOnce(&ShardsState) -> R) -> Result<R> {
         self.session.context.check()?;
         let deadline = Deadline::after(self.session.request_timeout());
         loop {
             let state = lock(&self.state);
             if state.synced {
-                return Ok(look(&state));
+                return Ok(read(&state));
             }
-            let left = deadline.left();
-            if left.is_zero() {
-                let why = "timed out reading the routing table";
-                let late = || Error::new(Status::Unavailable, why);
-                return Err(state.trouble.clone().unwrap_or_else(late));
+            let remaining = deadline.remaining();
+            if remaining.is_zero() {
+                let reason = "timed out reading the routing table";
+                let timeout = || Error::new(Status::Unavailable, reason);
+                return Err(state.read_error.clone().unwrap_or_else(timeout));
             }
-            self.wait_turn(state, left)?;
+            self.wait_round(state, remaining)?;
         }
     }
 
     /// Copies the state for a rebalancer plan.
     ///
     /// # Errors
-    /// As [`ShardsCore::look`].
+    /// As [`ShardsCore::with_state`].
     pub(super) fn snapshot(&self) -> Result<ShardsSnapshot> {
-        self.look(|state| ShardsSnapshot {
+        self.with_state(|state| ShardsSnapshot {
             table: state.driver.table().clone(),
-            leaders: state.driver.leaders().clone(),
+            primaries: state.driver.primaries().clone(),
             clock_ms: state.driver.clock_ms(self.now_us()),
         })
     }
 
     /// As [`super::Shards::may_copy`].
     pub(super) fn may_copy(&self, id: u64, epoch: Token) -> Result<()> {
-        self.look(|_| ())?;
+        self.with_state(|_| ())?;
         lock(&self.state).driver.may_copy(id, epoch)
     }
 
     /// Waits up to `timeout` for the next round.
-    fn wait_turn(&self, state: MutexGuard<'_, ShardsState>, most: Duration) -> Result<()> {
-        drop(self.turned.wait_timeout(state, most.min(Duration::from_millis(200))));
+    fn wait_round(&self, state: MutexGuard<'_, ShardsState>, timeout: Duration) -> Result<()> {
+        drop(self.round_done.wait_timeout(state, timeout.min(Duration::from_millis(200))));
         interrupt::check()
     }
 
     /// Waits up to `timeout` for `done` to return `Some`.
     ///
     /// # Errors
-    /// As [`ShardsCore::look`].
+    /// As [`ShardsCore::with_state`].
     pub(super) fn wait_for<R>(
         &self,
         timeout: Duration,
         done: impl Fn(&ShardsState) -> Option<R>,
     ) -> Result<Option<R>> {
-        self.look(|_| ())?;
+        self.with_state(|_| ())?;
         let deadline = Deadline::after(timeout);
         loop {
             let state = lock(&self.state);
@@ -262,11 +270,11 @@ impl ShardsCore {
                 return Ok(Some(result));
             }
             self.session.context.check()?;
-            let left = deadline.left();
-            if left.is_zero() {
+            let remaining = deadline.remaining();
+            if remaining.is_zero() {
                 return Ok(None);
             }
-            self.wait_turn(state, left)?;
+            self.wait_round(state, remaining)?;
         }
     }
 
@@ -298,34 +306,34 @@ impl ShardsCore {
     /// Runs one round: updates the copy of the table, polls the driver and executes its commands.
     /// Returns the time until the next round is due.
     pub(super) fn round(self: &Arc<Self>) -> Duration {
-        let mut next_ms = LONGEST_MS;
-        if self.follow_feeds().is_err() {
+        let mut next_ms = MAX_SLEEP_MS;
+        if self.poll_feeds().is_err() {
             next_ms = RETRY_MS;
         }
         if self.host.is_some() {
-            self.campaign_again();
+            self.retry_campaigns();
             let now_us = self.now_us();
             let (commands, wake_us) = self.poll(now_us);
             let until_ms = wake_us.saturating_sub(now_us).div_ceil(1_000);
             next_ms = next_ms.min(until_ms.max(1));
-            self.carry_out(commands);
+            self.execute_commands(commands);
             next_ms = next_ms.min(self.balance(now_us));
         }
-        self.turned.notify_all();
+        self.round_done.notify_all();
         if lock(&self.inputs).is_empty() { Duration::from_millis(next_ms) } else { Duration::ZERO }
     }
 
     /// Starts a rebalancer task if one is due. Returns the time until the next call, in ms.
     fn balance(self: &Arc<Self>, now_us: u64) -> u64 {
-        let (turn, next_us) = {
+        let (task, next_us) = {
             let state = lock(&self.state);
             if !state.synced {
-                return LONGEST_MS;
+                return MAX_SLEEP_MS;
             }
-            BalanceDuty::turn(self, state.driver.table(), now_us)
+            BalanceRunner::next_task(self, state.driver.table(), now_us)
         };
-        if let Some(turn) = turn
-            && let Err(error) = self.pool.submit(Box::new(|| turn.run()))
+        if let Some(task) = task
+            && let Err(error) = self.pool.submit(Box::new(|| task.run()))
         {
             tracing::warn!(node = self.session.name(), %error, "cannot start the rebalancer task");
         }
@@ -333,52 +341,52 @@ impl ShardsCore {
     }
 
     /// Updates the local copies of the table and of the groups' primaries.
-    fn follow_feeds(&self) -> Result<()> {
+    fn poll_feeds(&self) -> Result<()> {
         let now_us = self.now_us();
         let take = |feed: &Mutex<LockFeed>| lock(feed).take(self.engine(), now_us);
-        let (changes, offices) = (take(&self.changes), take(&self.offices));
-        let is_blind = offices.is_none();
+        let (changes, leases) = (take(&self.table_feed), take(&self.lease_feed));
+        let missed_lease_events = leases.is_none();
         let is_stale = {
             let mut state = lock(&self.state);
-            for change in offices.into_iter().flatten() {
+            for change in leases.into_iter().flatten() {
                 let Some(group) = routes::group_of(&change.key) else { continue };
-                let leader = change.holding.map(|h| GroupLeader { node: h.name, epoch: h.token });
-                state.driver.set_leader(group, leader);
+                let primary = change.holder.map(|h| GroupPrimary { node: h.name, epoch: h.token });
+                state.driver.set_primary(group, primary);
             }
             let rev = state.driver.table().rev;
             // Notifications can be lost, or delayed by a lagging member, so also use gossip and
             // polling.
             state.stale |= changes.is_none_or(|changes| !changes.is_empty())
                 || state.hints.has_newer_table(rev)
-                || now_us.saturating_sub(state.read_us) > LOOK_US;
+                || now_us.saturating_sub(state.last_read_us) > TABLE_POLL_INTERVAL_US;
             state.stale
         };
         if is_stale {
             self.sync()?;
         }
-        if is_blind {
-            self.read_leaders()?;
+        if missed_lease_events {
+            self.read_primaries()?;
         }
         let state = &mut *lock(&self.state);
-        state.hints.follow(state.driver.leaders());
+        state.hints.update(state.driver.primaries());
         Ok(())
     }
 
     /// Reads the table's changes. The first call also reads the primaries.
     fn sync(&self) -> Result<()> {
         let first = !lock(&self.state).synced;
-        let leaders = |()| if first { self.read_leaders() } else { Ok(()) };
-        let read = self.read_changes().and_then(leaders);
+        let primaries = |()| if first { self.read_primaries() } else { Ok(()) };
+        let read = self.read_changes().and_then(primaries);
         let mut state = lock(&self.state);
         match read {
             Ok(()) => {
-                (state.stale, state.read_us) = (false, self.now_us());
+                (state.stale, state.last_read_us) = (false, self.now_us());
                 if !std::mem::replace(&mut state.synced, true) {
-                    self.keep_groups(&mut state);
+                    self.declare_stored_groups(&mut state);
                 }
-                state.trouble = None;
+                state.read_error = None;
             }
-            Err(ref error) => state.trouble = Some(error.clone()),
+            Err(ref error) => state.read_error = Some(error.clone()),
         }
         read
     }
@@ -388,10 +396,10 @@ impl ShardsCore {
     /// If the table does not know this node and assigns one of those groups to other nodes, the
     /// node may be connected to the wrong cluster. It then stays unregistered, because registering
     /// would delete its data.
-    fn keep_groups(&self, state: &mut ShardsState) {
+    fn declare_stored_groups(&self, state: &mut ShardsState) {
         let (table, name) = (state.driver.table(), self.session.name());
         let is_foreign =
-            |group: &&String| table.group(group).is_some_and(|group| group.member(name).is_none());
+            |group: &&String| table.group(group).is_some_and(|group| group.replica(name).is_none());
         let groups = &self.options.groups;
         if !table.nodes.contains_key(name)
             && let Some(group) = groups.iter().find(is_foreign)
@@ -402,10 +410,10 @@ impl ShardsCore {
                 "cannot register the node: it has data for a group that this cluster assigns \
                  to other nodes; connect to the right cluster, or delete the data"
             );
-            state.is_apart = true;
+            state.is_foreign_cluster = true;
             return;
         }
-        groups.iter().for_each(|group| state.driver.keep(group));
+        groups.iter().for_each(|group| state.driver.add_stored_group(group));
     }
 
     fn read_changes(&self) -> Result<()> {
@@ -424,7 +432,7 @@ impl ShardsCore {
             }
             TableUpdate::Copy(mut table, page) => {
                 table.rev = page.rev;
-                state.copied_us = now_us;
+                state.last_full_read_us = now_us;
                 state.driver.replace(table, page.clock_ms, now_us);
             }
         }
@@ -433,27 +441,28 @@ impl ShardsCore {
 
     /// Reads the primaries of all groups. Subsequent changes arrive through the watch, which may
     /// lag.
-    fn read_leaders(&self) -> Result<()> {
-        let (mut leaders, mut after) = (BTreeMap::new(), None);
+    fn read_primaries(&self) -> Result<()> {
+        let (mut primaries, mut after) = (BTreeMap::new(), None);
         loop {
-            let found = self.engine().locks(routes::OFFICES, after.as_ref(), LEADERS)?;
-            let Some(last) = found.last() else { break };
+            let locks =
+                self.engine().locks(routes::GROUP_LOCK_PREFIX, after.as_ref(), LOCK_PAGE_SIZE)?;
+            let Some(last) = locks.last() else { break };
             after = Some(last.key.clone());
-            for office in &found {
-                let Some(group) = routes::group_of(&office.key) else { continue };
-                if let Some(h) = office.holders.first() {
-                    let leader = GroupLeader { node: h.name.clone(), epoch: h.token };
-                    leaders.insert(group.to_owned(), leader);
+            for lease in &locks {
+                let Some(group) = routes::group_of(&lease.key) else { continue };
+                if let Some(h) = lease.holders.first() {
+                    let primary = GroupPrimary { node: h.name.clone(), epoch: h.token };
+                    primaries.insert(group.to_owned(), primary);
                 }
             }
         }
         let mut state = lock(&self.state);
-        let known: Vec<String> = state.driver.leaders().keys().cloned().collect();
-        for group in known.iter().filter(|group| !leaders.contains_key(*group)) {
-            state.driver.set_leader(group, None);
+        let known: Vec<String> = state.driver.primaries().keys().cloned().collect();
+        for group in known.iter().filter(|group| !primaries.contains_key(*group)) {
+            state.driver.set_primary(group, None);
         }
-        for (group, leader) in leaders {
-            state.driver.set_leader(&group, Some(leader));
+        for (group, primary) in primaries {
+            state.driver.set_primary(&group, Some(primary));
         }
         Ok(())
     }
@@ -468,31 +477,34 @@ impl ShardsCore {
             match input {
                 DriverInput::Elected(group, epoch) => {
                     if let Some(gate) = state.gates.get_mut(&group) {
-                        gate.office = Some(epoch);
+                        gate.epoch = Some(epoch);
                     }
-                    state.driver.elected(&group, epoch, now_us);
+                    state.driver.on_elected(&group, epoch, now_us);
                     // Do not wait for the watch to report this election.
-                    let leader = GroupLeader { node: self.session.name().to_owned(), epoch };
-                    state.driver.set_leader(&group, Some(leader));
+                    let primary = GroupPrimary { node: self.session.name().to_owned(), epoch };
+                    state.driver.set_primary(&group, Some(primary));
                 }
-                DriverInput::Answer(call, answer) => state.driver.answer(call, answer, now_us),
+                DriverInput::Completed(call, result) => {
+                    state.driver.on_result(call, result, now_us)
+                }
             }
         }
         for (group, gate) in &mut state.gates {
-            if let Some(epoch) = gate.office.filter(|epoch| gate.gate.office() != Some(*epoch)) {
-                gate.office = None;
-                state.driver.lost(group, epoch);
+            if let Some(epoch) = gate.epoch.filter(|epoch| gate.gate.lease_token() != Some(*epoch))
+            {
+                gate.epoch = None;
+                state.driver.on_lease_lost(group, epoch);
             }
         }
         if !state.synced {
             return (Vec::new(), now_us + RETRY_MS * 1_000);
         }
         let is_closed = self.closed.load(SeqCst);
-        let is_out = is_closed || state.is_apart;
-        state.driver.set_session(if is_out { SessionId(0) } else { self.session.id() });
+        let stays_unregistered = is_closed || state.is_foreign_cluster;
+        state.driver.set_session(if stays_unregistered { SessionId(0) } else { self.session.id() });
         publish(state, self.session.name());
         let row = state.driver.table().nodes.get(self.session.name());
-        *lock(&self.session.context.shard_duty) = row.map(|row| row.state);
+        *lock(&self.session.context.shard_node_state) = row.map(|row| row.state);
         let polled = state.driver.poll(now_us);
         let groups = state.gates.keys();
         let acks = groups.filter_map(|g| Some((g.clone(), Arc::new(state.driver.ack_set(g)?))));
@@ -502,34 +514,36 @@ impl ShardsCore {
         polled
     }
 
-    fn answer(&self, call: CallId, answer: CallAnswer) {
-        lock(&self.inputs).push(DriverInput::Answer(call, answer));
+    fn queue_result(&self, call: CallId, result: CallResult) {
+        lock(&self.inputs).push(DriverInput::Completed(call, result));
     }
 
-    fn carry_out(self: &Arc<Self>, commands: Vec<DriverCommand>) {
+    fn execute_commands(self: &Arc<Self>, commands: Vec<DriverCommand>) {
         let (mut opens, mut observed) = (Vec::new(), Vec::new());
         for command in commands {
             match command {
                 DriverCommand::Campaign { group } => self.campaign(&group),
                 DriverCommand::Withdraw { group } => {
-                    lock(&self.state).unopened.remove(&group);
+                    lock(&self.state).campaign_retries.remove(&group);
                     if let Some(gate) = self.gate(&group) {
                         gate.withdraw();
                     }
                 }
                 DriverCommand::Refresh(call) => {
-                    self.answer(
+                    self.queue_result(
                         call,
-                        self.sync().map_or_else(CallAnswer::Failed, |()| CallAnswer::Done),
+                        self.sync().map_or_else(CallResult::Failed, |()| CallResult::Done),
                     );
                 }
-                DriverCommand::Join { call, seen, data } => self.join(call, seen, data),
+                DriverCommand::Register { call, seen_rev, data } => {
+                    self.register(call, seen_rev, data)
+                }
                 DriverCommand::Observe { group, epoch, node } => {
                     observed.extend(self.gate(&group).map(|gate| (gate, epoch, node)));
                 }
                 DriverCommand::Open { call, group, epoch } => match self.gate(&group) {
                     Some(gate) => opens.push((call, gate, epoch)),
-                    None => self.answer(call, CallAnswer::Failed(Status::Closed.into())),
+                    None => self.queue_result(call, CallResult::Failed(Status::Closed.into())),
                 },
                 DriverCommand::Decline { group, epoch } => {
                     if let Some(gate) = self.gate(&group) {
@@ -538,31 +552,31 @@ impl ShardsCore {
                             epoch = epoch.0,
                             "not ready to become primary; releasing the lease"
                         );
-                        gate.decline_office(epoch, DECLINED);
+                        gate.decline_lease(epoch, CAMPAIGN_BACKOFF);
                     }
                 }
-                DriverCommand::HandOver { call, group, to } => {
+                DriverCommand::Switchover { call, group, to } => {
                     self.with_gate(call, group, move |gate| {
-                        let office = gate.office();
-                        let handed = gate.hand_office_to(&to, HANDOVER);
+                        let lease = gate.lease_token();
+                        let transferred = gate.transfer_lease_to(&to, SWITCHOVER_TIMEOUT);
                         // Any lease change completes the switchover, even if `to` did not get the
                         // lease.
-                        if gate.office() == office { handed } else { Ok(()) }
+                        if gate.lease_token() == lease { transferred } else { Ok(()) }
                     });
                 }
-                DriverCommand::Grace { call, group, timeout_ms } => {
+                DriverCommand::WaitGracePeriod { call, group, timeout_ms } => {
                     let timeout = Duration::from_millis(timeout_ms);
                     self.with_gate(call, group, move |gate| gate.grace(timeout));
                 }
                 DriverCommand::Host(call, request) => self.call_host(call, request),
-                DriverCommand::Propose { call, group, epoch, step } => {
-                    self.propose(call, &group, epoch, step);
+                DriverCommand::Propose { call, group, epoch, op } => {
+                    self.propose(call, &group, epoch, op);
                 }
-                DriverCommand::Report(news) => self.report(news),
+                DriverCommand::Report(notice) => self.report(notice),
             }
         }
         self.observe(&observed);
-        self.open(opens);
+        self.open_gates(opens);
     }
 
     pub(super) fn host(&self) -> Option<&dyn ShardHost> {
@@ -579,19 +593,19 @@ impl ShardsCore {
     fn campaign(self: &Arc<Self>, group: &str) {
         if let Err(error) = self.try_campaign(group) {
             tracing::error!(group, %error, "cannot campaign for the group's lease; retrying");
-            let retry_us = self.now_us() + 1_000 * LONGEST_MS;
-            lock(&self.state).unopened.insert(group.to_owned(), retry_us);
+            let retry_us = self.now_us() + 1_000 * MAX_SLEEP_MS;
+            lock(&self.state).campaign_retries.insert(group.to_owned(), retry_us);
         }
     }
 
     /// Retries the campaigns that failed to start.
-    fn campaign_again(self: &Arc<Self>) {
+    fn retry_campaigns(self: &Arc<Self>) {
         let now_us = self.now_us();
         let due: Vec<String> = {
             let mut state = lock(&self.state);
-            let due = state.unopened.iter().filter(|(_, retry_us)| **retry_us <= now_us);
+            let due = state.campaign_retries.iter().filter(|(_, retry_us)| **retry_us <= now_us);
             let due: Vec<String> = due.map(|(group, _)| group.clone()).collect();
-            due.iter().for_each(|group| _ = state.unopened.remove(group));
+            due.iter().for_each(|group| _ = state.campaign_retries.remove(group));
             due
         };
         due.iter().for_each(|group| self.campaign(group));
@@ -605,22 +619,22 @@ impl ShardsCore {
                 let gate = Gate::open(&self.registry, &self.session, &name, &Config::new())?;
                 let mut state = lock(&self.state);
                 // If the free list is empty, the gates use exactly the indexes `0..gates.len()`.
-                let number = state.free_numbers.pop().unwrap_or(state.gates.len() as u32);
+                let index = state.free_indexes.pop().unwrap_or(state.gates.len() as u32);
                 if let Some(publisher) = &mut state.publisher {
-                    publisher.set_gate(number, gate.cell())?;
+                    publisher.set_gate(index, gate.cell())?;
                 }
-                let entry = GroupGate { gate: gate.clone(), number, office: None };
+                let entry = GroupGate { gate: gate.clone(), index, epoch: None };
                 state.gates.insert(group.to_owned(), entry);
-                state.gate_changes += 1;
+                state.gate_generation += 1;
                 drop(state);
                 if self.closed.load(SeqCst) {
-                    // A concurrent `end` may have missed this gate.
+                    // A concurrent `shutdown` may have missed this gate.
                     return gate.close();
                 }
                 gate
             }
         };
-        let key = routes::office_of(group)
+        let key = routes::group_lock_key(group)
             .ok_or_else(|| Error::invalid("group", "the name is not valid in a lease key"))?;
         let (core, name): (Weak<ShardsCore>, _) = (Arc::downgrade(self), group.to_owned());
         let elected = move |epoch| {
@@ -628,7 +642,7 @@ impl ShardsCore {
             lock(&core.inputs).push(DriverInput::Elected(name.clone(), epoch));
             core.wake.raise();
         };
-        gate.campaign(key, self.options.office_ttl(), b"", Arc::new(elected))
+        gate.campaign(key, self.options.lease_ttl(), b"", Arc::new(elected))
     }
 
     /// Notifies gates of epochs held by other nodes. Persists all the epochs in one commit.
@@ -646,11 +660,11 @@ impl ShardsCore {
         }
     }
 
-    fn open(&self, opens: Vec<(CallId, Gate, Token)>) {
-        let offices: Vec<_> = opens.iter().map(|(_, gate, epoch)| (gate.clone(), *epoch)).collect();
-        let opened = GateRegistry::assume_offices(&offices);
+    fn open_gates(&self, opens: Vec<(CallId, Gate, Token)>) {
+        let leases: Vec<_> = opens.iter().map(|(_, gate, epoch)| (gate.clone(), *epoch)).collect();
+        let opened = GateRegistry::activate_leases(&leases);
         for ((call, ..), result) in opens.into_iter().zip(opened) {
-            self.answer(call, result.map_or_else(CallAnswer::Failed, |()| CallAnswer::Done));
+            self.queue_result(call, result.map_or_else(CallResult::Failed, |()| CallResult::Done));
         }
     }
 
@@ -659,92 +673,106 @@ impl ShardsCore {
         self: &Arc<Self>,
         call: CallId,
         group: String,
-        act: impl FnOnce(&Gate) -> Result<()> + Send + 'static,
+        action: impl FnOnce(&Gate) -> Result<()> + Send + 'static,
     ) {
         let gate = self.gate(&group);
-        self.run(call, move |_| {
-            act(&gate.ok_or(Status::Closed)?)?;
-            Ok(CallAnswer::Done)
+        self.spawn_call(call, move |_| {
+            action(&gate.ok_or(Status::Closed)?)?;
+            Ok(CallResult::Done)
         });
     }
 
     /// Runs a job in the worker pool, and queues the result for the driver.
-    fn run(
+    fn spawn_call(
         self: &Arc<Self>,
         call: CallId,
-        job: impl FnOnce(&ShardsCore) -> Result<CallAnswer> + Send + 'static,
+        job: impl FnOnce(&ShardsCore) -> Result<CallResult> + Send + 'static,
     ) {
         let core = self.clone();
         let submitted = self.pool.submit(Box::new(move || {
-            let answer = catch_unwind(AssertUnwindSafe(|| job(&core)));
-            let answer = answer.unwrap_or_else(|_| {
+            let result = catch_unwind(AssertUnwindSafe(|| job(&core)));
+            let result = result.unwrap_or_else(|_| {
                 Err(Error::new(Status::ServiceFailed, "a host callback panicked"))
             });
-            core.answer(call, answer.unwrap_or_else(CallAnswer::Failed));
+            core.queue_result(call, result.unwrap_or_else(CallResult::Failed));
             core.wake.raise();
         }));
         if let Err(error) = submitted {
-            self.answer(call, CallAnswer::Failed(error));
+            self.queue_result(call, CallResult::Failed(error));
         }
     }
 
     fn call_host(self: &Arc<Self>, call: CallId, request: HostCall) {
-        self.run(call, move |core| {
+        self.spawn_call(call, move |core| {
             let host = core.host.as_deref().ok_or(Status::Closed)?;
-            answer_of(host, request)
+            dispatch_to_host(host, request)
         });
     }
 
-    fn propose(self: &Arc<Self>, call: CallId, group: &str, epoch: Token, step: DriveOp) {
-        let Some(key) = routes::office_of(group) else { return };
-        self.submit(call, RouteOp::Drive { office: GranterLock { key, term: epoch }, step });
+    fn propose(self: &Arc<Self>, call: CallId, group: &str, epoch: Token, op: PrimaryOp) {
+        let Some(key) = routes::group_lock_key(group) else { return };
+        self.submit(call, RouteOp::Primary { lock: GranterLock { key, term: epoch }, step: op });
     }
 
     /// Registers this node under its current session.
-    fn join(self: &Arc<Self>, call: CallId, seen: u64, data: KeptData) {
-        let ShardOptions { address, labels, weight, room, .. } = self.options.clone();
-        let process = self.process;
-        let op = RouteOp::Join { address, labels, weight, room, process, seen, data };
+    fn register(self: &Arc<Self>, call: CallId, seen_rev: u64, data: RetainedData) {
+        let ShardOptions { address, labels, weight, max_groups, .. } = self.options.clone();
+        let instance_id = self.instance_id;
+        let op = RouteOp::Join {
+            address,
+            labels,
+            weight,
+            max_groups,
+            process: instance_id,
+            seen_rev,
+            data,
+        };
         self.submit(call, op);
     }
 
     /// Submits a table operation under this node's session, and queues the result for the driver.
     fn submit(self: &Arc<Self>, call: CallId, op: RouteOp) {
         let (core, session) = (Arc::downgrade(self), self.session.id());
-        let is_join = matches!(op, RouteOp::Join { .. });
+        let is_registration = matches!(op, RouteOp::Join { .. });
         let request = Request { session, seq: 0, op: Op::Component(ComponentOp::Routes(op)) };
         self.engine().submit(
             &request,
-            Box::new(move |answer| {
+            Box::new(move |result| {
                 let Some(core) = core.upgrade() else { return };
-                let answer = outcome(answer);
-                if let (true, Ok(RouteOutcome::Refused(why))) = (is_join, &answer) {
+                let result = outcome(result);
+                if let (true, Ok(RouteOutcome::Rejected(reason))) = (is_registration, &result) {
                     let state = lock(&core.state);
-                    let error = super::orders::refused(*why, None, state.driver.table(), &[]);
+                    let error =
+                        super::errors::rejection_error(*reason, None, state.driver.table(), &[]);
                     let node = core.session.name();
                     tracing::error!(node, %error, "cannot register the node to store shards");
                 }
-                core.answer(call, answer.map_or_else(CallAnswer::Failed, CallAnswer::Proposed));
+                core.queue_result(
+                    call,
+                    result.map_or_else(CallResult::Failed, CallResult::Proposed),
+                );
                 core.wake.raise();
             }),
         );
     }
 
-    fn report(&self, news: MoveNews) {
-        let (event, detail) = match news.event {
-            MoveEvent::Resumed(step) => ("resumed", step.as_str().to_owned()),
-            MoveEvent::CleanedUp => ("cleaned_up", String::new()),
-            MoveEvent::Aborted(reason) => ("aborted", super::orders::abort_reason_name(reason)),
+    fn report(&self, notice: MigrationNotice) {
+        let (event, detail) = match notice.event {
+            MigrationEvent::Resumed(step) => ("resumed", step.as_str().to_owned()),
+            MigrationEvent::CleanedUp => ("cleaned_up", String::new()),
+            MigrationEvent::Aborted(reason) => {
+                ("aborted", super::errors::abort_reason_name(reason))
+            }
         };
-        let parts = [detail, news.note];
+        let parts = [detail, notice.note];
         let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-        let (id, note) = (news.id, parts.join(": "));
+        let (id, note) = (notice.id, parts.join(": "));
         tracing::info!(move_id = id, event, note, "shard migration event");
-        self.session.context.tell(Event::ShardMove { id, event, note });
+        self.session.context.emit(Event::ShardMigration { id, event, note });
     }
 
     /// Closes the gates and stops the worker pool. Waits up to `timeout` for running host calls.
-    pub(super) fn end(&self, timeout: Duration) {
+    pub(super) fn shutdown(&self, timeout: Duration) {
         let gates: Vec<Gate> = {
             let state = lock(&self.state);
             state.gates.values().map(|gate| gate.gate.clone()).collect()
@@ -761,8 +789,8 @@ impl ShardsCore {
 }
 
 /// Extracts the routing table's result from a ledger response.
-pub(super) fn outcome(answer: Result<Outcome>) -> Result<RouteOutcome> {
-    match answer? {
+pub(super) fn outcome(result: Result<Outcome>) -> Result<RouteOutcome> {
+    match result? {
         Outcome::Component(ComponentOutcome::Routes(outcome)) => Ok(outcome),
         other => Err(unexpected(other)),
     }
@@ -773,20 +801,20 @@ pub(super) fn outcome(answer: Result<Outcome>) -> Result<RouteOutcome> {
 fn publish(state: &mut ShardsState, name: &str) {
     let Some(publisher) = &mut state.publisher else { return };
     let (table, gates) = (state.driver.table(), &mut state.gates);
-    let now = (table.rev, state.gate_changes);
-    if state.published == Some(now) {
+    let version = (table.rev, state.gate_generation);
+    if state.published == Some(version) {
         return;
     }
-    let is_member = |group: &&GroupRow| group.member(name).is_some();
+    let has_replica = |group: &&GroupRow| group.replica(name).is_some();
     let gate_of = |owner: u32| {
-        let group = table.groups.get(&owner).filter(is_member);
-        group.and_then(|group| gates.get(&group.name)).map(|gate| gate.number)
+        let group = table.groups.get(&owner).filter(has_replica);
+        group.and_then(|group| gates.get(&group.name)).map(|gate| gate.index)
     };
-    let fenced = table.moves.values().filter(|row| row.step == MoveStep::Fence);
-    let fenced: Vec<_> = fenced.flat_map(|row| row.runs()).copied().collect();
-    let words = table.runs(0).flat_map(|(run, owner)| {
+    let fenced = table.migrations.values().filter(|row| row.step == MigrationStep::Fence);
+    let fenced: Vec<_> = fenced.flat_map(|row| row.ranges()).copied().collect();
+    let entries = table.ranges(0).flat_map(|(range, owner)| {
         let (gate, fenced) = (gate_of(owner), &fenced);
-        run.shards().map(move |shard| match gate {
+        range.shards().map(move |shard| match gate {
             None => (RouteState::Away, 0),
             Some(gate) if fenced.iter().any(|f| f.shards().contains(&shard)) => {
                 (RouteState::Frozen, gate)
@@ -794,43 +822,44 @@ fn publish(state: &mut ShardsState, name: &str) {
             Some(gate) => (RouteState::Open, gate),
         })
     });
-    publisher.publish(words);
-    state.published = Some(now);
+    publisher.publish(entries);
+    state.published = Some(version);
     gates.retain(|group, gate| {
-        let stays = table.group(group).filter(is_member).is_some() || gate.gate.office().is_some();
-        if !stays {
-            state.free_numbers.push(gate.number);
+        let is_needed =
+            table.group(group).filter(has_replica).is_some() || gate.gate.lease_token().is_some();
+        if !is_needed {
+            state.free_indexes.push(gate.index);
             if let Err(error) = gate.gate.close() {
                 tracing::debug!(group, %error, "cannot close a removed replica's gate");
             }
         }
-        stays
+        is_needed
     });
 }
 
 /// Dispatches a driver request to the host.
-fn answer_of(host: &dyn ShardHost, request: HostCall) -> Result<CallAnswer> {
+fn dispatch_to_host(host: &dyn ShardHost, request: HostCall) -> Result<CallResult> {
     match request {
-        HostCall::Follow { group, leader, address, epoch } => {
-            host.follow(&group, &leader, &address, epoch.0)?;
+        HostCall::Follow { group, primary, address, epoch } => {
+            host.follow(&group, &primary, &address, epoch.0)?;
         }
         HostCall::Lead { group, epoch, timeout_ms } => {
             host.lead(&group, epoch.0, Duration::from_millis(timeout_ms))?;
         }
-        HostCall::Replication { group, members } => {
-            let acked = members.iter().map(|node| host.acked(&group, node).unwrap_or(0)).collect();
+        HostCall::Replication { group, replicas } => {
+            let acked = replicas.iter().map(|node| host.acked(&group, node).unwrap_or(0)).collect();
             let position = host.position(&group)?;
-            return Ok(CallAnswer::Replication(Replication { position, acked }));
+            return Ok(CallResult::Replication(Replication { position, acked }));
         }
         HostCall::CopyBegin(copy) => host.copy_begin(&copy)?,
-        HostCall::CopyPoll(copy) => return Ok(CallAnswer::Copy(host.copy_poll(&copy)?)),
+        HostCall::CopyPoll(copy) => return Ok(CallResult::Copy(host.copy_poll(&copy)?)),
         HostCall::CopyFinish { copy, position, timeout_ms } => {
             host.copy_finish(&copy, position, Duration::from_millis(timeout_ms))?;
         }
         HostCall::CopyCancel(copy) => host.copy_cancel(&copy)?,
-        HostCall::Unpark { runs } => host.unpark(&runs)?,
-        HostCall::DropShards { group, runs, upto } => host.drop_shards(&group, &runs, upto)?,
+        HostCall::Unpark { ranges } => host.unpark(&ranges)?,
+        HostCall::DropShards { group, ranges, upto } => host.drop_shards(&group, &ranges, upto)?,
         HostCall::DropGroup { group } => host.drop_group(&group)?,
     }
-    Ok(CallAnswer::Done)
+    Ok(CallResult::Done)
 }

@@ -6,63 +6,64 @@ use std::sync::Arc;
 
 use crate::base::Token;
 use crate::node::peers::NodePeers;
-use crate::shards::GroupLeader;
+use crate::shards::GroupPrimary;
 
 /// The highest epoch that a node is known to hold in any group.
-struct LatestOffice {
+struct LatestEpoch {
     epoch: Token,
     /// When this process learned of the epoch; 0 if the election may have been long ago.
     since_ms: u64,
 }
 
 /// Masks primaries that gossip finds unreachable. Without gossip, nothing is masked.
-pub(super) struct LeaderHints {
+pub(super) struct PrimaryHints {
     peers: Option<Arc<NodePeers>>,
     /// Maximum time for which a primary is masked: twice the lease TTL. A node that is still
     /// primary after that has renewed its lease, so only its gossip datagrams are being lost.
     limit_ms: u64,
-    offices: BTreeMap<String, LatestOffice>,
+    epochs: BTreeMap<String, LatestEpoch>,
 }
 
-impl LeaderHints {
+impl PrimaryHints {
     /// Creates the hints for primaries whose lease TTL is `lease_ms`.
-    pub(super) fn new(peers: Option<Arc<NodePeers>>, lease_ms: u64) -> LeaderHints {
-        LeaderHints { peers, limit_ms: lease_ms.saturating_mul(2), offices: BTreeMap::new() }
+    pub(super) fn new(peers: Option<Arc<NodePeers>>, lease_ms: u64) -> PrimaryHints {
+        PrimaryHints { peers, limit_ms: lease_ms.saturating_mul(2), epochs: BTreeMap::new() }
     }
 
     /// Records the current primaries, given by group name.
-    pub(super) fn follow(&mut self, leaders: &BTreeMap<String, GroupLeader>) {
+    pub(super) fn update(&mut self, primaries: &BTreeMap<String, GroupPrimary>) {
         let Some(peers) = &self.peers else { return };
-        let newest = self.offices.values().map(|office| office.epoch).max();
+        let newest = self.epochs.values().map(|latest| latest.epoch).max();
         let now_ms = peers.now_ms();
-        let mut offices: BTreeMap<String, LatestOffice> = BTreeMap::new();
-        for GroupLeader { node, epoch } in leaders.values() {
-            if offices.get(node).is_some_and(|office| office.epoch >= *epoch) {
+        let mut epochs: BTreeMap<String, LatestEpoch> = BTreeMap::new();
+        for GroupPrimary { node, epoch } in primaries.values() {
+            if epochs.get(node).is_some_and(|latest| latest.epoch >= *epoch) {
                 continue;
             }
-            let known = self.offices.get(node).filter(|office| office.epoch == *epoch);
+            let previous = self.epochs.get(node).filter(|latest| latest.epoch == *epoch);
             let is_new = newest.is_some_and(|newest| *epoch > newest);
-            let since_ms = known.map_or(if is_new { now_ms } else { 0 }, |known| known.since_ms);
-            offices.insert(node.clone(), LatestOffice { epoch: *epoch, since_ms });
+            let since_ms =
+                previous.map_or(if is_new { now_ms } else { 0 }, |previous| previous.since_ms);
+            epochs.insert(node.clone(), LatestEpoch { epoch: *epoch, since_ms });
         }
-        if !offices.keys().eq(self.offices.keys()) {
-            peers.set_leaders(offices.keys().cloned().collect::<HashSet<_>>());
+        if !epochs.keys().eq(self.epochs.keys()) {
+            peers.set_primaries(epochs.keys().cloned().collect::<HashSet<_>>());
         }
-        self.offices = offices;
+        self.epochs = epochs;
     }
 
     /// Returns whether a primary is masked as unreachable. An outage that started before its latest
     /// election is ignored, because winning the election proved that it was alive.
     pub(super) fn masks(&self, node: &str) -> bool {
         let Some(peers) = &self.peers else { return false };
-        let elected_ms = self.offices.get(node).map_or(0, |office| office.since_ms);
-        peers.silent_since_ms(node).is_some_and(|since_ms| {
+        let elected_ms = self.epochs.get(node).map_or(0, |latest| latest.since_ms);
+        peers.unreachable_since_ms(node).is_some_and(|since_ms| {
             since_ms >= elected_ms && peers.now_ms().saturating_sub(since_ms) < self.limit_ms
         })
     }
 
     /// Returns whether gossip reports a table revision above `rev`.
     pub(super) fn has_newer_table(&self, rev: u64) -> bool {
-        self.peers.as_ref().is_some_and(|peers| peers.rev() > rev)
+        self.peers.as_ref().is_some_and(|peers| peers.routes_rev() > rev)
     }
 }

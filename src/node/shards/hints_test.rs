@@ -6,11 +6,11 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{CopyProgress, ShardCommand, ShardCopy, ShardHost, ShardOptions, ShardRun, Shards};
+use super::{CopyProgress, ShardCommand, ShardCopy, ShardHost, ShardOptions, ShardRange, Shards};
 use crate::base::{Config, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::routes::{NodeState, RouteQuery, RouteQueryResult, RouteRow};
-use crate::membership::{PeerState, sample_claim};
+use crate::membership::{PeerState, sample_update};
 use crate::net::DatagramSealer;
 use crate::node::peers::HostList;
 use crate::node::table_feed::query_table;
@@ -18,13 +18,13 @@ use crate::node::{LockOptions, Node};
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
 /// Settings under which a peer that stalls for a second is not suspected.
-const PATIENT: &[(&str, &str)] = &[
+const SLOW_GOSSIP: &[(&str, &str)] = &[
     ("gossip_interval_ms", "60000"),
     ("gossip_direct_ms", "29000"),
     ("gossip_suspicion_min_ms", "60000"),
 ];
 /// Settings under which peers quickly detect an unreachable node.
-const QUICK: &[(&str, &str)] =
+const FAST_GOSSIP: &[(&str, &str)] =
     &[("gossip_interval_ms", "250"), ("gossip_direct_ms", "100"), ("gossip_indirect_ms", "100")];
 
 /// A host without data.
@@ -55,10 +55,10 @@ impl ShardHost for IdleHost {
     fn copy_cancel(&self, _: &ShardCopy) -> Result<()> {
         Ok(())
     }
-    fn unpark(&self, _: &[ShardRun]) -> Result<()> {
+    fn unpark(&self, _: &[ShardRange]) -> Result<()> {
         Ok(())
     }
-    fn drop_shards(&self, _: &str, _: &[ShardRun], _: u64) -> Result<()> {
+    fn drop_shards(&self, _: &str, _: &[ShardRange], _: u64) -> Result<()> {
         Ok(())
     }
     fn drop_group(&self, _: &str) -> Result<()> {
@@ -75,7 +75,7 @@ struct SmallCluster {
     router: Shards,
     address: String,
     gossip: &'static [(&'static str, &'static str)],
-    _place: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 impl SmallCluster {
@@ -85,15 +85,15 @@ impl SmallCluster {
         let pid = std::process::id();
         let host = format!("127.{}.{}.{}", 80 + (pid >> 16) % 20, (pid >> 8) % 256, pid % 256);
         let address = format!("{host}:{port}");
-        let place = tempfile::tempdir().unwrap();
-        let (peers, directory) = (format!("m={address}"), place.path().to_string_lossy());
+        let temp_dir = tempfile::tempdir().unwrap();
+        let (peers, directory) = (format!("m={address}"), temp_dir.path().to_string_lossy());
         let member = [("listen", &*address), ("peers", &peers), ("data_dir", &directory)];
         let client = [("connect", &*address)];
         let nodes: BTreeMap<_, _> = [("m", &member[..]), ("s", &client), ("r", &client)]
-            .map(|(name, own)| (name, open(name, own, gossip)))
+            .map(|(name, specific)| (name, open(name, specific, gossip)))
             .into();
         // A busy machine may stall a server for longer than the default lease TTL.
-        let options = ShardOptions { office_ttl_ms: scaled_ms(30_000), ..ShardOptions::default() };
+        let options = ShardOptions { lease_ttl_ms: scaled_ms(30_000), ..ShardOptions::default() };
         let server = nodes["s"].shards(Some(Arc::new(IdleHost)), &options).unwrap();
         let router = nodes["r"].shards(None, &options).unwrap();
         wait_until("the shards", || {
@@ -107,8 +107,8 @@ impl SmallCluster {
                 )
                 .ok()
         });
-        wait_until("the group's primary", || router.location(0).ok());
-        let cluster = SmallCluster { nodes, server, router, address, gossip, _place: place };
+        wait_until("the group's primary", || router.locate(0).ok());
+        let cluster = SmallCluster { nodes, server, router, address, gossip, _directory: temp_dir };
         wait_until("gossip", || cluster.nodes.values().all(|n| n.peers().unwrap().len() == 2));
         cluster
     }
@@ -120,7 +120,7 @@ impl SmallCluster {
 
     /// Returns everything that gossip must not change: the Raft term, all lock holders and the
     /// routing table.
-    fn facts(&self) -> String {
+    fn ledger_state(&self) -> String {
         let engine = &self.nodes["m"].0.context.engine;
         let locks = engine.locks(b"", None, 100).unwrap().into_iter();
         let held: Vec<(_, Vec<Token>)> =
@@ -130,18 +130,18 @@ impl SmallCluster {
     }
 }
 
-fn open(name: &str, own: &[(&str, &str)], gossip: &[(&str, &str)]) -> Node {
+fn open(name: &str, specific: &[(&str, &str)], gossip: &[(&str, &str)]) -> Node {
     let mut config = Config::new();
     let session_ttl_ms = scaled_ms(60_000).to_string();
     let request_timeout_ms = scaled_ms(30_000).min(600_000).to_string();
-    let general = [
+    let common = [
         ("node_id", name),
         ("gossip_listen", "127.0.0.1:0"),
         ("session_ttl_ms", &session_ttl_ms),
         ("request_timeout_ms", &request_timeout_ms),
-        ("gate.leash_ms", "10000"),
+        ("gate.refresh_window_ms", "10000"),
     ];
-    for (setting, value) in general.iter().chain(own).chain(gossip) {
+    for (setting, value) in common.iter().chain(specific).chain(gossip) {
         config.set(setting, value).unwrap();
     }
     let node = Node::open(&config).unwrap();
@@ -157,7 +157,7 @@ fn rows(node: &Node) -> Vec<RouteRow> {
 }
 
 /// A registered peer with valid gossip keys that sends arbitrary claims.
-struct Liar {
+struct MaliciousPeer {
     node: Node,
     session: SessionId,
     socket: UdpSocket,
@@ -165,8 +165,8 @@ struct Liar {
     addresses: BTreeMap<String, String>,
 }
 
-impl Liar {
-    fn new(cluster: &SmallCluster) -> Liar {
+impl MaliciousPeer {
+    fn new(cluster: &SmallCluster) -> MaliciousPeer {
         let node = open("liar", &[("connect", &cluster.address)], cluster.gossip);
         let all = ["m", "s", "r"];
         wait_until("the malicious peer to be listed", || {
@@ -181,30 +181,36 @@ impl Liar {
         let name = node.0.context.config.get("cluster_id").unwrap();
         let mut sealer = DatagramSealer::new(name, "liar", 1);
         let ring: Vec<_> = keys.keys.iter().map(|key| (key.id, key.secret.0)).collect();
-        sealer.set_keys(&ring, keys.in_use);
-        Liar { socket: UdpSocket::bind("127.0.0.1:0").unwrap(), node, session, sealer, addresses }
+        sealer.set_keys(&ring, keys.active);
+        MaliciousPeer {
+            socket: UdpSocket::bind("127.0.0.1:0").unwrap(),
+            node,
+            session,
+            sealer,
+            addresses,
+        }
     }
 
     /// Sends `to` a claim that `peer` is in `state` and that the table revision is `u64::MAX`.
     fn claim(&mut self, to: &str, peer: (&str, u64), state: PeerState) {
-        let own = ((self.session.0 >> 24) << 20) + 1_000;
-        let message = sample_claim(("liar", own), u64::MAX, peer, state);
+        let incarnation = ((self.session.0 >> 24) << 20) + 1_000;
+        let message = sample_update(("liar", incarnation), u64::MAX, peer, state);
         let datagram = self.sealer.seal(to, &message).unwrap();
         self.socket.send_to(&datagram, &self.addresses[to]).unwrap();
     }
 }
 
 #[test]
-fn a_leader_that_answers_keeps_its_hint_whoever_suspects_it() {
-    let cluster = SmallCluster::new(7_201, PATIENT);
-    let mut liar = Liar::new(&cluster);
+fn reachable_primary_is_not_masked_by_false_suspicion() {
+    let cluster = SmallCluster::new(7_201, SLOW_GOSSIP);
+    let mut attacker = MaliciousPeer::new(&cluster);
     for _ in 0..3 {
         let (_, before) = cluster.state_of("r", "s");
         wait_until("the suspected node to refute the claim", || {
-            assert_eq!(cluster.router.location(0).unwrap().node, "s");
+            assert_eq!(cluster.router.locate(0).unwrap().node, "s");
             let (state, incarnation) = cluster.state_of("r", "s");
             if incarnation == before && state == "alive" {
-                liar.claim("r", ("s", before), PeerState::Suspect);
+                attacker.claim("r", ("s", before), PeerState::Suspect);
             }
             incarnation > before
         });
@@ -212,13 +218,13 @@ fn a_leader_that_answers_keeps_its_hint_whoever_suspects_it() {
 }
 
 #[test]
-fn a_leader_that_is_gone_for_its_peers_is_masked_until_it_is_elected_again() {
-    let cluster = SmallCluster::new(7_202, QUICK);
-    let before = wait_until("the primary", || cluster.router.location(0).ok());
+fn unreachable_primary_is_masked_until_reelected() {
+    let cluster = SmallCluster::new(7_202, FAST_GOSSIP);
+    let before = wait_until("the primary", || cluster.router.locate(0).ok());
     cluster.nodes["s"].0.core.peers.get().unwrap().close();
-    wait_until("the primary to be masked", || cluster.router.location(0).err());
-    assert_eq!(cluster.router.location(0).unwrap_err().status(), Status::Unavailable);
-    assert!(cluster.router.ask("route", "", 0).unwrap().contains(r#""primary":null"#));
+    wait_until("the primary to be masked", || cluster.router.locate(0).err());
+    assert_eq!(cluster.router.locate(0).unwrap_err().status(), Status::Unavailable);
+    assert!(cluster.router.query("route", "", 0).unwrap().contains(r#""primary":null"#));
     let routes = cluster.server.routes().unwrap();
     drop(wait_until("the primary's gate, which masking does not close", || routes.enter(0).ok()));
 
@@ -229,56 +235,56 @@ fn a_leader_that_is_gone_for_its_peers_is_masked_until_it_is_elected_again() {
             .execute(ShardCommand::from_json(r#"{"group":"h","replicas":["s"]}"#).unwrap())
             .ok()
     });
-    let after = wait_until("the primary to be unmasked", || cluster.router.location(0).ok());
+    let after = wait_until("the primary to be unmasked", || cluster.router.locate(0).ok());
     assert_eq!(after, before);
 }
 
 // I-29, F42.
 #[test]
-fn a_peer_that_lies_about_everybody_changes_nothing_in_the_ledger() {
-    let cluster = SmallCluster::new(7_203, QUICK);
-    let mut liar = Liar::new(&cluster);
+fn false_gossip_does_not_change_the_ledger() {
+    let cluster = SmallCluster::new(7_203, FAST_GOSSIP);
+    let mut attacker = MaliciousPeer::new(&cluster);
     let lock = cluster.nodes["r"].session().try_acquire(b"k", &LockOptions::default());
     let lock = lock.unwrap().unwrap();
     let routes = cluster.server.routes().unwrap();
     let permit = wait_until("the gate", || routes.enter(0).ok());
-    let (before, names) = (cluster.facts(), ["m", "s", "r"]);
-    let mut believed = BTreeSet::new();
+    let (before, names) = (cluster.ledger_state(), ["m", "s", "r"]);
+    let mut marked_dead = BTreeSet::new();
     wait_until("every node to mark all others dead", || {
         for (to, peer) in names.iter().flat_map(|to| names.map(|peer| (*to, peer))) {
             let (_, incarnation) = cluster.state_of(if to == peer { "m" } else { to }, peer);
             for state in [PeerState::Suspect, PeerState::Left, PeerState::Dead] {
-                liar.claim(to, (peer, incarnation), state);
+                attacker.claim(to, (peer, incarnation), state);
             }
             if ["dead", "left"].contains(&cluster.state_of(to, peer).0) {
-                believed.insert((to, peer));
+                marked_dead.insert((to, peer));
             }
         }
-        believed.len() == 6
+        marked_dead.len() == 6
     });
-    assert_eq!(cluster.facts(), before);
-    assert!(cluster.nodes["r"].session().believes(lock.token()));
+    assert_eq!(cluster.ledger_state(), before);
+    assert!(cluster.nodes["r"].session().is_held_locally(lock.token()));
     assert_eq!(permit.finish(), crate::gate::Verdict::Held);
-    wait_until("the false claims to be refuted", || cluster.router.location(0).ok());
-    drop(liar.node);
+    wait_until("the false claims to be refuted", || cluster.router.locate(0).ok());
+    drop(attacker.node);
 }
 
 #[test]
-fn rows_arrive_although_their_news_are_lost_and_a_drain_stays() {
-    let cluster = SmallCluster::new(7_204, QUICK);
+fn table_changes_arrive_despite_lost_notifications() {
+    let cluster = SmallCluster::new(7_204, FAST_GOSSIP);
     let peers = cluster.nodes["s"].0.core.peers.get().unwrap();
-    cluster.server.0.core.lose_news().unwrap();
-    peers.lose_news().unwrap();
-    let known = || cluster.server.0.core.look(|state| state.view().table.rev).unwrap();
+    cluster.server.0.core.drop_notifications().unwrap();
+    peers.drop_notifications().unwrap();
+    let local_rev = || cluster.server.0.core.with_state(|state| state.view().table.rev).unwrap();
     wait_until("the command", || {
         cluster.router.execute(ShardCommand::from_json(r#"{"evacuate":"s"}"#).unwrap()).ok()
     });
-    let rev = cluster.router.0.core.look(|state| state.view().table.rev).unwrap();
-    wait_until("the peers' revision", || peers.rev() >= rev);
-    wait_until("the rows", || known() >= rev);
+    let rev = cluster.router.0.core.with_state(|state| state.view().table.rev).unwrap();
+    wait_until("the peers' revision", || peers.routes_rev() >= rev);
+    wait_until("the rows", || local_rev() >= rev);
     let states = rows(&cluster.nodes["m"]).into_iter().filter_map(|row| match row {
         RouteRow::Node(row) if row.name == "s" => Some(row.state),
         _ => None,
     });
-    assert_eq!(states.collect::<Vec<_>>(), [NodeState::Draining]);
+    assert_eq!(states.collect::<Vec<_>>(), [NodeState::Evacuating]);
 }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use crate::base::{Error, Result, json};
-use crate::ledger::routes::ShardRun;
+use crate::ledger::routes::ShardRange;
 use crate::node::options::ttl_ms;
 use crate::shards::{CopyProgress, LoadWeights, NodeLoad, ShardCopy, ShardOptions};
 
 /// A database that stores shards and replicates them within their groups.
 ///
 /// Callbacks run on the `tenure-move` threads, with no library lock held.
-/// [`super::Shards::answer_reads`] also calls [`ShardHost::position`] on its caller's thread.
+/// [`super::Shards::read_index_respond`] also calls [`ShardHost::position`] on its caller's thread.
 ///
 /// Calls are serialized per migration and per group, with two exceptions. [`ShardHost::position`],
 /// [`ShardHost::acked`] and [`ShardHost::drop_shards`] may run concurrently with other calls. A
@@ -26,7 +26,7 @@ pub trait ShardHost: Send + Sync {
     ///
     /// # Errors
     /// Any error; the call is retried.
-    fn follow(&self, group: &str, leader: &str, address: &str, epoch: u64) -> Result<()>;
+    fn follow(&self, group: &str, primary: &str, address: &str, epoch: u64) -> Result<()>;
 
     /// Prepares this replica to become primary. Applies all received log entries, and returns once
     /// every replica in [`super::Shards::acks`] has acknowledged them. The group's gate then opens.
@@ -82,14 +82,14 @@ pub trait ShardHost: Send + Sync {
     ///
     /// # Errors
     /// Any error; the call is retried.
-    fn unpark(&self, shards: &[ShardRun]) -> Result<()>;
+    fn unpark(&self, shards: &[ShardRange]) -> Result<()>;
 
     /// Deletes the data of shards that the group does not own. Must keep data copied by a migration
     /// whose ID is above `upto`.
     ///
     /// # Errors
     /// Any error; the call is retried.
-    fn drop_shards(&self, group: &str, shards: &[ShardRun], upto: u64) -> Result<()>;
+    fn drop_shards(&self, group: &str, shards: &[ShardRange], upto: u64) -> Result<()>;
 
     /// Deletes all data of a group that no longer has a replica on this node.
     ///
@@ -124,14 +124,14 @@ impl ShardOptions {
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`], naming the invalid field.
     pub(super) fn check(&self) -> Result<()> {
-        ttl_ms(self.office_ttl()).map_err(|e| Error::invalid("lease_ttl_ms", e.message()))?;
+        ttl_ms(self.lease_ttl()).map_err(|e| Error::invalid("lease_ttl_ms", e.message()))?;
         let zero = [
             ("copies", self.copies as u64),
             ("pause_ms", self.pause_ms),
             ("lag_ms", self.lag_ms),
             ("lead_ms", self.lead_ms),
             ("balance_ms", self.balance_ms),
-            ("balance_max_migrations", u64::from(self.balance_moves)),
+            ("balance_max_migrations", u64::from(self.balance_max_migrations)),
         ];
         if let Some((name, _)) = zero.into_iter().find(|(_, value)| *value == 0) {
             return Err(Error::invalid(name, "must be greater than 0"));
@@ -148,7 +148,7 @@ impl ShardOptions {
         if let Some((name, _)) = durations.into_iter().find(|(_, ms)| *ms > u64::from(u32::MAX)) {
             return Err(Error::invalid(name, format_args!("must be at most {}", u32::MAX)));
         }
-        if !(0.0 < self.balance_end && self.balance_end <= self.balance_begin) {
+        if !(0.0 < self.balance_stop && self.balance_stop <= self.balance_start) {
             return Err(Error::invalid(
                 "balance_stop",
                 "must be greater than 0 and at most balance_start",
@@ -162,8 +162,8 @@ impl ShardOptions {
         Ok(())
     }
 
-    pub(super) fn office_ttl(&self) -> Duration {
-        Duration::from_millis(self.office_ttl_ms)
+    pub(super) fn lease_ttl(&self) -> Duration {
+        Duration::from_millis(self.lease_ttl_ms)
     }
 }
 

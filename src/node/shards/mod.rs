@@ -1,17 +1,17 @@
 //! The node's sharding API: hosting replicas, routing requests, and administrative commands for
 //! groups, shards and nodes.
 
-mod answers;
 mod balance;
 mod command;
 mod core;
+mod errors;
 mod hints;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod hints_test;
 mod host;
-mod orders;
 mod reads;
+mod views;
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, Weak};
@@ -19,18 +19,18 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 pub use self::command::{ShardCommand, ShardPlan};
-pub(crate) use self::command::{format_runs, parse_runs};
+pub(crate) use self::command::{format_ranges, parse_ranges};
 pub use self::host::ShardHost;
 pub use self::reads::ReadTicket;
-pub use crate::ledger::routes::{GroupOrder, RouteOrder, ShardRun};
+pub use crate::ledger::routes::{GroupSpec, RouteCommand, ShardRange};
 pub use crate::shards::{
     CopyProgress, LoadWeights, NodeLoad, ReadDecision, ReadLevel, ShardCopy, ShardLoad,
     ShardOptions,
 };
 
-use self::answers::has_settled;
 use self::core::ShardsCore;
-use self::reads::FollowerReads;
+use self::reads::ReplicaReads;
+use self::views::has_converged;
 use super::Node;
 use super::delivery::check_may_block;
 use super::subsystems::NodeSubsystem;
@@ -39,14 +39,14 @@ use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status, Token, process};
 use crate::gate::{GateRef, RouteRef};
 use crate::ledger::routes::{
-    MoveEnd, RouteObjection, RouteOp, RouteOutcome, RouteQuery, RouteQueryResult,
+    MigrationOutcome, RouteOp, RouteOutcome, RouteQuery, RouteQueryResult, RouteRejection,
 };
 use crate::shards::BalancePlan;
 
 /// Rounds up to this duration are not followed by a pause.
 const SHORT_ROUND: Duration = Duration::from_millis(5);
 /// Maximum pause after a longer round.
-const LONGEST_REST: Duration = Duration::from_millis(20);
+const MAX_ROUND_PAUSE: Duration = Duration::from_millis(20);
 
 /// The destination of requests for a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ pub struct Shards(Arc<OpenShards>);
 struct OpenShards {
     core: Arc<ShardsCore>,
     thread: Mutex<Option<JoinHandle<()>>>,
-    reads: Mutex<FollowerReads>,
+    reads: Mutex<ReplicaReads>,
 }
 
 impl std::fmt::Debug for Shards {
@@ -93,12 +93,12 @@ impl Node {
         let (context, session) = (&self.0.context, self.session());
         context.check()?;
         options.check()?;
-        context.engine.check_stores("shards")?;
+        context.engine.check_can_store("shards")?;
         let has_host = host.is_some();
         if has_host {
-            session.check_lease_ttl("office_ttl_ms", options.office_ttl())?;
+            session.check_lease_ttl("lease_ttl_ms", options.lease_ttl())?;
         }
-        if has_host && context.keeps_shards.swap(true, SeqCst) {
+        if has_host && context.has_shard_host.swap(true, SeqCst) {
             return Err(Error::new(
                 Status::Misuse,
                 "cannot open shards: the node already has a shard host",
@@ -109,7 +109,7 @@ impl Node {
             ShardsCore::new(&session, &self.0.core.gates, peers, host, options).and_then(|core| {
                 let core = Arc::new(core);
                 let (weak, wake) = (Arc::downgrade(&core), core.wake.clone());
-                let thread = process::spawn("tenure-shards", move || turn(&weak, &wake))?;
+                let thread = process::spawn("tenure-shards", move || run_loop(&weak, &wake))?;
                 Ok(Arc::new(OpenShards {
                     core,
                     thread: Mutex::new(Some(thread)),
@@ -117,7 +117,7 @@ impl Node {
                 }))
             });
         if opened.is_err() && has_host {
-            context.keeps_shards.store(false, SeqCst);
+            context.has_shard_host.store(false, SeqCst);
         }
         let opened = opened?;
         let subsystem: Weak<OpenShards> = Arc::downgrade(&opened);
@@ -128,20 +128,20 @@ impl Node {
 
 /// Main loop of the `tenure-shards` thread. Holds a strong reference to the core only during a
 /// round.
-fn turn(core: &Weak<ShardsCore>, wake: &WakeSignal) {
+fn run_loop(core: &Weak<ShardsCore>, wake: &WakeSignal) {
     loop {
-        let (next, took) = {
+        let (next, elapsed) = {
             let Some(core) = core.upgrade() else { return };
             if core.session.context.check().is_err() || core.closed.load(SeqCst) {
                 return;
             }
-            let begin_us = core.now_us();
+            let start_us = core.now_us();
             let next = core.round();
-            (next, Duration::from_micros(core.now_us().saturating_sub(begin_us)))
+            (next, Duration::from_micros(core.now_us().saturating_sub(start_us)))
         };
         // Rounds are expensive with many groups. Pause, so that the next round batches more
         // changes.
-        std::thread::sleep(took.saturating_sub(SHORT_ROUND).min(LONGEST_REST));
+        std::thread::sleep(elapsed.saturating_sub(SHORT_ROUND).min(MAX_ROUND_PAUSE));
         if !wake.wait(next) {
             return;
         }
@@ -155,8 +155,8 @@ impl Shards {
     /// # Errors
     /// [`Status::Misuse`] if the shards were opened without a host.
     pub fn routes(&self) -> Result<RouteRef> {
-        let none = || Error::new(Status::Misuse, "these shards were opened without a host");
-        self.0.core.routes().ok_or_else(none)
+        let error = || Error::new(Status::Misuse, "these shards were opened without a host");
+        self.0.core.routes().ok_or_else(error)
     }
 
     /// Executes a command. Returns the ID of the migration that it started, or 0 if the command is
@@ -169,35 +169,45 @@ impl Shards {
     pub fn execute(&self, command: ShardCommand) -> Result<u64> {
         check_may_block()?;
         let core = &self.0.core;
-        let ShardCommand::Change { change: order, revision: expected } = command else {
+        let ShardCommand::Change { change: route_command, revision: expected } = command else {
             return core.balance_now().map(|()| 0);
         };
-        let op = RouteOp::Order { order: order.clone(), expected };
+        let op = RouteOp::Command { command: route_command.clone(), expected };
         match core.execute(SessionId(0), op)? {
-            RouteOutcome::Moving { id } => Ok(id),
+            RouteOutcome::Migrating { id } => Ok(id),
             RouteOutcome::Done { rev } => {
                 // Read-your-writes: wait until the local copy of the table includes the change.
-                let seen =
+                let is_visible =
                     |state: &core::ShardsState| (state.view().table.rev >= rev).then_some(());
-                core.wait_for(core.session.request_timeout(), seen)?;
+                core.wait_for(core.session.request_timeout(), is_visible)?;
                 Ok(0)
             }
-            RouteOutcome::Refused(why) => {
-                let texts = self.objections(why, order.clone())?;
-                let refused = core
-                    .look(|state| orders::refused(why, Some(&order), state.view().table, &texts));
-                Err(refused.unwrap_or_else(|error| error))
+            RouteOutcome::Rejected(reason) => {
+                let details = self.rejection_details(reason, route_command.clone())?;
+                let rejection = core.with_state(|state| {
+                    errors::rejection_error(
+                        reason,
+                        Some(&route_command),
+                        state.view().table,
+                        &details,
+                    )
+                });
+                Err(rejection.unwrap_or_else(|error| error))
             }
         }
     }
 
     /// Describes each group that a rejected command would leave with too few nodes.
-    fn objections(&self, why: RouteObjection, order: RouteOrder) -> Result<Vec<String>> {
-        if !matches!(why, RouteObjection::TooFewNodes { .. }) {
+    fn rejection_details(
+        &self,
+        reason: RouteRejection,
+        route_command: RouteCommand,
+    ) -> Result<Vec<String>> {
+        if !matches!(reason, RouteRejection::TooFewNodes { .. }) {
             return Ok(Vec::new());
         }
-        match self.0.core.query(RouteQuery::Objections(order))? {
-            RouteQueryResult::Texts(texts) => Ok(texts),
+        match self.0.core.query(RouteQuery::Rejections(route_command))? {
+            RouteQueryResult::Messages(details) => Ok(details),
             _ => Ok(Vec::new()),
         }
     }
@@ -211,19 +221,21 @@ impl Shards {
         check_may_block()?;
         let change = command.map(|command| match command {
             ShardCommand::Change { change, .. } => change,
-            ShardCommand::Rebalance => RouteOrder::Balance(true),
+            ShardCommand::Rebalance => RouteCommand::Balance(true),
         });
         let core = &self.0.core;
-        let why = match core.dry_run(change.as_ref())? {
-            Ok((BalancePlan { orders: changes, notes, .. }, _)) => {
+        let reason = match core.dry_run(change.as_ref())? {
+            Ok((BalancePlan { commands: changes, notes, .. }, _)) => {
                 return Ok(ShardPlan { rejections: Vec::new(), changes, notes });
             }
-            Err(why) => why,
+            Err(reason) => reason,
         };
-        let mut rejections = change.clone().map_or(Ok(Vec::new()), |c| self.objections(why, c))?;
+        let mut rejections =
+            change.clone().map_or(Ok(Vec::new()), |c| self.rejection_details(reason, c))?;
         if rejections.is_empty() {
-            let error =
-                core.look(|state| orders::refused(why, change.as_ref(), state.view().table, &[]))?;
+            let error = core.with_state(|state| {
+                errors::rejection_error(reason, change.as_ref(), state.view().table, &[])
+            })?;
             if error.status() == Status::InvalidArgument {
                 return Err(error);
             }
@@ -246,7 +258,7 @@ impl Shards {
         let ended = |state: &core::ShardsState| {
             let table = state.view().table;
             let ended = table.history.iter().find(|ended| ended.row.id == id);
-            let is_unknown = !table.moves.contains_key(&id) && table.last_move() >= id;
+            let is_unknown = !table.migrations.contains_key(&id) && table.last_migration_id() >= id;
             match ended {
                 Some(ended) => Some(Some((ended.end, ended.row.note.clone()))),
                 None => is_unknown.then_some(None),
@@ -254,16 +266,16 @@ impl Shards {
         };
         match self.0.core.wait_for(timeout, ended)? {
             Some(None) => {
-                let text = format_args!("no active or recent migration with ID {id}");
-                Err(Error::invalid("migration", text))
+                let message = format_args!("no active or recent migration with ID {id}");
+                Err(Error::invalid("migration", message))
             }
-            Some(Some((MoveEnd::Done, _))) => Ok(()),
-            Some(Some((MoveEnd::Aborted(reason), note))) => {
-                let reason = orders::abort_reason_name(reason);
-                let text = format!("migration {id} was aborted ({reason}): {note}");
-                Err(Error::new(Status::Cancelled, text))
+            Some(Some((MigrationOutcome::Done, _))) => Ok(()),
+            Some(Some((MigrationOutcome::Aborted(reason), note))) => {
+                let reason = errors::abort_reason_name(reason);
+                let message = format!("migration {id} was aborted ({reason}): {note}");
+                Err(Error::new(Status::Cancelled, message))
             }
-            None => Err(self.late(&format!("migration {id}"), "", id)?),
+            None => Err(self.timeout_error(&format!("migration {id}"), "", id)?),
         }
     }
 
@@ -274,23 +286,24 @@ impl Shards {
     /// [`Status::Timeout`], listing each remaining group and the reason.
     pub fn wait_node(&self, node: &str, timeout: Duration) -> Result<()> {
         check_may_block()?;
-        let settled = |state: &core::ShardsState| has_settled(&state.view(), node).then_some(());
-        match self.0.core.wait_for(timeout, settled)? {
+        let converged =
+            |state: &core::ShardsState| has_converged(&state.view(), node).then_some(());
+        match self.0.core.wait_for(timeout, converged)? {
             Some(()) => Ok(()),
-            None => Err(self.late(&format!("node {node}"), node, 0)?),
+            None => Err(self.timeout_error(&format!("node {node}"), node, 0)?),
         }
     }
 
     /// Returns a timeout error that explains what the operation is waiting for.
-    fn late(&self, what: &str, name: &str, id: u64) -> Result<Error> {
-        let reasons = self.0.core.look(|state| {
+    fn timeout_error(&self, subject: &str, name: &str, id: u64) -> Result<Error> {
+        let reasons = self.0.core.with_state(|state| {
             let view = state.view();
-            crate::shards::reasons(view.table, view.leaders, name, id)
+            crate::shards::explain(view.table, view.primaries, name, id)
         })?;
-        let reasons: Vec<String> = reasons.into_iter().map(|(_, why)| why).collect();
+        let reasons: Vec<String> = reasons.into_iter().map(|(_, reason)| reason).collect();
         Ok(Error::new(
             Status::Timeout,
-            format!("timed out waiting for {what}: {}", reasons.join("; ")),
+            format!("timed out waiting for {subject}: {}", reasons.join("; ")),
         ))
     }
 
@@ -302,12 +315,15 @@ impl Shards {
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] for an invalid query, and the common errors.
-    pub fn ask(&self, what: &str, name: &str, number: u64) -> Result<String> {
-        if what == "plan" {
+    pub fn query(&self, kind: &str, name: &str, number: u64) -> Result<String> {
+        if kind == "plan" {
             let command = (!name.is_empty()).then(|| ShardCommand::from_json(name)).transpose()?;
             return Ok(self.plan(command)?.to_json().to_string());
         }
-        self.0.core.look(|state| state.view().answer(what, name, number))?.map(|v| v.to_string())
+        self.0
+            .core
+            .with_state(|state| state.view().query(kind, name, number))?
+            .map(|v| v.to_string())
     }
 
     /// Returns the destination of requests for a shard.
@@ -316,8 +332,8 @@ impl Shards {
     /// [`Status::InvalidArgument`] if the shard does not exist; [`Status::Unavailable`] if it is
     /// unassigned, its group has no primary, or gossip finds the primary unreachable from this
     /// process.
-    pub fn location(&self, shard: u32) -> Result<ShardLocation> {
-        self.0.core.look(|state| {
+    pub fn locate(&self, shard: u32) -> Result<ShardLocation> {
+        self.0.core.with_state(|state| {
             let view = state.view();
             let owner = view.table.owner(shard).ok_or_else(|| {
                 let shards = view.table.settings.shards;
@@ -329,21 +345,23 @@ impl Shards {
                     format!("shard {shard} is not assigned to a group"),
                 ));
             };
-            let Some(leader) = view.leaders.get(&group.name) else {
-                let text = format!("group {} has no primary", group.name);
-                return Err(Error::new(Status::Unavailable, text));
+            let Some(primary) = view.primaries.get(&group.name) else {
+                let message = format!("group {} has no primary", group.name);
+                return Err(Error::new(Status::Unavailable, message));
             };
-            if view.hints.masks(&leader.node) {
-                let text =
-                    format!("{}, the primary of group {}, is unreachable", leader.node, group.name);
-                return Err(Error::new(Status::Unavailable, text));
+            if view.hints.masks(&primary.node) {
+                let message = format!(
+                    "{}, the primary of group {}, is unreachable",
+                    primary.node, group.name
+                );
+                return Err(Error::new(Status::Unavailable, message));
             }
-            let address = view.table.nodes.get(&leader.node).map(|node| node.address.clone());
+            let address = view.table.nodes.get(&primary.node).map(|node| node.address.clone());
             Ok(ShardLocation {
                 group: group.name.clone(),
-                node: leader.node.clone(),
+                node: primary.node.clone(),
                 address: address.unwrap_or_default(),
-                epoch: leader.epoch.0,
+                epoch: primary.epoch.0,
             })
         })?
     }
@@ -357,13 +375,13 @@ impl Shards {
     /// [`Status::Unavailable`] if too few replicas are in sync or this node has no replica of the
     /// group. The write must not be acknowledged then.
     pub fn acks(&self, group: &str) -> Result<Arc<Vec<String>>> {
-        let none = || {
-            let text = format!(
+        let error = || {
+            let message = format!(
                 "too few replicas of group {group} are in sync, or this node has no replica"
             );
-            Error::new(Status::Unavailable, text)
+            Error::new(Status::Unavailable, message)
         };
-        self.0.core.ack_set(group).ok_or_else(none)
+        self.0.core.ack_set(group).ok_or_else(error)
     }
 
     /// Returns a group's gate, for internal writes that do not belong to a shard that the group
@@ -372,7 +390,7 @@ impl Shards {
     /// # Errors
     /// [`Status::InvalidArgument`] if this node has no replica of the group.
     pub fn gate(&self, group: &str) -> Result<GateRef> {
-        self.0.core.gate(group).map(|gate| gate.cell()).ok_or_else(|| no_member(group))
+        self.0.core.gate(group).map(|gate| gate.cell()).ok_or_else(|| no_replica_error(group))
     }
 
     /// Checks, on the target of migration `id`, that data sent by the source primary with `epoch`
@@ -396,25 +414,25 @@ impl Shards {
     /// [`Status::WouldDeadlock`] inside a callback.
     pub fn close(&self, timeout: Duration) -> Result<()> {
         check_may_block()?;
-        self.0.end(timeout);
+        self.0.shutdown(timeout);
         Ok(())
     }
 
     /// Calls [`Node::poison`] on the node that owns these shards.
-    pub fn poison_node(&self, why: &str) {
-        self.0.core.session.poison_node(why);
+    pub fn poison_node(&self, reason: &str) {
+        self.0.core.session.poison_node(reason);
     }
 }
 
-fn no_member(group: &str) -> Error {
+fn no_replica_error(group: &str) -> Error {
     Error::invalid("group", format_args!("this node has no replica of {group:?}"))
 }
 
 impl OpenShards {
-    fn end(&self, timeout: Duration) {
+    fn shutdown(&self, timeout: Duration) {
         let context = &self.core.session.context;
         // A forked child has none of the threads, and their mutexes may stay locked forever.
-        if context.forked() || self.core.closed.swap(true, SeqCst) {
+        if context.is_forked() || self.core.closed.swap(true, SeqCst) {
             return;
         }
         let deadline = Deadline::after(timeout);
@@ -422,22 +440,22 @@ impl OpenShards {
         let thread = lock(&self.thread).take();
         // If the thread is still waiting for the ledger at the deadline, it exits on its own later.
         deadline.wait_for_thread(thread);
-        self.core.end(deadline.left());
+        self.core.shutdown(deadline.remaining());
         if self.core.host().is_some() {
-            context.keeps_shards.store(false, SeqCst);
+            context.has_shard_host.store(false, SeqCst);
         }
     }
 }
 
 impl NodeSubsystem for OpenShards {
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()> {
-        self.end(timeout);
+        self.shutdown(timeout);
         Ok(())
     }
 }
 
 impl Drop for OpenShards {
     fn drop(&mut self) {
-        self.end(Duration::ZERO);
+        self.shutdown(Duration::ZERO);
     }
 }

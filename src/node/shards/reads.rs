@@ -5,31 +5,31 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Shards;
-use super::orders::no_group;
+use super::errors::unknown_group_error;
 use crate::base::clock::NS_PER_MS;
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
-use crate::ledger::routes::MoveStep;
-use crate::shards::{ReadDecision, ReadLevel, ReadPoints};
+use crate::ledger::routes::MigrationStep;
+use crate::shards::{ReadDecision, ReadIndexCache, ReadLevel};
 
 /// Maximum size of a request or response, in bytes.
 const MESSAGE_MAX: usize = 4 << 20;
 /// Maximum time that a primary waits for writes in flight to establish a closed timestamp.
-const CLOSING: Duration = Duration::from_millis(100);
+const CLOSED_TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Read-index request from a replica to a primary.
 #[derive(Debug, Encode, Decode)]
-struct ReadQuestion {
+struct ReadIndexRequest {
     /// Send time on the replica's monotonic clock.
-    asked_us: u64,
+    sent_us: u64,
     /// Group IDs.
     groups: Vec<u32>,
 }
 
 /// The primary's log position and closed timestamp for one group.
 #[derive(Debug, Encode, Decode)]
-struct ReadState {
+struct GroupReadIndex {
     group: u32,
     position: u64,
     /// Closed timestamp: all writes that started before it have finished. Unix ms; 0 if none.
@@ -38,18 +38,18 @@ struct ReadState {
 
 /// Read-index response from a primary.
 #[derive(Debug, Encode, Decode)]
-struct ReadAnswer {
+struct ReadIndexResponse {
     /// Echoed from the request.
-    asked_us: u64,
+    sent_us: u64,
     /// Revision of the primary's copy of the routing table.
     rev: u64,
-    groups: Vec<ReadState>,
+    groups: Vec<GroupReadIndex>,
 }
 
 /// What a replica has learned from its primaries' read-index responses.
 #[derive(Debug, Default)]
-pub(super) struct FollowerReads {
-    points: ReadPoints,
+pub(super) struct ReplicaReads {
+    indexes: ReadIndexCache,
     /// Closed timestamps by group ID, in Unix ms.
     closed_ms: BTreeMap<u32, u64>,
 }
@@ -58,7 +58,7 @@ pub(super) struct FollowerReads {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadTicket {
     /// Start time on this node's monotonic clock, in microseconds.
-    pub began_us: u64,
+    pub started_us: u64,
     /// Consistency level.
     pub level: ReadLevel,
 }
@@ -74,7 +74,7 @@ impl Shards {
     /// # Errors
     /// [`Status::InvalidArgument`] for any other level.
     pub fn begin_read(&self, level: &str) -> Result<ReadTicket> {
-        Ok(ReadTicket { level: ReadLevel::parse(level)?, began_us: self.now_us() })
+        Ok(ReadTicket { level: ReadLevel::parse(level)?, started_us: self.now_us() })
     }
 
     /// Decides whether this replica may serve a read of a shard. `applied` is the position up to
@@ -82,57 +82,58 @@ impl Shards {
     ///
     /// # Errors
     /// The common errors.
-    pub fn may_read(&self, read: &ReadTicket, shard: u32, applied: u64) -> Result<ReadDecision> {
+    pub fn may_read(&self, ticket: &ReadTicket, shard: u32, applied: u64) -> Result<ReadDecision> {
         let name = self.0.core.session.name();
-        let owner = self.0.core.look(|state| {
+        let owner = self.0.core.with_state(|state| {
             let table = state.view().table;
             let group = table.owner(shard).and_then(|owner| table.groups.get(&owner))?;
-            let run = crate::ledger::routes::ShardRun { first: shard, last: shard };
-            let is_fenced = table.move_of(&[run]).is_some_and(|row| row.step == MoveStep::Fence);
+            let range = crate::ledger::routes::ShardRange { first: shard, last: shard };
+            let is_fenced =
+                table.shard_migration(&[range]).is_some_and(|row| row.step == MigrationStep::Fence);
             let number = group.number;
-            let group = (group.member(name).is_some() && !is_fenced).then_some(number)?;
+            let group = (group.replica(name).is_some() && !is_fenced).then_some(number)?;
             Some(((group, state.gained_us(group)), table.rev))
         })?;
         let Some((group, rev)) = owner else { return Ok(ReadDecision::Forward) };
-        let (reads, times) = (lock(&self.0.reads), (read.began_us, self.now_us()));
-        Ok(reads.points.decide(group, read.level, times, applied, rev))
+        let (reads, times) = (lock(&self.0.reads), (ticket.started_us, self.now_us()));
+        Ok(reads.indexes.decide(group, ticket.level, times, applied, rev))
     }
 
     /// Builds a read-index request for all groups that this node replicates from the primary
     /// `peer`. Returns no bytes if there are no such groups.
     ///
-    /// Send a request every 200 ms, and an extra one when a strong read gets [`ReadDecision::Ask`].
+    /// Send a request every 200 ms, and an extra one when a strong read gets [`ReadDecision::Request`].
     ///
     /// # Errors
     /// The common errors.
-    pub fn ask_reads(&self, peer: &str) -> Result<Vec<u8>> {
-        let asked_us = self.now_us();
+    pub fn read_index_request(&self, peer: &str) -> Result<Vec<u8>> {
+        let sent_us = self.now_us();
         let name = self.0.core.session.name();
-        let groups: Vec<u32> = self.0.core.look(|state| {
+        let groups: Vec<u32> = self.0.core.with_state(|state| {
             let view = state.view();
-            let led = |group: &&crate::ledger::routes::GroupRow| {
-                view.leaders.get(&group.name).is_some_and(|leader| leader.node == peer)
+            let is_led_by_peer = |group: &&crate::ledger::routes::GroupRow| {
+                view.primaries.get(&group.name).is_some_and(|primary| primary.node == peer)
             };
-            view.table.groups_of(name).filter(led).map(|group| group.number).collect()
+            view.table.groups_of(name).filter(is_led_by_peer).map(|group| group.number).collect()
         })?;
         if groups.is_empty() {
             return Ok(Vec::new());
         }
-        codec::encode(EnvelopeKind::ShardReads, &ReadQuestion { asked_us, groups })
+        codec::encode(EnvelopeKind::ShardReads, &ReadIndexRequest { sent_us, groups })
     }
 
-    /// On the primary, builds the response to a request from [`Shards::ask_reads`]. Calls the host
+    /// On the primary, builds the response to a request from [`Shards::read_index_request`]. Calls the host
     /// for the log positions. Omits groups whose primary is not this node.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] for a malformed request; any error from the host.
-    pub fn answer_reads(&self, question: &[u8]) -> Result<Vec<u8>> {
-        let ReadQuestion { asked_us, groups } = read(question)?;
+    pub fn read_index_respond(&self, request: &[u8]) -> Result<Vec<u8>> {
+        let ReadIndexRequest { sent_us, groups } = decode_message(request)?;
         let core = &self.0.core;
         let host = core
             .host()
             .ok_or_else(|| Error::new(Status::Misuse, "these shards were opened without a host"))?;
-        let names: Vec<(u32, String)> = core.look(|state| {
+        let names: Vec<(u32, String)> = core.with_state(|state| {
             let table = state.view().table;
             let name = |n: &u32| table.groups.get(n).map(|group| (*n, group.name.clone()));
             groups.iter().filter_map(name).collect()
@@ -141,28 +142,28 @@ impl Shards {
         for (group, name) in names {
             let Some(gate) = core.gate(&name).filter(|gate| gate.check().is_ok()) else { continue };
             let now_ms = core.session.context.clock.realtime_ns() / NS_PER_MS;
-            let closed_ms = gate.grace(CLOSING).map_or(0, |()| now_ms);
+            let closed_ms = gate.grace(CLOSED_TIMESTAMP_TIMEOUT).map_or(0, |()| now_ms);
             let position = host.position(&name)?;
             // The lease was held throughout, so no other primary has acknowledged a write.
             if gate.check().is_ok() {
-                states.push(ReadState { group, position, closed_ms });
+                states.push(GroupReadIndex { group, position, closed_ms });
             }
         }
         // Read the revision after the positions, so that it includes the fence of any shard that
         // migrated away before them.
-        let rev = core.look(|state| state.view().table.rev)?;
-        codec::encode(EnvelopeKind::ShardReads, &ReadAnswer { asked_us, rev, groups: states })
+        let rev = core.with_state(|state| state.view().table.rev)?;
+        codec::encode(EnvelopeKind::ShardReads, &ReadIndexResponse { sent_us, rev, groups: states })
     }
 
     /// Records a primary's read-index response.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] for a malformed response.
-    pub fn hear_reads(&self, answer: &[u8]) -> Result<()> {
-        let ReadAnswer { asked_us, rev, groups } = read(answer)?;
+    pub fn read_index_receive(&self, response: &[u8]) -> Result<()> {
+        let ReadIndexResponse { sent_us, rev, groups } = decode_message(response)?;
         let mut reads = lock(&self.0.reads);
         for state in groups {
-            reads.points.heard(state.group, asked_us, state.position, rev);
+            reads.indexes.record(state.group, sent_us, state.position, rev);
             let closed_ms = reads.closed_ms.entry(state.group).or_default();
             *closed_ms = (*closed_ms).max(state.closed_ms);
         }
@@ -176,15 +177,18 @@ impl Shards {
     /// # Errors
     /// [`Status::InvalidArgument`] if the group does not exist.
     pub fn closed_time(&self, group: &str) -> Result<u64> {
-        let number = self.0.core.look(|state| {
+        let number = self.0.core.with_state(|state| {
             let table = state.view().table;
-            table.group(group).map(|found| found.number).ok_or_else(|| no_group(group, table))
+            table
+                .group(group)
+                .map(|row| row.number)
+                .ok_or_else(|| unknown_group_error(group, table))
         })??;
         Ok(lock(&self.0.reads).closed_ms.get(&number).copied().unwrap_or(0))
     }
 }
 
-fn read<T: Decode<()>>(bytes: &[u8]) -> Result<T> {
+fn decode_message<T: Decode<()>>(bytes: &[u8]) -> Result<T> {
     codec::decode(EnvelopeKind::ShardReads, bytes, MESSAGE_MAX)
         .map_err(|error| Error::invalid("message", error.message()))
 }

@@ -23,7 +23,7 @@ struct CalendarVector {
 }
 
 #[test]
-fn ticks_are_those_that_zoneinfo_finds() {
+fn ticks_match_zoneinfo() {
     let text = std::fs::read_to_string(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/tests/golden/calendar.jsonl"
@@ -42,24 +42,24 @@ fn ticks_are_those_that_zoneinfo_finds() {
             ..Schedule::default()
         })
         .unwrap();
-        let (mut at, mut found) = (v.from * 1000 - 1, Vec::new());
+        let (mut at, mut actual) = (v.from * 1000 - 1, Vec::new());
         while let Some(tick) = calendar.next(at).filter(|t| *t <= v.to * 1000) {
-            found.push(tick / 1000);
+            actual.push(tick / 1000);
             at = tick;
         }
-        assert_eq!(found, v.ticks, "{name}, forward");
-        let (mut at, mut found) = (v.to * 1000, Vec::new());
+        assert_eq!(actual, v.ticks, "{name}, forward");
+        let (mut at, mut actual) = (v.to * 1000, Vec::new());
         while let Some(tick) = calendar.latest(at).filter(|t| *t >= v.from * 1000) {
-            found.push(tick / 1000);
+            actual.push(tick / 1000);
             at = tick - 1;
         }
-        found.reverse();
-        assert_eq!(found, v.ticks, "{name}, backward");
+        actual.reverse();
+        assert_eq!(actual, v.ticks, "{name}, backward");
     }
 }
 
 #[test]
-fn what_is_no_expression_or_zone_is_refused_by_name() {
+fn invalid_expression_or_zone_is_rejected() {
     for bad in [
         "",
         "* * *",
@@ -81,7 +81,7 @@ fn what_is_no_expression_or_zone_is_refused_by_name() {
 }
 
 #[test]
-fn nicknames_seconds_lists_and_the_last_day() {
+fn extended_cron_syntax_is_supported() {
     // 2026-01-01T00:00:00Z, a Thursday.
     let start = 1_767_225_600_000;
     let next = |cron: &str| {
@@ -105,7 +105,7 @@ fn nicknames_seconds_lists_and_the_last_day() {
 }
 
 #[test]
-fn a_quarter_of_minutes_in_a_zone() {
+fn every_minute_fires_throughout_a_quarter() {
     let calendar = Calendar::new(&Schedule {
         cron: "* * * * *".to_owned(),
         zone: "Europe/Berlin".to_owned(),
@@ -157,13 +157,13 @@ proptest! {
 
     // I-27.
     #[test]
-    fn windows_are_those_of_every_minute(
+    fn windows_match_brute_force_model(
         windows in proptest::collection::vec(window(), 0..3),
         blackouts in proptest::collection::vec(window(), 0..2),
-        place in 0usize..4,
+        zone_index in 0usize..4,
         day in 0i64..365,
     ) {
-        let name = ["UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe"][place];
+        let name = ["UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe"][zone_index];
         let schedule = Schedule {
             windows: windows.clone(),
             blackouts: blackouts.clone(),
@@ -182,14 +182,14 @@ proptest! {
         } else {
             1_767_225_600 + day * 86_400
         };
-        let wide: Vec<_> = windows.iter().map(|w| minutes(w, start)).collect();
-        let shut: Vec<_> = blackouts.iter().map(|w| minutes(w, start)).collect();
-        let mut promised: Option<(WindowStatus, i64)> = None;
+        let open_minutes: Vec<_> = windows.iter().map(|w| minutes(w, start)).collect();
+        let blackout_minutes: Vec<_> = blackouts.iter().map(|w| minutes(w, start)).collect();
+        let mut previous: Option<(WindowStatus, i64)> = None;
         for at in (start..start + 2 * 86_400).step_by(60) {
             let local = Timestamp::from_second(at).unwrap().to_zoned(zone.clone()).datetime();
-            let closed = shut.iter().any(|w| w.contains(&local));
-            let open = windows.is_empty() || wide.iter().any(|w| w.contains(&local));
-            let view = calendar.view(at * 1000);
+            let closed = blackout_minutes.iter().any(|w| w.contains(&local));
+            let open = windows.is_empty() || open_minutes.iter().any(|w| w.contains(&local));
+            let view = calendar.window_status(at * 1000);
             let until = match view {
                 WindowStatus::Blackout { until_ms } => {
                     prop_assert!(closed, "{at}");
@@ -204,7 +204,7 @@ proptest! {
                     until_ms
                 }
             };
-            if let Some((before, until_before)) = promised {
+            if let Some((before, until_before)) = previous {
                 let same = std::mem::discriminant(&before) == std::mem::discriminant(&view);
                 prop_assert_eq!(
                     same, at * 1000 < until_before,
@@ -212,13 +212,13 @@ proptest! {
                 );
                 prop_assert!(!same || until == until_before);
             }
-            promised = Some((view, until));
+            previous = Some((view, until));
         }
     }
 }
 
 #[test]
-fn what_runs_every_hour_knows_no_change_of_the_clocks() {
+fn hourly_expressions_keep_their_interval_across_dst() {
     let berlin = |cron: &str| {
         Calendar::new(&Schedule {
             cron: cron.to_owned(),
@@ -253,9 +253,10 @@ fn what_runs_every_hour_knows_no_change_of_the_clocks() {
 }
 
 #[test]
-fn a_step_that_is_larger_than_its_field_is_refused() {
-    let of =
-        |cron: &str| Calendar::of_new(&Schedule { cron: cron.to_owned(), ..Schedule::default() });
+fn step_larger_than_its_field_is_rejected() {
+    let of = |cron: &str| {
+        Calendar::new_strict(&Schedule { cron: cron.to_owned(), ..Schedule::default() })
+    };
     for bad in [
         "*/90 * * * *",
         "0 */25 * * *",
@@ -277,7 +278,7 @@ fn a_step_that_is_larger_than_its_field_is_refused() {
 }
 
 #[test]
-fn callers_whose_clocks_differ_find_the_same_tick_due() {
+fn skewed_clocks_agree_on_the_due_tick() {
     const MINUTE: i64 = 60_000;
     let every = |every_ms| Calendar::new(&Schedule { every_ms, ..Schedule::default() }).unwrap();
     let daily =

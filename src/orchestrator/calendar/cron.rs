@@ -12,7 +12,7 @@ use crate::base::{Error, Result};
 use crate::ledger::schedules::{FoldPolicy, GapPolicy};
 
 /// Maximum number of spans to search: 40 years at two DST transitions per year.
-const STRETCHES_MAX: usize = 80;
+const MAX_SPANS: usize = 80;
 
 #[derive(Debug)]
 pub(super) struct ZonedCron {
@@ -115,7 +115,7 @@ impl ZonedCron {
                     GapPolicy::Shift
                 }
             }
-            told => told,
+            explicit => explicit,
         };
         let fold = match fold {
             FoldPolicy::Auto => {
@@ -125,27 +125,27 @@ impl ZonedCron {
                     FoldPolicy::First
                 }
             }
-            told => told,
+            explicit => explicit,
         };
         let cron = ZonedCron { pattern, zone, gap, fold };
         // Reject expressions that never match, such as 30 February.
-        if cron.civil_from(0).is_none() {
+        if cron.next_match(0).is_none() {
             return Err(Error::invalid("cron", format_args!("{expression:?} never matches")));
         }
         Ok(cron)
     }
 
     /// Returns the first matching local time at or after `from`, in seconds as if it were UTC.
-    fn civil_from(&self, from: i64) -> Option<i64> {
+    fn next_match(&self, from: i64) -> Option<i64> {
         self.pattern.find_next_occurrence(&civil(from)?, true).ok().and_then(seconds)
     }
 
     /// Returns the last matching local time at or before `to`, in seconds as if it were UTC.
-    fn civil_to(&self, to: i64) -> Option<i64> {
+    fn previous_match(&self, to: i64) -> Option<i64> {
         self.pattern.find_previous_occurrence(&civil(to)?, true).ok().and_then(seconds)
     }
 
-    fn stretch(&self, at: i64) -> Option<OffsetSpan> {
+    fn span_at(&self, at: i64) -> Option<OffsetSpan> {
         let instant = Timestamp::from_second(at).ok()?;
         let offset_at = |t: i64| {
             Timestamp::from_second(t).ok().map(|t| i64::from(self.zone.to_offset(t).seconds()))
@@ -183,24 +183,24 @@ impl ZonedCron {
 
     /// Returns whether a match falls into the DST gap before this span and is shifted to the span's
     /// start.
-    fn shifted(&self, s: &OffsetSpan) -> bool {
+    fn has_shifted_tick(&self, s: &OffsetSpan) -> bool {
         let gap = (s.from.saturating_add(s.before), s.from.saturating_add(s.offset));
         self.gap == GapPolicy::Shift
             && gap.0 < gap.1
-            && self.civil_from(gap.0).is_some_and(|m| m < gap.1)
+            && self.next_match(gap.0).is_some_and(|m| m < gap.1)
     }
 
     /// Returns the first tick at or after `at`, in seconds.
     pub(super) fn next(&self, mut at: i64) -> Option<i64> {
-        for _ in 0..STRETCHES_MAX {
-            let s = self.stretch(at)?;
-            if at == s.from && self.shifted(&s) {
+        for _ in 0..MAX_SPANS {
+            let s = self.span_at(at)?;
+            if at == s.from && self.has_shifted_tick(&s) {
                 return Some(at);
             }
             let (first, end) = self.civil_range(&s);
-            let found = self.civil_from((at + s.offset).max(first))?;
-            if found < end {
-                return Some(found - s.offset);
+            let matched = self.next_match((at + s.offset).max(first))?;
+            if matched < end {
+                return Some(matched - s.offset);
             }
             at = s.to;
         }
@@ -209,14 +209,15 @@ impl ZonedCron {
 
     /// Returns the last tick at or before `at`, in seconds.
     pub(super) fn latest(&self, mut at: i64) -> Option<i64> {
-        for _ in 0..STRETCHES_MAX {
-            let s = self.stretch(at)?;
+        for _ in 0..MAX_SPANS {
+            let s = self.span_at(at)?;
             let (first, end) = self.civil_range(&s);
-            if let Some(found) = self.civil_to((at + s.offset).min(end - 1)).filter(|m| *m >= first)
+            if let Some(matched) =
+                self.previous_match((at + s.offset).min(end - 1)).filter(|m| *m >= first)
             {
-                return Some(found - s.offset);
+                return Some(matched - s.offset);
             }
-            if self.shifted(&s) {
+            if self.has_shifted_tick(&s) {
                 return Some(s.from);
             }
             if s.from <= 0 {

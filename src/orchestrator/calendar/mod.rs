@@ -90,7 +90,7 @@ impl Calendar {
     ///
     /// # Errors
     /// As [`Calendar::new`].
-    pub fn of_new(schedule: &Schedule) -> Result<Calendar> {
+    pub fn new_strict(schedule: &Schedule) -> Result<Calendar> {
         cron::check_steps(&schedule.cron)?;
         Calendar::new(schedule)
     }
@@ -101,8 +101,8 @@ impl Calendar {
         let next = match &self.ticks {
             TickRule::Cron(cron) => cron.next(after_ms.div_euclid(1000) + 1)?.checked_mul(1000)?,
             TickRule::Every { period, anchor } => {
-                let passed = after_ms.checked_sub(*anchor)?.div_euclid(*period);
-                passed.checked_add(1)?.checked_mul(*period)?.checked_add(*anchor)?
+                let periods = after_ms.checked_sub(*anchor)?.div_euclid(*period);
+                periods.checked_add(1)?.checked_mul(*period)?.checked_add(*anchor)?
             }
             TickRule::None => return None,
         };
@@ -132,15 +132,15 @@ impl Calendar {
     pub fn due(&self, at_ms: i64) -> Option<i64> {
         let latest = self.latest(at_ms);
         let is_due = |next: &i64| {
-            let apart = latest.map_or(i64::MAX, |latest| next - latest);
-            next - at_ms <= EARLY_MS.min(apart / 2)
+            let interval = latest.map_or(i64::MAX, |latest| next - latest);
+            next - at_ms <= EARLY_MS.min(interval / 2)
         };
         self.next(at_ms).filter(is_due).or(latest)
     }
 
     /// Returns the window status at `at_ms`, including when it next changes.
-    pub fn view(&self, at_ms: i64) -> WindowStatus {
-        self.windows.view(at_ms)
+    pub fn window_status(&self, at_ms: i64) -> WindowStatus {
+        self.windows.status(at_ms)
     }
 
     /// Returns the throttle in effect at `at_ms`.
@@ -150,12 +150,12 @@ impl Calendar {
 
     /// Returns a tick's start time including jitter. The jitter is deterministic, independent of
     /// the node and the revision number, and never reaches the next tick.
-    pub fn start_of(&self, schedule: &str, target: &str, tick_ms: i64) -> i64 {
+    pub fn jittered_start(&self, schedule: &str, target: &str, tick_ms: i64) -> i64 {
         if self.jitter_ms == 0 {
             return tick_ms;
         }
-        let room = self.next(tick_ms).map_or(self.jitter_ms, |next| (next - tick_ms) as u64);
-        let spread = self.jitter_ms.min(room);
+        let interval = self.next(tick_ms).map_or(self.jitter_ms, |next| (next - tick_ms) as u64);
+        let spread = self.jitter_ms.min(interval);
         tick_ms
             + (hash(&[schedule.as_bytes(), target.as_bytes(), &tick_ms.to_le_bytes()])
                 % spread.max(1)) as i64

@@ -8,7 +8,7 @@ use crate::ledger::schedules::{Schedule, Throttle, TimeWindow, WindowStatus};
 const MINUTE: i64 = 60;
 const DAY: i64 = 86_400;
 /// Search horizon in days: one week plus a margin for DST transitions.
-const AHEAD: i64 = 9;
+const HORIZON_DAYS: i64 = 9;
 
 #[derive(Debug)]
 pub(super) struct ScheduleWindows {
@@ -57,7 +57,7 @@ impl ScheduleWindows {
         }
     }
 
-    pub(super) fn view(&self, at_ms: i64) -> WindowStatus {
+    pub(super) fn status(&self, at_ms: i64) -> WindowStatus {
         if self.open.is_empty() && self.closed.is_empty() {
             return WindowStatus::Open { until_ms: i64::MAX };
         }
@@ -78,14 +78,14 @@ impl ScheduleWindows {
         let mut candidates = Vec::new();
         if let Ok(from) = Timestamp::from_second(at) {
             let changes = self.zone.following(from).map(|t| t.timestamp().as_second());
-            for change in changes.take_while(|c| *c <= at + AHEAD * DAY) {
+            for change in changes.take_while(|c| *c <= at + HORIZON_DAYS * DAY) {
                 candidates.push(change);
                 offsets.push(self.offset(change));
             }
         }
         for offset in offsets {
             let today = (at + offset).div_euclid(DAY);
-            for day in today - 1..=today + AHEAD {
+            for day in today - 1..=today + HORIZON_DAYS {
                 for window in self.open.iter().chain(&self.closed) {
                     for minute in [window.from_min, window.to_min] {
                         candidates.push(day * DAY + i64::from(minute) * MINUTE - offset);
@@ -103,7 +103,7 @@ impl ScheduleWindows {
         let at = at_ms.div_euclid(1000);
         let civil = at + self.offset(at);
         schedule
-            .throttle_at
+            .throttle_windows
             .iter()
             .find(|t| contains(&t.window, civil))
             .map_or(schedule.throttle, |t| t.throttle)

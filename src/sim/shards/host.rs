@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use super::cluster::{Cluster, SHARDS};
 use super::process::Pid;
-use super::writers::{Effect, Flight, WRITERS};
+use super::writers::{Effect, InFlightWrite, WRITERS};
 use crate::base::{Error, Status, Token};
-use crate::ledger::routes::ShardRun;
-use crate::shards::{CallAnswer, CallId, CopyProgress, HostCall, Replication, ShardCopy};
+use crate::ledger::routes::ShardRange;
+use crate::shards::{CallId, CallResult, CopyProgress, HostCall, Replication, ShardCopy};
 
 /// A copy target is considered unreachable after this long without a response.
-const SILENCE_US: u64 = 700_000;
+const UNREACHABLE_AFTER_US: u64 = 700_000;
 /// Size of each shard copy.
 const COPY_BYTES: u64 = 50_000_000;
 /// Log bytes per write.
@@ -51,9 +51,9 @@ pub struct Disk {
 #[derive(Debug, Default)]
 pub struct HostGroup {
     /// The epoch, if this host is the primary.
-    pub leads: Option<Token>,
+    pub primary_epoch: Option<Token>,
     /// The connection to the primary, if this host is a replica.
-    follows: Option<Connection>,
+    upstream: Option<Connection>,
     /// On the primary, each replica's acknowledged position and the connection it applies to.
     acked: BTreeMap<Pid, (Connection, u64)>,
 }
@@ -61,7 +61,7 @@ pub struct HostGroup {
 /// A replica's connection to its primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Connection {
-    leader: Pid,
+    primary: Pid,
     epoch: Token,
     number: u64,
 }
@@ -70,17 +70,17 @@ struct Connection {
 #[derive(Debug)]
 pub struct CopyJob {
     copy: ShardCopy,
-    terms: HostTerms,
-    began_us: u64,
+    params: HostParams,
+    started_us: u64,
     /// Source log position up to which the target has acknowledged all data.
     confirmed: Option<u64>,
     /// Send time of the oldest unacknowledged batch.
-    unanswered_us: Option<u64>,
+    oldest_unacked_us: Option<u64>,
 }
 
 /// Performance parameters of the host model.
 #[derive(Clone, Copy, Debug)]
-pub struct HostTerms {
+pub struct HostParams {
     /// Maximum time for a write to reach the log.
     pub write_us: u64,
     /// Duration of a shard copy without concurrent writes.
@@ -88,19 +88,19 @@ pub struct HostTerms {
     /// Interval between copy batches.
     pub batch_us: u64,
     /// Permanent copy lag in bytes, to model writes that outpace the copy.
-    pub behind: u64,
+    pub lag_bytes: u64,
 }
 
-impl Default for HostTerms {
-    fn default() -> HostTerms {
-        HostTerms { write_us: 300, copy_us: 200_000, batch_us: 40_000, behind: 0 }
+impl Default for HostParams {
+    fn default() -> HostParams {
+        HostParams { write_us: 300, copy_us: 200_000, batch_us: 40_000, lag_bytes: 0 }
     }
 }
 
 impl Cluster {
     /// Returns a group's on-disk data for modification, and triggers an invariant check.
     fn disk(&mut self, pid: Pid, group: &str) -> &mut Disk {
-        self.is_changed = true;
+        self.needs_check = true;
         self.machines[pid.machine].disks.entry(group.to_owned()).or_default()
     }
 
@@ -110,8 +110,8 @@ impl Cluster {
 
     /// Kills a process. Non-durable groups lose their unsynced writes.
     pub fn kill(&mut self, machine: usize) {
-        self.note(format_args!("n{} is killed", machine + 1));
-        (self.machines[machine].process, self.is_changed) = (None, true);
+        self.record(format_args!("n{} is killed", machine + 1));
+        (self.machines[machine].process, self.needs_check) = (None, true);
         let durable: Vec<&str> =
             self.table.groups.values().filter(|g| g.durable).map(|g| g.name.as_str()).collect();
         for (group, disk) in &mut self.machines[machine].disks {
@@ -126,130 +126,140 @@ impl Cluster {
         self.machines[pid.machine].disks.get(group).map_or(0, |disk| disk.log.position)
     }
 
-    fn is_heard(&self, from: Pid, to: Pid) -> bool {
-        let mute = |pid: Pid| self.machines[pid.machine].mute_us > self.now_us;
-        !mute(from) && !mute(to)
+    fn can_communicate(&self, from: Pid, to: Pid) -> bool {
+        let is_partitioned =
+            |pid: Pid| self.machines[pid.machine].host_partition_until_us > self.now_us;
+        !is_partitioned(from) && !is_partitioned(to)
     }
 
     /// Sends a message between hosts. It is dropped if either host is partitioned.
-    fn send(&mut self, from: Pid, to: Pid, act: impl FnOnce(&mut Cluster) + 'static) {
-        let way_us = self.between(50, 600);
-        if self.is_heard(from, to) {
-            self.on(to, way_us, act);
+    fn send(&mut self, from: Pid, to: Pid, action: impl FnOnce(&mut Cluster) + 'static) {
+        let delay_us = self.random_between(50, 600);
+        if self.can_communicate(from, to) {
+            self.schedule_on(to, delay_us, action);
         }
     }
 
     pub fn call_host(&mut self, pid: Pid, call: CallId, host_call: HostCall) {
-        let wait_us = self.between(10, 500);
-        self.on(pid, wait_us, move |c| c.run_host_call(pid, call, host_call));
+        let wait_us = self.random_between(10, 500);
+        self.schedule_on(pid, wait_us, move |c| c.run_host_call(pid, call, host_call));
     }
 
     fn run_host_call(&mut self, pid: Pid, call: CallId, host_call: HostCall) {
-        let refused = |status: Status| CallAnswer::Failed(status.into());
-        if self.is_troubled && self.chance(2) {
+        let failure = |status: Status| CallResult::Failed(status.into());
+        if self.is_injecting_faults && self.chance(2) {
             if let HostCall::DropGroup { group } = &host_call {
                 // Model a partial delete.
                 self.disk(pid, group).log.shards = Default::default();
             }
-            let has_limit =
+            let has_timeout =
                 matches!(host_call, HostCall::Lead { .. } | HostCall::CopyFinish { .. });
-            if has_limit && self.chance(50) {
+            if has_timeout && self.chance(50) {
                 // Model a call that hangs.
                 return;
             }
-            return self.answer(pid, call, refused(Status::Timeout));
+            return self.complete_call(pid, call, failure(Status::Timeout));
         }
-        let answer = match host_call {
-            HostCall::Follow { group, leader, epoch, .. } => {
-                let leader = self.machines.iter().find(|machine| machine.name == leader);
-                let leader = leader.and_then(|machine| machine.process.as_ref()).map(|p| p.pid);
+        let result = match host_call {
+            HostCall::Follow { group, primary, epoch, .. } => {
+                let primary = self.machines.iter().find(|machine| machine.name == primary);
+                let primary = primary.and_then(|machine| machine.process.as_ref()).map(|p| p.pid);
                 let disk = self.disk(pid, &group);
                 if disk.epoch > epoch {
-                    refused(Status::Fenced)
-                } else if let Some(leader) = leader {
+                    failure(Status::Fenced)
+                } else if let Some(primary) = primary {
                     disk.epoch = epoch;
-                    let number = self.process_mut(pid).map_or(0, |process| process.next_number());
+                    let number = self.process_mut(pid).map_or(0, |process| process.next_id());
                     if let Some(host) = self.host(pid, &group) {
-                        (host.leads, host.follows) =
-                            (None, Some(Connection { leader, epoch, number }));
+                        (host.primary_epoch, host.upstream) =
+                            (None, Some(Connection { primary, epoch, number }));
                     }
-                    self.send(pid, leader, move |c| c.replicate(leader, &group));
-                    CallAnswer::Done
+                    self.send(pid, primary, move |c| c.replicate(primary, &group));
+                    CallResult::Done
                 } else {
-                    refused(Status::Unavailable)
+                    failure(Status::Unavailable)
                 }
             }
             HostCall::Lead { group, epoch, timeout_ms } => {
                 let disk = self.disk(pid, &group);
                 if disk.epoch > epoch {
-                    return self.answer(pid, call, refused(Status::Fenced));
+                    return self.complete_call(pid, call, failure(Status::Fenced));
                 }
                 (disk.epoch, disk.source) = (epoch, epoch);
                 let position = disk.log.position;
                 let Some(host) = self.host(pid, &group) else { return };
-                if host.leads != Some(epoch) {
-                    (host.leads, host.follows) = (Some(epoch), None);
+                if host.primary_epoch != Some(epoch) {
+                    (host.primary_epoch, host.upstream) = (Some(epoch), None);
                     host.acked.clear();
                 }
                 self.replicate(pid, &group);
-                return self.answer_when(pid, call, timeout_ms * 1_000, move |c| {
-                    let confirmed = c.confirmed(pid, &group)? >= position;
-                    confirmed.then_some(CallAnswer::Done)
+                return self.complete_when(pid, call, timeout_ms * 1_000, move |c| {
+                    let confirmed = c.confirmed_position(pid, &group)? >= position;
+                    confirmed.then_some(CallResult::Done)
                 });
             }
-            HostCall::Replication { group, members } => {
+            HostCall::Replication { group, replicas } => {
                 self.replicate(pid, &group);
                 let position = self.position(pid, &group);
-                let acked = members.iter().map(|member| self.acked(pid, &group, member)).collect();
-                CallAnswer::Replication(Replication { position, acked })
+                let acked = replicas
+                    .iter()
+                    .map(|replica| self.acked_position(pid, &group, replica))
+                    .collect();
+                CallResult::Replication(Replication { position, acked })
             }
             HostCall::CopyBegin(copy) => {
-                let (id, began_us) = (copy.id, self.now_us);
-                let (confirmed, unanswered_us) = (None, None);
-                let job = CopyJob { copy, terms: self.terms, began_us, confirmed, unanswered_us };
+                let (id, started_us) = (copy.id, self.now_us);
+                let (confirmed, oldest_unacked_us) = (None, None);
+                let job = CopyJob {
+                    copy,
+                    params: self.host_params,
+                    started_us,
+                    confirmed,
+                    oldest_unacked_us,
+                };
                 if let Some(process) = self.process_mut(pid) {
                     process.copies.insert(id, job);
                 }
-                self.copy_on(pid, id, began_us);
-                CallAnswer::Done
+                self.send_batches(pid, id, started_us);
+                CallResult::Done
             }
             HostCall::CopyPoll(copy) => self.copy_progress(pid, copy.id),
             HostCall::CopyFinish { copy, position, timeout_ms } => {
                 self.send_batch(pid, copy.id);
-                let mut again_us = self.now_us + 20_000;
-                return self.answer_when(pid, call, timeout_ms * 1_000, move |c| {
-                    if c.now_us >= again_us {
-                        again_us = c.now_us + 20_000;
+                let mut resend_at_us = self.now_us + 20_000;
+                return self.complete_when(pid, call, timeout_ms * 1_000, move |c| {
+                    if c.now_us >= resend_at_us {
+                        resend_at_us = c.now_us + 20_000;
                         c.send_batch(pid, copy.id);
                     }
                     let job = c.process(pid)?.copies.get(&copy.id)?;
                     let has_all = job.confirmed.is_some_and(|confirmed| confirmed >= position);
-                    let complete =
-                        c.now_us - job.began_us >= job.terms.copy_us && job.terms.behind == 0;
-                    (has_all && complete).then_some(CallAnswer::Done)
+                    let complete = c.now_us - job.started_us >= job.params.copy_us
+                        && job.params.lag_bytes == 0;
+                    (has_all && complete).then_some(CallResult::Done)
                 });
             }
             HostCall::CopyCancel(copy) => {
                 if let Some(process) = self.process_mut(pid) {
                     process.copies.remove(&copy.id);
                 }
-                CallAnswer::Done
+                CallResult::Done
             }
-            HostCall::Unpark { runs } => {
-                self.unpark(pid, &runs);
-                CallAnswer::Done
+            HostCall::Unpark { ranges } => {
+                self.unpark(pid, &ranges);
+                CallResult::Done
             }
-            HostCall::DropShards { group, runs, upto } => {
-                if self.process(pid).and_then(|p| p.hosts.get(&group)?.leads).is_none() {
-                    refused(Status::NotHolder)
+            HostCall::DropShards { group, ranges, upto } => {
+                if self.process(pid).and_then(|p| p.hosts.get(&group)?.primary_epoch).is_none() {
+                    failure(Status::NotHolder)
                 } else {
                     self.append(pid, &group, |log| {
-                        for shard in runs.iter().flat_map(|run| run.shards()) {
+                        for shard in ranges.iter().flat_map(|range| range.shards()) {
                             let data = &mut log.shards[shard as usize];
                             data.take_if(|data| data.origin <= upto);
                         }
                     });
-                    CallAnswer::Done
+                    CallResult::Done
                 }
             }
             HostCall::DropGroup { group } => {
@@ -257,10 +267,10 @@ impl Cluster {
                 if let Some(process) = self.process_mut(pid) {
                     process.hosts.remove(&group);
                 }
-                CallAnswer::Done
+                CallResult::Done
             }
         };
-        self.answer(pid, call, answer);
+        self.complete_call(pid, call, result);
     }
 
     // ---- replication ---------------------------------------------------------------------------
@@ -277,11 +287,11 @@ impl Cluster {
     }
 
     fn sync(&mut self, pid: Pid, group: &str, log: Log) {
-        let (delay_us, name) = (self.between(1_000, 200_000), group.to_owned());
+        let (delay_us, name) = (self.random_between(1_000, 200_000), group.to_owned());
         if self.table.group(group).is_some_and(|group| group.durable) {
             self.disk(pid, group).synced = log;
         } else {
-            self.on(pid, delay_us, move |c| {
+            self.schedule_on(pid, delay_us, move |c| {
                 if let Some(disk) = c.machines[pid.machine].disks.get_mut(&name) {
                     disk.synced = log;
                 }
@@ -291,25 +301,27 @@ impl Cluster {
 
     /// Sends the log to every replica that follows this primary.
     fn replicate(&mut self, pid: Pid, group: &str) {
-        let Some(epoch) = self.process(pid).and_then(|p| p.hosts.get(group)?.leads) else { return };
+        let Some(epoch) = self.process(pid).and_then(|p| p.hosts.get(group)?.primary_epoch) else {
+            return;
+        };
         let log = self.machines[pid.machine].disks.get(group).map_or(Log::default(), |d| d.log);
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-        let followers = processes.filter_map(|process| {
-            let connection = process.hosts.get(group)?.follows?;
-            let is_mine = connection.leader == pid && connection.epoch == epoch;
-            is_mine.then_some((process.pid, connection))
+        let replicas = processes.filter_map(|process| {
+            let connection = process.hosts.get(group)?.upstream?;
+            let is_connected = connection.primary == pid && connection.epoch == epoch;
+            is_connected.then_some((process.pid, connection))
         });
-        for (to, connection) in followers.collect::<Vec<_>>() {
+        for (to, connection) in replicas.collect::<Vec<_>>() {
             let group = group.to_owned();
             self.send(pid, to, move |c| c.receive(to, group, connection, log));
         }
     }
 
     fn receive(&mut self, pid: Pid, group: String, connection: Connection, log: Log) {
-        if self.process(pid).and_then(|p| p.hosts.get(&group)?.follows) != Some(connection) {
+        if self.process(pid).and_then(|p| p.hosts.get(&group)?.upstream) != Some(connection) {
             return;
         }
-        let Connection { leader: from, epoch, .. } = connection;
+        let Connection { primary: from, epoch, .. } = connection;
         let disk = self.disk(pid, &group);
         if disk.source != epoch || log.position > disk.log.position {
             (disk.log, disk.source) = (log, epoch);
@@ -318,65 +330,76 @@ impl Cluster {
         let position = self.position(pid, &group);
         self.send(pid, from, move |c| {
             if let Some(host) = c.host(from, &group)
-                && host.leads == Some(epoch)
+                && host.primary_epoch == Some(epoch)
             {
                 let acked = host.acked.entry(pid).or_insert((connection, position));
                 let before = if acked.0 == connection { acked.1 } else { 0 };
                 *acked = (connection, position.max(before));
             }
-            c.settle(from, &group);
+            c.complete_writes(from, &group);
         });
     }
 
     /// Returns the position that a replica has acknowledged on its current connection.
-    fn acked(&self, pid: Pid, group: &str, member: &str) -> u64 {
-        let machine = self.machines.iter().find(|machine| machine.name == member);
-        let process = machine.filter(|machine| machine.stopped_us <= self.now_us);
+    fn acked_position(&self, pid: Pid, group: &str, replica: &str) -> u64 {
+        let machine = self.machines.iter().find(|machine| machine.name == replica);
+        let process = machine.filter(|machine| machine.paused_until_us <= self.now_us);
         let Some(to) = process.and_then(|machine| machine.process.as_ref()) else { return 0 };
         let host = self.process(pid).and_then(|process| process.hosts.get(group));
         let acked = host.and_then(|host| host.acked.get(&to.pid));
-        let present = to.hosts.get(group).and_then(|host| host.follows);
-        let acked = acked.filter(|(connection, _)| present == Some(*connection));
-        if self.is_heard(pid, to.pid) { acked.map_or(0, |(_, position)| *position) } else { 0 }
+        let current_connection = to.hosts.get(group).and_then(|host| host.upstream);
+        let acked = acked.filter(|(connection, _)| current_connection == Some(*connection));
+        if self.can_communicate(pid, to.pid) {
+            acked.map_or(0, |(_, position)| *position)
+        } else {
+            0
+        }
     }
 
     /// Returns the highest position acknowledged by every replica in the driver's ack set, or
     /// `None` if no write may be acknowledged.
-    pub fn confirmed(&self, pid: Pid, group: &str) -> Option<u64> {
+    pub fn confirmed_position(&self, pid: Pid, group: &str) -> Option<u64> {
         let acks = self.process(pid)?.driver.ack_set(group)?;
-        Some(acks.iter().map(|member| self.acked(pid, group, member)).min().unwrap_or(u64::MAX))
+        Some(
+            acks.iter()
+                .map(|replica| self.acked_position(pid, group, replica))
+                .min()
+                .unwrap_or(u64::MAX),
+        )
     }
 
     // ---- copies --------------------------------------------------------------------------------
 
-    fn copy_progress(&self, pid: Pid, id: u64) -> CallAnswer {
+    fn copy_progress(&self, pid: Pid, id: u64) -> CallResult {
         let Some(job) = self.process(pid).and_then(|process| process.copies.get(&id)) else {
-            return CallAnswer::Failed(Error::new(Status::Misuse, "no such copy"));
+            return CallResult::Failed(Error::new(Status::Misuse, "no such copy"));
         };
-        let passed_us = self.now_us - job.began_us;
-        let part_us = u128::from(passed_us.min(job.terms.copy_us));
-        let done = (u128::from(COPY_BYTES) * part_us / u128::from(job.terms.copy_us)) as u64;
+        let elapsed_us = self.now_us - job.started_us;
+        let part_us = u128::from(elapsed_us.min(job.params.copy_us));
+        let done = (u128::from(COPY_BYTES) * part_us / u128::from(job.params.copy_us)) as u64;
         let position = self.position(pid, &job.copy.from);
         let written = position.saturating_sub(job.confirmed.unwrap_or(0)) * WRITE_BYTES;
-        let since_us = job.unanswered_us.unwrap_or(self.now_us);
+        let since_us = job.oldest_unacked_us.unwrap_or(self.now_us);
         // Concurrent writes add to the bytes copied, so the copy keeps reporting progress.
-        let again = if job.terms.behind > 0 { passed_us } else { 0 };
-        CallAnswer::Copy(CopyProgress {
-            done: done + again,
+        let recopied = if job.params.lag_bytes > 0 { elapsed_us } else { 0 };
+        CallResult::Copy(CopyProgress {
+            done: done + recopied,
             total: COPY_BYTES,
             lag: COPY_BYTES - done
-                + job.terms.behind
+                + job.params.lag_bytes
                 + if done == COPY_BYTES { written } else { 0 },
-            reachable: self.now_us - since_us < SILENCE_US,
+            reachable: self.now_us - since_us < UNREACHABLE_AFTER_US,
         })
     }
 
-    /// Sends batches periodically until the copy that started at `began_us` stops.
-    fn copy_on(&mut self, pid: Pid, id: u64, began_us: u64) {
+    /// Sends batches periodically until the copy that started at `started_us` stops.
+    fn send_batches(&mut self, pid: Pid, id: u64, started_us: u64) {
         let job = self.process(pid).and_then(|process| process.copies.get(&id));
-        if job.is_some_and(|job| job.began_us == began_us) {
+        if job.is_some_and(|job| job.started_us == started_us) {
             self.send_batch(pid, id);
-            self.on(pid, self.terms.batch_us, move |c| c.copy_on(pid, id, began_us));
+            self.schedule_on(pid, self.host_params.batch_us, move |c| {
+                c.send_batches(pid, id, started_us)
+            });
         }
     }
 
@@ -384,9 +407,9 @@ impl Cluster {
     fn send_batch(&mut self, pid: Pid, id: u64) {
         let now_us = self.now_us;
         let Some(process) = self.process_mut(pid) else { return };
-        let number = process.next_number();
+        let number = process.next_id();
         let Some(job) = process.copies.get_mut(&id) else { return };
-        job.unanswered_us.get_or_insert(now_us);
+        job.oldest_unacked_us.get_or_insert(now_us);
         let copy = job.copy.clone();
         let log =
             self.machines[pid.machine].disks.get(&copy.from).map_or(Log::default(), |d| d.log);
@@ -394,11 +417,11 @@ impl Cluster {
         let Some(to) = target.and_then(|m| m.process.as_ref()).map(|process| process.pid) else {
             return;
         };
-        self.send(pid, to, move |c| c.take_batch(to, pid, number, &copy, log));
+        self.send(pid, to, move |c| c.receive_batch(to, pid, number, &copy, log));
     }
 
     /// Applies a batch at the target. It is acknowledged to the source once it is replicated.
-    fn take_batch(&mut self, pid: Pid, from: Pid, number: u64, copy: &ShardCopy, log: Log) {
+    fn receive_batch(&mut self, pid: Pid, from: Pid, number: u64, copy: &ShardCopy, log: Log) {
         let now_us = self.now_us;
         let Some(process) = self.process_mut(pid) else { return };
         // A real connection delivers batches in order, so drop any that was overtaken.
@@ -411,30 +434,31 @@ impl Cluster {
         {
             return;
         }
-        let former = known.is_some_and(|(latest, ..)| latest > copy.epoch);
-        assert!(!former, "a deposed primary of {} is still copying", copy.from);
+        let is_stale_source = known.is_some_and(|(latest, ..)| latest > copy.epoch);
+        assert!(!is_stale_source, "a deposed primary of {} is still copying", copy.from);
         process.batches.insert(copy.id, (copy.epoch, from, number));
-        let (id, runs): (u64, Vec<ShardRun>) = (copy.id, copy.runs.clone());
-        let position = self.append(pid, &copy.to, move |own| {
-            for shard in runs.iter().flat_map(|run| run.shards()).map(|shard| shard as usize) {
+        let (id, ranges): (u64, Vec<ShardRange>) = (copy.id, copy.ranges.clone());
+        let position = self.append(pid, &copy.to, move |target_log| {
+            for shard in ranges.iter().flat_map(|range| range.shards()).map(|shard| shard as usize)
+            {
                 let writes = log.shards[shard].unwrap_or_default().writes;
-                own.shards[shard] = Some(ShardData { origin: id, writes });
+                target_log.shards[shard] = Some(ShardData { origin: id, writes });
             }
         });
         let effect = Effect::Batch { id, source: from, upto: log.position };
-        self.fly(
+        self.add_in_flight(
             pid,
             &copy.to,
-            Flight { effect, epoch: copy.target_epoch, position: Some(position) },
+            InFlightWrite { effect, epoch: copy.target_epoch, position: Some(position) },
         );
     }
 
     /// Sends the target's acknowledgement of a batch to the source.
-    pub fn batch_confirmed(&mut self, target: Pid, source: Pid, id: u64, upto: u64) {
+    pub fn acknowledge_batch(&mut self, target: Pid, source: Pid, id: u64, upto: u64) {
         self.send(target, source, move |c| {
             let Some(process) = c.process_mut(source) else { return };
             if let Some(job) = process.copies.get_mut(&id) {
-                (job.confirmed, job.unanswered_us) = (job.confirmed.max(Some(upto)), None);
+                (job.confirmed, job.oldest_unacked_us) = (job.confirmed.max(Some(upto)), None);
             }
         });
     }

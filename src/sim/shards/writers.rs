@@ -1,23 +1,23 @@
 //! Clients that write to shards through each process's routing table and gates.
 
 use super::cluster::{Cluster, SHARDS};
-use super::process::{Pid, ShardWord};
+use super::process::{Pid, ShardAccess};
 use crate::base::{Rng, Token};
-use crate::ledger::routes::ShardRun;
+use crate::ledger::routes::ShardRange;
 
 /// Number of writers. Each assigns its own sequence numbers per shard.
 pub const WRITERS: usize = 3;
 /// Maximum number of attempts to reach a shard's primary.
-const ATTEMPTS: u32 = 6;
+const MAX_ATTEMPTS: u32 = 6;
 /// Timeout after which a host abandons an unreplicated write.
-const PATIENCE_US: u64 = 1_500_000;
+const WRITE_TIMEOUT_US: u64 = 1_500_000;
 
 /// A client's write.
 #[derive(Clone, Copy, Debug)]
 pub struct Write {
     pub shard: u32,
     pub writer: usize,
-    pub number: u32,
+    pub seq: u32,
     /// Number of send attempts so far.
     attempts: u32,
 }
@@ -36,7 +36,7 @@ pub enum Effect {
 
 /// A write in flight.
 #[derive(Clone, Copy, Debug)]
-pub struct Flight {
+pub struct InFlightWrite {
     pub effect: Effect,
     pub epoch: Token,
     /// Log position, once the write has been appended.
@@ -44,49 +44,49 @@ pub struct Flight {
 }
 
 impl Cluster {
-    /// Generates writes for the rest of the run, about one per writer every `pause_us`.
-    pub fn write_on(&mut self, pause_us: u64) {
+    /// Generates writes for the rest of the run, about one per writer every `interval_us`.
+    pub fn start_writers(&mut self, interval_us: u64) {
         let mut shard = self.rng.below(u64::from(SHARDS)) as u32;
         // Bias writes towards shards that are migrating.
-        let moving = self.table.moves.values().flat_map(|row| row.runs()).next().copied();
-        if let Some(run) = moving.filter(|_| self.chance(50)) {
-            shard = run.first;
+        let migrating = self.table.migrations.values().flat_map(|row| row.ranges()).next().copied();
+        if let Some(range) = migrating.filter(|_| self.chance(50)) {
+            shard = range.first;
         }
         if self.table.owner(shard).is_some_and(|owner| owner != 0) {
             self.write(shard);
         }
-        let wait_us = self.between(1, 2 * pause_us / WRITERS as u64);
-        self.later(wait_us, move |c| c.write_on(pause_us));
+        let wait_us = self.random_between(1, 2 * interval_us / WRITERS as u64);
+        self.schedule(wait_us, move |c| c.start_writers(interval_us));
     }
 
     /// Sends one write to a shard.
     pub fn write(&mut self, shard: u32) {
         let writer = self.rng.below(WRITERS as u64) as usize;
-        let number = &mut self.checks.written[shard as usize][writer];
-        *number += 1;
-        let write = Write { shard, writer, number: *number, attempts: 0 };
+        let seq = &mut self.checks.written[shard as usize][writer];
+        *seq += 1;
+        let write = Write { shard, writer, seq: *seq, attempts: 0 };
         self.send_write(write);
     }
 
     /// Looks up the shard's primary on a random process, and sends the write there.
     fn send_write(&mut self, write: Write) {
-        if write.attempts >= ATTEMPTS {
+        if write.attempts >= MAX_ATTEMPTS {
             return;
         }
         let write = Write { attempts: write.attempts + 1, ..write };
-        let asked = self.rng.below(self.machines.len() as u64) as usize;
-        let process = self.machines[asked].process.as_ref();
-        let leader = process.and_then(|process| {
+        let lookup_machine = self.rng.below(self.machines.len() as u64) as usize;
+        let process = self.machines[lookup_machine].process.as_ref();
+        let primary = process.and_then(|process| {
             let (driver, table) = (&process.driver, process.driver.table());
             let group = table.groups.get(&table.owner(write.shard)?)?;
-            Some(driver.leader(&group.name)?.node.clone())
+            Some(driver.primary(&group.name)?.node.clone())
         });
-        let machine = self.machines.iter().find(|machine| Some(&machine.name) == leader.as_ref());
+        let machine = self.machines.iter().find(|machine| Some(&machine.name) == primary.as_ref());
         let to = machine.and_then(|machine| machine.process.as_ref()).map(|process| process.pid);
-        let way_us = self.between(50, 500);
+        let delay_us = self.random_between(50, 500);
         match to {
-            Some(pid) => self.on(pid, way_us, move |c| c.enter(pid, write)),
-            None => self.later(50_000, move |c| c.send_write(write)),
+            Some(pid) => self.schedule_on(pid, delay_us, move |c| c.enter(pid, write)),
+            None => self.schedule(50_000, move |c| c.send_write(write)),
         }
     }
 
@@ -95,93 +95,101 @@ impl Cluster {
     fn enter(&mut self, pid: Pid, write: Write) {
         let now_us = self.now_us;
         let Some(process) = self.process_mut(pid) else { return };
-        let group = match process.word(write.shard) {
-            ShardWord::Frozen => return process.parked.push(write),
-            ShardWord::Open(group) if process.is_open(group, now_us) => group.to_owned(),
-            ShardWord::Open(_) | ShardWord::Away => {
-                return self.later(20_000, move |c| c.send_write(write));
+        let group = match process.shard_access(write.shard) {
+            ShardAccess::Frozen => return process.parked.push(write),
+            ShardAccess::Open(group) if process.is_open(group, now_us) => group.to_owned(),
+            ShardAccess::Open(_) | ShardAccess::Remote => {
+                return self.schedule(20_000, move |c| c.send_write(write));
             }
         };
         let Some(epoch) = process.open_epoch(&group, now_us) else { return };
-        self.checks.admitted(&self.table, write.shard);
-        let flight = Flight { effect: Effect::Client(write), epoch, position: None };
-        let id = self.fly(pid, &group, flight);
+        self.checks.check_admission(&self.table, write.shard);
+        let in_flight_write =
+            InFlightWrite { effect: Effect::Client(write), epoch, position: None };
+        let id = self.add_in_flight(pid, &group, in_flight_write);
         // Model the delay between admission and the log append.
-        let most_us = if self.chance(10) { 60_000 } else { 0 }.max(self.terms.write_us);
-        let work_us = self.between(10, most_us);
-        self.on(pid, work_us, move |c| c.land(pid, &group, id));
+        let max_us = if self.chance(10) { 60_000 } else { 0 }.max(self.host_params.write_us);
+        let work_us = self.random_between(10, max_us);
+        self.schedule_on(pid, work_us, move |c| c.append_write(pid, &group, id));
     }
 
     /// Registers an in-flight write and returns its ID.
-    pub fn fly(&mut self, pid: Pid, group: &str, flight: Flight) -> u64 {
+    pub fn add_in_flight(&mut self, pid: Pid, group: &str, in_flight_write: InFlightWrite) -> u64 {
         let name = group.to_owned();
         let Some(process) = self.process_mut(pid) else { return 0 };
-        let id = process.next_number();
-        process.gates.entry(name.clone()).or_default().flights.insert(id, flight);
-        let patience_us = self.terms.write_us.max(PATIENCE_US);
-        self.on(pid, patience_us, move |c| {
+        let id = process.next_id();
+        process.gates.entry(name.clone()).or_default().in_flight.insert(id, in_flight_write);
+        let timeout_us = self.host_params.write_us.max(WRITE_TIMEOUT_US);
+        self.schedule_on(pid, timeout_us, move |c| {
             if let Some(gate) = c.process_mut(pid).and_then(|process| process.gates.get_mut(&name))
             {
-                gate.flights.remove(&id);
+                gate.in_flight.remove(&id);
             }
         });
-        self.settle(pid, group);
+        self.complete_writes(pid, group);
         id
     }
 
     /// Appends a write to the log, if this host is still the group's primary.
-    fn land(&mut self, pid: Pid, group: &str, id: u64) {
+    fn append_write(&mut self, pid: Pid, group: &str, id: u64) {
         let Some(process) = self.process(pid) else { return };
-        let leads = process.hosts.get(group).and_then(|host| host.leads);
-        let flight = process.gates.get(group).and_then(|gate| gate.flights.get(&id)).copied();
-        let Some(Flight { effect: Effect::Client(write), epoch, .. }) = flight else { return };
-        if leads != Some(epoch) {
+        let primary_epoch = process.hosts.get(group).and_then(|host| host.primary_epoch);
+        let in_flight_write =
+            process.gates.get(group).and_then(|gate| gate.in_flight.get(&id)).copied();
+        let Some(InFlightWrite { effect: Effect::Client(write), epoch, .. }) = in_flight_write
+        else {
+            return;
+        };
+        if primary_epoch != Some(epoch) {
             return;
         }
         let position = self.append(pid, group, |log| {
             let data = log.shards[write.shard as usize].get_or_insert_default();
             let latest = &mut data.writes[write.writer];
-            *latest = write.number.max(*latest);
+            *latest = write.seq.max(*latest);
         });
         let gate = self.process_mut(pid).and_then(|process| process.gates.get_mut(group));
-        if let Some(flight) = gate.and_then(|gate| gate.flights.get_mut(&id)) {
-            flight.position = Some(position);
+        if let Some(in_flight_write) = gate.and_then(|gate| gate.in_flight.get_mut(&id)) {
+            in_flight_write.position = Some(position);
         }
-        self.settle(pid, group);
+        self.complete_writes(pid, group);
     }
 
     /// Completes the writes that every replica in the ack set has confirmed. A write is
     /// acknowledged only if the lease of its epoch is still valid.
-    pub fn settle(&mut self, pid: Pid, group: &str) {
+    pub fn complete_writes(&mut self, pid: Pid, group: &str) {
         let now_us = self.now_us;
-        let Some(confirmed) = self.confirmed(pid, group) else { return };
+        let Some(confirmed) = self.confirmed_position(pid, group) else { return };
         let Some(process) = self.process_mut(pid) else { return };
-        let held = process.open_epoch(group, now_us);
+        let open_epoch = process.open_epoch(group, now_us);
         let Some(gate) = process.gates.get_mut(group) else { return };
-        let mut ended = Vec::new();
-        gate.flights.retain(|_, flight| {
-            let is_over = flight.position.is_some_and(|position| position <= confirmed);
-            if is_over && held == Some(flight.epoch) {
-                ended.push(flight.effect);
+        let mut completed = Vec::new();
+        gate.in_flight.retain(|_, in_flight_write| {
+            let is_replicated =
+                in_flight_write.position.is_some_and(|position| position <= confirmed);
+            if is_replicated && open_epoch == Some(in_flight_write.epoch) {
+                completed.push(in_flight_write.effect);
             }
-            !is_over
+            !is_replicated
         });
-        self.is_changed |= !ended.is_empty();
-        for effect in ended {
+        self.needs_check |= !completed.is_empty();
+        for effect in completed {
             match effect {
-                Effect::Client(write) => self.checks.acknowledged(write, now_us),
-                Effect::Batch { id, source, upto } => self.batch_confirmed(pid, source, id, upto),
+                Effect::Client(write) => self.checks.record_ack(write, now_us),
+                Effect::Batch { id, source, upto } => self.acknowledge_batch(pid, source, id, upto),
             }
         }
     }
 
     /// Retries the parked writes to these shards.
-    pub fn unpark(&mut self, pid: Pid, runs: &[ShardRun]) {
+    pub fn unpark(&mut self, pid: Pid, ranges: &[ShardRange]) {
         let Some(process) = self.process_mut(pid) else { return };
-        let is_free = |write: &Write| runs.iter().any(|run| run.shards().contains(&write.shard));
-        let (free, parked) = std::mem::take(&mut process.parked).into_iter().partition(is_free);
+        let is_unparked =
+            |write: &Write| ranges.iter().any(|range| range.shards().contains(&write.shard));
+        let (unparked, parked) =
+            std::mem::take(&mut process.parked).into_iter().partition(is_unparked);
         process.parked = parked;
-        let free: Vec<Write> = free;
-        free.into_iter().for_each(|write| self.enter(pid, write));
+        let unparked: Vec<Write> = unparked;
+        unparked.into_iter().for_each(|write| self.enter(pid, write));
     }
 }

@@ -67,7 +67,7 @@ impl WalFrameKind {
 pub(super) struct SegmentHeader {
     pub number: u64,
     pub salt: u64,
-    pub disk: u128,
+    pub disk_id: u128,
     pub size: u64,
 }
 
@@ -79,7 +79,7 @@ impl SegmentHeader {
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&self.number.to_le_bytes());
         out.extend_from_slice(&self.salt.to_le_bytes());
-        out.extend_from_slice(&self.disk.to_le_bytes());
+        out.extend_from_slice(&self.disk_id.to_le_bytes());
         out.extend_from_slice(&self.size.to_le_bytes());
         out.resize(SEGMENT_HEADER, 0);
         let crc = SegmentHeader::checksum(&out);
@@ -108,14 +108,17 @@ impl SegmentHeader {
         if u32_at(bytes, 8) != VERSION {
             return Err(Error::new(
                 Status::DataVersion,
-                format!("unsupported log version {}; this release reads version {VERSION}", u32_at(bytes, 8)),
+                format!(
+                    "unsupported log version {}; this release reads version {VERSION}",
+                    u32_at(bytes, 8)
+                ),
             ));
         }
-        let disk = u128::from(u64_at(bytes, 32)) | u128::from(u64_at(bytes, 40)) << 64;
+        let disk_id = u128::from(u64_at(bytes, 32)) | u128::from(u64_at(bytes, 40)) << 64;
         Ok(SegmentHeader {
             number: u64_at(bytes, 16),
             salt: u64_at(bytes, 24),
-            disk,
+            disk_id,
             size: u64_at(bytes, 48),
         })
     }
@@ -154,7 +157,7 @@ fn frame_checksum(salt: u64, position: u64, header: &[u8], body: &[u8]) -> u32 {
 
 /// Encodes a frame into `out`. The frame is valid only at offset `position` of the segment with
 /// this `salt`.
-pub(super) fn put_frame(out: &mut Vec<u8>, salt: u64, position: u64, frame: &WalFrame<'_>) {
+pub(super) fn encode_frame(out: &mut Vec<u8>, salt: u64, position: u64, frame: &WalFrame<'_>) {
     let start = out.len();
     out.extend_from_slice(&(frame.body.len() as u32).to_le_bytes());
     out.extend_from_slice(&[0; 4]);
@@ -175,7 +178,7 @@ pub(super) fn body_length(header: &[u8]) -> usize {
 
 /// Returns the frame at segment offset `position`, if it is complete and valid. `bytes` holds the
 /// segment's contents starting at offset `from`.
-pub(super) fn get_frame(
+pub(super) fn decode_frame(
     bytes: &[u8],
     from: usize,
     salt: u64,
@@ -212,7 +215,7 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let mut out = vec![0; 8];
-        put_frame(
+        encode_frame(
             &mut out,
             5,
             8,
@@ -230,31 +233,31 @@ mod tests {
     }
 
     #[test]
-    fn another_salt_another_place_or_a_flipped_bit_is_no_frame() {
+    fn wrong_salt_wrong_offset_or_bit_flip_invalidates_a_frame() {
         // Cover every padding length.
         for body in (0..=8).map(|length| &b"12345678"[..length]) {
             let mut out = vec![0; 16];
-            put_frame(
+            encode_frame(
                 &mut out,
                 5,
                 16,
                 &WalFrame { kind: WalFrameKind::Entry, group: 16, round: 1, index: 1, body },
             );
-            assert_eq!(get_frame(&out, 0, 5, 16).unwrap().body, body);
-            assert!(get_frame(&out, 0, 6, 16).is_none());
-            assert!(get_frame(&out[8..], 0, 5, 8).is_none());
-            assert!(get_frame(&out[..out.len() - 1], 0, 5, 16).is_none());
+            assert_eq!(decode_frame(&out, 0, 5, 16).unwrap().body, body);
+            assert!(decode_frame(&out, 0, 6, 16).is_none());
+            assert!(decode_frame(&out[8..], 0, 5, 8).is_none());
+            assert!(decode_frame(&out[..out.len() - 1], 0, 5, 16).is_none());
             for bit in 16 * 8..out.len() * 8 {
                 let mut bad = out.clone();
                 bad[bit / 8] ^= 1 << (bit % 8);
-                assert!(get_frame(&bad, 0, 5, 16).is_none(), "bit {bit} of {body:?}");
+                assert!(decode_frame(&bad, 0, 5, 16).is_none(), "bit {bit} of {body:?}");
             }
         }
     }
 
     #[test]
-    fn a_header_says_what_is_wrong_with_it() {
-        let header = SegmentHeader { number: 7, salt: 8, disk: 9 << 70, size: 65_536 };
+    fn header_distinguishes_corruption_from_a_newer_version() {
+        let header = SegmentHeader { number: 7, salt: 8, disk_id: 9 << 70, size: 65_536 };
         let bytes = header.encode();
         assert_eq!(SegmentHeader::decode(&bytes).unwrap(), header);
         for bit in 0..bytes.len() * 8 {

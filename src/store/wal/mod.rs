@@ -27,7 +27,7 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use self::frame::{SEGMENT_HEADER, WalFrame, WalFrameKind, frame_size, get_frame, put_frame};
+use self::frame::{SEGMENT_HEADER, WalFrame, WalFrameKind, decode_frame, encode_frame, frame_size};
 use self::segment::{Segment, SegmentFactory, SegmentSlot};
 use super::disk::Disk;
 use super::{LogStore, SyncTimes, lock};
@@ -46,24 +46,24 @@ const OVERHEAD: usize = SEGMENT_HEADER + 6 * frame::FRAME_HEADER + 16;
 const RECORD_MAX: usize = 9 << 20;
 
 /// Approximate size of each read when scanning entries, in bytes.
-const READ_AT_ONCE: usize = 1 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
 struct EntryLocation {
     /// Segment number, relative to [`Wal::base`].
     segment: u32,
-    at: u32,
+    offset: u32,
 }
 
 /// A [`LogStore`] backed by segment files in one directory.
 #[derive(Debug)]
 pub struct Wal {
     factory: Arc<SegmentFactory>,
-    salts: Salts,
+    salts: SaltRng,
     /// Live segments, oldest first. Never empty. The last is the active segment, which takes
     /// writes.
     segments: VecDeque<Segment>,
-    /// Segment numbers in `places` are relative to this number.
+    /// Segment numbers in `locations` are relative to this number.
     base: u64,
     /// Offset of the next write in the active segment.
     position: u64,
@@ -75,17 +75,17 @@ pub struct Wal {
     unsynced: bool,
     /// Whether the marker for the last sync has yet to be written.
     unmarked: bool,
-    places: VecDeque<EntryLocation>,
+    locations: VecDeque<EntryLocation>,
     first: u64,
     buffer: Vec<u8>,
-    dead: Option<Error>,
+    failure: Option<Error>,
     sync_times: Arc<SyncTimes>,
 }
 
 /// RNG for segment salts.
-struct Salts(Box<dyn Rng>);
+struct SaltRng(Box<dyn Rng>);
 
-impl std::fmt::Debug for Salts {
+impl std::fmt::Debug for SaltRng {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Salts")
     }
@@ -102,16 +102,17 @@ impl Wal {
         segment_bytes: u64,
         mut rng: Box<dyn Rng>,
     ) -> Result<Wal> {
-        let workshop = Arc::new(SegmentFactory {
+        let factory = Arc::new(SegmentFactory {
             disk,
             disk_id,
             size: segment_bytes,
             slot: Default::default(),
         });
-        let first = workshop.make(&mut SegmentSlot::default(), 1, rng.next_u64(), segment_bytes)?;
+        let first =
+            factory.create(&mut SegmentSlot::default(), 1, rng.next_u64(), segment_bytes)?;
         Ok(Wal {
-            factory: workshop,
-            salts: Salts(rng),
+            factory,
+            salts: SaltRng(rng),
             segments: VecDeque::from([first]),
             base: 1,
             position: SEGMENT_HEADER as u64,
@@ -119,10 +120,10 @@ impl Wal {
             group: None,
             unsynced: false,
             unmarked: false,
-            places: VecDeque::new(),
+            locations: VecDeque::new(),
             first: 1,
             buffer: Vec::new(),
-            dead: None,
+            failure: None,
             sync_times: Arc::default(),
         })
     }
@@ -132,19 +133,20 @@ impl Wal {
         &self.sync_times
     }
 
-    fn alive(&self) -> Result<()> {
-        match &self.dead {
+    fn check_usable(&self) -> Result<()> {
+        match &self.failure {
             None => Ok(()),
-            Some(cause) => {
-                Err(Error::new(Status::Poisoned, format!("the log is unusable: {}", cause.message()))
-                    .with_errno(cause.os_errno()))
-            }
+            Some(cause) => Err(Error::new(
+                Status::Poisoned,
+                format!("the log is unusable: {}", cause.message()),
+            )
+            .with_errno(cause.os_errno())),
         }
     }
 
     /// Poisons the log permanently.
-    fn die(&mut self, error: Error) -> Error {
-        self.dead.get_or_insert_with(|| error.clone());
+    fn poison(&mut self, error: Error) -> Error {
+        self.failure.get_or_insert_with(|| error.clone());
         error
     }
 
@@ -160,7 +162,7 @@ impl Wal {
         let mut slot = lock(&self.factory.slot);
         if slot.ready.as_ref().is_none_or(|ready| ready.size < size) {
             // If the preallocated segment is too small, this replaces it under the same name.
-            slot.ready = Some(self.factory.make(&mut slot, number, salt, size)?);
+            slot.ready = Some(self.factory.create(&mut slot, number, salt, size)?);
         }
         Ok(())
     }
@@ -170,7 +172,7 @@ impl Wal {
         let at = self.position + self.buffer.len() as u64;
         let group = *self.group.get_or_insert(at as u32);
         let salt = self.active()?.salt;
-        put_frame(
+        encode_frame(
             &mut self.buffer,
             salt,
             at,
@@ -192,44 +194,45 @@ impl Wal {
             }
             Err(e) => {
                 let name = self.factory.disk.path().join(active.name());
-                Err(self.die(Error::io(format_args!("cannot write {}", name.display()), &e)))
+                Err(self.poison(Error::io(format_args!("cannot write {}", name.display()), &e)))
             }
         }
     }
 
-    fn place(&self, index: u64) -> Result<EntryLocation> {
-        let at = index.checked_sub(self.first).and_then(|n| self.places.get(n as usize));
+    fn location(&self, index: u64) -> Result<EntryLocation> {
+        let at = index.checked_sub(self.first).and_then(|n| self.locations.get(n as usize));
         at.copied()
             .ok_or_else(|| Error::new(Status::Internal, format!("entry {index} is not in the log")))
     }
 
-    /// Reads a prefix of `range` into `bytes`, limited to one segment and about [`READ_AT_ONCE`]
+    /// Reads a prefix of `range` into `bytes`, limited to one segment and about [`READ_CHUNK_BYTES`]
     /// bytes. Returns the segment, the offset of `bytes` within it, and the index range read.
-    fn run(
+    fn read_chunk(
         &self,
         range: RangeInclusive<u64>,
         bytes: &mut Vec<u8>,
     ) -> Result<(&Segment, usize, RangeInclusive<u64>)> {
-        let start = self.place(*range.start())?;
+        let start = self.location(*range.start())?;
         let number = self.base + u64::from(start.segment);
         let segment = self.segments.iter().find(|s| s.number == number);
         let segment =
             segment.ok_or_else(|| Error::new(Status::Internal, "entry has no segment"))?;
         let mut last = *range.start();
         while last < *range.end() {
-            let next = self.place(last + 1)?;
+            let next = self.location(last + 1)?;
             // Entries are stored in index order, but truncated entries may lie between them.
             if next.segment != start.segment
-                || next.at < start.at
-                || (next.at - start.at) as usize > READ_AT_ONCE
+                || next.offset < start.offset
+                || (next.offset - start.offset) as usize > READ_CHUNK_BYTES
             {
                 break;
             }
             last += 1;
         }
         let name = || self.factory.disk.path().join(segment.name());
-        let io = |e: &std::io::Error| Error::io(format_args!("cannot read {}", name().display()), e);
-        let (from, tail) = (u64::from(start.at), u64::from(self.place(last)?.at));
+        let io =
+            |e: &std::io::Error| Error::io(format_args!("cannot read {}", name().display()), e);
+        let (from, tail) = (u64::from(start.offset), u64::from(self.location(last)?.offset));
         // The length of the last entry is in its frame header.
         bytes.resize(frame::FRAME_HEADER, 0);
         segment.file.read_at(tail, bytes).map_err(|e| io(&e))?;
@@ -242,13 +245,13 @@ impl Wal {
         }
         bytes.resize((end - from) as usize, 0);
         segment.file.read_at(from, bytes).map_err(|e| io(&e))?;
-        Ok((segment, start.at as usize, *range.start()..=last))
+        Ok((segment, start.offset as usize, *range.start()..=last))
     }
 
     /// Switches to the next segment, which is sized to hold a record of `record` bytes.
     fn roll(&mut self, record: usize) -> Result<()> {
         self.reserve(record)?;
-        self.begin(self.last_index() + 1)?;
+        self.stage_start_frame(self.last_index() + 1)?;
         let next = self.active()?.number + 1;
         self.stage(WalFrameKind::Next, next, &[])?;
         self.flush()?;
@@ -256,8 +259,10 @@ impl Wal {
         // segment is durable.
         self.sync_frames()?;
         let mut slot = lock(&self.factory.slot);
-        let ready =
-            slot.ready.take().ok_or_else(|| Error::new(Status::Internal, "the next segment was not preallocated"))?;
+        let ready = slot
+            .ready
+            .take()
+            .ok_or_else(|| Error::new(Status::Internal, "the next segment was not preallocated"))?;
         slot.taken = ready.number;
         drop(slot);
         self.segments.push_back(ready);
@@ -288,7 +293,7 @@ impl Wal {
         let active = self.active()?;
         if let Err(e) = self.sync_times.time(|| active.file.sync()) {
             let name = self.factory.disk.path().join(active.name());
-            return Err(self.die(Error::io(format_args!("cannot sync {}", name.display()), &e)));
+            return Err(self.poison(Error::io(format_args!("cannot sync {}", name.display()), &e)));
         }
         self.round += 1;
         (self.group, self.unsynced, self.unmarked) = (None, false, true);
@@ -301,7 +306,7 @@ impl Wal {
         if !std::mem::take(&mut self.unmarked)
             || self.is_at_start()
             || !self.fits(WalFrameKind::Synced, frame_size(0))?
-            || mutant!("synced-without-mark")
+            || mutant!("sync-marker-omitted")
         {
             return Ok(());
         }
@@ -315,7 +320,7 @@ impl Wal {
 
     /// Stages the `Start` frame if the active segment is still empty. `next` is the index of the
     /// next entry.
-    fn begin(&mut self, next: u64) -> Result<()> {
+    fn stage_start_frame(&mut self, next: u64) -> Result<()> {
         if self.is_at_start() {
             let purged = self.first - 1;
             self.stage(WalFrameKind::Start, next, &purged.to_le_bytes())?;
@@ -325,7 +330,7 @@ impl Wal {
 
     /// Writes one frame per body, with consecutive indexes starting at `index`.
     fn write(&mut self, kind: WalFrameKind, index: u64, bodies: &[&[u8]]) -> Result<()> {
-        self.alive()?;
+        self.check_usable()?;
         let longest = bodies.iter().map(|b| b.len()).max().unwrap_or(0);
         if longest > RECORD_MAX {
             return Err(Error::new(
@@ -334,24 +339,26 @@ impl Wal {
             ));
         }
         // Reserve the next segment up front, so that a full disk fails before anything is written.
-        let all: usize = bodies.iter().map(|b| frame_size(b.len())).sum();
-        if !self.fits(kind, all)?
+        let total_size: usize = bodies.iter().map(|b| frame_size(b.len())).sum();
+        if !self.fits(kind, total_size)?
             && let Err(e) = self.reserve(longest)
         {
-            return Err(if e.status() == Status::Limit { e } else { self.die(e) });
+            return Err(if e.status() == Status::Limit { e } else { self.poison(e) });
         }
         for (body, index) in bodies.iter().zip(index..) {
             if !self.fits(kind, frame_size(body.len()))? {
-                self.roll(body.len()).map_err(|e| self.die(e))?;
+                self.roll(body.len()).map_err(|e| self.poison(e))?;
             }
-            self.begin(self.last_index() + 1)?;
+            self.stage_start_frame(self.last_index() + 1)?;
             let at = self.stage(kind, index, body)?;
             if kind == WalFrameKind::Entry {
                 let active =
                     self.segments.back_mut().ok_or_else(|| Error::from(Status::Internal))?;
                 active.last_index = active.last_index.max(index);
-                self.places
-                    .push_back(EntryLocation { segment: (active.number - self.base) as u32, at });
+                self.locations.push_back(EntryLocation {
+                    segment: (active.number - self.base) as u32,
+                    offset: at,
+                });
             }
         }
         // Set the flag after the loop, because `roll` syncs the previous segment and clears it.
@@ -364,34 +371,38 @@ impl Wal {
 impl Wal {
     /// Removes the records after `index`.
     fn truncate_after(&mut self, index: u64) -> Result<()> {
-        self.alive()?;
+        self.check_usable()?;
         if index + 1 < self.first || index > self.last_index() {
             return Err(Error::new(
                 Status::Internal,
-                format!("cannot truncate after {index}: the log has {}..={}", self.first, self.last_index()),
+                format!(
+                    "cannot truncate after {index}: the log has {}..={}",
+                    self.first,
+                    self.last_index()
+                ),
             ));
         }
         self.write(WalFrameKind::Truncate, index, &[&[]])?;
-        self.places.truncate((index + 1 - self.first) as usize);
+        self.locations.truncate((index + 1 - self.first) as usize);
         Ok(())
     }
 }
 
 impl LogStore for Wal {
     fn append(&mut self, first_index: u64, records: &[&[u8]]) -> Result<()> {
-        self.alive()?;
+        self.check_usable()?;
         if first_index != self.last_index() + 1 {
             return Err(Error::new(
                 Status::Internal,
                 format!("cannot append at {first_index}: the log ends at {}", self.last_index()),
             ));
         }
-        let before = self.places.len();
-        let done = self.write(WalFrameKind::Entry, first_index, records);
-        if done.is_err() {
-            self.places.truncate(before);
+        let before = self.locations.len();
+        let result = self.write(WalFrameKind::Entry, first_index, records);
+        if result.is_err() {
+            self.locations.truncate(before);
         }
-        done
+        result
     }
 
     fn sync(&mut self) -> Result<()> {
@@ -400,20 +411,20 @@ impl LogStore for Wal {
     }
 
     fn sync_data(&mut self) -> Result<()> {
-        self.alive()?;
+        self.check_usable()?;
         if self.unsynced { self.sync_frames() } else { Ok(()) }
     }
 
     fn purge_upto(&mut self, index: u64) -> Result<()> {
-        self.alive()?;
+        self.check_usable()?;
         if index < self.first {
             return Ok(());
         }
         self.write(WalFrameKind::Purge, index, &[&[]])?;
         // The purge must be durable before its segments can be recycled.
         self.sync_frames()?;
-        let gone = (index + 1 - self.first).min(self.places.len() as u64);
-        self.places.drain(..gone as usize);
+        let purged = (index + 1 - self.first).min(self.locations.len() as u64);
+        self.locations.drain(..purged as usize);
         self.first = index + 1;
         let mut slot = lock(&self.factory.slot);
         while self.segments.len() > 1
@@ -428,27 +439,27 @@ impl LogStore for Wal {
     fn read(
         &self,
         range: RangeInclusive<u64>,
-        each: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
+        visit: &mut dyn FnMut(u64, &[u8]) -> Result<()>,
     ) -> Result<()> {
         if range.is_empty() {
             return Ok(());
         }
         if *range.start() < self.first || *range.end() > self.last_index() {
-            let have = self.first..=self.last_index();
+            let available = self.first..=self.last_index();
             return Err(Error::new(
                 Status::Internal,
-                format!("cannot read {range:?}: the log has {have:?}"),
+                format!("cannot read {range:?}: the log has {available:?}"),
             ));
         }
         let mut bytes = Vec::new();
         let mut next = *range.start();
         while next <= *range.end() {
-            let (segment, start, run) = self.run(next..=*range.end(), &mut bytes)?;
+            let (segment, start, run) = self.read_chunk(next..=*range.end(), &mut bytes)?;
             for index in run.clone() {
-                let at = self.place(index)?.at as usize;
-                match get_frame(&bytes, start, segment.salt, at) {
+                let at = self.location(index)?.offset as usize;
+                match decode_frame(&bytes, start, segment.salt, at) {
                     Some(frame) if frame.kind == WalFrameKind::Entry && frame.index == index => {
-                        each(index, frame.body)?
+                        visit(index, frame.body)?
                     }
                     _ => {
                         let name = self.factory.disk.path().join(segment.name());
@@ -469,7 +480,7 @@ impl LogStore for Wal {
     }
 
     fn last_index(&self) -> u64 {
-        self.first + self.places.len() as u64 - 1
+        self.first + self.locations.len() as u64 - 1
     }
 
     fn max_batch(&self) -> usize {
@@ -477,11 +488,11 @@ impl LogStore for Wal {
         (self.factory.size as usize).saturating_sub(OVERHEAD) / 2
     }
 
-    fn upkeep(&mut self) -> Option<SegmentPreparation> {
+    fn preallocation_task(&mut self) -> Option<SegmentPreparation> {
         let number = self.active().ok()?.number + 1;
         // A locked slot means that the next segment is being created.
         let is_missing = self.factory.slot.try_lock().is_ok_and(|slot| slot.ready.is_none());
-        (is_missing && self.dead.is_none()).then(|| SegmentPreparation {
+        (is_missing && self.failure.is_none()).then(|| SegmentPreparation {
             factory: self.factory.clone(),
             number,
             salt: self.salts.0.next_u64(),
@@ -492,7 +503,7 @@ impl LogStore for Wal {
         let last = self.last_index();
         self.write(WalFrameKind::Close, last, &[&[]])?;
         self.sync_frames()?;
-        self.dead = Some(Error::new(Status::Closed, "already closed"));
+        self.failure = Some(Error::new(Status::Closed, "already closed"));
         Ok(())
     }
 }

@@ -25,9 +25,11 @@ use crate::base::mutant::mutant;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::frame::{SEGMENT_HEADER, SegmentHeader, WalFrame, WalFrameKind, frame_size, get_frame};
+use super::frame::{
+    SEGMENT_HEADER, SegmentHeader, WalFrame, WalFrameKind, decode_frame, frame_size,
+};
 use super::segment::{Segment, SegmentFactory, UNFINISHED, file_name, file_number};
-use super::{EntryLocation, Salts, Wal};
+use super::{EntryLocation, SaltRng, Wal};
 use crate::base::{Error, Result, Rng, Status};
 use crate::store::disk::Disk;
 use crate::store::{in_file, lock};
@@ -43,33 +45,33 @@ pub struct WalRecovery {
 /// Log state, rebuilt by replaying frames.
 #[derive(Default)]
 struct Replay {
-    places: VecDeque<EntryLocation>,
-    /// Index of the first entry in `places`, which has no gaps. 0 before the first frame.
+    locations: VecDeque<EntryLocation>,
+    /// Index of the first entry in `locations`, which has no gaps. 0 before the first frame.
     first: u64,
     purged: u64,
     closed: bool,
     /// Whether the last frame is a `Synced` or `Close` frame, so that no sync marker is needed.
-    proven: bool,
+    has_sync_marker: bool,
 }
 
 impl Replay {
-    fn next(&self) -> u64 {
-        self.first + self.places.len() as u64
+    fn next_index(&self) -> u64 {
+        self.first + self.locations.len() as u64
     }
 
     fn purge(&mut self, upto: u64) {
         self.purged = self.purged.max(upto);
         if upto >= self.first {
-            let gone = (upto + 1 - self.first).min(self.places.len() as u64);
-            self.places.drain(..gone as usize);
+            let count = (upto + 1 - self.first).min(self.locations.len() as u64);
+            self.locations.drain(..count as usize);
             self.first = upto + 1;
         }
     }
 
     /// Applies a frame. Returns `false` if it is inconsistent with the preceding frames.
-    fn take(&mut self, frame: &WalFrame<'_>, place: EntryLocation) -> bool {
+    fn apply(&mut self, frame: &WalFrame<'_>, location: EntryLocation) -> bool {
         self.closed = frame.kind == WalFrameKind::Close;
-        self.proven = matches!(frame.kind, WalFrameKind::Close | WalFrameKind::Synced);
+        self.has_sync_marker = matches!(frame.kind, WalFrameKind::Close | WalFrameKind::Synced);
         match frame.kind {
             WalFrameKind::Start => {
                 let Ok(purged) = frame.body.try_into().map(u64::from_le_bytes) else {
@@ -78,19 +80,21 @@ impl Replay {
                 if self.first == 0 {
                     self.first = frame.index;
                 }
-                let follows = frame.index == self.next();
+                let follows = frame.index == self.next_index();
                 self.purge(purged);
                 follows
             }
-            WalFrameKind::Entry if frame.index == self.next() => {
-                self.places.push_back(place);
+            WalFrameKind::Entry if frame.index == self.next_index() => {
+                self.locations.push_back(location);
                 true
             }
-            WalFrameKind::Truncate if frame.index >= self.purged && frame.index < self.next() => {
+            WalFrameKind::Truncate
+                if frame.index >= self.purged && frame.index < self.next_index() =>
+            {
                 // The index may be below `first` if the truncated entries were in a segment that
                 // has since been recycled.
                 self.first = self.first.min(frame.index + 1);
-                self.places.truncate((frame.index + 1 - self.first) as usize);
+                self.locations.truncate((frame.index + 1 - self.first) as usize);
                 true
             }
             WalFrameKind::Purge => {
@@ -98,7 +102,7 @@ impl Replay {
                 true
             }
             WalFrameKind::Next => true,
-            WalFrameKind::Close | WalFrameKind::Synced => frame.index + 1 == self.next(),
+            WalFrameKind::Close | WalFrameKind::Synced => frame.index + 1 == self.next_index(),
             WalFrameKind::Entry | WalFrameKind::Truncate => false,
         }
     }
@@ -116,74 +120,76 @@ struct SegmentScan {
 }
 
 /// Replays the frames of `segment` into `replay`. `offset` is the segment's number relative to the
-/// first segment, and `before` is the highest round in the earlier segments.
+/// first segment, and `previous_round` is the highest round in the earlier segments.
 fn scan(
     bytes: &[u8],
     segment: &mut Segment,
     offset: u32,
     replay: &mut Replay,
-    before: u64,
+    previous_round: u64,
 ) -> Result<SegmentScan> {
-    let mut found = SegmentScan {
+    let mut scanned = SegmentScan {
         position: SEGMENT_HEADER,
-        round: before,
+        round: previous_round,
         continued: false,
         group: SEGMENT_HEADER,
     };
-    while let Some(frame) = get_frame(bytes, 0, segment.salt, found.position) {
-        let at = found.position;
-        let begins = frame.round > found.round && frame.group as usize == at;
-        let goes_on = frame.round == found.round
-            && frame.group as usize == found.group
+    while let Some(frame) = decode_frame(bytes, 0, segment.salt, scanned.position) {
+        let at = scanned.position;
+        let starts_round = frame.round > scanned.round && frame.group as usize == at;
+        let continues_round = frame.round == scanned.round
+            && frame.group as usize == scanned.group
             && at != SEGMENT_HEADER;
-        if !begins && !goes_on {
+        if !starts_round && !continues_round {
             // The checksum is valid, but the frame is left over from an earlier process's torn
             // write.
             break;
         }
         let first = at == SEGMENT_HEADER;
         if first != (frame.kind == WalFrameKind::Start)
-            || !replay.take(&frame, EntryLocation { segment: offset, at: at as u32 })
+            || !replay.apply(&frame, EntryLocation { segment: offset, offset: at as u32 })
         {
-            let (kind, index, due) = (frame.kind, frame.index, replay.next());
+            let (kind, index, expected) = (frame.kind, frame.index, replay.next_index());
             return Err(Error::new(
                 Status::DataCorrupt,
-                format!("unexpected {kind:?} frame {index} at byte {at}; the next entry is {due}"),
+                format!(
+                    "unexpected {kind:?} frame {index} at byte {at}; the next entry is {expected}"
+                ),
             ));
         }
         if frame.kind == WalFrameKind::Entry {
             segment.last_index = segment.last_index.max(frame.index);
         }
-        (found.round, found.group) = (frame.round, frame.group as usize);
-        found.position += frame_size(frame.body.len());
+        (scanned.round, scanned.group) = (frame.round, frame.group as usize);
+        scanned.position += frame_size(frame.body.len());
         if frame.kind == WalFrameKind::Next {
-            found.continued = true;
-            return Ok(found);
+            scanned.continued = true;
+            return Ok(scanned);
         }
     }
     // A crash may lose any subset of the last round's frames. But a frame from a round that starts
     // beyond `end` proves that the bytes at `end` were synced, so they are corrupt, not torn.
     // Frames are 8-byte aligned, so probe every aligned offset.
-    let end = found.position;
+    let end = scanned.position;
     let mut at = end + 8;
     while at < bytes.len() {
-        let Some(frame) = get_frame(bytes, 0, segment.salt, at) else {
+        let Some(frame) = decode_frame(bytes, 0, segment.salt, at) else {
             at += 8;
             continue;
         };
-        if frame.round > found.round
+        if frame.round > scanned.round
             && frame.group as usize > end
-            && !mutant!("damage-taken-for-torn")
+            && !mutant!("corruption-treated-as-torn")
         {
             return Err(Error::new(
                 Status::DataCorrupt,
                 format!("corrupt frame at byte {end}, followed by a valid frame at byte {at}"),
             ));
         }
-        found.round = found.round.max(frame.round);
+        scanned.round = scanned.round.max(frame.round);
         at += frame_size(frame.body.len());
     }
-    Ok(found)
+    Ok(scanned)
 }
 
 impl Wal {
@@ -199,8 +205,9 @@ impl Wal {
         rng: Box<dyn Rng>,
     ) -> Result<(Wal, WalRecovery)> {
         let at = |number: u64| disk.path().join(file_name(number)).display().to_string();
-        let lost =
-            |number: u64, why: &str| Error::new(Status::DataLost, format!("{}: {why}", at(number)));
+        let lost = |number: u64, reason: &str| {
+            Error::new(Status::DataLost, format!("{}: {reason}", at(number)))
+        };
         let names = disk
             .list()
             .map_err(|e| Error::io(format_args!("cannot list {}", disk.path().display()), &e))?;
@@ -221,10 +228,10 @@ impl Wal {
             group: SEGMENT_HEADER,
         };
         // The offset and contents of each segment's last round.
-        let mut ends: Vec<(u64, Vec<u8>)> = Vec::new();
+        let mut last_rounds: Vec<(u64, Vec<u8>)> = Vec::new();
         let mut ready = None;
-        for (number, here) in (base..).zip(&numbers) {
-            if number != *here {
+        for (number, actual) in (base..).zip(&numbers) {
+            if number != *actual {
                 return Err(lost(number, "missing from the middle of the log"));
             }
             let (mut segment, bytes) =
@@ -233,19 +240,19 @@ impl Wal {
                 end = scan(&bytes, &mut segment, (number - base) as u32, &mut replay, end.round)
                     .map_err(|e| in_file(at(number), &e))?;
                 segments.push_back(segment);
-                ends.push((end.group as u64, bytes[end.group..end.position].to_vec()));
+                last_rounds.push((end.group as u64, bytes[end.group..end.position].to_vec()));
             } else if ready.is_none()
-                && get_frame(&bytes, 0, segment.salt, SEGMENT_HEADER).is_none()
+                && decode_frame(&bytes, 0, segment.salt, SEGMENT_HEADER).is_none()
             {
                 // The previous segment has no `Next` frame, so this one was preallocated but never
                 // used.
                 ready = Some(segment);
             } else {
-                let why = format!(
+                let reason = format!(
                     "{}: corrupt; the segment is incomplete, but later segments exist",
                     at(number - 1)
                 );
-                return Err(Error::new(Status::DataCorrupt, why));
+                return Err(Error::new(Status::DataCorrupt, reason));
             }
         }
         let Some(active) = segments.back() else { return Err(Error::from(Status::Internal)) };
@@ -268,19 +275,20 @@ impl Wal {
         // segments, in case the log was in the middle of switching segments.
         disk.sync_dir()
             .map_err(|e| Error::io(format_args!("cannot sync {}", disk.path().display()), &e))?;
-        for (segment, (start, frames)) in segments.iter().zip(&ends).rev().take(2) {
+        for (segment, (start, frames)) in segments.iter().zip(&last_rounds).rev().take(2) {
             let written = segment.file.write_at(*start, frames).and_then(|()| segment.file.sync());
-            written.map_err(|e| Error::io(format_args!("cannot sync {}", at(segment.number)), &e))?;
+            written
+                .map_err(|e| Error::io(format_args!("cannot sync {}", at(segment.number)), &e))?;
         }
 
-        let workshop = Arc::new(SegmentFactory {
+        let factory = Arc::new(SegmentFactory {
             disk: disk.clone(),
             disk_id,
             size: segment_bytes,
             slot: Default::default(),
         });
         {
-            let mut slot = lock(&workshop.slot);
+            let mut slot = lock(&factory.slot);
             match ready {
                 // The segment size setting has changed. The log will preallocate a replacement.
                 Some(segment) if segment.size != segment_bytes => {
@@ -297,8 +305,8 @@ impl Wal {
             }
         }
         let mut wal = Wal {
-            factory: workshop,
-            salts: Salts(rng),
+            factory,
+            salts: SaltRng(rng),
             segments,
             base,
             position: end.position as u64,
@@ -306,11 +314,11 @@ impl Wal {
             round: end.round + 1,
             group: None,
             unsynced: false,
-            unmarked: !replay.proven,
-            places: replay.places,
+            unmarked: !replay.has_sync_marker,
+            locations: replay.locations,
             first: replay.first,
             buffer: Vec::new(),
-            dead: None,
+            failure: None,
             sync_times: Arc::default(),
         };
         wal.mark_synced()?;
@@ -334,7 +342,7 @@ fn load(disk: &dyn Disk, number: u64, disk_id: u128) -> Result<(Segment, Vec<u8>
     let mut bytes = vec![0; len as usize];
     file.read_at(0, &mut bytes).map_err(failed)?;
     let header = SegmentHeader::decode(&bytes[..SEGMENT_HEADER])?;
-    if header.disk != disk_id {
+    if header.disk_id != disk_id {
         return Err(Error::new(Status::DataForeign, "the file is from another data directory"));
     }
     if header.number != number {
@@ -344,7 +352,10 @@ fn load(disk: &dyn Disk, number: u64, disk_id: u128) -> Result<(Segment, Vec<u8>
         ));
     }
     if header.size != len {
-        return Err(Error::new(Status::DataCorrupt, format!("file size is {len} bytes, expected {}", header.size)));
+        return Err(Error::new(
+            Status::DataCorrupt,
+            format!("file size is {len} bytes, expected {}", header.size),
+        ));
     }
     Ok((
         Segment { number, salt: header.frame_salt(), size: header.size, file, last_index: 0 },

@@ -70,28 +70,31 @@ impl SegmentFactory {
     /// Builds the error for a failed operation on the file `name`. Exhausted space, descriptors or
     /// memory map to [`Status::Limit`], not to a disk failure: the new segment is not in use yet,
     /// so its creation can be retried.
-    fn failed(&self, what: &str, name: &str, cause: &std::io::Error) -> Error {
+    fn error(&self, action: &str, name: &str, cause: &std::io::Error) -> Error {
         let path = self.disk.path().join(name);
         match cause.raw_os_error() {
             Some(errno) if is_shortage(errno) => Error::new(
                 Status::Limit,
-                format!("cannot allocate a log segment: cannot {what} {}: {cause}", path.display()),
+                format!(
+                    "cannot allocate a log segment: cannot {action} {}: {cause}",
+                    path.display()
+                ),
             )
             .with_errno(errno),
-            _ => Error::io(format_args!("cannot {what} {}", path.display()), cause),
+            _ => Error::io(format_args!("cannot {action} {}", path.display()), cause),
         }
     }
 
     /// Creates segment `number` with `size` bytes, recycling a purged segment of that size if there
     /// is one. On return, both the segment and its directory entry are durable.
-    pub fn make(
+    pub fn create(
         &self,
         slot: &mut SegmentSlot,
         number: u64,
         salt: u64,
         size: u64,
     ) -> Result<Segment> {
-        let header = SegmentHeader { number, salt, disk: self.disk_id, size };
+        let header = SegmentHeader { number, salt, disk_id: self.disk_id, size };
         let name = file_name(number);
         // Delete purged segments of any other size. They predate a change of the segment size
         // setting, or were created for an oversized record.
@@ -102,17 +105,17 @@ impl SegmentFactory {
                     let old = old.name();
                     self.disk
                         .rename(&old, UNFINISHED)
-                        .map_err(|e| self.failed("rename", &old, &e))?;
+                        .map_err(|e| self.error("rename", &old, &e))?;
                     let file = slot.retired.remove(0).file;
                     // Make the rename durable before overwriting the header. Otherwise a crash
                     // could leave the new header under the old name.
-                    self.disk.sync_dir().map_err(|e| self.failed("sync", "", &e))?;
+                    self.disk.sync_dir().map_err(|e| self.error("sync", "", &e))?;
                     break Some(file);
                 }
                 Some(old) => {
                     let old = old.name();
-                    self.disk.remove(&old).map_err(|e| self.failed("remove", &old, &e))?;
-                    self.disk.sync_dir().map_err(|e| self.failed("sync", "", &e))?;
+                    self.disk.remove(&old).map_err(|e| self.error("remove", &old, &e))?;
+                    self.disk.sync_dir().map_err(|e| self.error("sync", "", &e))?;
                     slot.retired.remove(0);
                 }
             }
@@ -126,11 +129,11 @@ impl SegmentFactory {
                 {
                     self.zeroed(&header)
                 }
-                made => made,
+                result => result,
             },
         };
         let file = written.and_then(|file| file.sync().map(|()| file)).map_err(|e| {
-            let error = self.failed("write", UNFINISHED, &e);
+            let error = self.error("write", UNFINISHED, &e);
             if error.status() == Status::Limit {
                 // Free the space used by the partial file. If this fails, the next startup removes
                 // the file.
@@ -141,8 +144,8 @@ impl SegmentFactory {
         // `ready` may hold a smaller segment with the same name. The rename unlinks that file, so
         // it must never be written to again.
         slot.ready = None;
-        self.disk.rename(UNFINISHED, &name).map_err(|e| self.failed("rename", UNFINISHED, &e))?;
-        self.disk.sync_dir().map_err(|e| self.failed("sync", "", &e))?;
+        self.disk.rename(UNFINISHED, &name).map_err(|e| self.error("rename", UNFINISHED, &e))?;
+        self.disk.sync_dir().map_err(|e| self.error("sync", "", &e))?;
         slot.spare = slot.spare.take().or_else(|| self.disk.open(&name).ok());
         Ok(Segment { number, salt: header.frame_salt(), size, file, last_index: 0 })
     }
@@ -169,7 +172,7 @@ impl SegmentFactory {
 }
 
 /// A task that preallocates the next segment while the log is in use. See
-/// [`crate::store::LogStore::upkeep`].
+/// [`crate::store::LogStore::preallocation_task`].
 #[derive(Debug)]
 pub struct SegmentPreparation {
     pub(super) factory: Arc<SegmentFactory>,
@@ -189,7 +192,7 @@ impl SegmentPreparation {
         // The log may already have created this segment itself and started writing to it.
         if slot.ready.is_none() && slot.taken < self.number {
             slot.ready =
-                Some(self.factory.make(&mut slot, self.number, self.salt, self.factory.size)?);
+                Some(self.factory.create(&mut slot, self.number, self.salt, self.factory.size)?);
         }
         Ok(())
     }

@@ -25,15 +25,15 @@ fn record(seed: u64, index: u64) -> Vec<u8> {
 }
 
 fn content(wal: &Wal) -> BTreeMap<u64, Vec<u8>> {
-    let mut found = BTreeMap::new();
+    let mut entries = BTreeMap::new();
     if wal.last_index() >= wal.first_index() {
         wal.read(wal.first_index()..=wal.last_index(), &mut |i, r| {
-            found.insert(i, r.to_vec());
+            entries.insert(i, r.to_vec());
             Ok(())
         })
         .unwrap();
     }
-    found
+    entries
 }
 
 /// Reference model of the log's contents.
@@ -53,17 +53,17 @@ impl WalModel {
 /// Runs up to `steps` random operations, stopping at the first disk failure. Returns every model
 /// state from the last sync onward, and whether all steps completed.
 fn run(wal: &mut Wal, rng: &mut SeededRng, steps: u32, start: WalModel) -> (Vec<WalModel>, bool) {
-    let mut now = start;
+    let mut model = start;
     // The first state is durable. Later states may or may not be.
-    let mut states = vec![now.clone()];
+    let mut states = vec![model.clone()];
     for _ in 0..steps {
-        let (done, durable) = match rng.below(20) {
+        let (result, durable) = match rng.below(20) {
             0..10 => {
-                let first = now.last() + 1;
+                let first = model.last() + 1;
                 let records: Vec<Vec<u8>> =
                     (0..1 + rng.below(4)).map(|i| record(rng.next_u64(), first + i)).collect();
                 let slices: Vec<&[u8]> = records.iter().map(Vec::as_slice).collect();
-                let mut partial = now.clone();
+                let mut partial = model.clone();
                 for (i, r) in records.iter().enumerate() {
                     partial.entries.insert(first + i as u64, r.clone());
                     // A crash may persist only a prefix of the batch.
@@ -71,64 +71,64 @@ fn run(wal: &mut Wal, rng: &mut SeededRng, steps: u32, start: WalModel) -> (Vec<
                         states.push(partial.clone());
                     }
                 }
-                now = partial;
+                model = partial;
                 (wal.append(first, &slices), false)
             }
             10..16 => (wal.sync(), true),
             16 => {
-                let to = now.purged + rng.below(now.last() - now.purged + 1);
-                now.entries.split_off(&(to + 1));
+                let to = model.purged + rng.below(model.last() - model.purged + 1);
+                model.entries.split_off(&(to + 1));
                 (wal.truncate_after(to), false)
             }
             17 | 18 => {
-                let to = now.purged + rng.below(now.last() - now.purged + 1);
-                let something = to > now.purged;
-                now.entries = now.entries.split_off(&(to + 1));
-                now.purged = to;
-                (wal.purge_upto(to), something)
+                let to = model.purged + rng.below(model.last() - model.purged + 1);
+                let purges_entries = to > model.purged;
+                model.entries = model.entries.split_off(&(to + 1));
+                model.purged = to;
+                (wal.purge_upto(to), purges_entries)
             }
             _ => {
-                let made = wal.upkeep().map_or(Ok(()), SegmentPreparation::run);
-                (made, false)
+                let prepared = wal.preallocation_task().map_or(Ok(()), SegmentPreparation::run);
+                (prepared, false)
             }
         };
-        states.push(now.clone());
-        if done.is_err() {
+        states.push(model.clone());
+        if result.is_err() {
             return (states, false);
         }
         if durable {
-            states = vec![now.clone()];
+            states = vec![model.clone()];
         }
-        assert_eq!((wal.first_index(), wal.last_index()), (now.purged + 1, now.last()));
+        assert_eq!((wal.first_index(), wal.last_index()), (model.purged + 1, model.last()));
     }
     (states, true)
 }
 
 // F26.
 #[test]
-fn after_any_crash_the_log_holds_what_was_synced_and_a_prefix_of_the_rest() {
+fn crash_preserves_synced_records_and_a_prefix_of_the_rest() {
     let mut torn = 0;
     for seed in 0..800 {
         let mut rng = SeededRng::new(seed);
         let mut disk = CrashDisk::new(seed);
         let mut wal = create(&disk, seed).unwrap();
         let mut model = WalModel::default();
-        for life in 0..4 {
-            disk.plan(rng.below(60), DiskFault::PowerCut);
-            let (states, whole) = run(&mut wal, &mut rng, 60, model);
-            torn += u32::from(!whole);
+        for restart in 0..4 {
+            disk.schedule_fault(rng.below(60), DiskFault::PowerCut);
+            let (states, completed) = run(&mut wal, &mut rng, 60, model);
+            torn += u32::from(!completed);
             disk = if rng.below(4) == 0 { disk.kill_process() } else { disk.power_cycle() };
-            wal = open(&disk).unwrap_or_else(|e| panic!("seed {seed}, restart {life}: {e}")).0;
-            let found = content(&wal);
+            wal = open(&disk).unwrap_or_else(|e| panic!("seed {seed}, restart {restart}: {e}")).0;
+            let entries = content(&wal);
             let purged = wal.first_index() - 1;
-            let fits = |m: &WalModel| m.purged == purged && m.entries == found;
+            let fits = |m: &WalModel| m.purged == purged && m.entries == entries;
             // A purge also syncs, so it may have taken effect even though it returned an error.
             let matched = states.iter().rev().find(|m| fits(m));
             model = matched
                 .unwrap_or_else(|| {
                     panic!(
-                        "seed {seed}, restart {life}: {:?} after {:?}",
-                        found.keys(),
+                        "seed {seed}, restart {restart}: {:?} after {:?}",
+                        entries.keys(),
                         states[0].entries.keys()
                     )
                 })
@@ -139,7 +139,7 @@ fn after_any_crash_the_log_holds_what_was_synced_and_a_prefix_of_the_rest() {
 }
 
 #[test]
-fn a_killed_process_loses_nothing_it_wrote() {
+fn process_crash_loses_no_written_record() {
     let disk = CrashDisk::new(3);
     let mut wal = create(&disk, 3).unwrap();
     for i in 1..=200 {
@@ -147,13 +147,13 @@ fn a_killed_process_loses_nothing_it_wrote() {
     }
     let (wal, recovery) = open(&disk.kill_process()).unwrap();
     assert!(!recovery.clean);
-    let found = content(&wal);
-    assert_eq!(found.len(), 200);
-    assert!(found.iter().all(|(i, r)| *r == record(1, *i)));
+    let entries = content(&wal);
+    assert_eq!(entries.len(), 200);
+    assert!(entries.iter().all(|(i, r)| *r == record(1, *i)));
 }
 
 #[test]
-fn segments_are_used_again() {
+fn purged_segments_are_recycled() {
     let disk = CrashDisk::new(4);
     let mut wal = create(&disk, 4).unwrap();
     for i in 1..=2000 {
@@ -161,7 +161,7 @@ fn segments_are_used_again() {
         wal.sync().unwrap();
         if i % 20 == 0 {
             wal.purge_upto(i - 5).unwrap();
-            wal.upkeep().map_or(Ok(()), SegmentPreparation::run).unwrap();
+            wal.preallocation_task().map_or(Ok(()), SegmentPreparation::run).unwrap();
         }
     }
     assert!(wal.active().unwrap().number > 50);
@@ -189,25 +189,25 @@ fn sample(clean: bool) -> (CrashDisk, u64) {
     (disk, i)
 }
 
-fn places(disk: &CrashDisk) -> Vec<EntryLocation> {
-    open(disk).unwrap().0.places.iter().copied().collect()
+fn locations(disk: &CrashDisk) -> Vec<EntryLocation> {
+    open(disk).unwrap().0.locations.iter().copied().collect()
 }
 
 // F34.
 #[test]
-fn damage_in_the_middle_is_refused_and_a_torn_end_is_dropped() {
+fn corruption_is_rejected_and_a_torn_tail_is_dropped() {
     let (disk, last) = sample(false);
     {
         let (mut wal, _) = open(&disk).unwrap();
         wal.append(last + 1, &[&record(3, last + 1)]).unwrap();
     }
-    let places = places(&disk.copy());
-    let (mut refused, mut dropped) = (0, 0);
-    for (n, place) in places.iter().enumerate() {
-        let name = format!("wal-{:016x}", 1 + place.segment);
+    let locations = locations(&disk.copy());
+    let (mut rejected, mut dropped) = (0, 0);
+    for (n, location) in locations.iter().enumerate() {
+        let name = format!("wal-{:016x}", 1 + location.segment);
         // Corrupt a fresh copy for each case.
         let disk = disk.copy();
-        disk.flip(&name, u64::from(place.at) * 8 + 11 * n as u64 % 200);
+        disk.flip_bit(&name, u64::from(location.offset) * 8 + 11 * n as u64 % 200);
         let opened = open(&disk);
         // The last entry was never synced, so its corruption is treated as a torn write.
         if n as u64 == last {
@@ -218,17 +218,17 @@ fn damage_in_the_middle_is_refused_and_a_torn_end_is_dropped() {
             let e = opened.unwrap_err();
             assert_eq!(e.status(), Status::DataCorrupt, "entry {}: {e}", n + 1);
             assert!(e.message().contains("/crash-disk/wal-"), "{e}");
-            refused += 1;
+            rejected += 1;
         }
     }
-    assert_eq!((refused, dropped), (last, 1));
+    assert_eq!((rejected, dropped), (last, 1));
 }
 
 // I-16.
 /// Flips each bit of the last record synced before a process crash. Recovery must report the
 /// corruption and never silently drop the record.
 #[test]
-fn damage_in_what_was_synced_last_is_no_torn_write() {
+fn corruption_of_the_last_synced_record_is_not_a_torn_write() {
     for end in ["append", "purge", "truncate", "reopen"] {
         let disk = CrashDisk::new(5);
         let mut wal = create(&disk, 5).unwrap();
@@ -249,13 +249,13 @@ fn damage_in_what_was_synced_last_is_no_torn_write() {
                 wal = open(&disk).unwrap().0;
             }
         }
-        let place = wal.place(wal.last_index()).unwrap();
-        let (from, to) = (u64::from(place.at), wal.position - frame_size(0) as u64);
+        let location = wal.location(wal.last_index()).unwrap();
+        let (from, to) = (u64::from(location.offset), wal.position - frame_size(0) as u64);
         drop(wal);
         assert!(to > from);
         for bit in from * 8..to * 8 {
             let disk = disk.copy();
-            disk.flip("wal-0000000000000001", bit);
+            disk.flip_bit("wal-0000000000000001", bit);
             let opened = open(&disk).map(|(wal, _)| wal.last_index());
             // Recovery must either report corruption or keep the record.
             assert!(
@@ -269,7 +269,7 @@ fn damage_in_what_was_synced_last_is_no_torn_write() {
 
 /// The sync marker is not synced itself. A power failure may lose the marker, but no records.
 #[test]
-fn a_sync_is_one_sync_and_a_lost_mark_costs_nothing() {
+fn sync_flushes_once_and_a_lost_marker_loses_no_record() {
     let disk = CrashDisk::new(11);
     let mut wal = create(&disk, 11).unwrap();
     wal.append(1, &[b"one"]).unwrap();
@@ -282,29 +282,32 @@ fn a_sync_is_one_sync_and_a_lost_mark_costs_nothing() {
     let failing = CrashDisk::new(12);
     let mut wal = create(&failing, 12).unwrap();
     wal.append(1, &[b"one"]).unwrap();
-    failing.plan(1, DiskFault::Errno(libc::EIO));
+    failing.schedule_fault(1, DiskFault::Errno(libc::EIO));
     assert_eq!(wal.sync().unwrap_err().status(), Status::Io, "the marker write fails");
     assert_eq!(wal.append(2, &[b"two"]).unwrap_err().status(), Status::Poisoned);
 }
 
 #[test]
-fn after_a_good_end_no_entry_can_be_taken_for_torn() {
+fn corruption_after_a_clean_close_is_not_a_torn_write() {
     let (disk, last) = sample(true);
     let (wal, recovery) = open(&disk).unwrap();
     assert!(recovery.clean);
-    let place = wal.places[last as usize - 1];
+    let location = wal.locations[last as usize - 1];
     drop(wal);
-    disk.flip(&format!("wal-{:016x}", 1 + place.segment), u64::from(place.at) * 8 + 70);
+    disk.flip_bit(
+        &format!("wal-{:016x}", 1 + location.segment),
+        u64::from(location.offset) * 8 + 70,
+    );
     assert_eq!(open(&disk).unwrap_err().status(), Status::DataCorrupt);
 }
 
 #[test]
-fn missing_empty_foreign_and_swapped_files_are_refused_by_name() {
+fn missing_empty_foreign_or_swapped_segment_is_rejected_by_name() {
     let names = ["wal-0000000000000001", "wal-0000000000000002", "wal-0000000000000003"];
     for name in names {
         let (disk, _) = sample(false);
         let bytes = disk.content(name);
-        disk.take(name);
+        disk.delete(name);
         let e = open(&disk).unwrap_err();
         assert_eq!(e.status(), Status::DataLost, "{e}");
         assert!(e.message().contains(name), "{e}");
@@ -336,13 +339,13 @@ fn missing_empty_foreign_and_swapped_files_are_refused_by_name() {
 }
 
 #[test]
-fn a_failed_write_or_sync_is_the_end() {
+fn failed_write_or_sync_poisons_the_log() {
     for op in 0..2 {
         let disk = CrashDisk::new(6);
         let mut wal = create(&disk, 6).unwrap();
         wal.append(1, &[b"one"]).unwrap();
         wal.sync().unwrap();
-        disk.plan(op, DiskFault::Errno(libc::EIO));
+        disk.schedule_fault(op, DiskFault::Errno(libc::EIO));
         let e = wal.append(2, &[b"two"]).and_then(|()| wal.sync()).unwrap_err();
         assert_eq!((e.status(), e.os_errno()), (Status::Io, libc::EIO));
         assert!(e.message().contains("wal-"), "{e}");
@@ -357,14 +360,14 @@ fn a_failed_write_or_sync_is_the_end() {
             let e = again.unwrap_err();
             assert_eq!((e.status(), e.os_errno()), (Status::Poisoned, libc::EIO));
         }
-        assert!(wal.upkeep().is_none());
+        assert!(wal.preallocation_task().is_none());
         let (wal, _) = open(&disk.power_cycle()).unwrap();
         assert_eq!(wal.last_index(), 1);
     }
 }
 
 #[test]
-fn without_space_an_append_is_refused_whole_and_later_done() {
+fn append_on_a_full_disk_fails_atomically_and_can_be_retried() {
     let disk = CrashDisk::new(7);
     disk.set_capacity(SEGMENT);
     let mut wal = create(&disk, 7).unwrap();
@@ -388,7 +391,7 @@ fn without_space_an_append_is_refused_whole_and_later_done() {
 }
 
 #[test]
-fn a_record_too_long_is_refused_and_a_longest_one_is_not() {
+fn record_size_limit_is_exact() {
     let disk = CrashDisk::new(8);
     let mut wal = create(&disk, 8).unwrap();
     let longest = vec![7; super::RECORD_MAX];
@@ -405,11 +408,11 @@ fn a_record_too_long_is_refused_and_a_longest_one_is_not() {
 }
 
 #[test]
-fn a_segment_that_is_prepared_late_takes_no_other_ones_place() {
+fn late_preallocation_does_not_replace_a_live_segment() {
     let disk = CrashDisk::new(9);
     let mut wal = create(&disk, 9).unwrap();
     wal.append(1, &[b"x"]).unwrap();
-    let late = wal.upkeep().unwrap();
+    let late = wal.preallocation_task().unwrap();
     // The record exceeds the segment size, so the append creates its own segment.
     let long = vec![7; 2 * SEGMENT as usize];
     wal.append(2, &[&long]).unwrap();
@@ -422,21 +425,21 @@ fn a_segment_that_is_prepared_late_takes_no_other_ones_place() {
 }
 
 #[test]
-fn a_segment_that_gave_its_name_to_a_larger_one_is_not_written_to() {
+fn segment_replaced_by_a_larger_one_is_never_written() {
     let long = vec![7; 2 * SEGMENT as usize];
     for step in 0.. {
         let disk = CrashDisk::new(10);
         let mut wal = create(&disk, 10).unwrap();
         wal.append(1, &[b"x"]).unwrap();
-        wal.upkeep().unwrap().run().unwrap();
-        disk.plan(step, DiskFault::Errno(libc::ENOSPC));
-        let refused = wal.append(2, &[&long]);
-        if disk.hits() == 0 || refused.is_ok() {
+        wal.preallocation_task().unwrap().run().unwrap();
+        disk.schedule_fault(step, DiskFault::Errno(libc::ENOSPC));
+        let appended = wal.append(2, &[&long]);
+        if disk.faults_fired() == 0 || appended.is_ok() {
             assert!(step > 5, "the last step writes the record");
             break;
         }
-        disk.forget_plans();
-        if refused.unwrap_err().status() != Status::Limit {
+        disk.clear_faults();
+        if appended.unwrap_err().status() != Status::Limit {
             continue;
         }
         for index in 2..30 {
@@ -449,7 +452,7 @@ fn a_segment_that_gave_its_name_to_a_larger_one_is_not_written_to() {
 }
 
 #[test]
-fn another_segment_size_is_taken_up_with_the_next_segment() {
+fn new_segment_size_applies_from_the_next_segment() {
     let (disk, last) = sample(true);
     let sized = |bytes| {
         Wal::open(Arc::new(disk.clone()), ID, bytes, Box::new(SeededRng::new(3))).unwrap().0
@@ -468,13 +471,13 @@ fn another_segment_size_is_taken_up_with_the_next_segment() {
 }
 
 #[test]
-fn a_long_range_is_read_in_parts_and_a_short_one_without_the_rest() {
+fn reads_are_chunked_and_limited_to_the_range() {
     const LARGE: u64 = 4 << 20;
     let disk = CrashDisk::new(5);
     let mut wal =
         Wal::create(Arc::new(disk.clone()), ID, LARGE, Box::new(SeededRng::new(1))).unwrap();
     let bytes = |i: u64| vec![i as u8; 1500 + (i % 7) as usize];
-    let count = 3 * READ_AT_ONCE as u64 / 1500;
+    let count = 3 * READ_CHUNK_BYTES as u64 / 1500;
     for i in 1..=count {
         wal.append(i, &[&bytes(i)]).unwrap();
     }
@@ -484,9 +487,9 @@ fn a_long_range_is_read_in_parts_and_a_short_one_without_the_rest() {
             && content(&wal).len() as u64 == count
     );
     let mut part = Vec::new();
-    let (_, start, run) = wal.run(count..=count, &mut part).unwrap();
+    let (_, start, run) = wal.read_chunk(count..=count, &mut part).unwrap();
     assert!(
-        start > 2 * READ_AT_ONCE && run == (count..=count) && part.len() < 2000,
+        start > 2 * READ_CHUNK_BYTES && run == (count..=count) && part.len() < 2000,
         "{start} {run:?} {}",
         part.len()
     );

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use tenure::base::{Config, Rng, SeededRng, Status, VirtualClock};
 use tenure::gate::Heartbeat;
-use tenure::node::{Env, Gate, Granter, Node, OfficeLease};
+use tenure::node::{Env, Gate, Granter, LeaseGrant, Node};
 
-use crate::virtual_node::Virtual;
+use crate::virtual_node::VirtualNode;
 use crate::waiting::LIMIT;
 
 const MS: u64 = 1_000_000;
 const TTL: Duration = Duration::from_secs(3);
-const NOW: Option<Duration> = Some(Duration::ZERO);
+const NO_WAIT: Option<Duration> = Some(Duration::ZERO);
 
 fn granter(node: &Node) -> Granter {
-    node.granter(b"controller", Duration::from_secs(10), NOW).unwrap()
+    node.granter(b"controller", Duration::from_secs(10), NO_WAIT).unwrap()
 }
 
 /// A node with a gate and an independent clock.
@@ -35,47 +35,47 @@ impl Server {
             manual: true,
         };
         let node = Node::open_with(&config, env).unwrap();
-        let mut over = Config::new();
+        let mut overrides = Config::new();
         for (name, value) in settings {
-            over.set(name, value).unwrap();
+            overrides.set(name, value).unwrap();
         }
-        let gate = node.gate("master", &over).unwrap();
+        let gate = node.gate("master", &overrides).unwrap();
         Server { node, gate, clock }
     }
 
-    fn take(&self, order: &OfficeLease) -> bool {
-        let beat = Heartbeat {
-            epoch: order.epoch,
-            ttl_ns: order.ttl.as_nanos() as u64,
-            nonce: order.nonce,
+    fn accept(&self, lease: &LeaseGrant) -> bool {
+        let heartbeat = Heartbeat {
+            epoch: lease.epoch,
+            ttl_ns: lease.ttl.as_nanos() as u64,
+            nonce: lease.nonce,
         };
-        self.gate.heartbeat(&beat).is_ok_and(|reply| reply.grant.accepted)
+        self.gate.heartbeat(&heartbeat).is_ok_and(|reply| reply.grant.accepted)
     }
 
-    fn serves(&self) -> bool {
+    fn is_serving(&self) -> bool {
         self.node.step();
         self.gate.enter().is_ok()
     }
 }
 
 #[test]
-fn nobody_is_promoted_while_the_former_holder_may_act() {
-    let (v, a) = (Virtual::new(), Server::new(&[]));
+fn promotion_waits_for_the_previous_lease_to_expire() {
+    let (v, a) = (VirtualNode::new(), Server::new(&[]));
     let granter = granter(&v.node);
     assert_eq!(granter.promote(b"shard", "a", None).unwrap(), 1);
-    let order = granter.heartbeat(b"shard", TTL, Some(a.gate.next_nonce().unwrap())).unwrap();
-    assert_eq!((order.epoch, order.holder.as_str(), order.ttl), (1, "a", TTL));
+    let lease = granter.heartbeat(b"shard", TTL, Some(a.gate.next_nonce().unwrap())).unwrap();
+    assert_eq!((lease.epoch, lease.holder.as_str(), lease.ttl), (1, "a", TTL));
     // The reservation exceeds the TTL because each of the two clocks may drift by 1%.
     assert!(
-        order.promised > TTL * 102 / 100 && order.promised < TTL * 103 / 100,
+        lease.reserved > TTL * 102 / 100 && lease.reserved < TTL * 103 / 100,
         "{:?}",
-        order.promised
+        lease.reserved
     );
-    assert!(a.take(&order));
-    assert!(a.serves());
+    assert!(a.accept(&lease));
+    assert!(a.is_serving());
     let early = granter.promote(b"shard", "b", None).unwrap_err();
     assert_eq!((early.status(), early.token()), (Status::TooEarly, 1));
-    assert_eq!(Duration::from_millis(early.retry_after_ms()), order.promised);
+    assert_eq!(Duration::from_millis(early.retry_after_ms()), lease.reserved);
     // `retry_after_ms` is accurate: 20 ms less is too early.
     let wait = early.retry_after_ms();
     for _ in 0..wait - 20 {
@@ -84,10 +84,10 @@ fn nobody_is_promoted_while_the_former_holder_may_act() {
     }
     assert_eq!(granter.promote(b"shard", "b", None).unwrap_err().status(), Status::TooEarly);
     a.clock.advance((wait - 20) * MS);
-    assert!(!a.serves());
-    v.pass(20);
+    assert!(!a.is_serving());
+    v.advance(20);
     assert_eq!(granter.promote(b"shard", "b", None).unwrap(), 2);
-    let p = granter.promise(b"shard").unwrap().unwrap();
+    let p = granter.issued_lease(b"shard").unwrap().unwrap();
     assert_eq!(
         (p.holder.as_str(), p.epoch, p.remaining, p.term),
         ("b", 2, Duration::ZERO, granter.term())
@@ -95,11 +95,13 @@ fn nobody_is_promoted_while_the_former_holder_may_act() {
 }
 
 #[test]
-fn an_acknowledged_step_down_ends_the_wait_at_once() {
-    let (v, a) = (Virtual::new(), Server::new(&[]));
+fn acknowledged_step_down_allows_immediate_promotion() {
+    let (v, a) = (VirtualNode::new(), Server::new(&[]));
     let granter = granter(&v.node);
     granter.promote(b"shard", "a", Some(41)).unwrap();
-    assert!(a.take(&granter.heartbeat(b"shard", TTL, Some(a.gate.next_nonce().unwrap())).unwrap()));
+    assert!(
+        a.accept(&granter.heartbeat(b"shard", TTL, Some(a.gate.next_nonce().unwrap())).unwrap())
+    );
     a.gate.drain(Duration::from_secs(20)).unwrap();
     assert_eq!(granter.acknowledge(b"shard", 40).unwrap_err().token(), 41);
     assert_eq!(granter.promote(b"shard", "b", None).unwrap_err().status(), Status::TooEarly);
@@ -113,11 +115,11 @@ fn an_acknowledged_step_down_ends_the_wait_at_once() {
 }
 
 #[test]
-fn a_replaced_granter_extends_nothing_and_its_promises_bind_the_next() {
-    let (v, a) = (Virtual::new(), Server::new(&[]));
+fn replaced_granter_is_fenced_and_its_leases_are_honoured() {
+    let (v, a) = (VirtualNode::new(), Server::new(&[]));
     let first = granter(&v.node);
     first.promote(b"shard", "a", None).unwrap();
-    let order = first.heartbeat(b"shard", TTL, Some(a.gate.next_nonce().unwrap())).unwrap();
+    let lease = first.heartbeat(b"shard", TTL, Some(a.gate.next_nonce().unwrap())).unwrap();
     // The granter is paused after recording the lease but before sending it, and is replaced during
     // the pause.
     assert!(v.node.session().force_release(b"controller", Duration::ZERO).unwrap());
@@ -134,44 +136,46 @@ fn a_replaced_granter_extends_nothing_and_its_promises_bind_the_next() {
     assert_eq!(early.status(), Status::TooEarly);
     // The old granter resumes and sends the lease. It arrives late, but within the reservation.
     a.clock.advance(2_000 * MS);
-    v.pass(2_000);
-    assert!(a.take(&order) && a.serves());
+    v.advance(2_000);
+    assert!(a.accept(&lease) && a.is_serving());
     assert_eq!(second.promote(b"shard", "b", None).unwrap_err().status(), Status::TooEarly);
     // After the reservation expires, the same message is rejected.
     a.clock.advance(1_100 * MS);
-    v.pass(1_100);
+    v.advance(1_100);
     assert_eq!(second.promote(b"shard", "b", None).unwrap(), 2);
-    assert!(!a.take(&order) && !a.serves());
+    assert!(!a.accept(&lease) && !a.is_serving());
 }
 
 #[test]
-fn a_lease_without_a_nonce_is_a_weaker_mode_with_a_name() {
-    let v = Virtual::new();
+fn lease_without_a_nonce_requires_an_unsafe_option() {
+    let v = VirtualNode::new();
     let strict = granter(&v.node);
     strict.promote(b"shard", "a", None).unwrap();
-    let refused = strict.heartbeat(b"shard", TTL, None).unwrap_err();
-    assert_eq!(refused.status(), Status::InvalidArgument);
-    assert!(refused.message().contains("nonce"));
-    assert!(v.node.status().weaker_modes.is_empty());
+    let error = strict.heartbeat(b"shard", TTL, None).unwrap_err();
+    assert_eq!(error.status(), Status::InvalidArgument);
+    assert!(error.message().contains("nonce"));
+    assert!(v.node.status().unsafe_options.is_empty());
 
     let mut config = Config::new();
     config.set("granter_trust_receipt", "true").unwrap();
     let node = Node::open(&config).unwrap();
-    let loose = granter(&node);
-    loose.promote(b"shard", "old", None).unwrap();
+    let trusting = granter(&node);
+    trusting.promote(b"shard", "old", None).unwrap();
     let old = Server::new(&[("gate.trust_receipt", "true")]);
-    let order = loose.heartbeat(b"shard", TTL, None).unwrap();
-    assert!(old.take(&order));
-    assert!(node.status().weaker_modes.iter().any(|m| m.starts_with("granter_trust_receipt=true")));
-    assert!(old.node.status().weaker_modes.iter().any(|m| m.contains("gate.trust_receipt=true")));
+    let lease = trusting.heartbeat(b"shard", TTL, None).unwrap();
+    assert!(old.accept(&lease));
+    assert!(
+        node.status().unsafe_options.iter().any(|m| m.starts_with("granter_trust_receipt=true"))
+    );
+    assert!(old.node.status().unsafe_options.iter().any(|m| m.contains("gate.trust_receipt=true")));
     assert_eq!((old.gate.status().trusted_receipts, old.gate.status().trust_receipt), (1, true));
 }
 
 #[test]
-fn promises_survive_a_restart() {
-    let place = tempfile::tempdir().unwrap();
+fn issued_leases_survive_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new();
-    config.set("data_dir", place.path().join("data").to_str().unwrap()).unwrap();
+    config.set("data_dir", dir.path().join("data").to_str().unwrap()).unwrap();
     let node = Node::open(&config).unwrap();
     let before = granter(&node);
     before.promote(b"shard", "a", Some(7)).unwrap();
@@ -184,7 +188,7 @@ fn promises_survive_a_restart() {
     let early = after.promote(b"shard", "b", None).unwrap_err();
     assert_eq!((early.status(), early.token()), (Status::TooEarly, 7));
     assert!(early.retry_after_ms() > 1_800_000, "most of the hour remains");
-    assert_eq!(node.promises(b"", 10).unwrap().len(), 1);
+    assert_eq!(node.issued_leases(b"", 10).unwrap().len(), 1);
     after.acknowledge(b"shard", 7).unwrap();
     assert_eq!(after.promote(b"shard", "b", None).unwrap(), 8);
     node.close(*LIMIT).unwrap();
@@ -195,44 +199,47 @@ fn promises_survive_a_restart() {
 /// delayed, duplicated and reordered messages. The servers never serve at the same time, and each
 /// serves eventually.
 #[test]
-fn two_servers_never_serve_at_once() {
+fn two_servers_never_serve_concurrently() {
     let base: u64 = std::env::var("TENURE_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or(1);
     let (mut served, mut early, mut late) = ([0u32; 2], 0, 0);
     for seed in base..base + 40 {
         let mut rng = SeededRng::new(seed);
         let mut pick = |n: u64| rng.next_u64() % n;
-        let v = Virtual::new();
+        let v = VirtualNode::new();
         let servers = [Server::new(&[]), Server::new(&[])];
         let drift: Vec<i64> = (0..2).map(|_| pick(19) as i64 - 9).collect();
         let mut granters = vec![granter(&v.node)];
-        let mut wire: Vec<(usize, OfficeLease)> = Vec::new();
+        let mut in_transit: Vec<(usize, LeaseGrant)> = Vec::new();
         for _ in 0..400 {
             match pick(6) {
                 0 => {
                     let to = pick(2) as usize;
-                    let by = &granters[pick(granters.len() as u64) as usize];
-                    match by.promote(b"shard", ["a", "b"][to], None) {
+                    let sender = &granters[pick(granters.len() as u64) as usize];
+                    match sender.promote(b"shard", ["a", "b"][to], None) {
                         Err(e) if e.status() == Status::TooEarly => early += 1,
                         Err(e) => assert_eq!(e.status(), Status::Fenced, "seed {seed}: {e:?}"),
                         Ok(_) => {}
                     }
                 }
                 1 | 2 => {
-                    let holder = v.node.promises(b"", 1).unwrap().pop().map(|p| p.holder);
+                    let holder = v.node.issued_leases(b"", 1).unwrap().pop().map(|p| p.holder);
                     let to = usize::from(holder.as_deref() == Some("b"));
                     let nonce = servers[to].gate.next_nonce().unwrap();
-                    let by = &granters[pick(granters.len() as u64) as usize];
+                    let sender = &granters[pick(granters.len() as u64) as usize];
                     // Only a lease that the ledger recorded is sent.
-                    if let Ok(order) =
-                        by.heartbeat(b"shard", Duration::from_millis(100 + pick(900)), Some(nonce))
-                    {
-                        wire.push((to, order));
+                    if let Ok(lease) = sender.heartbeat(
+                        b"shard",
+                        Duration::from_millis(100 + pick(900)),
+                        Some(nonce),
+                    ) {
+                        in_transit.push((to, lease));
                     }
                 }
-                3 if !wire.is_empty() => {
-                    let at = pick(wire.len() as u64) as usize;
-                    let (to, order) = if pick(2) == 0 { wire[at].clone() } else { wire.remove(at) };
-                    late += u32::from(!servers[to].take(&order));
+                3 if !in_transit.is_empty() => {
+                    let at = pick(in_transit.len() as u64) as usize;
+                    let (to, lease) =
+                        if pick(2) == 0 { in_transit[at].clone() } else { in_transit.remove(at) };
+                    late += u32::from(!servers[to].accept(&lease));
                 }
                 4 if pick(12) == 0 => {
                     v.node.session().force_release(b"controller", Duration::ZERO).unwrap();
@@ -249,7 +256,7 @@ fn two_servers_never_serve_at_once() {
                     }
                 }
             }
-            let serving = [servers[0].serves(), servers[1].serves()];
+            let serving = [servers[0].is_serving(), servers[1].is_serving()];
             assert!(serving != [true, true], "seed {seed}: both serve, drifts {drift:?} per mille");
             served[0] += u32::from(serving[0]);
             served[1] += u32::from(serving[1]);

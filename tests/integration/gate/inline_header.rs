@@ -10,18 +10,18 @@ use tenure::gate::{
     RouteCells, RouteState, SLOTS, mode,
 };
 
-use super::native::{compile, have, root};
+use super::native::{compile, is_installed, root};
 
 const STRICT: [&str; 6] = ["-Wall", "-Wextra", "-Wpedantic", "-Werror", "-Wconversion", "-O2"];
 
 #[test]
-fn the_header_is_clean_in_every_language_version() {
+fn headers_compile_without_warnings_in_every_standard() {
     // This header includes `tenure_gate.h`.
     let header = root().join("include/tenure/route.h");
     let header = header.to_str().unwrap();
     let c = [("gcc", "c"), ("clang", "c"), ("g++", "c++"), ("clang++", "c++")];
     let mut compiled = 0;
-    for (compiler, language) in c.into_iter().filter(|(compiler, _)| have(compiler)) {
+    for (compiler, language) in c.into_iter().filter(|(compiler, _)| is_installed(compiler)) {
         let standards: &[&str] = if language == "c" {
             &["c99", "c11", "c17"]
         } else {
@@ -57,7 +57,7 @@ fn declared() -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn the_layout_is_the_librarys() {
+fn header_layout_matches_the_library() {
     let declared = declared();
     let mut expected: BTreeMap<String, usize> = BTreeMap::new();
     macro_rules! fields {
@@ -91,7 +91,7 @@ fn the_layout_is_the_librarys() {
 }
 
 #[test]
-fn the_fast_path_needs_nothing_but_the_library() {
+fn fast_path_links_only_against_the_library() {
     let dir = tempfile::tempdir().unwrap();
     let (source, object) = (dir.path().join("user.c"), dir.path().join("user.o"));
     std::fs::write(
@@ -117,7 +117,7 @@ fn the_fast_path_needs_nothing_but_the_library() {
          }\n",
     )
     .unwrap();
-    for compiler in ["gcc", "clang"].into_iter().filter(|c| have(c)) {
+    for compiler in ["gcc", "clang"].into_iter().filter(|c| is_installed(c)) {
         compile(
             compiler,
             &[

@@ -15,7 +15,7 @@ pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-pub fn have(compiler: &str) -> bool {
+pub fn is_installed(compiler: &str) -> bool {
     Command::new(compiler).arg("--version").output().is_ok_and(|out| out.status.success())
 }
 
@@ -79,11 +79,11 @@ unsafe extern "C" fn check_slow(cell: *const GateCell, out: *mut u64) -> i32 {
 }
 
 /// A shared object. It is never unloaded.
-pub struct Object(*mut c_void);
+pub struct SharedObject(*mut c_void);
 
-impl Object {
+impl SharedObject {
     /// Builds `source` as a shared object, loads it, and binds it to this process's library.
-    pub fn load(compiler: &str, source: &str) -> Object {
+    pub fn load(compiler: &str, source: &str) -> SharedObject {
         let dir = tempfile::tempdir().unwrap();
         let object = dir.path().join("object.so");
         let source = root().join(source);
@@ -106,7 +106,7 @@ impl Object {
         unsafe {
             let handle = libc::dlopen(path.as_ptr(), libc::RTLD_NOW | libc::RTLD_LOCAL);
             assert!(!handle.is_null(), "{:?}", CStr::from_ptr(libc::dlerror()));
-            let object = Object(handle);
+            let object = SharedObject(handle);
             let bind: unsafe extern "C" fn(*const Library) = object.function(c"gate_bind");
             bind(&library);
             object
@@ -119,9 +119,9 @@ impl Object {
         assert_eq!(size_of::<F>(), size_of::<*mut c_void>());
         // SAFETY: the handle is valid, and the caller guarantees the type.
         unsafe {
-            let found = libc::dlsym(self.0, name.as_ptr());
-            assert!(!found.is_null(), "{name:?}");
-            std::mem::transmute_copy(&found)
+            let symbol = libc::dlsym(self.0, name.as_ptr());
+            assert!(!symbol.is_null(), "{name:?}");
+            std::mem::transmute_copy(&symbol)
         }
     }
 }
@@ -142,6 +142,6 @@ pub fn gate(settings: &[(&str, &str)]) -> Publisher {
     Publisher::new(setup, &ClockReading::now(&SystemClock, true), &mut Vec::new()).unwrap()
 }
 
-pub fn now(core: &Publisher) -> ClockReading {
-    ClockReading::now(&SystemClock, core.wants_tsc())
+pub fn now(publisher: &Publisher) -> ClockReading {
+    ClockReading::now(&SystemClock, publisher.wants_tsc())
 }

@@ -14,7 +14,7 @@ use tenure::gate::{
     leave_slow, precommit_slow,
 };
 
-use super::native::{Object, gate, now};
+use super::native::{SharedObject, gate, now};
 use crate::waiting::{LIMIT, wait_until};
 
 /// Mirrors `world` in `tests/c/gate_stress.c`.
@@ -27,7 +27,7 @@ struct World {
     mailbox: [AtomicU64; 3],
     held: AtomicU64,
     uncertain: AtomicU64,
-    refused: AtomicU64,
+    rejected: AtomicU64,
     remote: AtomicU64,
     violations: AtomicU64,
 }
@@ -41,15 +41,15 @@ fn timeout() -> impl Fn() -> bool + Copy {
 }
 
 fn stress(compiler: &str, source: &str, clock: &str) {
-    let object = Object::load(compiler, source);
+    let object = SharedObject::load(compiler, source);
     // SAFETY: both programs define it with this signature.
     let write: StressWrite = unsafe { object.function(c"stress_write") };
     let mut events = Vec::new();
-    let mut core = gate(&[("gate.clock", clock), ("gate.leash_ms", "10000")]);
+    let mut publisher = gate(&[("gate.clock", clock), ("gate.refresh_window_ms", "10000")]);
     let world = Arc::new(World::default());
     let writers: Vec<_> = (0..2)
         .map(|_| {
-            let (cell, world) = (core.cell(), world.clone());
+            let (cell, world) = (publisher.cell(), world.clone());
             // SAFETY: cell and world outlive the thread, which is joined below.
             std::thread::spawn(move || unsafe { write(cell.as_ptr(), Arc::as_ptr(&world)) })
         })
@@ -57,40 +57,46 @@ fn stress(compiler: &str, source: &str, clock: &str) {
     let tsc = clock == "tsc" && tenure::gate::tsc_is_invariant();
     let mut tsc_used = false;
     for epoch in 1..=100u64 {
-        let now = super::native::now(&core);
-        assert!(core.grant(epoch, 60_000_000_000, now.moment, &now, &mut events).unwrap().accepted);
+        let now = super::native::now(&publisher);
+        assert!(
+            publisher.grant(epoch, 60_000_000_000, now.moment, &now, &mut events).unwrap().accepted
+        );
         let before = world.held.load(SeqCst);
         wait_until("the writers make progress", || {
-            core.tick(&super::native::now(&core), &mut events);
-            tsc_used |= core.status(now.moment).clock == "tsc";
+            publisher.tick(&super::native::now(&publisher), &mut events);
+            tsc_used |= publisher.status(now.moment).clock == "tsc";
             // Calibrating the TSC takes longer than a few quick epochs.
             let calibrating = epoch == 50 && tsc && !tsc_used;
             let handed_off = world.remote.load(SeqCst) > 0;
             world.held.load(SeqCst) >= before + 20 && handed_off && !calibrating
         });
-        core.begin_drain(now.moment, &mut Vec::new()).unwrap();
-        assert!(core.cell().wait_idle(timeout()), "{} in flight", core.cell().in_flight());
-        core.end_drain(Moment::now(&SystemClock), &mut events).unwrap();
+        publisher.begin_drain(now.moment, &mut Vec::new()).unwrap();
+        assert!(
+            publisher.cell().wait_idle(timeout()),
+            "{} in flight",
+            publisher.cell().in_flight()
+        );
+        publisher.end_drain(Moment::now(&SystemClock), &mut events).unwrap();
         world.released.store(epoch, SeqCst);
-        wait_until("a rejected write", || world.refused.load(SeqCst) > 0);
+        wait_until("a rejected write", || world.rejected.load(SeqCst) > 0);
     }
     world.stop.store(1, SeqCst);
     writers.into_iter().for_each(|w| w.join().unwrap());
     let count = |c: &AtomicU64| c.load(SeqCst);
     assert_eq!(count(&world.violations), 0, "writes continued after a drain");
-    assert_eq!(core.cell().in_flight(), 0);
+    assert_eq!(publisher.cell().in_flight(), 0);
     assert_eq!(count(&world.uncertain), 0, "every epoch ended with a drain");
     assert_eq!(tsc_used, tsc);
 }
 
 // I-22.
 #[test]
-fn c_writers_against_drains() {
+fn drain_excludes_c_writers() {
     stress("cc", "tests/c/gate_stress.c", "boottime");
 }
 
 #[test]
-fn cpp_writers_against_drains_by_the_tsc() {
+fn drain_excludes_cpp_writers_with_the_tsc_clock() {
     stress("c++", "tests/cpp/gate_stress.cpp", "tsc");
 }
 
@@ -107,36 +113,36 @@ struct FrozenLog {
 /// Three threads append to a log until it is frozen. After a grace period, the log position
 /// includes every write and no longer changes.
 #[test]
-fn a_frozen_log_stays_as_it_is_after_a_grace_period() {
+fn frozen_log_is_stable_after_a_grace_period() {
     type LogWrite = unsafe extern "C" fn(*const GateCell, *const FrozenLog);
-    let object = Object::load("cc", "tests/c/gate_freeze.c");
+    let object = SharedObject::load("cc", "tests/c/gate_freeze.c");
     // SAFETY: the source defines it with this signature.
     let write: LogWrite = unsafe { object.function(c"log_write") };
-    let mut core = gate(&[("gate.leash_ms", "10000")]);
-    grant(&mut core, 1);
+    let mut publisher = gate(&[("gate.refresh_window_ms", "10000")]);
+    grant(&mut publisher, 1);
     let log = Arc::new(FrozenLog::default());
     let writers: Vec<_> = (0..3)
         .map(|_| {
-            let (cell, log) = (core.cell(), log.clone());
+            let (cell, log) = (publisher.cell(), log.clone());
             // SAFETY: cell and log outlive the thread, which is joined below.
             std::thread::spawn(move || unsafe { write(cell.as_ptr(), Arc::as_ptr(&log)) })
         })
         .collect();
-    let cell = core.cell();
-    let mut moves_on = |count: &AtomicU64| {
+    let cell = publisher.cell();
+    let mut wait_for_progress = |count: &AtomicU64| {
         let before = count.load(SeqCst);
         wait_until("the writers make progress", || {
-            core.tick(&now(&core), &mut Vec::new());
+            publisher.tick(&now(&publisher), &mut Vec::new());
             count.load(SeqCst) >= before + 20
         });
     };
     for _ in 0..100 {
-        moves_on(&log.position);
+        wait_for_progress(&log.position);
         log.frozen.store(1, Relaxed);
         cell.grace(timeout()).unwrap();
         let position = log.position.load(Relaxed);
         // The gate keeps admitting new writes.
-        moves_on(&log.parked);
+        wait_for_progress(&log.parked);
         assert_eq!(log.position.load(SeqCst), position, "a write after the position was read");
         log.frozen.store(0, SeqCst);
     }
@@ -157,7 +163,7 @@ struct Calls {
 }
 
 fn calls() -> Calls {
-    let object = Object::load("cc", "tests/c/gate_calls.c");
+    let object = SharedObject::load("cc", "tests/c/gate_calls.c");
     // SAFETY: the source defines each with the type of its field.
     unsafe {
         Calls {
@@ -176,31 +182,33 @@ const SECOND: u64 = 1_000_000_000;
 
 type Step = (&'static str, fn(&mut Publisher));
 
-fn grant(core: &mut Publisher, epoch: u64) {
-    let now = now(core);
+fn grant(publisher: &mut Publisher, epoch: u64) {
+    let now = now(publisher);
     // A rejected grant also leaves a state worth comparing.
-    let _ = core.grant(epoch, 3_600 * SECOND, now.moment, &now, &mut Vec::new());
-    core.tick(&now, &mut Vec::new());
+    let _ = publisher.grant(epoch, 3_600 * SECOND, now.moment, &now, &mut Vec::new());
+    publisher.tick(&now, &mut Vec::new());
 }
 
 const STEPS: [Step; 13] = [
     ("nothing", |_| {}),
-    ("grant", |core| grant(core, 1)),
-    ("grant higher", |core| grant(core, 5)),
-    ("disabled", |core| drop(core.set_mode(GateMode::Disabled))),
-    ("log-only", |core| drop(core.set_mode(GateMode::LogOnly))),
-    ("block", |core| drop(core.set_mode(GateMode::Block))),
-    ("observe", |core| drop(core.observe(9, "other", &mut Vec::new()))),
-    ("draining", |core| drop(core.begin_drain(Moment::now(&SystemClock), &mut Vec::new()))),
-    ("drained", |core| {
-        drop(core.begin_drain(Moment::now(&SystemClock), &mut Vec::new()));
-        drop(core.end_drain(Moment::now(&SystemClock), &mut Vec::new()));
+    ("grant", |publisher| grant(publisher, 1)),
+    ("grant higher", |publisher| grant(publisher, 5)),
+    ("disabled", |publisher| drop(publisher.set_mode(GateMode::Disabled))),
+    ("log-only", |publisher| drop(publisher.set_mode(GateMode::LogOnly))),
+    ("block", |publisher| drop(publisher.set_mode(GateMode::Block))),
+    ("observe", |publisher| drop(publisher.observe(9, "other", &mut Vec::new()))),
+    ("draining", |publisher| {
+        drop(publisher.begin_drain(Moment::now(&SystemClock), &mut Vec::new()))
     }),
-    ("reset", |core| drop(core.reset(&mut Vec::new()))),
-    ("close", |core| core.close(&mut Vec::new())),
-    ("poison", |core| core.poison(&mut Vec::new())),
-    ("tick", |core| {
-        core.tick(&now(core), &mut Vec::new());
+    ("drained", |publisher| {
+        drop(publisher.begin_drain(Moment::now(&SystemClock), &mut Vec::new()));
+        drop(publisher.end_drain(Moment::now(&SystemClock), &mut Vec::new()));
+    }),
+    ("reset", |publisher| drop(publisher.reset(&mut Vec::new()))),
+    ("close", |publisher| publisher.close(&mut Vec::new())),
+    ("poison", |publisher| publisher.poison(&mut Vec::new())),
+    ("tick", |publisher| {
+        publisher.tick(&now(publisher), &mut Vec::new());
     }),
 ];
 
@@ -211,11 +219,11 @@ fn code(verdict: Verdict) -> i32 {
 /// Enters the gate through both the header and the library, and compares the results.
 fn enter_both(
     calls: &Calls,
-    core: &Publisher,
+    publisher: &Publisher,
     class: WriteClass,
-    what: &str,
+    context: &str,
 ) -> Option<(RawPermit, RawPermit)> {
-    let cell = core.cell();
+    let cell = publisher.cell();
     let mut c = RawPermit::default();
     let mut epoch = u64::MAX;
     // SAFETY: the cell is live, and the output pointers refer to locals.
@@ -226,12 +234,16 @@ fn enter_both(
         )
     };
     let rust = enter_slow(cell, class);
-    assert_eq!(entered, rust.as_ref().map_or_else(|reason| *reason as i32, |_| 0), "{what}: enter");
+    assert_eq!(
+        entered,
+        rust.as_ref().map_or_else(|reason| *reason as i32, |_| 0),
+        "{context}: enter"
+    );
     let check = cell.check();
-    assert_eq!(checked, check.map_or_else(|reason| reason as i32, |_| 0), "{what}: check");
-    assert_eq!(epoch, check.unwrap_or(u64::MAX), "{what}: epoch of check");
+    assert_eq!(checked, check.map_or_else(|reason| reason as i32, |_| 0), "{context}: check");
+    assert_eq!(epoch, check.unwrap_or(u64::MAX), "{context}: epoch of check");
     let rust = rust.ok()?;
-    assert_eq!(c.epoch, rust.epoch, "{what}: epoch");
+    assert_eq!(c.epoch, rust.epoch, "{context}: epoch");
     Some((c, rust))
 }
 
@@ -244,40 +256,40 @@ fn compare(
     class: WriteClass,
 ) -> Option<i32> {
     let [(first, before), (second, after)] = steps;
-    let what = format!("{settings:?}: {first}, then {second}, {class:?}");
-    let mut core = gate(settings);
-    before(&mut core);
-    let held = enter_both(calls, &core, class, &what);
-    after(&mut core);
+    let context = format!("{settings:?}: {first}, then {second}, {class:?}");
+    let mut publisher = gate(settings);
+    before(&mut publisher);
+    let held = enter_both(calls, &publisher, class, &context);
+    after(&mut publisher);
     let verdict = held.map(|(mut c, mut rust)| {
         // SAFETY: a live permit.
         let (precommit, finish) = unsafe { ((calls.precommit)(&c), (calls.finish)(&mut c)) };
-        assert_eq!(precommit, code(precommit_slow(&rust)), "{what}: precommit");
-        assert_eq!(finish, code(finish_slow(&mut rust)), "{what}: finish");
+        assert_eq!(precommit, code(precommit_slow(&rust)), "{context}: precommit");
+        assert_eq!(finish, code(finish_slow(&mut rust)), "{context}: finish");
         finish
     });
-    if let Some((mut c, mut rust)) = enter_both(calls, &core, class, &what) {
+    if let Some((mut c, mut rust)) = enter_both(calls, &publisher, class, &context) {
         // SAFETY: a live permit.
         unsafe { (calls.leave)(&mut c) };
         leave_slow(&mut rust);
     }
-    assert_eq!(core.cell().in_flight(), 0, "{what}");
+    assert_eq!(publisher.cell().in_flight(), 0, "{context}");
     for epoch in [0, 1, 5, 9, 10] {
         // SAFETY: a live cell.
-        let seen = unsafe { (calls.check_epoch)(core.cell().as_ptr(), epoch) };
-        assert_eq!(seen, core.cell().check_epoch(epoch).err().unwrap_or(0), "{what}");
+        let seen = unsafe { (calls.check_epoch)(publisher.cell().as_ptr(), epoch) };
+        assert_eq!(seen, publisher.cell().check_epoch(epoch).err().unwrap_or(0), "{context}");
     }
     verdict
 }
 
 /// Covers every state, including permits that are acquired in one state and finished in another.
 #[test]
-fn the_header_says_what_the_library_says() {
+fn header_matches_the_library_in_every_state() {
     let calls = calls();
     let mut verdicts = [0, 0];
     // A pause between the two calls must not close the gate.
-    let leash = ("gate.leash_ms", "10000");
-    for settings in [&[leash][..], &[leash, ("gate.start_open", "true")]] {
+    let refresh_window = ("gate.refresh_window_ms", "10000");
+    for settings in [&[refresh_window][..], &[refresh_window, ("gate.start_open", "true")]] {
         for before in STEPS {
             for after in STEPS {
                 for class in [
@@ -297,22 +309,25 @@ fn the_header_says_what_the_library_says() {
 }
 
 #[test]
-fn a_batch_of_no_writes_is_never_refused() {
+fn empty_batch_is_never_rejected() {
     let calls = calls();
-    let core = gate(&[]);
+    let publisher = gate(&[]);
     for (writes, expected) in [(0, 0), (1, 1)] {
         let mut permit = RawPermit::default();
         // SAFETY: the cell is live, and the permit is a local.
         unsafe {
-            assert_eq!((calls.enter_batch)(core.cell().as_ptr(), 0, writes, &mut permit), expected);
+            assert_eq!(
+                (calls.enter_batch)(publisher.cell().as_ptr(), 0, writes, &mut permit),
+                expected
+            );
             assert_eq!((calls.finish)(&mut permit), expected);
         }
-        assert_eq!(core.cell().enter_batch(WriteClass::Client, writes).is_ok(), writes == 0);
+        assert_eq!(publisher.cell().enter_batch(WriteClass::Client, writes).is_ok(), writes == 0);
     }
 }
 
 #[test]
-fn what_is_no_permit_is_uncertain_and_harmless() {
+fn empty_permit_is_uncertain_and_safe_to_release() {
     let calls = calls();
     let mut permit = RawPermit::default();
     // SAFETY: the permit is a default-initialized local.
@@ -324,16 +339,16 @@ fn what_is_no_permit_is_uncertain_and_harmless() {
 
 /// Every in-flight write is counted in a private or shared slot, and a drain waits for all of them.
 #[test]
-fn more_threads_than_slots_are_all_counted() {
+fn writes_are_counted_with_more_threads_than_slots() {
     const THREADS: usize = SLOTS + 60;
     let calls = Arc::new(calls());
-    let mut core = gate(&[("gate.leash_ms", "10000")]);
-    grant(&mut core, 1);
+    let mut publisher = gate(&[("gate.refresh_window_ms", "10000")]);
+    grant(&mut publisher, 1);
     let (entered, go) = (Arc::new(Barrier::new(THREADS + 1)), Arc::new(Barrier::new(THREADS + 1)));
     let threads: Vec<_> = (0..THREADS)
         .map(|n| {
             let (calls, cell, entered, go) =
-                (calls.clone(), core.cell(), entered.clone(), go.clone());
+                (calls.clone(), publisher.cell(), entered.clone(), go.clone());
             let body = move || {
                 let mut permit = RawPermit::default();
                 // SAFETY: the cell is live, and the permit is a local.
@@ -352,13 +367,13 @@ fn more_threads_than_slots_are_all_counted() {
         })
         .collect();
     entered.wait();
-    assert_eq!(core.cell().in_flight(), THREADS as u64);
-    core.begin_drain(Moment::now(&SystemClock), &mut Vec::new()).unwrap();
-    assert!(core.end_drain(Moment::now(&SystemClock), &mut Vec::new()).is_err());
-    core.tick(&now(&core), &mut Vec::new());
+    assert_eq!(publisher.cell().in_flight(), THREADS as u64);
+    publisher.begin_drain(Moment::now(&SystemClock), &mut Vec::new()).unwrap();
+    assert!(publisher.end_drain(Moment::now(&SystemClock), &mut Vec::new()).is_err());
+    publisher.tick(&now(&publisher), &mut Vec::new());
     go.wait();
     for thread in threads {
         assert_eq!(thread.join().unwrap(), (0, 0));
     }
-    core.end_drain(Moment::now(&SystemClock), &mut Vec::new()).unwrap();
+    publisher.end_drain(Moment::now(&SystemClock), &mut Vec::new()).unwrap();
 }

@@ -313,7 +313,7 @@ fn initializers_have_the_defaults_of_the_core() {
     let w = o.balance_weights;
     let times = (
         o.weight,
-        o.office_ttl_ms,
+        o.lease_ttl_ms,
         o.lag_bytes,
         o.pause_ms,
         o.pause_max_ms,
@@ -325,11 +325,11 @@ fn initializers_have_the_defaults_of_the_core() {
     );
     let balance = (
         o.balance_ms,
-        o.balance_begin,
-        o.balance_end,
+        o.balance_start,
+        o.balance_stop,
         o.copies,
-        o.balance_moves,
-        o.balance_rest,
+        o.balance_max_migrations,
+        o.balance_cooldown,
         o.balance_cpu,
         w.bytes,
         w.requests,
@@ -338,7 +338,10 @@ fn initializers_have_the_defaults_of_the_core() {
     );
     expect("SHARDS_OPTS", format!("{times:?}{balance:?}").replace(")(", ", "));
     let s = tenure::ledger::schedules::Schedule::default();
-    expect("SCHEDULE", format!("{:?}", (s.throttle.intensity, s.width, s.lease_ms, s.grace_ms)));
+    expect(
+        "SCHEDULE",
+        format!("{:?}", (s.throttle.intensity, s.max_parallel_tasks, s.lease_ms, s.grace_ms)),
+    );
     let retry = tenure::ledger::schedules::RetryPolicy::default();
     expect("TASK_SPEC", format!("{:?}", (retry.base_ms, retry.cap_ms, retry.jitter_percent)));
     let ramp_up = tenure::node::orchestrator::OrchestratorOptions::default().ramp_up;

@@ -198,11 +198,11 @@ fn docs_configuration_lists_the_table() {
          In Python they are keyword arguments: `gate.mode` is `gate_mode`, and one that ends in `_ms` may\n\
          be given without the ending as float seconds or a `timedelta` (`session_ttl=2.5` is\n\
          `session_ttl_ms=2500`). `gate.*` settings may be given to a node, as the default of its gates, and\n\
-         to one gate (there without the prefix: `node.gate(\"writes\", leash=0.5)`).\n\n\
+         to one gate (there without the prefix: `node.gate(\"writes\", refresh_window=0.5)`).\n\n\
          | name | accepts | default | what it does |\n|---|---|---|---|\n",
     );
     for s in SETTINGS {
-        let accepts = match s.form {
+        let accepts = match s.value_type {
             SettingType::Text(what) => what.to_owned(),
             SettingType::NodeId => "a node id, 1 to 64 characters".to_owned(),
             SettingType::Number(low, high) => format!("{low} to {high}"),
@@ -212,7 +212,7 @@ fn docs_configuration_lists_the_table() {
         };
         let default =
             if s.default.is_empty() { "empty".to_owned() } else { format!("`{}`", s.default) };
-        writeln!(out, "| `{}` | {accepts} | {default} | {} |", s.name, s.text).unwrap();
+        writeln!(out, "| `{}` | {accepts} | {default} | {} |", s.name, s.description).unwrap();
     }
     hold("docs/configuration.md", &out);
 }
@@ -241,11 +241,11 @@ fn python_options(class: &str, text: &str, from: &str, to: &str) -> String {
         if name == "mode" {
             continue;
         }
-        let text = wrap(s.text, 90).join("\n    ");
+        let text = wrap(s.description, 90).join("\n    ");
         let end = if text.contains('\n') { "\n    " } else { "" };
         match name.strip_suffix("_ms") {
             Some(seconds) => write!(out, "    {seconds}: Duration | None\n    \"\"\"{text}{end}\"\"\"\n    {name}: int | None\n").unwrap(),
-            None => write!(out, "    {name}: {} | None\n    \"\"\"{text}{end}\"\"\"\n", python_type(s.form)).unwrap(),
+            None => write!(out, "    {name}: {} | None\n    \"\"\"{text}{end}\"\"\"\n", python_type(s.value_type)).unwrap(),
         }
     }
     out
@@ -270,7 +270,7 @@ fn the_python_options_are_those_of_the_table() {
     );
     let gate = python_options(
         "GateOptions",
-        "Settings of a gate: ``node.gate(\"writes\", leash=0.5)``.",
+        "Settings of a gate: ``node.gate(\"writes\", refresh_window=0.5)``.",
         "gate.",
         "",
     );

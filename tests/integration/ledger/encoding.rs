@@ -4,11 +4,11 @@ use tenure::base::codec::{self, EnvelopeKind};
 use tenure::base::{SessionId, Status, Token};
 use tenure::ledger::{LockMode, LogEntry, Op, Params, RenewalMode, Request, Restore, Spec, Stamp};
 
-use super::harness::{Bench, acquire, key, manual};
+use super::harness::{Harness, acquire, key, manual};
 
 #[test]
 fn corrupt_snapshot_is_rejected() {
-    let mut b = Bench::new(Params::default());
+    let mut b = Harness::new(Params::default());
     let a = b.open(1, 10_000);
     for n in 0..2_000 {
         b.hold(a, &format!("lock-{n}"), &Spec { metadata: vec![1; 9], ..Spec::default() });
@@ -60,18 +60,18 @@ fn golden_bytes_of_an_entry() {
     let (key, spec, token, req) =
         (key("k"), Spec { metadata: vec![7], ..Spec::default() }, Token(300), 5);
     let shared = Spec { mode: LockMode::Shared, renew: RenewalMode::Manual, ..Spec::default() };
-    let permits = Spec {
-        mode: LockMode::Permits { count: 1, limit: 2 },
+    let semaphore = Spec {
+        mode: LockMode::Semaphore { units: 1, limit: 2 },
         lock_delay_ms: 1,
         ..Spec::default()
     };
     let ops = [
-        Op::OpenSession { nonce: 1, name: "n".into(), ttl_ms: 2 },
+        Op::OpenSession { secret: 1, name: "n".into(), ttl_ms: 2 },
         Op::RenewSession,
         Op::CloseSession,
         Op::Acquire { key: key.clone(), spec, wait_ms: None, req },
         Op::AcquireAll { keys: vec![key.clone()], spec: shared, wait_ms: Some(9), req },
-        Op::Acquire { key: key.clone(), spec: permits, wait_ms: None, req },
+        Op::Acquire { key: key.clone(), spec: semaphore, wait_ms: None, req },
         Op::Cancel { keys: vec![key.clone()], req },
         Op::Release { key: key.clone(), token },
         Op::ReleaseAll,
@@ -98,21 +98,21 @@ const GOLDEN: &str = "0102030c06010001016e02060201060302060403016b00fb1027000001
 /// The snapshot contains every kind of lock state.
 #[test]
 fn golden_digest_of_a_snapshot() {
-    let mut b = Bench::new(Params { slice: 4_096, ..Params::default() });
+    let mut b = Harness::new(Params { expiry_batch_size: 4_096, ..Params::default() });
     let (a, c, d) = (b.open(1, 10_000), b.open(2, 10_000), b.open(3, 10_000));
-    b.numbered(a, 1, acquire("k", &Spec { metadata: vec![1, 2], ..manual(500) }, None, 1));
+    b.request_with_seq(a, 1, acquire("k", &Spec { metadata: vec![1, 2], ..manual(500) }, None, 1));
     b.hold(
         a,
         "s",
         &Spec {
-            mode: LockMode::Permits { count: 1, limit: 2 },
+            mode: LockMode::Semaphore { units: 1, limit: 2 },
             lock_delay_ms: 9_000,
             ..manual(700)
         },
     );
-    b.pass(100);
+    b.advance(100);
     b.wait(c, "k", 2);
-    b.ask(
+    b.request(
         d,
         Op::AcquireAll {
             keys: vec![key("j"), key("k")],
@@ -121,8 +121,8 @@ fn golden_digest_of_a_snapshot() {
             req: 3,
         },
     );
-    b.ask(d, Op::Cancel { keys: vec![key("never")], req: 9 });
-    b.pass(700);
+    b.request(d, Op::Cancel { keys: vec![key("never")], req: 9 });
+    b.advance(700);
     assert!(b.ledger.lock(&key("s")).unwrap().delay_ms > 0 && b.holders("k") == [c]);
     assert_eq!(
         b.ledger.state_hash().unwrap(),

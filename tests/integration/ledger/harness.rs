@@ -6,16 +6,16 @@ use tenure::ledger::{
 };
 
 /// A ledger and the clock that stamps its entries.
-pub struct Bench {
+pub struct Harness {
     pub ledger: Ledger,
     pub at: LogId,
     pub stamp: Stamp,
     pub events: Vec<Event>,
 }
 
-impl Bench {
-    pub fn new(params: Params) -> Bench {
-        Bench {
+impl Harness {
+    pub fn new(params: Params) -> Harness {
+        Harness {
             ledger: Ledger::new(Params { max_step_ms: u64::MAX, ..params }),
             at: LogId { term: 1, index: 0 },
             stamp: Stamp { term: 1, instance: 9, ticks_ms: 0 },
@@ -24,7 +24,7 @@ impl Bench {
         .started()
     }
 
-    fn started(mut self) -> Bench {
+    fn started(mut self) -> Harness {
         self.apply(vec![]);
         self
     }
@@ -41,29 +41,32 @@ impl Bench {
         outcomes
     }
 
-    pub fn ask(&mut self, session: SessionId, op: Op) -> Outcome {
-        self.numbered(session, 0, op)
+    pub fn request(&mut self, session: SessionId, op: Op) -> Outcome {
+        self.request_with_seq(session, 0, op)
     }
 
-    pub fn numbered(&mut self, session: SessionId, seq: u64, op: Op) -> Outcome {
+    pub fn request_with_seq(&mut self, session: SessionId, seq: u64, op: Op) -> Outcome {
         self.apply(vec![Request { session, seq, op }])[0]
     }
 
     /// Advances the clock and applies an empty entry.
-    pub fn pass(&mut self, ms: u64) {
+    pub fn advance(&mut self, ms: u64) {
         self.stamp.ticks_ms += ms;
         self.apply(vec![]);
     }
 
     pub fn open(&mut self, nonce: u128, ttl_ms: u32) -> SessionId {
-        match self.ask(SessionId(0), Op::OpenSession { nonce, name: format!("s{nonce}"), ttl_ms }) {
+        match self.request(
+            SessionId(0),
+            Op::OpenSession { secret: nonce, name: format!("s{nonce}"), ttl_ms },
+        ) {
             Outcome::Session { id, .. } => id,
             other => panic!("{other:?}"),
         }
     }
 
     pub fn try_acquire(&mut self, session: SessionId, name: &str, spec: &Spec) -> Outcome {
-        self.ask(session, acquire(name, spec, None, 0))
+        self.request(session, acquire(name, spec, None, 0))
     }
 
     pub fn hold(&mut self, session: SessionId, name: &str, spec: &Spec) -> Token {
@@ -72,12 +75,12 @@ impl Bench {
     }
 
     pub fn wait(&mut self, session: SessionId, name: &str, req: u64) {
-        let outcome = self.ask(session, acquire(name, &Spec::default(), Some(u64::MAX), req));
+        let outcome = self.request(session, acquire(name, &Spec::default(), Some(u64::MAX), req));
         assert!(matches!(outcome, Outcome::Queued { .. }), "{outcome:?}");
     }
 
     pub fn release(&mut self, session: SessionId, name: &str, token: Token) -> Outcome {
-        self.ask(session, Op::Release { key: key(name), token })
+        self.request(session, Op::Release { key: key(name), token })
     }
 
     pub fn holders(&self, name: &str) -> Vec<SessionId> {

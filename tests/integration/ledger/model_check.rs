@@ -8,50 +8,50 @@ use proptest::prelude::*;
 use tenure::base::{Key, SessionId, Token, VirtualClock};
 use tenure::engine::{Backend, EventSink, LedgerReader, MemoryEngine};
 use tenure::ledger::{
-    Event, GranterLock, HolderChange, KeyPattern, Ledger, LockMode, LockView, LogEntry, LogId, Op,
-    Outcome, Params, PromiseOp, RenewalMode, Request, Restore, SessionInfo, Spec, Stamp,
+    Event, GranterLock, HolderChange, IssuedLeaseOp, KeyPattern, Ledger, LockMode, LockView,
+    LogEntry, LogId, Op, Outcome, Params, RenewalMode, Request, Restore, SessionInfo, Spec, Stamp,
 };
 
 use super::model::Model;
 
 /// A command whose sessions and tokens are indexes that [`Script`] resolves at run time.
 #[derive(Clone, Debug)]
-enum Act {
+enum Action {
     Open { nonce: u8, ttl: u32 },
-    RenewSession { who: u8 },
-    CloseSession { who: u8 },
-    Acquire { who: u8, key: u8, spec: Spec, wait: Option<u64> },
-    AcquireAll { who: u8, keys: Vec<u8>, spec: Spec, wait: Option<u64> },
-    Cancel { who: u8, keys: Vec<u8>, back: u8 },
-    CancelAhead { who: u8, key: u8, spec: Spec },
-    Release { grant: u8, who: Option<u8> },
-    ReleaseAll { who: u8 },
+    RenewSession { actor: u8 },
+    CloseSession { actor: u8 },
+    Acquire { actor: u8, key: u8, spec: Spec, wait: Option<u64> },
+    AcquireAll { actor: u8, keys: Vec<u8>, spec: Spec, wait: Option<u64> },
+    Cancel { actor: u8, keys: Vec<u8>, back: u8 },
+    CancelAhead { actor: u8, key: u8, spec: Spec },
+    Release { grant: u8, actor: Option<u8> },
+    ReleaseAll { actor: u8 },
     Renew { grant: u8, ttl: u32 },
     Force { key: u8, grant: Option<u8>, delay: Option<u32> },
-    Revoke { who: u8, key: u8, grant: Option<u8>, why: usize, force: Option<u32> },
-    Annotate { grant: u8, who: Option<u8>, meta: usize },
-    HandOver { grant: u8, awaited: bool, who: Option<u8>, to: u8 },
+    Revoke { actor: u8, key: u8, grant: Option<u8>, reason: usize, force: Option<u32> },
+    Annotate { grant: u8, actor: Option<u8>, meta: usize },
+    HandOver { grant: u8, awaited: bool, actor: Option<u8>, to: u8 },
     TakeOver { old: u8, nonce: u8, keep: bool },
-    Promise { grant: u8, who: Option<u8>, office: u8, what: u8, epoch: u64 },
+    IssuedLease { grant: u8, actor: Option<u8>, lease_key: u8, op_kind: u8, epoch: u64 },
     Retry { back: u8 },
     Tick,
 }
 
 #[derive(Clone, Debug)]
 struct Step {
-    passed: u64,
-    new_boot: bool,
+    elapsed_ms: u64,
+    new_instance: bool,
     new_term: bool,
     stale_term: bool,
-    numbered: bool,
-    acts: Vec<Act>,
+    has_seq: bool,
+    actions: Vec<Action>,
 }
 
 fn spec() -> impl Strategy<Value = Spec> {
     let mode = prop_oneof![
         4 => Just(LockMode::Exclusive),
         2 => Just(LockMode::Shared),
-        2 => (0u32..4, 2u32..4).prop_map(|(count, limit)| LockMode::Permits { count, limit }),
+        2 => (0u32..4, 2u32..4).prop_map(|(count, limit)| LockMode::Semaphore { units: count, limit }),
     ];
     (
         mode,
@@ -80,51 +80,50 @@ fn wait() -> impl Strategy<Value = Option<u64>> {
     ]
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn action() -> impl Strategy<Value = Action> {
     let keys = || proptest::collection::vec(0u8..5, 0..4);
     prop_oneof![
         3 => (0u8..8, prop_oneof![Just(99u32), Just(200), Just(1_000), Just(4_000), Just(60_000)])
-            .prop_map(|(nonce, ttl)| Act::Open { nonce, ttl }),
-        3 => (0u8..6).prop_map(|who| Act::RenewSession { who }),
-        1 => (0u8..6).prop_map(|who| Act::CloseSession { who }),
-        12 => (0u8..6, 0u8..5, spec(), wait()).prop_map(|(who, key, spec, wait)| Act::Acquire { who, key, spec, wait }),
-        6 => (0u8..6, keys(), spec(), wait()).prop_map(|(who, keys, spec, wait)| Act::AcquireAll { who, keys, spec, wait }),
-        3 => (0u8..6, keys(), 0u8..6).prop_map(|(who, keys, back)| Act::Cancel { who, keys, back }),
-        1 => (0u8..6, 0u8..5, spec()).prop_map(|(who, key, spec)| Act::CancelAhead { who, key, spec }),
-        9 => (0u8..8, proptest::option::weighted(0.2, 0u8..6)).prop_map(|(grant, who)| Act::Release { grant, who }),
-        1 => (0u8..6).prop_map(|who| Act::ReleaseAll { who }),
-        3 => (0u8..8, prop_oneof![Just(99u32), Just(100), Just(2_000)]).prop_map(|(grant, ttl)| Act::Renew { grant, ttl }),
+            .prop_map(|(nonce, ttl)| Action::Open { nonce, ttl }),
+        3 => (0u8..6).prop_map(|actor| Action::RenewSession { actor }),
+        1 => (0u8..6).prop_map(|actor| Action::CloseSession { actor }),
+        12 => (0u8..6, 0u8..5, spec(), wait()).prop_map(|(actor, key, spec, wait)| Action::Acquire { actor, key, spec, wait }),
+        6 => (0u8..6, keys(), spec(), wait()).prop_map(|(actor, keys, spec, wait)| Action::AcquireAll { actor, keys, spec, wait }),
+        3 => (0u8..6, keys(), 0u8..6).prop_map(|(actor, keys, back)| Action::Cancel { actor, keys, back }),
+        1 => (0u8..6, 0u8..5, spec()).prop_map(|(actor, key, spec)| Action::CancelAhead { actor, key, spec }),
+        9 => (0u8..8, proptest::option::weighted(0.2, 0u8..6)).prop_map(|(grant, actor)| Action::Release { grant, actor }),
+        1 => (0u8..6).prop_map(|actor| Action::ReleaseAll { actor }),
+        3 => (0u8..8, prop_oneof![Just(99u32), Just(100), Just(2_000)]).prop_map(|(grant, ttl)| Action::Renew { grant, ttl }),
         2 => (0u8..5, proptest::option::of(0u8..8), proptest::option::of(prop_oneof![Just(0u32), Just(100), Just(u32::MAX)]))
-            .prop_map(|(key, grant, delay)| Act::Force { key, grant, delay }),
+            .prop_map(|(key, grant, delay)| Action::Force { key, grant, delay }),
         3 => (0u8..8, 0u8..5, proptest::option::of(0u8..8), 0usize..40, proptest::option::of(prop_oneof![Just(0u32), 1u32..400, Just(u32::MAX)]))
-            .prop_map(|(who, key, grant, why, force)| Act::Revoke { who, key, grant, why: if why == 0 { 300 } else { why }, force }),
-        2 => (0u8..8, proptest::option::weighted(0.2, 0u8..6), 0usize..10).prop_map(|(grant, who, meta)| Act::Annotate { grant, who, meta }),
+            .prop_map(|(actor, key, grant, reason, force)| Action::Revoke { actor, key, grant, reason: if reason == 0 { 300 } else { reason }, force }),
+        2 => (0u8..8, proptest::option::weighted(0.2, 0u8..6), 0usize..10).prop_map(|(grant, actor, meta)| Action::Annotate { grant, actor, meta }),
         3 => (0u8..8, proptest::bool::weighted(0.7), proptest::option::weighted(0.1, 0u8..6), 0u8..8)
-            .prop_map(|(grant, awaited, who, to)| Act::HandOver { grant, awaited, who, to }),
-        2 => (0u8..8, 0u8..8, any::<bool>()).prop_map(|(old, nonce, keep)| Act::TakeOver { old, nonce, keep }),
+            .prop_map(|(grant, awaited, actor, to)| Action::HandOver { grant, awaited, actor, to }),
+        2 => (0u8..8, 0u8..8, any::<bool>()).prop_map(|(old, nonce, keep)| Action::TakeOver { old, nonce, keep }),
         2 => (0u8..8, proptest::option::weighted(0.1, 0u8..6), 0u8..2, 0u8..4, 0u64..4)
-            .prop_map(|(grant, who, office, what, epoch)| Act::Promise { grant, who, office, what, epoch }),
-        3 => (0u8..12).prop_map(|back| Act::Retry { back }),
-        1 => Just(Act::Tick),
+            .prop_map(|(grant, actor, lease_key, op_kind, epoch)| Action::IssuedLease { grant, actor, lease_key, op_kind, epoch }),
+        3 => (0u8..12).prop_map(|back| Action::Retry { back }),
+        1 => Just(Action::Tick),
     ]
 }
 
 fn steps(n: usize) -> impl Strategy<Value = Vec<Step>> {
-    let passed = prop_oneof![3 => Just(0u64), 2 => Just(1), 4 => 1u64..120, 2 => 100u64..700, 1 => Just(5_000)];
-    let step = (passed, 0u8..30, any::<bool>(), proptest::collection::vec(act(), 0..4)).prop_map(
-        |(passed, odd, numbered, acts)| Step {
-            passed,
-            new_boot: odd == 0,
-            new_term: odd == 1,
-            stale_term: odd == 2,
-            numbered,
-            acts,
-        },
-    );
+    let elapsed_ms = prop_oneof![3 => Just(0u64), 2 => Just(1), 4 => 1u64..120, 2 => 100u64..700, 1 => Just(5_000)];
+    let step = (elapsed_ms, 0u8..30, any::<bool>(), proptest::collection::vec(action(), 0..4))
+        .prop_map(|(elapsed_ms, fault, has_seq, actions)| Step {
+            elapsed_ms,
+            new_instance: fault == 0,
+            new_term: fault == 1,
+            stale_term: fault == 2,
+            has_seq,
+            actions,
+        });
     proptest::collection::vec(step, 1..n).prop_map(|mut steps| {
         // Almost every command needs a session.
         for nonce in 0..3 {
-            steps[0].acts.insert(0, Act::Open { nonce, ttl: 60_000 });
+            steps[0].actions.insert(0, Action::Open { nonce, ttl: 60_000 });
         }
         steps
     })
@@ -133,8 +132,8 @@ fn steps(n: usize) -> impl Strategy<Value = Vec<Step>> {
 fn params(slice: u32) -> Params {
     Params {
         max_step_ms: 2_000,
-        slice,
-        window: 4,
+        expiry_batch_size: slice,
+        dedup_window: 4,
         max_locks: 14,
         max_sessions: 5,
         max_waiters_per_key: 3,
@@ -160,7 +159,7 @@ struct Script {
     /// Includes waits that have ended, so that they can be cancelled again.
     waiting: Vec<(SessionId, u64, Vec<Key>)>,
     /// Session and request ID of each request that is currently queued.
-    open: BTreeSet<(SessionId, u64)>,
+    queued: BTreeSet<(SessionId, u64)>,
     req: u64,
     seq: u64,
 }
@@ -171,70 +170,71 @@ fn nth<T: Clone>(list: &[T], n: u8) -> Option<T> {
 }
 
 /// Picks a live item two times out of three, because most requests for dead ones are rejected.
-fn mostly<T: Clone>(present: &[T], ever: &[T], n: u8) -> Option<T> {
-    if present.is_empty() || n % 3 == 2 {
-        nth(ever, n)
+fn prefer_live<T: Clone>(live: &[T], all: &[T], n: u8) -> Option<T> {
+    if live.is_empty() || n % 3 == 2 {
+        nth(all, n)
     } else {
-        present.get(usize::from(n) % present.len()).cloned()
+        live.get(usize::from(n) % live.len()).cloned()
     }
 }
 
 impl Script {
-    fn request(&mut self, act: &Act, numbered: bool) -> Vec<Request> {
-        let session = |who: u8| mostly(&self.alive, &self.sessions, who).unwrap_or(SessionId(12));
-        let grant_of = |n: u8| mostly(&self.held, &self.grants, n);
-        let mut more = None;
-        let (who, op) = match act {
-            Act::Open { nonce, ttl } => {
+    fn request(&mut self, action: &Action, has_seq: bool) -> Vec<Request> {
+        let session =
+            |actor: u8| prefer_live(&self.alive, &self.sessions, actor).unwrap_or(SessionId(12));
+        let grant_of = |n: u8| prefer_live(&self.held, &self.grants, n);
+        let mut follow_up = None;
+        let (actor, op) = match action {
+            Action::Open { nonce, ttl } => {
                 let name = if *nonce == 7 { String::new() } else { format!("n{nonce}") };
-                (SessionId(0), Op::OpenSession { nonce: u128::from(*nonce), name, ttl_ms: *ttl })
+                (SessionId(0), Op::OpenSession { secret: u128::from(*nonce), name, ttl_ms: *ttl })
             }
-            Act::RenewSession { who } => (session(*who), Op::RenewSession),
-            Act::CloseSession { who } => (session(*who), Op::CloseSession),
-            Act::Acquire { who, key: k, spec, wait } => {
+            Action::RenewSession { actor } => (session(*actor), Op::RenewSession),
+            Action::CloseSession { actor } => (session(*actor), Op::CloseSession),
+            Action::Acquire { actor, key: k, spec, wait } => {
                 self.req += 1;
                 (
-                    session(*who),
+                    session(*actor),
                     Op::Acquire { key: key(*k), spec: spec.clone(), wait_ms: *wait, req: self.req },
                 )
             }
-            Act::AcquireAll { who, keys, spec, wait } => {
+            Action::AcquireAll { actor, keys, spec, wait } => {
                 self.req += 1;
                 let keys = keys.iter().map(|k| key(*k)).collect();
                 (
-                    session(*who),
+                    session(*actor),
                     Op::AcquireAll { keys, spec: spec.clone(), wait_ms: *wait, req: self.req },
                 )
             }
-            Act::Cancel { who, keys, back } => match nth(&self.waiting, *back) {
-                Some((who, req, keys)) => (who, Op::Cancel { keys, req }),
+            Action::Cancel { actor, keys, back } => match nth(&self.waiting, *back) {
+                Some((actor, req, keys)) => (actor, Op::Cancel { keys, req }),
                 None => (
-                    session(*who),
+                    session(*actor),
                     Op::Cancel { keys: keys.iter().map(|k| key(*k)).collect(), req: self.req },
                 ),
             },
-            Act::CancelAhead { who, key: k, spec } => {
+            Action::CancelAhead { actor, key: k, spec } => {
                 self.req += 1;
-                more = Some(Op::Acquire {
+                follow_up = Some(Op::Acquire {
                     key: key(*k),
                     spec: spec.clone(),
                     wait_ms: None,
                     req: self.req,
                 });
-                (session(*who), Op::Cancel { keys: vec![key(*k)], req: self.req })
+                (session(*actor), Op::Cancel { keys: vec![key(*k)], req: self.req })
             }
-            Act::Release { grant, who } => match grant_of(*grant) {
+            Action::Release { grant, actor } => match grant_of(*grant) {
                 Some((owner, key, token)) => {
-                    (who.map_or(owner, session), Op::Release { key, token })
+                    (actor.map_or(owner, session), Op::Release { key, token })
                 }
                 None => (session(0), Op::Release { key: key(0), token: Token(3) }),
             },
-            Act::ReleaseAll { who } => (session(*who), Op::ReleaseAll),
-            Act::Renew { grant, ttl } => match grant_of(*grant) {
+            Action::ReleaseAll { actor } => (session(*actor), Op::ReleaseAll),
+            Action::Renew { grant, ttl } => match grant_of(*grant) {
                 Some((owner, key, token)) => (owner, Op::Renew { key, token, ttl_ms: *ttl }),
                 None => (session(0), Op::Renew { key: key(0), token: Token(3), ttl_ms: *ttl }),
             },
-            Act::Force { key: k, grant, delay } => match grant.and_then(grant_of) {
+            Action::Force { key: k, grant, delay } => match grant.and_then(grant_of) {
                 Some((_, key, token)) => {
                     (SessionId(0), Op::ForceRelease { key, token: Some(token), delay_ms: *delay })
                 }
@@ -242,27 +242,27 @@ impl Script {
                     (SessionId(0), Op::ForceRelease { key: key(*k), token: None, delay_ms: *delay })
                 }
             },
-            Act::Revoke { who, key: k, grant, why, force } => {
-                let why = "w".repeat(*why);
+            Action::Revoke { actor, key: k, grant, reason, force } => {
+                let reason = "w".repeat(*reason);
                 let (key, token) = match grant.and_then(grant_of) {
                     Some((_, key, token)) => (key, Some(token)),
                     None => (key(*k), None),
                 };
-                (session(*who), Op::Revoke { key, token, why, force_after_ms: *force })
+                (session(*actor), Op::Revoke { key, token, reason, force_after_ms: *force })
             }
-            Act::Annotate { grant, who, meta } => {
+            Action::Annotate { grant, actor, meta } => {
                 let metadata = vec![9; *meta];
                 match grant_of(*grant) {
                     Some((owner, key, token)) => {
-                        (who.map_or(owner, session), Op::Annotate { key, token, metadata })
+                        (actor.map_or(owner, session), Op::Annotate { key, token, metadata })
                     }
                     None => (session(0), Op::Annotate { key: key(0), token: Token(3), metadata }),
                 }
             }
-            Act::HandOver { grant, awaited, who, to } => {
+            Action::HandOver { grant, awaited, actor, to } => {
                 match self.awaited(*grant).filter(|_| *awaited).or_else(|| grant_of(*grant)) {
                     Some((owner, key, token)) => (
-                        who.map_or(owner, session),
+                        actor.map_or(owner, session),
                         Op::HandOver { key, token, to: format!("n{to}") },
                     ),
                     None => (
@@ -271,48 +271,54 @@ impl Script {
                     ),
                 }
             }
-            Act::TakeOver { old, nonce, keep } => {
+            Action::TakeOver { old, nonce, keep } => {
                 let (old, nonce, name) =
                     (u128::from(*old), u128::from(*nonce), format!("n{nonce}"));
                 (
                     SessionId(0),
                     Op::TakeOver {
-                        old,
-                        nonce,
+                        old_secret: old,
+                        secret: nonce,
                         name,
                         ttl_ms: 1_000,
-                        keep: *keep,
+                        keep_locks: *keep,
                         predecessor_exited: false,
                     },
                 )
             }
-            Act::Promise { grant, who, office, what, epoch } => {
+            Action::IssuedLease { grant, actor, lease_key, op_kind, epoch } => {
                 let (owner, lock, term) =
                     grant_of(*grant).unwrap_or((session(0), key(0), Token(3)));
-                let (by, office, epoch) = (GranterLock { key: lock, term }, key(*office), *epoch);
-                let op = match what {
-                    0 | 1 => PromiseOp::Promote {
+                let (by, lease_key, epoch) =
+                    (GranterLock { key: lock, term }, key(*lease_key), *epoch);
+                let op = match op_kind {
+                    0 | 1 => IssuedLeaseOp::Promote {
                         by,
-                        office,
+                        lease_key,
                         holder: format!("h{epoch}"),
-                        epoch: if *what == 0 { 0 } else { epoch },
+                        epoch: if *op_kind == 0 { 0 } else { epoch },
                     },
-                    2 => PromiseOp::Extend { by, office, epoch, ttl_ms: 100 + epoch as u32 * 300 },
-                    _ => PromiseOp::Settle { by, office, epoch },
+                    2 => IssuedLeaseOp::Extend {
+                        by,
+                        lease_key,
+                        epoch,
+                        ttl_ms: 100 + epoch as u32 * 300,
+                    },
+                    _ => IssuedLeaseOp::Acknowledge { by, lease_key, epoch },
                 };
-                (who.map_or(owner, session), Op::from(op))
+                (actor.map_or(owner, session), Op::from(op))
             }
-            Act::Retry { back } => return nth(&self.sent, *back).into_iter().collect(),
-            Act::Tick => (SessionId(0), Op::Tick),
+            Action::Retry { back } => return nth(&self.sent, *back).into_iter().collect(),
+            Action::Tick => (SessionId(0), Op::Tick),
         };
-        let requests = std::iter::once(op).chain(more).map(|op| {
+        let requests = std::iter::once(op).chain(follow_up).map(|op| {
             self.seq += 1;
-            Request { session: who, seq: if numbered { self.seq } else { 0 }, op }
+            Request { session: actor, seq: if has_seq { self.seq } else { 0 }, op }
         });
         requests.collect()
     }
 
-    fn learn(&mut self, request: &Request, outcome: &Outcome) {
+    fn record_outcome(&mut self, request: &Request, outcome: &Outcome) {
         self.sent.push(request.clone());
         let (keys, req) = match &request.op {
             Op::Acquire { key, req, .. } => (vec![key.clone()], *req),
@@ -327,14 +333,14 @@ impl Script {
             }
             Outcome::Granted { token, .. } => self.granted(request.session, keys, *token),
             Outcome::Queued { .. } => {
-                self.open.insert((request.session, req));
+                self.queued.insert((request.session, req));
                 self.waiting.push((request.session, req, keys));
             }
             _ => {}
         }
     }
 
-    fn sees(&mut self, sessions: &[SessionInfo], locks: &[LockView]) {
+    fn record_state(&mut self, sessions: &[SessionInfo], locks: &[LockView]) {
         self.alive = sessions.iter().map(|s| s.id).collect();
         let holders = locks
             .iter()
@@ -345,8 +351,8 @@ impl Script {
     /// Picks a grant that another session is waiting for.
     fn awaited(&self, n: u8) -> Option<(SessionId, Key, Token)> {
         let wanted = |key: &Key, by: SessionId| {
-            self.waiting.iter().any(|(who, req, keys)| {
-                *who != by && keys.contains(key) && self.open.contains(&(*who, *req))
+            self.waiting.iter().any(|(actor, req, keys)| {
+                *actor != by && keys.contains(key) && self.queued.contains(&(*actor, *req))
             })
         };
         let grants: Vec<_> =
@@ -356,8 +362,8 @@ impl Script {
 
     /// Whether a request with the same session and ID is queued. An engine must not receive such a
     /// duplicate.
-    fn waits(&self, request: &Request) -> bool {
-        matches!(request.op, Op::Acquire { req, .. } | Op::AcquireAll { req, .. } if self.open.contains(&(request.session, req)))
+    fn is_queued(&self, request: &Request) -> bool {
+        matches!(request.op, Op::Acquire { req, .. } | Op::AcquireAll { req, .. } if self.queued.contains(&(request.session, req)))
     }
 
     fn granted(&mut self, session: SessionId, keys: Vec<Key>, token: Token) {
@@ -366,9 +372,9 @@ impl Script {
         );
     }
 
-    fn hear(&mut self, event: &Event) {
+    fn record_event(&mut self, event: &Event) {
         if let Event::Granted { session, req, .. } | Event::WaitEnded { session, req, .. } = event {
-            self.open.remove(&(*session, *req));
+            self.queued.remove(&(*session, *req));
         }
         if let Event::Granted { session, req, token, .. } = event
             && let Some(at) = self.waiting.iter().position(|w| (w.0, w.1) == (*session, *req))
@@ -401,8 +407,8 @@ struct Stamper {
 
 impl Stamper {
     fn next(&mut self, step: &Step) -> (LogId, Stamp) {
-        self.stamp.ticks_ms += step.passed;
-        if step.new_boot {
+        self.stamp.ticks_ms += step.elapsed_ms;
+        if step.new_instance {
             self.stamp.instance += 1;
         }
         if step.new_term {
@@ -422,14 +428,14 @@ fn apply(ledger: &mut Ledger, at: LogId, entry: &LogEntry) -> (Vec<Outcome>, Vec
 
 /// The state that a watcher reconstructs from change events.
 #[derive(Default)]
-struct Watched {
+struct Watcher {
     revision: u64,
     last: BTreeMap<Key, HolderChange>,
 }
 
 type Held = Vec<(Key, Token, String, Vec<u8>, u32)>;
 
-impl Watched {
+impl Watcher {
     /// Consumes the change events, checks their order, and returns the other events.
     fn without_changes(&mut self, events: Vec<Event>) -> Vec<Event> {
         let mut others = Vec::new();
@@ -447,7 +453,7 @@ impl Watched {
 
     fn held(&self) -> Held {
         let one = |(key, c): (&Key, &HolderChange)| {
-            c.holding.clone().map(|h| (key.clone(), h.token, h.name, h.metadata, h.holders))
+            c.holder.clone().map(|h| (key.clone(), h.token, h.name, h.metadata, h.holders))
         };
         self.last.iter().filter_map(one).collect()
     }
@@ -472,17 +478,17 @@ proptest! {
     /// snapshot. All must match the model's outcomes, events, locks and sessions, and have the same
     /// state hash (I-05, I-07 to I-14).
     #[test]
-    fn the_ledger_is_the_model(steps in steps(60)) {
+    fn ledger_matches_the_model(steps in steps(60)) {
         let params = params(u32::MAX);
         let mut model = Model::new(params);
         let (mut one, mut many) = (Ledger::new(params), Ledger::with_stripes(params, 8));
         let mut copy = Ledger::new(params);
-        many.watched().add(&KeyPattern::Prefix(Vec::new()));
+        many.watch_registry().add(&KeyPattern::Prefix(Vec::new()));
         let (mut script, mut stamper) = (Script::default(), Stamper::default());
-        let mut watched = Watched::default();
+        let mut watched = Watcher::default();
         for (i, step) in steps.iter().enumerate() {
             let (at, stamp) = stamper.next(step);
-            let mut ops: Vec<Request> = step.acts.iter().flat_map(|a| script.request(a, step.numbered)).collect();
+            let mut ops: Vec<Request> = step.actions.iter().flat_map(|a| script.request(a, step.has_seq)).collect();
             // The model has no components. The replica comparison below covers them.
             ops.retain(|r| !matches!(r.op, Op::Component(_)));
             let entry = LogEntry { stamp, ops };
@@ -491,24 +497,24 @@ proptest! {
             prop_assert_eq!(&got, &want, "step {}: {:?}", i, &entry);
             let (outcomes, events) = apply(&mut many, at, &entry);
             prop_assert_eq!(&(outcomes, watched.without_changes(events)), &want, "step {}, many stripes, watched: {:?}", i, &entry);
-            prop_assert_eq!(watched.held(), held(&model.infos()), "watcher state, step {}: {:?}", i, &entry);
+            prop_assert_eq!(watched.held(), held(&model.lock_views()), "watcher state, step {}: {:?}", i, &entry);
             prop_assert_eq!(&apply(&mut copy, at, &entry), &want, "step {}, restored: {:?}", i, &entry);
             prop_assert_eq!(one.clock_ms(), model.now);
-            prop_assert_eq!(one.locks(b"", None, 100), model.infos(), "step {}", i);
-            prop_assert_eq!(many.locks(b"", None, 100), model.infos(), "step {}", i);
+            prop_assert_eq!(one.locks(b"", None, 100), model.lock_views(), "step {}", i);
+            prop_assert_eq!(many.locks(b"", None, 100), model.lock_views(), "step {}", i);
             prop_assert_eq!(one.sessions(), model.session_infos(), "step {}", i);
             prop_assert_eq!(one.counts().locks, model.locks_in_use(), "step {}", i);
             prop_assert_eq!(one.counts().last_token, model.counter, "step {}", i);
             let hash = one.state_hash().unwrap();
             prop_assert_eq!(many.state_hash().unwrap(), hash, "I-13, step {}", i);
             prop_assert_eq!(copy.state_hash().unwrap(), hash, "I-14, step {}", i);
-            if step.passed % 3 == 0 {
+            if step.elapsed_ms % 3 == 0 {
                 copy = restored(&copy, 1 + i % 5, 1 + i * 37);
                 prop_assert_eq!(copy.state_hash().unwrap(), hash, "I-14, restored at step {}", i);
             }
-            entry.ops.iter().zip(&want.0).for_each(|(r, o)| script.learn(r, o));
-            want.1.iter().for_each(|e| script.hear(e));
-            script.sees(&model.session_infos(), &model.infos());
+            entry.ops.iter().zip(&want.0).for_each(|(r, o)| script.record_outcome(r, o));
+            want.1.iter().for_each(|e| script.record_event(e));
+            script.record_state(&model.session_infos(), &model.lock_views());
         }
     }
 
@@ -516,14 +522,14 @@ proptest! {
     /// not affect the result, an expired lock must not appear held, no key may have two exclusive
     /// holders, and everything must be removed eventually.
     #[test]
-    fn small_slices_change_no_replica(steps in steps(60), slice in 1u32..4) {
+    fn replicas_agree_with_small_slices(steps in steps(60), slice in 1u32..4) {
         let params = params(slice);
         let (mut one, mut many, mut copy) = (Ledger::new(params), Ledger::with_stripes(params, 8), Ledger::new(params));
         let (mut script, mut stamper) = (Script::default(), Stamper::default());
         let mut last_token = 0;
         for (i, step) in steps.iter().enumerate() {
             let (at, stamp) = stamper.next(step);
-            let ops: Vec<Request> = step.acts.iter().flat_map(|a| script.request(a, step.numbered)).collect();
+            let ops: Vec<Request> = step.actions.iter().flat_map(|a| script.request(a, step.has_seq)).collect();
             let entry = LogEntry { stamp, ops };
             let want = apply(&mut one, at, &entry);
             prop_assert_eq!(&apply(&mut many, at, &entry), &want, "step {}, many stripes: {:?}", i, &entry);
@@ -531,7 +537,7 @@ proptest! {
             let hash = one.state_hash().unwrap();
             prop_assert_eq!(many.state_hash().unwrap(), hash, "I-13, step {}", i);
             prop_assert_eq!(copy.state_hash().unwrap(), hash, "I-14, step {}", i);
-            if step.passed % 3 == 0 {
+            if step.elapsed_ms % 3 == 0 {
                 copy = restored(&copy, 1 + i % 5, 1 + i * 37);
             }
             for lock in one.locks(b"", None, 100) {
@@ -547,16 +553,16 @@ proptest! {
                 }
             }
             last_token = one.counts().last_token.min(script.grants.iter().map(|g| g.2.0).max().unwrap_or(0));
-            entry.ops.iter().zip(&want.0).for_each(|(r, o)| script.learn(r, o));
-            want.1.iter().for_each(|e| script.hear(e));
-            script.sees(&one.sessions(), &one.locks(b"", None, 100));
+            entry.ops.iter().zip(&want.0).for_each(|(r, o)| script.record_outcome(r, o));
+            want.1.iter().for_each(|e| script.record_event(e));
+            script.record_state(&one.sessions(), &one.locks(b"", None, 100));
         }
         // Let all sessions expire.
         for _ in 0..1_000 {
             if one.next_deadline().is_none() {
                 break;
             }
-            let quiet = Step { passed: 500, new_boot: false, new_term: false, stale_term: false, numbered: false, acts: vec![] };
+            let quiet = Step { elapsed_ms: 500, new_instance: false, new_term: false, stale_term: false, has_seq: false, actions: vec![] };
             let (at, stamp) = stamper.next(&quiet);
             apply(&mut one, at, &LogEntry { stamp, ops: vec![] });
         }
@@ -566,21 +572,21 @@ proptest! {
 
     /// Drives the engine from one thread, with a tick before each step.
     #[test]
-    fn the_memory_engine_is_the_model(steps in steps(60)) {
+    fn memory_engine_matches_the_model(steps in steps(60)) {
         let params = params(u32::MAX);
         let mut model = Model::new(params);
         let (clock, log) = (VirtualClock::new(1), Arc::new(Log::default()));
         let engine = MemoryEngine::new(params, 8, Arc::new(clock.clone()), log.clone());
         let mut script = Script::default();
         for (i, step) in steps.iter().enumerate() {
-            clock.advance(step.passed * 1_000_000);
+            clock.advance(step.elapsed_ms * 1_000_000);
             engine.tick().unwrap();
-            let events = model.pass(step.passed);
+            let events = model.advance(step.elapsed_ms);
             prop_assert_eq!(&log.take(), &events, "step {}", i);
-            events.iter().for_each(|e| script.hear(e));
-            script.sees(&model.session_infos(), &model.infos());
-            for request in step.acts.iter().flat_map(|a| script.request(a, false)).collect::<Vec<_>>() {
-                if matches!(request.op, Op::Tick | Op::Component(_)) || script.waits(&request) {
+            events.iter().for_each(|e| script.record_event(e));
+            script.record_state(&model.session_infos(), &model.lock_views());
+            for request in step.actions.iter().flat_map(|a| script.request(a, false)).collect::<Vec<_>>() {
+                if matches!(request.op, Op::Tick | Op::Component(_)) || script.is_queued(&request) {
                     continue;
                 }
                 let want = model.execute(&request);
@@ -588,12 +594,12 @@ proptest! {
                 prop_assert!(got == Some(want) || (got.is_none() && matches!(want, Outcome::Queued { .. })), "{:?}: {:?}, {:?}", request, got, want);
                 let events = model.take_events();
                 prop_assert_eq!(&log.take(), &events, "step {}: {:?}", i, &request);
-                script.learn(&request, &want);
-                events.iter().for_each(|e| script.hear(e));
+                script.record_outcome(&request, &want);
+                events.iter().for_each(|e| script.record_event(e));
                 prop_assert_eq!(engine.counts().unwrap().locks, model.locks_in_use());
-                script.sees(&model.session_infos(), &model.infos());
+                script.record_state(&model.session_infos(), &model.lock_views());
             }
-            prop_assert_eq!(engine.locks(b"", None, 100).unwrap(), model.infos(), "step {}", i);
+            prop_assert_eq!(engine.locks(b"", None, 100).unwrap(), model.lock_views(), "step {}", i);
             prop_assert_eq!(engine.sessions().unwrap(), model.session_infos(), "step {}", i);
         }
     }
@@ -606,7 +612,7 @@ impl EventSink for Log {
     fn event(&self, event: Event) {
         self.0.lock().unwrap().push(event);
     }
-    fn nearer_deadline(&self) {}
+    fn earlier_deadline(&self) {}
 }
 
 impl Log {
@@ -618,7 +624,7 @@ impl Log {
 /// Returns the outcome if it is immediate. A deferred outcome is logged as an event.
 fn run(engine: &MemoryEngine, log: &Arc<Log>, request: &Request) -> Option<Outcome> {
     let now = Arc::new(Mutex::new((true, None)));
-    let (at_once, log, session) = (now.clone(), log.clone(), request.session);
+    let (shared, log, session) = (now.clone(), log.clone(), request.session);
     let req = if let Op::Acquire { req, .. } | Op::AcquireAll { req, .. } = &request.op {
         *req
     } else {
@@ -626,9 +632,9 @@ fn run(engine: &MemoryEngine, log: &Arc<Log>, request: &Request) -> Option<Outco
     };
     engine.submit(
         request,
-        Box::new(move |answer| {
-            let outcome = answer.unwrap();
-            let mut now = at_once.lock().unwrap();
+        Box::new(move |result| {
+            let outcome = result.unwrap();
+            let mut now = shared.lock().unwrap();
             if now.0 {
                 now.1 = Some(outcome);
                 return;
@@ -637,7 +643,7 @@ fn run(engine: &MemoryEngine, log: &Arc<Log>, request: &Request) -> Option<Outco
                 Outcome::Granted { token, remaining_ms, .. } => {
                     Event::Granted { session, req, token, remaining_ms }
                 }
-                Outcome::WaitEnded(why) => Event::WaitEnded { session, req, why },
+                Outcome::WaitEnded(reason) => Event::WaitEnded { session, req, reason },
                 other => panic!("{other:?}"),
             });
         }),

@@ -5,7 +5,7 @@ use tenure::ledger::{
     Event, GrantId, GrantStatus, Op, Outcome, Params, RenewalMode, Spec, TerminationReason,
 };
 
-use super::harness::{Bench, key};
+use super::harness::{Harness, key};
 
 const LEASE: &str = "primary";
 const TTL_MS: u32 = 10_000;
@@ -13,7 +13,7 @@ const SECRET: u128 = 1;
 
 /// A primary that holds a gate's lease, and a replica that waits for it.
 struct Pair {
-    bench: Bench,
+    harness: Harness,
     primary: SessionId,
     replica: SessionId,
     token: Token,
@@ -21,12 +21,12 @@ struct Pair {
 
 impl Pair {
     fn new() -> Pair {
-        let mut bench = Bench::new(Params::default());
-        let (primary, replica) = (bench.open(SECRET, TTL_MS), bench.open(2, 3_600_000));
+        let mut harness = Harness::new(Params::default());
+        let (primary, replica) = (harness.open(SECRET, TTL_MS), harness.open(2, 3_600_000));
         let spec = Spec { ttl_ms: TTL_MS, renew: RenewalMode::Gate, ..Spec::default() };
-        let token = bench.hold(primary, LEASE, &spec);
-        bench.wait(replica, LEASE, 1);
-        Pair { bench, primary, replica, token }
+        let token = harness.hold(primary, LEASE, &spec);
+        harness.wait(replica, LEASE, 1);
+        Pair { harness, primary, replica, token }
     }
 
     /// Returns the time until the replica receives the lease, ms. With `renew` the primary keeps
@@ -34,25 +34,28 @@ impl Pair {
     fn wait_for_failover(&mut self, renew: bool) -> (u32, u32) {
         let mut last_renewal = 0;
         for elapsed in (0..10 * TTL_MS).step_by(100) {
-            if self.bench.holders(LEASE) == [self.replica] {
+            if self.harness.holders(LEASE) == [self.replica] {
                 return (elapsed, last_renewal);
             }
             if renew
-                && matches!(self.bench.ask(self.primary, Op::RenewSession), Outcome::Renewed { .. })
+                && matches!(
+                    self.harness.request(self.primary, Op::RenewSession),
+                    Outcome::Renewed { .. }
+                )
             {
                 last_renewal = elapsed;
             }
-            self.bench.pass(100);
+            self.harness.advance(100);
         }
         panic!("the lease was never reassigned");
     }
 
     fn losses(&mut self) -> Vec<TerminationReason> {
         let reason = |event| match event {
-            Event::Lost { why, .. } => Some(why),
+            Event::Lost { reason: why, .. } => Some(why),
             _ => None,
         };
-        self.bench.events().into_iter().filter_map(reason).collect()
+        self.harness.events().into_iter().filter_map(reason).collect()
     }
 }
 
@@ -61,12 +64,19 @@ fn force_release() -> Op {
 }
 
 fn revoke() -> Op {
-    Op::Revoke { key: key(LEASE), token: None, why: String::new(), force_after_ms: Some(500) }
+    Op::Revoke { key: key(LEASE), token: None, reason: String::new(), force_after_ms: Some(500) }
 }
 
 fn take_over(keep: bool, predecessor_exited: bool) -> Op {
     let name = "successor".to_owned();
-    Op::TakeOver { old: SECRET, nonce: 3, name, ttl_ms: 3_600_000, keep, predecessor_exited }
+    Op::TakeOver {
+        old_secret: SECRET,
+        secret: 3,
+        name,
+        ttl_ms: 3_600_000,
+        keep_locks: keep,
+        predecessor_exited,
+    }
 }
 
 // I-01.
@@ -74,7 +84,7 @@ fn take_over(keep: bool, predecessor_exited: bool) -> Op {
 fn partitioned_primary_keeps_its_lease_until_it_expires() {
     for op in [force_release(), revoke(), take_over(true, false), take_over(false, false)] {
         let mut pair = Pair::new();
-        pair.bench.ask(SessionId(0), op.clone());
+        pair.harness.request(SessionId(0), op.clone());
         let (elapsed, _) = pair.wait_for_failover(false);
         assert!((TTL_MS..TTL_MS + 500).contains(&elapsed), "{op:?}: {elapsed} ms");
         assert_eq!(pair.losses().len(), 1, "{op:?}");
@@ -85,38 +95,38 @@ fn partitioned_primary_keeps_its_lease_until_it_expires() {
 fn revoked_lease_expires_on_time_in_a_longer_session() {
     let mut pair = Pair::new();
     let spec = Spec { ttl_ms: 2_000, renew: RenewalMode::Gate, ..Spec::default() };
-    pair.bench.hold(pair.primary, "short", &spec);
-    pair.bench.wait(pair.replica, "short", 2);
+    pair.harness.hold(pair.primary, "short", &spec);
+    pair.harness.wait(pair.replica, "short", 2);
     let revoke = Op::Revoke {
         key: key("short"),
         token: None,
-        why: String::new(),
+        reason: String::new(),
         force_after_ms: Some(500),
     };
-    pair.bench.ask(SessionId(0), revoke);
-    (0..21).for_each(|_| pair.bench.pass(100));
-    assert_eq!(pair.bench.holders("short"), [pair.replica]);
+    pair.harness.request(SessionId(0), revoke);
+    (0..21).for_each(|_| pair.harness.advance(100));
+    assert_eq!(pair.harness.holders("short"), [pair.replica]);
 }
 
 #[test]
 fn lease_is_reassigned_as_soon_as_the_primary_confirms() {
     let mut pair = Pair::new();
-    pair.bench.ask(SessionId(0), force_release());
+    pair.harness.request(SessionId(0), force_release());
     assert_eq!(pair.losses(), [TerminationReason::Forced]);
     let grant = GrantId { session: pair.primary, key: key(LEASE), token: pair.token };
-    assert_eq!(pair.bench.ledger.grant_status(&grant), GrantStatus::Revoked);
+    assert_eq!(pair.harness.ledger.grant_status(&grant), GrantStatus::Revoked);
 
-    pair.bench.release(pair.replica, LEASE, pair.token);
-    assert_eq!(pair.bench.holders(LEASE), [pair.primary], "only the holder can confirm");
-    pair.bench.release(pair.primary, LEASE, pair.token);
-    assert_eq!(pair.bench.holders(LEASE), [pair.replica]);
+    pair.harness.release(pair.replica, LEASE, pair.token);
+    assert_eq!(pair.harness.holders(LEASE), [pair.primary], "only the holder can confirm");
+    pair.harness.release(pair.primary, LEASE, pair.token);
+    assert_eq!(pair.harness.holders(LEASE), [pair.replica]);
 }
 
 // I-01.
 #[test]
 fn primary_that_renews_but_never_confirms_loses_its_session_first() {
     let mut pair = Pair::new();
-    pair.bench.ask(SessionId(0), force_release());
+    pair.harness.request(SessionId(0), force_release());
     let (elapsed, last_renewal) = pair.wait_for_failover(true);
     assert!(elapsed >= last_renewal + TTL_MS, "renewed at {last_renewal}, lost at {elapsed} ms");
     assert!(elapsed < 3 * TTL_MS + 500, "{elapsed} ms");
@@ -125,29 +135,29 @@ fn primary_that_renews_but_never_confirms_loses_its_session_first() {
 #[test]
 fn unconfirmed_revocation_survives_a_snapshot() {
     let mut pair = Pair::new();
-    pair.bench.ask(SessionId(0), force_release());
-    pair.bench.restart();
+    pair.harness.request(SessionId(0), force_release());
+    pair.harness.restart();
     let grant = GrantId { session: pair.primary, key: key(LEASE), token: pair.token };
-    assert_eq!(pair.bench.ledger.grant_status(&grant), GrantStatus::Revoked);
+    assert_eq!(pair.harness.ledger.grant_status(&grant), GrantStatus::Revoked);
     pair.wait_for_failover(true);
 }
 
 #[test]
 fn takeover_needs_no_delay_if_the_predecessor_has_exited() {
     let mut pair = Pair::new();
-    let outcome = pair.bench.ask(SessionId(0), take_over(true, true));
+    let outcome = pair.harness.request(SessionId(0), take_over(true, true));
     let Outcome::TakenOver { id, .. } = outcome else { panic!("{outcome:?}") };
-    assert_eq!(pair.bench.holders(LEASE), [id]);
+    assert_eq!(pair.harness.holders(LEASE), [id]);
 
     let mut pair = Pair::new();
-    pair.bench.ask(SessionId(0), take_over(false, true));
-    assert_eq!(pair.bench.holders(LEASE), [pair.replica]);
+    pair.harness.request(SessionId(0), take_over(false, true));
+    assert_eq!(pair.harness.holders(LEASE), [pair.replica]);
 }
 
 #[test]
 fn takeover_does_not_cancel_a_revocation() {
     let mut pair = Pair::new();
-    pair.bench.ask(SessionId(0), revoke());
-    pair.bench.ask(SessionId(0), take_over(true, true));
-    assert_eq!(pair.bench.holders(LEASE), [pair.replica]);
+    pair.harness.request(SessionId(0), revoke());
+    pair.harness.request(SessionId(0), take_over(true, true));
+    assert_eq!(pair.harness.holders(LEASE), [pair.replica]);
 }

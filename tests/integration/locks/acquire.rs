@@ -7,7 +7,7 @@ use tenure::base::{Status, Token};
 use tenure::node::{Event, LockMode, LockOptions, LossReason, Node, Renew};
 
 use crate::real_time::{in_own_process, stall_tolerant};
-use crate::virtual_node::Virtual;
+use crate::virtual_node::VirtualNode;
 use crate::waiting::LIMIT;
 
 fn ms(n: u64) -> Duration {
@@ -23,33 +23,33 @@ fn auto(ttl: u64) -> LockOptions {
 }
 
 #[test]
-fn one_holder_at_a_time_and_tokens_grow() {
+fn lock_is_exclusive_and_tokens_increase() {
     let node = Node::open(&stall_tolerant()).unwrap();
     let other = node.open_session("peer", *LIMIT).unwrap();
-    let mine = node.session().try_acquire_token(b"k", &auto(60_000)).unwrap();
-    let refused = other.try_acquire_token(b"k", &auto(1_000)).unwrap_err();
-    assert_eq!((refused.status(), refused.token()), (Status::Busy, mine.0));
-    assert_eq!(node.session().holder(b"k").unwrap().unwrap().token, mine);
-    node.session().release(b"k", mine).unwrap();
-    let theirs = other.try_acquire_token(b"k", &auto(60_000)).unwrap();
-    assert!(theirs > mine);
+    let first = node.session().try_acquire_token(b"k", &auto(60_000)).unwrap();
+    let error = other.try_acquire_token(b"k", &auto(1_000)).unwrap_err();
+    assert_eq!((error.status(), error.token()), (Status::Busy, first.0));
+    assert_eq!(node.session().holder(b"k").unwrap().unwrap().token, first);
+    node.session().release(b"k", first).unwrap();
+    let second = other.try_acquire_token(b"k", &auto(60_000)).unwrap();
+    assert!(second > first);
     // A stale release by the former holder has no effect.
-    assert_eq!(node.session().release(b"k", mine).unwrap_err().status(), Status::NotHolder);
+    assert_eq!(node.session().release(b"k", first).unwrap_err().status(), Status::NotHolder);
     assert_eq!(other.holder(b"k").unwrap().unwrap().node, "peer");
     node.close(*LIMIT).unwrap();
 }
 
 #[test]
-fn a_grant_renewed_by_hand_ends_with_its_ttl() {
-    let v = Virtual::new();
+fn manual_grant_expires_after_its_ttl() {
+    let v = VirtualNode::new();
     let s = v.node.session();
     let token = s.try_acquire_token(b"k", &manual(200)).unwrap();
     assert!(s.is_held(b"k", token));
-    v.pass(150);
+    v.advance(150);
     assert!(s.renew(b"k", token, ms(200)).unwrap() <= ms(200));
-    v.pass(150);
+    v.advance(150);
     assert!(s.is_held(b"k", token));
-    v.pass(60);
+    v.advance(60);
     assert!(!s.is_held(b"k", token));
     assert_eq!(s.holder(b"k").unwrap(), None);
     assert!(s.try_acquire_token(b"k", &manual(200)).unwrap() > token);
@@ -58,50 +58,51 @@ fn a_grant_renewed_by_hand_ends_with_its_ttl() {
 
 // F17.
 #[test]
-fn a_grant_renewed_by_the_node_lives_while_the_node_runs() {
-    let v = Virtual::new();
+fn automatic_grant_is_renewed_while_the_node_runs() {
+    let v = VirtualNode::new();
     let s = v.node.session();
     let token = s.try_acquire_token(b"k", &auto(300)).unwrap();
-    v.pass(5_000);
+    v.advance(5_000);
     assert!(s.is_held(b"k", token));
-    assert_eq!(v.told(), []);
+    assert_eq!(v.take_events(), []);
     v.freeze(400);
     assert!(!s.is_held(b"k", token), "the grant expires locally, without a response");
-    v.pass(10);
-    let lost = v.told();
+    v.advance(10);
+    let lost = v.take_events();
     assert!(
         matches!(&lost[..], [Event::Lost { token: t, reason: LossReason::Expired, .. }] if *t == token),
         "{lost:?}"
     );
-    v.pass(1_000);
-    assert_eq!(v.told(), [], "a loss is reported once");
+    v.advance(1_000);
+    assert_eq!(v.take_events(), [], "a loss is reported once");
 }
 
 #[test]
-fn at_risk_comes_before_lost() {
-    let v = Virtual::new();
+fn at_risk_event_precedes_expiry() {
+    let v = VirtualNode::new();
     let s = v.node.session();
     let token = s.try_acquire_token(b"k", &auto(1_000)).unwrap();
     v.freeze(800);
     v.node.step();
-    let told = v.told();
-    assert!(matches!(&told[..], [Event::AtRisk { token: t, .. }] if *t == token), "{told:?}");
+    let events = v.take_events();
+    assert!(matches!(&events[..], [Event::AtRisk { token: t, .. }] if *t == token), "{events:?}");
     // The same step renewed the grant.
-    v.pass(500);
+    v.advance(500);
     assert!(s.is_held(b"k", token));
 }
 
 #[test]
-fn a_session_that_expired_is_opened_anew_and_holds_nothing() {
-    let v = Virtual::new();
+fn expired_session_is_reopened_without_its_locks() {
+    let v = VirtualNode::new();
     let s = v.node.session();
     let before = s.id();
     let token = s.try_acquire_token(b"k", &auto(5_000)).unwrap();
     v.freeze(20_000);
-    v.pass(100);
+    v.advance(100);
     assert_ne!(s.id(), before);
     assert_eq!(s.release(b"k", token).unwrap_err().status(), Status::NotHolder);
-    let lost: Vec<_> = v.told().into_iter().filter(|e| matches!(e, Event::Lost { .. })).collect();
+    let lost: Vec<_> =
+        v.take_events().into_iter().filter(|e| matches!(e, Event::Lost { .. })).collect();
     assert_eq!(lost.len(), 1, "{lost:?}");
     assert!(s.try_acquire_token(b"k", &auto(5_000)).unwrap() > token);
 }
@@ -137,7 +138,7 @@ fn waiters_are_served_in_order() {
 }
 
 #[test]
-fn a_wait_that_runs_out_never_becomes_a_holder() {
+fn timed_out_waiter_is_never_granted() {
     let node = Node::open(&stall_tolerant()).unwrap();
     let other = node.open_session("peer", *LIMIT).unwrap();
     let held = node.session().try_acquire_token(b"k", &auto(60_000)).unwrap();
@@ -150,7 +151,7 @@ fn a_wait_that_runs_out_never_becomes_a_holder() {
 }
 
 #[test]
-fn a_cancelled_wait_is_told_and_leaves_nothing() {
+fn cancelled_waiter_is_notified_and_never_granted() {
     let node = Node::open(&stall_tolerant()).unwrap();
     let other = node.open_session("peer", *LIMIT).unwrap();
     let held = node.session().try_acquire_token(b"k", &auto(60_000)).unwrap();
@@ -166,13 +167,13 @@ fn a_cancelled_wait_is_told_and_leaves_nothing() {
 }
 
 #[test]
-fn several_locks_are_taken_together_or_not_at_all() {
+fn acquire_all_is_atomic() {
     let node = Node::open(&stall_tolerant()).unwrap();
     let other = node.open_session("peer", *LIMIT).unwrap();
     let held = node.session().try_acquire_token(b"b", &auto(60_000)).unwrap();
     let keys: [&[u8]; 3] = [b"a", b"b", b"c"];
-    let refused = other.acquire_all_tokens(&keys, &auto(1_000), Some(Duration::ZERO)).unwrap_err();
-    assert_eq!(refused.status(), Status::Busy);
+    let error = other.acquire_all_tokens(&keys, &auto(1_000), Some(Duration::ZERO)).unwrap_err();
+    assert_eq!(error.status(), Status::Busy);
     assert_eq!(node.session().holder(b"a").unwrap(), None);
     node.session().release(b"b", held).unwrap();
     let tokens = other.acquire_all_tokens(&keys, &auto(60_000), Some(*LIMIT)).unwrap();
@@ -198,9 +199,9 @@ fn shared_and_semaphore_locks() {
     node.session().try_acquire_token(b"rw", &auto(60_000)).unwrap();
 
     let two_of_three =
-        LockOptions { mode: LockMode::Permits { count: 2, limit: 3 }, ..auto(60_000) };
+        LockOptions { mode: LockMode::Semaphore { units: 2, limit: 3 }, ..auto(60_000) };
     let one_of_three =
-        LockOptions { mode: LockMode::Permits { count: 1, limit: 3 }, ..auto(60_000) };
+        LockOptions { mode: LockMode::Semaphore { units: 1, limit: 3 }, ..auto(60_000) };
     peers[0].try_acquire_token(b"sem", &two_of_three).unwrap();
     assert_eq!(
         peers[1].try_acquire_token(b"sem", &two_of_three).unwrap_err().status(),
@@ -215,38 +216,38 @@ fn shared_and_semaphore_locks() {
 
 #[test]
 fn lock_delay_follows_a_loss_and_never_a_release() {
-    let v = Virtual::new();
+    let v = VirtualNode::new();
     let s = v.node.session();
     let peer = v.node.open_session("peer", ms(60_000)).unwrap();
     let delayed = LockOptions { lock_delay: ms(500), ..manual(200) };
     let token = s.try_acquire_token(b"k", &delayed).unwrap();
     s.release(b"k", token).unwrap();
     let token = s.try_acquire_token(b"k", &delayed).unwrap();
-    v.pass(230);
+    v.advance(230);
     assert!(!s.is_held(b"k", token));
     assert_eq!(peer.try_acquire_token(b"k", &manual(200)).unwrap_err().status(), Status::LockDelay);
-    v.pass(520);
+    v.advance(520);
     peer.try_acquire_token(b"k", &manual(200)).unwrap();
 }
 
 #[test]
-fn an_operator_takes_a_lock_away_and_the_holder_is_told() {
-    let v = Virtual::new();
+fn force_release_notifies_the_holder() {
+    let v = VirtualNode::new();
     let s = v.node.session();
     let token = s.try_acquire_token(b"k", &auto(5_000)).unwrap();
     assert!(
         v.node.open_session("op", ms(60_000)).unwrap().force_release(b"k", Duration::ZERO).unwrap()
     );
     assert!(!s.is_held(b"k", token));
-    let told = v.told();
+    let events = v.take_events();
     assert!(
-        matches!(&told[..], [Event::Lost { token: t, reason: LossReason::Forced, .. }] if *t == token),
-        "{told:?}"
+        matches!(&events[..], [Event::Lost { token: t, reason: LossReason::Forced, .. }] if *t == token),
+        "{events:?}"
     );
 }
 
 #[test]
-fn bad_arguments_are_named_and_change_nothing() {
+fn invalid_arguments_are_named_and_change_nothing() {
     let node = Node::open(&stall_tolerant()).unwrap();
     let s = node.session();
     let long = vec![b'x'; 1_025];
@@ -260,11 +261,11 @@ fn bad_arguments_are_named_and_change_nothing() {
         (b"k", LockOptions { metadata: vec![0; 1_025], ..auto(1_000) }, "metadata"),
         (
             b"k",
-            LockOptions { mode: LockMode::Permits { count: 2, limit: 1 }, ..auto(1_000) },
+            LockOptions { mode: LockMode::Semaphore { units: 2, limit: 1 }, ..auto(1_000) },
             "units",
         ),
     ];
-    for (key, options, named) in cases {
+    for (key, options, argument) in cases {
         for result in [
             s.try_acquire_token(key, &options),
             s.acquire_token(key, &options, Some(ms(10))),
@@ -273,7 +274,7 @@ fn bad_arguments_are_named_and_change_nothing() {
         ] {
             let e = result.unwrap_err();
             assert_eq!(e.status(), Status::InvalidArgument);
-            assert!(e.message().starts_with(named), "{e}");
+            assert!(e.message().starts_with(argument), "{e}");
         }
     }
     assert!(node.locks(b"", 10).unwrap().is_empty());
@@ -285,7 +286,7 @@ fn bad_arguments_are_named_and_change_nothing() {
 }
 
 #[test]
-fn a_grant_out_of_scope_is_given_back() {
+fn dropped_grant_is_released() {
     let node = Node::open(&stall_tolerant()).unwrap();
     let grant = node.session().acquire(b"k", &auto(60_000), None).unwrap();
     assert!(node.session().try_acquire(b"k", &auto(1_000)).unwrap().is_none());
@@ -295,7 +296,7 @@ fn a_grant_out_of_scope_is_given_back() {
 
 // F52.
 #[test]
-fn blocking_inside_a_callback_is_refused() {
+fn blocking_inside_a_callback_is_rejected() {
     let node = Node::open(&stall_tolerant()).unwrap();
     let held = node.session().try_acquire_token(b"k", &auto(60_000)).unwrap();
     let (tx, rx) = mpsc::channel();
@@ -315,8 +316,8 @@ fn blocking_inside_a_callback_is_refused() {
 }
 
 #[test]
-fn a_closed_node_frees_its_locks_and_refuses() {
-    let v = Virtual::new();
+fn closed_node_fails_waiters_and_rejects_calls() {
+    let v = VirtualNode::new();
     let s = v.node.session();
     let token = s.try_acquire_token(b"k", &auto(5_000)).unwrap();
     let (tx, rx) = mpsc::channel();
@@ -330,8 +331,8 @@ fn a_closed_node_frees_its_locks_and_refuses() {
 }
 
 #[test]
-fn a_poisoned_node_says_so_and_tells_once() {
-    let v = Virtual::new();
+fn poisoned_node_rejects_calls_and_emits_one_event() {
+    let v = VirtualNode::new();
     let s = v.node.session();
     let token = s.try_acquire_token(b"k", &auto(5_000)).unwrap();
     v.node.poison("injected failure");
@@ -344,13 +345,17 @@ fn a_poisoned_node_says_so_and_tells_once() {
         (v.node.status().state, v.node.status().poisoned.as_str()),
         ("poisoned", "injected failure")
     );
-    let told = v.told();
-    assert_eq!(told.iter().filter(|e| matches!(e, Event::Poisoned { .. })).count(), 1, "{told:?}");
+    let events = v.take_events();
+    assert_eq!(
+        events.iter().filter(|e| matches!(e, Event::Poisoned { .. })).count(),
+        1,
+        "{events:?}"
+    );
     v.node.close(*LIMIT).unwrap();
 }
 
 #[test]
-fn a_forked_child_owns_nothing() {
+fn forked_child_cannot_use_the_parent_node() {
     in_own_process(|| {
         let node = Node::open(&stall_tolerant()).unwrap();
         let grant = node.session().try_acquire_token(b"k", &auto(60_000)).unwrap();
@@ -358,7 +363,7 @@ fn a_forked_child_owns_nothing() {
         let child = unsafe { libc::fork() };
         if child == 0 {
             // An uncaught panic would make the child exit with status 0.
-            let sound = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            let passed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
                 let forked = node
                     .session()
                     .release(b"k", grant)
@@ -371,7 +376,7 @@ fn a_forked_child_owns_nothing() {
                 forked && fresh.is_ok()
             }));
             // SAFETY: `_exit` has no preconditions.
-            unsafe { libc::_exit(i32::from(!sound.unwrap_or(false))) };
+            unsafe { libc::_exit(i32::from(!passed.unwrap_or(false))) };
         }
         let mut code = -1;
         // SAFETY: `child` is the process forked above, and `code` is writable.

@@ -59,7 +59,7 @@ impl TwoMembers {
 }
 
 /// Retries while the cluster is unavailable: a stall can exceed the short request timeout.
-fn answer<T>(mut request: impl FnMut() -> Result<T>) -> Result<T> {
+fn retry_unavailable<T>(mut request: impl FnMut() -> Result<T>) -> Result<T> {
     wait_until("a response", || match request() {
         Err(error) if error.status() == Status::Unavailable => None,
         result => Some(result),
@@ -68,20 +68,22 @@ fn answer<T>(mut request: impl FnMut() -> Result<T>) -> Result<T> {
 
 /// Releases locks while there is no quorum, and checks that each release is applied exactly once
 /// after quorum is restored.
-fn given_back_without_a_majority(give_back: impl Fn(Grant)) {
+fn release_without_quorum(release: impl Fn(Grant)) {
     // The TTL must outlast the outage.
     let ttl = *LIMIT;
     let members = TwoMembers { session_ttl_ms: ttl.as_millis() as u64, ..TwoMembers::new() };
     let (mut nodes, leader, other) = members.start();
     let session = nodes[other].as_ref().unwrap().session();
     let options = LockOptions { owner: 1, ttl, ..LockOptions::default() };
-    // The session is renewed as often as its shortest lock needs.
+    // The shortest lock TTL sets the session's renewal interval.
     let short = LockOptions { ttl: scaled(Duration::from_secs(3)), ..LockOptions::default() };
-    let _often = answer(|| session.acquire(b"often", &short, Some(*LIMIT))).unwrap();
-    let [once, twice, again] = ["once", "twice", "twice"]
-        .map(|key| answer(|| session.acquire(key.as_bytes(), &options, Some(*LIMIT))).unwrap());
+    let _short_grant =
+        retry_unavailable(|| session.acquire(b"often", &short, Some(*LIMIT))).unwrap();
+    let [once, twice, again] = ["once", "twice", "twice"].map(|key| {
+        retry_unavailable(|| session.acquire(key.as_bytes(), &options, Some(*LIMIT))).unwrap()
+    });
     drop(nodes[leader].take());
-    give_back(once);
+    release(once);
     // A nested release needs no quorum.
     twice.release().unwrap();
     // This request follows the release, so once it has timed out, the release has too.
@@ -91,58 +93,60 @@ fn given_back_without_a_majority(give_back: impl Fn(Grant)) {
     );
     nodes[leader] = Some(members.open(leader));
     nodes[leader].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
-    let theirs = nodes[leader].as_ref().unwrap().session();
-    wait_until("the lock is released", || theirs.try_acquire_token(b"once", &options).is_ok());
+    let rival = nodes[leader].as_ref().unwrap().session();
+    wait_until("the lock is released", || rival.try_acquire_token(b"once", &options).is_ok());
     // The reentrant lock is still held, and needs one more release.
-    let refused = answer(|| theirs.try_acquire_token(b"twice", &options)).unwrap_err();
-    assert!(refused.status() == Status::Busy && again.is_held(), "{refused}");
+    let error = retry_unavailable(|| rival.try_acquire_token(b"twice", &options)).unwrap_err();
+    assert!(error.status() == Status::Busy && again.is_held(), "{error}");
     // A release that times out is retried.
     assert!(again.release().map_or_else(|e| e.status() == Status::Unavailable, |()| true));
-    wait_until("the last release", || theirs.try_acquire_token(b"twice", &options).is_ok());
+    wait_until("the last release", || rival.try_acquire_token(b"twice", &options).is_ok());
 }
 
 #[test]
-fn a_release_that_nobody_waits_for_is_made_again() {
-    given_back_without_a_majority(drop);
+fn release_on_drop_is_retried() {
+    release_without_quorum(drop);
 }
 
 #[test]
-fn a_release_that_was_not_answered_is_made_again() {
-    given_back_without_a_majority(|grant| {
+fn timed_out_release_is_retried() {
+    release_without_quorum(|grant| {
         assert_eq!(grant.release().unwrap_err().status(), Status::Unavailable)
     });
 }
 
 #[test]
-fn all_locks_given_back_without_a_majority_are_free_when_there_is_one() {
+fn release_all_completes_when_quorum_returns() {
     let members = TwoMembers::new();
     let (mut nodes, leader, other) = members.start();
     let session = nodes[other].as_ref().unwrap().session();
     let options = LockOptions { owner: 1, ..LockOptions::default() };
     for key in ["once", "twice", "twice"] {
-        answer(|| session.acquire_token(key.as_bytes(), &options, Some(*LIMIT))).unwrap();
+        retry_unavailable(|| session.acquire_token(key.as_bytes(), &options, Some(*LIMIT)))
+            .unwrap();
     }
     drop(nodes[leader].take());
     assert_eq!(session.release_all().unwrap_err().status(), Status::Unavailable);
     nodes[leader] = Some(members.open(leader));
     nodes[leader].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
-    let theirs = nodes[leader].as_ref().unwrap().session();
+    let rival = nodes[leader].as_ref().unwrap().session();
     for key in ["once", "twice"] {
         wait_until("the lock is released", || {
-            theirs.try_acquire_token(key.as_bytes(), &options).is_ok()
+            rival.try_acquire_token(key.as_bytes(), &options).is_ok()
         });
     }
 }
 
 #[test]
-fn a_lock_that_is_lost_without_a_majority_is_free_when_there_is_one() {
+fn lost_lock_is_released_when_quorum_returns() {
     let members = TwoMembers::new();
     let (mut nodes, leader, other) = members.start();
-    for (mine, gone) in [(leader, other), (other, leader)] {
-        let session = nodes[mine].as_ref().unwrap().session();
+    for (survivor, victim) in [(leader, other), (other, leader)] {
+        let session = nodes[survivor].as_ref().unwrap().session();
         let options = LockOptions::default();
-        let token = answer(|| session.acquire_token(b"lost", &options, Some(*LIMIT))).unwrap();
-        drop(nodes[gone].take());
+        let token =
+            retry_unavailable(|| session.acquire_token(b"lost", &options, Some(*LIMIT))).unwrap();
+        drop(nodes[victim].take());
         wait_until("the lease expires locally", || !session.is_held(b"lost", token));
         // This request follows the release, so once it has timed out, the release has too.
         assert_eq!(
@@ -151,19 +155,19 @@ fn a_lock_that_is_lost_without_a_majority_is_free_when_there_is_one() {
         );
         // The ledger clock has barely advanced, so the session is still alive and keeps renewing
         // its grants.
-        nodes[gone] = Some(members.open(gone));
-        nodes[gone].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
-        let theirs = nodes[gone].as_ref().unwrap().session();
+        nodes[victim] = Some(members.open(victim));
+        nodes[victim].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
+        let rival = nodes[victim].as_ref().unwrap().session();
         wait_until("the lock is released", || {
-            theirs
+            rival
                 .try_acquire_token(b"lost", &LockOptions::default())
-                .is_ok_and(|token| theirs.release(b"lost", token).is_ok())
+                .is_ok_and(|token| rival.release(b"lost", token).is_ok())
         });
     }
 }
 
 #[test]
-fn a_lock_granted_without_an_answer_is_given_back() {
+fn in_doubt_grant_is_released() {
     let members = TwoMembers::new();
     // Without its follower, the leader appends requests to its log but cannot commit them.
     let (mut nodes, leader, other) = members.start();
@@ -173,34 +177,34 @@ fn a_lock_granted_without_an_answer_is_given_back() {
     for (key, timeout) in
         [(&b"tried"[..], Duration::ZERO), (b"waited for", Duration::from_secs(100))]
     {
-        let answer = if timeout.is_zero() {
+        let result = if timeout.is_zero() {
             session.try_acquire_token(key, &options)
         } else {
             session.acquire_token(key, &options, Some(timeout))
         };
-        assert_eq!(answer.unwrap_err().status(), Status::Unavailable);
+        assert_eq!(result.unwrap_err().status(), Status::Unavailable);
     }
     // Restore quorum. The pending requests may now be granted to the session, which is still alive.
     nodes[other] = Some(members.open(other));
     nodes[other].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
-    let theirs = nodes[other].as_ref().unwrap().session();
+    let rival = nodes[other].as_ref().unwrap().session();
     for key in [&b"tried"[..], b"waited for"] {
-        wait_until("the lock is released", || theirs.try_acquire_token(key, &options).is_ok());
+        wait_until("the lock is released", || rival.try_acquire_token(key, &options).is_ok());
     }
 }
 
 #[test]
-fn handlers_are_told_to_stop_before_the_cluster_answers() {
+fn close_stops_handlers_without_waiting_for_quorum() {
     let members = TwoMembers { request_timeout_ms: 600_000, ..TwoMembers::new() };
     let both = [0, 1].map(|i| members.open(i));
     both.iter().for_each(|node| node.wait_ready(*LIMIT).unwrap());
-    let [gone, node] = both;
+    let [victim, node] = both;
     let orchestrator = node.orchestrator(OrchestratorOptions::default()).unwrap();
-    let (begun, told) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let (begins, ends) = (begun.clone(), told.clone());
+    let (started, stop_seen) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let (set_started, set_stop_seen) = (started.clone(), stop_seen.clone());
     let handler = move |task: &TaskContext| {
-        begins.store(true, SeqCst);
-        ends.store(task.wait_stop(*LIMIT * 2) && task.stop() == Stop::Closing, SeqCst);
+        set_started.store(true, SeqCst);
+        set_stop_seen.store(task.wait_stop(*LIMIT * 2) && task.stop() == Stop::Closing, SeqCst);
         Ok(())
     };
     orchestrator.register("work", Handler::Blocking(Arc::new(handler))).unwrap();
@@ -211,14 +215,15 @@ fn handlers_are_told_to_stop_before_the_cluster_answers() {
         )
         .unwrap();
     orchestrator.run_now("s", &RunNow::default()).unwrap();
-    wait_until("the run starts", || begun.load(SeqCst));
-    drop(gone);
+    wait_until("the run starts", || started.load(SeqCst));
+    drop(victim);
     std::thread::scope(|scope| {
         let closing = scope.spawn(|| orchestrator.close(*LIMIT * 10));
         // On its own thread, so that a timeout does not leave `closing` blocked.
-        let stopped = scope.spawn(|| wait_until("the handler stops", || told.load(SeqCst))).join();
+        let stopped =
+            scope.spawn(|| wait_until("the handler stops", || stop_seen.load(SeqCst))).join();
         // Restore quorum, so that `close` returns even if the test fails.
-        let _back = members.open(0);
+        let _restarted = members.open(0);
         closing.join().unwrap().unwrap();
         assert!(stopped.is_ok(), "the handler did not stop until quorum was restored");
     });

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use tenure::base::{SessionId, Token};
 use tenure::ledger::schedules::{
-    AttemptEnd, Claim, OrchAnswer, OrchFault, OrchOp, Schedule, WindowStatus,
+    AttemptOutcome, Claim, OrchInvalidReason, OrchOp, OrchOutcome, Schedule, WindowStatus,
 };
 use tenure::ledger::{
     ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Stamp,
@@ -19,7 +19,7 @@ const OPEN: WindowStatus = WindowStatus::Open { until_ms: i64::MAX };
 struct World {
     ledger: Ledger,
     term: u64,
-    boot: u64,
+    instance: u64,
     now: u64,
     index: u64,
     workers: Vec<SessionId>,
@@ -32,7 +32,7 @@ impl World {
         let mut world = World {
             ledger: Ledger::new(Params::default()),
             term: 1,
-            boot: 1,
+            instance: 1,
             now: 0,
             index: 0,
             workers: Vec::new(),
@@ -40,7 +40,7 @@ impl World {
         for (n, (kind, version)) in [("work", 2), ("work", 1), ("other", 2)].into_iter().enumerate()
         {
             let open =
-                Op::OpenSession { nonce: n as u128 + 1, name: format!("n{n}"), ttl_ms: 60_000 };
+                Op::OpenSession { secret: n as u128 + 1, name: format!("n{n}"), ttl_ms: 60_000 };
             let Outcome::Session { id, .. } = world.request(SessionId(0), open) else {
                 panic!("no session")
             };
@@ -53,7 +53,7 @@ impl World {
             };
             assert_eq!(
                 world.request(id, Op::from(join)),
-                Outcome::Component(ComponentOutcome::Schedules(OrchAnswer::Done))
+                Outcome::Component(ComponentOutcome::Schedules(OrchOutcome::Done))
             );
             world.workers.push(id);
         }
@@ -63,7 +63,7 @@ impl World {
     fn request(&mut self, session: SessionId, op: Op) -> Outcome {
         self.index += 1;
         let entry = LogEntry {
-            stamp: Stamp { term: self.term, instance: self.boot, ticks_ms: self.now },
+            stamp: Stamp { term: self.term, instance: self.instance, ticks_ms: self.now },
             ops: vec![Request { session, seq: 0, op }],
         };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
@@ -76,9 +76,9 @@ impl World {
         outcomes[0]
     }
 
-    fn orch(&mut self, op: OrchOp) -> OrchAnswer {
+    fn orch(&mut self, op: OrchOp) -> OrchOutcome {
         match self.request(SessionId(0), Op::from(op)) {
-            Outcome::Component(ComponentOutcome::Schedules(answer)) => answer,
+            Outcome::Component(ComponentOutcome::Schedules(outcome)) => outcome,
             other => panic!("{other:?}"),
         }
     }
@@ -92,7 +92,7 @@ impl World {
             expected: None,
             now_ms: START,
         }) {
-            OrchAnswer::Written { revision } => revision,
+            OrchOutcome::Written { revision } => revision,
             other => panic!("{other:?}"),
         }
     }
@@ -109,64 +109,71 @@ impl World {
             from_ms,
             tick_ms,
             now_ms: START + 3_600_000,
-            view: OPEN,
+            window: OPEN,
             worker,
         }
     }
 
-    fn propose(&mut self, claim: Claim) -> OrchAnswer {
+    fn propose(&mut self, claim: Claim) -> OrchOutcome {
         self.orch(OrchOp::Claim(Box::new(claim)))
     }
 
-    fn end(&mut self, answer: OrchAnswer) {
-        let OrchAnswer::Claimed { run, token, .. } = answer else { panic!("{answer:?}") };
+    fn finish(&mut self, outcome: OrchOutcome) {
+        let OrchOutcome::Claimed { run, token, .. } = outcome else { panic!("{outcome:?}") };
         let end = OrchOp::Finish {
             run,
             token,
-            end: AttemptEnd::Succeeded,
+            end: AttemptOutcome::Succeeded,
             message: String::new(),
             now_ms: START,
         };
-        assert_eq!(self.orch(end), OrchAnswer::Done);
+        assert_eq!(self.orch(end), OrchOutcome::Done);
     }
 }
 
 #[test]
-fn every_obstacle_is_found_in_the_entry_that_claims() {
+fn claim_is_validated_at_apply_time() {
     let mut world = World::new();
     let revision = world.put("s", json!({}));
-    let (off, second) = (world.put("off", json!({"enabled": false})), world.put("t", json!({})));
-    let good = world.claim("s", revision, 0, 1);
+    let (disabled, second) =
+        (world.put("off", json!({"enabled": false})), world.put("t", json!({})));
+    let valid = world.claim("s", revision, 0, 1);
     let hour = START + 3_600_000;
-    for (claim, answer) in [
+    for (claim, outcome) in [
         (
-            Claim { schedule: "none".to_owned(), ..good.clone() },
-            OrchAnswer::StaleRevision { current: 0 },
+            Claim { schedule: "none".to_owned(), ..valid.clone() },
+            OrchOutcome::StaleRevision { current: 0 },
         ),
         (
-            Claim { revision: revision + 1, ..good.clone() },
-            OrchAnswer::StaleRevision { current: revision },
-        ),
-        (Claim { tick_ms: hour + 1, ..good.clone() }, OrchAnswer::Invalid(OrchFault::Future)),
-        (
-            Claim { tick_ms: START, ..good.clone() },
-            OrchAnswer::AlreadyClaimed { run: 0, token: Token(0), by: SessionId(0), since_ms: 0 },
-        ),
-        (Claim { from_ms: START, ..good.clone() }, OrchAnswer::OtherMark { mark_ms: i64::MIN }),
-        (
-            Claim { view: WindowStatus::Outside { until_ms: 7 }, ..good.clone() },
-            OrchAnswer::OutsideWindow { until_ms: 7 },
+            Claim { revision: revision + 1, ..valid.clone() },
+            OrchOutcome::StaleRevision { current: revision },
         ),
         (
-            Claim { view: WindowStatus::Blackout { until_ms: 7 }, ..good.clone() },
-            OrchAnswer::Blackout { until_ms: 7 },
+            Claim { tick_ms: hour + 1, ..valid.clone() },
+            OrchOutcome::Invalid(OrchInvalidReason::Future),
+        ),
+        (
+            Claim { tick_ms: START, ..valid.clone() },
+            OrchOutcome::AlreadyClaimed { run: 0, token: Token(0), by: SessionId(0), since_ms: 0 },
+        ),
+        (
+            Claim { from_ms: START, ..valid.clone() },
+            OrchOutcome::WatermarkMismatch { watermark_ms: i64::MIN },
+        ),
+        (
+            Claim { window: WindowStatus::Outside { until_ms: 7 }, ..valid.clone() },
+            OrchOutcome::OutsideWindow { until_ms: 7 },
+        ),
+        (
+            Claim { window: WindowStatus::Blackout { until_ms: 7 }, ..valid.clone() },
+            OrchOutcome::Blackout { until_ms: 7 },
         ),
         // Old version, missing handler, unknown worker.
-        (Claim { worker: world.workers[1], ..good.clone() }, OrchAnswer::NoEligibleNode),
-        (Claim { worker: world.workers[2], ..good.clone() }, OrchAnswer::NoEligibleNode),
-        (Claim { worker: SessionId(99), ..good.clone() }, OrchAnswer::NoEligibleNode),
+        (Claim { worker: world.workers[1], ..valid.clone() }, OrchOutcome::NoEligibleNode),
+        (Claim { worker: world.workers[2], ..valid.clone() }, OrchOutcome::NoEligibleNode),
+        (Claim { worker: SessionId(99), ..valid.clone() }, OrchOutcome::NoEligibleNode),
     ] {
-        assert_eq!(world.propose(claim.clone()), answer, "{claim:?}");
+        assert_eq!(world.propose(claim.clone()), outcome, "{claim:?}");
     }
     for schedule in [None, Some("s".to_owned())] {
         world.orch(OrchOp::Pause {
@@ -174,146 +181,152 @@ fn every_obstacle_is_found_in_the_entry_that_claims() {
             note: String::new(),
             until_ms: hour + 1,
         });
-        assert_eq!(world.propose(good.clone()), OrchAnswer::Paused { until_ms: hour + 1 });
+        assert_eq!(world.propose(valid.clone()), OrchOutcome::Paused { until_ms: hour + 1 });
         world.orch(OrchOp::Unpause { schedule });
     }
-    let claim = world.claim("off", off, 0, 1);
-    assert_eq!(world.propose(claim), OrchAnswer::Disabled);
+    let claim = world.claim("off", disabled, 0, 1);
+    assert_eq!(world.propose(claim), OrchOutcome::Disabled);
 
     // A duplicate claim returns the existing run.
-    let claimed = world.propose(good.clone());
-    let OrchAnswer::Claimed { run, token, attempt: 1, .. } = claimed else { panic!("{claimed:?}") };
+    let claimed = world.propose(valid.clone());
+    let OrchOutcome::Claimed { run, token, attempt: 1, .. } = claimed else {
+        panic!("{claimed:?}")
+    };
     let by = world.workers[0];
-    let since_ms = good.now_ms;
-    assert_eq!(world.propose(good), OrchAnswer::AlreadyClaimed { run, token, by, since_ms });
+    let since_ms = valid.now_ms;
+    assert_eq!(world.propose(valid), OrchOutcome::AlreadyClaimed { run, token, by, since_ms });
     // The worker is at capacity.
     let claim = world.claim("t", second, 0, 1);
-    assert_eq!(world.propose(claim.clone()), OrchAnswer::NoEligibleNode);
+    assert_eq!(world.propose(claim.clone()), OrchOutcome::NoEligibleNode);
     // The next tick overlaps the active run.
     let next = world.claim("s", revision, 1, 2);
-    assert_eq!(world.propose(next), OrchAnswer::Busy { run, due: false });
-    world.end(claimed);
+    assert_eq!(world.propose(next), OrchOutcome::Busy { run, due: false });
+    world.finish(claimed);
     let claimed = world.propose(claim);
-    world.end(claimed);
+    world.finish(claimed);
 }
 
 #[test]
-fn budgets_are_taken_with_the_claim_and_given_back_with_the_end() {
+fn budget_is_acquired_on_claim_and_released_on_finish() {
     let mut world = World::new();
     let revisions: Vec<u64> =
         ["a", "b"].iter().map(|id| world.put(id, json!({"budgets": {"disk": 2}}))).collect();
     let (a, b) = (world.claim("a", revisions[0], 0, 1), world.claim("b", revisions[1], 0, 1));
     let used = |world: &World| {
-        world.ledger.orch(|state| state.budgets().get("disk").map(|b| (b.limit, b.used)))
+        world
+            .ledger
+            .with_orchestrator(|state| state.budgets().get("disk").map(|b| (b.limit, b.used)))
     };
-    assert_eq!(world.propose(a.clone()), OrchAnswer::BudgetExhausted);
+    assert_eq!(world.propose(a.clone()), OrchOutcome::BudgetExhausted);
     for (limit, fits) in [(1, false), (3, true)] {
         world.orch(OrchOp::Budget { name: "disk".to_owned(), limit });
         assert_eq!(used(&world), Some((limit, 0)));
         if !fits {
-            assert_eq!(world.propose(a.clone()), OrchAnswer::BudgetExhausted);
+            assert_eq!(world.propose(a.clone()), OrchOutcome::BudgetExhausted);
         }
     }
     let claimed = world.propose(a);
     assert_eq!(used(&world), Some((3, 2)));
-    assert_eq!(world.propose(b.clone()), OrchAnswer::BudgetExhausted);
+    assert_eq!(world.propose(b.clone()), OrchOutcome::BudgetExhausted);
     // Lowering the limit does not affect active runs.
     world.orch(OrchOp::Budget { name: "disk".to_owned(), limit: 0 });
     assert_eq!(used(&world), Some((0, 2)));
-    world.end(claimed);
+    world.finish(claimed);
     assert_eq!(used(&world), None);
-    assert_eq!(world.propose(b.clone()), OrchAnswer::BudgetExhausted);
+    assert_eq!(world.propose(b.clone()), OrchOutcome::BudgetExhausted);
     world.orch(OrchOp::Budget { name: "disk".to_owned(), limit: 2 });
     let claimed = world.propose(b);
-    world.end(claimed);
+    world.finish(claimed);
     assert_eq!(used(&world), Some((2, 0)));
 }
 
 #[test]
-fn as_many_targets_at_once_as_are_allowed() {
+fn max_parallel_limits_concurrent_targets() {
     for scope in [
         json!({"each_shard": {"max_parallel": 1}}),
         json!({"each_node": {"max_parallel_percent": 50}}),
     ] {
         let mut world = World::new();
         let revision = world.put("s", json!({"scope": scope}));
-        let of = |world: &World, target: &str| Claim {
+        let claim_for = |world: &World, target: &str| Claim {
             target: target.to_owned(),
             ..world.claim("s", revision, 0, 1)
         };
-        let (one, two) = (of(&world, "one"), of(&world, "two"));
+        let (one, two) = (claim_for(&world, "one"), claim_for(&world, "two"));
         let claimed = world.propose(one);
-        let OrchAnswer::Claimed { run, .. } = claimed else { panic!("{claimed:?}") };
-        assert_eq!(world.propose(two.clone()), OrchAnswer::Busy { run, due: true }, "{scope}");
-        world.end(claimed);
+        let OrchOutcome::Claimed { run, .. } = claimed else { panic!("{claimed:?}") };
+        assert_eq!(world.propose(two.clone()), OrchOutcome::Busy { run, due: true }, "{scope}");
+        world.finish(claimed);
         let claimed = world.propose(two);
-        world.end(claimed);
+        world.finish(claimed);
         let remove = |expected| OrchOp::Remove { schedule: "s".to_owned(), expected };
         assert_eq!(
             world.orch(remove(Some(revision + 1))),
-            OrchAnswer::StaleRevision { current: revision }
+            OrchOutcome::StaleRevision { current: revision }
         );
-        assert_eq!(world.orch(remove(Some(revision))), OrchAnswer::Done);
-        assert_eq!(world.orch(remove(Some(revision))), OrchAnswer::StaleRevision { current: 0 });
+        assert_eq!(world.orch(remove(Some(revision))), OrchOutcome::Done);
+        assert_eq!(world.orch(remove(Some(revision))), OrchOutcome::StaleRevision { current: 0 });
     }
 }
 
 #[test]
-fn what_remains_of_a_lease_survives_a_change_of_the_leader() {
+fn remaining_lease_survives_a_leader_change() {
     let mut world = World::new();
     let revision = world.put("s", json!({"lease_ms": 15_000, "lost_retries": 1}));
     world.now = 1_000;
     let claim = world.claim("s", revision, 0, 1);
     let claimed = world.propose(claim);
-    let OrchAnswer::Claimed { run, token, .. } = claimed else { panic!("{claimed:?}") };
-    let holds = |world: &World| world.ledger.orch(|state| state.run(run).unwrap().token == token);
+    let OrchOutcome::Claimed { run, token, .. } = claimed else { panic!("{claimed:?}") };
+    let holds = |world: &World| {
+        world.ledger.with_orchestrator(|state| state.run(run).unwrap().token == token)
+    };
     for now in (2_000..=11_000).step_by(1_000) {
         world.now = now;
         world.request(SessionId(0), Op::Tick);
     }
     // 5 s of the 15 s lease remain after two elections, regardless of their duration and of the new
     // leaders' clocks.
-    for (term, boot, ticks) in [(2, 7, 900_000), (3, 8, 50)] {
-        (world.term, world.boot, world.now) = (term, boot, ticks);
+    for (term, instance, ticks) in [(2, 7, 900_000), (3, 8, 50)] {
+        (world.term, world.instance, world.now) = (term, instance, ticks);
         world.request(SessionId(0), Op::Tick);
         assert!(holds(&world), "term {term}");
     }
-    for (passed, lives) in [(2_000, true), (4_000, true), (4_990, true), (5_010, false)] {
-        world.now = 50 + passed;
+    for (elapsed_ms, is_held) in [(2_000, true), (4_000, true), (4_990, true), (5_010, false)] {
+        world.now = 50 + elapsed_ms;
         world.request(SessionId(0), Op::Tick);
-        assert_eq!(holds(&world), lives, "{passed} ms later");
+        assert_eq!(holds(&world), is_held, "{elapsed_ms} ms later");
     }
     // The former holder's renewal is rejected and counted.
     assert!(matches!(
         world.orch(OrchOp::Renew { run, token, progress: 0 }),
-        OrchAnswer::StaleToken { .. }
+        OrchOutcome::StaleToken { .. }
     ));
     assert_eq!(
-        world.ledger.orch(|state| (state.counts().lost, state.counts().stale_tokens)),
+        world.ledger.with_orchestrator(|state| (state.counts().lost, state.counts().stale_tokens)),
         (1, 1)
     );
 }
 
 #[test]
-fn a_run_that_hangs_is_met_by_its_next_tick_on_each_node() {
+fn overlap_policy_applies_to_a_hung_per_node_run() {
     let mut world = World::new();
     let revision = world.put("s", json!({"scope": {"each_node": {}}, "overlap": "skip"}));
-    let on = |mut claim: Claim| {
+    let on_node = |mut claim: Claim| {
         claim.target = "n0".to_owned();
         claim
     };
-    let first = world.propose(on(world.claim("s", revision, 0, 1)));
-    assert!(matches!(first, OrchAnswer::Claimed { .. }), "{first:?}");
+    let first = world.propose(on_node(world.claim("s", revision, 0, 1)));
+    assert!(matches!(first, OrchOutcome::Claimed { .. }), "{first:?}");
     // The run also fills the parallelism limit of 1, but the tick is skipped instead of waiting.
-    let met = world.propose(on(world.claim("s", revision, 1, 2)));
-    assert!(matches!(met, OrchAnswer::Busy { due: false, .. }), "{met:?}");
+    let overlapping = world.propose(on_node(world.claim("s", revision, 1, 2)));
+    assert!(matches!(overlapping, OrchOutcome::Busy { due: false, .. }), "{overlapping:?}");
 }
 
 #[test]
-fn a_run_that_never_started_follows_a_corrected_schedule() {
+fn pending_run_uses_the_updated_schedule() {
     let mut world = World::new();
     world.put("s", json!({"tasks": [{"kind": "wrok"}]}));
-    let asked = OrchOp::Trigger {
+    let trigger = OrchOp::Trigger {
         schedule: "s".to_owned(),
         target: String::new(),
         key: String::new(),
@@ -322,54 +335,55 @@ fn a_run_that_never_started_follows_a_corrected_schedule() {
         params: None,
         now_ms: START,
     };
-    let OrchAnswer::Triggered { run, .. } = world.orch(asked) else { panic!("no run") };
+    let OrchOutcome::Triggered { run, .. } = world.orch(trigger) else { panic!("no run") };
     let revision = world.put("s", json!({}));
     let (worker, view) = (world.workers[0], OPEN);
-    let given = world.orch(OrchOp::Assign { run, revision, worker, now_ms: START, view });
-    assert!(matches!(given, OrchAnswer::Claimed { .. }), "{given:?}");
+    let assigned =
+        world.orch(OrchOp::Assign { run, revision, worker, now_ms: START, window: view });
+    assert!(matches!(assigned, OrchOutcome::Claimed { .. }), "{assigned:?}");
 }
 
 #[test]
-fn ticks_from_before_a_schedule_was_enabled_are_not_made_up_for() {
+fn ticks_before_a_schedule_was_enabled_never_run() {
     let mut world = World::new();
     world.put("s", json!({"enabled": false}));
     let schedule = json!({"id": "s", "scope": "singleton", "every_ms": 1_000, "min_version": 2, "tasks": [{"kind": "work"}]});
     let schedule = Box::new(serde_json::from_value(schedule).unwrap());
     let enabled = OrchOp::Define { schedule, expected: None, now_ms: START + 10_000 };
-    let OrchAnswer::Written { revision } = world.orch(enabled) else { panic!("not written") };
+    let OrchOutcome::Written { revision } = world.orch(enabled) else { panic!("not written") };
     let old = world.propose(world.claim("s", revision, 0, 10));
-    assert!(!matches!(old, OrchAnswer::Claimed { .. }), "{old:?}");
+    assert!(!matches!(old, OrchOutcome::Claimed { .. }), "{old:?}");
     let next = world.propose(world.claim("s", revision, 0, 11));
-    assert!(matches!(next, OrchAnswer::Claimed { .. }), "{next:?}");
+    assert!(matches!(next, OrchOutcome::Claimed { .. }), "{next:?}");
 }
 
 #[test]
-fn a_removed_schedule_leaves_no_run() {
+fn removing_a_schedule_drops_its_buffered_ticks() {
     let mut world = World::new();
     let revision = world.put("s", json!({"overlap": {"buffer": 1}}));
     let first = world.propose(world.claim("s", revision, 0, 1));
-    let waits = world.propose(world.claim("s", revision, 1, 2));
-    assert!(matches!(waits, OrchAnswer::Busy { .. }), "{waits:?}");
-    let OrchAnswer::Claimed { run, .. } = first else { panic!("{first:?}") };
+    let buffered = world.propose(world.claim("s", revision, 1, 2));
+    assert!(matches!(buffered, OrchOutcome::Busy { .. }), "{buffered:?}");
+    let OrchOutcome::Claimed { run, .. } = first else { panic!("{first:?}") };
     assert_eq!(
         world.orch(OrchOp::Remove { schedule: "s".to_owned(), expected: None }),
-        OrchAnswer::Done
+        OrchOutcome::Done
     );
     // The buffered tick would have received the next run ID.
     let cancel = OrchOp::Cancel { run: run + 1, reason: String::new(), now_ms: START };
-    assert_eq!(world.orch(cancel), OrchAnswer::NotFound);
+    assert_eq!(world.orch(cancel), OrchOutcome::NotFound);
 }
 
 #[test]
-fn a_run_that_is_being_cancelled_does_not_start_again() {
+fn cancelling_run_is_not_restarted() {
     let mut world = World::new();
     let revision = world.put("s", json!({}));
     let claimed = world.propose(world.claim("s", revision, 0, 1));
-    let OrchAnswer::Claimed { run, token, .. } = claimed else { panic!("{claimed:?}") };
+    let OrchOutcome::Claimed { run, token, .. } = claimed else { panic!("{claimed:?}") };
     let cancel = OrchOp::Cancel { run, reason: String::new(), now_ms: START };
-    assert_eq!(world.orch(cancel.clone()), OrchAnswer::Done);
-    let end = AttemptEnd::Postponed { retry_ms: 0 };
+    assert_eq!(world.orch(cancel.clone()), OrchOutcome::Done);
+    let end = AttemptOutcome::Postponed { retry_ms: 0 };
     let finish = OrchOp::Finish { run, token, end, message: String::new(), now_ms: START };
-    assert_eq!(world.orch(finish), OrchAnswer::Done);
-    assert_eq!(world.orch(cancel), OrchAnswer::NotFound, "the run has finished");
+    assert_eq!(world.orch(finish), OrchOutcome::Done);
+    assert_eq!(world.orch(cancel), OrchOutcome::NotFound, "the run has finished");
 }

@@ -7,20 +7,20 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tenure::base::{Clock, SessionId};
 use tenure::ledger::schedules::{
-    Claim, OrchAnswer, OrchOp, OrchQuery, Schedule, SkipReason, WindowStatus,
+    Claim, OrchOp, OrchOutcome, OrchQuery, Schedule, SkipReason, WindowStatus,
 };
 use tenure::ledger::{
     ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp,
 };
 use tenure::node::orchestrator::{OrchestratorOptions, RunNow};
 
-use super::workers::{MINUTE, SECOND, START, Workers, calm};
+use super::workers::{MINUTE, SECOND, START, Workers, no_ramp_up};
 
 const HOUR_MS: i64 = 3_600_000;
 const YEARS_MS: i64 = 20 * 365 * 24 * HOUR_MS;
 
-fn off_by(wall_offset_ms: i64) -> OrchestratorOptions {
-    OrchestratorOptions { wall_offset_ms, ..calm() }
+fn with_clock_offset(wall_offset_ms: i64) -> OrchestratorOptions {
+    OrchestratorOptions { wall_offset_ms, ..no_ramp_up() }
 }
 
 fn put(workers: &Workers, fields: Value) {
@@ -47,10 +47,10 @@ fn started(workers: &Workers) -> usize {
 
 // G1, D7.
 #[test]
-fn one_odd_clock_of_three_moves_nothing_and_is_named() {
+fn one_skewed_clock_of_three_is_ignored_and_reported() {
     for offset in [HOUR_MS, -HOUR_MS, 24 * HOUR_MS] {
         // The first worker to join dispatches the runs.
-        let workers = Workers::new(vec![off_by(offset), calm(), calm()]);
+        let workers = Workers::new(vec![with_clock_offset(offset), no_ramp_up(), no_ramp_up()]);
         workers.run(SECOND);
         put(&workers, json!({"every_ms": 1_000}));
         workers.all[0]
@@ -64,19 +64,20 @@ fn one_odd_clock_of_three_moves_nothing_and_is_named() {
             assert!((now_ms - 70_000..=now_ms).contains(&tick_ms), "{offset}: {line}");
         }
         let reasons = workers.all[1].health().unwrap()["reasons"].to_string();
-        let word = if offset > 0 { "ahead" } else { "behind" };
-        assert!(reasons.contains("the clock of w0 is") && reasons.contains(word), "{reasons}");
+        let direction = if offset > 0 { "ahead" } else { "behind" };
+        assert!(reasons.contains("the clock of w0 is") && reasons.contains(direction), "{reasons}");
     }
 }
 
 // G1.
 #[test]
-fn a_clock_that_was_ahead_and_is_corrected_leaves_nothing_behind() {
-    let workers = Workers::new(vec![calm()]);
+fn schedule_recovers_after_a_fast_clock_is_corrected() {
+    let workers = Workers::new(vec![no_ramp_up()]);
     put(&workers, json!({"every_ms": 1_000}));
     let before = workers.run(10 * SECOND).len();
-    let right = |workers: &Workers| (workers.clock.monotonic_ns(), workers.clock.realtime_ns());
-    let (since, wall) = right(&workers);
+    let read_clocks =
+        |workers: &Workers| (workers.clock.monotonic_ns(), workers.clock.realtime_ns());
+    let (since, wall) = read_clocks(&workers);
     workers.clock.set_realtime(wall + HOUR_MS as u64 * 1_000_000);
     let ahead = workers.run(5 * SECOND).len();
     assert!((4..=7).contains(&ahead), "{ahead}");
@@ -89,8 +90,8 @@ fn a_clock_that_was_ahead_and_is_corrected_leaves_nothing_behind() {
 
 // G1.
 #[test]
-fn ticks_that_were_started_early_are_not_started_twice() {
-    let workers = Workers::new(vec![calm()]);
+fn ticks_started_early_are_not_repeated() {
+    let workers = Workers::new(vec![no_ramp_up()]);
     put(&workers, json!({"every_ms": 10_000}));
     workers.run(20 * SECOND);
     let (since, wall) = (workers.clock.monotonic_ns(), workers.clock.realtime_ns());
@@ -110,26 +111,26 @@ fn ticks_that_were_started_early_are_not_started_twice() {
 
 // G1: a departed node no longer affects cluster time or health.
 #[test]
-fn the_clock_of_a_node_that_has_left_counts_no_more() {
+fn clock_of_a_departed_node_is_ignored() {
     for offset in [HOUR_MS, -HOUR_MS] {
-        let workers = Workers::new(vec![off_by(offset), calm()]);
+        let workers = Workers::new(vec![with_clock_offset(offset), no_ramp_up()]);
         workers.run(SECOND);
         put(&workers, json!({"every_ms": 1_000}));
         workers.run(5 * SECOND);
-        let ask = |query: OrchQuery| json!(workers.all[1].ask(query).unwrap());
+        let run_query = |query: OrchQuery| json!(workers.all[1].query(query).unwrap());
         assert_eq!(
-            ask(OrchQuery::Status)["clocks"],
+            run_query(OrchQuery::Status)["clocks"],
             json!({"w0": 0, "w1": -offset}),
             "cluster time follows the first worker"
         );
         workers.all[0].close(Duration::ZERO).unwrap();
-        assert_eq!(ask(OrchQuery::Status)["clocks"], json!({"w1": -offset}));
+        assert_eq!(run_query(OrchQuery::Status)["clocks"], json!({"w1": -offset}));
         workers.run_without(0, 12 * SECOND);
-        assert_eq!(ask(OrchQuery::Status)["clocks"], json!({"w1": 0}));
+        assert_eq!(run_query(OrchQuery::Status)["clocks"], json!({"w1": 0}));
         assert_eq!(workers.all[1].health().unwrap()["reasons"], json!([]));
         workers.run_without(0, 10 * SECOND);
         let (lines, now_ms) = (
-            ask(OrchQuery::History { schedule: "s".to_owned(), limit: 100 }),
+            run_query(OrchQuery::History { schedule: "s".to_owned(), limit: 100 }),
             (START + 28 * SECOND) as i64,
         );
         let ticks: Vec<i64> = lines
@@ -149,8 +150,8 @@ fn the_clock_of_a_node_that_has_left_counts_no_more() {
 
 // G1: the ledger clock stops during a suspend.
 #[test]
-fn a_schedule_that_is_written_after_a_long_sleep_has_no_past() {
-    let workers = Workers::new(vec![calm()]);
+fn schedule_created_after_a_suspend_has_no_missed_ticks() {
+    let workers = Workers::new(vec![no_ramp_up()]);
     workers.run(SECOND);
     workers.clock.suspend(30 * MINUTE * 1_000_000);
     put(&workers, json!({"every_ms": 20 * MINUTE}));
@@ -159,20 +160,24 @@ fn a_schedule_that_is_written_after_a_long_sleep_has_no_past() {
 }
 
 /// A ledger to which no node has reported its wall clock yet.
-struct Old {
+struct BareLedger {
     ledger: Ledger,
     index: u64,
     now: u64,
     worker: SessionId,
 }
 
-impl Old {
-    fn new() -> Old {
-        let mut old =
-            Old { ledger: Ledger::new(Params::default()), index: 0, now: 0, worker: SessionId(0) };
-        let open = Op::OpenSession { nonce: 1, name: "a".to_owned(), ttl_ms: 3_600_000 };
-        let Outcome::Session { id, .. } = old.request(open) else { panic!("no session") };
-        old.worker = id;
+impl BareLedger {
+    fn new() -> BareLedger {
+        let mut bare = BareLedger {
+            ledger: Ledger::new(Params::default()),
+            index: 0,
+            now: 0,
+            worker: SessionId(0),
+        };
+        let open = Op::OpenSession { secret: 1, name: "a".to_owned(), ttl_ms: 3_600_000 };
+        let Outcome::Session { id, .. } = bare.request(open) else { panic!("no session") };
+        bare.worker = id;
         let join = OrchOp::Join {
             kinds: vec!["work".to_owned()],
             labels: BTreeMap::new(),
@@ -180,15 +185,15 @@ impl Old {
             capacity: 0,
             now_ms: START as i64,
         };
-        assert_eq!(old.orch(join), OrchAnswer::Done);
+        assert_eq!(bare.orch(join), OrchOutcome::Done);
         let schedule = json!({"id": "s", "scope": "singleton", "every_ms": 1_000, "tasks": [{"kind": "work"}]});
         let schedule: Schedule = serde_json::from_value(schedule).unwrap();
-        old.orch(OrchOp::Define {
+        bare.orch(OrchOp::Define {
             schedule: Box::new(schedule),
             expected: None,
             now_ms: START as i64,
         });
-        old
+        bare
     }
 
     fn request(&mut self, op: Op) -> Outcome {
@@ -206,14 +211,14 @@ impl Old {
         outcomes[0]
     }
 
-    fn orch(&mut self, op: OrchOp) -> OrchAnswer {
+    fn orch(&mut self, op: OrchOp) -> OrchOutcome {
         match self.request(Op::from(op)) {
             Outcome::Component(ComponentOutcome::Schedules(answer)) => answer,
             other => panic!("{other:?}"),
         }
     }
 
-    fn claim(&mut self, from_ms: i64, tick_ms: i64, now_ms: i64) -> OrchAnswer {
+    fn claim(&mut self, from_ms: i64, tick_ms: i64, now_ms: i64) -> OrchOutcome {
         let (target, worker, view) =
             (String::new(), self.worker, WindowStatus::Open { until_ms: i64::MAX });
         self.orch(OrchOp::Claim(Box::new(Claim {
@@ -223,28 +228,29 @@ impl Old {
             from_ms,
             tick_ms,
             now_ms,
-            view,
+            window: view,
             worker,
         })))
     }
 
-    fn marks(&self) -> Value {
+    fn watermarks(&self) -> Value {
         let query = OrchQuery::Schedule("s".to_owned());
-        self.ledger.orch(|state| json!(state.ask(&query, self.now)))["watermarks"].clone()
+        self.ledger.with_orchestrator(|state| json!(state.execute_query(&query, self.now)))["watermarks"].clone()
     }
 
     fn status(&self) -> Value {
-        self.ledger.orch(|state| json!(state.ask(&OrchQuery::Status, self.now)))
+        self.ledger
+            .with_orchestrator(|state| json!(state.execute_query(&OrchQuery::Status, self.now)))
     }
 }
 
 // G1, D7: before the first clock report, any proposer can move the time far ahead.
 #[test]
 fn first_clock_report_rewinds_a_time_in_the_future() {
-    let (mut old, start) = (Old::new(), START as i64);
+    let (mut bare, start) = (BareLedger::new(), START as i64);
     assert!(matches!(
-        old.claim(i64::MIN, start + 1_000, start + 1_000),
-        OrchAnswer::Claimed { .. }
+        bare.claim(i64::MIN, start + 1_000, start + 1_000),
+        OrchOutcome::Claimed { .. }
     ));
     let far = start + YEARS_MS;
     let trigger = OrchOp::Trigger {
@@ -256,7 +262,7 @@ fn first_clock_report_rewinds_a_time_in_the_future() {
         params: None,
         now_ms: far,
     };
-    assert!(matches!(old.orch(trigger), OrchAnswer::Triggered { .. }));
+    assert!(matches!(bare.orch(trigger), OrchOutcome::Triggered { .. }));
     let skip = OrchOp::Skip {
         schedule: "s".to_owned(),
         target: String::new(),
@@ -267,64 +273,68 @@ fn first_clock_report_rewinds_a_time_in_the_future() {
         reason: SkipReason::Misfire,
         now_ms: far,
     };
-    assert_eq!(old.orch(skip), OrchAnswer::Done);
+    assert_eq!(bare.orch(skip), OrchOutcome::Done);
     assert_eq!(
-        (old.marks(), old.status()["counts"]["missed"].clone()),
+        (bare.watermarks(), bare.status()["counts"]["missed"].clone()),
         (json!({"": far}), json!(10_000))
     );
-    assert_eq!(old.orch(OrchOp::Time { now_ms: start + 3_000 }), OrchAnswer::Done);
+    assert_eq!(bare.orch(OrchOp::Time { now_ms: start + 3_000 }), OrchOutcome::Done);
     assert_eq!(
-        (old.marks(), old.status()["counts"]["missed"].clone()),
+        (bare.watermarks(), bare.status()["counts"]["missed"].clone()),
         (json!({"": start + 1_000}), json!(0))
     );
     // The state survives a snapshot.
     let mut restore = Restore::new();
-    old.ledger.snapshot(&mut |piece| restore.push(piece)).unwrap();
-    assert_eq!(restore.finish().unwrap().state_hash().unwrap(), old.ledger.state_hash().unwrap());
+    bare.ledger.snapshot(&mut |piece| restore.push(piece)).unwrap();
+    assert_eq!(restore.finish().unwrap().state_hash().unwrap(), bare.ledger.state_hash().unwrap());
     // From now on, a proposer cannot move the time far ahead.
     assert_eq!(
-        old.claim(start + 1_000, far, far),
-        OrchAnswer::Invalid(tenure::ledger::schedules::OrchFault::Future)
+        bare.claim(start + 1_000, far, far),
+        OrchOutcome::Invalid(tenure::ledger::schedules::OrchInvalidReason::Future)
     );
 }
 
 // G1: a watermark that cannot be rebuilt from the history is reported until an operator resets it.
 #[test]
-fn an_operator_resets_what_the_records_cannot_tell() {
-    let (mut old, start) = (Old::new(), START as i64);
+fn operator_can_reset_a_future_watermark() {
+    let (mut bare, start) = (BareLedger::new(), START as i64);
     let far = start + YEARS_MS;
-    let mut mark = i64::MIN;
+    let mut watermark = i64::MIN;
     for n in 0..150 {
         let tick_ms = far + n * 1_000;
-        let OrchAnswer::Claimed { run, token, .. } = old.claim(mark, tick_ms, tick_ms) else {
+        let OrchOutcome::Claimed { run, token, .. } = bare.claim(watermark, tick_ms, tick_ms)
+        else {
             panic!("not claimed")
         };
-        let end = tenure::ledger::schedules::AttemptEnd::Succeeded;
-        old.orch(OrchOp::Finish { run, token, end, message: String::new(), now_ms: tick_ms });
-        mark = tick_ms;
+        let end = tenure::ledger::schedules::AttemptOutcome::Succeeded;
+        bare.orch(OrchOp::Finish { run, token, end, message: String::new(), now_ms: tick_ms });
+        watermark = tick_ms;
     }
-    old.orch(OrchOp::Time { now_ms: start + 5_000 });
+    bare.orch(OrchOp::Time { now_ms: start + 5_000 });
     assert_eq!(
-        (old.marks(), old.status()["judged_ahead"].clone()),
-        (json!({"": mark}), json!({"s": mark}))
+        (bare.watermarks(), bare.status()["future_watermarks"].clone()),
+        (json!({"": watermark}), json!({"s": watermark}))
     );
-    assert_eq!(old.orch(OrchOp::Reset { schedule: Some("s".to_owned()) }), OrchAnswer::Done);
-    assert_eq!(old.status()["judged_ahead"], json!({}));
-    let from = old.marks()[""].as_i64().unwrap();
+    assert_eq!(bare.orch(OrchOp::Reset { schedule: Some("s".to_owned()) }), OrchOutcome::Done);
+    assert_eq!(bare.status()["future_watermarks"], json!({}));
+    let from = bare.watermarks()[""].as_i64().unwrap();
     assert!(
-        matches!(old.claim(from, start + 6_000, start + 6_000), OrchAnswer::Claimed { .. }),
+        matches!(bare.claim(from, start + 6_000, start + 6_000), OrchOutcome::Claimed { .. }),
         "{from}"
     );
-    assert_eq!(old.orch(OrchOp::Reset { schedule: Some("none".to_owned()) }), OrchAnswer::NotFound);
+    assert_eq!(
+        bare.orch(OrchOp::Reset { schedule: Some("none".to_owned()) }),
+        OrchOutcome::NotFound
+    );
 }
 
 #[test]
 fn closed_worker_is_removed_before_any_clock_report() {
-    let mut old = Old::new();
-    let node = old.worker;
-    let open = Op::OpenSession { nonce: 2, name: "b".to_owned(), ttl_ms: 1_000 };
-    let Outcome::Session { id, .. } = old.request(open) else { panic!("no session") };
-    old.worker = id;
+    let mut bare = BareLedger::new();
+    let node = bare.worker;
+    let open = Op::OpenSession { secret: 2, name: "b".to_owned(), ttl_ms: 1_000 };
+    let Outcome::Session { id, .. } = bare.request(open) else { panic!("no session") };
+    bare.worker = id;
     let join = OrchOp::Join {
         kinds: vec!["work".to_owned()],
         labels: BTreeMap::new(),
@@ -332,37 +342,39 @@ fn closed_worker_is_removed_before_any_clock_report() {
         capacity: 0,
         now_ms: START as i64,
     };
-    assert_eq!(old.orch(join), OrchAnswer::Done);
-    assert_eq!(old.request(Op::CloseSession), Outcome::Closed);
-    let workers = |old: &Old| old.ledger.orch(|state| state.workers().count());
-    assert_eq!(workers(&old), 1);
+    assert_eq!(bare.orch(join), OrchOutcome::Done);
+    assert_eq!(bare.request(Op::CloseSession), Outcome::Closed);
+    let workers =
+        |bare: &BareLedger| bare.ledger.with_orchestrator(|state| state.workers().count());
+    assert_eq!(workers(&bare), 1);
     let mut restore = Restore::new();
-    old.ledger.snapshot(&mut |piece| restore.push(piece)).unwrap();
-    let mut restored = Old { ledger: restore.finish().unwrap(), worker: node, ..old };
-    old.worker = node;
-    for replica in [&mut old, &mut restored] {
+    bare.ledger.snapshot(&mut |piece| restore.push(piece)).unwrap();
+    let mut restored = BareLedger { ledger: restore.finish().unwrap(), worker: node, ..bare };
+    bare.worker = node;
+    for replica in [&mut bare, &mut restored] {
         replica.orch(OrchOp::Time { now_ms: START as i64 });
         // Advance past the original expiry time of the closed session.
         replica.now += 1_500;
         replica.orch(OrchOp::Reset { schedule: None });
     }
-    assert_eq!((workers(&old), workers(&restored)), (1, 1));
-    assert_eq!(old.ledger.state_hash().unwrap(), restored.ledger.state_hash().unwrap());
+    assert_eq!((workers(&bare), workers(&restored)), (1, 1));
+    assert_eq!(bare.ledger.state_hash().unwrap(), restored.ledger.state_hash().unwrap());
 }
 
 // G1: one node rewinds cluster time to before another node's join time.
 #[test]
-fn a_worker_that_came_by_a_wrong_clock_is_no_newcomer_until_then() {
-    let (mut old, start) = (Old::new(), START as i64);
-    let first = old.worker;
-    old.orch(OrchOp::Time { now_ms: start + HOUR_MS });
-    let open = Op::OpenSession { nonce: 2, name: "b".to_owned(), ttl_ms: 3_600_000 };
-    let Outcome::Session { id, .. } = old.request(open) else { panic!("no session") };
-    old.worker = id;
+fn future_join_time_is_rewound_with_cluster_time() {
+    let (mut bare, start) = (BareLedger::new(), START as i64);
+    let first = bare.worker;
+    bare.orch(OrchOp::Time { now_ms: start + HOUR_MS });
+    let open = Op::OpenSession { secret: 2, name: "b".to_owned(), ttl_ms: 3_600_000 };
+    let Outcome::Session { id, .. } = bare.request(open) else { panic!("no session") };
+    bare.worker = id;
     let (kinds, now_ms) = (vec!["work".to_owned()], start + HOUR_MS);
-    old.orch(OrchOp::Join { kinds, labels: BTreeMap::new(), version: 0, capacity: 0, now_ms });
-    old.worker = first;
-    old.orch(OrchOp::Time { now_ms: start + 5_000 });
-    let since: Vec<i64> = old.ledger.orch(|state| state.workers().map(|w| w.since_ms).collect());
+    bare.orch(OrchOp::Join { kinds, labels: BTreeMap::new(), version: 0, capacity: 0, now_ms });
+    bare.worker = first;
+    bare.orch(OrchOp::Time { now_ms: start + 5_000 });
+    let since: Vec<i64> =
+        bare.ledger.with_orchestrator(|state| state.workers().map(|w| w.since_ms).collect());
     assert_eq!(since, [start, start + 5_000]);
 }

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tenure::base::rng::SeededRng;
 use tenure::base::{Rng, SessionId, Token};
 use tenure::ledger::schedules::{
-    AttemptEnd, MisfirePolicy, OrchAnswer, OrchOp, OverlapPolicy, RunScope, RunState, Schedule,
-    Task,
+    AttemptOutcome, MisfirePolicy, OrchOp, OrchOutcome, OverlapPolicy, RunScope, RunState,
+    Schedule, Task,
 };
 use tenure::ledger::{
     ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp,
@@ -38,18 +38,18 @@ struct Node {
     up: bool,
     frozen_until: u64,
     /// The node cannot reach the ledger until this time. Its handlers keep running.
-    cut_until: u64,
+    partitioned_until: u64,
     offset_ms: i64,
     /// Offset and time of the last wall clock report.
-    told: (i64, u64),
+    last_clock_report: (i64, u64),
     planner: Planner,
     jobs: Vec<Job>,
-    begun: BTreeSet<u64>,
+    started: BTreeSet<u64>,
 }
 
 /// Externally visible effects and fault counts.
 #[derive(Default)]
-struct Seen {
+struct Observations {
     /// Runs by target and tick.
     runs: BTreeMap<(String, i64), BTreeSet<u64>>,
     /// Starts by run and attempt.
@@ -61,10 +61,10 @@ struct Seen {
     resource: BTreeMap<String, Token>,
     ticks: u64,
     takeovers: u64,
-    refused: u64,
+    rejected: u64,
     crashes: u64,
     partitions: u64,
-    leaders: u64,
+    leader_changes: u64,
 }
 
 struct World {
@@ -72,12 +72,12 @@ struct World {
     rng: SeededRng,
     now: u64,
     term: u64,
-    boot: u64,
+    instance: u64,
     index: u64,
     ledger: Ledger,
     nodes: Vec<Node>,
     schedule: Schedule,
-    seen: Seen,
+    seen: Observations,
 }
 
 impl World {
@@ -117,12 +117,12 @@ impl World {
             rng,
             now: 0,
             term: 1,
-            boot: 1,
+            instance: 1,
             index: 0,
             ledger: Ledger::new(Params::default()),
             nodes: Vec::new(),
             schedule,
-            seen: Seen::default(),
+            seen: Observations::default(),
         };
         for _ in 0..3 {
             let node = Node {
@@ -130,12 +130,12 @@ impl World {
                 renew_at: 0,
                 up: true,
                 frozen_until: 0,
-                cut_until: 0,
+                partitioned_until: 0,
                 offset_ms: 0,
-                told: (0, 0),
+                last_clock_report: (0, 0),
                 planner: Planner::new(),
                 jobs: Vec::new(),
-                begun: BTreeSet::new(),
+                started: BTreeSet::new(),
             };
             world.nodes.push(node);
         }
@@ -144,13 +144,13 @@ impl World {
             expected: Some(0),
             now_ms: START_MS,
         };
-        assert!(matches!(world.orch(put), OrchAnswer::Written { .. }));
+        assert!(matches!(world.orch(put), OrchOutcome::Written { .. }));
         world
     }
 
     fn request(&mut self, session: SessionId, op: Op) -> Outcome {
         self.index += 1;
-        let stamp = Stamp { term: self.term, instance: self.boot, ticks_ms: self.now };
+        let stamp = Stamp { term: self.term, instance: self.instance, ticks_ms: self.now };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
         let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
         self.ledger.apply(
@@ -162,9 +162,9 @@ impl World {
         outcomes[0]
     }
 
-    fn orch(&mut self, op: OrchOp) -> OrchAnswer {
+    fn orch(&mut self, op: OrchOp) -> OrchOutcome {
         match self.request(SessionId(0), Op::from(op)) {
-            Outcome::Component(ComponentOutcome::Schedules(answer)) => answer,
+            Outcome::Component(ComponentOutcome::Schedules(outcome)) => outcome,
             other => panic!("{other:?}"),
         }
     }
@@ -173,7 +173,7 @@ impl World {
         START_MS + self.now as i64 + self.nodes[node].offset_ms
     }
 
-    fn trouble(&mut self) {
+    fn inject_fault(&mut self) {
         let node = self.rng.below(3) as usize;
         match self.rng.below(9) {
             // Crash. The node loses its jobs, and restarts with a new session.
@@ -188,16 +188,16 @@ impl World {
             3 => self.nodes[node].frozen_until = self.now + 1_000 + self.rng.below(20_000),
             // Partition.
             8 => {
-                self.nodes[node].cut_until = self.now + 1_000 + self.rng.below(20_000);
+                self.nodes[node].partitioned_until = self.now + 1_000 + self.rng.below(20_000);
                 self.seen.partitions += 1;
             }
             4 => self.nodes[node].offset_ms = self.rng.below(2 * HOUR_MS as u64) as i64 - HOUR_MS,
             5 => self.nodes[node].offset_ms = 0,
             // Leader change or restart.
             6 => {
-                self.seen.leaders += 1;
+                self.seen.leader_changes += 1;
                 self.term += self.rng.below(2);
-                self.boot += 1;
+                self.instance += 1;
             }
             // Replace the ledger with its snapshot, as a new member would.
             _ => {
@@ -215,10 +215,10 @@ impl World {
         }
     }
 
-    fn live(&mut self, node: usize) {
+    fn maintain_session(&mut self, node: usize) {
         if self.nodes[node].session.0 == 0 {
             let nonce = self.rng.next_u128();
-            let open = Op::OpenSession { nonce, name: format!("n{node}"), ttl_ms: 10_000 };
+            let open = Op::OpenSession { secret: nonce, name: format!("n{node}"), ttl_ms: 10_000 };
             let Outcome::Session { id, .. } = self.request(SessionId(0), open) else {
                 panic!("no session")
             };
@@ -232,7 +232,7 @@ impl World {
             };
             self.request(id, Op::from(join));
             let n = &mut self.nodes[node];
-            (n.session, n.renew_at, n.told, n.planner) =
+            (n.session, n.renew_at, n.last_clock_report, n.planner) =
                 (id, self.now + 3_000, (i64::MIN, 0), Planner::new());
         }
         if self.nodes[node].renew_at <= self.now {
@@ -246,26 +246,28 @@ impl World {
 
     /// Nodes report their wall clocks only for odd seeds. For even seeds, the ledger uses the
     /// latest time in any request.
-    fn tell_time(&mut self, node: usize) {
+    fn report_time(&mut self, node: usize) {
         let n = &self.nodes[node];
         if self.seed.is_multiple_of(2)
             || n.session.0 == 0
-            || (n.told.0 == n.offset_ms && self.now < n.told.1 + 10_000)
+            || (n.last_clock_report.0 == n.offset_ms && self.now < n.last_clock_report.1 + 10_000)
         {
             return;
         }
         let (session, now_ms) = (n.session, self.wall(node));
-        self.nodes[node].told = (n.offset_ms, self.now);
+        self.nodes[node].last_clock_report = (n.offset_ms, self.now);
         self.request(session, Op::from(OrchOp::Time { now_ms }));
     }
 
-    fn give_out(&mut self, node: usize) {
+    fn dispatch(&mut self, node: usize) {
         let (since, local) = (self.nodes[node].planner.version(), self.now);
         // Skip some updates, so that the planner works on stale state.
         if self.rng.below(3) != 0 {
             let clock = self.ledger.clock_ms();
-            let changes = self.ledger.orch(|state| LedgerChanges::read(state, clock, since, local));
-            self.nodes[node].planner.take(changes);
+            let changes = self
+                .ledger
+                .with_orchestrator(|state| LedgerChanges::read(state, clock, since, local));
+            self.nodes[node].planner.apply(changes);
         }
         let wall = self.wall(node);
         let plan = self.nodes[node].planner.plan(wall, local, &|_| None);
@@ -278,8 +280,8 @@ impl World {
             if self.rng.below(20) == 0 {
                 continue;
             }
-            let answer = self.orch(op.clone());
-            if let (OrchAnswer::Claimed { run, .. }, OrchOp::Claim(claim)) = (answer, &op) {
+            let outcome = self.orch(op.clone());
+            if let (OrchOutcome::Claimed { run, .. }, OrchOp::Claim(claim)) = (outcome, &op) {
                 self.seen.ticks += 1;
                 let runs = self.seen.runs.entry((claim.target.clone(), claim.tick_ms)).or_default();
                 runs.insert(run);
@@ -297,22 +299,22 @@ impl World {
                     claim.tick_ms
                 );
             }
-            ops.extend(self.nodes[node].planner.answered(&op, answer, wall));
+            ops.extend(self.nodes[node].planner.on_response(&op, outcome, wall));
         }
     }
 
     fn work(&mut self, node: usize) {
         let session = self.nodes[node].session;
-        let found = self.ledger.orch(|state| {
+        let assigned = self.ledger.with_orchestrator(|state| {
             let one = |r: &tenure::ledger::schedules::Run| {
                 (r.id, r.token, r.attempt, r.lost, r.target.clone(), r.tick_ms, r.state)
             };
             state.runs_of(session).map(one).collect::<Vec<_>>()
         });
-        for (run, token, attempt, lost, target, tick, state) in found {
-            if !self.nodes[node].begun.insert(token.0) {
+        for (run, token, attempt, lost, target, tick, state) in assigned {
+            if !self.nodes[node].started.insert(token.0) {
                 if state == RunState::Cancelling && self.rng.below(3) == 0 {
-                    self.end(node, token, AttemptEnd::Cancelled);
+                    self.finish(node, token, AttemptOutcome::Cancelled);
                 }
                 continue;
             }
@@ -357,10 +359,11 @@ impl World {
             let (run, token, now) = (job.run, job.token, self.now);
             if job.renew_at <= now {
                 job.renew_at = now + 1_600;
-                let current =
-                    self.ledger.orch(|state| state.run(run).map_or(Token(0), |r| r.token));
-                let answer = self.orch(OrchOp::Renew { run, token, progress: 1 });
-                let stale = matches!(answer, OrchAnswer::StaleToken { .. });
+                let current = self
+                    .ledger
+                    .with_orchestrator(|state| state.run(run).map_or(Token(0), |r| r.token));
+                let outcome = self.orch(OrchOp::Renew { run, token, progress: 1 });
+                let stale = matches!(outcome, OrchOutcome::StaleToken { .. });
                 assert!(
                     stale || current == token,
                     "seed {}: G2: a stale token was renewed",
@@ -373,9 +376,12 @@ impl World {
                 }
             }
             if self.nodes[node].jobs[at].ends_at <= now {
-                let end =
-                    if self.rng.below(5) == 0 { AttemptEnd::Failed } else { AttemptEnd::Succeeded };
-                self.end(node, token, end);
+                let end = if self.rng.below(5) == 0 {
+                    AttemptOutcome::Failed
+                } else {
+                    AttemptOutcome::Succeeded
+                };
+                self.finish(node, token, end);
                 continue;
             }
             at += 1;
@@ -394,12 +400,12 @@ impl World {
             if job.token >= *largest {
                 *largest = job.token;
             } else {
-                self.seen.refused += 1;
+                self.seen.rejected += 1;
             }
         }
     }
 
-    fn end(&mut self, node: usize, token: Token, end: AttemptEnd) {
+    fn finish(&mut self, node: usize, token: Token, end: AttemptOutcome) {
         let Some(at) = self.nodes[node].jobs.iter().position(|j| j.token == token) else { return };
         let job = self.nodes[node].jobs.remove(at);
         self.seen.finished.insert(token);
@@ -407,9 +413,9 @@ impl World {
         self.orch(OrchOp::Finish { run: job.run, token, end, message: String::new(), now_ms });
     }
 
-    fn judge(&self) {
+    fn check_invariants(&self) {
         let seed = self.seed;
-        self.ledger.orch(|state| {
+        self.ledger.with_orchestrator(|state| {
             let entry = state.schedule("s").unwrap();
             for line in &entry.history {
                 let done = matches!(line.state, RunState::Succeeded | RunState::Failed);
@@ -433,65 +439,69 @@ impl World {
                 continue;
             }
             self.write(node);
-            if self.nodes[node].cut_until > self.now {
+            if self.nodes[node].partitioned_until > self.now {
                 continue;
             }
-            self.live(node);
-            self.tell_time(node);
+            self.maintain_session(node);
+            self.report_time(node);
             // Usually one node dispatches, but sometimes several do.
             if node == (self.now / 20_000 % 3) as usize || self.rng.below(6) == 0 {
-                self.give_out(node);
+                self.dispatch(node);
             }
             self.work(node);
         }
-        self.judge();
+        self.check_invariants();
     }
 
-    fn run(mut self) -> Seen {
+    fn run(mut self) -> Observations {
         while self.now < 300_000 {
             if self.rng.below(25) == 0 {
-                self.trouble();
+                self.inject_fault();
             }
             self.step();
         }
         // Clear all faults. No clock is now behind cluster time, so ticks resume.
         for node in &mut self.nodes {
-            (node.up, node.frozen_until, node.cut_until, node.offset_ms) = (true, 0, 0, HOUR_MS);
+            (node.up, node.frozen_until, node.partitioned_until, node.offset_ms) =
+                (true, 0, 0, HOUR_MS);
         }
-        let calm = self.now;
-        while self.now < calm + 180_000 {
+        let healed_at = self.now;
+        while self.now < healed_at + 180_000 {
             self.step();
         }
-        self.account();
+        self.check_tick_accounting();
         self.seen
     }
 
     /// G5: every tick up to the watermark was started, or recorded as missed or skipped.
-    fn account(&self) {
+    fn check_tick_accounting(&self) {
         let calendar = Calendar::new(&self.schedule).unwrap();
         let (seed, single) = (self.seed, self.schedule.scope == Some(RunScope::Singleton));
-        self.ledger.orch(|state| {
+        self.ledger.with_orchestrator(|state| {
             let entry = state.schedule("s").unwrap();
             let counts = state.counts();
             if single {
-                let mark = entry.marks[""];
-                assert!(mark >= START_MS + HOUR_MS + 300_000, "seed {seed}: G5: stopped at {mark}");
+                let watermark = entry.watermarks[""];
+                assert!(
+                    watermark >= START_MS + HOUR_MS + 300_000,
+                    "seed {seed}: G5: stopped at {watermark}"
+                );
                 let (mut at, mut ticks) = (entry.created_ms, 0);
-                while let Some(tick) = calendar.next(at).filter(|t| *t <= mark) {
+                while let Some(tick) = calendar.next(at).filter(|t| *t <= watermark) {
                     (at, ticks) = (tick, ticks + 1);
                 }
                 let waiting = entry.buffer.len() as u64;
                 let buffered = entry.history.iter().filter(|l| l.run != 0).count();
                 assert!(buffered > 0, "seed {seed}: nothing has run");
                 // Buffered ticks become runs without a claim.
-                let made = state.runs_made() - self.seen.ticks;
+                let unclaimed = state.runs_created() - self.seen.ticks;
                 assert_eq!(
-                    self.seen.ticks + made + waiting + counts.missed + counts.skipped,
+                    self.seen.ticks + unclaimed + waiting + counts.missed + counts.skipped,
                     ticks,
                     "seed {seed}: G5: {counts:?}"
                 );
             } else {
-                assert!(entry.marks.len() == 3, "seed {seed}: G5: {:?}", entry.marks);
+                assert!(entry.watermarks.len() == 3, "seed {seed}: G5: {:?}", entry.watermarks);
             }
         });
     }
@@ -499,27 +509,27 @@ impl World {
 
 // I-26, F47.
 #[test]
-fn the_promises_hold_under_faults() {
+fn guarantees_hold_under_faults() {
     let one = std::env::var("TENURE_SEED").ok().map(|s| s.parse::<u64>().unwrap());
     let count: u64 = std::env::var("TENURE_SEEDS").ok().map_or(300, |s| s.parse().unwrap());
     let seeds = one.map_or(0..count, |seed| seed..seed + 1);
-    let (mut ticks, mut takeovers, mut refused, mut crashes, mut partitions, mut leaders) =
+    let (mut ticks, mut takeovers, mut rejected, mut crashes, mut partitions, mut leader_changes) =
         (0, 0, 0, 0, 0, 0);
     for seed in seeds {
         let seen = World::new(seed).run();
         ticks += seen.ticks;
         takeovers += seen.takeovers;
-        refused += seen.refused;
+        rejected += seen.rejected;
         crashes += seen.crashes;
         partitions += seen.partitions;
-        leaders += seen.leaders;
+        leader_changes += seen.leader_changes;
     }
     // Check that every kind of fault occurred.
-    let busy = [ticks, takeovers, refused, crashes, partitions, leaders];
+    let totals = [ticks, takeovers, rejected, crashes, partitions, leader_changes];
     let names =
         "ticks started, takeovers, stale writes rejected, crashes, partitions, leader changes";
-    println!("{count} seeds: {names}: {busy:?}");
-    assert!(!busy.contains(&0) || one.is_some(), "{names}: {busy:?}");
+    println!("{count} seeds: {names}: {totals:?}");
+    assert!(!totals.contains(&0) || one.is_some(), "{names}: {totals:?}");
 }
 
 // In this run, repeated clock corrections split the backlog of missed ticks into many ranges.
@@ -530,12 +540,12 @@ fn schedule_catches_up_after_repeated_clock_corrections() {
 
 // I-36.
 #[test]
-fn the_same_seed_is_the_same_story() {
+fn simulation_is_deterministic() {
     let hash = |seed| {
         let mut world = World::new(seed);
         while world.now < 60_000 {
             if world.rng.below(25) == 0 {
-                world.trouble();
+                world.inject_fault();
             }
             world.step();
         }

@@ -27,7 +27,7 @@ fn put(sim: &Simulation, id: &str, fields: Value) -> u64 {
 
 /// Completes every task immediately until time `at`. Returns the schedule, tick and start time of
 /// each, in milliseconds since [`START`]. Earlier ticks are reported as 0.
-fn until(sim: &Simulation, at: u64) -> Vec<(String, u64, u64)> {
+fn run_until(sim: &Simulation, at: u64) -> Vec<(String, u64, u64)> {
     let mut done = Vec::new();
     while let Some(task) = sim.next_task(at) {
         done.push((
@@ -45,16 +45,16 @@ fn ticks(done: &[(String, u64, u64)], unit: u64) -> Vec<u64> {
 }
 
 fn history(sim: &Simulation, id: &str) -> Vec<Value> {
-    let lines = sim.orchestrator().ask_about("history", id, 1000).unwrap();
+    let lines = sim.orchestrator().query_json("history", id, 1000).unwrap();
     lines.as_array().unwrap().clone()
 }
 
 fn state(sim: &Simulation, run: u64) -> String {
-    sim.orchestrator().ask_about("run", "", run).unwrap()["state"].as_str().unwrap().to_owned()
+    sim.orchestrator().query_json("run", "", run).unwrap()["state"].as_str().unwrap().to_owned()
 }
 
 #[test]
-fn every_misfire_policy_after_a_pause() {
+fn misfire_policy_applies_after_a_pause() {
     for (misfire, deadline_ms, want) in [
         (json!("skip"), 0, vec![31]),
         (json!("run_once"), 0, vec![30, 31]),
@@ -70,13 +70,17 @@ fn every_misfire_policy_after_a_pause() {
         sim.orchestrator()
             .pause(Some("s"), "repair", (START + 30 * MINUTE + 30 * SECOND) as i64)
             .unwrap();
-        assert!(until(&sim, START + 30 * MINUTE).is_empty(), "{misfire}");
+        assert!(run_until(&sim, START + 30 * MINUTE).is_empty(), "{misfire}");
         let mut want = want;
         if misfire == json!("skip") {
             // A tick that is 30 s late does not count as missed.
             want.insert(0, 30);
         }
-        assert_eq!(ticks(&until(&sim, START + 31 * MINUTE + SECOND), MINUTE), want, "{misfire}");
+        assert_eq!(
+            ticks(&run_until(&sim, START + 31 * MINUTE + SECOND), MINUTE),
+            want,
+            "{misfire}"
+        );
         // Each tick was started or is in the history as missed.
         let missed: u64 = history(&sim, "s")
             .iter()
@@ -88,23 +92,26 @@ fn every_misfire_policy_after_a_pause() {
 }
 
 #[test]
-fn a_window_that_closes_cancels_or_lets_finish() {
-    for (on_close, stops) in [("cancel", Stop::WindowClosed), ("finish", Stop::No)] {
+fn window_close_cancels_or_finishes_the_run() {
+    for (on_close, expected_stop) in [("cancel", Stop::WindowClosed), ("finish", Stop::No)] {
         let sim = sim();
         put(
             &sim,
             "s",
-            json!({"cron": "0 1 * * *", "windows": [{"from_min": 60, "to_min": 120}], "on_close": on_close}),
+            json!({"cron": "0 1 * * *", "windows": [{"from_min": 60, "to_min": 120}], "on_window_close": on_close}),
         );
         let task = sim.next_task(START + 2 * HOUR).unwrap();
         assert!(sim.next_task(START + 2 * HOUR - SECOND).is_none());
         assert_eq!(task.stop(), Stop::No);
         assert!(sim.next_task(START + 2 * HOUR + SECOND).is_none());
-        assert_eq!(task.stop(), stops, "{on_close}");
-        task.finish(if stops == Stop::No { Ok(()) } else { Err("stopped".to_owned()) });
+        assert_eq!(task.stop(), expected_stop, "{on_close}");
+        task.finish(if expected_stop == Stop::No { Ok(()) } else { Err("stopped".to_owned()) });
         assert!(sim.next_task(START + 2 * HOUR + 2 * SECOND).is_none());
         let last = history(&sim, "s").pop().unwrap();
-        assert_eq!(last["state"], if stops == Stop::No { "succeeded" } else { "cancelled" });
+        assert_eq!(
+            last["state"],
+            if expected_stop == Stop::No { "succeeded" } else { "cancelled" }
+        );
     }
 }
 
@@ -123,7 +130,7 @@ fn cancel_other_starts_only_once_the_old_run_has_stopped() {
 }
 
 #[test]
-fn cancel_other_starts_once_a_deaf_run_is_fenced_off() {
+fn cancel_other_starts_once_an_unresponsive_run_is_fenced() {
     let sim = sim();
     put(&sim, "s", json!({"every_ms": MINUTE, "overlap": "cancel_other", "grace_ms": 10 * SECOND}));
     let first = sim.next_task(START + MINUTE + SECOND).unwrap();
@@ -145,7 +152,7 @@ fn cancel_other_starts_once_a_deaf_run_is_fenced_off() {
 fn jitter_never_passes_the_next_tick() {
     let sim = sim();
     put(&sim, "s", json!({"every_ms": MINUTE, "jitter_ms": 24 * HOUR, "misfire": {"run_all": 10}}));
-    let done = until(&sim, START + 60 * MINUTE - 1);
+    let done = run_until(&sim, START + 60 * MINUTE - 1);
     assert_eq!(ticks(&done, MINUTE), (1..60).collect::<Vec<_>>());
     assert!(done.iter().all(|(_, tick, at)| (*tick..tick + MINUTE).contains(at)), "{done:?}");
     // The offsets cover the whole interval.
@@ -156,13 +163,13 @@ fn jitter_never_passes_the_next_tick() {
 }
 
 #[test]
-fn jitter_is_bounded_and_outlives_an_update() {
+fn jitter_is_bounded_and_stable_across_updates() {
     let sim = sim();
     put(&sim, "s", json!({"every_ms": HOUR, "jitter_ms": 30 * MINUTE}));
     let offsets = |done: &[(String, u64, u64)]| {
         done.iter().map(|(_, tick, at)| at - tick).collect::<Vec<_>>()
     };
-    let first = offsets(&until(&sim, START + 24 * HOUR - 1));
+    let first = offsets(&run_until(&sim, START + 24 * HOUR - 1));
     assert!(
         first.iter().all(|o| *o < 30 * MINUTE)
             && first.iter().collect::<std::collections::BTreeSet<_>>().len() > 10,
@@ -171,14 +178,14 @@ fn jitter_is_bounded_and_outlives_an_update() {
     // Another node computes the same start times, even if the schedule is updated halfway.
     let other = self::sim();
     put(&other, "s", json!({"every_ms": HOUR, "jitter_ms": 30 * MINUTE}));
-    let mut again = offsets(&until(&other, START + 10 * HOUR - 1));
+    let mut again = offsets(&run_until(&other, START + 10 * HOUR - 1));
     put(&other, "s", json!({"every_ms": HOUR, "jitter_ms": 30 * MINUTE, "priority": 3}));
-    again.extend(offsets(&until(&other, START + 24 * HOUR - 1)));
+    again.extend(offsets(&run_until(&other, START + 24 * HOUR - 1)));
     assert_eq!(first, again);
 }
 
 #[test]
-fn tries_are_apart_as_the_task_says_and_under_one_claim() {
+fn retries_back_off_within_one_claim() {
     for (jitter, lowest) in [(0, 100), (50, 50)] {
         let sim = sim();
         let retry = json!({"max": 6, "base_ms": 1_000, "cap_ms": 5_000, "jitter_percent": jitter});
@@ -213,7 +220,7 @@ fn tries_are_apart_as_the_task_says_and_under_one_claim() {
 }
 
 #[test]
-fn a_try_has_a_time_limit_of_its_own() {
+fn task_has_its_own_time_limit() {
     let sim = sim();
     put(
         &sim,
@@ -249,24 +256,24 @@ fn huge_time_limits_do_not_overflow() {
 }
 
 #[test]
-fn as_many_tasks_at_once_as_the_width_and_those_that_need_a_failed_one_are_skipped() {
-    for (width, at_once) in [(1, 1), (2, 2), (0, 3)] {
+fn task_parallelism_is_limited_and_failure_skips_dependents() {
+    for (max_parallel_tasks, expected_parallel) in [(1, 1), (2, 2), (0, 3)] {
         let sim = sim();
         put(
             &sim,
             "s",
-            json!({"width": width, "tasks": [
+            json!({"max_parallel_tasks": max_parallel_tasks, "tasks": [
                 {"kind": "a"}, {"kind": "b"}, {"kind": "c"},
                 {"kind": "work", "name": "needs-a", "after": [{"task": "a"}]},
                 {"kind": "work", "name": "needs-that", "after": [{"task": "needs-a"}, {"task": "b"}]},
-                {"kind": "work", "name": "in-any-case", "after": [{"task": "needs-that", "done": true}]},
+                {"kind": "work", "name": "in-any-case", "after": [{"task": "needs-that", "allow_failure": true}]},
             ]}),
         );
         let run = sim.orchestrator().run_now("s", &RunNow::default()).unwrap();
-        let (mut running, mut most, mut done) = (Vec::new(), 0, Vec::new());
+        let (mut running, mut max_running, mut done) = (Vec::new(), 0, Vec::new());
         loop {
             running.extend(std::iter::from_fn(|| sim.next_task(sim.now_ms())));
-            most = most.max(running.len());
+            max_running = max_running.max(running.len());
             if running.is_empty() {
                 break;
             }
@@ -276,7 +283,7 @@ fn as_many_tasks_at_once_as_the_width_and_those_that_need_a_failed_one_are_skipp
             if done.len() == 1 {
                 // An active run reports the state of each task.
                 running.extend(sim.next_task(sim.now_ms()));
-                let tasks = sim.orchestrator().ask_about("run", "", run).unwrap()["tasks"].clone();
+                let tasks = sim.orchestrator().query_json("run", "", run).unwrap()["tasks"].clone();
                 let states: Vec<&str> = tasks
                     .as_array()
                     .unwrap()
@@ -285,15 +292,22 @@ fn as_many_tasks_at_once_as_the_width_and_those_that_need_a_failed_one_are_skipp
                     .collect();
                 assert_eq!(
                     states,
-                    ["failed", "open", "open", "upstream_failed", "upstream_failed", "open"],
-                    "max_parallel_tasks {width}"
+                    [
+                        "failed",
+                        "pending",
+                        "pending",
+                        "upstream_failed",
+                        "upstream_failed",
+                        "pending"
+                    ],
+                    "max_parallel_tasks {max_parallel_tasks}"
                 );
             }
         }
         done.sort();
         assert_eq!(
-            (most, done),
-            (at_once, ["a", "b", "c", "in-any-case"].map(str::to_owned).to_vec())
+            (max_running, done),
+            (expected_parallel, ["a", "b", "c", "in-any-case"].map(str::to_owned).to_vec())
         );
         let line = history(&sim, "s").pop().unwrap();
         assert_eq!((&line["state"], &line["reason"]), (&json!("failed"), &json!("a: disk full")));
@@ -305,12 +319,12 @@ fn as_many_tasks_at_once_as_the_width_and_those_that_need_a_failed_one_are_skipp
 }
 
 #[test]
-fn a_failure_that_is_not_to_be_tried_again_halts_the_run() {
+fn non_retryable_failure_halts_the_run() {
     let sim = sim();
     put(
         &sim,
         "s",
-        json!({"halt_on_failure": true, "width": 2, "tasks": [
+        json!({"halt_on_failure": true, "max_parallel_tasks": 2, "tasks": [
             {"kind": "a", "retry": {"max": 5, "base_ms": 10, "jitter_percent": 0}, "retry_on": ["busy"]},
             {"kind": "b", "after": [{"task": "a"}]},
             {"kind": "c"},
@@ -342,7 +356,7 @@ fn throttles_follow_the_time_of_day_and_edits() {
     put(
         &sim,
         "s",
-        json!({"throttle": {"intensity": 250, "bytes_per_s": 1 << 20}, "throttle_at": [night]}),
+        json!({"throttle": {"intensity": 250, "bytes_per_s": 1 << 20}, "throttle_windows": [night]}),
     );
     sim.orchestrator().run_now("s", &RunNow::default()).unwrap();
     let task = sim.next_task(START + MINUTE).unwrap();
@@ -358,7 +372,7 @@ fn throttles_follow_the_time_of_day_and_edits() {
 }
 
 #[test]
-fn who_has_waited_long_goes_before_who_is_important() {
+fn priority_aging_prevents_starvation() {
     let sim = sim();
     sim.orchestrator().set_budget("disk", 1).unwrap();
     // A high-priority schedule is always due, so the low-priority one can only run through aging.
@@ -384,10 +398,10 @@ fn who_has_waited_long_goes_before_who_is_important() {
 }
 
 #[test]
-fn the_history_is_a_ring_and_a_backfill_asks_for_nothing_twice() {
+fn history_is_bounded_and_backfill_is_idempotent() {
     let sim = sim();
     put(&sim, "s", json!({"every_ms": MINUTE}));
-    until(&sim, START + 150 * MINUTE);
+    run_until(&sim, START + 150 * MINUTE);
     let lines = history(&sim, "s");
     assert_eq!(lines.len(), 100);
     assert_eq!(lines[99]["tick_ms"].as_u64().unwrap(), START + 150 * MINUTE);
@@ -397,19 +411,19 @@ fn the_history_is_a_ring_and_a_backfill_asks_for_nothing_twice() {
     let (from, to) = ((START - 24 * HOUR) as i64, START as i64);
     let runs = sim.orchestrator().backfill("b", "", from, to).unwrap();
     assert_eq!(runs.len(), 25);
-    let done = until(&sim, sim.now_ms() + 10 * MINUTE);
+    let done = run_until(&sim, sim.now_ms() + 10 * MINUTE);
     assert_eq!(done.iter().filter(|d| d.0 == "b").count(), 25);
-    let mut of: Vec<_> =
+    let mut tick_times: Vec<_> =
         history(&sim, "b").iter().map(|l| l["tick_ms"].as_i64().unwrap()).collect();
-    of.sort_unstable();
-    of.dedup();
-    assert_eq!(of.len(), 25);
+    tick_times.sort_unstable();
+    tick_times.dedup();
+    assert_eq!(tick_times.len(), 25);
     assert_eq!(sim.orchestrator().backfill("b", "", from, to).unwrap(), runs);
-    assert!(until(&sim, sim.now_ms() + MINUTE).iter().all(|d| d.0 == "s"));
+    assert!(run_until(&sim, sim.now_ms() + MINUTE).iter().all(|d| d.0 == "s"));
 }
 
 #[test]
-fn a_window_that_closes_on_a_deaf_handler_leaves_it_stuck_after_the_grace() {
+fn handler_that_ignores_window_close_is_stuck_after_the_grace_period() {
     let sim = sim();
     put(
         &sim,
@@ -431,20 +445,20 @@ fn a_window_that_closes_on_a_deaf_handler_leaves_it_stuck_after_the_grace() {
         (15_000, 30_000, 0, 0)
     );
     assert_eq!(
-        json!([plain.overlap, plain.misfire, plain.on_close]),
+        json!([plain.overlap, plain.misfire, plain.on_window_close]),
         json!(["skip", "run_once", "cancel"])
     );
 }
 
 #[test]
-fn a_million_missed_ticks_are_one_line_and_the_next_ones_run() {
+fn million_missed_ticks_produce_one_history_entry() {
     let sim = sim();
     put(&sim, "s", json!({"every_ms": SECOND}));
     sim.orchestrator().pause(Some("s"), "repair", i64::MAX).unwrap();
-    assert!(until(&sim, START + 1_000_000 * SECOND).is_empty());
+    assert!(run_until(&sim, START + 1_000_000 * SECOND).is_empty());
     sim.orchestrator().unpause(Some("s")).unwrap();
     assert_eq!(
-        ticks(&until(&sim, START + 1_000_003 * SECOND), SECOND),
+        ticks(&run_until(&sim, START + 1_000_003 * SECOND), SECOND),
         [1_000_000, 1_000_001, 1_000_002, 1_000_003]
     );
     let lines = history(&sim, "s");
@@ -453,7 +467,7 @@ fn a_million_missed_ticks_are_one_line_and_the_next_ones_run() {
 }
 
 #[test]
-fn a_civil_time_that_does_not_exist_stops_neither_its_schedule_nor_any_other() {
+fn dst_transitions_follow_the_gap_and_fold_policies() {
     // In Berlin, 02:30 does not exist on 29 March 2026, and occurs twice on 25 October.
     let start = 1_774_569_600_000;
     for (gap, fold, spring, autumn) in
@@ -479,66 +493,69 @@ fn a_civil_time_that_does_not_exist_stops_neither_its_schedule_nor_any_other() {
 }
 
 #[test]
-fn force_opens_the_window_and_nothing_else() {
+fn force_bypasses_only_the_window() {
     let sim = sim();
     sim.orchestrator().set_budget("disk", 1).unwrap();
     // The blackout lasts from 01:00 to 02:00.
     let fields = json!({"windows": [{"from_min": 600, "to_min": 660}], "blackouts": [{"from_min": 60, "to_min": 120}], "budgets": {"disk": 1}});
     put(&sim, "s", fields);
-    let asked = |force: bool| {
+    let trigger = |force: bool| {
         sim.orchestrator().run_now("s", &RunNow { force, ..RunNow::default() }).unwrap()
     };
-    let plain = asked(false);
-    let begun =
-        |at: u64| until(&sim, at).iter().map(|(_, _, begun)| *begun / MINUTE).collect::<Vec<_>>();
-    assert!(begun(START + MINUTE).is_empty());
-    asked(true);
-    assert_eq!(begun(START + 2 * MINUTE), [1]);
-    assert!(until(&sim, START + 70 * MINUTE).is_empty());
-    asked(true);
-    assert_eq!(begun(START + 5 * HOUR), [120]);
+    let plain = trigger(false);
+    let started = |at: u64| {
+        run_until(&sim, at).iter().map(|(_, _, started)| *started / MINUTE).collect::<Vec<_>>()
+    };
+    assert!(started(START + MINUTE).is_empty());
+    trigger(true);
+    assert_eq!(started(START + 2 * MINUTE), [1]);
+    assert!(run_until(&sim, START + 70 * MINUTE).is_empty());
+    trigger(true);
+    assert_eq!(started(START + 5 * HOUR), [120]);
     // Pauses and budgets still apply to a forced run.
     sim.orchestrator().pause(Some("s"), "repair", (START + 6 * HOUR) as i64).unwrap();
-    asked(true);
-    assert_eq!(begun(START + 7 * HOUR), [360]);
+    trigger(true);
+    assert_eq!(started(START + 7 * HOUR), [360]);
     put(&sim, "other", json!({"budgets": {"disk": 1}}));
     sim.orchestrator().run_now("other", &RunNow::default()).unwrap();
     let other = sim.next_task(sim.now_ms()).unwrap();
-    asked(true);
-    assert!(begun(START + 8 * HOUR).is_empty());
+    trigger(true);
+    assert!(started(START + 8 * HOUR).is_empty());
     other.finish(Ok(()));
-    assert_eq!(begun(START + 8 * HOUR + MINUTE), [480]);
+    assert_eq!(started(START + 8 * HOUR + MINUTE), [480]);
     // The unforced run waits for the window.
-    assert_eq!((state(&sim, plain).as_str(), begun(START + 11 * HOUR)), ("due", vec![600]));
+    assert_eq!((state(&sim, plain).as_str(), started(START + 11 * HOUR)), ("due", vec![600]));
 }
 
 #[test]
-fn a_fixed_rate_counts_from_its_anchor() {
+fn fixed_rate_is_aligned_to_its_anchor() {
     let sim = sim();
     put(&sim, "s", json!({"every_ms": HOUR, "anchor_ms": START - 10 * HOUR + 25 * MINUTE}));
-    assert_eq!(ticks(&until(&sim, START + 4 * HOUR), MINUTE), [25, 85, 145, 205]);
+    assert_eq!(ticks(&run_until(&sim, START + 4 * HOUR), MINUTE), [25, 85, 145, 205]);
     let fires = sim.orchestrator().next_fires("s", None, 2).unwrap();
     assert_eq!(fires, [265, 325].map(|minute| (START + minute * MINUTE) as i64));
 }
 
 #[test]
-fn up_to_so_many_run_at_once_where_overlap_is_allowed_and_so_many_wait_where_it_is_buffered() {
-    for (overlap, at_once, later) in [(json!({"allow": 3}), 3, 0), (json!({"buffer": 2}), 1, 2)] {
+fn overlap_allow_and_buffer_respect_their_limits() {
+    for (overlap, expected_parallel, later) in
+        [(json!({"allow": 3}), 3, 0), (json!({"buffer": 2}), 1, 2)]
+    {
         let sim = sim();
         put(&sim, "s", json!({"every_ms": MINUTE, "overlap": overlap}));
         let mut running = Vec::new();
         while let Some(task) = sim.next_task(START + 6 * MINUTE + SECOND) {
             running.push(task);
         }
-        assert_eq!(running.len(), at_once, "{overlap}");
+        assert_eq!(running.len(), expected_parallel, "{overlap}");
         running.drain(..).for_each(|task| task.finish(Ok(())));
-        let begun = until(&sim, sim.now_ms() + SECOND);
-        assert_eq!(begun.len(), later, "{overlap}");
+        let started = run_until(&sim, sim.now_ms() + SECOND);
+        assert_eq!(started.len(), later, "{overlap}");
         let skipped: u64 = history(&sim, "s")
             .iter()
             .filter(|l| l["reason"] == "overlap")
             .map(|l| l["count"].as_u64().unwrap())
             .sum();
-        assert_eq!(skipped as usize, 6 - at_once - later, "{overlap}");
+        assert_eq!(skipped as usize, 6 - expected_parallel - later, "{overlap}");
     }
 }

@@ -9,17 +9,17 @@ use tenure::base::{Clock, Status};
 use tenure::node::orchestrator::{Handler, OrchestratorOptions, Stop, TaskContext};
 use tenure::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 
-use super::workers::{MINUTE, SECOND, START, Workers, calm};
+use super::workers::{MINUTE, SECOND, START, Workers, no_ramp_up};
 use crate::waiting::wait_until;
 
 /// Worker 0 only dispatches. Workers 1 and 2 have the label that `put` requires.
-fn one_and_two() -> Workers {
-    let able = || OrchestratorOptions {
+fn dispatcher_and_two_workers() -> Workers {
+    let eligible = || OrchestratorOptions {
         drive: false,
         labels: BTreeMap::from([("eligible".to_owned(), "yes".to_owned())]),
-        ..calm()
+        ..no_ramp_up()
     };
-    let workers = Workers::new(vec![calm(), able(), able()]);
+    let workers = Workers::new(vec![no_ramp_up(), eligible(), eligible()]);
     workers.run(SECOND);
     workers
 }
@@ -31,48 +31,48 @@ fn put(workers: &Workers, id: &str, fields: Value) {
 }
 
 #[test]
-fn a_holder_knows_that_its_run_is_lost_before_another_begins_it() {
+fn holder_detects_loss_before_the_run_is_reassigned() {
     for lease_ms in [1_000, 3_000, 15_000] {
-        let workers = one_and_two();
+        let workers = dispatcher_and_two_workers();
         put(&workers, "s", json!({"lease_ms": lease_ms, "lost_retries": 1}));
-        workers.ask("s");
+        workers.trigger("s");
         workers.run(SECOND / 2);
-        let (holder, context) = workers.longs().pop().unwrap();
-        let (lost_at, mut knew) = (workers.clock.monotonic_ns() / 1_000_000, None);
+        let (holder, context) = workers.take_long_tasks().pop().unwrap();
+        let (lost_at, mut noticed_at) = (workers.clock.monotonic_ns() / 1_000_000, None);
         let again = loop {
             workers.run_without(holder, 10);
             let now = workers.clock.monotonic_ns() / 1_000_000;
             assert!(now < lost_at + 20 * SECOND, "no worker took over the run");
             if context.check().is_err() {
                 assert_eq!((context.stop(), context.remaining()), (Stop::Lost, Duration::ZERO));
-                knew.get_or_insert(now);
+                noticed_at.get_or_insert(now);
             }
-            if workers.longs().pop().is_some() {
+            if workers.take_long_tasks().pop().is_some() {
                 break now;
             }
         };
         // The holder's lease ends 2% plus 200 ms early. Allow 20 ms for the step size.
         let margin = lease_ms / 50 + 200;
-        assert!(knew.unwrap() + margin <= again + 20, "{lease_ms}: {knew:?}, {again}");
+        assert!(noticed_at.unwrap() + margin <= again + 20, "{lease_ms}: {noticed_at:?}, {again}");
     }
 }
 
 #[test]
-fn a_loss_costs_an_idempotent_run_nothing_that_it_had_done_and_ends_another() {
-    let workers = one_and_two();
+fn lost_run_resumes_only_if_idempotent() {
+    let workers = dispatcher_and_two_workers();
     let tasks = |idempotent: bool| {
         json!([{"kind": "work", "idempotent": idempotent}, {"kind": "long", "after": [{"task": "work"}], "idempotent": idempotent},
                {"kind": "work", "name": "last", "after": [{"task": "long"}], "idempotent": idempotent}])
     };
     put(&workers, "again", json!({"tasks": tasks(true)}));
-    let run = workers.ask("again");
+    let run = workers.trigger("again");
     let mut worked = workers.run(SECOND);
-    let (mut holder, mut context) = workers.longs().pop().unwrap();
+    let (mut holder, mut context) = workers.take_long_tasks().pop().unwrap();
     // An idempotent run is retried three times.
     for attempt in 2..=4 {
         context.save_checkpoint(format!("attempt {}", attempt - 1).as_bytes()).unwrap();
         worked.extend(workers.run_without(holder, 20 * SECOND));
-        let (next, later) = workers.longs().pop().unwrap();
+        let (next, later) = workers.take_long_tasks().pop().unwrap();
         assert!(
             next != holder
                 && later.token() > context.token()
@@ -87,53 +87,56 @@ fn a_loss_costs_an_idempotent_run_nothing_that_it_had_done_and_ends_another() {
     worked.extend(workers.run_without(holder, 20 * SECOND));
     // The task that succeeded was not repeated.
     assert_eq!(worked.len(), 1, "{worked:?}");
-    let told = workers.told(run);
-    assert_eq!((&told["state"], &told["attempt"]), (&json!("lost"), &json!(4)));
-    assert_eq!(told["tasks"], json!({"long": "open", "last": "open"}));
+    let run_status = workers.run_status(run);
+    assert_eq!((&run_status["state"], &run_status["attempt"]), (&json!("lost"), &json!(4)));
+    assert_eq!(run_status["tasks"], json!({"long": "pending", "last": "pending"}));
 
     put(&workers, "once", json!({"tasks": tasks(false)}));
-    let run = workers.ask("once");
+    let run = workers.trigger("once");
     workers.run(SECOND);
-    let (holder, _context) = workers.longs().pop().unwrap();
+    let (holder, _context) = workers.take_long_tasks().pop().unwrap();
     workers.run_without(holder, 20 * SECOND);
-    assert!(workers.longs().is_empty());
-    let told = workers.told(run);
-    assert_eq!((&told["state"], &told["reason"]), (&json!("lost"), &json!("worker lost")));
+    assert!(workers.take_long_tasks().is_empty());
+    let run_status = workers.run_status(run);
+    assert_eq!(
+        (&run_status["state"], &run_status["reason"]),
+        (&json!("lost"), &json!("worker lost"))
+    );
     assert_eq!(workers.all[0].status().unwrap()["counts"]["lost"], 5);
 }
 
 #[test]
-fn a_run_is_cancelled_from_any_node_and_everybody_sees_how_far_that_is() {
-    let workers = one_and_two();
+fn cancellation_works_from_any_node_and_is_visible_on_all() {
+    let workers = dispatcher_and_two_workers();
     put(&workers, "s", json!({}));
     for canceller in 0..3 {
-        let run = workers.ask("s");
+        let run = workers.trigger("s");
         workers.run(SECOND);
-        let (_, context) = workers.longs().pop().unwrap();
+        let (_, context) = workers.take_long_tasks().pop().unwrap();
         workers.all[canceller].cancel(run, "by hand").unwrap();
         assert_eq!(
-            (&workers.told(run)["state"], &workers.told(run)["reason"]),
+            (&workers.run_status(run)["state"], &workers.run_status(run)["reason"]),
             (&json!("cancelling"), &json!("by hand"))
         );
         workers.run(20);
         assert_eq!(context.stop(), Stop::Cancelled);
-        assert_eq!(workers.told(run)["state"], "cancelling");
+        assert_eq!(workers.run_status(run)["state"], "cancelling");
         context.finish(Err("stopped".to_owned()));
         workers.run(20);
-        assert_eq!(workers.told(run)["state"], "cancelled");
+        assert_eq!(workers.run_status(run)["state"], "cancelled");
     }
 }
 
 #[test]
-fn a_pause_is_everybodys_says_why_and_ends_by_itself() {
-    let workers = one_and_two();
+fn pause_is_cluster_wide_has_a_note_and_expires() {
+    let workers = dispatcher_and_two_workers();
     put(&workers, "s", json!({"tasks": [{"kind": "work"}], "every_ms": MINUTE}));
     let until = (START + 10 * MINUTE + 30 * SECOND) as i64;
     for (n, id) in [(1, None), (2, Some("s"))] {
         workers.all[n].pause(id, "repair", until).unwrap();
         assert!(workers.run(3 * MINUTE).is_empty());
         let status = workers.all[3 - n].status().unwrap();
-        let entry = workers.all[0].ask_about("schedule", "s", 0).unwrap();
+        let entry = workers.all[0].query_json("schedule", "s", 0).unwrap();
         let paused = if id.is_none() { &status["paused"] } else { &entry["paused"] };
         assert_eq!(*paused, json!({"note": "repair", "until_ms": until}));
         if id.is_none() {
@@ -142,14 +145,14 @@ fn a_pause_is_everybodys_says_why_and_ends_by_itself() {
             assert_eq!(workers.run(SECOND).len(), 1);
         }
     }
-    let left = until as u64 - workers.clock.realtime_ns() / 1_000_000;
-    assert!(workers.run(left - SECOND).is_empty());
+    let remaining_ms = until as u64 - workers.clock.realtime_ns() / 1_000_000;
+    assert!(workers.run(remaining_ms - SECOND).is_empty());
     assert_eq!(workers.run(2 * SECOND).len(), 1);
 }
 
 #[test]
-fn the_hosts_lock_is_given_back_after_every_end() {
-    let workers = Workers::new(vec![calm()]);
+fn host_lock_is_released_after_every_outcome() {
+    let workers = Workers::new(vec![no_ramp_up()]);
     let session = workers.node.session();
     workers.all[0].set_distributed_lock(Some(session.lock_service())).unwrap();
     let panics = |_: &TaskContext| -> Result<(), String> { panic!("in a handler") };
@@ -158,7 +161,7 @@ fn the_hosts_lock_is_given_back_after_every_end() {
     workers.put_long("p", json!({"scope": "singleton", "tasks": [{"kind": "panics"}]}));
     let held = |id: &str| session.holder(id.as_bytes()).unwrap().is_some();
     // Expected final state, and the handler behaviour that causes it.
-    for (state, what) in [
+    for (state, behaviour) in [
         ("succeeded", "succeeds"),
         ("failed", "fails"),
         ("cancelled", "stops"),
@@ -166,11 +169,11 @@ fn the_hosts_lock_is_given_back_after_every_end() {
         ("stuck", "hangs"),
         ("lost", "frozen"),
     ] {
-        let run = workers.ask("s");
+        let run = workers.trigger("s");
         workers.run(SECOND);
-        let (_, context) = workers.longs().pop().unwrap();
+        let (_, context) = workers.take_long_tasks().pop().unwrap();
         assert!(held("s"), "{state}");
-        match what {
+        match behaviour {
             "succeeds" => context.finish(Ok(())),
             "fails" => context.finish(Err("disk full".to_owned())),
             "stops" => {
@@ -190,30 +193,30 @@ fn the_hosts_lock_is_given_back_after_every_end() {
             _ => workers.run_without(0, 4 * SECOND).clear(),
         }
         workers.run(3 * SECOND);
-        assert_eq!(workers.told(run)["state"], state);
+        assert_eq!(workers.run_status(run)["state"], state);
         // A background thread releases the lock of a lost run.
         wait_until(&format!("the lock of the {state} run is released"), || !held("s"));
     }
-    let run = workers.ask("p");
+    let run = workers.trigger("p");
     workers.run(SECOND);
-    let told = workers.told(run);
+    let run_status = workers.run_status(run);
     assert_eq!(
-        (&told["state"], &told["reason"]),
+        (&run_status["state"], &run_status["reason"]),
         (&json!("failed"), &json!("panics: the handler panicked"))
     );
     assert!(!held("p"));
     // The panic does not affect other runs.
-    let run = workers.ask("s");
+    let run = workers.trigger("s");
     workers.run(SECOND);
-    workers.longs().pop().unwrap().1.finish(Ok(()));
+    workers.take_long_tasks().pop().unwrap().1.finish(Ok(()));
     workers.run(SECOND);
-    assert_eq!(workers.told(run)["state"], "succeeded");
+    assert_eq!(workers.run_status(run)["state"], "succeeded");
 }
 
 /// A lock service that grants locks for an hour and renews none.
-struct Hourly;
+struct HourlyLockService;
 
-impl LockService for Hourly {
+impl LockService for HourlyLockService {
     fn node_id(&self) -> tenure::base::Result<String> {
         Ok("w0".to_owned())
     }
@@ -250,14 +253,14 @@ fn themis(lock_ttl_ms: u64) -> String {
 
 // H.
 #[test]
-fn the_lock_of_a_run_lasts_as_long_as_its_window_of_a_whole_day() {
-    let workers = Workers::new(vec![calm()]);
+fn run_lock_covers_a_24_hour_window() {
+    let workers = Workers::new(vec![no_ramp_up()]);
     let session = workers.node.session();
     workers.all[0].set_distributed_lock(Some(session.lock_service())).unwrap();
     workers.all[0].put_themis(&themis(0), None).unwrap();
-    workers.ask("t");
+    workers.trigger("t");
     workers.run(SECOND);
-    let (_, context) = workers.longs().pop().unwrap();
+    let (_, context) = workers.take_long_tasks().pop().unwrap();
     let pass = |seconds: u64| {
         for _ in 0..seconds / 10 {
             workers.node.step();
@@ -277,10 +280,10 @@ fn the_lock_of_a_run_lasts_as_long_as_its_window_of_a_whole_day() {
 
 // H.
 #[test]
-fn what_a_lock_cannot_take_is_refused_and_what_is_short_is_named() {
-    let workers = Workers::new(vec![calm()]);
+fn excessive_lock_ttl_is_rejected_and_short_ttl_warns() {
+    let workers = Workers::new(vec![no_ramp_up()]);
     let orchestrator = &workers.all[0];
-    orchestrator.set_distributed_lock(Some(Arc::new(Hourly))).unwrap();
+    orchestrator.set_distributed_lock(Some(Arc::new(HourlyLockService))).unwrap();
     for ttl in [0, 2 * 3_600_000] {
         let error = orchestrator.put_themis(&themis(ttl), None).unwrap_err();
         assert!(
@@ -291,9 +294,9 @@ fn what_a_lock_cannot_take_is_refused_and_what_is_short_is_named() {
     }
     orchestrator.put_themis(&themis(40_000), None).unwrap();
     assert_eq!(orchestrator.status().unwrap()["warnings"], json!([]));
-    workers.ask("t");
+    workers.trigger("t");
     workers.run(20 * SECOND);
-    workers.longs().pop().unwrap().1.finish(Ok(()));
+    workers.take_long_tasks().pop().unwrap().1.finish(Ok(()));
     workers.run(SECOND);
     let warnings = orchestrator.status().unwrap()["warnings"].to_string();
     assert!(
@@ -305,18 +308,18 @@ fn what_a_lock_cannot_take_is_refused_and_what_is_short_is_named() {
 
 // Otherwise `close` would wait for its own caller until the timeout.
 #[test]
-fn a_handler_that_closes_its_orchestrator_is_told_at_once() {
-    let workers = Workers::new(vec![calm()]);
-    let (own, said) = (workers.all[0].clone(), Arc::new(Mutex::new(None)));
-    let told = said.clone();
+fn close_from_a_handler_fails_with_would_deadlock() {
+    let workers = Workers::new(vec![no_ramp_up()]);
+    let (own, close_status) = (workers.all[0].clone(), Arc::new(Mutex::new(None)));
+    let sink = close_status.clone();
     let closes = move |_: &TaskContext| {
-        *told.lock().unwrap() = Some(own.close(Duration::from_secs(3_600)).unwrap_err().status());
+        *sink.lock().unwrap() = Some(own.close(Duration::from_secs(3_600)).unwrap_err().status());
         Ok(())
     };
     workers.all[0].register("closes", Handler::Blocking(Arc::new(closes))).unwrap();
     workers.put_long("c", json!({"scope": "singleton", "tasks": [{"kind": "closes"}]}));
-    let run = workers.ask("c");
+    let run = workers.trigger("c");
     workers.run(SECOND);
-    assert_eq!(*said.lock().unwrap(), Some(Status::WouldDeadlock));
-    assert_eq!(workers.told(run)["state"], "succeeded");
+    assert_eq!(*close_status.lock().unwrap(), Some(Status::WouldDeadlock));
+    assert_eq!(workers.run_status(run)["state"], "succeeded");
 }

@@ -9,15 +9,15 @@ use tenure::base::{Clock, Status};
 use tenure::ledger::schedules::Schedule;
 use tenure::node::orchestrator::{Orchestrator, OrchestratorOptions, RunNow, Stop, TaskContext};
 
-use super::workers::{MINUTE, SECOND, START, Workers, calm};
+use super::workers::{MINUTE, SECOND, START, Workers, no_ramp_up};
 
 #[test]
 fn labels_and_versions_choose_the_worker() {
     let disk = |kind: &str| BTreeMap::from([("disk".to_owned(), kind.to_owned())]);
     let workers = Workers::new(vec![
-        OrchestratorOptions { version: 1, labels: disk("ssd"), ..calm() },
-        OrchestratorOptions { version: 2, labels: disk("hdd"), ..calm() },
-        OrchestratorOptions { version: 2, labels: disk("ssd"), capacity: 1, ..calm() },
+        OrchestratorOptions { version: 1, labels: disk("ssd"), ..no_ramp_up() },
+        OrchestratorOptions { version: 2, labels: disk("hdd"), ..no_ramp_up() },
+        OrchestratorOptions { version: 2, labels: disk("ssd"), capacity: 1, ..no_ramp_up() },
     ]);
     let put = |id: &str, fields: Value| {
         let mut schedule = json!({"id": id, "scope": "singleton", "every_ms": SECOND, "tasks": [{"kind": "work"}]});
@@ -35,31 +35,38 @@ fn labels_and_versions_choose_the_worker() {
             json!({"tasks": [{"kind": "work"}, {"kind": "work", "name": "second", "min_version": 2}]}),
         );
     }
-    let begun = workers.run(10 * SECOND);
-    let of = |id: &str| begun.iter().filter(|(_, s)| s == id).map(|(n, _)| *n).collect::<Vec<_>>();
-    assert!(of("new").len() >= 9 && of("new").iter().all(|n| *n == 2), "{begun:?}");
-    assert!(of("hdd").len() >= 9 && of("hdd").iter().all(|n| *n == 1), "{begun:?}");
-    assert!(of("newer").is_empty());
+    let started = workers.run(10 * SECOND);
+    let workers_of =
+        |id: &str| started.iter().filter(|(_, s)| s == id).map(|(n, _)| *n).collect::<Vec<_>>();
+    assert!(
+        workers_of("new").len() >= 9 && workers_of("new").iter().all(|n| *n == 2),
+        "{started:?}"
+    );
+    assert!(
+        workers_of("hdd").len() >= 9 && workers_of("hdd").iter().all(|n| *n == 1),
+        "{started:?}"
+    );
+    assert!(workers_of("newer").is_empty());
     for n in 0..8 {
-        let of = of(&format!("task{n}"));
-        assert!(of.len() >= 10 && !of.contains(&0), "{begun:?}");
+        let workers_of = workers_of(&format!("task{n}"));
+        assert!(workers_of.len() >= 10 && !workers_of.contains(&0), "{started:?}");
     }
 }
 
 #[test]
-fn the_least_loaded_does_it_where_the_schedule_says_so() {
+fn least_loaded_placement_spreads_runs_evenly() {
     for (placement, even) in [("least_loaded", true), ("rendezvous", false)] {
-        let workers = Workers::new(vec![calm(), calm(), calm()]);
+        let workers = Workers::new(vec![no_ramp_up(), no_ramp_up(), no_ramp_up()]);
         workers.run(SECOND);
         for n in 0..30 {
             workers
                 .put_long(&format!("s{n}"), json!({"scope": "singleton", "placement": placement}));
-            workers.ask(&format!("s{n}"));
+            workers.trigger(&format!("s{n}"));
         }
         // The load must also count runs assigned earlier in the same plan.
         workers.run(SECOND);
         let mut counts = [0; 3];
-        workers.longs().iter().for_each(|(node, _)| counts[*node] += 1);
+        workers.take_long_tasks().iter().for_each(|(node, _)| counts[*node] += 1);
         assert_eq!(
             (counts == [10, 10, 10], counts.iter().sum::<i32>()),
             (even, 30),
@@ -69,11 +76,11 @@ fn the_least_loaded_does_it_where_the_schedule_says_so() {
 }
 
 #[test]
-fn who_needs_a_budget_and_a_worker_is_not_passed_for_ever_by_those_who_need_one_of_them() {
-    let able = |what: &str| BTreeMap::from([(what.to_owned(), "yes".to_owned())]);
+fn run_needing_a_budget_and_a_worker_is_not_starved() {
+    let label = |what: &str| BTreeMap::from([(what.to_owned(), "yes".to_owned())]);
     let workers = Workers::new(vec![
-        OrchestratorOptions { labels: able("pinned"), capacity: 1, ..calm() },
-        OrchestratorOptions { labels: able("other"), ..calm() },
+        OrchestratorOptions { labels: label("pinned"), capacity: 1, ..no_ramp_up() },
+        OrchestratorOptions { labels: label("other"), ..no_ramp_up() },
     ]);
     workers.run(SECOND);
     workers.all[0].set_budget("disk", 1).unwrap();
@@ -93,24 +100,24 @@ fn who_needs_a_budget_and_a_worker_is_not_passed_for_ever_by_those_who_need_one_
     );
     let mut running = Vec::new();
     for id in ["worker", "disk"] {
-        workers.ask(id);
+        workers.trigger(id);
         workers.run(SECOND);
-        running.extend(workers.longs());
+        running.extend(workers.take_long_tasks());
     }
     assert_eq!(running.len(), 2);
-    workers.ask("both");
-    let asked = workers.clock.monotonic_ns();
-    let waited_s = || (workers.clock.monotonic_ns() - asked) / 1_000_000_000;
+    workers.trigger("both");
+    let triggered_at = workers.clock.monotonic_ns();
+    let waited_s = || (workers.clock.monotonic_ns() - triggered_at) / 1_000_000_000;
     // The budget and the worker are never free at the same time.
     let waited_s = loop {
         assert!(waited_s() < 600, "the run is starved");
         if !running.is_empty() {
             let (_, one): (usize, TaskContext) = running.remove(0);
-            workers.ask(one.schedule());
+            workers.trigger(one.schedule());
             one.finish(Ok(()));
         }
         workers.run(2 * SECOND);
-        running.extend(workers.longs());
+        running.extend(workers.take_long_tasks());
         if running.iter().any(|(_, context)| context.schedule() == "both") {
             break waited_s();
         }
@@ -119,21 +126,21 @@ fn who_needs_a_budget_and_a_worker_is_not_passed_for_ever_by_those_who_need_one_
 }
 
 #[test]
-fn three_who_ask_at_once_get_one_run() {
-    let workers = Workers::new(vec![calm(), calm(), calm()]);
+fn triggers_with_the_same_key_create_one_run() {
+    let workers = Workers::new(vec![no_ramp_up(), no_ramp_up(), no_ramp_up()]);
     let schedule: Schedule = serde_json::from_value(
         json!({"id": "s", "scope": "singleton", "tasks": [{"kind": "work"}]}),
     )
     .unwrap();
     workers.all[0].put(&schedule, None).unwrap();
-    let how = RunNow { key: "deploy-7".to_owned(), ..RunNow::default() };
-    let runs: Vec<u64> = workers.all.iter().map(|o| o.run_now("s", &how).unwrap()).collect();
+    let options = RunNow { key: "deploy-7".to_owned(), ..RunNow::default() };
+    let runs: Vec<u64> = workers.all.iter().map(|o| o.run_now("s", &options).unwrap()).collect();
     assert!(runs.iter().all(|r| *r == runs[0]), "{runs:?}");
     assert_eq!(workers.run(5 * SECOND).len(), 1);
 }
 
 #[test]
-fn who_has_just_begun_to_give_out_work_starts_ten_a_second_and_worker() {
+fn new_dispatcher_limits_starts_during_ramp_up() {
     let ramp = || OrchestratorOptions {
         ramp_up: Duration::from_secs(5),
         ramp_starts: 10,
@@ -156,14 +163,14 @@ fn who_has_just_begun_to_give_out_work_starts_ten_a_second_and_worker() {
 }
 
 #[test]
-fn ten_a_second_for_half_a_minute_is_the_default() {
+fn default_ramp_up_is_ten_starts_per_second_for_30_seconds() {
     let options = OrchestratorOptions::default();
     assert_eq!((options.ramp_up, options.ramp_starts), (Duration::from_secs(30), 10));
 }
 
 #[test]
-fn each_node_does_its_part_as_many_at_once_as_are_allowed() {
-    for (scope, at_once) in [
+fn each_node_scope_respects_max_parallel() {
+    for (scope, expected_parallel) in [
         (json!({}), 1),
         (json!({"max_parallel": 1}), 1),
         (json!({"max_parallel": 3}), 3),
@@ -172,16 +179,16 @@ fn each_node_does_its_part_as_many_at_once_as_are_allowed() {
         (json!({"max_parallel": 3, "max_parallel_percent": 40}), 2),
         (json!({"max_parallel": 0, "max_parallel_percent": 1}), 1),
     ] {
-        let workers = Workers::new((0..5).map(|_| calm()).collect());
+        let workers = Workers::new((0..5).map(|_| no_ramp_up()).collect());
         workers.run(SECOND);
         workers.put_long("s", json!({"scope": {"each_node": scope}, "every_ms": MINUTE}));
-        let (mut running, mut done, mut most) = (Vec::new(), BTreeSet::new(), 0);
+        let (mut running, mut done, mut max_running) = (Vec::new(), BTreeSet::new(), 0);
         workers.run(MINUTE - SECOND - SECOND / 2);
-        assert!(workers.longs().is_empty());
+        assert!(workers.take_long_tasks().is_empty());
         workers.run(2 * SECOND);
         loop {
-            running.extend(workers.longs());
-            most = most.max(running.len());
+            running.extend(workers.take_long_tasks());
+            max_running = max_running.max(running.len());
             let Some((node, context)): Option<(usize, TaskContext)> = running.pop() else { break };
             assert_eq!(context.target(), format!("w{node}"));
             assert!(done.insert(node), "{scope}: node {node} ran twice");
@@ -189,16 +196,16 @@ fn each_node_does_its_part_as_many_at_once_as_are_allowed() {
             // The next run starts as soon as this one finishes, without a 250 ms polling delay.
             workers.run(30);
         }
-        assert_eq!((done.len(), most), (5, at_once), "{scope}");
+        assert_eq!((done.len(), max_running), (5, expected_parallel), "{scope}");
     }
 }
 
 #[test]
-fn each_shard_is_done_by_one_of_its_nodes_as_many_at_once_as_are_allowed() {
-    for (scope, at_once) in
+fn each_shard_scope_runs_on_one_replica_and_respects_max_parallel() {
+    for (scope, expected_parallel) in
         [(json!({}), 6), (json!({"max_parallel": 1}), 1), (json!({"max_parallel": 4}), 4)]
     {
-        let workers = Workers::new((0..3).map(|_| calm()).collect());
+        let workers = Workers::new((0..3).map(|_| no_ramp_up()).collect());
         // Each shard has two replicas, and only one of them runs the task.
         let owners =
             |shard: usize| vec![format!("w{}", shard % 3), format!("w{}", (shard + 1) % 3)];
@@ -211,11 +218,11 @@ fn each_shard_is_done_by_one_of_its_nodes_as_many_at_once_as_are_allowed() {
         }
         workers.run(SECOND);
         workers.put_long("s", json!({"scope": {"each_shard": scope}, "every_ms": MINUTE}));
-        let (mut running, mut done, mut most) = (Vec::new(), BTreeSet::new(), 0);
+        let (mut running, mut done, mut max_running) = (Vec::new(), BTreeSet::new(), 0);
         workers.run(MINUTE);
         loop {
-            running.extend(workers.longs());
-            most = most.max(running.len());
+            running.extend(workers.take_long_tasks());
+            max_running = max_running.max(running.len());
             let Some((node, context)): Option<(usize, TaskContext)> = running.pop() else { break };
             let shard = shards.iter().find(|(name, _)| name == context.target()).unwrap();
             assert!(
@@ -226,27 +233,27 @@ fn each_shard_is_done_by_one_of_its_nodes_as_many_at_once_as_are_allowed() {
             context.finish(Ok(()));
             workers.run(SECOND);
         }
-        assert_eq!((done.len(), most), (6, at_once), "{scope}");
+        assert_eq!((done.len(), max_running), (6, expected_parallel), "{scope}");
     }
 }
 
 #[test]
-fn a_tick_of_each_node_halts_after_so_many_failures_and_the_next_one_begins_anew() {
-    let workers = Workers::new((0..5).map(|_| calm()).collect());
+fn halt_after_failures_applies_per_tick() {
+    let workers = Workers::new((0..5).map(|_| no_ramp_up()).collect());
     workers.run(SECOND);
     let scope = json!({"each_node": {"max_parallel": 1, "halt_after_failures": 2}});
     workers.put_long("s", json!({"scope": scope, "every_ms": 10 * MINUTE}));
     for tick in 1..=2 {
         workers.run(START + tick * 10 * MINUTE + SECOND - workers.clock.realtime_ns() / 1_000_000);
         let mut failed = 0;
-        while let Some((_, context)) = workers.longs().pop() {
+        while let Some((_, context)) = workers.take_long_tasks().pop() {
             failed += 1;
             context.finish(Err("broken".to_owned()));
             workers.run(SECOND);
         }
         assert_eq!(failed, 2, "tick {tick}");
         let lines = workers.history("s");
-        let of = |state: &str, reason: &str| {
+        let count = |state: &str, reason: &str| {
             let same =
                 |l: &&Value| l["tick_ms"] == START + tick * 10 * MINUTE && l["state"] == state;
             lines
@@ -255,26 +262,26 @@ fn a_tick_of_each_node_halts_after_so_many_failures_and_the_next_one_begins_anew
                 .filter(|l| l["reason"].as_str().unwrap().ends_with(reason))
                 .count()
         };
-        assert_eq!((of("failed", "broken"), of("skipped", "halted")), (2, 3), "{lines:?}");
+        assert_eq!((count("failed", "broken"), count("skipped", "halted")), (2, 3), "{lines:?}");
     }
 }
 
 #[test]
-fn a_wall_clock_that_is_set_neither_ends_nor_prolongs_a_lease() {
+fn wall_clock_steps_do_not_affect_a_run_lease() {
     // Worker 0 only dispatches. The other two execute runs.
-    let able = || OrchestratorOptions {
+    let eligible = || OrchestratorOptions {
         drive: false,
         labels: BTreeMap::from([("eligible".to_owned(), "yes".to_owned())]),
-        ..calm()
+        ..no_ramp_up()
     };
-    let workers = Workers::new(vec![calm(), able(), able()]);
+    let workers = Workers::new(vec![no_ramp_up(), eligible(), eligible()]);
     workers.put_long(
         "s",
         json!({"scope": "singleton", "lost_retries": 3, "requires": {"eligible": "yes"}}),
     );
     let run = workers.all[0].run_now("s", &RunNow::default()).unwrap();
     workers.run(SECOND);
-    let (holder, context) = workers.longs().pop().unwrap();
+    let (holder, context) = workers.take_long_tasks().pop().unwrap();
     let wall = |ms: i64| {
         workers.clock.set_realtime(
             ((workers.clock.realtime_ns() / 1_000_000) as i64 + ms) as u64 * 1_000_000,
@@ -284,28 +291,28 @@ fn a_wall_clock_that_is_set_neither_ends_nor_prolongs_a_lease() {
         wall(jump_ms);
         workers.run(20 * SECOND);
         context.check().unwrap();
-        assert_eq!((context.stop(), workers.longs().len()), (Stop::No, 0));
+        assert_eq!((context.stop(), workers.take_long_tasks().len()), (Stop::No, 0));
     }
     // The holder stops renewing. The run is reassigned when the lease expires, regardless of the
     // wall clock.
     workers.run_without(holder, 5 * SECOND);
     wall(7_200_000);
     workers.run_without(holder, 4 * SECOND);
-    assert!(workers.longs().is_empty());
+    assert!(workers.take_long_tasks().is_empty());
     wall(-10_800_000);
     workers.run_without(holder, 8 * SECOND);
-    let (next, again) = workers.longs().pop().unwrap();
+    let (next, again) = workers.take_long_tasks().pop().unwrap();
     assert_eq!((next, again.run(), again.attempt()), (3 - holder, run, 2));
     assert!(again.token() > context.token());
 }
 
 #[test]
-fn a_renewal_that_is_silently_dead_is_noticed_by_who_relies_on_it() {
-    let workers = Workers::new(vec![calm()]);
+fn task_detects_lease_expiry_when_renewals_stall() {
+    let workers = Workers::new(vec![no_ramp_up()]);
     workers.put_long("s", json!({"scope": "singleton"}));
     workers.all[0].run_now("s", &RunNow::default()).unwrap();
     workers.run(SECOND);
-    let (_, context) = workers.longs().pop().unwrap();
+    let (_, context) = workers.take_long_tasks().pop().unwrap();
     context.check().unwrap();
     // Only the clock advances: no background thread runs and no response arrives.
     workers.clock.advance(14_000 * 1_000_000);
@@ -319,8 +326,8 @@ fn a_renewal_that_is_silently_dead_is_noticed_by_who_relies_on_it() {
 }
 
 #[test]
-fn what_happened_is_counted_by_reason_and_what_waits_is_seen() {
-    let workers = Workers::new(vec![OrchestratorOptions { capacity: 2, ..calm() }]);
+fn status_reports_skip_reasons_and_waiting_runs() {
+    let workers = Workers::new(vec![OrchestratorOptions { capacity: 2, ..no_ramp_up() }]);
     workers.all[0].set_budget("disk", 1).unwrap();
     workers.put_long(
         "a",
@@ -346,24 +353,27 @@ fn what_happened_is_counted_by_reason_and_what_waits_is_seen() {
         *reasons,
         json!({"misfire": 0, "deadline": 0, "window": 3, "blackout": 0, "overlap": 2, "halted": 0, "locked": 0})
     );
-    for (_, context) in workers.longs() {
+    for (_, context) in workers.take_long_tasks() {
         context.finish(Ok(()));
     }
     workers.run(SECOND);
     let status = workers.all[0].status().unwrap();
     assert_eq!(status["waiting"], json!({}));
-    let of = |name: &str| status[name].as_u64().unwrap();
+    let metric = |name: &str| status[name].as_u64().unwrap();
     assert!(
-        of("run_duration_p50_ms") >= 20 * SECOND && of("run_duration_p99_ms") <= MINUTE,
+        metric("run_duration_p50_ms") >= 20 * SECOND && metric("run_duration_p99_ms") <= MINUTE,
         "{status}"
     );
-    assert!(of("claim_latency_p99_ms") <= 10 && of("start_lag_p50_ms") <= 1_000, "{status}");
+    assert!(
+        metric("claim_latency_p99_ms") <= 10 && metric("start_lag_p50_ms") <= 1_000,
+        "{status}"
+    );
     assert!(status["metrics"]["renewal_gap_max_ms"].as_u64().unwrap() >= 4 * SECOND);
 }
 
 #[test]
-fn who_is_dropped_gives_out_no_more_work_and_gets_none() {
-    let mut workers = Workers::new(vec![calm(), calm()]);
+fn dropped_orchestrator_neither_dispatches_nor_runs_tasks() {
+    let mut workers = Workers::new(vec![no_ramp_up(), no_ramp_up()]);
     workers.all[0]
         .put_json(
             r#"{"id": "s", "scope": "singleton", "every_ms": 1000, "tasks": [{"kind": "work"}]}"#,
@@ -374,15 +384,15 @@ fn who_is_dropped_gives_out_no_more_work_and_gets_none() {
     let drives = |o: &Orchestrator| o.status().unwrap()["drives"] == json!(true);
     assert!(drives(&workers.all[0]));
     drop(workers.all.remove(0));
-    let begun = workers.run(10 * SECOND);
+    let started = workers.run(10 * SECOND);
     assert!(drives(&workers.all[0]));
-    assert!(begun.len() >= 9 && begun.iter().all(|(n, _)| *n == 1), "{begun:?}");
+    assert!(started.len() >= 9 && started.iter().all(|(n, _)| *n == 1), "{started:?}");
 }
 
 // G5.
 #[test]
-fn who_gave_out_work_and_no_longer_believes_that_it_may_does_so_again() {
-    let workers = Workers::new(vec![calm(), calm()]);
+fn dispatch_resumes_after_the_lock_expires_locally() {
+    let workers = Workers::new(vec![no_ramp_up(), no_ramp_up()]);
     workers.all[0]
         .put_json(
             r#"{"id": "s", "scope": "singleton", "every_ms": 1000, "tasks": [{"kind": "work"}]}"#,
@@ -402,12 +412,12 @@ fn who_gave_out_work_and_no_longer_believes_that_it_may_does_so_again() {
 
 // I-26, G1.
 #[test]
-fn an_attempt_that_was_lost_here_is_not_begun_here_again() {
-    let workers = Workers::new(vec![calm()]);
+fn locally_lost_attempt_is_not_restarted() {
+    let workers = Workers::new(vec![no_ramp_up()]);
     workers.put_long("s", json!({"scope": "singleton", "lease_ms": 1000, "lost_retries": 1}));
     workers.all[0].run_now("s", &RunNow::default()).unwrap();
     workers.run(50);
-    let (_, first) = workers.longs().remove(0);
+    let (_, first) = workers.take_long_tasks().remove(0);
     // The lease has expired locally but not in the ledger.
     workers.clock.advance(850_000_000);
     workers.all[0].step();
@@ -416,6 +426,7 @@ fn an_attempt_that_was_lost_here_is_not_begun_here_again() {
     workers.all[0].step();
     workers.put_long("other", json!({"scope": "singleton"}));
     workers.run(3 * SECOND);
-    let begun: Vec<u32> = workers.longs().iter().map(|(_, task)| task.attempt()).collect();
-    assert_eq!(begun, [2], "attempts started after the first was lost");
+    let started: Vec<u32> =
+        workers.take_long_tasks().iter().map(|(_, task)| task.attempt()).collect();
+    assert_eq!(started, [2], "attempts started after the first was lost");
 }

@@ -32,7 +32,7 @@ fn schedule(id: &str, cron: &str) -> Schedule {
 }
 
 /// Completes every task immediately until time `until`. Returns the task count per tick.
-fn work(sim: &Simulation, until: u64) -> BTreeMap<i64, u32> {
+fn run_until(sim: &Simulation, until: u64) -> BTreeMap<i64, u32> {
     let mut done = BTreeMap::new();
     while let Some(task) = sim.next_task(until) {
         *done.entry(task.tick_ms()).or_default() += 1;
@@ -42,7 +42,7 @@ fn work(sim: &Simulation, until: u64) -> BTreeMap<i64, u32> {
 }
 
 fn history(sim: &Simulation, id: &str) -> Vec<(i64, String, String, u64)> {
-    let lines = sim.orchestrator().ask_about("history", id, 1000).unwrap();
+    let lines = sim.orchestrator().query_json("history", id, 1000).unwrap();
     let line = |l: &serde_json::Value| {
         let text = |k: &str| l[k].as_str().unwrap().to_owned();
         (
@@ -66,7 +66,7 @@ fn golden_journal() -> (u64, String) {
 }
 
 #[test]
-fn a_month_of_minutes_has_the_same_journal_everywhere() {
+fn minutely_schedule_matches_the_golden_journal() {
     let sim = sim(&["work"]);
     sim.orchestrator().put(&schedule("minutely", "* * * * *"), None).unwrap();
     let (days, golden) = golden_journal();
@@ -80,12 +80,12 @@ fn a_month_of_minutes_has_the_same_journal_everywhere() {
 }
 
 #[test]
-fn each_tick_runs_once_and_the_history_says_so() {
+fn each_tick_runs_once_and_is_recorded() {
     let sim = sim(&["work"]);
     let revision = sim.orchestrator().put(&schedule("s", "*/10 * * * *"), Some(0)).unwrap();
     let error = sim.orchestrator().put(&schedule("s", "* * * * *"), Some(0)).unwrap_err();
     assert_eq!((error.status(), error.token()), (Status::Fenced, revision));
-    let done = work(&sim, START + 60 * MINUTE);
+    let done = run_until(&sim, START + 60 * MINUTE);
     let ticks: Vec<i64> = (1..=6).map(|n| (START + n * 10 * MINUTE) as i64).collect();
     assert_eq!(done.keys().copied().collect::<Vec<_>>(), ticks);
     assert!(done.values().all(|n| *n == 1));
@@ -95,14 +95,14 @@ fn each_tick_runs_once_and_the_history_says_so() {
 }
 
 #[test]
-fn what_is_missed_is_judged_by_the_policy_and_recorded() {
+fn missed_ticks_follow_the_misfire_policy_and_are_recorded() {
     let sim = sim(&["work"]);
     let orchestrator = sim.orchestrator();
     orchestrator.put(&schedule("s", "* * * * *"), None).unwrap();
     orchestrator.pause(Some("s"), "repair", i64::MAX).unwrap();
-    assert!(work(&sim, START + 30 * MINUTE).is_empty());
+    assert!(run_until(&sim, START + 30 * MINUTE).is_empty());
     orchestrator.unpause(Some("s")).unwrap();
-    let done = work(&sim, START + 31 * MINUTE);
+    let done = run_until(&sim, START + 31 * MINUTE);
     assert_eq!(
         done.keys().copied().collect::<Vec<_>>(),
         [30, 31].map(|m| (START + m * MINUTE) as i64)
@@ -115,7 +115,7 @@ fn what_is_missed_is_judged_by_the_policy_and_recorded() {
 
 // I-27.
 #[test]
-fn windows_and_blackouts_are_judged_with_the_claim() {
+fn windows_and_blackouts_are_checked_at_claim_time() {
     let sim = sim(&["work"]);
     let mut s = schedule("s", "0 * * * *");
     s.windows =
@@ -123,7 +123,7 @@ fn windows_and_blackouts_are_judged_with_the_claim() {
     s.blackouts = vec![serde_json::from_value(json!({"from_min": 60, "to_min": 120})).unwrap()];
     sim.orchestrator().put(&s, None).unwrap();
     let hours: Vec<u64> =
-        work(&sim, START + DAY).keys().map(|t| (*t as u64 - START) / (60 * MINUTE)).collect();
+        run_until(&sim, START + DAY).keys().map(|t| (*t as u64 - START) / (60 * MINUTE)).collect();
     assert_eq!(hours, [2, 3, 22, 23, 24]);
     let reasons: Vec<String> =
         history(&sim, "s").into_iter().filter(|l| l.1 == "skipped").map(|l| l.2).collect();
@@ -131,7 +131,7 @@ fn windows_and_blackouts_are_judged_with_the_claim() {
     assert_eq!(reasons.iter().filter(|r| *r == "window").count(), 18);
     // A forced run starts immediately, outside the window.
     let hour = START + DAY + 8 * 60 * MINUTE;
-    work(&sim, hour);
+    run_until(&sim, hour);
     let run = sim
         .orchestrator()
         .run_now("s", &RunNow { force: true, key: "k".into(), ..RunNow::default() })
@@ -142,7 +142,7 @@ fn windows_and_blackouts_are_judged_with_the_claim() {
             .unwrap(),
         run
     );
-    assert_eq!(work(&sim, hour + MINUTE).len(), 1);
+    assert_eq!(run_until(&sim, hour + MINUTE).len(), 1);
     assert_eq!(
         sim.orchestrator()
             .run_now("s", &RunNow { force: true, key: "k".into(), ..RunNow::default() })
@@ -152,14 +152,14 @@ fn windows_and_blackouts_are_judged_with_the_claim() {
 }
 
 #[test]
-fn a_failing_task_is_tried_again_and_then_stops_what_needs_it() {
+fn failing_task_is_retried_and_then_skips_its_dependents() {
     let sim = sim(&["a", "b", "c"]);
     let s: Schedule = serde_json::from_value(json!({
-        "id": "dag", "scope": "singleton", "width": 0,
+        "id": "dag", "scope": "singleton", "max_parallel_tasks": 0,
         "tasks": [
             {"kind": "a", "retry": {"max": 2, "base_ms": 1000, "jitter_percent": 0}},
             {"kind": "b", "after": [{"task": "a"}]},
-            {"kind": "c", "after": [{"task": "a", "done": true}]},
+            {"kind": "c", "after": [{"task": "a", "allow_failure": true}]},
         ],
     }))
     .unwrap();
@@ -176,7 +176,7 @@ fn a_failing_task_is_tried_again_and_then_stops_what_needs_it() {
         [("a", 1), ("a", 2), ("a", 3), ("c", 1)]
     );
     assert!(second - first >= 1000 && third - second >= 2000, "{seen:?}");
-    let line = sim.orchestrator().ask_about("run", "", run).unwrap();
+    let line = sim.orchestrator().query_json("run", "", run).unwrap();
     assert_eq!(
         (line["state"].as_str(), line["reason"].as_str()),
         (Some("failed"), Some("a: disk full"))
@@ -184,7 +184,7 @@ fn a_failing_task_is_tried_again_and_then_stops_what_needs_it() {
 }
 
 #[test]
-fn a_cancel_reaches_the_handler_and_a_deaf_one_is_stuck() {
+fn cancel_stops_the_handler_or_marks_the_run_stuck() {
     let sim = sim(&["work"]);
     let mut s = schedule("s", "");
     s.grace_ms = 5_000;
@@ -197,13 +197,13 @@ fn a_cancel_reaches_the_handler_and_a_deaf_one_is_stuck() {
     assert_eq!(task.stop(), Stop::Cancelled);
     task.finish(Err("stopped".into()));
     sim.next_task(sim.now_ms() + 10);
-    assert_eq!(sim.orchestrator().ask_about("run", "", run).unwrap()["state"], "cancelled");
+    assert_eq!(sim.orchestrator().query_json("run", "", run).unwrap()["state"], "cancelled");
 
     let run = sim.orchestrator().run_now("s", &RunNow::default()).unwrap();
     let task = sim.next_task(sim.now_ms() + MINUTE).unwrap();
     sim.orchestrator().cancel(run, "by hand").unwrap();
     assert!(sim.next_task(sim.now_ms() + 6_000).is_none());
-    assert_eq!(sim.orchestrator().ask_about("run", "", run).unwrap()["state"], "stuck");
+    assert_eq!(sim.orchestrator().query_json("run", "", run).unwrap()["state"], "stuck");
     // The stuck handler is fenced.
     assert_eq!(task.save_checkpoint(b"x").unwrap_err().status(), Status::Fenced);
     assert_eq!(sim.orchestrator().status().unwrap()["counts"]["stuck"], 1);
@@ -211,7 +211,7 @@ fn a_cancel_reaches_the_handler_and_a_deaf_one_is_stuck() {
 
 // F49.
 #[test]
-fn a_run_outlives_its_lease_by_renewals_and_its_time_limit_ends_it() {
+fn run_renews_its_lease_until_its_time_limit() {
     let sim = sim(&["work"]);
     let mut s = schedule("s", "");
     s.max_runtime_ms = 120_000;
@@ -221,18 +221,18 @@ fn a_run_outlives_its_lease_by_renewals_and_its_time_limit_ends_it() {
     task.progress(0.5);
     assert!(sim.next_task(sim.now_ms() + 60_000).is_none());
     task.check().unwrap();
-    assert_eq!(sim.orchestrator().ask_about("run", "", run).unwrap()["progress"], 0.5);
+    assert_eq!(sim.orchestrator().query_json("run", "", run).unwrap()["progress"], 0.5);
     // One renewal at the start, then one every third of the 15 s lease.
     assert_eq!(sim.orchestrator().status().unwrap()["counts"]["renewals"], 13);
     assert!(sim.next_task(sim.now_ms() + 61_000).is_none());
     assert_eq!(task.stop(), Stop::TimedOut);
     task.finish(Err("out of time".into()));
     sim.next_task(sim.now_ms() + 10);
-    assert_eq!(sim.orchestrator().ask_about("run", "", run).unwrap()["state"], "timed_out");
+    assert_eq!(sim.orchestrator().query_json("run", "", run).unwrap()["state"], "timed_out");
 }
 
 #[test]
-fn overlap_is_treated_as_the_schedule_says() {
+fn overlapping_tick_follows_the_overlap_policy() {
     for (overlap, want) in [
         (json!("skip"), vec![1]),
         (json!({"buffer": 1}), vec![1, 2]),
@@ -257,7 +257,7 @@ fn overlap_is_treated_as_the_schedule_says() {
 }
 
 #[test]
-fn budgets_let_the_more_important_go_first_and_the_others_in_their_turn() {
+fn budget_is_granted_in_priority_order() {
     let sim = sim(&["work"]);
     sim.orchestrator().set_budget("disk", 1).unwrap();
     for (id, priority) in [("low", 0), ("high", 9), ("middle", 5)] {
@@ -276,10 +276,10 @@ fn budgets_let_the_more_important_go_first_and_the_others_in_their_turn() {
 }
 
 #[test]
-fn a_checkpoint_and_finished_tasks_outlive_a_window() {
+fn run_resumes_from_its_checkpoint_in_the_next_window() {
     let sim = sim(&["a", "b"]);
     let s: Schedule = serde_json::from_value(json!({
-        "id": "s", "cron": "0 1 * * *", "scope": "singleton", "on_close": "checkpoint",
+        "id": "s", "cron": "0 1 * * *", "scope": "singleton", "on_window_close": "checkpoint",
         "windows": [{"from_min": 60, "to_min": 120}],
         "tasks": [{"kind": "a"}, {"kind": "b", "after": [{"task": "a"}]}],
     }))
@@ -299,7 +299,7 @@ fn a_checkpoint_and_finished_tasks_outlive_a_window() {
 }
 
 #[test]
-fn what_is_wrong_with_a_schedule_is_named() {
+fn invalid_schedule_error_names_the_field() {
     let sim = sim(&[]);
     for (text, field) in [
         (json!({"id": "s"}), "scope"),

@@ -18,9 +18,9 @@ pub struct Workers {
     pub clock: VirtualClock,
     pub node: Node,
     pub all: Vec<Orchestrator>,
-    pub begun: Arc<Mutex<Vec<(usize, String)>>>,
+    pub started: Arc<Mutex<Vec<(usize, String)>>>,
     /// Tasks of kind `long`, which run until the test finishes them.
-    pub long: Arc<Mutex<Vec<(usize, TaskContext)>>>,
+    pub long_tasks: Arc<Mutex<Vec<(usize, TaskContext)>>>,
 }
 
 impl Workers {
@@ -28,28 +28,29 @@ impl Workers {
         let clock = VirtualClock::new(START * 1_000_000);
         let mut config = Config::new();
         config.set("session_ttl_ms", "3600000").unwrap();
-        config.set("memory_shards", "1").unwrap();
+        config.set("memory_stripes", "1").unwrap();
         let env =
             Env { clock: Arc::new(clock.clone()), rng: Box::new(SeededRng::new(1)), manual: true };
         let node = Node::open_with(&config, env).unwrap();
-        let begun: Arc<Mutex<Vec<(usize, String)>>> = Arc::default();
+        let started: Arc<Mutex<Vec<(usize, String)>>> = Arc::default();
         let long: Arc<Mutex<Vec<(usize, TaskContext)>>> = Arc::default();
         let mut all = Vec::new();
         for (n, options) in options.into_iter().enumerate() {
             let session = node.open_session(&format!("w{n}"), Duration::from_secs(3600)).unwrap();
             let orchestrator = session.orchestrator(options, true).unwrap();
-            let told = begun.clone();
+            let sink = started.clone();
             let handler = move |context: &TaskContext| {
-                told.lock().unwrap().push((n, context.schedule().to_owned()));
+                sink.lock().unwrap().push((n, context.schedule().to_owned()));
                 Ok(())
             };
             orchestrator.register("work", Handler::Blocking(Arc::new(handler))).unwrap();
-            let kept = long.clone();
-            let keep = move |context: TaskContext| kept.lock().unwrap().push((n, context));
-            orchestrator.register("long", Handler::Deferred(Arc::new(keep))).unwrap();
+            let long_sink = long.clone();
+            let long_handler =
+                move |context: TaskContext| long_sink.lock().unwrap().push((n, context));
+            orchestrator.register("long", Handler::Deferred(Arc::new(long_handler))).unwrap();
             all.push(orchestrator);
         }
-        Workers { clock, node, all, begun, long }
+        Workers { clock, node, all, started, long_tasks: long }
     }
 
     pub fn run(&self, ms: u64) -> Vec<(usize, String)> {
@@ -67,20 +68,20 @@ impl Workers {
             }
             self.clock.advance(10_000_000);
         }
-        std::mem::take(&mut *self.begun.lock().unwrap())
+        std::mem::take(&mut *self.started.lock().unwrap())
     }
 
-    pub fn ask(&self, id: &str) -> u64 {
+    pub fn trigger(&self, id: &str) -> u64 {
         self.all[0].run_now(id, &RunNow::default()).unwrap()
     }
 
     /// Returns the status of a run, and asserts that all workers agree on it.
-    pub fn told(&self, run: u64) -> Value {
-        let mut told: Vec<Value> =
-            self.all.iter().map(|o| o.ask_about("run", "", run).unwrap()).collect();
-        told.dedup();
-        assert_eq!(told.len(), 1, "{told:?}");
-        told.remove(0)
+    pub fn run_status(&self, run: u64) -> Value {
+        let mut statuses: Vec<Value> =
+            self.all.iter().map(|o| o.query_json("run", "", run).unwrap()).collect();
+        statuses.dedup();
+        assert_eq!(statuses.len(), 1, "{statuses:?}");
+        statuses.remove(0)
     }
 
     /// Defines a schedule with one `long` task, overridden by `fields`.
@@ -91,16 +92,16 @@ impl Workers {
     }
 
     /// Returns the `long` tasks that started since the last call.
-    pub fn longs(&self) -> Vec<(usize, TaskContext)> {
-        std::mem::take(&mut *self.long.lock().unwrap())
+    pub fn take_long_tasks(&self) -> Vec<(usize, TaskContext)> {
+        std::mem::take(&mut *self.long_tasks.lock().unwrap())
     }
 
     pub fn history(&self, id: &str) -> Vec<Value> {
-        let lines = self.all[0].ask_about("history", id, 100).unwrap();
+        let lines = self.all[0].query_json("history", id, 100).unwrap();
         lines.as_array().unwrap().clone()
     }
 }
 
-pub fn calm() -> OrchestratorOptions {
+pub fn no_ramp_up() -> OrchestratorOptions {
     OrchestratorOptions { ramp_up: Duration::ZERO, ..OrchestratorOptions::default() }
 }

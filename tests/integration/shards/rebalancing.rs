@@ -9,7 +9,7 @@ use tenure::base::Result;
 use tenure::node::Node;
 use tenure::node::shards::{
     CopyProgress, LoadWeights, NodeLoad, ShardCommand, ShardCopy, ShardHost, ShardLoad,
-    ShardOptions, ShardRun, Shards,
+    ShardOptions, ShardRange, Shards,
 };
 
 use crate::real_time::{stall_tolerant, unique_address};
@@ -43,10 +43,10 @@ impl ShardHost for EmptyHost {
     fn copy_cancel(&self, _: &ShardCopy) -> Result<()> {
         Ok(())
     }
-    fn unpark(&self, _: &[ShardRun]) -> Result<()> {
+    fn unpark(&self, _: &[ShardRange]) -> Result<()> {
         Ok(())
     }
-    fn drop_shards(&self, _: &str, _: &[ShardRun], _: u64) -> Result<()> {
+    fn drop_shards(&self, _: &str, _: &[ShardRange], _: u64) -> Result<()> {
         Ok(())
     }
     fn drop_group(&self, _: &str) -> Result<()> {
@@ -69,14 +69,14 @@ struct Cluster {
 
 impl Cluster {
     /// Starts the member, and defines 16 shards.
-    fn new(place: &Path, options: ShardOptions) -> Cluster {
+    fn new(data_dir: &Path, options: ShardOptions) -> Cluster {
         let address = unique_address();
         let mut config = stall_tolerant();
         for (name, value) in [
             ("node_id", "m"),
             ("listen", &address),
             ("peers", &format!("m={address}")),
-            ("data_dir", &place.to_string_lossy()),
+            ("data_dir", &data_dir.to_string_lossy()),
         ] {
             config.set(name, value).unwrap();
         }
@@ -85,7 +85,7 @@ impl Cluster {
         let operator = member.shards(None, &ShardOptions::default()).unwrap();
         operator.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).unwrap();
         // A busy machine may stall a server for longer than an ordinary lease.
-        let options = ShardOptions { office_ttl_ms: scaled_ms(30_000), ..options };
+        let options = ShardOptions { lease_ttl_ms: scaled_ms(30_000), ..options };
         Cluster { address, options, operator, _member: member }
     }
 
@@ -101,114 +101,118 @@ impl Cluster {
         (node, shards)
     }
 
-    fn order(&self, order: &str) {
-        wait_until(order, || {
-            self.operator.execute(ShardCommand::from_json(order).unwrap()).is_ok()
+    fn execute(&self, command: &str) {
+        wait_until(command, || {
+            self.operator.execute(ShardCommand::from_json(command).unwrap()).is_ok()
         });
     }
 
-    fn rows(&self, what: &str) -> Vec<Value> {
-        serde_json::from_str(&self.operator.ask(what, "", 0).unwrap()).unwrap()
+    fn rows(&self, query_name: &str) -> Vec<Value> {
+        serde_json::from_str(&self.operator.query(query_name, "", 0).unwrap()).unwrap()
     }
 
     /// Returns the number of groups that have a replica on `node`.
-    fn groups(&self, node: &str) -> usize {
+    fn group_count(&self, node: &str) -> usize {
         let rows = self.rows("nodes");
         let row = rows.iter().find(|row| row["name"] == node);
         row.map_or(0, |row| row["groups"].as_array().unwrap().len())
     }
 
-    fn leader_of(&self, shard: u32) -> Option<String> {
-        self.operator.location(shard).ok().map(|place| place.node)
+    fn primary_of(&self, shard: u32) -> Option<String> {
+        self.operator.locate(shard).ok().map(|location| location.node)
     }
 }
 
 #[test]
-fn members_of_nodes_that_leave_or_die_go_to_others() {
-    let place = tempfile::tempdir().unwrap();
+fn replicas_of_decommissioned_or_dead_nodes_are_replaced() {
+    let dir = tempfile::tempdir().unwrap();
     let options =
         ShardOptions { replace_after_ms: 500, balance_ms: 300, ..ShardOptions::default() };
-    let cluster = Cluster::new(place.path(), options);
+    let cluster = Cluster::new(dir.path(), options);
     let [one, _two, three] = ["s1", "s2", "s3"].map(|name| cluster.start(name));
-    cluster.order(r#"{"group":"g1","replicas":["s1","s2"],"shards":"0-7"}"#);
-    cluster.order(r#"{"group":"g2","replicas":["s2","s1"],"shards":"8-15"}"#);
+    cluster.execute(r#"{"group":"g1","replicas":["s1","s2"],"shards":"0-7"}"#);
+    cluster.execute(r#"{"group":"g2","replicas":["s2","s1"],"shards":"8-15"}"#);
     wait_until("both groups have primaries", || {
-        [0, 8].iter().all(|s| cluster.leader_of(*s).is_some())
+        [0, 8].iter().all(|s| cluster.primary_of(*s).is_some())
     });
 
-    let plan: Value =
-        serde_json::from_str(&cluster.operator.ask("plan", r#"{"decommission":["s2"]}"#, 0).unwrap())
-            .unwrap();
+    let plan: Value = serde_json::from_str(
+        &cluster.operator.query("plan", r#"{"decommission":["s2"]}"#, 0).unwrap(),
+    )
+    .unwrap();
     assert_eq!(plan["commands"].as_array().unwrap().len(), 2, "{plan}");
-    let plan = cluster.operator.ask("plan", r#"{"decommission":["s2","s3"]}"#, 0).unwrap();
+    let plan = cluster.operator.query("plan", r#"{"decommission":["s2","s3"]}"#, 0).unwrap();
     assert!(plan.contains("too few nodes remain for group g1"), "{plan}");
-    assert_eq!(cluster.groups("s2"), 2, "planning changes nothing");
+    assert_eq!(cluster.group_count("s2"), 2, "planning changes nothing");
 
-    cluster.order(r#"{"decommission":["s2"]}"#);
+    cluster.execute(r#"{"decommission":["s2"]}"#);
     cluster.operator.wait_node("s2", *LIMIT).unwrap();
-    assert!(cluster.rows("nodes").iter().any(|n| n["name"] == "s2" && n["state"] == "gone"));
-    assert_eq!((cluster.groups("s1"), cluster.groups("s3")), (2, 2));
+    assert!(
+        cluster.rows("nodes").iter().any(|n| n["name"] == "s2" && n["state"] == "decommissioned")
+    );
+    assert_eq!((cluster.group_count("s1"), cluster.group_count("s3")), (2, 2));
 
     let _four = cluster.start("s4");
     three.0.close(*LIMIT).unwrap();
-    wait_until("s4 replaces s3", || cluster.groups("s4") == 2);
-    wait_until("s3 has no replicas", || cluster.groups("s3") == 0);
+    wait_until("s4 replaces s3", || cluster.group_count("s4") == 2);
+    wait_until("s3 has no replicas", || cluster.group_count("s3") == 0);
 
     // Until now, s1 has issued the repair commands.
     let _five = cluster.start("s5");
     one.0.close(*LIMIT).unwrap();
-    wait_until("s5 replaces s1", || cluster.groups("s5") == 2);
-    wait_until("s1 has no replicas", || cluster.groups("s1") == 0);
+    wait_until("s5 replaces s1", || cluster.group_count("s5") == 2);
+    wait_until("s1 has no replicas", || cluster.group_count("s1") == 0);
     wait_until("all shards have primaries", || {
-        (0..16).all(|shard| cluster.leader_of(shard).is_some())
+        (0..16).all(|shard| cluster.primary_of(shard).is_some())
     });
 }
 
 #[test]
-fn newcomer_gets_shards_before_the_next_round() {
-    let place = tempfile::tempdir().unwrap();
+fn new_node_gets_shards_before_the_next_balance_round() {
+    let dir = tempfile::tempdir().unwrap();
     let options = ShardOptions { balance_ms: 3_600_000, ..ShardOptions::default() };
-    let cluster = Cluster::new(place.path(), options);
+    let cluster = Cluster::new(dir.path(), options);
     let _one = cluster.start("s1");
     for group in 0..4 {
         let shards = format!("{}-{}", 4 * group, 4 * group + 3);
-        cluster.order(&format!(r#"{{"group":"g{group}","replicas":["s1"],"shards":"{shards}"}}"#));
+        cluster
+            .execute(&format!(r#"{{"group":"g{group}","replicas":["s1"],"shards":"{shards}"}}"#));
     }
-    cluster.order(r#"{"balance":"on"}"#);
+    cluster.execute(r#"{"balance":"on"}"#);
     let _two = cluster.start("s2");
     wait_until("s2 is the primary of some shards", || {
-        (0..16).any(|shard| cluster.leader_of(shard).as_deref() == Some("s2"))
+        (0..16).any(|shard| cluster.primary_of(shard).as_deref() == Some("s2"))
     });
 }
 
 #[test]
-fn hot_shard_moves_by_itself() {
-    let place = tempfile::tempdir().unwrap();
+fn hot_shard_is_migrated_automatically() {
+    let dir = tempfile::tempdir().unwrap();
     let weights = LoadWeights { bytes: 0.0, requests: 1.0, cpu: 0.0, count: 0.0 };
     let options =
         ShardOptions { balance_ms: 200, balance_weights: weights, ..ShardOptions::default() };
-    let cluster = Cluster::new(place.path(), options);
+    let cluster = Cluster::new(dir.path(), options);
     let _servers = ["s1", "s2"].map(|name| cluster.start(name));
-    cluster.order(r#"{"group":"g1","replicas":["s1"],"shards":"0-7"}"#);
-    cluster.order(r#"{"group":"g2","replicas":["s2"],"shards":"8-15"}"#);
-    cluster.order(r#"{"balance":"on"}"#);
+    cluster.execute(r#"{"group":"g1","replicas":["s1"],"shards":"0-7"}"#);
+    cluster.execute(r#"{"group":"g2","replicas":["s2"],"shards":"8-15"}"#);
+    cluster.execute(r#"{"balance":"on"}"#);
     wait_until("the hot shards are separated", || {
-        let [first, second] = [0, 1].map(|shard| cluster.leader_of(shard));
+        let [first, second] = [0, 1].map(|shard| cluster.primary_of(shard));
         first.is_some() && second.is_some() && first != second
     });
 }
 
 #[test]
-fn load_is_spread_once_on_demand() {
-    let place = tempfile::tempdir().unwrap();
-    let cluster = Cluster::new(place.path(), ShardOptions::default());
+fn load_is_balanced_on_demand() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::new(dir.path(), ShardOptions::default());
     let _one = cluster.start("s1");
-    cluster.order(r#"{"group":"g1","replicas":["s1"]}"#);
-    cluster.order(r#"{"group":"g2","replicas":["s1"]}"#);
+    cluster.execute(r#"{"group":"g1","replicas":["s1"]}"#);
+    cluster.execute(r#"{"group":"g2","replicas":["s1"]}"#);
     wait_until("both groups have primaries", || {
         cluster.rows("groups").iter().all(|group| !group["primary"].is_null())
     });
-    cluster.order(r#"{"balance":"now"}"#);
+    cluster.execute(r#"{"balance":"now"}"#);
     wait_until("the shards are balanced", || {
         cluster.rows("groups").iter().all(|group| group["shards"] == 8)
     });

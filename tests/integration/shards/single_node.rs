@@ -7,7 +7,7 @@ use tenure::base::{Result, Status};
 use tenure::gate::{RouteDenial, Verdict};
 use tenure::node::Node;
 use tenure::node::shards::{
-    CopyProgress, ShardCommand, ShardCopy, ShardHost, ShardOptions, ShardRun, Shards,
+    CopyProgress, ShardCommand, ShardCopy, ShardHost, ShardOptions, ShardRange, Shards,
 };
 
 use crate::real_time::stall_tolerant;
@@ -15,23 +15,23 @@ use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
 /// A host without data that records its callbacks.
 #[derive(Default)]
-struct LoneHost {
+struct RecordingHost {
     calls: Mutex<Vec<String>>,
 }
 
-impl LoneHost {
-    fn note(&self, call: String) -> Result<()> {
+impl RecordingHost {
+    fn record(&self, call: String) -> Result<()> {
         self.calls.lock().unwrap().push(call);
         Ok(())
     }
 }
 
-impl ShardHost for LoneHost {
-    fn follow(&self, group: &str, leader: &str, _: &str, _: u64) -> Result<()> {
-        self.note(format!("follow {group} {leader}"))
+impl ShardHost for RecordingHost {
+    fn follow(&self, group: &str, primary: &str, _: &str, _: u64) -> Result<()> {
+        self.record(format!("follow {group} {primary}"))
     }
     fn lead(&self, group: &str, _: u64, _: Duration) -> Result<()> {
-        self.note(format!("lead {group}"))
+        self.record(format!("lead {group}"))
     }
     fn position(&self, _: &str) -> Result<u64> {
         Ok(7)
@@ -40,35 +40,35 @@ impl ShardHost for LoneHost {
         Ok(7)
     }
     fn copy_begin(&self, copy: &ShardCopy) -> Result<()> {
-        self.note(format!("copy {} to {}", copy.id, copy.to))
+        self.record(format!("copy {} to {}", copy.id, copy.to))
     }
     fn copy_poll(&self, _: &ShardCopy) -> Result<CopyProgress> {
         Ok(CopyProgress { done: 1, total: 1, lag: 0, reachable: true })
     }
     fn copy_finish(&self, _: &ShardCopy, position: u64, _: Duration) -> Result<()> {
-        self.note(format!("finish {position}"))
+        self.record(format!("finish {position}"))
     }
     fn copy_cancel(&self, _: &ShardCopy) -> Result<()> {
-        self.note("cancel".to_owned())
+        self.record("cancel".to_owned())
     }
-    fn unpark(&self, _: &[ShardRun]) -> Result<()> {
-        self.note("unpark".to_owned())
+    fn unpark(&self, _: &[ShardRange]) -> Result<()> {
+        self.record("unpark".to_owned())
     }
-    fn drop_shards(&self, group: &str, _: &[ShardRun], _: u64) -> Result<()> {
-        self.note(format!("drop from {group}"))
+    fn drop_shards(&self, group: &str, _: &[ShardRange], _: u64) -> Result<()> {
+        self.record(format!("drop from {group}"))
     }
     fn drop_group(&self, group: &str) -> Result<()> {
-        self.note(format!("drop {group}"))
+        self.record(format!("drop {group}"))
     }
 }
 
-fn open(host: &Arc<LoneHost>) -> (Node, Shards) {
+fn open(host: &Arc<RecordingHost>) -> (Node, Shards) {
     let mut config = stall_tolerant();
     config.set("node_id", "n1").unwrap();
     let node = Node::open(&config).unwrap();
     let options = ShardOptions {
         address: "n1:6379".into(),
-        office_ttl_ms: scaled_ms(30_000),
+        lease_ttl_ms: scaled_ms(30_000),
         ..ShardOptions::default()
     };
     let shards = node.shards(Some(host.clone()), &options).unwrap();
@@ -76,13 +76,13 @@ fn open(host: &Arc<LoneHost>) -> (Node, Shards) {
 }
 
 #[test]
-fn a_lone_node_keeps_two_groups_and_moves_shards_between_them() {
-    let host = Arc::new(LoneHost::default());
+fn single_node_migrates_shards_between_two_groups() {
+    let host = Arc::new(RecordingHost::default());
     let (node, shards) = open(&host);
     let routes = shards.routes().unwrap();
     assert!(matches!(routes.enter(3), Err(RouteDenial::Unknown)));
     shards.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).unwrap();
-    assert_eq!(shards.location(3).unwrap_err().status(), Status::Unavailable);
+    assert_eq!(shards.locate(3).unwrap_err().status(), Status::Unavailable);
     wait_until("the node is registered", || {
         shards
             .execute(
@@ -91,22 +91,26 @@ fn a_lone_node_keeps_two_groups_and_moves_shards_between_them() {
             )
             .ok()
     });
-    shards.execute(ShardCommand::from_json(r#"{"group":"g2","replicas":["n1"]}"#).unwrap()).unwrap();
+    shards
+        .execute(ShardCommand::from_json(r#"{"group":"g2","replicas":["n1"]}"#).unwrap())
+        .unwrap();
     let permit = wait_until("the group has a primary", || routes.enter(3).ok());
     assert!(permit.epoch() > 0);
-    permit.also(4).unwrap();
+    permit.extend(4).unwrap();
     assert_eq!(permit.finish(), Verdict::Held);
-    let location = wait_until("the primary is known", || shards.location(3).ok());
+    let location = wait_until("the primary is known", || shards.locate(3).ok());
     assert_eq!((location.group.as_str(), location.address.as_str()), ("g1", "n1:6379"));
     wait_until("the other group has a primary", || {
-        let groups = shards.ask("groups", "", 0).unwrap();
+        let groups = shards.query("groups", "", 0).unwrap();
         !groups.contains(r#""primary":null"#)
     });
     // The migration waits for the in-flight write before it transfers the shard.
     let before = routes.enter(3).unwrap();
     let old = before.epoch();
     let id = shards
-        .execute(ShardCommand::from_json(r#"{"migrate":"0-7","to":"g2","pause_ms":20000}"#).unwrap())
+        .execute(
+            ShardCommand::from_json(r#"{"migrate":"0-7","to":"g2","pause_ms":20000}"#).unwrap(),
+        )
         .unwrap();
     wait_until("the shard is fenced", || matches!(routes.enter(3), Err(RouteDenial::Frozen)));
     assert_eq!(routes.enter(8).unwrap().finish(), Verdict::Held, "other shards stay writable");
@@ -114,7 +118,7 @@ fn a_lone_node_keeps_two_groups_and_moves_shards_between_them() {
     shards.wait(id, *LIMIT).unwrap();
     let permit = wait_until("the new owner writes", || routes.enter(3).ok());
     assert_ne!(permit.epoch(), old);
-    assert!(matches!(permit.also(8), Err(RouteDenial::Away)), "another group");
+    assert!(matches!(permit.extend(8), Err(RouteDenial::Away)), "another group");
     drop(permit);
     let calls = host.calls.lock().unwrap().clone();
     let index = |call: &str| calls.iter().position(|c| c.starts_with(call)).unwrap();
@@ -125,19 +129,19 @@ fn a_lone_node_keeps_two_groups_and_moves_shards_between_them() {
 }
 
 #[test]
-fn orders_that_cannot_be_carried_out_say_why() {
-    let host = Arc::new(LoneHost::default());
+fn rejected_commands_report_the_reason() {
+    let host = Arc::new(RecordingHost::default());
     let (node, shards) = open(&host);
-    let refused =
-        |order: &str| shards.execute(ShardCommand::from_json(order).unwrap()).unwrap_err();
-    assert!(refused(r#"{"define":0}"#).message().contains("1..=1048576"));
+    let rejection =
+        |command: &str| shards.execute(ShardCommand::from_json(command).unwrap()).unwrap_err();
+    assert!(rejection(r#"{"define":0}"#).message().contains("between 1 and 1048576"));
     shards.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).unwrap();
-    assert_eq!(refused(r#"{"define":17}"#).status(), Status::Misuse);
-    assert!(refused(r#"{"migrate":"0-16","to":"g1"}"#).message().contains("group"));
-    assert!(refused(r#"{"evacuate":"x"}"#).message().contains("x is not registered"));
+    assert_eq!(rejection(r#"{"define":17}"#).status(), Status::Misuse);
+    assert!(rejection(r#"{"migrate":"0-16","to":"g1"}"#).message().contains("group"));
+    assert!(rejection(r#"{"evacuate":"x"}"#).message().contains("x is not registered"));
     let other = node.shards(Some(host.clone()), &ShardOptions::default());
     assert_eq!(other.unwrap_err().status(), Status::Misuse, "a node has one host");
     let reader = node.shards(None, &ShardOptions::default()).unwrap();
-    assert_eq!(reader.ask("ranges", "", 0).unwrap().matches("first").count(), 1);
+    assert_eq!(reader.query("ranges", "", 0).unwrap().matches("first").count(), 1);
     assert_eq!(reader.routes().unwrap_err().status(), Status::Misuse);
 }

@@ -69,7 +69,7 @@ def stuck(table):
 def test_a_renewal_that_hangs_costs_its_own_key_only(
     stuck,
 ):
-    with open_node(stuck, gate_leash=10.0) as node:
+    with open_node(stuck, gate_refresh_window=10.0) as node:
         told = []
         node.on_event(told.append)
         other = node.acquire("other", ttl=scaled(9.0))
@@ -204,10 +204,10 @@ def test_without_renewals_a_grant_ends_and_its_holder_is_told(table):
             grant.renew()
         grant.release()
         assert node.acquire("short", ttl=0.5, timeout=LIMIT).lost.wait(LIMIT)
-        assert node.status()["weaker_modes"] == [
-            "lock_service: no fencing, tokens are this process's own count",
-            "lock_service: no renewals, a grant ends after its ttl",
-            "lock_service: holder may be old",
+        assert node.status()["unsafe_options"] == [
+            "lock_service: no fencing, tokens come from a process-local counter",
+            "lock_service: no renewals, a grant expires after its TTL",
+            "lock_service: holder queries may be stale",
         ]
         assert node.status()["last_token"] == 0
 
@@ -223,7 +223,7 @@ def test_without_fencing_a_gate_holds_office_only_when_it_is_allowed(
         gate = node.gate()
         gate.hold("office")
         wait_until(gate.check)
-        assert "service_unfenced_gates=true" in node.status()["weaker_modes"]
+        assert "service_unfenced_gates=true" in node.status()["unsafe_options"]
 
 
 @pytest.mark.parametrize(
@@ -442,11 +442,11 @@ def test_what_a_native_service_answers_reaches_the_caller(plugin):
     with pytest.raises(tenure.errors.LimitError, match="the table is full"):
         service.try_acquire(b"fails", 5.0, 1.0)
     with pytest.raises(
-        tenure.errors.LockServiceError, match=r"12345, which is no status|thrown by the service"
+        tenure.errors.LockServiceError, match=r"unknown status 12345|thrown by the service"
     ):
         service.try_acquire(b"wrong", 5.0, 1.0)
-    assert service.status()["form"] == "plugged"
-    assert service.status()["weaker_modes"] == []
+    assert service.status()["engine"] == "lock_service"
+    assert service.status()["unsafe_options"] == []
     service.close()
 
 
@@ -472,9 +472,9 @@ def test_a_lock_with_four_methods_is_named_weaker(plugin):
     if not hasattr(plugin, "plugin_open_distributed"):
         pytest.skip("only the C++ header has the four-method adapter")
     service = NativeService(plugin, "n1", "plugin_open_distributed")
-    assert [mode.partition(",")[0] for mode in service.status()["weaker_modes"]] == [
+    assert [mode.partition(",")[0] for mode in service.status()["unsafe_options"]] == [
         "lock_service: no fencing",
         "lock_service: no renewals",
-        "lock_service: holder may be old",
+        "lock_service: holder queries may be stale",
     ]
     service.close()

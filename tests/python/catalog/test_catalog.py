@@ -150,7 +150,7 @@ def test_a_lease_keeps_its_version_and_hears_of_the_next(catalog):
 
 def test_unknown_kinds_are_refused(node, catalog):
     with (
-        pytest.raises(tenure.errors.UnsupportedError, match="n1 does not know"),
+        pytest.raises(tenure.errors.UnsupportedError, match="n1 does not support"),
         catalog.change() as new,
     ):
         new.create("trigger", "on_write")

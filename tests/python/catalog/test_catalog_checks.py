@@ -214,7 +214,7 @@ def test_a_member_without_a_catalog_asks_another_one(members):
         try:
             a.admin.execute("CREATE COLLECTION good AS ''")
         except tenure.UnavailableError as error:
-            return "no host could check the change" in str(error) and "(c: " in str(error)
+            return "no host could check it" in str(error) and "(c: " in str(error)
         raise AssertionError("it was not checked")
 
     wait_until(name_the_host, "the host that is missing")
@@ -228,8 +228,10 @@ def test_checks_that_never_return_are_named_and_hold_up_nobody(members):
             go_on.wait(10 * LIMIT)
 
     def attention():
-        items = node.admin.execute("SHOW ATTENTION").dicts()
-        return [item["title"] + item["text"] for item in items if item["id"] == "check_hangs"]
+        items = node.admin.execute("SHOW ALERTS").dicts()
+        return [
+            item["title"] + item["text"] for item in items if item["id"] == "catalog_check_hung"
+        ]
 
     (node,), _ = members("a", request_timeout=SHORT_TIMEOUT)
     node.wait_ready(timeout=LIMIT)
@@ -245,12 +247,12 @@ def test_checks_that_never_return_are_named_and_hold_up_nobody(members):
             wait_until(lambda: any(late in text for text in block_half_of_the_threads()))
             wait_until(lambda: create(node, "quick"), "others go on")
             (told,) = wait_until(attention, "operators see it")
-            assert told.startswith("The host on a does not finish a check")
+            assert told.startswith("A catalog check is hung on a")
             assert 'collection "stuck' in told
-            same = "(a: an earlier check of the same change hangs in its host)"
+            same = "(a: an earlier check of the same change is hung in the host)"
             wait_until(lambda: same in refusal(node, "stuck0"), "it is not checked twice")
             block_half_of_the_threads()
-            most = f"(a: {THREADS} checks of its host hang: end its process)"
+            most = f"(a: all {THREADS} check threads are hung; restart the host process)"
             wait_until(lambda: most in refusal(node, next(names)), "all threads are taken")
         finally:
             go_on.set()

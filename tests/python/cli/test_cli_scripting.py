@@ -163,7 +163,7 @@ def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
         at = ["--connect", ",".join(cluster.addresses)]
         well = run_until(lambda done: done.returncode == 0, "status", "--json", *ASK, *at)
         assert well.stderr == ""
-        assert [m["state"] for m in json.loads(well.stdout)["members"]] == ["answers"] * 3
+        assert [m["state"] for m in json.loads(well.stdout)["members"]] == ["healthy"] * 3
         killed, stopped = cluster.others(cluster.leader())
         cluster.kill(killed)
         # Status 69 means that an election is in progress.
@@ -171,21 +171,21 @@ def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
         states = {row["name"]: row["state"] for row in values(one.stdout)}
         assert (one.returncode, states.pop(f"n{killed}"), set(states.values())) == (
             1,
-            "silent",
-            {"answers"},
+            "unreachable",
+            {"healthy"},
         ), one.stderr
 
         def attention():
             shown = tenure_command("status", "--json", *ASK, *at).stdout
-            return [item["id"] for item in json.loads(shown)["attention"]]
+            return [item["id"] for item in json.loads(shown)["alerts"]]
 
-        wait_until(lambda: "none_may_fail" in attention(), "no other member may fail")
+        wait_until(lambda: "no_fault_tolerance" in attention(), "no other member may fail")
         cluster.stop(stopped)
         expected = {f"n{i}": i in (killed, stopped) for i in range(3)}
 
         def shows_both_unreachable(done):
             rows = re.findall(r"^(n\d)( .*)", done.stdout, re.MULTILINE)
-            unreachable = {name: " silent " in row for name, row in rows}
+            unreachable = {name: " unreachable " in row for name, row in rows}
             return done.returncode == 69 and unreachable == expected
 
         for verb in ("status", "members"):
@@ -198,7 +198,7 @@ def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
         none = tenure_command("status", "--json", *at)
         assert none.returncode == 69
         assert {(m["address"], m["state"]) for m in json.loads(none.stdout)["members"]} == {
-            (a, "silent") for a in cluster.addresses
+            (a, "unreachable") for a in cluster.addresses
         }
 
 

@@ -111,7 +111,7 @@ def test_keys_select_and_filter_views(terminal):
     terminal.press("\rm")
     terminal.wait("no members")
     terminal.press("/\r")
-    terminal.wait("n0 +127.*answers")
+    terminal.wait("n0 +127.*healthy")
     assert "\x1b[3" not in terminal.text, "colours were not wanted"
     terminal.resize(30, 5)
     terminal.press("g")

@@ -66,7 +66,7 @@ def test_a_client_does_what_a_node_does(tmp_path):
         got[0].release()
         assert waiting.result(LIMIT) > got[0].token
         status = client.status()
-        assert (status["form"], status["cluster"]["role"]) == ("client", "client")
+        assert (status["engine"], status["cluster"]["role"]) == ("client", "client")
         assert connected_to(client) in cluster.names
         wait_until(lambda: len(client.status()["cluster"]["members"]) == 3, "the members are known")
 
@@ -186,7 +186,7 @@ def test_a_client_holds_an_office(tmp_path):
         Cluster(tmp_path, 1, **PATIENT) as cluster,
         connected(cluster) as client,
         # The longest leash keeps the gate open while a busy machine runs no thread of the process.
-        client.gate("writes", leash=10.0) as gate,
+        client.gate("writes", refresh_window=10.0) as gate,
     ):
         gate.hold("office")
         wait_until(gate.check, "the gate opens")
@@ -406,7 +406,7 @@ def test_a_cluster_that_has_just_formed_is_shown_whole(tmp_path):
             tenure.connect(address, **PATIENT) as client,
         ):
             seen = wait_until(
-                lambda: [one for one in json.loads(client._open.survey(LIMIT)) if one["majority"]],
+                lambda: [one for one in json.loads(client._open.survey(LIMIT)) if one["quorum"]],
                 "a majority works",
             )
             assert [member["leader"] for member in seen[0]["members"]] == [True]

@@ -51,7 +51,7 @@ def test_three_processes_are_one_cluster(tmp_path):
         assert all(
             m["voter"] and m["leader"] == (m["name"] == view["leader"]) for m in view["members"]
         )
-        assert all(m.status()["form"] == "raft" for m in cluster)
+        assert all(m.status()["engine"] == "raft" for m in cluster)
 
         # A release on one member ends a wait on another.
         waiting = cluster[2].start("acquire", "k0")

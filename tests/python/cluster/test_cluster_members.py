@@ -183,7 +183,10 @@ def test_an_old_backup_is_refused_whoever_leads(tmp_path, taken):
         cluster.converged()
         if taken == "since its last start":
             # The ledger records how far the member has acknowledged the log, for later leaders.
-            wait_until(lambda: session.view()["marked"].get(f"n{behind}", 0) > 100, "that is noted")
+            wait_until(
+                lambda: session.view()["persisted_log_ends"].get(f"n{behind}", 0) > 100,
+                "that is noted",
+            )
         cluster.kill(behind)
         # The leader restarts too, so that only the ledger can know of the member's progress.
         cluster.kill(leader)
@@ -192,9 +195,7 @@ def test_an_old_backup_is_refused_whoever_leads(tmp_path, taken):
         copy(backup, cluster.where, f"n{behind}")
         old = cluster.restart(behind, wait=False)
         why = wait_for_rejection(old)
-        assert (
-            "older than the cluster has recorded" in why or "its data directory is a copy" in why
-        )
+        assert "older than the cluster has recorded" in why or "its data directory is a copy" in why
         assert wait_until(lambda: cluster[leader].holder("k"), "the others go on")["token"] == token
 
 
@@ -225,7 +226,9 @@ def test_two_clusters_of_one_name_refuse_each_other(tmp_path):
             stray = one.restart(1, wait=False)
             for member in (two[0], stray):
                 wait_until(
-                    lambda member=member: member.view()["net"]["refused"].get("Lineage", 0) > 0,
+                    lambda member=member: (
+                        member.view()["net"]["rejected"].get("Incarnation", 0) > 0
+                    ),
                     "it refuses",
                 )
             for member in (two[0], stray):

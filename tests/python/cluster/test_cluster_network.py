@@ -71,7 +71,7 @@ class Spaces(Cluster):
 def test_a_leader_that_is_cut_off_is_replaced_and_says_so(tmp_path: Path, network: Network) -> None:
     with Spaces(tmp_path, network, **FAIL_FAST) as cluster, cluster.client() as client:
         assert cluster[0].view()["net"]["security"] == "insecure"
-        assert any("insecure" in mode for mode in cluster[0].status()["weaker_modes"])
+        assert any("insecure" in mode for mode in cluster[0].status()["unsafe_options"])
         leader = cluster.leader()
         rest = cluster.others(leader)
         assert_held = hold_locks(cluster, client)

@@ -178,7 +178,7 @@ def test_single_member_with_a_full_disk_renews_but_rejects_new_locks(tmp_path: P
         wait_until(refused, "nothing new is taken on")
 
         def attention() -> list[str]:
-            return [item["id"] for item in client.admin.execute("SHOW ATTENTION").dicts()]
+            return [item["id"] for item in client.admin.execute("SHOW ALERTS").dicts()]
 
         wait_until(lambda: "disk_full" in attention(), "operators see it")
         given.release()

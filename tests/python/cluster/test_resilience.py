@@ -53,7 +53,7 @@ def proxied(tmp_path: Path) -> Iterator[tuple[tenure.Node, Proxy]]:
 
 
 def holding_gate(node: tenure.Node, ttl: float) -> tenure.Gate:
-    gate = node.gate("g", leash=10)
+    gate = node.gate("g", refresh_window=10)
     gate.hold(LEASE, ttl=ttl)
     return gate
 

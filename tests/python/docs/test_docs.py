@@ -29,7 +29,7 @@ def test_a_snippet_runs(program, text, tmp_path, request, monkeypatch):
         monkeypatch.setenv("TENURE_CONNECT", request.getfixturevalue("service").address)
     # A busy machine may stall for longer than a lease of 3 s or a gate's leash.
     text = text.replace("ttl=3.0", f"ttl={scaled(30.0)}")
-    text = text.replace('gate("writes")', 'gate("writes", leash=10)')
+    text = text.replace('gate("writes")', 'gate("writes", refresh_window=10)')
     ended = program(text, cwd=tmp_path)
     assert (ended.returncode, ended.stderr) == (0, "")
 
@@ -87,7 +87,7 @@ int main(int, char** argv) {
   if (command() != "+OK" || db.written != std::vector<uint64_t>{0, 0}) return 2;
   if (server->gate.state().value().passed != 1) return 2;
   const std::string never_granted = "-MASTERLEASE master lease never_granted";
-  if (!server->gate.set_mode("block-write") || command() != never_granted) return 3;
+  if (!server->gate.set_mode(tenure::GateMode::BlockWrite) || command() != never_granted) return 3;
   if (store(server->gate, db, Batch{}) != never_granted || db.written.size() != 2) return 4;
   tenure::Heartbeat beat{7, std::chrono::minutes(1), server->gate.next_nonce().value()};
   if (heartbeat(*server, false, beat)->accepted || server->gate.check()) return 5;
@@ -127,7 +127,7 @@ def test_the_guide_begins_with_a_program_that_works_and_its_write_path_refuses(p
     assert text.index("```cpp") < 400
     assert len([line for line in first.splitlines() if line]) <= 15
     # A slow disk or a busy machine may stall a gate for longer than its leash.
-    leash = '{"gate.leash_ms", "10000"}'
+    leash = '{"gate.refresh_window_ms", "10000"}'
     first = first.replace('gate("writes")', f'gate("writes", {{{leash}}})')
     mode = '{"gate.mode", "log-only"}'
     rest = [part.replace(mode, f"{mode}, {leash}") for part in rest]

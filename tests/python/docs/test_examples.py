@@ -21,7 +21,7 @@ def test_an_example_says_what_is_expected(example, tmp_path):
     # A busy machine may stall for longer than the gate's lease and leash, so both are longer.
     text = example.read_text().replace("ttl=0.5", f"ttl={scaled(5.0)}")
     script = tmp_path / example.name
-    script.write_text(text.replace('gate("writes")', 'gate("writes", leash=10)'))
+    script.write_text(text.replace('gate("writes")', 'gate("writes", refresh_window=10)'))
     ended = subprocess.run(
         [sys.executable, "-W", "error", script],
         capture_output=True,

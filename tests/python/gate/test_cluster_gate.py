@@ -18,7 +18,7 @@ def test_an_office_is_handed_to_a_node_of_choice_with_no_wait_out(tmp_path):
         first = wait_until(cluster[0].epoch, "n0 is in office")
         cluster[1].campaign("office", 600.0)
         wait_until(lambda: cluster[0].holder("office")["waiters"] == 1, "n1 waits")
-        with pytest.raises(tenure.UnavailableError, match="n2 does not wait"):
+        with pytest.raises(tenure.UnavailableError, match="n2 is not a candidate"):
             cluster[0].resign_to("n2")
         assert cluster[0].epoch() == first
         cluster[2].campaign("office", 600.0)
@@ -72,6 +72,6 @@ def test_promises_outlive_the_member_whose_granter_made_them(tmp_path):
         with pytest.raises(tenure.errors.TooEarlyError):
             asked("promote", "shard", "b")
         # The second granter renews the lease now.
-        epoch, ttl, nonce, holder, _ = asked("send", "shard", 600.0, gate.next_nonce())
+        epoch, ttl, nonce, holder, _ = asked("send", "shard", 300.0, gate.next_nonce())
         assert (epoch, holder) == (1, "a")
         assert gate.heartbeat(epoch, ttl=ttl, nonce=nonce).accepted

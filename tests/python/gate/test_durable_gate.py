@@ -30,7 +30,7 @@ def test_what_a_weaker_mode_lets_pass_has_no_epoch(mode: tenure.GateMode) -> Non
 
     With the last known epoch replicas would refuse it.
     """
-    with tenure.Node() as node, node.gate("writes", leash=10) as gate:
+    with tenure.Node() as node, node.gate("writes", refresh_window=10) as gate:
         assert gate.heartbeat(7, ttl=60, nonce=gate.next_nonce()).accepted
         with gate.write() as permit:
             assert permit.epoch == 7

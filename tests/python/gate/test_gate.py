@@ -100,7 +100,7 @@ def test_trust_receipt_is_a_named_weaker_mode(node):
     with node.gate("w", trust_receipt=True) as gate:
         assert gate.heartbeat(1, ttl=60.0).accepted
         assert gate.check()
-        assert any("trust_receipt" in mode for mode in node.status()["weaker_modes"])
+        assert any("trust_receipt" in mode for mode in node.status()["unsafe_options"])
 
 
 def test_epochs_never_go_back(gate):
@@ -271,7 +271,7 @@ def test_a_closed_gate_is_closed_for_good(node):
 
 
 def test_closing_the_node_closes_its_gates():
-    node = tenure.Node(gate_leash=10.0)
+    node = tenure.Node(gate_refresh_window=10.0)
     gate = node.gate()
     beat(gate)
     permit = gate.enter()
@@ -284,8 +284,8 @@ def test_closing_the_node_closes_its_gates():
     ("options", "error"),
     [
         ({"mode": "blok"}, tenure.InvalidArgumentError),
-        ({"leash": 0}, tenure.InvalidArgumentError),
-        ({"leash": float("nan")}, tenure.InvalidArgumentError),
+        ({"refresh_window": 0}, tenure.InvalidArgumentError),
+        ({"refresh_window": float("nan")}, tenure.InvalidArgumentError),
         ({"leesh": 1}, tenure.errors.UnknownOptionError),
         ({"session_ttl": 1}, tenure.errors.UnknownOptionError),
         ({"name": ""}, tenure.InvalidArgumentError),
@@ -336,7 +336,7 @@ def test_permits_are_counted_on_every_thread(gate):
 
 async def test_from_asyncio():
     async with (
-        tenure.aio.Node(node_id="n1", gate_leash=10.0) as node,
+        tenure.aio.Node(node_id="n1", gate_refresh_window=10.0) as node,
         await node.gate("w") as gate,
     ):
         assert not gate.check()
@@ -362,7 +362,7 @@ async def test_from_asyncio():
 
 async def test_an_office_is_handed_over_from_asyncio():
     async with (
-        tenure.aio.Node(node_id="n1", gate_leash=10.0) as node,
+        tenure.aio.Node(node_id="n1", gate_refresh_window=10.0) as node,
         await node.gate("w") as gate,
     ):
         await gate.hold("office")
@@ -401,7 +401,7 @@ def test_the_process_is_aborted_when_its_lease_ends_under_a_write(
         textwrap.dedent(f"""
         import time, tenure
         with tenure.Node() as node:
-            gate = node.gate("writes", on_expiry={on_expiry!r}, leash=10)
+            gate = node.gate("writes", on_expiry={on_expiry!r}, refresh_window=10)
             # Retry if the lease expires before it is accepted or before the write is admitted.
             while True:
                 try:
@@ -423,7 +423,7 @@ def test_the_process_is_aborted_when_its_lease_ends_under_a_write(
 def test_a_host_that_does_not_beat_loses_its_gate(
     node,
 ):
-    gate = node.gate("writes", beat_timeout_ms=200)
+    gate = node.gate("writes", watchdog_timeout_ms=200)
 
     def renewed():
         # On a busy machine the watchdog may time out between the ping and the heartbeat.
@@ -434,8 +434,8 @@ def test_a_host_that_does_not_beat_loses_its_gate(
     wait_until(lambda: not gate.check())
     with pytest.raises(tenure.DeniedError) as denied:
         gate.enter()
-    assert denied.value.reason == "host_silent"
-    assert gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce()).reason == "host_silent"
+    assert denied.value.reason == "watchdog_expired"
+    assert gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce()).reason == "watchdog_expired"
     wait_until(renewed)
 
 
@@ -446,7 +446,7 @@ def test_a_machine_that_was_restored_needs_a_higher_epoch(
     generation = tmp_path / "vmgenid"
     generation.write_bytes(b"one")
     with (
-        tenure.Node(vmgenid_path=generation, gate_leash=10.0) as node,
+        tenure.Node(vmgenid_path=generation, gate_refresh_window=10.0) as node,
         node.gate("writes") as gate,
     ):
         gate.heartbeat(4, ttl=60.0, nonce=gate.next_nonce())
@@ -476,7 +476,10 @@ def test_a_watchdog_is_fed_and_disarmed(
                 fed.extend(os.read(reader, 65536))
             return bytes(fed)
 
-        with tenure.Node() as node, node.gate("writes", watchdog=str(device), leash=4.0) as gate:
+        with (
+            tenure.Node() as node,
+            node.gate("writes", watchdog_device=str(device), refresh_window=4.0) as gate,
+        ):
             assert read() == b""
             gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce())
             wait_until(lambda: len(read()) >= 2)

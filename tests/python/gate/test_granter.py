@@ -80,10 +80,12 @@ def test_a_lease_without_a_nonce_is_reported():
         granter.promote("shard", "a")
         order = granter.heartbeat("shard", ttl=1.0)
         assert order.nonce is None
-        assert any("granter_trust_receipt" in mode for mode in controller.status()["weaker_modes"])
+        assert any(
+            "granter_trust_receipt" in mode for mode in controller.status()["unsafe_options"]
+        )
         with server.gate("master", trust_receipt=True) as gate:
             assert gate.heartbeat(order.epoch, ttl=order.ttl).accepted
-            assert any("trust_receipt" in mode for mode in server.status()["weaker_modes"])
+            assert any("trust_receipt" in mode for mode in server.status()["unsafe_options"])
 
 
 def test_asyncio():

@@ -22,7 +22,7 @@ PATIENT = {"session_ttl": 600.0, "request_timeout": LIMIT}
 SERVER = """
 import sys, time, tenure
 node = tenure.connect(sys.argv[1], node_id="frozen", session_ttl=600.0, request_timeout=30.0)
-gate = node.gate("slow", leash=10.0)
+gate = node.gate("slow", refresh_window=10.0)
 gate.hold("slow/office", ttl=600.0)
 while not gate.check():
     time.sleep(0.01)
@@ -50,7 +50,7 @@ class Server:
         self.node = tenure.connect(address, node_id=name, **PATIENT)
         self.told: list[tenure.Event] = []
         self.node.on_event(self.told.append)
-        self.gate = self.node.gate(office.partition("/")[0], leash=10.0)
+        self.gate = self.node.gate(office.partition("/")[0], refresh_window=10.0)
         self.gate.hold(office, ttl=600.0)
 
     def drained(self) -> float | None:
@@ -138,7 +138,7 @@ def test_switchover_without_a_candidate_keeps_the_holder(cluster, at):
         epoch = wait_until(lambda: alone.gate.check() and alone.gate.require(), "it is in office")
         refused = tenure_command("switchover", "lonely", *at)
         assert (refused.returncode, refused.stdout) == (1, "")
-        assert "nobody waits for lonely/office: alone keeps it" in refused.stderr
+        assert "it has no candidate; alone keeps the lease" in refused.stderr
         unknown = tenure_command("switchover", "no-such-gate", *at)
         assert unknown.returncode == 64
         assert "no-such-gate" in unknown.stderr
@@ -155,12 +155,12 @@ def test_resumed_holder_ignores_an_expired_switchover_command(cluster, at):
             wait_until(lambda: other.node.holder("slow/office").waiters == 1, "it waits")
             wrong = tenure_command("switchover", "slow", "--to", "nobody", *at)
             assert wrong.returncode == 64
-            assert "nobody does not wait for slow/office; candidates: other" in wrong.stderr
+            assert "nobody is not a candidate for slow/office; candidates: other" in wrong.stderr
             holder.signal(signal.SIGSTOP)
             wait_until(lambda: state_of(holder.process.pid) == "T", "it is stopped")
             late = tenure_command("switchover", "slow", "--timeout", "0.5", *at)
             assert late.returncode == 1
-            assert "the order is void" in late.stderr
+            assert "the command has expired" in late.stderr
             holder.signal(signal.SIGCONT)
             # The next order is carried out, and is the only one.
             done = other.node.admin.switchover("slow/office", timeout=2 * LIMIT)

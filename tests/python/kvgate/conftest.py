@@ -20,7 +20,7 @@ def start_server(tmp_path: Path) -> Iterator[StartServer]:
 
     def start(name: str = "a", tenure: Sequence[str] = (), **settings: str) -> Server:
         # A busy machine may run no thread of the process for a second.
-        member = ["gate.leash_ms=10000", *tenure]
+        member = ["gate.refresh_window_ms=10000", *tenure]
         server = Server(tmp_path / name, name, member, **settings)
         started.append(server)
         return server.start()

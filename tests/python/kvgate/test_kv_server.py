@@ -272,8 +272,8 @@ def test_bad_arguments(server: Server, arguments: tuple[object, ...], error: str
 
 def test_absurd_lease_and_version_do_not_lock_the_node(server: Server) -> None:
     with server.client() as client:
-        beat = server.heartbeat(epoch=1, ttl_ms=2**64 - 1)
-        assert beat.remaining_ms < 2**40
+        with pytest.raises(redis.ResponseError, match="ttl_max_ms"):
+            server.heartbeat(epoch=1, ttl_ms=2**64 - 1)
         with pytest.raises(redis.ResponseError, match="epoch"):
             server.heartbeat(epoch=2**64 - 1, ttl_ms=10_000)
         assert server.heartbeat(epoch=2, ttl_ms=LONG_TTL_MS).accepted

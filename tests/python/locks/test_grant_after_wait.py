@@ -153,7 +153,7 @@ if kind == "member":
     member |= {"peers": {"a": member["listen"]}, "request_timeout": 60.0}
 with tenure.Node(data_dir=data, take_over="keep", session_ttl=60.0, **member) as node:
     node.wait_ready(timeout=60)
-    gate = node.gate("g", leash=10)
+    gate = node.gate("g", refresh_window=10)
     gate.hold("office", ttl=60.0)
     grants = [*node.acquire_all(["x", "y"], ttl=60, timeout=60)]
     grants += [node.acquire("k", ttl=60, timeout=60), node.try_acquire("t", ttl=60)]
@@ -218,7 +218,7 @@ def test_losses_are_in_the_log_and_a_good_start_is_not(service, tmp_path: Path, 
             request_timeout=LIMIT,
         ) as member,
         tenure.connect(service.address, request_timeout=LIMIT) as client,
-        client.gate("g", leash=10) as gate,
+        client.gate("g", refresh_window=10) as gate,
     ):
         # The gate campaigns before the client has a connection.
         gate.hold("office")
@@ -240,8 +240,8 @@ def test_a_standby_knows_where_the_master_is(service) -> None:
     with (
         tenure.connect(service.address, node_id="one", request_timeout=LIMIT) as one,
         tenure.connect(service.address, node_id="two", request_timeout=LIMIT) as two,
-        one.gate("g", leash=10) as first,
-        two.gate("g", leash=10) as second,
+        one.gate("g", refresh_window=10) as first,
+        two.gate("g", refresh_window=10) as second,
     ):
         assert second.leader() is None
         first.hold("master", metadata=b"10.0.0.1:6379")

@@ -210,7 +210,7 @@ async def test_only_lock_requests_raise_lock_timeout(api, any_node):
                 with pytest.raises(tenure.LockTimeout) as raised:
                     await api(request(timeout))
                 assert raised.value.key == "k"
-    gate = await api(node.gate(start_open=True, leash=10))
+    gate = await api(node.gate(start_open=True, refresh_window=10))
     permit = gate.enter()
     with pytest.raises(TimeoutError) as raised:
         await api(gate.drain(timeout=0.01))

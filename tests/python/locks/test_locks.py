@@ -77,10 +77,10 @@ def test_a_timeout_says_who_holds_the_lock_and_what_to_do(member):
     ):
 
         def names_the_holder(call: Callable[[], object]) -> bool:
-            with pytest.raises(tenure.LockTimeout, match=r"^the lock .*not free in time") as late:
+            with pytest.raises(tenure.LockTimeout, match=r"^timed out waiting for lock") as late:
                 call()
             # A client waits for the name for 0.1 s at most.
-            text = f"a holds it under token {held.token}. Wait longer, or ask for it with `revoke`"
+            text = f"a holds it with token {held.token}; increase the timeout, or request"
             return text in str(late.value) and late.value.token == held.token
 
         for session in (other, client):
@@ -90,7 +90,7 @@ def test_a_timeout_says_who_holds_the_lock_and_what_to_do(member):
                     functools.partial(session.acquire_all, ["l", "k"], timeout=timeout),
                 ):
                     wait_until(functools.partial(names_the_holder, call), "it names the holder")
-        with pytest.raises(tenure.LockTimeout, match="this session holds it itself"):
+        with pytest.raises(tenure.LockTimeout, match="this session already holds it"):
             node.acquire("k", timeout=0)
 
 
@@ -342,9 +342,9 @@ BAD_ARGUMENTS = [
     ({"ttl": True}, TypeError, "ttl"),
     ({"mode": "exclusiv"}, tenure.InvalidArgumentError, "mode"),
     ({"mode": "semaphore"}, tenure.InvalidArgumentError, "limit"),
-    ({"mode": "semaphore", "limit": 0}, tenure.InvalidArgumentError, "permits"),
-    ({"mode": "semaphore", "limit": 2, "units": 3}, tenure.InvalidArgumentError, "permits"),
-    ({"mode": "semaphore", "limit": 2, "units": 0}, tenure.InvalidArgumentError, "permits"),
+    ({"mode": "semaphore", "limit": 0}, tenure.InvalidArgumentError, "units"),
+    ({"mode": "semaphore", "limit": 2, "units": 3}, tenure.InvalidArgumentError, "units"),
+    ({"mode": "semaphore", "limit": 2, "units": 0}, tenure.InvalidArgumentError, "units"),
     ({"mode": "semaphore", "limit": -1}, tenure.InvalidArgumentError, "limit"),
     ({"mode": "semaphore", "limit": 2**32}, tenure.InvalidArgumentError, "limit"),
     ({"limit": 3}, tenure.InvalidArgumentError, "mode"),

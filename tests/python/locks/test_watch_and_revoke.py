@@ -136,7 +136,7 @@ def test_a_local_read_says_how_old_it_is(node):
         assert local.holder.token == grant.token
         # A node without other replicas has no newer state elsewhere.
         assert local.age == 0.0 or (node.status()["cluster"] and local.age < LIMIT)
-        assert (local.applied > 0) == (node.status()["form"] != "memory")
+        assert (local.applied > 0) == (node.status()["engine"] != "memory")
     wait_until(lambda: node.holder_local("k").holder is None)
 
 
@@ -189,7 +189,7 @@ def test_a_holder_is_asked_and_may_keep_the_lock(node):
     assert other.revoke("nobody") == 0
     assert other.revoke("k", token=grant.token + 1) == 0
     grant.release()
-    with pytest.raises(tenure.InvalidArgumentError, match="why"):
+    with pytest.raises(tenure.InvalidArgumentError, match="reason"):
         other.revoke("k", "x" * 257)
     with pytest.raises(tenure.InvalidArgumentError, match="force_after"):
         other.revoke("k", force_after=100_000)

@@ -52,7 +52,7 @@ def test_killed_holder_produces_one_event_with_the_reason(cluster, at):
     shown = tenure_command("events", *ASK, *at)
     assert shown.returncode == 0, shown.stderr
     (line,) = [line for line in shown.stdout.splitlines() if "backup/upload" in line]
-    assert f"worker-4 lost the lock backup/upload, token {token}: its process was not" in line
+    assert f"worker-4 lost the lock backup/upload, token {token}: its session expired" in line
 
     def on_status_page():
         events = json.loads(cluster[0].ops("/status?cluster")["body"])["events"]

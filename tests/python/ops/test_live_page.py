@@ -29,17 +29,17 @@ def test_headline_tracks_member_failures(tmp_path: Path) -> None:
         assert grant.held
         browser.get(f"http://{address}/")
         browser.wait("#locks", HOSTILE)
-        browser.wait("#shards h3", "Shard 0-7 moves from g1 to g2")
+        browser.wait("#shards h3", "Shard 0-7 migrating from g1 to g2")
         assert browser.execute_script("return document.images.length") == 0
         leader = cluster.leader()
         first = cluster.others(leader)[0]
         cluster.kill(first)
-        browser.wait(".attention h2", f"n{first} does not answer")
-        browser.wait("h1", "Writes go on.")
+        browser.wait(".alerts h2", f"n{first} is unreachable")
+        browser.wait("h1", "Serving writes.")
         cluster.kill(leader)
-        browser.wait("h1", "No majority. Gated writes have stopped.")
-        browser.wait("#members", "1 of 3 answer")
+        browser.wait("h1", "No quorum. Gated writes have stopped.")
+        browser.wait("#members", "1 of 3 healthy")
         assert browser.complaints() == []
         # Without a quorum, the clients would use up their close timeouts.
         cluster.restart(leader)
-        browser.wait("h1", "Writes go on.")
+        browser.wait("h1", "Serving writes.")

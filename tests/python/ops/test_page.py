@@ -21,10 +21,10 @@ pytestmark = pytest.mark.suite("browser")
 AXE = Path(sys.prefix) / "axe-core.js"
 """Checks of accessibility: https://github.com/dequelabs/axe-core."""
 HOSTILE = "<img src=x onerror=\"document.title='run'\">" + "x" * 150
-SILENCE = "This server does not answer."
+SILENCE = "This server is unreachable."
 
 OPEN_FIRST_ROWS = """
-for (const row of document.querySelectorAll("tr:first-child .opener")) row.click();
+for (const row of document.querySelectorAll("tr:first-child .expander")) row.click();
 """
 WIDTH = "return document.documentElement.scrollWidth"
 WITHOUT_EACH_FIELD = r"""
@@ -137,10 +137,10 @@ def test_names_are_text_and_no_request_leaves_the_origin(
     status = server.statuses["trouble"]
     lock = {**status["locks"][0], "key": HOSTILE, "holder": HOSTILE, "metadata": HOSTILE}
     status["locks"] = [lock]
-    status["attention"][0]["title"] = HOSTILE
+    status["alerts"][0]["title"] = HOSTILE
     show(browser, server, "trouble")
     assert browser.text("#locks").count(HOSTILE) == 3
-    browser.wait(".attention h2", HOSTILE)
+    browser.wait(".alerts h2", HOSTILE)
     assert browser.execute_script("return document.images.length") == 0
     assert browser.execute_script(WIDTH) == 1280, "long names are broken into lines"
     asked = browser.requests()
@@ -153,10 +153,10 @@ def test_a_silent_server_is_called_silent(browser: Browser, server: StatusServer
     show(browser, server, "fair-weather")
     fall_silent(browser, server)
     browser.wait("title", f"■ orders: {SILENCE}")
-    browser.wait("#gates", "may be over")
+    browser.wait("#gates", "may have expired")
     assert "open" not in browser.text("#gates tbody")
     server.silent = False
-    browser.wait("title", "● orders: All is well.")
+    browser.wait("title", "● orders: Healthy.")
 
 
 def test_any_field_may_be_missing(browser: Browser, server: StatusServer) -> None:
@@ -177,13 +177,13 @@ def test_a_token_is_asked_for(browser: Browser, server: StatusServer) -> None:
 
     server.token = "right"
     browser.get(f"{server.url}/fair-weather/")
-    browser.wait("h1", "This server wants its token")
+    browser.wait("h1", "This server requires a token")
     give("wrong")
-    browser.wait(".door", "does not take")
+    browser.wait(".login", "Invalid token")
     give("right")
-    browser.wait("h1", "All is well.")
+    browser.wait("h1", "Healthy.")
     browser.refresh()
-    browser.wait("h1", "All is well.")
+    browser.wait("h1", "Healthy.")
     assert browser.execute_script("return localStorage.length") == 0
     browser.execute_script("sessionStorage.clear()")
 
@@ -199,7 +199,7 @@ def test_a_search_finds_what_the_status_leaves_out(browser: Browser, server: Sta
 
 def test_a_command_is_copied_and_its_row_closes(browser: Browser, server: StatusServer) -> None:
     show(browser, server, "fair-weather")
-    row = browser.find_element("css selector", "#locks .opener")
+    row = browser.find_element("css selector", "#locks .expander")
     row.click()
     browser.wait("#locks .more code", "tenure locks --force-release=schema/orders")
     browser.find_element("css selector", "#locks .more .command button").click()
@@ -215,7 +215,7 @@ def test_a_command_is_safe_to_paste(browser: Browser, server: StatusServer) -> N
     quoted = browser.execute_async_script(
         """
         const [names, done] = arguments;
-        import(new URL("words.js", location)).then(({ quoted }) => done(names.map(quoted)));
+        import(new URL("format.js", location)).then(({ quoted }) => done(names.map(quoted)));
         """,
         names,
     )

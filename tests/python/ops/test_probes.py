@@ -22,7 +22,7 @@ from waiting import LIMIT, scaled, wait_until
 
 TOKEN = "0123456789abcdef"
 AUTHORIZED = {"Authorization": f"Bearer {TOKEN}"}
-PATIENT = {"gate_leash": 10.0, "session_ttl": scaled(600.0), "request_timeout": LIMIT}
+PATIENT = {"gate_refresh_window": 10.0, "session_ttl": scaled(600.0), "request_timeout": LIMIT}
 """Settings of servers that lose no office while the machine is busy. A successor that had to wait
 for the end of a lease would fail the test."""
 DRAIN = f"/health/drain?timeout={LIMIT:.0f}"
@@ -89,8 +89,8 @@ def test_members_stay_live_and_are_ready_only_with_a_quorum(tmp_path):
         cluster.stop(leads)
         wait_until(lambda: are(503, [follows]), "the last one is not ready")
         address = cluster.ops[f"n{follows}"]
-        wait_until(lambda: ask(address, "/healthz").body.startswith("no_majority: "))
-        wait_until(lambda: are(200, [follows], "/health/ready?majority=any"))
+        wait_until(lambda: ask(address, "/healthz").body.startswith("no_quorum: "))
+        wait_until(lambda: are(200, [follows], "/health/ready?quorum=any"))
         cluster.cont(leads)
         wait_until(lambda: are(200, left), "both are ready")
 
@@ -239,11 +239,11 @@ def test_drain_reports_remaining_work_and_can_be_undone(token_file):
         with gate.write():
             left = node.ops("/health/drain?timeout=0", "POST", AUTHORIZED)
             assert (left.status, gate.check()) == (503, False)
-            assert left.body.startswith("left:\ngate g: 1 writes are still in flight\n")
+            assert left.body.startswith("remaining:\ngate g: 1 writes are still in flight\n")
             assert node.ops("/health/drain", "DELETE", AUTHORIZED).status == 200
             assert gate.check()
         lines = node.ops(DRAIN, "POST", AUTHORIZED).body.splitlines()
-        assert lines == ["drained", "locks that the program itself has to release: 1"]
+        assert lines == ["drained", "locks that the application must release: 1"]
         assert lock.held
         assert node.holder("office") is None
         assert node.ops("/health/drain", "DELETE", AUTHORIZED).status == 200
@@ -299,13 +299,13 @@ def test_drained_or_decommissioned_server_is_not_ready(tmp_path):
         wait_until(lambda: says("draining: "), "it is drained")
         shards.restore("s2")
         wait_until(lambda: says("ready"), "it is ready again")
-        shards.execute(leave=["s2"])
+        shards.execute(decommission=["s2"])
         wait_until(lambda: says("decommissioned: "), "it leaves")
 
 
 def test_gate_probe_fails_for_an_open_gate_without_a_lease():
     """Weaker modes let writes in, and no load balancer should send them."""
-    with tenure.Node(gate_leash=10.0) as node:
+    with tenure.Node(gate_refresh_window=10.0) as node:
         gate = node.gate("a/b", start_open=True)
         assert gate.check()
         assert node.ops("/health/gate/a/b").status == 503
@@ -359,8 +359,8 @@ def test_an_address_that_is_taken_is_tried_again():
     address = free_address()
 
     def unanswered(node: tenure.Node) -> list[str]:
-        items = json.loads(node.ops("/status").body)["attention"]
-        return [item["text"] for item in items if item["id"] == "probes_unanswered"]
+        items = json.loads(node.ops("/status").body)["alerts"]
+        return [item["text"] for item in items if item["id"] == "ops_listen_failed"]
 
     with (
         tenure.Node(node_id="old", ops_listen=address) as old,

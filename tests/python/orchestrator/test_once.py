@@ -44,7 +44,7 @@ def test_a_tick_is_an_instant(node):
         (TICK + timedelta(milliseconds=1), later.token)
     ]
     assert node.job_ticks("other") == []
-    with pytest.raises(tenure.InvalidArgumentError, match="no time zone"):
+    with pytest.raises(tenure.InvalidArgumentError, match="unknown time zone"):
         node.once("report", datetime(2026, 3, 1))
     with pytest.raises(tenure.InvalidArgumentError, match="ahead of this node's clock"):
         node.once("report", 1000 * TICK.timestamp())

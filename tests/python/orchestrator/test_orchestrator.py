@@ -109,7 +109,7 @@ def test_handlers_run_on_threads_of_their_own_and_fail_alone():
         async def later(task):
             seen["later"] = task.idempotency_key
 
-        orch.schedule("s", ["good", "bad", "later"], scope="singleton", width=0)
+        orch.schedule("s", ["good", "bad", "later"], scope="singleton", max_parallel_tasks=0)
         run = orch.run_now("s", params={"n": 1})
         line = wait_until(lambda: (orch.run(run) or {}).get("state") == "failed" and orch.run(run))
         assert line["reason"] == "bad: SystemExit: no"
@@ -158,20 +158,20 @@ def test_a_run_that_does_not_stop_is_fenced_off_and_somebody_is_told(caplog):
         assert started.wait(LIMIT)
         orch.cancel(run)
         wait_until(lambda: orch.run(run)["state"] == "stuck")
-        assert orch.run(run)["reason"] == "told to stop (cancelled), and did not within the grace"
+        assert orch.run(run)["reason"] == "did not stop within the grace period (cancelled)"
         # The log, the counts and the health report the run that does not stop.
         wait_until(
             lambda: [
                 r
                 for r in caplog.records
-                if "a handler does not stop" in r.getMessage() and r.levelno == logging.ERROR
+                if "a handler did not stop" in r.getMessage() and r.levelno == logging.ERROR
             ]
         )
         assert orch.status()["counts"]["stuck"] == 1
         wait_until(lambda: orch.health()["running"] == 0)
         assert orch.health() == {
             "status": "degraded",
-            "reasons": ["1 runs did not stop when told"],
+            "reasons": ["1 runs did not stop within the grace period"],
             "running": 0,
         }
         go.set()
@@ -202,7 +202,7 @@ def test_a_checkpoint_has_at_most_64_kib_and_any_bytes():
             if task.try_number == 1:
                 task.save_checkpoint(bytes(range(256)) * 256)
                 with pytest.raises(
-                    tenure.InvalidArgumentError, match="65537 bytes are above 65536"
+                    tenure.InvalidArgumentError, match="65537 bytes exceeds the limit of 65536"
                 ):
                     task.save_checkpoint(b"x" * 65_537)
                 raise RuntimeError("again")

@@ -77,9 +77,7 @@ def test_a_gate_that_hangs_has_said_no():
         assert hung.wait(LIMIT)
         # Nothing waits for the gate that hangs: the status and the next attempt are answered.
         assert orch.status()["running"] == 1
-        wait_until(
-            lambda: orch.run(run)["reason"] == "a gate has not answered in time", "it is put off"
-        )
+        wait_until(lambda: orch.run(run)["reason"] == "a precondition timed out", "it is put off")
         wait_until(lambda: orch.run(run)["state"] == "succeeded", "it runs")
         assert ran == [2]
         let.set()
@@ -93,7 +91,7 @@ def test_each_shard_runs_once_a_tick_and_a_topology_that_fails_leaves_the_former
         orch.schedule("s", "work", scope={"each_shard": {}}, every=60)
         sim.run(minutes=3)
         assert ran == []
-        assert "this node has no topology" in str(orch.health()["reasons"])
+        assert "no topology callback is set" in str(orch.health()["reasons"])
 
         def topology(schedule_id):
             assert schedule_id == "s"

@@ -55,11 +55,11 @@ def test_an_equal_definition_keeps_its_revision():
         ({"cron": " "}, "^cron: is empty"),
         ({"zone": ""}, "^zone: is empty"),
         ({"every": 0}, "^every: 0 is no period"),
-        ({"cron": "*/90 * * * *"}, "steps over all 60 minutes"),
+        ({"cron": "*/90 * * * *"}, "exceeds the range of 60 minutes"),
         ({"misfire": "run_all"}, '^misfire: "run_all" takes a number: {"run_all": 3}'),
         ({"misfire": "runonce"}, 'did you mean "run_once"'),
         ({"overlap": "queue"}, 'is none of "skip", {"buffer": 3}, "cancel_other", {"allow": 3}'),
-        ({"on_close": "stop"}, '"cancel", "finish", "checkpoint"'),
+        ({"on_window_close": "stop"}, '"cancel", "finish", "checkpoint"'),
         ({"placement": "least-loaded"}, 'did you mean "least_loaded"'),
         ({"scope": "singelton"}, 'did you mean "singleton"'),
         ({"window": [("01:00", "02:00")]}, 'no such field; did you mean "windows"'),
@@ -83,9 +83,9 @@ def test_what_is_mistyped_is_refused_with_what_is_allowed(given, said):
 @pytest.mark.parametrize(
     ("labels", "said"),
     [
-        ({"the rack": "7"}, '^labels: "the rack" is not 1 to 128 printable ASCII'),
-        ({"rack": "7" * 129}, "^labels: 129 bytes, at most 128"),
-        ({str(i): "" for i in range(65)}, "^labels: 65 of them, at most 64"),
+        ({"the rack": "7"}, '^labels: "the rack" must be 1 to 128 printable ASCII'),
+        ({"rack": "7" * 129}, "^labels: 129 bytes exceeds the limit of 128"),
+        ({str(i): "" for i in range(65)}, "^labels: 65 items exceeds the limit of 64"),
     ],
     ids=["name", "value", "number"],
 )
@@ -124,13 +124,13 @@ def test_a_schedule_that_nobody_can_do_says_so(caplog):
             orch.put_themis({"id": "themis", "name": "T", "tasks": ["vacum"], "frequency": "daily"})
             wait_until(lambda: all(word in caplog.text for word in ("vacuumm", "vacum;")))
         run = orch.run_now("s", force=True)
-        why = 'no worker can do vacuumm; did you mean "vacuum"?'
+        why = 'no worker has a handler for vacuumm; did you mean "vacuum"?'
         assert (orch.run(run)["state"], orch.run(run)["reason"]) == ("due", why)
         health = orch.health()
         assert health["status"] == "degraded"
         assert f"schedule s: {why}" in health["reasons"]
         assert any(
-            reason.startswith("schedule themis: no worker can do vacum;")
+            reason.startswith("schedule themis: no worker has a handler for vacum;")
             for reason in health["reasons"]
         )
         orch.remove("themis")

@@ -206,7 +206,7 @@ def test_a_lock_alone_runs_ticks_several_times_and_says_that_it_is_weak():
         def lock_only(i, offset):
             orch = nodes[i].orchestrator(ramp_up=0, lock_only=True, wall_offset=offset)
             orch.set_distributed_lock(Plain(table, f"n{i}"))
-            assert any("lock_only" in mode for mode in orch.status()["weaker_modes"])
+            assert any("lock_only" in mode for mode in orch.status()["unsafe_options"])
             assert orch.health()["status"] == "degraded"
             return orch
 

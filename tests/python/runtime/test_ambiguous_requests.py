@@ -27,7 +27,7 @@ THEMIS = '"id": "s", "tasks": ["t"]'
 # For each kind of request: its text, and the field that the error must name.
 REQUESTS = {
     "shard_command": [
-        ('{"define": 16, "drain": "x"}', "drain"),
+        ('{"define": 16, "evacuate": "x"}', "evacuate"),
         ('{"define": 16, "to": "g1"}', "to"),
         ('{"define": 16, "colour": 1}', "colour"),
         ('{"balance": "now", "rev": 7}', "rev"),
@@ -35,7 +35,7 @@ REQUESTS = {
     ],
     "shard_options": [
         ('{"colour": 1}', "colour"),
-        ('{"room": 1, "room": 2}', "room"),
+        ('{"max_groups": 1, "max_groups": 2}', "max_groups"),
         ('{"labels": {"zone": "a", "zone": "b"}}', "zone"),
     ],
     "orchestrator_options": [
@@ -45,7 +45,7 @@ REQUESTS = {
     "run_options": [('{"colour": 1}', "colour"), ('{"key": "a", "key": "b"}', "key")],
     "schedule": [
         (f'{{{SCHEDULE}, "colour": 1}}', "colour"),
-        (f'{{{SCHEDULE}, "width": 1, "width": 2}}', "width"),
+        (f'{{{SCHEDULE}, "max_parallel_tasks": 1, "max_parallel_tasks": 2}}', "max_parallel_tasks"),
         (f'{{{SCHEDULE}, "throttle": {{"colour": 1}}}}', "colour"),
         (f'{{{SCHEDULE}, "budgets": {{"disk": 1, "disk": 2}}}}', "disk"),
         (f'{{{SCHEDULE}, "overlap": {{"buffer": 1, "allow": 2}}}}', "overlap"),
@@ -57,7 +57,7 @@ REQUESTS = {
         (f'{{{THEMIS}, "task_dependencies": {{"t": []}}}}', "task_dependencies"),
     ],
     "schedule_statement": [('{"id": "other", "tasks": [{"kind": "t"}]}', "id")],
-    "shard_keywords": [('{"move": "1", "to": "g", "pause": 1, "pause_ms": 5}', "pause_ms")],
+    "shard_keywords": [('{"migrate": "1", "to": "g", "pause": 1, "pause_ms": 5}', "pause_ms")],
     "schedule_keywords": [('{"every": 1, "every_ms": 5}', "every_ms"), ('{"id": "other"}', "id")],
     "url": [
         ("GET /status?clutser", "clutser"),

@@ -22,7 +22,7 @@ def held(tmp_path_factory):
         tenure.Node() as node,
         node.session("s") as session,
         node.lock("k") as grant,
-        node.gate("w", start_open=True, leash=10) as gate,
+        node.gate("w", start_open=True, refresh_window=10) as gate,
         gate.enter() as permit,
         node.watch("k") as watch,
         node.election("e") as leadership,

@@ -67,7 +67,7 @@ CALLS = [
     "granter.resign()",
     "orch.run_now('s')",
     "orch.status()",
-    "shards.execute(drain='c')",
+    "shards.execute(evacuate='c')",
     "grant.renew()",
     "grant.release()",
     "other.release_all()",
@@ -108,7 +108,7 @@ os.chdir(sys.argv[1])
 with open(os.open("token", os.O_CREAT | os.O_WRONLY, 0o600), "w") as token:
     token.write("x" * 16)
 listen = {"listen": sys.argv[2], "peers": {"a": sys.argv[2]}, "data_dir": "a"}
-node = tenure.Node(node_id="a", ops_token_file="token", gate_leash=10.0, **listen, **PATIENT)
+node = tenure.Node(node_id="a", ops_token_file="token", gate_refresh_window=10.0, **listen, **PATIENT)
 node.wait_ready(timeout=60)
 gate = node.gate("g")
 gate.hold("office", ttl=600)

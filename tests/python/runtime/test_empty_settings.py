@@ -52,7 +52,7 @@ def test_connect_reads_the_environment(service, monkeypatch):
     monkeypatch.setenv("TENURE_CONNECT", service.address)
     with tenure.connect() as client:
         client.wait_ready(timeout=LIMIT)
-        assert client.status()["form"] == "client"
+        assert client.status()["engine"] == "client"
 
 
 @pytest.mark.parametrize(
@@ -61,7 +61,7 @@ def test_connect_reads_the_environment(service, monkeypatch):
         ({"datadir": "/x"}, "data_dir"),
         ({"nodeid": "a"}, "node_id"),
         ({"sesion_ttl": 5}, "session_ttl"),
-        ({"gate_laesh": 1}, "gate_leash"),
+        ({"gate_refersh_window": 1}, "gate_refresh_window"),
     ],
 )
 def test_a_misspelt_setting_names_the_right_one(given, meant):
@@ -72,5 +72,5 @@ def test_a_misspelt_setting_names_the_right_one(given, meant):
 
 def test_a_misspelt_setting_of_a_gate(node):
     """A misspelt setting of a gate is refused with the most similar name."""
-    with pytest.raises(tenure.errors.UnknownOptionError, match="did you mean 'leash'"):
-        node.gate("w", leach=1)
+    with pytest.raises(tenure.errors.UnknownOptionError, match="did you mean 'refresh_window'"):
+        node.gate("w", refresh_windwo=1)

@@ -44,7 +44,7 @@ INTERRUPTED = """
 node = tenure.Node()
 other = node.session("other")
 held = other.acquire("k")
-gate = node.gate("w", leash=10); gate.heartbeat(1, ttl=60, nonce=gate.next_nonce())
+gate = node.gate("w", refresh_window=10); gate.heartbeat(1, ttl=60, nonce=gate.next_nonce())
 permit = gate.enter()
 def tell():
     while node.holder("k").waiters == 0 and WAITS: time.sleep(0.001)
@@ -190,7 +190,7 @@ n.on_event(lambda e: (n.close(), done.set()))
 g = n.acquire('k'); n.force_release('k'); assert done.wait(60)
 """,
     "an open gate": """
-n = tenure.Node(gate_start_open=True, gate_leash=10); gate = n.gate('w'); p = gate.enter()
+n = tenure.Node(gate_start_open=True, gate_refresh_window=10); gate = n.gate('w'); p = gate.enter()
 """,
 }
 
@@ -361,7 +361,7 @@ def test_log_records_reach_logging(program):
     assert told.returncode == 0, told.stderr
     lines = told.stdout.splitlines()
     assert any(
-        line.startswith("INFO tenure.") and "open under epoch 1" in line and "w" in line
+        line.startswith("INFO tenure.") and "open with epoch 1" in line and "w" in line
         for line in lines
     ), lines
     assert any(line.startswith("WARNING tenure.") and "superseded" in line for line in lines), lines

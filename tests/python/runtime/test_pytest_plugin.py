@@ -73,7 +73,7 @@ def test_cluster_fixture_is_what_connect_finds(project):
 async def test_gate_loses_its_lease(is_async, source):
     api = Api(is_async)
     node = await api.node()
-    gate = await api(node.gate(leash=10))
+    gate = await api(node.gate(refresh_window=10))
     with pytest.raises(tenure.NotHolderError):
         lose_lease(gate)
     for epoch in (10, 20):

@@ -267,7 +267,7 @@ def run(where: Path, seconds: float, connections: int, seed: int) -> dict[str, A
             kept.release()
             refused: dict[str, int] = {}
             for member in cluster:
-                for why, count in member.view()["net"]["refused"].items():
+                for why, count in member.view()["net"]["rejected"].items():
                     refused[why] = refused.get(why, 0) + count
     assert sent.value > 0, "nothing hostile was sent"
     assert most <= MEMORY, f"{most} bytes resident"

@@ -29,7 +29,7 @@ def test_members_and_clients_talk_tls(tmp_path: Path) -> None:
         view = cluster[0].view()["net"]
         assert view["security"] == "tls"
         assert 29 * 86400 < view["certificate_expires_s"] <= 30 * 86400
-        assert cluster[0].status()["weaker_modes"] == []
+        assert cluster[0].status()["unsafe_options"] == []
         with connected(cluster, node_id="web", **cluster.authority.client("web")) as client:
             with client.lock("k") as grant:
                 assert cluster[1].holder("k")["token"] == grant.token
@@ -82,7 +82,7 @@ def test_strangers_are_not_let_in(tmp_path: Path) -> None:
         stranger = Authority(tmp_path / "stranger")
 
         def refused() -> int:
-            return sum(sum(member.view()["net"]["refused"].values()) for member in cluster)
+            return sum(sum(member.view()["net"]["rejected"].values()) for member in cluster)
 
         for files in ({}, stranger.client("web")):
             before = refused()
@@ -149,4 +149,4 @@ def test_plain_text_beyond_loopback_has_to_be_asked_for_by_name(tmp_path: Path) 
     with tenure.Node(**settings, insecure=True) as node:
         node.wait_ready(timeout=LIMIT)
         assert node.status()["cluster"]["net"]["security"] == "insecure"
-        assert any(mode.startswith("insecure=true") for mode in node.status()["weaker_modes"])
+        assert any(mode.startswith("insecure=true") for mode in node.status()["unsafe_options"])

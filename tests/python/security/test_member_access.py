@@ -109,7 +109,7 @@ def test_non_member_may_only_request_to_join(tmp_path: Path) -> None:
             before["leader"],
             1,
         )
-        assert after["net"]["refused"]["not_member"] >= len(questions)
+        assert after["net"]["rejected"]["not_member"] >= len(questions)
         cluster[0].acquire("k", timeout=LIMIT)
 
 
@@ -127,7 +127,7 @@ def test_names_of_the_library_are_reserved(tmp_path: Path) -> None:
     ):
         mallory.call(wire.ask_run(wire.request(0, wire.open_session(5, "m"))))
         session = mallory.sessions()["m"]
-        assert b"keeps for itself" in mallory.call(
+        assert b"reserved prefix" in mallory.call(
             wire.ask_run(wire.request(session, wire.acquire("tenure/x")))
         )
 
@@ -168,7 +168,7 @@ def test_a_secret_keeps_the_machines_other_users_out(tmp_path: Path) -> None:
                 stranger.acquire("k", timeout=1)
         with tenure.connect(cluster[0].address, secret_file=str(other)):
             wait_until(
-                lambda: cluster[0].view()["net"]["refused"].get("Secret", 0) > 0,
+                lambda: cluster[0].view()["net"]["rejected"].get("Secret", 0) > 0,
                 "another secret is refused",
             )
     other.chmod(0o644)
@@ -196,7 +196,7 @@ def test_a_revoked_certificate_counts_no_more(tmp_path: Path) -> None:
                 try:
                     client.acquire("k", timeout=1).release()
                 except (tenure.UnavailableError, tenure.OperationTimeout):
-                    return cluster[0].view()["net"]["refused"].get("Certificate", 0) > 0
+                    return cluster[0].view()["net"]["rejected"].get("Certificate", 0) > 0
                 return False
 
             wait_until(is_out, "the client is refused")
@@ -291,7 +291,7 @@ def test_unread_responses_are_bounded_across_clients(tmp_path: Path) -> None:
             with contextlib.suppress(OSError):
                 for _ in range(20):
                     greedy[-1].send(wire.ask_many_locks("lock-"))
-            return cluster[0].view()["net"]["refused"].get("Busy", 0) > 0
+            return cluster[0].view()["net"]["rejected"].get("Busy", 0) > 0
 
         wait_until(is_closed_after_another_client, "some of them are closed")
         assert memory(cluster[0].process.pid) < before + 100_000_000

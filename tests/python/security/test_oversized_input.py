@@ -98,7 +98,7 @@ def test_snapshot_holds_many_schedules_of_maximum_size(tmp_path):
             wait_until(lambda: orch.get("s35"), "it answers")["definition"]["tasks"][62]["name"]
             == "t62"
         )
-        with pytest.raises(tenure.InvalidArgumentError, match="at most 1000000"):
+        with pytest.raises(tenure.InvalidArgumentError, match="limit of 1000000"):
             orch.schedule(
                 "more", [{**task, "params": "p" * 16_000} for task in tasks], scope="singleton"
             )

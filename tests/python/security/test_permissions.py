@@ -30,9 +30,9 @@ reader*   x      read
 locker*   x      lock
 revoker   x      revoke
 planner   x      schedule
-operator  *      operate
+operator  *      admin
 auditor   *      read
-ops       *      read,revoke schedule operate
+ops       *      read,revoke schedule admin
 """
 
 
@@ -113,7 +113,7 @@ OPERATIONS: dict[str, dict[str, Callable[[tenure.Node], object]]] = {
         "orchestrator.unpause": orchestrator(lambda o: o.unpause("x")),
         "orchestrator.remove": orchestrator(lambda o: o.remove("x")),
     },
-    "operate": {
+    "admin": {
         "transfer_leader": lambda c: c.admin.transfer_leader("nobody"),
         "remove_member": lambda c: c.admin.remove_member("nobody"),
         "join_token_create": lambda c: c.admin.join_token_create("new"),
@@ -150,11 +150,11 @@ def is_forbidden(call: Callable[[tenure.Node], object], client: tenure.Node) -> 
         ("locker-1", {"read", "lock"}),
         ("revoker", {"read", "revoke"}),
         ("planner", {"read", "schedule"}),
-        ("operator", {"operate", "see the rights"}),
+        ("operator", {"admin", "see the rights"}),
         ("auditor", {"read", "read everything", "see the rights"}),
         (
             "ops",
-            {"read", "read everything", "see the rights", "revoke", "schedule", "operate"},
+            {"read", "read everything", "see the rights", "revoke", "schedule", "admin"},
         ),
     ],
 )
@@ -194,9 +194,9 @@ def test_a_right_extends_to_its_names_only(rights: Sealed) -> None:
 def test_a_client_without_rights_learns_of_it_at_once(rights: Sealed) -> None:
     """Its calls say what is wrong, and succeed once it has a right."""
     with connect(rights, "stranger") as client:
-        with pytest.raises(tenure.ForbiddenError, match="stranger has no rights"):
+        with pytest.raises(tenure.ForbiddenError, match="stranger has no permissions"):
             client.wait_ready(timeout=LIMIT)
-        with pytest.raises(tenure.ForbiddenError, match="stranger has no rights"):
+        with pytest.raises(tenure.ForbiddenError, match="stranger has no permissions"):
             client.try_acquire("x")
         set_rights(rights, RIGHTS + "stranger x lock")
 
@@ -214,10 +214,10 @@ def test_what_is_held_can_be_kept_and_given_back(rights: Sealed) -> None:
     with connect(rights, "locker-1") as client, connect(rights, "locker-2") as heir:
         kept = client.acquire("x/kept", ttl=scaled(60.0), renew="manual", timeout=LIMIT)
         other = client.acquire("x/other", ttl=scaled(60.0), timeout=LIMIT)
-        gate = client.gate("gate", leash=10.0)
+        gate = client.gate("gate", refresh_window=10.0)
         gate.hold("x/office", ttl=scaled(60.0))
         wait_until(gate.check, "it is in office")
-        next_gate = heir.gate("gate", leash=10.0)
+        next_gate = heir.gate("gate", refresh_window=10.0)
         next_gate.hold("x/office", ttl=scaled(60.0))
         wait_until(lambda: len(heir.contenders("x/office").waiters) == 1, "the other one waits")
         set_rights(rights, RIGHTS.replace("locker*", "locker-2"))
@@ -237,7 +237,7 @@ def test_what_is_held_can_be_kept_and_given_back(rights: Sealed) -> None:
 def test_an_office_is_handed_over_by_clients(rights: Sealed) -> None:
     """A client with the right to lock hands its office to another one."""
     with connect(rights, "locker-1") as client, connect(rights, "locker-2") as heir:
-        gates = [each.gate("gate", leash=10.0) for each in (client, heir)]
+        gates = [each.gate("gate", refresh_window=10.0) for each in (client, heir)]
         gates[0].hold("x/office", ttl=scaled(60.0))
         wait_until(gates[0].check, "it is in office")
         gates[1].hold("x/office", ttl=scaled(60.0))
@@ -249,11 +249,11 @@ def test_an_office_is_handed_over_by_clients(rights: Sealed) -> None:
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("web * read", "nobody could change them again"),
-        ("ops * operate\nweb x/ loc", "line 2: .*did you mean .*lock"),
-        ("ops * operate\nweb", "line 2: says nothing of names"),
-        ("ops x/ operate", "concerns the cluster as a whole"),
-        ("ops * operate\nweb share 0%", "0% is not in"),
+        ("web * read", "no client could change the ACL"),
+        ("ops * admin\nweb x/ loc", "line 2: .*did you mean .*lock"),
+        ("ops * admin\nweb", "line 2: missing prefix"),
+        ("ops x/ admin", "applies to the whole cluster"),
+        ("ops * admin\nweb quota 0%", "0% is not between"),
     ],
 )
 def test_a_bad_text_changes_nothing(rights: Sealed, text: str, why: str) -> None:
@@ -266,7 +266,7 @@ def test_a_bad_text_changes_nothing(rights: Sealed, text: str, why: str) -> None
 
 def test_a_member_can_always_change_the_rights(rights: Sealed) -> None:
     """Members have all rights, also if the only client that may operate does not exist."""
-    set_rights(rights, "typo * operate")
+    set_rights(rights, "typo * admin")
     with connect(rights, "ops") as ops, pytest.raises(tenure.ForbiddenError):
         ops.admin.set_acl(RIGHTS)
     rights[1].admin.set_acl(RIGHTS)
@@ -284,26 +284,26 @@ def test_a_client_uses_its_own_name(rights: Sealed) -> None:
 
 def test_the_status_says_whether_there_are_rights(cluster: Sealed) -> None:
     """A member knows whether rights apply. A client would have to ask, so it says nothing."""
-    assert {member.status()["rights"] for member in cluster} == {"all"}
-    set_rights(cluster, "batch share 20%")
-    assert {member.status()["rights"] for member in cluster} == {"all"}
+    assert {member.status()["acl"] for member in cluster} == {"all"}
+    set_rights(cluster, "batch quota 20%")
+    assert {member.status()["acl"] for member in cluster} == {"all"}
     set_rights(cluster, RIGHTS)
-    assert {member.status()["rights"] for member in cluster} == {"by name"}
+    assert {member.status()["acl"] for member in cluster} == {"by name"}
     with connect(cluster, "reader-1") as client:
         client.wait_ready(timeout=LIMIT)
-        assert "rights" not in client.status()
+        assert "acl" not in client.status()
     set_rights(cluster, "")
 
 
 async def test_asyncio(rights: Sealed) -> None:
     """The methods of asyncio nodes."""
-    text = RIGHTS + "asyncio * read operate"
+    text = RIGHTS + "asyncio * read admin"
     set_rights(rights, text)
     given = {**PATIENT, **rights.authority.client("asyncio")}
     async with tenure.aio.connect(rights.addresses, node_id="asyncio", **given) as client:
         await client.wait_ready(timeout=LIMIT)
-        await client.admin.set_acl(text + "\nasyncio share 50%")
-        assert await client.admin.acl() == text + "\nasyncio share 50%"
+        await client.admin.set_acl(text + "\nasyncio quota 50%")
+        assert await client.admin.acl() == text + "\nasyncio quota 50%"
         assert tenure.types.ClientUsage("asyncio", 1, 0) in await client.admin.client_usage()
 
 
@@ -353,7 +353,7 @@ def test_a_watch_ends_if_it_may_not_go_on(rights: Sealed) -> None:
         first = watch.next(timeout=LIMIT)
         assert first is not None
         assert not first.held
-        set_rights(rights, "ops * operate")
+        set_rights(rights, "ops * admin")
         asked = wait_until(
             lambda: client.status()["cluster"]["connected_to"], "it has a connection"
         )
@@ -370,7 +370,7 @@ def test_rights_survive_a_restart_of_all_members(cluster: Sealed) -> None:
     cluster.restart_all()
     for member in cluster:
         assert wait_until(member.admin.acl, "it answers") == RIGHTS
-        assert member.status()["rights"] == "by name"
+        assert member.status()["acl"] == "by name"
         with (
             connect(cluster, "reader-1", member.address) as reader,
             pytest.raises(tenure.ForbiddenError),
@@ -396,30 +396,34 @@ def test_a_member_that_joins_lets_nobody_in(tmp_path: Path) -> None:
             futures.ThreadPoolExecutor(1) as thread,
         ):
             wait_until(lambda: client.status()["cluster"]["connected_to"], "it is connected")
-            change = thread.submit(client.admin.set_acl, "* * read lock operate")
+            change = thread.submit(client.admin.set_acl, "* * read lock admin")
             cluster.cont(0)
             assert isinstance(change.exception(2 * LIMIT), tenure.Error)
             joiner.wait_ready(timeout=LIMIT)
             with pytest.raises(tenure.ForbiddenError):
-                client.admin.set_acl("* * read lock operate")
+                client.admin.set_acl("* * read lock admin")
         assert cluster[0].admin.acl() == RIGHTS
 
 
 def test_a_member_has_rights_from_the_start(tmp_path: Path) -> None:
     """The rights in a member's file count while the cluster has none."""
     file = tmp_path / "rights"
-    file.write_text("ops * operate lock\nweb web/ lock\n")
-    with Sealed(tmp_path, 1, rights=str(file), **PATIENT) as cluster:
-        assert (cluster[0].status()["rights"], cluster[0].admin.acl()) == ("by name", "")
+    file.write_text("ops * admin lock\nweb web/ lock\n")
+    with Sealed(tmp_path, 1, acl_file=str(file), **PATIENT) as cluster:
+        assert (cluster[0].status()["acl"], cluster[0].admin.acl()) == ("by name", "")
         with connect(cluster, "web") as web:
             web.acquire("web/1", timeout=LIMIT).release()
             with pytest.raises(tenure.ForbiddenError):
                 web.acquire("other")
             with connect(cluster, "ops") as ops:
-                ops.admin.set_acl("ops * operate\nweb * lock")
+                ops.admin.set_acl("ops * admin\nweb * lock")
             web.acquire("other", timeout=LIMIT).release()
         cluster.kill(0)
-        for text, why in (("web * fly", "line 1"), ("# nothing\n", "no line"), (None, "No such")):
+        for text, why in (
+            ("web * fly", "line 1"),
+            ("# nothing\n", "no ACL entries"),
+            (None, "No such"),
+        ):
             file.unlink(missing_ok=True)
             if text is not None:
                 file.write_text(text)
@@ -434,7 +438,7 @@ def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
     """One client uses its whole share of everything. Another one and the members go on."""
     limits = {"max_sessions": 1000, "max_locks": 1000, "max_connections": 1000}
     with Sealed(tmp_path, 1, **limits, **PATIENT) as cluster:
-        cluster[0].admin.set_acl("greedy share 1%")
+        cluster[0].admin.set_acl("greedy quota 1%")
         files = cluster.authority.client("greedy")
         with contextlib.ExitStack() as ending:
             greedy = ending.enter_context(connect(cluster, "greedy"))
@@ -463,7 +467,7 @@ def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
             for more, what in ((open_session, "max_sessions"), (take_lock, "max_locks")):
                 with pytest.raises(
                     tenure.errors.LimitError,
-                    match=f"{what}: client greedy has 10 of its share of 10",
+                    match=f"{what}: client greedy is using 10 of its quota of 10",
                 ):
                     for _ in range(20):
                         more()
@@ -475,7 +479,7 @@ def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
                         again.wait_ready(timeout=1)
                     return False
 
-                with pytest.raises(tenure.errors.LimitError, match="its share of 10"):
+                with pytest.raises(tenure.errors.LimitError, match="its quota of 10"):
                     wait_until(learns, "another process of it learns of the share")
             assert 5 <= connections() <= 10
 

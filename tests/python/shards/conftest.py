@@ -19,12 +19,12 @@ LEDGER_SETTINGS = {
     "request_timeout_ms": str(scaled_ms(30_000)),
 }
 NODE_SETTINGS = [
-    "gate.leash_ms=10000",  # the maximum
+    "gate.refresh_window_ms=10000",  # the maximum
     f"session_ttl_ms={scaled_ms(10_000)}",
     f"request_timeout_ms={scaled_ms(30_000)}",
 ]
 SERVER_SETTINGS = {
-    "shards_options": json.dumps({"office_ttl_ms": scaled_ms(6_000), "lag_ms": scaled_ms(3_000)}),
+    "shards_options": json.dumps({"lease_ttl_ms": scaled_ms(6_000), "lag_ms": scaled_ms(3_000)}),
     "replica_ack_timeout_ms": str(scaled_ms(20_000)),
     "shards_wait_ms": str(scaled_ms(60_000)),
 }

@@ -61,7 +61,7 @@ def routed_hosts(
     directory: Path, count: int, lease_ms: int
 ) -> Iterator[tuple[ElasticCluster, list[RoutedHost]]]:
     """Starts a group of three servers, and ``count`` hosts that know its leader and all peers."""
-    node_settings = {**GOSSIP, "session_ttl_ms": lease_ms, "gate.leash_ms": 10_000}
+    node_settings = {**GOSSIP, "session_ttl_ms": lease_ms, "gate.refresh_window_ms": 10_000}
     with contextlib.ExitStack() as stack:
         ledger = stack.enter_context(Ledger(directory / "ledger", **GOSSIP))
         cluster = stack.enter_context(
@@ -69,7 +69,7 @@ def routed_hosts(
                 directory / "servers",
                 ledger.addresses,
                 [f"{name}={value}" for name, value in node_settings.items()],
-                shards_options=json.dumps({"office_ttl_ms": lease_ms, "lag_ms": scaled_ms(3_000)}),
+                shards_options=json.dumps({"lease_ttl_ms": lease_ms, "lag_ms": scaled_ms(3_000)}),
                 replica_ack_timeout_ms=str(scaled_ms(20_000)),
                 shards_wait_ms=str(scaled_ms(60_000)),
             )
@@ -92,7 +92,7 @@ def test_a_killed_leader_is_passed_over_before_its_lease_ends(tmp_path):
         killed.kill()
         wait_until(lambda: all(host.leader() != killed.name for host in hosts), "the hint")
         # The operator does not gossip, so it reports the lease that the ledger has recorded.
-        assert cluster.group("g")["leader"] == killed.name
+        assert cluster.group("g")["primary"] == killed.name
 
 
 @pytest.mark.suite("slow")

@@ -48,13 +48,13 @@ def database(tmp_path: Path) -> Iterator[ElasticCluster]:
     settings = {
         "indexes": "yes",
         "shards_options": json.dumps(
-            {"office_ttl_ms": scaled_ms(6_000), "lag_ms": scaled_ms(3_000)}
+            {"lease_ttl_ms": scaled_ms(6_000), "lag_ms": scaled_ms(3_000)}
         ),
         "replica_ack_timeout_ms": str(scaled_ms(20_000)),
         "shards_wait_ms": str(scaled_ms(60_000)),
     }
     node_settings = [
-        "gate.leash_ms=10000",
+        "gate.refresh_window_ms=10000",
         f"session_ttl_ms={scaled_ms(6_000)}",
         f"request_timeout_ms={scaled_ms(30_000)}",
     ]

@@ -30,7 +30,7 @@ def one_group(where, names, **options):
         shards = db[names[0]].shards
         shards.define()
         wait_until(lambda: len(shards.nodes()) == len(names), "all servers are known")
-        shards.execute(group="g1", members=names, min_in_sync=1, shards="0-16383")
+        shards.execute(group="g1", replicas=names, min_in_sync=1, shards="0-16383")
         wait_until(lambda: in_sync(shards, "g1") == set(names), "all are in sync")
         wait_until(lambda: leaders(shards)["g1"], "it is led")
         yield db
@@ -48,14 +48,14 @@ def test_all_groups_of_a_stopped_server_fail_over(tmp_path):
         wait_until(lambda: len(shards.nodes()) == 2, "both servers are known")
 
         def make(shard):
-            members = {"members": ["s1", "s2"], "min_in_sync": 1}
+            members = {"replicas": ["s1", "s2"], "min_in_sync": 1}
             shards.execute(group=f"g{shard}", shards=str(shard), **members)
 
         with concurrent.futures.ThreadPoolExecutor(16) as pool:
             list(pool.map(make, range(GROUPS)))
 
         def synced():
-            return all(m["in_sync"] for group in shards.groups() for m in group["members"])
+            return all(m["in_sync"] for group in shards.groups() for m in group["replicas"])
 
         wait_until(synced, "all are in sync")
         shards.evacuate("s2", timeout=LIMIT)
@@ -85,7 +85,7 @@ def test_two_leaves_at_once_second_refused(tmp_path):
         def leave(name):
             ready.wait(LIMIT)
             try:
-                return db[name].shards.execute(leave=[name])
+                return db[name].shards.execute(decommission=[name])
             except tenure.errors.UnsafeError as error:
                 return str(error)
 
@@ -93,7 +93,7 @@ def test_two_leaves_at_once_second_refused(tmp_path):
         with db.lock, concurrent.futures.ThreadPoolExecutor(2) as pool:
             answers = list(pool.map(leave, ["s1", "s2"]))
         (refused,) = [answer for answer in answers if isinstance(answer, str)]
-        assert "other nodes are leaving" in refused
+        assert "other nodes are being decommissioned" in refused
         leaving = "s2" if answers[0] == refused else "s1"
         shards.wait_node(leaving, timeout=LIMIT)
         # The copy of the table on s1 may not have had the other node's command yet.

@@ -85,7 +85,7 @@ def test_a_frozen_shard_stops_no_other(elastic: ElasticCluster) -> None:
     [
         pytest.param("copy", marks=pytest.mark.suite("faults")),
         "fence",
-        pytest.param("clean", marks=pytest.mark.suite("faults")),
+        pytest.param("cleanup", marks=pytest.mark.suite("faults")),
     ],
 )
 def test_source_leader_killed_in_each_step(
@@ -95,7 +95,7 @@ def test_source_leader_killed_in_each_step(
 
 
 @pytest.mark.suite("faults")
-@pytest.mark.parametrize("step", ["copy", "fence", "clean"])
+@pytest.mark.parametrize("step", ["copy", "fence", "cleanup"])
 def test_target_leader_killed_in_each_step(
     elastic: ElasticCluster, load: list[Counters], step: str
 ) -> None:
@@ -128,7 +128,7 @@ def test_ledger_leader_killed_in_the_pause(
 
 def test_shard_returns_before_its_clean_up(elastic: ElasticCluster) -> None:
     with Counters(elastic, "{" + MOVED + "}", 20) as moved:
-        with elastic.held_in("clean", str(SLOT)) as move:
+        with elastic.held_in("cleanup", str(SLOT)) as move:
             source = elastic.row(move)["from"]
             back = elastic.move(str(SLOT), source)
         elastic.finish(move)

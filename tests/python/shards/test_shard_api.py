@@ -119,11 +119,11 @@ def test_shards_move_under_load_without_a_lost_write(db):
     moving = f"0-{HALF}"
     with Writers(db, names) as writers:
         writers.all_go_on()
-        move = shards.execute(move=moving, to="g2")
+        move = shards.execute(migrate=moving, to="g2")
         assert move > 0
         shards.wait(move, timeout=LIMIT)
         writers.all_go_on()
-        back = shards.execute(move=moving, to="g1")
+        back = shards.execute(migrate=moving, to="g1")
         shards.wait(back, timeout=LIMIT)
         writers.all_go_on()
     assert {name: db.get(name) for name in names} == writers.written
@@ -147,11 +147,11 @@ def test_a_drained_server_leads_nothing_until_it_is_undrained(db):
         shards.evacuate(first, timeout=LIMIT)
         wait_until(lambda: shards.locate(name).node == other, "the other one leads")
         writers.all_go_on()
-        with pytest.raises(tenure.OperationTimeout, match="leads group g1"):
+        with pytest.raises(tenure.OperationTimeout, match="primary of group g1"):
             shards.evacuate(other, timeout=0.1)
         shards.restore(other)
         shards.restore(first)
-        shards.execute(lead=first, group="g1")
+        shards.execute(primary=first, group="g1")
         wait_until(lambda: leaders(shards)["g1"] == first, "it leads again")
         writers.all_go_on()
     assert db.get(name) == writers.written[name]
@@ -168,15 +168,15 @@ def test_a_server_leaves_and_its_place_goes_to_another(db):
         db.stop("s1")
         writers.all_go_on()
     assert db.get(name) == writers.written[name]
-    assert "s1" not in {m["node"] for group in shards.groups() for m in group["members"]}
+    assert "s1" not in {m["node"] for group in shards.groups() for m in group["replicas"]}
 
 
 def test_leave_refused_names_the_groups(db):
     shards = db["s1"].shards
     with pytest.raises(tenure.errors.UnsafeError, match=r"g1.*g2|g2.*g1"):
         shards.decommission(["s1", "s2", "s3"])
-    assert "g1" in " ".join(shards.plan(leave=["s1", "s2", "s3"])["forbidden"])
-    assert shards.plan(leave=["s1"])["forbidden"] == []
+    assert "g1" in " ".join(shards.plan(decommission=["s1", "s2", "s3"])["rejections"])
+    assert shards.plan(decommission=["s1"])["rejections"] == []
     assert {node["state"] for node in shards.nodes()} == {"active"}
 
 
@@ -185,10 +185,10 @@ def test_orders_that_are_wrong_are_named(db):
     with pytest.raises(tenure.InvalidArgumentError, match="moove"):
         shards.execute(moove="1", to="g1")
     with pytest.raises(tenure.InvalidArgumentError, match="group"):
-        shards.execute(move="1", to="g9")
+        shards.execute(migrate="1", to="g9")
     with pytest.raises(tenure.MisuseError, match="16384"):
         shards.define(17)
-    with pytest.raises(tenure.MisuseError, match="host already"):
+    with pytest.raises(tenure.MisuseError, match="already has a shard host"):
         db["s1"].node.shards(db["s1"])
     with pytest.raises(tenure.InvalidArgumentError, match="colour"):
         db["s1"].node.shards(colour=1)
@@ -214,13 +214,13 @@ def test_groups_are_the_targets_of_schedules_for_each_shard():
     ran = []
     with (
         tenure.Node(node_id="solo") as node,
-        node.shards(LoneServer(), address="here:1", office_ttl=scaled(10.0)) as shards,
+        node.shards(LoneServer(), address="here:1", lease_ttl=scaled(10.0)) as shards,
         node.orchestrator(ramp_up=0) as orch,
     ):
         shards.define(16)
         wait_until(shards.nodes, "it is known")
         for group, slots in (("g1", "0-7"), ("g2", "8-15")):
-            shards.execute(group=group, members=["solo"], shards=slots)
+            shards.execute(group=group, replicas=["solo"], shards=slots)
         orch.task("compact")(lambda task: ran.append(task.target))
         orch.schedule("s", "compact", scope={"each_shard": {}}, every=1)
         wait_until(lambda: set(ran) == {"g1", "g2"}, "both groups are looked after")
@@ -265,11 +265,11 @@ async def test_a_host_of_coroutines():
 
 
 async def _served_by_coroutines(host):
-    async with tenure.aio.Node(node_id="solo", gate_leash=10.0) as node:
-        shards = await node.shards(host, address="here:1", office_ttl=scaled(10.0))
+    async with tenure.aio.Node(node_id="solo", gate_refresh_window=10.0) as node:
+        shards = await node.shards(host, address="here:1", lease_ttl=scaled(10.0))
         await shards.define(16)
         await wait_until_async(node._sync.shards().nodes, "the registration")
-        await shards.execute(group="g", members=["solo"], size=1, min_in_sync=1, shards="0-15")
+        await shards.execute(group="g", replicas=["solo"], size=1, min_in_sync=1, shards="0-15")
         with await entered(shards, 3) as permit:
             assert permit.epoch == (await shards.locate(3)).epoch
         assert host.called[:2] == ["lead", "lead"]

@@ -62,7 +62,7 @@ def test_shards_move(db, run):
     assert max(map(len, table.splitlines())) <= 100
     refused = run("move", f"1,{HALF + 1}", "g2")
     assert refused.returncode == 64
-    assert "an order for each" in refused.stderr
+    assert "one command per group" in refused.stderr
     back = run("move", odd, "g1", "--wait", "--json")
     assert [list(value) for value in values(back.stdout)] == [["move"], ["move", "end"]]
 
@@ -93,7 +93,7 @@ def test_a_node_is_drained_and_taken_back(db, run):
     wait_until(lambda: leaders(db["s1"].shards)["g1"] == other, "the other one leads")
     stuck = run("drain", other, "--timeout", "0.1")
     assert stuck.returncode == 1
-    assert "leads group g1, which has no other member in sync" in stuck.stderr
+    assert "primary of group g1, which has no other in-sync replica" in stuck.stderr
     assert run("undrain", other).returncode == run("undrain", first).returncode == 0
 
 
@@ -102,7 +102,7 @@ def test_leave_names_the_groups_that_need_a_node(run):
     assert (refused.returncode, refused.stdout) == (1, "")
     assert "g1" in refused.stderr
     assert "g2" in refused.stderr
-    planned = run("shards", "plan", '{"leave": ["s1", "s2", "s3"]}')
+    planned = run("shards", "plan", '{"decommission": ["s1", "s2", "s3"]}')
     assert planned.returncode == 1
     assert "forbidden: " in planned.stdout
     assert run("shards", "plan").returncode == 0
@@ -121,7 +121,7 @@ def test_all_nodes_are_restarted_in_turn(db, run, tmp_path):
     assert told[::2] == ["s1", "s2", "s3", "s4"]
     for name, state in zip(told[::2], told[1::2], strict=True):
         (node,) = [node for node in state["nodes"] if node["name"] == name]
-        assert (node["state"], node["leads"]) == ("draining", [])
+        assert (node["state"], node["primary_of"]) == ("evacuating", [])
     assert values(rolled.stdout)[-1] == {"node": "s4", "step": "undrained"}
     wait_until(lambda: {n["state"] for n in db["s1"].shards.nodes()} == {"active"}, "all serve")
 
@@ -155,6 +155,6 @@ def test_a_cluster_begins_with_commands(tmp_path):
         )
         assert made.returncode == 0, made.stderr
         db.put("key", 1)
-        ordered = tenure_command("shards", "order", '{"lead": "s9", "group": "g1"}', *at)
+        ordered = tenure_command("shards", "order", '{"primary": "s9", "group": "g1"}', *at)
         assert ordered.returncode == 64
-        assert "member" in ordered.stderr
+        assert "replica" in ordered.stderr

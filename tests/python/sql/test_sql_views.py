@@ -97,7 +97,7 @@ def test_tenure_sql_in_postgresql(cluster):
     assert "tenure | locks " in done.stdout, "psql lists the tables"
     refused = tenure_command("sql", *at, "-c", "SELECT tenure.execute('DRIAN NODE a')")
     assert refused.returncode != 0
-    assert refused.stderr.startswith("ERROR:  plpy.Error: no statement begins"), refused.stderr
+    assert refused.stderr.startswith("ERROR:  plpy.Error: unknown statement"), refused.stderr
     assert "Traceback" not in refused.stderr
 
 

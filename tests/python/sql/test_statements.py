@@ -30,7 +30,7 @@ def test_a_block_belongs_to_one_command(member, capsys):
     assert node.admin.execute("SHOW OBJECTS").rows == ()
     assert run_exec(address, "BEGIN", create, "COMMIT") == 0
     error = capsys.readouterr().err
-    assert "no host runs that could tell whether it knows this kind" in error
+    assert "no host is running to validate this object kind" in error
     assert [row["name"] for row in node.admin.execute("SHOW OBJECTS").dicts()] == ["orders"]
     with pytest.raises(tenure.MisuseError, match=r"node.admin.statements\(\)"):
         node.admin.execute("BEGIN")
@@ -44,7 +44,7 @@ def test_a_statement_needs_no_quotes(member, capsys):
         return capsys.readouterr().out
 
     # A member that responds late is listed as unreachable.
-    wait_until(lambda: "answers" in show_members())
+    wait_until(lambda: "healthy" in show_members())
 
 
 def test_the_lines_of_the_input_are_executed_one_after_the_other(member, capsys, monkeypatch):
@@ -114,10 +114,10 @@ def test_a_host_that_cannot_apply_a_change_is_named_with_its_error(member):
             except tenure.errors.NotConvergedError as error:
                 return "no definition" in str(error) and str(error)
 
-        assert "it cannot apply a change" in wait_until(refusal, "the host has said why")
+        assert "cannot apply a change" in wait_until(refusal, "the host has said why")
 
         def attention():
-            items = node.admin.execute("SHOW ATTENTION").dicts()
+            items = node.admin.execute("SHOW ALERTS").dicts()
             return [item["text"] for item in items if item["id"] == "host_stalled"]
 
         assert "no definition" in wait_until(attention, "operators see it")[0]
@@ -128,7 +128,7 @@ def test_a_host_that_cannot_apply_a_change_is_named_with_its_error(member):
     [
         ("RELEASE LOCK orders/mastre", 'did you mean "orders/master"?'),
         ("REVOKE LOCK order/master", 'did you mean "orders/master"?'),
-        ("RELEASE LOCK backup", 'nobody holds the lock "backup" ('),
+        ("RELEASE LOCK backup", 'lock "backup" is not held ('),
         ("PAUSE SCHEDULE nigthly", 'did you mean "nightly"?'),
         ("RESUME SCHEDULE nightli", 'did you mean "nightly"?'),
         ("RUN SCHEDULE nightlyy", 'did you mean "nightly"?'),
@@ -141,7 +141,7 @@ def test_a_host_that_cannot_apply_a_change_is_named_with_its_error(member):
         ("DECOMMISSION NODE nobody", "none called nobody"),
         ("DECOMMISSION NODE nobody DRY RUN", "none called nobody"),
         ("MOVE SHARD 1 TO nowhere", 'none called "nowhere"'),
-        ("ABORT MIGRATION 7", "no such move"),
+        ("ABORT MIGRATION 7", "migration does not exist"),
     ],
 )
 def test_a_name_that_does_not_exist_is_an_error(member, capsys, statement, told):

@@ -17,7 +17,7 @@ def where(tmp_path):
 
 def test_tokens_and_the_name_outlive_the_node(where):
     with tenure.Node(data_dir=where) as node:
-        assert (node.durable, node.status()["form"]) == (True, "durable")
+        assert (node.durable, node.status()["engine"]) == (True, "durable")
         name = node.node_id
         with node.lock("k") as grant:
             first = grant.token

@@ -32,10 +32,10 @@ class SlowDatabase(Database):
         shards = self["cache-1"].shards
         shards.define(24)
         wait_until(lambda: len(shards.nodes()) == 2, "both servers are known")
-        shards.execute(group="g1", members=["cache-1"], shards="0-23")
-        shards.execute(group="g2", members=["cache-2"])
+        shards.execute(group="g1", replicas=["cache-1"], shards="0-23")
+        shards.execute(group="g2", replicas=["cache-2"])
         wait_until(lambda: all_led(shards), "both groups are led")
-        shards.execute(move="0-7", to="g2")
+        shards.execute(migrate="0-7", to="g2")
 
 
 def wait_for(node: tenure.Node, key: str, metadata: bytes) -> None:

@@ -25,7 +25,7 @@ import tenure
 from cluster import Cluster
 from waiting import LIMIT, scaled, wait_until
 
-PATIENT: dict[str, Any] = {"office_ttl": scaled(10.0), "lag": scaled(5.0)}
+PATIENT: dict[str, Any] = {"lease_ttl": scaled(10.0), "lag": scaled(5.0)}
 """Options with which a server that the machine pauses for a second keeps its offices."""
 
 
@@ -70,7 +70,7 @@ class Server:
         self.node = tenure.connect(
             addresses,
             node_id=name,
-            gate_leash=10.0,
+            gate_refresh_window=10.0,
             session_ttl=scaled(10.0),
             request_timeout=LIMIT,
         )
@@ -317,13 +317,13 @@ class Writers:
 
 def leaders(shards: tenure.shards.Shards) -> dict[str, str | None]:
     """Returns the leaders of the groups by name."""
-    return {group["name"]: group["leader"] for group in shards.groups()}
+    return {group["name"]: group["primary"] for group in shards.groups()}
 
 
 def in_sync(shards: tenure.shards.Shards, group: str) -> set[str]:
     """Returns the members of a group that are in sync."""
     (found,) = [g for g in shards.groups() if g["name"] == group]
-    return {m["node"] for m in found["members"] if m["in_sync"]}
+    return {m["node"] for m in found["replicas"] if m["in_sync"]}
 
 
 @contextlib.contextmanager
@@ -340,7 +340,7 @@ def two_groups(where: Path) -> Iterator[Database]:
             ("g1", ["s1", "s2"], f"0-{HALF}"),
             ("g2", ["s3", "s4"], f"{HALF + 1}-16383"),
         ):
-            shards.execute(group=group, members=members, size=2, min_in_sync=1, shards=slots)
+            shards.execute(group=group, replicas=members, size=2, min_in_sync=1, shards=slots)
         # Each server has a copy of the table.
         for server in db.servers.values():
             wait_until(lambda s=server.shards: all_led(s), "both groups are led")

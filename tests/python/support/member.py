@@ -68,7 +68,7 @@ class Calls:
 
     def campaign(self, office: str, ttl: float) -> None:
         # The longest leash keeps the gate open while a busy machine runs no thread of the process.
-        self.gate = self.node.gate("gate", leash=10.0)
+        self.gate = self.node.gate("gate", refresh_window=10.0)
         self.gate.hold(office, ttl=ttl)
 
     def epoch(self) -> int | None:

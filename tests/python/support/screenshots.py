@@ -38,7 +38,7 @@ def main() -> None:
         browser.get(f"http://{address}/")
         browser.wait("#schedules", "statistics")
         victim.kill()
-        browser.wait(".attention h2", f"{victim.name} does not answer")
+        browser.wait(".alerts h2", f"{victim.name} is unreachable")
         for theme in ("light", "dark"):
             Path(f"{given.name}-{theme}.png").write_bytes(take(browser, theme, given.height))
 

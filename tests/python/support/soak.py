@@ -138,7 +138,7 @@ def soak(
                 "request_timeout": scaled(20.0),
                 "session_ttl": TTL,
                 # On a busy machine the library's thread runs late.
-                "gate_leash": 10.0,
+                "gate_refresh_window": 10.0,
             }
             loads.append(Member(given, where / f"load{i}.log"))
             ends.callback(loads[-1].kill)

@@ -41,7 +41,7 @@ class SqlServer:
         self.program = Program(words)
         try:
             line = self.program.line()
-            assert line.startswith("listening at "), line
+            assert line.startswith("listening on "), line
         except AssertionError:
             self.program.kill()
             raise

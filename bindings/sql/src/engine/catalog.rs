@@ -83,10 +83,10 @@ pub(super) fn load(db: &Connection) -> rusqlite::Result<()> {
     let mut describe = db.prepare("INSERT INTO described VALUES (?, ?, ?, ?, ?)")?;
     for Relation { name, oid, columns, table, .. } in RELATIONS.iter() {
         if let Some(table) = table {
-            describe.execute(params![oid, 0, name, 0, table.text()])?;
+            describe.execute(params![oid, 0, name, 0, table.description()])?;
             for (column, position) in table.columns().iter().zip(1..) {
                 let ty = types::column_type(column.column_type).oid();
-                describe.execute(params![oid, position, column.name, ty, column.text])?;
+                describe.execute(params![oid, position, column.name, ty, column.description])?;
             }
             continue;
         }

@@ -38,10 +38,10 @@ impl<'a> Scope<'a> {
 
     pub(super) fn column(self, path: &[String]) -> Result<Operand> {
         let (qualifier, name) = path.split_at(path.len().saturating_sub(1));
-        let mut found = self.fields(qualifier).filter(|(column, _)| name.contains(&column.name));
+        let mut matches = self.fields(qualifier).filter(|(column, _)| name.contains(&column.name));
         // A qualifier hides outer items of the same name even if it lacks the column.
         let is_hidden = !qualifier.is_empty() && self.fields(qualifier).next().is_some();
-        match (found.next(), found.next(), self.outer) {
+        match (matches.next(), matches.next(), self.outer) {
             (Some((column, sql)), None, _) => Ok(Operand::Typed(sql.clone(), column.ty.clone())),
             (Some(_), ..) => unsupported(format!("the ambiguous name {}", path.join("."))),
             (None, ..) if self.fields(path).next().is_some() => {
@@ -113,8 +113,8 @@ impl Translator<'_> {
             _ => return unsupported("a reference to another database"),
         };
         let visible = catalog::search_path(self.context, true);
-        let found = catalog::find(schema, name);
-        let Some(relation) = found.filter(|r| schema.is_some() || visible.contains(&r.schema))
+        let candidate = catalog::find(schema, name);
+        let Some(relation) = candidate.filter(|r| schema.is_some() || visible.contains(&r.schema))
         else {
             if name.starts_with("pg_") || schema == Some("information_schema") {
                 return unsupported(format!("the relation {name}"));

@@ -32,7 +32,7 @@ pub fn column_type(column_type: ColumnType) -> Type {
         ColumnType::Integer => Type::INT8,
         ColumnType::Real => Type::FLOAT8,
         ColumnType::Text => Type::TEXT,
-        ColumnType::Instant => Type::TIMESTAMPTZ,
+        ColumnType::Timestamp => Type::TIMESTAMPTZ,
     }
 }
 
@@ -43,7 +43,7 @@ pub fn stored(value: SqlValue) -> Value {
         SqlValue::Integer(value) => value.into(),
         SqlValue::Real(value) => value.into(),
         SqlValue::Text(value) => value.into(),
-        SqlValue::Instant(ms) => ms.saturating_mul(1_000).into(),
+        SqlValue::Timestamp(ms) => ms.saturating_mul(1_000).into(),
     }
 }
 

@@ -65,11 +65,11 @@ impl Channel {
             if let Some(message) = decoded.map_err(protocol_violation)? {
                 return Ok(message);
             }
-            let Some(room @ 1..) = max_bytes.checked_sub(self.input.len()) else {
+            let Some(capacity @ 1..) = max_bytes.checked_sub(self.input.len()) else {
                 return Err(protocol_violation(format!("message exceeds {max_bytes} bytes")));
             };
-            self.input.reserve(room.min(BUFFER_BYTES));
-            let mut input = (&mut self.input).limit(room);
+            self.input.reserve(capacity.min(BUFFER_BYTES));
+            let mut input = (&mut self.input).limit(capacity);
             if block_on(&self.runtime, deadline, self.stream.read_buf(&mut input))? == 0 {
                 return Err(ErrorKind::UnexpectedEof.into());
             }

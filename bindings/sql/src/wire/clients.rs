@@ -12,13 +12,13 @@ use crate::engine::{CancelToken, Interrupt};
 use crate::error::SqlError;
 
 /// Maximum number of authenticated connections.
-pub const USERS_MAX: usize = 32;
+pub const MAX_CONNECTIONS: usize = 32;
 /// Maximum number of connections that have not authenticated yet.
-const STRANGERS_MAX: usize = 64;
+const MAX_UNAUTHENTICATED: usize = 64;
 /// Maximum number of concurrent queries.
-const QUERIES_MAX: usize = 4;
+const MAX_CONCURRENT_QUERIES: usize = 4;
 /// How often a queued query checks for cancellation and timeout.
-const LOOK: Duration = Duration::from_millis(50);
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 struct Client {
@@ -32,7 +32,7 @@ struct Client {
 #[derive(Debug, Default)]
 struct ClientsState {
     /// The most recently assigned connection ID.
-    last: i32,
+    last_id: i32,
     clients: BTreeMap<i32, Client>,
     queries: usize,
     is_stopping: bool,
@@ -43,7 +43,7 @@ struct ClientsState {
 pub struct Clients {
     state: Mutex<ClientsState>,
     /// Notified when a connection closes or a query finishes.
-    ended: Condvar,
+    released: Condvar,
 }
 
 impl Clients {
@@ -54,21 +54,22 @@ impl Clients {
     pub fn admit(self: &Arc<Self>, socket: &TcpStream) -> io::Result<Option<ClientEntry>> {
         let socket = socket.try_clone()?;
         let mut state = lock(&self.state);
-        let strangers = state.clients.values().filter(|client| client.secret.is_none()).count();
-        if state.is_stopping || strangers >= STRANGERS_MAX {
+        let unauthenticated =
+            state.clients.values().filter(|client| client.secret.is_none()).count();
+        if state.is_stopping || unauthenticated >= MAX_UNAUTHENTICATED {
             return Ok(None);
         }
-        let number = state.last.checked_add(1).unwrap_or(1);
-        state.last = number;
+        let id = state.last_id.checked_add(1).unwrap_or(1);
+        state.last_id = id;
         let client = Client { socket, secret: None, running: CancelToken::default() };
-        state.clients.insert(number, client);
-        Ok(Some(ClientEntry { clients: Arc::clone(self), number }))
+        state.clients.insert(id, client);
+        Ok(Some(ClientEntry { clients: Arc::clone(self), id }))
     }
 
     /// Cancels a connection's running statement if `secret` matches.
-    pub fn cancel(&self, number: i32, secret: &[u8]) {
-        if let Some(client) = lock(&self.state).clients.get(&number)
-            && client.secret.as_deref().is_some_and(|own| is_same(own, secret))
+    pub fn cancel(&self, id: i32, secret: &[u8]) {
+        if let Some(client) = lock(&self.state).clients.get(&id)
+            && client.secret.as_deref().is_some_and(|expected| constant_time_eq(expected, secret))
         {
             client.running.cancel();
         }
@@ -89,82 +90,82 @@ impl Clients {
             let _ = client.socket.shutdown(Shutdown::Read);
         }
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if state.clients.is_empty() || left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if state.clients.is_empty() || remaining.is_zero() {
                 return;
             }
-            let waited = self.ended.wait_timeout(state, left);
+            let waited = self.released.wait_timeout(state, remaining);
             state = waited.unwrap_or_else(std::sync::PoisonError::into_inner).0;
         }
     }
 }
 
 /// Compares secrets in constant time.
-fn is_same(a: &[u8], b: &[u8]) -> bool {
-    a.len() == b.len() && a.iter().zip(b).fold(0, |found, (a, b)| found | (a ^ b)) == 0
+fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && a.iter().zip(b).fold(0, |diff, (a, b)| diff | (a ^ b)) == 0
 }
 
 /// Keeps a connection registered until dropped.
 #[derive(Debug)]
 pub struct ClientEntry {
     clients: Arc<Clients>,
-    number: i32,
+    id: i32,
 }
 
 impl ClientEntry {
     /// Returns the ID that identifies the connection in cancel requests.
-    pub fn number(&self) -> i32 {
-        self.number
+    pub fn id(&self) -> i32 {
+        self.id
     }
 
-    /// Marks the connection as authenticated. Returns false if [`USERS_MAX`] is reached.
+    /// Marks the connection as authenticated. Returns false if [`MAX_CONNECTIONS`] is reached.
     pub fn log_in(&self, secret: Vec<u8>) -> bool {
         let mut state = lock(&self.clients.state);
-        let users = state.clients.values().filter(|client| client.secret.is_some()).count();
-        let client = state.clients.get_mut(&self.number).filter(|_| users < USERS_MAX);
+        let authenticated = state.clients.values().filter(|client| client.secret.is_some()).count();
+        let client = state.clients.get_mut(&self.id).filter(|_| authenticated < MAX_CONNECTIONS);
         client.map(|client| client.secret = Some(secret)).is_some()
     }
 
     /// Starts a statement and returns its cancellation token.
-    pub fn begin(&self) -> CancelToken {
+    pub fn start_statement(&self) -> CancelToken {
         let token = CancelToken::default();
         let mut state = lock(&self.clients.state);
         if state.is_stopping {
             token.cancel();
         }
-        if let Some(client) = state.clients.get_mut(&self.number) {
+        if let Some(client) = state.clients.get_mut(&self.id) {
             client.running = token.clone();
         }
         token
     }
 
-    /// Waits for one of the [`QUERIES_MAX`] query slots. Fails on cancellation or timeout.
-    pub fn turn(&self, interrupt: &Interrupt) -> Result<QueryTurn<'_>, SqlError> {
+    /// Waits for one of the [`MAX_CONCURRENT_QUERIES`] query slots. Fails on cancellation or timeout.
+    pub fn acquire_query_slot(&self, interrupt: &Interrupt) -> Result<QuerySlot<'_>, SqlError> {
         let mut state = lock(&self.clients.state);
-        while state.queries >= QUERIES_MAX {
+        while state.queries >= MAX_CONCURRENT_QUERIES {
             interrupt.check()?;
-            let waited = self.clients.ended.wait_timeout(state, LOOK);
+            let waited = self.clients.released.wait_timeout(state, INTERRUPT_POLL_INTERVAL);
             state = waited.unwrap_or_else(std::sync::PoisonError::into_inner).0;
         }
         state.queries += 1;
-        Ok(QueryTurn(&self.clients))
+        Ok(QuerySlot(&self.clients))
     }
 }
 
 impl Drop for ClientEntry {
     fn drop(&mut self) {
-        lock(&self.clients.state).clients.remove(&self.number);
-        self.clients.ended.notify_all();
+        lock(&self.clients.state).clients.remove(&self.id);
+        self.clients.released.notify_all();
     }
 }
 
 /// Holds a query slot until dropped.
 #[derive(Debug)]
-pub struct QueryTurn<'c>(&'c Clients);
+pub struct QuerySlot<'c>(&'c Clients);
 
-impl Drop for QueryTurn<'_> {
+impl Drop for QuerySlot<'_> {
     fn drop(&mut self) {
         lock(&self.0.state).queries -= 1;
-        self.0.ended.notify_all();
+        self.0.released.notify_all();
     }
 }

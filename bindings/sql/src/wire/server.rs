@@ -14,10 +14,10 @@ use super::startup;
 use super::tls::CertificateFiles;
 use super::users::Users;
 use crate::engine::syntax::STACK_SIZE;
-use crate::report;
+use crate::log;
 
 /// Delay after a failed accept, for example when file descriptors are exhausted.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Authentication and TLS options.
 #[derive(Debug, Default)]
@@ -51,10 +51,11 @@ impl Listener {
     pub fn open(node: Node, address: &str, options: ServerOptions) -> Result<Listener, String> {
         let users = options.users.map(Users::open).transpose()?;
         let files = options.certificate;
-        let certificate = files.map(|(own, key)| CertificateFiles::open(own, key)).transpose()?;
-        let failed = |error: io::Error| format!("cannot listen on {address}: {error}");
-        let listener = TcpListener::bind(address).map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
+        let certificate =
+            files.map(|(chain, key)| CertificateFiles::open(chain, key)).transpose()?;
+        let listen_error = |error: io::Error| format!("cannot listen on {address}: {error}");
+        let listener = TcpListener::bind(address).map_err(listen_error)?;
+        let address = listener.local_addr().map_err(listen_error)?;
         if users.is_none() && !address.ip().is_loopback() {
             return Err(format!(
                 "cannot listen on {address}: remote access requires authentication; \
@@ -62,9 +63,7 @@ impl Listener {
             ));
         }
         if certificate.is_none() && !address.ip().is_loopback() {
-            report(format_args!(
-                "remote connections are unencrypted; pass --tls-cert and --tls-key"
-            ));
+            log(format_args!("remote connections are unencrypted; pass --tls-cert and --tls-key"));
         }
         let clients = Arc::default();
         let server = Arc::new(Server { node, clients, users, certificate });
@@ -97,20 +96,20 @@ fn accept(listener: &TcpListener, server: &Arc<Server>) {
             thread.stack_size(STACK_SIZE).spawn(serve).map(drop)
         });
         if let Err(error) = accepted {
-            report(format_args!("cannot accept a connection: {error}"));
-            std::thread::sleep(ACCEPT_PAUSE);
+            log(format_args!("cannot accept a connection: {error}"));
+            std::thread::sleep(ACCEPT_BACKOFF);
         }
     }
 }
 
 fn serve(server: &Server, entry: &ClientEntry, socket: TcpStream, peer: SocketAddr) {
-    match startup::begin(server, entry, socket) {
+    match startup::handshake(server, entry, socket) {
         Ok(Some((channel, login))) => Session::run(server, entry, channel, login),
         // The login was rejected, or the connection was a cancel request.
         Ok(None) => {}
         // Only protocol violations are logged; other errors mean that the client disconnected.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            report(format_args!("{peer}: {error}"));
+            log(format_args!("{peer}: {error}"));
         }
         Err(_) => {}
     }

@@ -17,7 +17,7 @@ use pgwire::messages::response::{
 use pgwire::messages::startup::ParameterStatus;
 use pgwire::messages::{PgWireBackendMessage as Backend, PgWireFrontendMessage as Frontend};
 use rusqlite::types::Value;
-use tenure::admin::{BlockStage, RowFilter, Statements};
+use tenure::admin::{RowFilter, Statements, TransactionState};
 
 use super::channel::{Channel, protocol_violation};
 use super::clients::ClientEntry;
@@ -104,8 +104,8 @@ impl<'s> Session<'s> {
     /// Serves a connection until it closes.
     pub fn run(server: &Server, entry: &'s ClientEntry, channel: Channel, login: Login) {
         let Login { user, class, database, parameters } = login;
-        let statements = Arc::new(Statements::of_class(&server.node, class));
-        if let Err(error) = set_at_start(&statements, parameters) {
+        let statements = Arc::new(Statements::with_class(&server.node, class));
+        if let Err(error) = apply_startup_parameters(&statements, parameters) {
             return channel.close(&error);
         }
         let (shared, authorization) = (Arc::clone(&statements), user.clone());
@@ -216,8 +216,8 @@ impl<'s> Session<'s> {
                 self.portals.clear();
                 TransactionStatus::Idle
             }
-            Some(BlockStage::Open) => TransactionStatus::Transaction,
-            Some(BlockStage::Failed | BlockStage::InDoubt) => TransactionStatus::Error,
+            Some(TransactionState::Open) => TransactionStatus::Transaction,
+            Some(TransactionState::Failed | TransactionState::InDoubt) => TransactionStatus::Error,
         };
         self.channel.send(Backend::ReadyForQuery(ReadyForQuery::new(status)))?;
         self.channel.flush()
@@ -228,18 +228,21 @@ impl<'s> Session<'s> {
         let timeout = self.statements.parameter("statement_timeout");
         let timeout = timeout.and_then(|ms| ms.parse().ok()).filter(|ms| *ms > 0);
         let timeout = timeout.map_or(QUERY_TIMEOUT, Duration::from_millis).min(QUERY_TIMEOUT);
-        Interrupt { cancel: self.entry.begin(), deadline: Instant::now() + timeout }
+        Interrupt { cancel: self.entry.start_statement(), deadline: Instant::now() + timeout }
     }
 
     fn split<'t>(&self, text: &'t str) -> Result<Vec<&'t str>> {
         let is_long = text.len() > SHORT_TEXT_BYTES;
-        let _turn = is_long.then(|| self.entry.turn(&self.interrupt())).transpose()?;
+        let _slot =
+            is_long.then(|| self.entry.acquire_query_slot(&self.interrupt())).transpose()?;
         syntax::split(text)
     }
 
     fn prepare(&self, text: &str, parameter_oids: &[u32]) -> Result<Arc<Statement>> {
         let interrupt = self.interrupt();
-        let _turn = (verb(text) == "SELECT").then(|| self.entry.turn(&interrupt)).transpose()?;
+        let _slot = (verb(text) == "SELECT")
+            .then(|| self.entry.acquire_query_slot(&interrupt))
+            .transpose()?;
         Statement::parse(text, parameter_oids, &self.statements, &self.context, &interrupt)
             .map(Arc::new)
     }
@@ -356,7 +359,8 @@ impl<'s> Session<'s> {
         // `Statements` decides which of its own commands may run in a failed block.
         let is_new_command =
             matches!(*portal.statement, Statement::Command(..)) && portal.result.is_none();
-        if !is_new_command && self.statements.block().is_some_and(|stage| stage != BlockStage::Open)
+        if !is_new_command
+            && self.statements.block().is_some_and(|stage| stage != TransactionState::Open)
         {
             return Ok(self.statements.begin_query().map_err(SqlError::from)?);
         }
@@ -387,8 +391,9 @@ impl<'s> Session<'s> {
         parameters: &[Value],
     ) -> Outcome<(&'static str, Vec<Row>)> {
         let (entry, interrupt) = (self.entry, self.interrupt());
-        let _turn =
-            (!statement.columns().is_empty()).then(|| entry.turn(&interrupt)).transpose()?;
+        let _slot = (!statement.columns().is_empty())
+            .then(|| entry.acquire_query_slot(&interrupt))
+            .transpose()?;
         let tag = match statement {
             Statement::Query(plan) => {
                 self.statements.begin_query().map_err(SqlError::from)?;
@@ -447,7 +452,10 @@ fn no_portal(name: &str) -> SqlError {
 
 /// Applies the startup parameters. Invalid values of PostgreSQL's own parameters are ignored;
 /// `ParameterStatus` reports the effective values.
-fn set_at_start(statements: &Statements, parameters: BTreeMap<String, String>) -> Result<()> {
+fn apply_startup_parameters(
+    statements: &Statements,
+    parameters: BTreeMap<String, String>,
+) -> Result<()> {
     let set = |name: &str, value: &str| {
         let (name, value) = (name.replace('"', "\"\""), value.replace('\'', "''"));
         statements.execute(&format!("SET \"{name}\" = '{value}'"))
@@ -458,9 +466,9 @@ fn set_at_start(statements: &Statements, parameters: BTreeMap<String, String>) -
                 set(&name, &value)?;
             }
         } else {
-            let done = set(&name, &value);
+            let result = set(&name, &value);
             if name.starts_with("tenure.") {
-                done?;
+                result?;
             }
         }
     }
@@ -469,13 +477,13 @@ fn set_at_start(statements: &Statements, parameters: BTreeMap<String, String>) -
 
 /// Parses `-c name=value --name=value`, where `\` escapes a space.
 fn options(text: &str) -> Vec<(String, String)> {
-    let (mut words, mut is_kept) = (vec![String::new()], false);
+    let (mut words, mut is_escaped) = (vec![String::new()], false);
     for c in text.chars() {
         match c {
-            '\\' if !is_kept => is_kept = true,
-            c if c.is_whitespace() && !is_kept => words.push(String::new()),
+            '\\' if !is_escaped => is_escaped = true,
+            c if c.is_whitespace() && !is_escaped => words.push(String::new()),
             c => {
-                is_kept = false;
+                is_escaped = false;
                 if let Some(word) = words.last_mut() {
                     word.push(c);
                 }
@@ -493,7 +501,7 @@ mod tests {
     use super::options;
 
     #[test]
-    fn options_of_the_command_line_are_parameters() {
+    fn startup_options_are_parsed_into_parameters() {
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         assert_eq!(
             options(

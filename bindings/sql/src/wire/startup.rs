@@ -19,11 +19,11 @@ use tenure::admin::UserClass;
 use tenure::base::{Rng, SystemRng};
 
 use super::channel::{Channel, block_on, protocol_violation};
-use super::clients::{ClientEntry, USERS_MAX};
+use super::clients::{ClientEntry, MAX_CONNECTIONS};
 use super::server::Server;
 use super::users::{Users, Verifier};
 use crate::error::{Result, SqlError, unsupported};
-use crate::report;
+use crate::log;
 
 /// Time limit from connecting to being authenticated.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ pub struct Login {
 }
 
 /// Authenticates a connection. Returns `None` after a rejection or a cancel request.
-pub fn begin(
+pub fn handshake(
     server: &Server,
     entry: &ClientEntry,
     socket: TcpStream,
@@ -91,14 +91,14 @@ pub fn begin(
     };
     let error = match login {
         Ok(login) if entry.log_in(secret.clone()) => {
-            let key = BackendKeyData::new(entry.number(), SecretKey::Bytes(secret.into()));
+            let key = BackendKeyData::new(entry.id(), SecretKey::Bytes(secret.into()));
             channel.send(PgWireBackendMessage::Authentication(Authentication::Ok))?;
             channel.send(PgWireBackendMessage::BackendKeyData(key))?;
             return Ok(Some((channel, login)));
         }
         Ok(_) => SqlError::new(
             "53300",
-            format!("cannot log in: there are {USERS_MAX} connections already"),
+            format!("cannot log in: there are {MAX_CONNECTIONS} connections already"),
         ),
         Err(error) => error,
     };
@@ -109,7 +109,7 @@ pub fn begin(
 fn log_in(
     users: Option<&Users>,
     mut parameters: BTreeMap<String, String>,
-    knows_password: impl FnOnce(Verifier) -> bool,
+    verify_password: impl FnOnce(Verifier) -> bool,
 ) -> Result<Login> {
     if parameters.remove("replication").is_some_and(|on| !matches!(&*on, "" | "false" | "off")) {
         return unsupported("replication");
@@ -122,13 +122,13 @@ fn log_in(
         return Ok(Login { user, class: UserClass::Viewer, database, parameters });
     };
     let (class, verifier) = users.find(&user).map_err(|error| {
-        report(format_args!("invalid user file: {error}"));
+        log(format_args!("invalid user file: {error}"));
         SqlError::new("28000", "cannot log in: the user file is unreadable; see the server log")
     })?;
     // The exchange also runs for an unknown user, so that it does not reveal who exists.
-    let (true, Some(class)) = (knows_password(verifier), class) else {
+    let (true, Some(class)) = (verify_password(verifier), class) else {
         let message = format!("password authentication failed for user {user:?}");
-        report(format_args!("{message}"));
+        log(format_args!("{message}"));
         return Err(SqlError::new("28P01", message));
     };
     Ok(Login { user, class, database, parameters })

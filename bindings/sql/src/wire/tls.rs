@@ -11,10 +11,10 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tenure::base::sync::lock;
 
-use crate::report;
+use crate::log;
 
 /// ALPN protocol name.
-const PROTOCOL: &[u8] = b"postgresql";
+const ALPN_PROTOCOL: &[u8] = b"postgresql";
 /// DER encoding of the Ed25519 algorithm identifier, and of the header of its 64-byte signature.
 const ED25519: &[u8] = b"\x06\x03\x2b\x65\x70\x03\x41\x00";
 
@@ -39,47 +39,48 @@ impl CertificateFiles {
     /// # Errors
     /// Fails if a file is unreadable or invalid.
     pub fn open(certificate: PathBuf, key: PathBuf) -> Result<CertificateFiles, String> {
-        let current = Mutex::new((changed(&certificate, &key), read(&certificate, &key)?));
+        let current = Mutex::new((modified_times(&certificate, &key), read(&certificate, &key)?));
         Ok(CertificateFiles { certificate, key, current })
     }
 
     /// Returns the certificate for a new connection. If a reload fails, the previous one is kept.
     pub fn current(&self) -> Certificate {
         let mut current = lock(&self.current);
-        let changed = changed(&self.certificate, &self.key);
-        if changed.is_some() && changed != current.0 {
-            current.0 = changed;
+        let modified_times = modified_times(&self.certificate, &self.key);
+        if modified_times.is_some() && modified_times != current.0 {
+            current.0 = modified_times;
             match read(&self.certificate, &self.key) {
                 Ok(certificate) => current.1 = certificate,
-                Err(error) => report(format_args!("{error}; keeping the previous certificate")),
+                Err(error) => log(format_args!("{error}; keeping the previous certificate")),
             }
         }
         current.1.clone()
     }
 }
 
-fn changed(certificate: &PathBuf, key: &PathBuf) -> Option<[SystemTime; 2]> {
-    let time = |path: &PathBuf| std::fs::metadata(path).and_then(|about| about.modified()).ok();
+fn modified_times(certificate: &PathBuf, key: &PathBuf) -> Option<[SystemTime; 2]> {
+    let time =
+        |path: &PathBuf| std::fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
     Some([time(certificate)?, time(key)?])
 }
 
 fn read(certificate: &PathBuf, key: &PathBuf) -> Result<Certificate, String> {
-    let in_file =
+    let load_error =
         |path: &PathBuf, e: &dyn std::fmt::Display| format!("cannot load {}: {e}", path.display());
-    let pem = std::fs::read(certificate).map_err(|e| in_file(certificate, &e))?;
+    let pem = std::fs::read(certificate).map_err(|e| load_error(certificate, &e))?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    let chain = chain.map_err(|e| in_file(certificate, &e))?;
-    let secret = PrivateKeyDer::from_pem_file(key).map_err(|e| in_file(key, &e))?;
+    let chain = chain.map_err(|e| load_error(certificate, &e))?;
+    let secret = PrivateKeyDer::from_pem_file(key).map_err(|e| load_error(key, &e))?;
     let mut scram = ScramServerAuth::new();
     // RFC 5929 defines no binding for Ed25519 signatures, and libpq fails if one is offered.
     if !chain.first().is_some_and(|der| der[..der.len().saturating_sub(64)].ends_with(ED25519)) {
-        scram.configure_certificate(&pem).map_err(|e| in_file(certificate, &e))?;
+        scram.configure_certificate(&pem).map_err(|e| load_error(certificate, &e))?;
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret));
-    let mut config = config.map_err(|e| in_file(certificate, &e))?;
-    config.alpn_protocols = vec![PROTOCOL.to_vec()];
+    let mut config = config.map_err(|e| load_error(certificate, &e))?;
+    config.alpn_protocols = vec![ALPN_PROTOCOL.to_vec()];
     Ok(Certificate { acceptor: Arc::new(config).into(), scram })
 }

@@ -13,9 +13,9 @@ use ring::{digest, hmac};
 use tenure::admin::UserClass;
 
 /// Maximum number of bytes read from the user file.
-const FILE_MAX: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 /// Default salt length.
-const SALT: usize = 16;
+const SALT_BYTES: usize = 16;
 
 /// A password hash in the format of `pg_authid`: `SCRAM-SHA-256$4096:SALT$STORED_KEY:SERVER_KEY`.
 pub struct Verifier {
@@ -92,24 +92,24 @@ impl Users {
             return Ok((Some(class), verifier));
         }
         // The mock verifier is stable across logins until the first user's password changes.
-        let any = users.into_values().next().map(|(_, verifier)| verifier);
-        let secret = any.as_ref().map_or(&[][..], |any| &any.server_key);
+        let template = users.into_values().next().map(|(_, verifier)| verifier);
+        let secret = template.as_ref().map_or(&[][..], |template| &template.server_key);
         let mut salt = sign(secret, name.as_bytes());
-        salt.truncate(any.as_ref().map_or(SALT, |any| any.salt.len()));
+        salt.truncate(template.as_ref().map_or(SALT_BYTES, |template| template.salt.len()));
         let key = sign(secret, &salt);
-        let iterations = any.map_or(SCRAM_ITERATIONS, |any| any.iterations);
+        let iterations = template.map_or(SCRAM_ITERATIONS, |template| template.iterations);
         Ok((None, Verifier { iterations, salt, stored_key: key.clone(), server_key: key }))
     }
 
     fn read(&self) -> Result<BTreeMap<String, (UserClass, Verifier)>, String> {
         let path = self.path.display();
-        let failed = |error: std::io::Error| format!("cannot read {path}: {error}");
-        let file = File::open(&self.path).map_err(failed)?;
-        if file.metadata().map_err(failed)?.permissions().mode() & 0o077 != 0 {
+        let read_error = |error: std::io::Error| format!("cannot read {path}: {error}");
+        let file = File::open(&self.path).map_err(read_error)?;
+        if file.metadata().map_err(read_error)?.permissions().mode() & 0o077 != 0 {
             return Err(format!("cannot use {path}: accessible to other users; run chmod 600"));
         }
         let mut text = String::new();
-        file.take(FILE_MAX).read_to_string(&mut text).map_err(failed)?;
+        file.take(MAX_FILE_BYTES).read_to_string(&mut text).map_err(read_error)?;
         let mut users = BTreeMap::new();
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.trim();

@@ -27,8 +27,8 @@ fn running_query_stops_on_cancellation_or_timeout() {
     let (endless, cancellable) = (plan(ENDLESS).unwrap(), never());
     std::thread::scope(|scope| {
         let query = scope.spawn(|| execute(&endless, &cancellable));
-        let late = execute(&endless, &interrupt(Duration::from_millis(100))).unwrap_err();
-        assert_eq!((late.code, late.message.ends_with("timeout")), ("57014", true));
+        let timed_out = execute(&endless, &interrupt(Duration::from_millis(100))).unwrap_err();
+        assert_eq!((timed_out.code, timed_out.message.ends_with("timeout")), ("57014", true));
         cancellable.cancel.cancel();
         assert!(query.join().unwrap().unwrap_err().message.ends_with("user request"));
     });

@@ -15,7 +15,7 @@ fn text(text: &str) -> SqlValue {
     SqlValue::Text(text.to_owned())
 }
 
-fn whole(number: i64) -> SqlValue {
+fn integer(number: i64) -> SqlValue {
     SqlValue::Integer(number)
 }
 
@@ -26,14 +26,14 @@ fn rows(table: Table) -> Vec<Vec<SqlValue>> {
             let lock = |token: i64, key: &str, holder: &str, held: i64, waiters: i64, metadata| {
                 let mode = if waiters > 1 { "exclusive" } else { "shared" };
                 vec![
-                    whole(token),
+                    integer(token),
                     text(key),
                     text(holder),
-                    whole(token % 3),
+                    integer(token % 3),
                     text(mode),
-                    whole(held),
-                    whole(10_000 - held),
-                    whole(waiters),
+                    integer(held),
+                    integer(10_000 - held),
+                    integer(waiters),
                     metadata,
                 ]
             };
@@ -46,8 +46,8 @@ fn rows(table: Table) -> Vec<Vec<SqlValue>> {
             ]
         }
         Table::Waiters => {
-            let waiter = |request: i64, key: &str, place: i64, name: &str, waited: i64| {
-                vec![whole(request), text(key), whole(place), text(name), whole(waited)]
+            let waiter = |request: i64, key: &str, position: i64, name: &str, waited: i64| {
+                vec![integer(request), text(key), integer(position), text(name), integer(waited)]
             };
             vec![
                 waiter(1, "orders/master", 1, "db-2", 1_873),
@@ -61,12 +61,12 @@ fn rows(table: Table) -> Vec<Vec<SqlValue>> {
         Table::Runs => {
             let run = |run: i64, token: SqlValue, node: &str, state: &str, progress| {
                 vec![
-                    whole(run),
+                    integer(run),
                     token,
                     text(if run % 2 == 0 { "nightly" } else { "compact" }),
                     SqlValue::Null,
-                    SqlValue::Instant(1_767_225_600_000 + run * 3_723_014),
-                    whole(run % 3 + 1),
+                    SqlValue::Timestamp(1_767_225_600_000 + run * 3_723_014),
+                    integer(run % 3 + 1),
                     text(node),
                     text(state),
                     progress,
@@ -74,28 +74,28 @@ fn rows(table: Table) -> Vec<Vec<SqlValue>> {
                 ]
             };
             vec![
-                run(1, whole(5), "db-1", "running", SqlValue::Real(0.25)),
+                run(1, integer(5), "db-1", "running", SqlValue::Real(0.25)),
                 run(2, SqlValue::Null, "db-2", "waiting", SqlValue::Null),
-                run(3, whole(9), "db-2", "running", SqlValue::Real(0.1)),
-                run(4, whole(11), "db-3", "stuck", SqlValue::Real(1.0)),
+                run(3, integer(9), "db-2", "running", SqlValue::Real(0.1)),
+                run(4, integer(11), "db-3", "stuck", SqlValue::Real(1.0)),
             ]
         }
         Table::Members => {
-            let member = |name: &str, state: &str, leader: bool, behind: SqlValue| {
+            let member = |name: &str, state: &str, leader: bool, lag: SqlValue| {
                 vec![
                     text(name),
                     text("10.0.0.1:7001"),
                     text(state),
                     SqlValue::Boolean(leader),
                     SqlValue::Boolean(name != "db-4"),
-                    behind,
+                    lag,
                     text("0.1.0"),
                 ]
             };
             vec![
-                member("db-1", "answers", true, whole(0)),
-                member("db-2", "answers", false, whole(3)),
-                member("db-4", "silent", false, SqlValue::Null),
+                member("db-1", "healthy", true, integer(0)),
+                member("db-2", "healthy", false, integer(3)),
+                member("db-4", "unreachable", false, SqlValue::Null),
             ]
         }
         _ => Vec::new(),

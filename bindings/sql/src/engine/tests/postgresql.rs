@@ -19,29 +19,29 @@ use crate::error::{Result, UNSUPPORTED};
 
 /// The queries before this line must succeed. Those after it may be rejected.
 const OPTIONAL: &str = "-- Queries that may be rejected";
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/engine/tests");
+const TEST_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/engine/tests");
 
 /// A private PostgreSQL server, stopped on drop.
 struct Server {
-    programs: PathBuf,
-    folder: PathBuf,
+    bin_dir: PathBuf,
+    dir: PathBuf,
 }
 
 impl Server {
     /// Starts a server of version 15, if it is installed.
     fn start() -> Option<Server> {
-        let programs = PathBuf::from("/usr/lib/postgresql/15/bin");
-        if !programs.join("initdb").exists() {
+        let bin_dir = PathBuf::from("/usr/lib/postgresql/15/bin");
+        if !bin_dir.join("initdb").exists() {
             return None;
         }
-        let folder = PathBuf::from(format!("/tmp/tenure-sql-{}", std::process::id()));
-        let server = Server { programs, folder };
-        let (programs, folder) = (server.programs.display(), server.folder.display());
+        let dir = PathBuf::from(format!("/tmp/tenure-sql-{}", std::process::id()));
+        let server = Server { bin_dir, dir };
+        let (bin_dir, dir) = (server.bin_dir.display(), server.dir.display());
         server.run(&format!(
-            "mkdir -m 700 {folder} && {programs}/initdb -D {folder}/data -U tenure -A trust \
+            "mkdir -m 700 {dir} && {bin_dir}/initdb -D {dir}/data -U tenure -A trust \
              --locale=C -E UTF8 \
-             && {programs}/pg_ctl -D {folder}/data -w -l {folder}/log start -o \
-             \"-k {folder} -c listen_addresses= -c fsync=off -c timezone=UTC\""
+             && {bin_dir}/pg_ctl -D {dir}/data -w -l {dir}/log start -o \
+             \"-k {dir} -c listen_addresses= -c fsync=off -c timezone=UTC\""
         ));
         Some(server)
     }
@@ -62,9 +62,9 @@ impl Server {
 
     /// Feeds a script to `psql`, and returns what it prints.
     fn script(&self, script: &str) -> String {
-        let mut psql = Command::new(self.programs.join("psql"))
+        let mut psql = Command::new(self.bin_dir.join("psql"))
             .args(["-XAtq", "-U", "tenure", "-h"])
-            .arg(&self.folder)
+            .arg(&self.dir)
             .args(["-P", "null=\\N", "postgres"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -82,8 +82,8 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let (programs, folder) = (self.programs.display(), self.folder.display());
-        self.run(&format!("{programs}/pg_ctl -D {folder}/data -m immediate stop; rm -r {folder}"));
+        let (bin_dir, dir) = (self.bin_dir.display(), self.dir.display());
+        self.run(&format!("{bin_dir}/pg_ctl -D {dir}/data -m immediate stop; rm -r {dir}"));
     }
 }
 
@@ -99,9 +99,9 @@ fn tables() -> String {
         writeln!(script, "CREATE TABLE tenure.{} ({});", table.name(), columns.join(", ")).unwrap();
         let comment = |text: &str| text.replace('\'', "''");
         let name = table.name();
-        writeln!(script, "COMMENT ON TABLE {name} IS '{}';", comment(table.text())).unwrap();
+        writeln!(script, "COMMENT ON TABLE {name} IS '{}';", comment(table.description())).unwrap();
         for column in table.columns() {
-            let (column, text) = (column.name, comment(column.text));
+            let (column, text) = (column.name, comment(column.description));
             writeln!(script, "COMMENT ON COLUMN {name}.\"{column}\" IS '{text}';").unwrap();
         }
         for row in rows(*table) {
@@ -109,11 +109,11 @@ fn tables() -> String {
                 .into_iter()
                 .map(|value| match value {
                     SqlValue::Null => "NULL".to_owned(),
-                    SqlValue::Boolean(truth) => truth.to_string(),
+                    SqlValue::Boolean(boolean) => boolean.to_string(),
                     SqlValue::Integer(number) => number.to_string(),
                     SqlValue::Real(number) => number.to_string(),
                     SqlValue::Text(text) => format!("'{text}'"),
-                    SqlValue::Instant(ms) => {
+                    SqlValue::Timestamp(ms) => {
                         format!("'epoch'::timestamptz + {ms} * interval '1 ms'")
                     }
                 })
@@ -140,7 +140,7 @@ fn postgresql(server: &Server, queries: &[String]) -> Vec<String> {
         write!(script, "{query}\n\\g\n\\echo = :SQLSTATE\n\\echo ####\n").unwrap();
     }
     let output = server.script(&script);
-    let answer = |text: &str| {
+    let parse_result = |text: &str| {
         let text = text.trim_start_matches('\n');
         let last = text.trim_end().rsplit("= ").next().unwrap();
         if last == "00000" {
@@ -153,7 +153,7 @@ fn postgresql(server: &Server, queries: &[String]) -> Vec<String> {
             format!("{last}\n")
         }
     };
-    output.split("####\n").filter(|text| !text.trim().is_empty()).map(answer).collect()
+    output.split("####\n").filter(|text| !text.trim().is_empty()).map(parse_result).collect()
 }
 
 /// Returns the engine's result in the same form.
@@ -178,7 +178,7 @@ fn engine(query: &str) -> Result<String> {
 fn results_equal_postgresql_or_query_is_rejected() {
     let text = include_str!("queries.sql");
     let (required, queries) = (queries(text.split_once(OPTIONAL).unwrap().0).len(), queries(text));
-    let file = Path::new(FOLDER).join("results.txt");
+    let file = Path::new(TEST_DIR).join("results.txt");
     let recorded = || std::fs::read_to_string(&file).unwrap();
     let results: Vec<String> = match Server::start() {
         Some(server) => postgresql(&server, &queries),
@@ -190,15 +190,15 @@ fn results_equal_postgresql_or_query_is_rejected() {
     }
     let mut differences = Vec::new();
     for (index, (query, expected)) in queries.iter().zip(&results).enumerate() {
-        let found = engine(query);
-        let is_acceptable = match &found {
-            Ok(found) => found == expected,
+        let actual = engine(query);
+        let is_acceptable = match &actual {
+            Ok(actual) => actual == expected,
             Err(error) if index < required => error.code == expected.trim(),
             Err(error) => error.code == UNSUPPORTED || !expected.contains("=\n"),
         };
         if !is_acceptable {
-            let found = found.unwrap_or_else(|error| format!("{error:?}"));
-            differences.push(format!("{query}\n-- expected\n{expected}-- actual\n{found}"));
+            let actual = actual.unwrap_or_else(|error| format!("{error:?}"));
+            differences.push(format!("{query}\n-- expected\n{expected}-- actual\n{actual}"));
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n\n"));

@@ -711,9 +711,9 @@ SELECT holder, max(held_ms) - min(held_ms) AS spread FROM tenure.locks GROUP BY 
 
 SELECT l.* FROM tenure.locks l NATURAL JOIN tenure.waiters w
 
-SELECT key, place FROM tenure.locks NATURAL JOIN tenure.waiters ORDER BY key, place
+SELECT key, queue_position FROM tenure.locks NATURAL JOIN tenure.waiters ORDER BY key, queue_position
 
-SELECT place, l.key, w.key, key FROM tenure.locks l FULL JOIN tenure.waiters w USING (key) ORDER BY place NULLS FIRST, token, w.name
+SELECT queue_position, l.key, w.key, key FROM tenure.locks l FULL JOIN tenure.waiters w USING (key) ORDER BY queue_position NULLS FIRST, token, w.name
 
 SELECT * FROM (VALUES (1, 'x')) a(n, t) JOIN (VALUES (1, 'y')) b(n, u) USING (n)
 
@@ -785,7 +785,7 @@ SELECT ARRAY[1, 2] || ARRAY[3], NULL || ARRAY['a'], array_to_string(NULL::text[]
 
 SELECT count(*) AS n, holder FROM tenure.locks GROUP BY holder ORDER BY n DESC, holder LIMIT 1
 
-SELECT l.holder, w.name FROM tenure.locks l, tenure.waiters w WHERE l.key = w.key AND w.place = 1 ORDER BY l.token
+SELECT l.holder, w.name FROM tenure.locks l, tenure.waiters w WHERE l.key = w.key AND w.queue_position = 1 ORDER BY l.token
 
 SELECT * FROM tenure.locks l WHERE EXISTS (SELECT * FROM tenure.waiters w WHERE w.key = l.key AND w.waited_ms > l.held_ms) ORDER BY token
 

@@ -1,0 +1,427 @@
+//! Adapter that implements the engine on an external lock service provided by the host.
+//!
+//! The service alone decides who holds a lock. Sessions, wait queues and deadlines are local to
+//! this process. Calls to the service may be slow, hang or panic, and a holder must still stop
+//! using a lock before the service expires it.
+//!
+//! - Calls run on thread pools, so a hung call delays no deadline. A call that exceeds its timeout
+//!   is abandoned.
+//! - A grant's TTL is measured from the send time of the call that acquired or last renewed it,
+//!   minus a safety margin. The service starts its own timer later, on receipt, so the local
+//!   deadline passes first.
+//! - Automatic renewal starts after a third of the TTL. If no renewal succeeds before the local
+//!   deadline, the grant is reported as lost.
+//! - A grant that arrives with less than half of its TTL left is renewed before it is reported, if
+//!   the service supports renewal. A grant that has already expired is never reported.
+//! - A grant whose requester has cancelled or timed out is released, unless that could free a newer
+//!   grant on a service without fencing tokens.
+
+mod service_locks;
+mod state_machine;
+mod thread_pools;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::time::Duration;
+
+use self::service_locks::{
+    DeferredEffects, LockServiceCall, LockServiceResult, ServiceLocks, ServiceOperation,
+    ServiceSettings,
+};
+use self::thread_pools::{CallKind, CallThreadPools};
+use super::delivery::OutcomeDelivery;
+use super::{Backend, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead};
+use crate::base::clock::NS_PER_MS;
+use crate::base::interrupt::receive_within;
+use crate::base::{
+    Clock, Error, Key, Moment, NodeId, Result, Rng, SessionId, Status, Token, process,
+};
+use crate::ledger::{
+    HolderView, KeyPattern, LockMode, LockView, Params, Query, QueryResult, Request,
+};
+use crate::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder, unsupported};
+
+/// How long `close` waits for the in-flight calls of each thread pool.
+const CLOSE_WAIT: Duration = Duration::from_secs(1);
+
+/// Options for [`LockServiceEngine`].
+pub struct LockServiceEngineOptions {
+    /// Limits on sessions, locks, waiters and TTLs.
+    pub params: Params,
+    /// Timeout for one call to the service.
+    pub timeout: Duration,
+    /// Mean interval between a waiter's acquire attempts. Each interval has up to 25% jitter.
+    pub poll_interval: Duration,
+}
+
+struct LockServiceEngineCore {
+    service: Arc<dyn LockService>,
+    caps: Capabilities,
+    node: NodeId,
+    timeout: Duration,
+    clock: Arc<dyn Clock>,
+    locks: Mutex<ServiceLocks>,
+    pools: CallThreadPools,
+    delivery: OutcomeDelivery,
+    generation: u64,
+}
+
+/// An engine backed by the host's lock service. Methods may be called from any thread except those
+/// that run completion and event callbacks.
+pub struct LockServiceEngine {
+    shared: Arc<LockServiceEngineCore>,
+}
+
+impl std::fmt::Debug for LockServiceEngine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PluggedEngine")
+            .field("node", &self.shared.node)
+            .field("caps", &self.shared.caps)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Calls host code and converts a panic into an error.
+fn catch_panic<R>(call: impl FnOnce() -> Result<R>) -> Result<R> {
+    catch_unwind(AssertUnwindSafe(call))
+        .unwrap_or_else(|_| Err(Error::new(Status::ServiceFailed, "the lock service panicked")))
+}
+
+impl LockServiceEngineCore {
+    fn now(&self) -> Moment {
+        Moment::now(&*self.clock)
+    }
+
+    fn locks(&self) -> Result<MutexGuard<'_, ServiceLocks>> {
+        self.locks.lock().map_err(|_| {
+            Error::new(Status::Poisoned, "a panic has poisoned the lock service adapter")
+        })
+    }
+
+    /// Applies `change` under the state lock, then executes its effects outside the lock.
+    fn step<R>(
+        self: &Arc<LockServiceEngineCore>,
+        change: impl FnOnce(&mut ServiceLocks, Moment, &mut DeferredEffects) -> R,
+    ) -> Result<R> {
+        let mut effects = DeferredEffects::default();
+        let mut locks = self.locks()?;
+        let result = change(&mut locks, self.now(), &mut effects);
+        // Queue events and results under the lock, to preserve the order of the changes.
+        self.delivery.post(effects.events);
+        for (done, outcome) in effects.results {
+            self.delivery.post_result(done, outcome);
+        }
+        drop(locks);
+        for r in effects.renewed {
+            self.delivery.sink().renewed(r.session, r.token, r.ttl_ms, r.sent_at);
+        }
+        for call in effects.calls {
+            self.start(call);
+        }
+        if effects.has_earlier_deadline {
+            self.delivery.sink().earlier_deadline();
+        }
+        self.delivery.deliver();
+        Ok(result)
+    }
+
+    fn start(self: &Arc<LockServiceEngineCore>, mut call: LockServiceCall) {
+        let kind = match call.operation {
+            ServiceOperation::Acquire { .. } if self.pools.may_wait() => CallKind::Waits,
+            ServiceOperation::Acquire { ttl, .. } => {
+                // No thread is free for a blocking acquire, so this waiter polls instead.
+                call.operation = ServiceOperation::TryAcquire { ttl };
+                CallKind::Calls
+            }
+            ServiceOperation::Renew { .. } => CallKind::Renewals,
+            ServiceOperation::TryAcquire { .. } | ServiceOperation::Release { .. } => {
+                CallKind::Calls
+            }
+        };
+        let (this, id, operation) = (self.clone(), call.id, call.operation);
+        if let Err(error) = self.pools.submit(kind, Box::new(move || this.execute_call(&call))) {
+            let failed = match operation {
+                ServiceOperation::TryAcquire { .. } | ServiceOperation::Acquire { .. } => {
+                    LockServiceResult::Attempt(Err(error))
+                }
+                ServiceOperation::Release { .. } | ServiceOperation::Renew { .. } => {
+                    LockServiceResult::Done(Err(error))
+                }
+            };
+            let result =
+                self.step(|locks, now, effects| locks.on_response(id, now, failed, now, effects));
+            tracing::debug!(?result, "cannot start a thread to call the lock service");
+        }
+    }
+
+    /// Calls the service. Runs on a pool thread, because the call may block indefinitely.
+    fn execute_call(self: &Arc<LockServiceEngineCore>, call: &LockServiceCall) {
+        if !self.locks().is_ok_and(|mut locks| locks.confirm_send(call.id)) {
+            return;
+        }
+        let (service, key) = (&self.service, call.key.as_bytes());
+        // Read before the call, so that the local TTL starts no later than the service's.
+        let sent_at = self.now();
+        let response = match call.operation {
+            ServiceOperation::TryAcquire { ttl } => LockServiceResult::Attempt(catch_panic(|| {
+                service.try_acquire(key, ttl, call.timeout)
+            })),
+            ServiceOperation::Acquire { ttl, wait } => {
+                LockServiceResult::Attempt(catch_panic(|| service.acquire(key, ttl, wait)))
+            }
+            ServiceOperation::Release { token } => {
+                LockServiceResult::Done(catch_panic(|| service.release(key, token, call.timeout)))
+            }
+            ServiceOperation::Renew { token, ttl } => LockServiceResult::Done(catch_panic(|| {
+                service.renew(key, token, ttl, call.timeout)
+            })),
+        };
+        let orphan = match response {
+            LockServiceResult::Attempt(Ok(AcquireOutcome::Acquired { token })) => Some(token),
+            _ => None,
+        };
+        let known = self.step(|locks, now, effects| {
+            locks.on_response(call.id, sent_at, response, now, effects)
+        });
+        if let (Some(token), Ok(false)) = (orphan, known) {
+            // The engine closed while the call was in flight, so the grant has no owner.
+            let released = catch_panic(|| service.release(key, token, self.timeout));
+            tracing::debug!(key = %call.key, ?released, "released a grant that arrived after the engine closed");
+        }
+    }
+}
+
+impl LockServiceEngine {
+    /// Opens an engine backed by `service`.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if the service's capabilities are inconsistent or its node ID is
+    /// invalid, or the service's own error if it cannot return its node ID.
+    pub fn open(
+        service: Arc<dyn LockService>,
+        options: LockServiceEngineOptions,
+        clock: Arc<dyn Clock>,
+        rng: Box<dyn Rng>,
+        sink: Arc<dyn EventSink>,
+    ) -> Result<LockServiceEngine> {
+        let node = NodeId::new(&catch_panic(|| service.node_id())?)?;
+        let caps = catch_panic(|| Ok(service.capabilities()))?;
+        caps.check()?;
+        let settings = ServiceSettings {
+            caps,
+            params: options.params,
+            timeout: options.timeout,
+            poll_interval: options.poll_interval,
+        };
+        let shared = LockServiceEngineCore {
+            service,
+            caps,
+            node,
+            timeout: options.timeout,
+            clock,
+            locks: Mutex::new(ServiceLocks::new(settings, rng)),
+            pools: CallThreadPools::new(),
+            delivery: OutcomeDelivery::new(sink),
+            generation: process::generation(),
+        };
+        Ok(LockServiceEngine { shared: Arc::new(shared) })
+    }
+
+    /// Returns this node's name in the service.
+    pub fn node(&self) -> &NodeId {
+        &self.shared.node
+    }
+
+    /// Queries the service for the lock's holder.
+    fn query_holder(&self, key: &Key) -> Result<Option<LockView>> {
+        if self.shared.locks()?.closed {
+            return Err(Status::Closed.into());
+        }
+        let (tx, rx) = mpsc::sync_channel(1);
+        let (service, owned_key, timeout) =
+            (self.shared.service.clone(), key.clone(), self.shared.timeout);
+        let query =
+            move || _ = tx.send(catch_panic(|| service.holder(owned_key.as_bytes(), timeout)));
+        self.shared.pools.submit(CallKind::Calls, Box::new(query))?;
+        let timed_out =
+            |_| Error::new(Status::Unavailable, "the call to the lock service timed out");
+        let Some(reported) = receive_within(&rx, timeout).map_err(timed_out)?? else {
+            return Ok(None);
+        };
+        self.merge_holder(key, reported).map(Some)
+    }
+
+    /// Merges the holder reported by the service with the local grant and waiters.
+    fn merge_holder(&self, key: &Key, reported: ReportedHolder) -> Result<LockView> {
+        let (now, locks) = (self.shared.now(), self.shared.locks()?);
+        let token = if self.shared.caps.fencing { reported.token } else { 0 };
+        let mut holder = HolderView {
+            session: SessionId(0),
+            name: reported.node,
+            token: Token(token),
+            mode: LockMode::Exclusive,
+            remaining_ms: reported
+                .remaining
+                .map_or(0, |remaining| u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX)),
+            held_ms: 0,
+            metadata: Vec::new(),
+        };
+        let is_local = |h: &service_locks::ServiceGrant| {
+            holder.name == self.shared.node.as_str() && (token == 0 || h.token.0 == token)
+        };
+        if let Some((held, name)) = locks.held(key).filter(|(h, _)| is_local(h)) {
+            (holder.session, holder.token, holder.name) =
+                (held.session, held.token, name.to_owned());
+            holder.held_ms = held.granted_at.elapsed_ns(now) / NS_PER_MS;
+            if reported.remaining.is_none() {
+                holder.remaining_ms = held.remaining_ns(now) / NS_PER_MS;
+            }
+        }
+        Ok(LockView {
+            key: key.clone(),
+            holders: vec![holder],
+            waiters: locks.waiters(key, now),
+            delay_ms: 0,
+        })
+    }
+}
+
+impl Backend for LockServiceEngine {
+    fn kind(&self) -> EngineKind {
+        EngineKind::LockService
+    }
+
+    fn submit(&self, request: &Request, done: Completion) {
+        let slot = Mutex::new(Some(done));
+        let taken = || slot.lock().ok().and_then(|mut s| s.take());
+        let submitted = self.shared.step(|locks, now, effects| {
+            if let Some(done) = taken() {
+                locks.submit(request, done, now, effects);
+            }
+        });
+        if let (Err(error), Some(done)) = (submitted, taken()) {
+            done(Err(error));
+        }
+    }
+
+    fn tick(&self) -> Result<()> {
+        self.shared.step(|locks, now, effects| locks.tick(now, effects))
+    }
+
+    fn next_tick(&self) -> Option<Duration> {
+        let locks = self.shared.locks().ok()?;
+        locks.until_next_deadline_ns(self.shared.now()).map(Duration::from_nanos)
+    }
+
+    fn close(&self) {
+        let result = self.shared.step(|locks, _, effects| locks.close(effects));
+        tracing::debug!(?result, "closed the lock service adapter");
+        self.shared.pools.stop();
+        self.shared.pools.wait(CLOSE_WAIT);
+    }
+
+    fn lock_local(&self, _: &Key) -> Result<LocalRead<Option<LockView>>> {
+        Err(unsupported("holder_local"))
+    }
+
+    fn watch(&self, _: KeyPattern) -> Result<KeyWatch> {
+        Err(unsupported("watch"))
+    }
+
+    fn last_renewed_at(&self, session: SessionId, key: &Key, token: Token) -> Option<Moment> {
+        self.shared.locks().ok()?.entries.get(key)?.held_by(session, token).map(|h| h.sent_at)
+    }
+
+    fn lock_service(&self) -> Option<&Capabilities> {
+        Some(&self.shared.caps)
+    }
+}
+
+impl LedgerReader for LockServiceEngine {
+    fn query(&self, query: Query) -> Result<QueryResult> {
+        match query {
+            Query::Lock(key) => Ok(QueryResult::Lock(self.query_holder(&key)?)),
+            Query::Sessions => Ok(QueryResult::Sessions(self.shared.locks()?.sessions())),
+            Query::Counts => Ok(QueryResult::Counts(self.shared.locks()?.counts())),
+            Query::Locks { .. } | Query::Busiest { .. } => Err(unsupported("locks")),
+            Query::Held { .. } | Query::Grants(_) => Err(unsupported("inherited")),
+            Query::Component(_) => Err(Error::new(
+                Status::Misuse,
+                "cannot query issued leases, schedules or the ACL: this node uses an external \
+                 lock service, which stores only locks",
+            )),
+        }
+    }
+}
+
+impl Drop for LockServiceEngine {
+    fn drop(&mut self) {
+        if process::check_generation(self.shared.generation).is_ok() {
+            self.shared.pools.stop();
+        } else {
+            // In a forked child. The service and the threads belong to the parent, so leak them.
+            std::mem::forget(self.shared.clone());
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::super::client_test::{ClientEventLog, acquire};
+    use super::*;
+    use crate::base::{SeededRng, VirtualClock};
+    use crate::ledger::Op;
+
+    /// A service on which no lock is ever free.
+    struct BusyService;
+
+    impl LockService for BusyService {
+        fn node_id(&self) -> Result<String> {
+            Ok("here".to_owned())
+        }
+
+        fn capabilities(&self) -> Capabilities {
+            Capabilities::default()
+        }
+
+        fn try_acquire(&self, _: &[u8], _: Duration, _: Duration) -> Result<AcquireOutcome> {
+            Ok(AcquireOutcome::Held { token: 0 })
+        }
+
+        fn release(&self, _: &[u8], _: u64, _: Duration) -> Result<bool> {
+            Ok(false)
+        }
+
+        fn holder(&self, _: &[u8], _: Duration) -> Result<Option<ReportedHolder>> {
+            Ok(None)
+        }
+    }
+
+    #[test]
+    fn call_abandoned_while_queued_is_removed() {
+        let (clock, second) = (Arc::new(VirtualClock::new(0)), Duration::from_secs(1));
+        let options = LockServiceEngineOptions {
+            params: Params::default(),
+            timeout: second,
+            poll_interval: second,
+        };
+        let (rng, sink) = (Box::new(SeededRng::new(1)), Arc::new(ClientEventLog::default()));
+        let engine =
+            LockServiceEngine::open(Arc::new(BusyService), options, clock.clone(), rng, sink)
+                .unwrap();
+        let core = &engine.shared;
+        // The effects are not executed, so the call stays queued.
+        let mut effects = DeferredEffects::default();
+        let open = Op::OpenSession { secret: 1, name: "s".into(), ttl_ms: 10_000 };
+        for op in [open, acquire("k", None, 1)] {
+            let request = Request { session: SessionId(1), seq: 0, op };
+            core.locks().unwrap().submit(&request, Box::new(drop), core.now(), &mut effects);
+        }
+        clock.advance(2_000 * NS_PER_MS);
+        engine.tick().unwrap();
+        assert_eq!(core.locks().unwrap().calls.len(), 1);
+        core.execute_call(&effects.calls[0]);
+        assert!(core.locks().unwrap().calls.is_empty());
+    }
+}

@@ -1,0 +1,658 @@
+//! State of the locks that this process holds or has requested from the host's lock service. This
+//! module uses no I/O, threads or clocks.
+//!
+//! Each key has at most one mutating call in flight, not counting abandoned calls. Operations,
+//! responses and timers record their effects in a [`DeferredEffects`], which the engine executes
+//! after releasing the state lock.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::base::clock::NS_PER_MS;
+use crate::base::clock::holder_ttl;
+use crate::base::sync::lock;
+use crate::base::{Error, Key, Moment, Result, Rng, SessionId, Status, Token};
+use crate::engine::Completion;
+use crate::ledger::{
+    ComponentOp, Event, InvalidField, LedgerCounts, LimitKind, LockConflict, LockMode, Op, Outcome,
+    Params, Rejection, RenewalMode, Request, SessionInfo, Spec, WaitAbortReason, WaiterView,
+};
+use crate::plug::{AcquireOutcome, Capabilities, unsupported};
+
+/// Fixed for the lifetime of the engine.
+pub(super) struct ServiceSettings {
+    pub(super) caps: Capabilities,
+    pub(super) params: Params,
+    /// Timeout for one call.
+    pub(super) timeout: Duration,
+    /// Mean interval between a waiter's acquire attempts.
+    pub(super) poll_interval: Duration,
+}
+
+pub(super) struct LockServiceCall {
+    pub(super) id: u64,
+    pub(super) key: Key,
+    pub(super) operation: ServiceOperation,
+    pub(super) timeout: Duration,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum ServiceOperation {
+    TryAcquire { ttl: Duration },
+    Acquire { ttl: Duration, wait: Duration },
+    Release { token: u64 },
+    Renew { token: u64, ttl: Duration },
+}
+
+pub(super) enum LockServiceResult {
+    Attempt(Result<AcquireOutcome>),
+    Done(Result<bool>),
+}
+
+/// A renewal that was sent at `sent_at` and acknowledged by the service.
+pub(super) struct RenewedGrant {
+    pub(super) session: SessionId,
+    pub(super) token: Token,
+    pub(super) ttl_ms: u32,
+    pub(super) sent_at: Moment,
+}
+
+/// Effects of a state change, executed after the state lock is released.
+#[derive(Default)]
+pub(super) struct DeferredEffects {
+    pub(super) renewed: Vec<RenewedGrant>,
+    pub(super) events: Vec<Event>,
+    pub(super) results: Vec<(Completion, Result<Outcome>)>,
+    pub(super) calls: Vec<LockServiceCall>,
+    /// Whether a new timer is earlier than all existing timers.
+    pub(super) has_earlier_deadline: bool,
+}
+
+impl DeferredEffects {
+    pub(super) fn complete(&mut self, done: Completion, outcome: Outcome) {
+        self.results.push((done, Ok(outcome)));
+    }
+
+    pub(super) fn fail(&mut self, done: Completion, error: Error) {
+        self.results.push((done, Err(error)));
+    }
+}
+
+/// A grant that this process holds.
+pub(super) struct ServiceGrant {
+    pub(super) session: SessionId,
+    pub(super) req: u64,
+    /// The token reported to the host.
+    pub(super) token: Token,
+    /// The token issued by the service. Equal to `token` if the service supports fencing tokens.
+    pub(super) service_token: u64,
+    pub(super) ttl_ms: u32,
+    pub(super) auto_renew: bool,
+    /// Send time of the last acknowledged acquire or renewal.
+    pub(super) sent_at: Moment,
+    pub(super) granted_at: Moment,
+    /// Time of the next renewal, in CLOCK_BOOTTIME nanoseconds.
+    pub(super) renew_ns: u64,
+}
+
+impl ServiceGrant {
+    /// Returns the remaining TTL in nanoseconds, by the holder's clock and minus its safety margin.
+    pub(super) fn remaining_ns(&self, now: Moment) -> u64 {
+        remaining_ns(self.ttl_ms, self.sent_at, now)
+    }
+}
+
+pub(super) fn remaining_ns(ttl_ms: u32, sent_at: Moment, now: Moment) -> u64 {
+    holder_ttl(u64::from(ttl_ms) * NS_PER_MS).saturating_sub(sent_at.elapsed_ns(now))
+}
+
+pub(super) struct QueuedAcquisition {
+    pub(super) session: SessionId,
+    pub(super) req: u64,
+    pub(super) ttl_ms: u32,
+    pub(super) auto_renew: bool,
+    /// Wait deadline in CLOCK_BOOTTIME nanoseconds, or `None` for a try-acquire.
+    pub(super) deadline_ns: Option<u64>,
+    pub(super) queued_at: Moment,
+    /// Error of the last attempt, if it failed.
+    pub(super) last_error: Option<Error>,
+    pub(super) done: Completion,
+}
+
+/// An explicit renewal requested by the holder.
+pub(super) struct QueuedRenewal {
+    pub(super) token: Token,
+    pub(super) ttl_ms: u32,
+    pub(super) done: Completion,
+}
+
+/// State of a key that is held, requested, or being released.
+#[derive(Default)]
+pub(super) struct ServiceKeyState {
+    pub(super) held: Option<ServiceGrant>,
+    /// ID of the key's in-flight call.
+    pub(super) in_flight_call: Option<u64>,
+    /// Pending releases, each with the service's token and an optional completion.
+    pub(super) releases: VecDeque<(u64, Option<Completion>)>,
+    pub(super) renewals: VecDeque<QueuedRenewal>,
+    pub(super) queue: VecDeque<QueuedAcquisition>,
+    /// Time of the next acquire attempt, in CLOCK_BOOTTIME nanoseconds.
+    pub(super) next_attempt_ns: u64,
+    /// Time of the key's earliest timer, in CLOCK_BOOTTIME nanoseconds.
+    pub(super) timer_ns: Option<u64>,
+}
+
+impl ServiceKeyState {
+    fn is_empty(&self) -> bool {
+        self.held.is_none()
+            && self.in_flight_call.is_none()
+            && self.releases.is_empty()
+            && self.renewals.is_empty()
+            && self.queue.is_empty()
+    }
+
+    pub(super) fn held_by(&self, session: SessionId, token: Token) -> Option<&ServiceGrant> {
+        self.held.as_ref().filter(|h| h.session == session && h.token == token)
+    }
+}
+
+pub(super) enum CallPurpose {
+    Acquire {
+        session: SessionId,
+        req: u64,
+        is_blocking: bool,
+    },
+    /// Renews a grant that arrived late, before it is reported.
+    Confirm {
+        session: SessionId,
+        req: u64,
+        service_token: u64,
+    },
+    Release {
+        done: Option<Completion>,
+    },
+    Renew {
+        token: Token,
+        ttl_ms: u32,
+        done: Option<Completion>,
+    },
+}
+
+pub(super) struct InFlightCall {
+    pub(super) key: Key,
+    pub(super) purpose: CallPurpose,
+    pub(super) is_abandoned: bool,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DeadlineTarget {
+    Key(Key),
+    Call(u64),
+}
+
+struct LocalSession {
+    name: String,
+    ttl_ms: u32,
+}
+
+pub(super) struct ServiceLocks {
+    pub(super) settings: ServiceSettings,
+    pub(super) rng: Box<dyn Rng>,
+    sessions: BTreeMap<u64, LocalSession>,
+    pub(super) entries: HashMap<Key, ServiceKeyState>,
+    pub(super) calls: HashMap<u64, InFlightCall>,
+    pub(super) timers: BinaryHeap<Reverse<(u64, DeadlineTarget)>>,
+    /// Highest token seen per key, for at most [`TRACKED_KEYS_MAX`] keys.
+    pub(super) highest_tokens: HashMap<Key, u64>,
+    /// Tokens of the grants that this process holds.
+    pub(super) held_tokens: HashSet<u64>,
+    next_session: u64,
+    pub(super) next_call: u64,
+    pub(super) last_token: u64,
+    pub(super) closed: bool,
+}
+
+/// Maximum number of keys tracked for the token monotonicity check.
+pub(super) const TRACKED_KEYS_MAX: usize = 1 << 16;
+
+/// Calls one completion after several releases have finished.
+struct CompletionGroup {
+    remaining: usize,
+    count: u64,
+    failed: Option<Error>,
+    done: Option<(Completion, bool)>,
+}
+
+/// Splits `done` into `n` release completions. When all have run, `done` receives the last error if
+/// any failed, [`Outcome::Closed`] if `closing` is set, and otherwise the number of released locks.
+fn split_completion(n: usize, done: Completion, closing: bool) -> Vec<Completion> {
+    let shared = Arc::new(Mutex::new(CompletionGroup {
+        remaining: n,
+        count: 0,
+        failed: None,
+        done: Some((done, closing)),
+    }));
+    let completion = |_| -> Completion {
+        let shared = shared.clone();
+        Box::new(move |result| {
+            let finished = {
+                // Mutex poisoning can be ignored: no update leaves the counters inconsistent.
+                let mut group = lock(&shared);
+                group.remaining -= 1;
+                match result {
+                    Ok(Outcome::Released) => group.count += 1,
+                    Ok(_) => {}
+                    Err(error) => group.failed = Some(error),
+                }
+                if group.remaining > 0 {
+                    return;
+                }
+                let count = group.count;
+                group.done.take().map(|(done, closing)| (done, closing, count, group.failed.take()))
+            };
+            match finished {
+                Some((done, _, _, Some(error))) => done(Err(error)),
+                Some((done, true, ..)) => done(Ok(Outcome::Closed)),
+                Some((done, false, count, None)) => done(Ok(Outcome::ReleasedMany { count })),
+                None => {}
+            }
+        })
+    };
+    (0..n).map(completion).collect()
+}
+
+impl ServiceLocks {
+    pub(super) fn new(settings: ServiceSettings, rng: Box<dyn Rng>) -> ServiceLocks {
+        ServiceLocks {
+            settings,
+            rng,
+            sessions: BTreeMap::new(),
+            entries: HashMap::new(),
+            calls: HashMap::new(),
+            timers: BinaryHeap::new(),
+            highest_tokens: HashMap::new(),
+            held_tokens: HashSet::new(),
+            next_session: 1,
+            next_call: 1,
+            last_token: 0,
+            closed: false,
+        }
+    }
+
+    /// Starts an operation. Its result is added to `effects`, by this call or a later one.
+    pub(super) fn submit(
+        &mut self,
+        request: &Request,
+        done: Completion,
+        now: Moment,
+        effects: &mut DeferredEffects,
+    ) {
+        if self.closed {
+            return effects.fail(done, Status::Closed.into());
+        }
+        let session = request.session;
+        let known = self.sessions.contains_key(&session.0);
+        match &request.op {
+            Op::OpenSession { name, ttl_ms, .. } => self.open(name, *ttl_ms, done, effects),
+            Op::Tick => effects.complete(done, Outcome::Ticked),
+            Op::ForceRelease { .. } => effects.fail(done, unsupported("force_release")),
+            Op::Component(ComponentOp::Schedules(_)) => {
+                effects.fail(done, unsupported("orchestrator"))
+            }
+            Op::Component(ComponentOp::IssuedLeases(_)) => {
+                effects.fail(done, unsupported("issued_leases"))
+            }
+            Op::Component(ComponentOp::Claims(_)) => effects.fail(done, unsupported("once")),
+            Op::Component(_) => effects.fail(done, unsupported("set_acl")),
+            Op::Revoke { .. } => effects.fail(done, unsupported("revoke")),
+            Op::Annotate { .. } => effects.fail(done, unsupported("annotate")),
+            Op::HandOver { .. } => effects.fail(done, unsupported("resign_to")),
+            Op::TakeOver { .. } => effects.fail(done, unsupported("take_over")),
+            Op::CloseSession if !known => effects.complete(done, Outcome::Closed),
+            _ if !known => effects.complete(done, Outcome::Rejected(Rejection::NoSession)),
+            Op::RenewSession => {
+                let ttl_ms = self.sessions.get(&session.0).map_or(0, |s| s.ttl_ms);
+                effects.complete(
+                    done,
+                    Outcome::Renewed { remaining_ms: u64::from(ttl_ms), clock_ms: 0 },
+                );
+            }
+            Op::CloseSession => self.close_session(session, done, now, effects),
+            Op::Acquire { key, spec, wait_ms, req } => {
+                self.acquire(session, key, spec, *wait_ms, *req, done, now, effects)
+            }
+            Op::AcquireAll { .. } => effects.fail(done, unsupported("acquire_all")),
+            Op::Cancel { keys, req } => self.cancel(session, keys, *req, done, now, effects),
+            Op::Release { key, token } => self.release(session, key, *token, done, now, effects),
+            Op::ReleaseAll => self.release_all(session, done, false, now, effects),
+            Op::Renew { key, token, ttl_ms } => self.renew(
+                session,
+                key,
+                QueuedRenewal { token: *token, ttl_ms: *ttl_ms, done },
+                now,
+                effects,
+            ),
+        }
+    }
+
+    fn open(&mut self, name: &str, ttl_ms: u32, done: Completion, effects: &mut DeferredEffects) {
+        let max = self.settings.params.max_sessions;
+        if self.sessions.len() as u64 >= max {
+            return effects.complete(
+                done,
+                Outcome::Rejected(Rejection::Limit { kind: LimitKind::Sessions, max }),
+            );
+        }
+        let id = self.next_session;
+        self.next_session += 1;
+        self.sessions.insert(id, LocalSession { name: name.to_owned(), ttl_ms });
+        effects.complete(
+            done,
+            Outcome::Session { id: SessionId(id), remaining_ms: u64::from(ttl_ms) },
+        );
+    }
+
+    fn close_session(
+        &mut self,
+        session: SessionId,
+        done: Completion,
+        now: Moment,
+        effects: &mut DeferredEffects,
+    ) {
+        self.sessions.remove(&session.0);
+        let keys: Vec<Key> = self
+            .entries
+            .iter()
+            .filter(|(_, e)| e.queue.iter().any(|a| a.session == session))
+            .map(|(k, _)| k.clone())
+            .collect();
+        for key in keys {
+            for request in self.take_requests(&key, |a| a.session == session) {
+                effects.complete(request.done, Outcome::WaitEnded(WaitAbortReason::SessionClosed));
+            }
+            self.advance(&key, now, effects);
+        }
+        self.release_all(session, done, true, now, effects);
+    }
+
+    fn release_all(
+        &mut self,
+        session: SessionId,
+        done: Completion,
+        closing: bool,
+        now: Moment,
+        effects: &mut DeferredEffects,
+    ) {
+        let is_held = |e: &ServiceKeyState| e.held.as_ref().is_some_and(|h| h.session == session);
+        let keys: Vec<Key> =
+            self.entries.iter().filter(|(_, e)| is_held(e)).map(|(k, _)| k.clone()).collect();
+        if keys.is_empty() {
+            return effects.complete(
+                done,
+                if closing { Outcome::Closed } else { Outcome::ReleasedMany { count: 0 } },
+            );
+        }
+        for (key, done) in keys.iter().zip(split_completion(keys.len(), done, closing)) {
+            self.queue_release(key, Some(done));
+            self.advance(key, now, effects);
+        }
+    }
+
+    /// Drops a grant locally and queues its release at the service.
+    pub(super) fn queue_release(&mut self, key: &Key, done: Option<Completion>) {
+        let Some(entry) = self.entries.get_mut(key) else { return };
+        if let Some(held) = entry.held.take() {
+            self.held_tokens.remove(&held.token.0);
+            entry.releases.push_back((held.service_token, done));
+            entry.next_attempt_ns = 0;
+        }
+    }
+
+    /// Returns an error if `spec` requires a feature or TTL that the service does not support.
+    fn spec_error(&self, spec: &Spec) -> Option<Error> {
+        let missing = match spec.mode {
+            LockMode::Shared => Some("shared locks"),
+            LockMode::Semaphore { .. } => Some("semaphores"),
+            LockMode::Exclusive if spec.lock_delay_ms > 0 => Some("lock_delay"),
+            LockMode::Exclusive if !spec.metadata.is_empty() => Some("metadata"),
+            LockMode::Exclusive => None,
+        };
+        let ttl = Duration::from_millis(u64::from(spec.ttl_ms));
+        match missing {
+            Some(operation) => Some(unsupported(operation)),
+            None if ttl > self.settings.caps.ttl_max => Some(Error::invalid(
+                "ttl",
+                format_args!(
+                    "{ttl:?} exceeds the lock service's maximum of {:?}",
+                    self.settings.caps.ttl_max
+                ),
+            )),
+            None => None,
+        }
+    }
+
+    #[allow(clippy::too_many_arguments)] // The fields of one operation.
+    fn acquire(
+        &mut self,
+        session: SessionId,
+        key: &Key,
+        spec: &Spec,
+        wait_ms: Option<u64>,
+        req: u64,
+        done: Completion,
+        now: Moment,
+        effects: &mut DeferredEffects,
+    ) {
+        if let Some(error) = self.spec_error(spec) {
+            return effects.fail(done, error);
+        }
+        let (params, used) = (self.settings.params, self.entries.len() as u64);
+        if spec.ttl_ms < params.min_ttl_ms || spec.ttl_ms > params.max_ttl_ms {
+            return effects
+                .complete(done, Outcome::Rejected(Rejection::Invalid(InvalidField::Ttl)));
+        }
+        if used >= params.max_locks && !self.entries.contains_key(key) {
+            return effects.complete(
+                done,
+                Outcome::Rejected(Rejection::Limit {
+                    kind: LimitKind::Locks,
+                    max: params.max_locks,
+                }),
+            );
+        }
+        let deadline_ns = wait_ms
+            .filter(|w| *w > 0)
+            .map(|w| now.boottime_ns.saturating_add(w.saturating_mul(NS_PER_MS)));
+        let entry = self.entries.entry(key.clone()).or_default();
+        if deadline_ns.is_none() {
+            if let Some(held) = &entry.held {
+                let remaining_ms = held.remaining_ns(now) / NS_PER_MS;
+                return effects.complete(
+                    done,
+                    Outcome::Held(LockConflict {
+                        token: held.token,
+                        session: held.session,
+                        remaining_ms,
+                        delay_ms: 0,
+                    }),
+                );
+            }
+            if entry.queue.iter().any(|a| a.deadline_ns.is_some()) {
+                return effects.complete(done, Outcome::Held(LockConflict::default()));
+            }
+        } else if entry.queue.len() as u64 >= u64::from(params.max_waiters_per_key) {
+            let max = u64::from(params.max_waiters_per_key);
+            return effects.complete(
+                done,
+                Outcome::Rejected(Rejection::Limit { kind: LimitKind::WaitersPerKey, max }),
+            );
+        }
+        let auto_renew = spec.renew != RenewalMode::Manual;
+        entry.queue.push_back(QueuedAcquisition {
+            session,
+            req,
+            ttl_ms: spec.ttl_ms,
+            auto_renew,
+            deadline_ns,
+            queued_at: now,
+            last_error: None,
+            done,
+        });
+        self.advance(key, now, effects);
+    }
+
+    fn cancel(
+        &mut self,
+        session: SessionId,
+        keys: &[Key],
+        req: u64,
+        done: Completion,
+        now: Moment,
+        effects: &mut DeferredEffects,
+    ) {
+        for key in keys {
+            if let Some(request) =
+                self.take_requests(key, |a| a.session == session && a.req == req).pop()
+            {
+                effects.complete(request.done, Outcome::WaitEnded(WaitAbortReason::Cancelled));
+                effects.complete(done, Outcome::Cancelled { was_granted: false });
+                return self.advance(key, now, effects);
+            }
+            let Some(entry) = self.entries.get(key) else { continue };
+            if entry.held.as_ref().is_some_and(|h| h.session == session && h.req == req && req != 0)
+            {
+                self.queue_release(key, None);
+                effects.complete(done, Outcome::Cancelled { was_granted: true });
+                return self.advance(key, now, effects);
+            }
+        }
+        effects.complete(done, Outcome::Cancelled { was_granted: false });
+    }
+
+    fn release(
+        &mut self,
+        session: SessionId,
+        key: &Key,
+        token: Token,
+        done: Completion,
+        now: Moment,
+        effects: &mut DeferredEffects,
+    ) {
+        match self.entries.get(key).and_then(|e| e.held_by(session, token)) {
+            Some(_) => {
+                self.queue_release(key, Some(done));
+                self.advance(key, now, effects);
+            }
+            None => effects.complete(done, Outcome::NotHolder { current: self.current_token(key) }),
+        }
+    }
+
+    fn current_token(&self, key: &Key) -> Token {
+        self.entries.get(key).and_then(|e| e.held.as_ref()).map_or(Token(0), |h| h.token)
+    }
+
+    fn renew(
+        &mut self,
+        session: SessionId,
+        key: &Key,
+        renewal: QueuedRenewal,
+        now: Moment,
+        effects: &mut DeferredEffects,
+    ) {
+        let caps = self.settings.caps;
+        let current = self.current_token(key);
+        let Some(entry) =
+            self.entries.get_mut(key).filter(|e| e.held_by(session, renewal.token).is_some())
+        else {
+            return effects.complete(renewal.done, Outcome::NotHolder { current });
+        };
+        if !caps.renew {
+            return effects.fail(renewal.done, unsupported("renew"));
+        }
+        if Duration::from_millis(u64::from(renewal.ttl_ms)) > caps.ttl_max {
+            return effects
+                .complete(renewal.done, Outcome::Rejected(Rejection::Invalid(InvalidField::Ttl)));
+        }
+        entry.renewals.push_back(renewal);
+        self.advance(key, now, effects);
+    }
+
+    /// Fails all pending requests with [`Status::Closed`].
+    pub(super) fn close(&mut self, effects: &mut DeferredEffects) {
+        self.closed = true;
+        for (_, entry) in self.entries.drain() {
+            let renewals = entry.renewals.into_iter().map(|a| a.done);
+            let releases = entry.releases.into_iter().filter_map(|(_, done)| done);
+            entry
+                .queue
+                .into_iter()
+                .map(|a| a.done)
+                .chain(renewals)
+                .chain(releases)
+                .for_each(|d| effects.fail(d, Status::Closed.into()));
+        }
+        for (_, call) in self.calls.drain() {
+            if let CallPurpose::Release { done: Some(done) }
+            | CallPurpose::Renew { done: Some(done), .. } = call.purpose
+            {
+                effects.fail(done, Status::Closed.into());
+            }
+        }
+        self.timers.clear();
+    }
+
+    /// Removes the key's entry if it has no grant, request or in-flight call.
+    pub(super) fn remove_if_idle(&mut self, key: &Key) {
+        if self.entries.get(key).is_some_and(ServiceKeyState::is_empty) {
+            self.entries.remove(key);
+        }
+    }
+
+    pub(super) fn held(&self, key: &Key) -> Option<(&ServiceGrant, &str)> {
+        let held = self.entries.get(key)?.held.as_ref()?;
+        Some((held, self.name(held.session)))
+    }
+
+    fn name(&self, session: SessionId) -> &str {
+        self.sessions.get(&session.0).map_or("", |s| s.name.as_str())
+    }
+
+    pub(super) fn waiters(&self, key: &Key, now: Moment) -> Vec<WaiterView> {
+        let waiter = |a: &QueuedAcquisition| WaiterView {
+            session: a.session,
+            name: self.name(a.session).to_owned(),
+            req: a.req,
+            mode: LockMode::Exclusive,
+            waited_ms: a.queued_at.elapsed_ns(now) / NS_PER_MS,
+            metadata: Vec::new(),
+        };
+        self.entries
+            .get(key)
+            .map(|e| e.queue.iter().filter(|a| a.deadline_ns.is_some()).map(waiter).collect())
+            .unwrap_or_default()
+    }
+
+    pub(super) fn sessions(&self) -> Vec<SessionInfo> {
+        let info = |(id, s): (&u64, &LocalSession)| SessionInfo {
+            id: SessionId(*id),
+            name: s.name.clone(),
+            ttl_ms: s.ttl_ms,
+            remaining_ms: u64::from(s.ttl_ms),
+        };
+        self.sessions.iter().map(info).collect()
+    }
+
+    pub(super) fn counts(&self) -> LedgerCounts {
+        let locks =
+            self.entries.values().map(|e| u64::from(e.held.is_some()) + e.queue.len() as u64).sum();
+        LedgerCounts {
+            sessions: self.sessions.len() as u64,
+            keys: self.entries.len() as u64,
+            locks,
+            last_token: if self.settings.caps.fencing { self.last_token } else { 0 },
+            clamped: 0,
+        }
+    }
+}

@@ -1,0 +1,350 @@
+//! Tests of grants, heartbeats, epochs and clocks.
+
+use super::*;
+use crate::waiting::wait_until;
+
+#[test]
+fn closed_until_the_first_grant_and_after_a_restart() {
+    let mut r = rig(&[]);
+    assert_eq!(r.denial_reason(), DenialReason::NeverGranted);
+    r.grant(7, 1_000).unwrap();
+    let p = r.enter().unwrap();
+    assert_eq!((p.epoch(), p.precommit()), (7, Verdict::Held));
+    assert_eq!(p.finish(), Verdict::Held);
+    let restarted = rig_on(&[], r.clock.clone(), r.epochs.clone());
+    assert_eq!(restarted.denial_reason(), DenialReason::NeverGranted);
+    assert_eq!(restarted.status().epoch_seen, 7);
+}
+
+#[test]
+fn lease_expiry_is_reported_once() {
+    let mut r = rig(&[]);
+    r.grant(1, 1_000).unwrap();
+    let late = r.enter().unwrap();
+    assert_eq!(r.events(), [GateEvent::Granted { epoch: 1, remaining_ns: USABLE_1S }]);
+    r.advance(500);
+    assert_eq!(r.events(), []);
+    r.advance(200);
+    assert!(matches!(r.events()[..], [GateEvent::AtRisk { epoch: 1, remaining_ns }]
+            if remaining_ns <= USABLE_1S / 3));
+    // In the last tenth of the TTL, new writes are rejected but in-flight writes may finish.
+    r.advance(195);
+    assert_eq!(r.denial_reason(), DenialReason::Expired);
+    assert_eq!(r.events(), [GateEvent::Lost { epoch: 1, reason: DenialReason::Expired }]);
+    assert_eq!(late.precommit(), Verdict::Held);
+    r.advance(100);
+    assert_eq!(late.finish(), Verdict::Uncertain);
+    assert_eq!(
+        (r.events(), r.status().uncertain),
+        (vec![GateEvent::Overrun { epoch: 1, in_flight: 1 }], 1)
+    );
+    r.tick();
+    assert!(matches!(r.events()[..], [GateEvent::Drained { epoch: 1, .. }]));
+}
+
+#[test]
+fn stalled_keeper_closes_gate_within_refresh_window() {
+    let mut r = rig(&[("gate.refresh_window_ms", "100")]);
+    r.grant(1, 60_000).unwrap();
+    let permit = r.enter().unwrap();
+    r.clock.advance(99 * MS);
+    assert!(r.enter().is_ok());
+    r.clock.advance(MS);
+    assert_eq!(r.denial_reason(), DenialReason::Clock);
+    assert_eq!(permit.precommit(), Verdict::Uncertain);
+    r.tick();
+    assert!(r.enter().is_ok());
+    assert_eq!(permit.finish(), Verdict::Held);
+    assert_eq!(r.status().longest_gap_us, 100_000);
+}
+
+#[test]
+fn lease_expires_on_the_faster_clock() {
+    // During a suspend, only BOOTTIME advances.
+    let mut r = rig(&[("gate.refresh_window_ms", "10000")]);
+    r.grant(1, 10_000).unwrap();
+    r.clock.suspend(11_000 * MS);
+    assert_ne!(r.denial_reason(), DenialReason::NeverGranted);
+    // BOOTTIME runs at 1/20 speed, so RAW expires the lease on the next tick.
+    let mut r = rig(&[]);
+    r.grant(1, 10_000).unwrap();
+    r.clock.slew(10_000 * MS, 500 * MS);
+    r.tick();
+    assert_eq!(r.denial_reason(), DenialReason::Expired);
+    // BOOTTIME is slewed by the kernel's maximum and the publisher does not tick. The gate still
+    // closes before the lease expires on RAW.
+    let mut r = rig(&[("gate.refresh_window_ms", "10000")]);
+    r.grant(1, 1_000).unwrap();
+    r.clock.slew(USABLE_1S, USABLE_1S * 9 / 10 - USABLE_1S / 1_000);
+    assert!(r.enter().is_err());
+}
+
+#[test]
+fn wall_clock_jump_has_no_effect() {
+    let mut r = rig(&[]);
+    r.grant(1, 1_000).unwrap();
+    r.clock.set_realtime(u64::MAX / 2);
+    r.advance(500);
+    assert!(r.enter().is_ok());
+}
+
+#[test]
+fn ttl_counts_from_send_time() {
+    let mut r = rig(&[]);
+    let sent = r.now();
+    r.clock.advance(900 * MS);
+    let now = r.now();
+    let reply = r.publisher.grant(1, 1_000 * MS, sent, &now.into(), &mut r.events).unwrap();
+    assert_eq!((reply.accepted, reply.remaining_ns), (true, USABLE_1S - 900 * MS));
+    assert_eq!(r.status().round_trip_us, Some(900_000));
+    r.clock.advance(200 * MS);
+    let now = r.now();
+    let reply = r.publisher.grant(2, 1_000 * MS, sent, &now.into(), &mut r.events).unwrap();
+    assert_eq!((reply.accepted, reply.rejection), (false, Some(HeartbeatRejection::Expired)));
+}
+
+#[test]
+fn delayed_heartbeat_does_not_renew() {
+    let mut r = rig(&[]);
+    let nonce = r.nonce();
+    assert!(r.heartbeat(1, 1_000, Some(nonce)).unwrap().grant.accepted);
+    // The process is paused and a successor is promoted. The process then resumes and reads a
+    // queued heartbeat.
+    r.clock.advance(10_000 * MS);
+    let reply = r.heartbeat(1, 1_000, Some(nonce)).unwrap();
+    assert_eq!(
+        (reply.grant.accepted, reply.grant.rejection),
+        (false, Some(HeartbeatRejection::Expired))
+    );
+    r.tick();
+    assert_eq!(r.denial_reason(), DenialReason::Expired);
+    // The nonce in the response is fresh, so the next TTL counts from now.
+    assert!(r.heartbeat(1, 1_000, Some(reply.next_nonce)).unwrap().grant.accepted);
+    assert!(r.enter().is_ok());
+}
+
+#[test]
+fn heartbeat_requires_a_known_nonce() {
+    let mut r = rig(&[]);
+    let nonce = r.nonce();
+    assert_eq!(
+        r.heartbeat(1, 1_000, None).unwrap().grant.rejection,
+        Some(HeartbeatRejection::NoNonce)
+    );
+    assert_eq!(
+        r.heartbeat(1, 1_000, Some(nonce ^ 1)).unwrap().grant.rejection,
+        Some(HeartbeatRejection::UnknownNonce)
+    );
+    assert_eq!(r.denial_reason(), DenialReason::NeverGranted);
+    assert_eq!(r.status().rejected_grants, 2);
+    let mut trusting = rig(&[("gate.trust_receipt", "true")]);
+    assert!(trusting.heartbeat(1, 1_000, None).unwrap().grant.accepted);
+    let status = trusting.status();
+    assert!(status.trust_receipt && status.trusted_receipts == 1);
+}
+
+#[test]
+fn reset_invalidates_nonces_and_keeps_the_epoch() {
+    let mut r = rig(&[]);
+    let nonce = r.nonce();
+    r.heartbeat(5, 1_000, Some(nonce)).unwrap();
+    r.publisher.reset(&mut r.events).unwrap();
+    assert_eq!(r.denial_reason(), DenialReason::NeverGranted);
+    assert_eq!(
+        r.heartbeat(5, 1_000, Some(nonce)).unwrap().grant.rejection,
+        Some(HeartbeatRejection::UnknownNonce)
+    );
+    let e = r.heartbeat(4, 1_000, None).unwrap_err();
+    assert_eq!(
+        (e.status(), e.message(), e.token()),
+        (Status::Fenced, "election version mismatch: local=5, received=4", 5)
+    );
+    assert!(r.publisher.cell().enter_class(WriteClass::Replication).is_ok());
+}
+
+#[test]
+fn ttls_are_bounded_and_never_wrap() {
+    let mut r = rig(&[("gate.ttl_max_ms", "2000"), ("gate.trust_receipt", "true")]);
+    for (ttl, message) in [(0, "must be greater than 0"), (99, "below the minimum")] {
+        let e = r.heartbeat(1, ttl, None).unwrap_err();
+        assert!(e.status() == Status::InvalidArgument && e.message().contains(message), "{e}");
+    }
+    assert_eq!(r.denial_reason(), DenialReason::NeverGranted);
+    for ttl in [u64::MAX, u64::MAX / MS, 2_001] {
+        assert!(r.heartbeat(1, ttl, None).unwrap_err().message().contains("gate.ttl_max_ms"));
+    }
+    let reply = r.heartbeat(1, 2_000, None).unwrap();
+    assert_eq!(reply.grant.remaining_ns, crate::base::clock::holder_ttl(2_000 * MS));
+}
+
+#[test]
+fn renewal_never_shortens_the_lease() {
+    let mut r = rig(&[]);
+    r.grant(1, 10_000).unwrap();
+    let before = r.publisher.remaining_ns(r.now());
+    assert_eq!(r.grant(1, 200).unwrap().remaining_ns, before);
+    assert!(r.grant(1, 20_000).unwrap().remaining_ns > before);
+    assert_eq!(r.status().min_remaining_us, Some(before / 1_000));
+}
+
+#[test]
+fn epoch_order_decides_between_fence_renewal_and_grant() {
+    let mut r = rig(&[]);
+    r.grant(5, 1_000).unwrap();
+    let permit = r.enter().unwrap();
+    let before = r.publisher.remaining_ns(r.now());
+    assert_eq!(r.grant(4, 60_000).unwrap_err().status(), Status::Fenced);
+    assert_eq!(r.publisher.remaining_ns(r.now()), before);
+    r.clock.advance(100 * MS);
+    assert!(r.grant(5, 1_000).unwrap().accepted);
+    r.grant(6, 1_000).unwrap();
+    assert_eq!((r.status().grants, r.status().renewals), (2, 1));
+    assert_eq!(permit.finish(), Verdict::Uncertain, "the permit's epoch was superseded");
+    assert_eq!(r.enter().unwrap().epoch(), 6);
+    assert_eq!(*r.epochs.writes.lock().unwrap(), [5, 6]);
+    assert_eq!(
+        (r.publisher.cell().check_epoch(6), r.publisher.cell().check_epoch(5)),
+        (Ok(()), Err(6))
+    );
+}
+
+#[test]
+fn excessive_epoch_jump_is_rejected() {
+    let mut r = rig(&[("gate.epoch_jump_max", "10"), ("gate.trust_receipt", "true")]);
+    for invalid in [0, 11, 1 << 63, u64::MAX] {
+        assert_eq!(
+            r.heartbeat(invalid, 1_000, None).unwrap_err().status(),
+            Status::InvalidArgument,
+            "{invalid}"
+        );
+        assert_eq!(
+            r.publisher.observe(invalid, "b", &mut r.events).is_err(),
+            invalid != 0,
+            "{invalid}"
+        );
+    }
+    assert!(r.heartbeat(10, 1_000, None).unwrap().grant.accepted);
+    assert_eq!(r.grant(1 << 63, 1_000).unwrap_err().status(), Status::InvalidArgument);
+    // Grants from the node's own ledger are trusted, so the epoch increase is not limited.
+    assert!(r.grant(1 << 40, 1_000).unwrap().accepted);
+}
+
+#[test]
+fn unpersisted_epoch_does_not_open_the_gate() {
+    let mut r = rig(&[]);
+    r.grant(1, 1_000).unwrap();
+    r.epochs.broken.store(true, SeqCst);
+    assert_eq!(r.grant(2, 1_000).unwrap_err().status(), Status::Io);
+    assert_eq!(r.enter().unwrap().epoch(), 1);
+    assert!(r.grant(1, 1_000).unwrap().accepted, "a renewal stores nothing");
+    // Another node's epoch closes the gate without having to be persisted first.
+    r.publisher.observe(3, "b", &mut r.events).unwrap();
+    assert_eq!(r.denial_reason(), DenialReason::Superseded);
+    assert_eq!(r.grant(3, 1_000).unwrap_err().status(), Status::Fenced);
+}
+
+#[test]
+fn higher_foreign_epoch_closes_the_gate() {
+    let mut r = rig(&[]);
+    r.grant(5, 60_000).unwrap();
+    let permit = r.enter().unwrap();
+    r.publisher.observe(5, "b", &mut r.events).unwrap();
+    assert!(r.enter().is_ok(), "an equal epoch is ignored");
+    r.publisher.observe(6, "b", &mut r.events).unwrap();
+    assert_eq!(
+        (r.denial_reason(), permit.finish()),
+        (DenialReason::Superseded, Verdict::Uncertain)
+    );
+    let expected = [
+        GateEvent::Lost { epoch: 5, reason: DenialReason::Superseded },
+        GateEvent::Overrun { epoch: 5, in_flight: 1 },
+    ];
+    assert!(r.events().ends_with(&expected));
+    let e = r.grant(6, 1_000).unwrap_err();
+    assert_eq!((e.status(), e.message()), (Status::Fenced, "epoch 6 belongs to b"));
+    assert_eq!(r.status().holder_hint.as_deref(), Some("b"));
+    r.grant(7, 1_000).unwrap();
+    assert_eq!((r.enter().unwrap().epoch(), r.status().holder_hint), (7, None));
+}
+
+#[test]
+fn conflicting_settings_are_rejected() {
+    let mut config = Config::new();
+    config.set("gate.ttl_min_ms", "5000").unwrap().set("gate.ttl_max_ms", "4000").unwrap();
+    assert_eq!(GateOptions::from_config(&config).unwrap_err().status(), Status::InvalidArgument);
+    assert_eq!("log-only".parse::<GateMode>().unwrap(), GateMode::LogOnly);
+    assert!("log_only".parse::<GateMode>().is_err());
+}
+
+/// Exercises the fast-path modes on the system clocks, and on the TSC if available.
+#[test]
+fn gate_opens_and_expires_on_system_clocks() {
+    let clock = crate::base::SystemClock;
+    for policy in [ClockPolicy::Boottime, ClockPolicy::Tsc] {
+        let mut options = GateOptions::from_config(&Config::new()).unwrap();
+        options.clock = policy;
+        let setup = GateSetup {
+            name: "real".to_owned(),
+            options,
+            epochs: Arc::new(MemoryEpochs::default()),
+            injected: None,
+            kernel_uses_tsc: true,
+        };
+        let mut events = Vec::new();
+        let mut publisher =
+            Publisher::new(setup, &ClockReading::now(&clock, true), &mut events).unwrap();
+        // Calibrate first: calibration plus a scheduling pause could outlast the short lease.
+        wait_until("the TSC is calibrated", || {
+            !publisher.wants_tsc()
+                || publisher.calibration.observe(&ClockReading::now(&clock, true)).is_some()
+        });
+        let start = Moment::now(&clock);
+        let now = ClockReading::now(&clock, publisher.wants_tsc());
+        publisher.grant(3, 200 * MS, now.moment, &now, &mut events).unwrap();
+        let (used, reason) = wait_until("the gate closes", || {
+            publisher.tick(&ClockReading::now(&clock, publisher.wants_tsc()), &mut events);
+            let used = publisher.status(Moment::now(&clock)).clock;
+            publisher.cell().enter().err().map(|reason| (used, reason))
+        });
+        let at = start.elapsed_ns(Moment::now(&clock));
+        assert_eq!(reason, DenialReason::Expired);
+        assert!(at > 100 * MS, "closed after {at} ns");
+        if policy == ClockPolicy::Tsc && tsc_is_invariant() && !publisher.wants_tsc() {
+            panic!("the gate disabled the TSC although the kernel uses it");
+        }
+        assert_eq!(used == "tsc", policy == ClockPolicy::Tsc && tsc_is_invariant());
+        assert!(clock.boottime_ns() > 0);
+    }
+}
+
+#[test]
+fn unusable_tsc_reports_a_fallback() {
+    let mut options = GateOptions::from_config(&Config::new()).unwrap();
+    options.clock = ClockPolicy::Tsc;
+    let clock = crate::base::SystemClock;
+    let setup = GateSetup {
+        name: "t".to_owned(),
+        options,
+        epochs: Arc::new(MemoryEpochs::default()),
+        injected: None,
+        kernel_uses_tsc: false,
+    };
+    let mut events = Vec::new();
+    let publisher = Publisher::new(setup, &ClockReading::now(&clock, true), &mut events).unwrap();
+    assert_eq!(events, [GateEvent::ClockFallback]);
+    let status = publisher.status(Moment::now(&clock));
+    assert_eq!(
+        (status.clock, status.clock_fallbacks, publisher.wants_tsc()),
+        ("boottime", 1, false)
+    );
+}
+
+#[test]
+fn check_counts_nothing() {
+    for mode in ["block-write", "log-only"] {
+        let r = rig(&[("gate.mode", mode)]);
+        let before = r.status();
+        assert_eq!(r.publisher.cell().check().is_ok(), mode == "log-only");
+        assert_eq!(r.status(), before);
+    }
+}

@@ -1,0 +1,315 @@
+//! Authorization: the permission that each operation and query requires.
+
+use crate::base::mutant::mutant;
+use crate::base::sync::lock;
+use crate::base::{Error, Result, Status};
+
+use super::super::bounds::limit_to_usize;
+use super::super::catalog::{self, CatalogOp, CatalogStep};
+use super::super::claims::{ClaimOp, ClaimQuery};
+use super::super::command::{Op, Request};
+use super::super::components::{ComponentOp, ComponentQuery, ComponentResult};
+use super::super::gates::{GATES_WATCH_KEY, GateOp, GateQueryResult};
+use super::super::gossip::{GOSSIP_WATCH_KEY, GossipOp};
+use super::super::history::HISTORY_WATCH_KEY;
+use super::super::issued_leases::{IssuedLeaseOp, IssuedLeaseQuery};
+use super::super::reads::{Query, QueryResult};
+use super::super::routes::{GROUP_LOCK_PREFIX, ROUTES_WATCH_KEY, RouteOp, RouteQuery};
+use super::super::schedules::{OrchOp, OrchQuery};
+use super::super::state::Ledger;
+use super::super::view::KeyPattern;
+use super::op::AclOp;
+use super::table::{AclTable, Permission};
+
+/// The empty prefix, which denotes all names.
+const ALL: &[u8] = b"";
+
+impl AclTable {
+    /// Checks that a client has `permission` on `name`. An empty name requires the permission
+    /// on all names.
+    ///
+    /// # Errors
+    /// [`Status::Forbidden`], identifying the client, the permission and the name.
+    pub(crate) fn require(
+        &self,
+        client: Option<&str>,
+        permission: Permission,
+        name: &[u8],
+    ) -> Result<()> {
+        if self.allows(client, permission, name) || mutant!("permission-not-checked") {
+            return Ok(());
+        }
+        let scope = match name {
+            _ if permission == Permission::Admin => String::new(),
+            ALL => " on all names".to_owned(),
+            name => format!(" on {:?}", String::from_utf8_lossy(name)),
+        };
+        Err(forbidden(client, &format!("lacks the `{}` permission{scope}", permission.as_str())))
+    }
+
+    /// Authorizes a request. A client may always renew and release what it already holds.
+    ///
+    /// # Errors
+    /// Same as [`AclTable::require`].
+    pub(crate) fn check_request(&self, client: Option<&str>, request: &Request) -> Result<()> {
+        if let Op::Component(ComponentOp::Acl(AclOp::Set(text))) = &request.op {
+            self.require(client, Permission::Admin, ALL)?;
+            return check_no_lockout(client, text);
+        }
+        if self.allows_all() {
+            return Ok(());
+        }
+        match &request.op {
+            Op::OpenSession { .. } | Op::TakeOver { .. } if !self.has_any_permission(client) => {
+                Err(forbidden(client, "has no permissions in this cluster"))
+            }
+            Op::OpenSession { .. } | Op::TakeOver { .. } => Ok(()),
+            Op::Acquire { key, .. } | Op::HandOver { key, .. } => {
+                self.require(client, Permission::Lock, key.as_bytes())
+            }
+            Op::AcquireAll { keys, .. } => keys
+                .iter()
+                .try_for_each(|key| self.require(client, Permission::Lock, key.as_bytes())),
+            Op::Component(ComponentOp::IssuedLeases(
+                IssuedLeaseOp::Promote { lease_key, .. }
+                | IssuedLeaseOp::Extend { lease_key, .. }
+                | IssuedLeaseOp::Acknowledge { lease_key, .. },
+            )) => self.require(client, Permission::Lock, lease_key.as_bytes()),
+            Op::ForceRelease { key, .. } | Op::Revoke { key, .. } => {
+                self.require(client, Permission::Revoke, key.as_bytes())
+            }
+            Op::Component(ComponentOp::Schedules(op)) => {
+                self.require(client, Permission::Schedule, schedule(op).as_bytes())
+            }
+            Op::Component(ComponentOp::Acl(_)) => self.require(client, Permission::Admin, ALL),
+            Op::Component(ComponentOp::Routes(op)) => match op {
+                RouteOp::Join { .. } => self.require(client, Permission::Lock, GROUP_LOCK_PREFIX),
+                RouteOp::Command { .. } => self.require(client, Permission::Admin, ALL),
+                // Authorized on apply, by the token of the group's lock or the rebalancer's lock.
+                RouteOp::Primary { .. } | RouteOp::Rebalance { .. } => Ok(()),
+            },
+            Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => {
+                self.require(client, Permission::Lock, job.as_bytes())
+            }
+            Op::Component(ComponentOp::Gossip(op)) => match op {
+                GossipOp::Join { .. } => self.require(client, Permission::Lock, GOSSIP_WATCH_KEY),
+                GossipOp::Keys(_) => self.require(client, Permission::Admin, ALL),
+            },
+            Op::Component(ComponentOp::History(op)) => match *op {},
+            Op::Component(ComponentOp::Gates(op)) => match op {
+                GateOp::Campaign { lease_key, .. } => {
+                    self.require(client, Permission::Lock, lease_key.as_bytes())
+                }
+                GateOp::Switchover { .. } => self.require(client, Permission::Admin, ALL),
+                // On apply, the ledger checks that the command is addressed to this session.
+                GateOp::Accept { .. } | GateOp::Report { .. } => Ok(()),
+            },
+            Op::Component(ComponentOp::Catalog(op)) => match op {
+                CatalogOp::Open { .. } | CatalogOp::Close { .. } => {
+                    self.require(client, Permission::Lock, catalog::CATALOG_WATCH_KEY)
+                }
+                // The ledger ignores this unless the session is a catalog host.
+                CatalogOp::Report { .. } => Ok(()),
+                CatalogOp::Commit { steps, .. } => steps.iter().try_for_each(|step| {
+                    let is_schedule = matches!(step, CatalogStep::Schedule { .. });
+                    let permission =
+                        if is_schedule { Permission::Schedule } else { Permission::Ddl };
+                    step.names()
+                        .try_for_each(|name| self.require(client, permission, name.as_bytes()))
+                }),
+            },
+            Op::RenewSession
+            | Op::CloseSession
+            | Op::Cancel { .. }
+            | Op::Release { .. }
+            | Op::ReleaseAll
+            | Op::Renew { .. }
+            | Op::Annotate { .. }
+            | Op::Tick => Ok(()),
+        }
+    }
+
+    /// Returns whether the lock's current holder must be redacted from the outcome of `op`.
+    pub(crate) fn hides_holder(&self, client: Option<&str>, op: &Op) -> bool {
+        let key = match op {
+            Op::Release { key, .. } | Op::Renew { key, .. } | Op::Annotate { key, .. } => key,
+            Op::Component(ComponentOp::IssuedLeases(
+                IssuedLeaseOp::Promote { by, .. }
+                | IssuedLeaseOp::Extend { by, .. }
+                | IssuedLeaseOp::Acknowledge { by, .. },
+            )) => &by.key,
+            _ => return false,
+        };
+        !self.allows(client, Permission::Read, key.as_bytes())
+    }
+
+    /// Authorizes a query. Most list queries are always allowed, and [`Ledger::query_as`] filters
+    /// their results instead.
+    ///
+    /// # Errors
+    /// Same as [`AclTable::require`].
+    pub(crate) fn check_query(&self, client: Option<&str>, query: &Query) -> Result<()> {
+        match query {
+            Query::Lock(key) => self.require(client, Permission::Read, key.as_bytes()),
+            Query::Grants(grants) => grants
+                .iter()
+                .try_for_each(|grant| self.require(client, Permission::Read, grant.key.as_bytes())),
+            Query::Component(ComponentQuery::Schedules(
+                OrchQuery::Schedule(id) | OrchQuery::History { schedule: id, .. },
+            )) => self.require(client, Permission::Read, id.as_bytes()),
+            Query::Component(ComponentQuery::Acl(_))
+                if self.allows(client, Permission::Admin, ALL) =>
+            {
+                Ok(())
+            }
+            // The result contains the secret gossip keys, so `read` is not enough.
+            Query::Component(ComponentQuery::Gossip(_)) => {
+                self.require(client, Permission::Lock, GOSSIP_WATCH_KEY)
+            }
+            Query::Component(ComponentQuery::Routes(RouteQuery::Revision)) => Ok(()),
+            Query::Component(ComponentQuery::Routes(_)) => {
+                self.require(client, Permission::Read, ROUTES_WATCH_KEY)
+            }
+            Query::Component(ComponentQuery::Catalog(_)) => {
+                self.require(client, Permission::Read, catalog::CATALOG_WATCH_KEY)
+            }
+            Query::Component(ComponentQuery::Schedules(_) | ComponentQuery::Acl(_))
+            | Query::Busiest { .. } => self.require(client, Permission::Read, ALL),
+            Query::Locks { .. }
+            | Query::Sessions
+            | Query::Counts
+            | Query::Held { .. }
+            | Query::Component(
+                ComponentQuery::IssuedLeases(_)
+                | ComponentQuery::Claims(_)
+                | ComponentQuery::History(_)
+                | ComponentQuery::Gates(_),
+            ) => Ok(()),
+        }
+    }
+
+    /// Authorizes a watch on the keys that match `pattern`.
+    ///
+    /// # Errors
+    /// Same as [`AclTable::require`].
+    pub(crate) fn check_watch(&self, client: Option<&str>, pattern: &KeyPattern) -> Result<()> {
+        match pattern {
+            // These keys expose only a revision number, so any known client may watch them.
+            KeyPattern::Key(key)
+                if [HISTORY_WATCH_KEY, GATES_WATCH_KEY, GOSSIP_WATCH_KEY, ROUTES_WATCH_KEY]
+                    .contains(&key.as_bytes())
+                    && self.has_any_permission(client) =>
+            {
+                Ok(())
+            }
+            KeyPattern::Key(key) => self.require(client, Permission::Read, key.as_bytes()),
+            KeyPattern::Prefix(prefix) => self.require(client, Permission::Read, prefix),
+        }
+    }
+}
+
+impl Ledger {
+    /// Executes a client's query. Lists contain only the items that the client may read, plus its
+    /// own sessions.
+    pub(crate) fn query_as(
+        &self,
+        acl: &AclTable,
+        client: Option<&str>,
+        query: &Query,
+    ) -> QueryResult {
+        let can_read = |name: &[u8]| acl.allows(client, Permission::Read, name);
+        match query {
+            // Filter before applying the limit, so that hidden items do not count against it.
+            Query::Locks { prefix, after, limit } => {
+                let readable = acl.readable(client, prefix).after(after.as_ref());
+                QueryResult::Locks(self.locks_in(&readable, limit_to_usize(*limit)))
+            }
+            Query::Component(ComponentQuery::IssuedLeases(IssuedLeaseQuery { prefix, limit })) => {
+                let readable = acl.readable(client, prefix);
+                let leases = lock(&self.common.components.issued_leases);
+                let infos = leases.infos(&readable, limit_to_usize(*limit), self.clock_ms());
+                QueryResult::Component(ComponentResult::IssuedLeases(infos))
+            }
+            Query::Component(ComponentQuery::Claims(ClaimQuery { prefix, limit })) => {
+                let readable = acl.readable(client, prefix);
+                let claims = lock(&self.common.components.claims);
+                let infos = claims.infos(&readable, limit_to_usize(*limit), self.clock_ms());
+                QueryResult::Component(ComponentResult::Claims(infos))
+            }
+            Query::Sessions => {
+                let sessions = &self.common.sessions;
+                let visible = sessions.names().sessions(&acl.readable(client, ALL), client);
+                QueryResult::Sessions(sessions.infos_of(visible, self.clock_ms()))
+            }
+            Query::Held { .. } => {
+                let mut result = self.query(query);
+                if let QueryResult::Held(grants) = &mut result {
+                    grants.retain(|grant| can_read(grant.key.as_bytes()));
+                }
+                result
+            }
+            Query::Component(ComponentQuery::History(_)) => {
+                let mut result = self.query(query);
+                if let QueryResult::Component(ComponentResult::History(page)) = &mut result {
+                    page.entries.retain(|entry| can_read(entry.event.name.as_bytes()));
+                }
+                result
+            }
+            Query::Component(ComponentQuery::Gates(_)) => {
+                let mut result = self.query(query);
+                match &mut result {
+                    QueryResult::Component(ComponentResult::Gates(GateQueryResult::Leases(
+                        leases,
+                    ))) => leases.retain(|(lease_key, _)| can_read(lease_key.as_bytes())),
+                    QueryResult::Component(ComponentResult::Gates(GateQueryResult::Commands(
+                        commands,
+                    ))) => commands.retain(|command| can_read(command.lease_key.as_bytes())),
+                    _ => {}
+                }
+                result
+            }
+            Query::Lock(_)
+            | Query::Grants(_)
+            | Query::Counts
+            | Query::Component(_)
+            | Query::Busiest { .. } => self.query(query),
+        }
+    }
+}
+
+/// Checks that the client keeps its `admin` permission under the new ACL. Otherwise a mistyped
+/// name could lock out all operators.
+///
+/// # Errors
+/// [`Status::InvalidArgument`].
+fn check_no_lockout(client: Option<&str>, text: &str) -> Result<()> {
+    if AclTable::parse(text)?.allows(client, Permission::Admin, ALL) {
+        return Ok(());
+    }
+    let subject = client.unwrap_or("clients without a certificate");
+    let reason =
+        format_args!("would remove your own `admin` permission; grant it to {subject} on *");
+    Err(Error::invalid("acl", reason))
+}
+
+fn forbidden(client: Option<&str>, reason: &str) -> Error {
+    let subject =
+        client.map_or("a client without a certificate".to_owned(), |c| format!("client {c}"));
+    Error::new(
+        Status::Forbidden,
+        format!("{subject} {reason}; an admin can change the ACL with `tenure acl --replace`"),
+    )
+}
+
+/// Returns the schedule that an operation targets. Returns the empty name, which denotes all
+/// schedules, for global operations and for those that only workers or the planner issue.
+fn schedule(op: &OrchOp) -> &str {
+    match op {
+        OrchOp::Define { schedule, .. } => &schedule.id,
+        OrchOp::Remove { schedule, .. } | OrchOp::Trigger { schedule, .. } => schedule,
+        OrchOp::Pause { schedule, .. }
+        | OrchOp::Unpause { schedule }
+        | OrchOp::Reset { schedule } => schedule.as_deref().unwrap_or(""),
+        _ => "",
+    }
+}

@@ -1,0 +1,24 @@
+//! Granter-issued leases: records how long each lease holder may still act.
+//!
+//! A granter is a controller that promotes holders and sends them leases. The granter itself can
+//! fail over, and its messages can be delayed. A new granter must not promote a successor while a
+//! lease from an earlier granter may still be valid.
+//!
+//! The ledger acts as a write-ahead log for these leases:
+//!
+//! 1. The granter commits [`IssuedLeaseOp::Extend`] *before* it sends a lease. The ledger records the
+//!    latest time at which the lease can expire, including a margin for clock drift.
+//! 2. [`IssuedLeaseOp::Promote`] installs a new holder with a higher epoch. It is rejected until the
+//!    recorded expiry has passed or [`IssuedLeaseOp::Acknowledge`] confirms that the holder has
+//!    stopped.
+//! 3. Every operation carries the granter's lock and fencing token. A granter that has lost the
+//!    lock cannot record anything further, but its earlier records remain valid.
+//!
+//! Every lease that was sent is covered by a record. Two holders therefore never act at the same
+//! time, regardless of which granter sent a lease or the order in which messages arrive.
+
+mod op;
+mod state;
+
+pub use op::{GranterLock, IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery};
+pub use state::IssuedLeases;

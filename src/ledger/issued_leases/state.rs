@@ -1,0 +1,204 @@
+//! [`IssuedLeases`]: the ledger component that stores granter-issued leases.
+
+use std::collections::BTreeMap;
+
+use crate::base::codec::{Decode, Encode};
+use crate::base::ids::NODE_ID_MAX;
+use crate::base::mutant::mutant;
+use crate::base::{Key, Result, Token};
+
+use super::super::bounds::{check_bytes, limit_to_usize};
+use super::super::clock::ROUNDING_MARGIN_MS;
+use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::key_range::KeyRange;
+use super::super::parts::split;
+use super::super::rejection::{InvalidField, LimitKind, Rejection};
+use super::op::{
+    GranterLock, IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery,
+};
+
+/// Maximum number of granter-issued leases.
+const LEASES_MAX: u64 = 65_536;
+/// Maximum number of leases in one snapshot part.
+const PART_ITEMS: usize = 512;
+/// Exclusive upper bound on epochs and tokens.
+const EPOCH_END: u64 = 1 << 63;
+
+/// The stored state of one lease.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct IssuedLeaseRecord {
+    epoch: u64,
+    holder: String,
+    /// The ledger time by which the holder's lease has certainly expired, in ms.
+    expires_at: u64,
+    acknowledged: bool,
+    /// The token of the granter that promoted the holder.
+    term: Token,
+}
+
+impl IssuedLeaseRecord {
+    fn info(&self, lease_key: Key, now: u64) -> IssuedLeaseInfo {
+        IssuedLeaseInfo {
+            lease_key,
+            epoch: self.epoch,
+            holder: self.holder.clone(),
+            remaining_ms: self.remaining_ms(now),
+            acknowledged: self.acknowledged,
+            term: self.term,
+        }
+    }
+
+    fn remaining_ms(&self, now: u64) -> u64 {
+        if self.acknowledged { 0 } else { self.expires_at.saturating_sub(now) }
+    }
+}
+
+/// Returns an upper bound on how long a lease of `ttl_ms` lasts on the ledger clock, in ms.
+///
+/// The holder measures the TTL on its own clock. In the worst case that clock runs 1% slow while
+/// the ledger clock runs 1% fast, which gives the factor 101/99.
+fn longest_lease_ms(ttl_ms: u32) -> u64 {
+    (u64::from(ttl_ms) * 101).div_ceil(99) + ROUNDING_MARGIN_MS
+}
+
+/// The granter-issued leases, by name.
+#[derive(Debug, Default)]
+pub struct IssuedLeases(BTreeMap<Key, IssuedLeaseRecord>);
+
+impl IssuedLeases {
+    /// Returns up to `limit` leases in `range` as of `now`, sorted by name.
+    pub(crate) fn infos(
+        &self,
+        range: &KeyRange<'_>,
+        limit: usize,
+        now: u64,
+    ) -> Vec<IssuedLeaseInfo> {
+        range
+            .scan(&self.0)
+            .take(limit)
+            .map(|(lease_key, record)| record.info(lease_key.clone(), now))
+            .collect()
+    }
+
+    fn epoch(&self, lease_key: &Key) -> u64 {
+        self.0.get(lease_key).map_or(0, |record| record.epoch)
+    }
+
+    fn promote(
+        &mut self,
+        lease_key: &Key,
+        holder: &str,
+        epoch: u64,
+        (term, now): (Token, u64),
+    ) -> std::result::Result<IssuedLeaseOutcome, Rejection> {
+        if holder.is_empty() || holder.len() > NODE_ID_MAX {
+            return Err(Rejection::Invalid(InvalidField::Name));
+        }
+        let previous = self.0.get(lease_key);
+        if previous.is_none() && self.0.len() as u64 >= LEASES_MAX {
+            return Err(Rejection::Limit { kind: LimitKind::Leases, max: LEASES_MAX });
+        }
+        let last = previous.map_or(0, |record| record.epoch);
+        let epoch = if epoch == 0 { last + 1 } else { epoch };
+        if epoch <= last || epoch >= EPOCH_END {
+            return Ok(IssuedLeaseOutcome::Stale { epoch: last });
+        }
+        let remaining_ms = previous.map_or(0, |record| record.remaining_ms(now));
+        if remaining_ms > 0 && !mutant!("promotion-too-early") {
+            return Ok(IssuedLeaseOutcome::TooEarly { remaining_ms, epoch: last });
+        }
+        // The new holder may not act until the first `Extend`.
+        let holder = holder.to_owned();
+        let next = IssuedLeaseRecord { epoch, holder, expires_at: now, acknowledged: false, term };
+        self.0.insert(lease_key.clone(), next);
+        Ok(IssuedLeaseOutcome::Promoted { epoch })
+    }
+}
+
+impl Component for IssuedLeases {
+    type Op = IssuedLeaseOp;
+    type Outcome = IssuedLeaseOutcome;
+    type Query = IssuedLeaseQuery;
+    type QueryResult = Vec<IssuedLeaseInfo>;
+    type Image = Vec<(Key, IssuedLeaseRecord)>;
+
+    fn check(op: &IssuedLeaseOp) -> Result<()> {
+        match op {
+            IssuedLeaseOp::Promote { holder, .. } => check_bytes("holder", holder, NODE_ID_MAX),
+            IssuedLeaseOp::Extend { .. } | IssuedLeaseOp::Acknowledge { .. } => Ok(()),
+        }
+    }
+
+    fn is_idempotent(_: &IssuedLeaseOp) -> bool {
+        false
+    }
+
+    fn grows_state(_: &IssuedLeaseOp) -> bool {
+        false
+    }
+
+    fn required_lock(op: &IssuedLeaseOp) -> Option<&GranterLock> {
+        let (IssuedLeaseOp::Promote { by, .. }
+        | IssuedLeaseOp::Extend { by, .. }
+        | IssuedLeaseOp::Acknowledge { by, .. }) = op;
+        Some(by)
+    }
+
+    fn apply(
+        &mut self,
+        op: &IssuedLeaseOp,
+        cx: &mut ComponentContext<'_>,
+    ) -> std::result::Result<IssuedLeaseOutcome, Rejection> {
+        cx.requester.as_ref().ok_or(Rejection::NoSession)?;
+        if let Err(current) = cx.lock_check
+            && !mutant!("stale-granter-accepted")
+        {
+            return Ok(IssuedLeaseOutcome::NotGranter { current });
+        }
+        let now = cx.now;
+        match op {
+            IssuedLeaseOp::Promote { by, lease_key, holder, epoch } => {
+                self.promote(lease_key, holder, *epoch, (by.term, now))
+            }
+            IssuedLeaseOp::Extend { lease_key, epoch, ttl_ms, .. } => {
+                if *ttl_ms == 0 || *ttl_ms > cx.ledger.params().max_ttl_ms {
+                    return Err(Rejection::Invalid(InvalidField::Ttl));
+                }
+                match self.0.get_mut(lease_key) {
+                    Some(record) if record.epoch == *epoch && !record.acknowledged => {
+                        // Never shorten the record: an earlier, longer lease may still be valid.
+                        record.expires_at =
+                            record.expires_at.max(now.saturating_add(longest_lease_ms(*ttl_ms)));
+                        Ok(IssuedLeaseOutcome::Extended { remaining_ms: record.expires_at - now })
+                    }
+                    _ => Ok(IssuedLeaseOutcome::Stale { epoch: self.epoch(lease_key) }),
+                }
+            }
+            IssuedLeaseOp::Acknowledge { lease_key, epoch, .. } => {
+                match self.0.get_mut(lease_key) {
+                    Some(record) if record.epoch == *epoch => {
+                        record.acknowledged = true;
+                        Ok(IssuedLeaseOutcome::Acknowledged)
+                    }
+                    _ => Ok(IssuedLeaseOutcome::Stale { epoch: self.epoch(lease_key) }),
+                }
+            }
+        }
+    }
+
+    fn query(&self, query: &IssuedLeaseQuery, cx: &QueryContext<'_>) -> Vec<IssuedLeaseInfo> {
+        self.infos(&KeyRange::prefix(&query.prefix), limit_to_usize(query.limit), cx.now)
+    }
+
+    fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
+        split(
+            self.0.iter().map(|(lease_key, record)| (lease_key.clone(), record.clone())),
+            PART_ITEMS,
+            out,
+        )
+    }
+
+    fn load_snapshot_part(&mut self, image: Self::Image) {
+        self.0.extend(image);
+    }
+}

@@ -1,0 +1,120 @@
+//! The reasons for which the ledger rejects an operation.
+
+use crate::base::codec::{Decode, Encode};
+use crate::base::{Error, Status};
+
+/// Identifies a ledger limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum LimitKind {
+    /// The total number of grants and waiters.
+    Locks,
+    /// The number of sessions.
+    Sessions,
+    /// The length of a key's wait queue.
+    WaitersPerKey,
+    /// The size of a grant's metadata, in bytes.
+    MetadataBytes,
+    /// The number of keys in one request.
+    KeysPerRequest,
+    /// The number of granter-issued leases, or the number of gate campaigns.
+    Leases,
+    /// The number of locks that one session takeover transfers.
+    LocksPerTakeOver,
+    /// The number of jobs with claimed ticks.
+    Jobs,
+}
+
+/// Why a request is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum InvalidField {
+    /// The TTL is out of range.
+    Ttl,
+    /// The lock-delay is out of range.
+    LockDelay,
+    /// The semaphore count is 0 or exceeds the limit, or the limit is too large.
+    Units,
+    /// The semaphore is in use with a different limit.
+    SemaphoreLimit,
+    /// The key list is empty, has duplicates, or includes a lock that is granted by rank.
+    Keys,
+    /// The session or holder name is empty or exceeds the maximum length of a node ID.
+    Name,
+    /// The revocation reason is too long.
+    Reason,
+    /// The revocation grace period is out of range.
+    ForceAfter,
+    /// The old and new sessions have the same secret.
+    Secret,
+    /// The lock to be handed over is not exclusive.
+    Exclusive,
+}
+
+/// Why an operation was rejected. A rejected operation has no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Rejection {
+    /// The session has terminated or never existed.
+    NoSession,
+    /// A limit was reached.
+    Limit {
+        /// Which limit was reached.
+        kind: LimitKind,
+        /// The value of the limit.
+        max: u64,
+    },
+    /// The request is invalid.
+    Invalid(InvalidField),
+    /// The request was cancelled before it arrived.
+    Cancelled,
+    /// The session no longer caches the outcome for this sequence number. The original request may
+    /// or may not have been applied.
+    OutcomeEvicted,
+}
+
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Error {
+        match rejection {
+            Rejection::NoSession => {
+                Error::new(Status::Expired, "the session has expired or was closed")
+            }
+            Rejection::Limit { kind, max } => {
+                let name = match kind {
+                    LimitKind::Locks => "max_locks",
+                    LimitKind::Sessions => "max_sessions",
+                    LimitKind::WaitersPerKey => "max_waiters_per_key",
+                    LimitKind::MetadataBytes => "metadata",
+                    LimitKind::KeysPerRequest => "keys",
+                    LimitKind::Leases => "leases",
+                    LimitKind::LocksPerTakeOver => "locks per session takeover",
+                    LimitKind::Jobs => "jobs",
+                };
+                let status = match kind {
+                    LimitKind::MetadataBytes | LimitKind::KeysPerRequest => Status::InvalidArgument,
+                    _ => Status::Limit,
+                };
+                Error::new(status, format!("{name}: limit of {max} reached"))
+            }
+            Rejection::Invalid(field) => Error::new(
+                Status::InvalidArgument,
+                match field {
+                    InvalidField::Ttl => "ttl: out of range",
+                    InvalidField::LockDelay => "lock_delay: out of range",
+                    InvalidField::Units => "units: must be between 1 and the semaphore limit",
+                    InvalidField::SemaphoreLimit => {
+                        "limit: the semaphore is in use with a different limit"
+                    }
+                    InvalidField::Keys => "keys: must be non-empty and free of duplicates",
+                    InvalidField::Name => "name: must be 1 to 64 bytes",
+                    InvalidField::Reason => "reason: exceeds the limit of 256 bytes",
+                    InvalidField::ForceAfter => "force_after: out of range",
+                    InvalidField::Secret => "secret: must differ from the old session's secret",
+                    InvalidField::Exclusive => "key: only an exclusive lock can be handed over",
+                },
+            ),
+            Rejection::Cancelled => Error::from(Status::Cancelled),
+            Rejection::OutcomeEvicted => {
+                let text = "outcome unknown: the retry arrived after the result was discarded";
+                Error::new(Status::Unavailable, text)
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Snapshot encoding of the orchestrator state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::Result;
+use crate::base::codec::{Decode, Encode};
+
+use super::super::parts::split;
+use super::state::{
+    OrchCounts, OrchestratorState, Pause, Run, RunBudget, ScheduleEntry, Worker, encoded_size,
+};
+use super::time::ClusterTime;
+
+/// Maximum number of schedules or runs per snapshot part.
+const PART_ITEMS: usize = 64;
+
+/// One snapshot part of the orchestrator state.
+#[derive(Debug, Encode, Decode)]
+pub enum OrchImage {
+    /// Scalar fields.
+    Common {
+        /// `version`, `revisions`, `last_run`, `journal` and `common`, in this order.
+        numbers: [u64; 5],
+        /// Latest wall time at which the driver dispatched work, in Unix ms.
+        nominal_ms: i64,
+        /// Cumulative counters.
+        counts: OrchCounts,
+        /// The global pause, if any.
+        paused: Option<Pause>,
+    },
+    /// Schedules, ordered by ID.
+    Schedules(Vec<ScheduleEntry>),
+    /// Runs, ordered by ID.
+    Runs(Vec<Run>),
+    /// Clock reports and the cluster time offset. Omitted before the first report.
+    Time(ClusterTime),
+    /// Ticks that were started early, as (schedule, target, ticks).
+    Early(Vec<(String, String, BTreeSet<i64>)>),
+    /// Items that belong to no schedule or run.
+    Items(Vec<OrchestratorItem>),
+}
+
+/// An item of the state that belongs to no schedule or run.
+#[derive(Debug, Encode, Decode)]
+pub enum OrchestratorItem {
+    Worker(Worker),
+    /// A worker name and when it was first seen, in Unix ms.
+    Name(String, i64),
+    Budget(String, RunBudget),
+    /// The version at which a schedule was removed, and its ID.
+    Removed(u64, String),
+}
+
+impl OrchestratorState {
+    /// Emits the state as snapshot parts. An empty state emits nothing.
+    pub(super) fn write_parts(&self, out: &mut dyn FnMut(OrchImage) -> Result<()>) -> Result<()> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let workers = self.workers.values().cloned().map(OrchestratorItem::Worker);
+        let names = self
+            .first_seen
+            .iter()
+            .map(|(name, since)| OrchestratorItem::Name(name.clone(), *since));
+        let budgets = self
+            .budgets
+            .iter()
+            .map(|(name, budget)| OrchestratorItem::Budget(name.clone(), *budget));
+        let removed = self
+            .removed
+            .iter()
+            .map(|(version, id)| OrchestratorItem::Removed(*version, id.clone()));
+        out(OrchImage::Common {
+            numbers: [self.version, self.revisions, self.last_run, self.journal, self.common],
+            nominal_ms: self.nominal_ms,
+            counts: self.counts,
+            paused: self.paused.clone(),
+        })?;
+        let items = workers.chain(names).chain(budgets).chain(removed);
+        split(items, usize::MAX, |part| out(OrchImage::Items(part)))?;
+        split(self.schedules.values().cloned(), PART_ITEMS, |part| {
+            out(OrchImage::Schedules(part))
+        })?;
+        split(self.runs.values().cloned(), PART_ITEMS, |part| out(OrchImage::Runs(part)))?;
+        if self.time != ClusterTime::default() {
+            out(OrchImage::Time(self.time.clone()))?;
+        }
+        let early_ticks = |(id, targets): (&String, &BTreeMap<String, BTreeSet<i64>>)| {
+            targets
+                .iter()
+                .map(|(target, ticks)| (id.clone(), target.clone(), ticks.clone()))
+                .collect::<Vec<_>>()
+        };
+        split(self.early.iter().flat_map(early_ticks), PART_ITEMS, |part| {
+            out(OrchImage::Early(part))
+        })
+    }
+
+    fn load_item(&mut self, item: OrchestratorItem) {
+        match item {
+            OrchestratorItem::Worker(worker) => _ = self.workers.insert(worker.session.0, worker),
+            OrchestratorItem::Name(name, since) => _ = self.first_seen.insert(name, since),
+            OrchestratorItem::Budget(name, budget) => _ = self.budgets.insert(name, budget),
+            OrchestratorItem::Removed(version, id) => _ = self.removed.insert(version, id),
+        }
+    }
+
+    /// Loads one snapshot part and rebuilds the derived fields `changes`, `leases` and
+    /// `definition_bytes`.
+    pub(super) fn read_part(&mut self, part: OrchImage) {
+        match part {
+            OrchImage::Common { numbers, nominal_ms, counts, paused } => {
+                [self.version, self.revisions, self.last_run, self.journal, self.common] = numbers;
+                (self.nominal_ms, self.counts, self.paused) = (nominal_ms, counts, paused);
+            }
+            OrchImage::Items(items) => items.into_iter().for_each(|item| self.load_item(item)),
+            OrchImage::Schedules(entries) => {
+                for entry in entries {
+                    self.changes.insert(entry.changed, entry.definition.id.clone());
+                    self.definition_bytes += encoded_size(&entry.definition);
+                    self.schedules.insert(entry.definition.id.clone(), entry);
+                }
+            }
+            OrchImage::Time(time) => self.time = time,
+            OrchImage::Early(all) => {
+                for (id, target, ticks) in all {
+                    self.early.entry(id).or_default().insert(target, ticks);
+                }
+            }
+            OrchImage::Runs(runs) => {
+                for run in runs {
+                    if run.token.0 != 0 {
+                        self.leases.insert((run.until, run.id));
+                    }
+                    self.definition_bytes += run.definition_bytes();
+                    self.runs.insert(run.id, run);
+                }
+            }
+        }
+    }
+}

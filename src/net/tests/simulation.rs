@@ -1,0 +1,225 @@
+//! Tests on the simulated network: partitions, packet loss, restarts and determinism.
+
+use super::super::simulated_network::{LinkConditions, SimulatedNetwork};
+use super::super::transport::{Duplex, TransportFuture};
+use super::*;
+
+pub struct ConnectedPair {
+    pub network: SimulatedNetwork,
+    pub a: NetProcess,
+    pub b: NetProcess,
+    pub peer: Peer,
+}
+
+pub fn process_on(network: &SimulatedNetwork, name: &str) -> NetProcessBuilder {
+    let (transport, settings) = (network.host(name), NetSettings::default());
+    NetProcessBuilder { transport, settings, ..NetProcessBuilder::tcp(name) }
+}
+
+pub fn two_hosts() -> ConnectedPair {
+    let network = SimulatedNetwork::new(Box::new(SeededRng::new(3)));
+    let (a, b) = (process_on(&network, "a").build(), process_on(&network, "b").build());
+    let listening = b.net.clone();
+    tokio::spawn(async move { listening.listen("b:1", AllowedParties::All).await });
+    let peer = a.net.peer(Some(id("b")), vec!["b:1".to_owned()]);
+    ConnectedPair { network, a, b, peer }
+}
+
+fn short_call(method: Method) -> CallOptions {
+    CallOptions::new(method, SECOND)
+}
+
+#[test]
+fn partitioned_link_times_out_and_recovers() {
+    simulate(async {
+        let pair = two_hosts();
+        pair.peer.call(ConnectionClass::Control, short_call(ECHO), b"1").await.unwrap();
+        for one_way in [None, Some(("a", "b")), Some(("b", "a"))] {
+            match one_way {
+                None => pair.network.cut("a", "b"),
+                Some((from, to)) => pair.network.cut_one_way(from, to),
+            }
+            let start = now();
+            let error =
+                pair.peer.call(ConnectionClass::Control, short_call(ECHO), b"2").await.unwrap_err();
+            assert_eq!(error.status(), Status::Unavailable);
+            assert!(start.elapsed() <= SECOND + Duration::from_millis(1));
+            // Once the link is marked down, calls fail immediately.
+            wait_until_virtual("the link is down", || {
+                matches!(pair.peer.state(ConnectionClass::Control), LinkState::Down { .. })
+            })
+            .await;
+            let start = now();
+            assert!(
+                pair.peer.call(ConnectionClass::Control, short_call(ECHO), b"3").await.is_err()
+            );
+            assert_eq!(start.elapsed(), Duration::ZERO);
+            pair.network.heal("a", "b");
+            wait_until_virtual("the link is up", || {
+                matches!(pair.peer.state(ConnectionClass::Control), LinkState::Up(_))
+            })
+            .await;
+            assert_eq!(
+                pair.peer.call(ConnectionClass::Control, short_call(ECHO), b"4").await.unwrap(),
+                b"4"[..]
+            );
+        }
+        assert!(pair.network.delivered() > 0);
+    });
+}
+
+#[test]
+fn restarted_peer_is_reconnected() {
+    simulate(async {
+        let ConnectedPair { network, a, b, peer } = two_hosts();
+        peer.call(ConnectionClass::Control, short_call(ECHO), b"").await.unwrap();
+        network.crash("b");
+        b.net.close().await;
+        wait_until_virtual("the link is down", || {
+            matches!(peer.state(ConnectionClass::Control), LinkState::Down { .. })
+        })
+        .await;
+        assert_eq!(
+            peer.call(ConnectionClass::Control, short_call(ECHO), b"").await.unwrap_err().status(),
+            Status::Unavailable
+        );
+        let mut restarted = process_on(&network, "b");
+        restarted.hello.instance_id = 99;
+        let restarted = restarted.build();
+        restarted.net.listen("b:1", AllowedParties::All).await.unwrap();
+        // The incoming hello from `b` shows that it is back, so `a` skips its reconnect backoff.
+        a.net.listen("a:1", AllowedParties::All).await.unwrap();
+        let back = restarted.net.peer(Some(id("a")), vec!["a:1".to_owned()]);
+        back.call(ConnectionClass::Control, short_call(ECHO), b"").await.unwrap();
+        let start = now();
+        wait_until_virtual("the link is up", || {
+            matches!(peer.state(ConnectionClass::Control), LinkState::Up(_))
+        })
+        .await;
+        assert!(start.elapsed() < Duration::from_millis(5), "{:?}", start.elapsed());
+        peer.call(ConnectionClass::Control, short_call(ECHO), b"").await.unwrap();
+    });
+}
+
+#[test]
+fn idle_link_backs_off_until_the_next_call() {
+    simulate(async {
+        let ConnectedPair { network, a, mut b, peer } = two_hosts();
+        peer.call(ConnectionClass::Control, short_call(ECHO), b"").await.unwrap();
+        let (mut idle_delay, mut on_demand_delay) = (Duration::ZERO, Duration::ZERO);
+        for round in 1..=12 {
+            network.crash("b");
+            b.net.close().await;
+            tokio::time::sleep((600 + 7 * round) * SECOND).await;
+            let mut restarted = process_on(&network, "b");
+            restarted.hello.instance_id = 100 + u128::from(round);
+            b = restarted.build();
+            b.net.listen("b:1", AllowedParties::All).await.unwrap();
+            let start = now();
+            if round % 2 == 0 {
+                peer.call(ConnectionClass::Control, short_call(ECHO), b"").await.unwrap();
+                on_demand_delay += start.elapsed();
+            } else {
+                wait_within(60 * SECOND, "the peer is redialled", || a.net.is_connected("b")).await;
+                idle_delay += start.elapsed();
+            }
+        }
+        assert!(idle_delay > 20 * SECOND, "{idle_delay:?}");
+        assert!(on_demand_delay < SECOND, "{on_demand_delay:?}");
+    });
+}
+
+/// Runs a random scenario. Returns the time and the outcome of each call.
+fn simulation_run(seed: u64) -> Vec<String> {
+    let mut log = Vec::new();
+    simulate(async {
+        let network = SimulatedNetwork::new(Box::new(SeededRng::new(seed)));
+        let delay_max = Duration::from_millis(40);
+        network.set_default(LinkConditions {
+            delay_max,
+            loss_per_mille: 100,
+            ..LinkConditions::default()
+        });
+        let (a, b) = (process_on(&network, "a").build(), process_on(&network, "b").build());
+        b.net.listen("b:1", AllowedParties::All).await.unwrap();
+        let peer = a.net.peer(None, vec!["b:1".to_owned()]);
+        let start = now();
+        let mut rng = SeededRng::new(seed);
+        for i in 0..60u8 {
+            match rng.below(8) {
+                0 => network.cut_one_way("a", "b"),
+                1 => network.cut("a", "b"),
+                2 => network.reset("a", "b"),
+                3 | 4 => network.heal_all(),
+                _ => {}
+            }
+            let response = peer
+                .call(
+                    ConnectionClass::Control,
+                    CallOptions::new(ECHO, Duration::from_millis(300)),
+                    &[i],
+                )
+                .await;
+            log.push(format!("{:?} {response:?}", start.elapsed()));
+        }
+    });
+    log
+}
+
+// I-36.
+#[test]
+fn same_seed_gives_the_same_run() {
+    let runs: Vec<_> = (0..5).map(|seed| (simulation_run(seed), simulation_run(seed))).collect();
+    for (first, second) in &runs {
+        assert_eq!(first, second);
+        assert!(
+            first.iter().any(|line| line.contains("Ok"))
+                && first.iter().any(|line| line.contains("Err")),
+            "{first:?}"
+        );
+    }
+    assert_ne!(runs[0].0, runs[1].0);
+}
+
+/// A transport whose DNS lookups take five seconds, as when the first name server is down.
+struct SlowResolver(Arc<dyn Transport>);
+
+impl Transport for SlowResolver {
+    fn resolve<'a>(&'a self, address: &'a str) -> TransportFuture<'a, Result<Vec<String>>> {
+        Box::pin(async move {
+            sleep(5 * SECOND).await;
+            self.0.resolve(address).await
+        })
+    }
+
+    fn dial<'a>(&'a self, addresses: &'a [String]) -> TransportFuture<'a, Result<Box<dyn Duplex>>> {
+        self.0.dial(addresses)
+    }
+
+    fn listen<'a>(
+        &'a self,
+        at: &'a str,
+    ) -> TransportFuture<'a, Result<Box<dyn TransportListener>>> {
+        self.0.listen(at)
+    }
+
+    fn is_port_closed<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool> {
+        self.0.is_port_closed(address)
+    }
+
+    fn is_local<'a>(&'a self, address: &'a str) -> TransportFuture<'a, bool> {
+        self.0.is_local(address)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_dns_lookup_is_reported_and_still_connects() {
+    let pair = two_hosts();
+    let transport = Arc::new(SlowResolver(pair.network.host("c")));
+    let process = NetProcessBuilder { transport, ..process_on(&pair.network, "c") }.build();
+    let peer = process.net.peer(Some(id("b")), vec!["b:1".to_owned()]);
+    let error = peer.connection(ConnectionClass::Control, 4 * SECOND).await.unwrap_err();
+    assert!(error.message().contains("DNS lookup of b:1"), "{error}");
+    sleep(4 * SECOND).await;
+    peer.call(ConnectionClass::Control, short_call(ECHO), b"").await.unwrap();
+}

@@ -1,0 +1,192 @@
+//! The driver: dispatches scheduled work while this node holds the driver lock.
+//!
+//! Each round refreshes the planner's cache, proposes the starts that are due, and handles the
+//! responses that have arrived. Nothing in this module blocks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::OrchestratorCore;
+use crate::base::clock::NS_PER_MS;
+use crate::base::sync::lock;
+use crate::base::{Result, Token};
+use crate::ledger::schedules::{OrchOp, OrchOutcome, Schedule};
+use crate::ledger::{ComponentOutcome, Outcome};
+use crate::node::convert::unexpected;
+use crate::node::planner_election::{ElectedPlanner, LOCK_POLL_INTERVAL_NS, Proposal};
+use crate::orchestrator::planner::{LedgerChanges, Planner};
+
+/// A backward time step larger than this resets the planner, in ms. Smaller steps are waited out.
+const MAX_BACKWARD_STEP_MS: i64 = 1_000;
+
+pub(super) struct ScheduleDriver {
+    planner: Planner,
+    /// Latest time for which the driver has planned, in Unix ms.
+    planned_ms: i64,
+    /// When this node became the driver, in BOOTTIME ns.
+    elected_ns: u64,
+    /// Start of the current round, in BOOTTIME ns.
+    now_ns: u64,
+}
+
+impl ScheduleDriver {
+    /// Returns the number of blocked starts per resource.
+    pub(super) fn waiting(&self) -> BTreeMap<String, usize> {
+        self.planner.waiting()
+    }
+
+    /// Prepares a round that starts at `now_ns` (BOOTTIME).
+    fn begin_round(&mut self, core: &OrchestratorCore, now_ns: u64) {
+        self.now_ns = now_ns;
+        let wall_ms = core.cluster_time_ms();
+        if wall_ms < self.planned_ms.saturating_sub(MAX_BACKWARD_STEP_MS) {
+            // Time stepped back. The old planner's timers are now in the future, so it would stay
+            // idle until time caught up with them.
+            self.planner = Planner::new();
+        }
+        self.planned_ms = wall_ms;
+        for id in lock(&core.shards).take_completed() {
+            self.planner.invalidate(&id);
+        }
+    }
+
+    /// Returns how many more runs the ramp-up limit allows in the current second.
+    fn max_starts(&self, core: &OrchestratorCore) -> usize {
+        let second = self.now_ns / 1_000_000_000;
+        let mut starts = lock(&core.starts_in_second);
+        if starts.0 != second {
+            *starts = (second, 0);
+        }
+        let ramp_ns = core.options.ramp_up.as_nanos() as u64;
+        if self.now_ns.saturating_sub(self.elected_ns) >= ramp_ns {
+            return usize::MAX;
+        }
+        let workers = self.planner.workers() as u64;
+        let limit = u64::from(core.options.ramp_starts).saturating_mul(workers);
+        limit.saturating_sub(starts.1) as usize
+    }
+}
+
+impl Proposal for OrchOp {
+    type Response = OrchOutcome;
+
+    fn parse_response(outcome: Outcome) -> Result<OrchOutcome> {
+        match outcome {
+            Outcome::Component(ComponentOutcome::Schedules(response)) => Ok(response),
+            other => Err(unexpected(other)),
+        }
+    }
+}
+
+impl ElectedPlanner for ScheduleDriver {
+    const KEY: &'static [u8] = b"tenure/orchestrator/driver";
+    type Op = OrchOp;
+    type Owner = OrchestratorCore;
+
+    fn new(now_ns: u64, _: Token) -> ScheduleDriver {
+        ScheduleDriver { planner: Planner::new(), planned_ms: 0, elected_ns: now_ns, now_ns }
+    }
+
+    fn plan(&mut self, core: &OrchestratorCore) -> Result<(Vec<OrchOp>, Option<u64>)> {
+        let (since, local_ms) = (self.planner.version(), core.local_ms());
+        let changes = core.engine().with_schedules(move |state, clock| {
+            LedgerChanges::read(state, clock.now_ms, since, local_ms)
+        })?;
+        self.planner.apply(changes);
+        let wall_ms = core.cluster_time_ms();
+        self.planned_ms = self.planned_ms.max(wall_ms);
+        self.planner.set_max_starts(self.max_starts(core));
+        let shards = |schedule: &Schedule| lock(&core.shards).get(schedule, self.now_ns);
+        let plan = self.planner.plan(wall_ms, local_ms, &shards);
+        let now_ms = self.planner.now_ms(wall_ms);
+        let until_ns = |at_ms: i64| ((at_ms - now_ms).max(0) as u64).saturating_mul(NS_PER_MS);
+        Ok((plan.ops, plan.next_ms.map(until_ns)))
+    }
+
+    fn handle_responses(
+        &mut self,
+        core: &OrchestratorCore,
+        ops: &[OrchOp],
+        responses: Vec<Result<OrchOutcome>>,
+        elapsed_ms: u64,
+    ) -> Vec<OrchOp> {
+        let wall_ms = core.cluster_time_ms();
+        let (mut follow_ups, mut failed, mut last_error) = (Vec::new(), 0u64, None);
+        for (op, response) in ops.iter().zip(responses) {
+            match response {
+                Ok(response) => {
+                    let mut metrics = lock(&core.metrics);
+                    metrics.record_response(response_label(response));
+                    if let OrchOutcome::Claimed { .. } = response {
+                        metrics.claims.record(elapsed_ms);
+                        lock(&core.starts_in_second).1 += 1;
+                    }
+                    drop(metrics);
+                    follow_ups.extend(self.planner.on_response(op, response, wall_ms));
+                }
+                Err(error) => {
+                    (failed, last_error) = (failed + 1, Some(error));
+                    self.planner.on_no_response(op, wall_ms);
+                }
+            }
+        }
+        if let Some(error) = last_error {
+            tracing::warn!(
+                node = core.session.name(),
+                failed,
+                %error,
+                "no response to schedule proposals"
+            );
+        }
+        follow_ups
+    }
+}
+
+impl OrchestratorCore {
+    /// Dispatches the work that is due. Returns the time until the next round, in ns.
+    pub(super) fn drive_step(self: &Arc<Self>) -> u64 {
+        loop {
+            let next = self.drive_round();
+            // Call the host's topology callback here, with no lock held.
+            if !self.start_shard_lookups() {
+                return next;
+            }
+        }
+    }
+
+    fn drive_round(&self) -> u64 {
+        let mut election = lock(&self.election);
+        // Check under the election mutex. Closing sets the flag before it takes the mutex to
+        // resign, so this node cannot be re-elected afterwards.
+        if self.is_closed() || !self.options.drive {
+            return u64::MAX;
+        }
+        let now_ns = self.now().boottime_ns;
+        let Some(driver) = election.elect(now_ns) else { return LOCK_POLL_INTERVAL_NS };
+        // Do not plan until this node knows its offset from cluster time.
+        if !self.has_reported_clock() {
+            return LOCK_POLL_INTERVAL_NS;
+        }
+        driver.begin_round(self, now_ns);
+        election.run(self)
+    }
+}
+
+/// Returns the metric label for a response.
+fn response_label(response: OrchOutcome) -> &'static str {
+    match response {
+        OrchOutcome::Claimed { .. } => "claimed",
+        OrchOutcome::AlreadyClaimed { .. } => "already_claimed",
+        OrchOutcome::Busy { .. } => "busy",
+        OrchOutcome::OutsideWindow { .. } => "outside_window",
+        OrchOutcome::Blackout { .. } => "blackout",
+        OrchOutcome::Paused { .. } => "paused",
+        OrchOutcome::Disabled => "disabled",
+        OrchOutcome::BudgetExhausted => "budget_exhausted",
+        OrchOutcome::NoEligibleNode => "no_eligible_node",
+        OrchOutcome::StaleRevision { .. } => "stale_revision",
+        OrchOutcome::Halted => "halted",
+        OrchOutcome::Done => "skipped",
+        _ => "other",
+    }
+}

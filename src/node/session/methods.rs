@@ -1,0 +1,175 @@
+//! Further session methods: revocation, queries, metadata, elections and takeover.
+
+use crate::engine::LedgerReader;
+use std::time::Duration;
+
+use super::Session;
+use super::election::Election;
+use crate::base::{Error, Key, Result, Status, Token};
+use crate::ledger::{KeyPattern, Op, Outcome};
+use crate::node::convert::{not_holder, unexpected};
+use crate::node::event::LossReason;
+use crate::node::options::{Contenders, LocalHolder, TTL_MAX};
+use crate::node::watch::Watch;
+
+impl Session {
+    /// Requests that the holder of `token`, or every holder if `None`, release the lock. Each
+    /// receives [`crate::node::Event::RevokeRequested`] with this session's name and the reason
+    /// `reason` (at most 256 bytes). Returns the number of holders notified.
+    ///
+    /// With `force_after`, grants still held after that time on the ledger clock are revoked and
+    /// the lock-delay starts. A later request can shorten this deadline but not extend it.
+    ///
+    /// The lease of a gate is not reassigned until its holder confirms that the gate is closed, or
+    /// until the lease expires.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if `force_after` exceeds [`crate::node::TTL_MAX`] or `reason` is
+    /// too long, and the common errors.
+    pub fn revoke(
+        &self,
+        key: &[u8],
+        token: Option<Token>,
+        reason: &str,
+        force_after: Option<Duration>,
+    ) -> Result<u64> {
+        let session = self.ready()?;
+        let force_after_ms = match force_after {
+            None => None,
+            Some(t) if t > TTL_MAX => {
+                return Err(Error::invalid(
+                    "force_after",
+                    format_args!("{t:?} exceeds the limit of {TTL_MAX:?}"),
+                ));
+            }
+            Some(t) => Some(t.as_millis() as u32),
+        };
+        let op =
+            Op::Revoke { key: Key::new(key)?, token, reason: reason.to_owned(), force_after_ms };
+        match self.context.engine.execute_op(session, op)? {
+            Outcome::Revoking { count } => Ok(count),
+            other => Err(unexpected(other)),
+        }
+    }
+
+    /// Returns a lock's holders, and its waiters in queue order. Linearizable.
+    ///
+    /// # Errors
+    /// The common errors; see [`crate::node::Node`].
+    pub fn contenders(&self, key: &[u8]) -> Result<Contenders> {
+        self.context.check()?;
+        let info = self.context.engine.lock(&Key::new(key)?)?;
+        Ok(info.map_or_else(
+            || Contenders { holders: Vec::new(), waiters: Vec::new(), delay: Duration::ZERO },
+            crate::node::options::contenders,
+        ))
+    }
+
+    /// Reads a lock's holder from the local ledger replica, or on a client from the connected
+    /// member's. No other node is contacted, so the result may be stale. It includes its age.
+    ///
+    /// # Errors
+    /// The common errors; see [`crate::node::Node`].
+    pub fn holder_local(&self, key: &[u8]) -> Result<LocalHolder> {
+        self.context.check()?;
+        let local = self.context.engine.lock_local(&Key::new(key)?)?;
+        let holder = local.value.and_then(|i| crate::node::options::holders(i).into_iter().next());
+        Ok(LocalHolder { holder, applied: local.applied, age: local.age })
+    }
+
+    /// Replaces a grant's metadata, which is visible to holder queries and watches.
+    ///
+    /// # Errors
+    /// [`Status::NotHolder`] (with the current holder's token) if `token` is not this session's
+    /// current grant; [`Status::InvalidArgument`] above [`crate::node::METADATA_MAX`] bytes.
+    pub fn annotate(&self, key: &[u8], token: Token, metadata: &[u8]) -> Result<()> {
+        let session = self.ready()?;
+        let op = Op::Annotate { key: Key::new(key)?, token, metadata: metadata.to_vec() };
+        match self.context.engine.execute_op(session, op)? {
+            Outcome::Annotated => Ok(()),
+            Outcome::NotHolder { current } => {
+                self.state.grants.remove(token);
+                Err(not_holder(current))
+            }
+            other => Err(unexpected(other)),
+        }
+    }
+
+    /// Watches a lock for holder changes, like [`crate::node::Node::watch`].
+    ///
+    /// # Errors
+    /// See [`crate::node::Node::watch`].
+    pub fn watch(&self, key: &[u8]) -> Result<Watch> {
+        self.context.check()?;
+        Ok(Watch::new(&self.context, self.context.engine.watch(KeyPattern::Key(Key::new(key)?))?))
+    }
+
+    /// Returns a handle to the election `name`, whose leader is the holder of the lock `name`.
+    /// Leadership expires `ttl` after its last renewal.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if `name` or `ttl` is not valid for a lock.
+    pub fn election(&self, name: &[u8], ttl: Duration) -> Result<Election> {
+        Election::new(self.clone(), name, ttl)
+    }
+
+    /// Returns the secret that proves ownership of this session. A successor process needs it for
+    /// [`crate::node::Node::take_over`], so store it where only that process can read it. The
+    /// secret changes whenever a lost session is reopened.
+    ///
+    /// # Errors
+    /// The common errors; see [`crate::node::Node`].
+    pub fn secret(&self) -> Result<u128> {
+        self.ready()?;
+        Ok(self.state.secret())
+    }
+
+    /// Returns the locks inherited through a takeover, with their new tokens. Ownership passes to
+    /// the caller, and later calls return an empty list.
+    ///
+    /// # Errors
+    /// The common errors; see [`crate::node::Node`].
+    pub fn inherited(&self) -> Result<Vec<(Key, Token)>> {
+        self.ready()?;
+        self.state.take_inherited()
+    }
+
+    /// Fails unless the grant has at least `min_ttl` remaining in the holder's view, and returns
+    /// the remaining time (see [`Session::remaining`]). Call it before work that takes that long.
+    ///
+    /// # Errors
+    /// [`Status::Expired`] if the grant is lost or has too little time left;
+    /// [`Status::InvalidArgument`] for an invalid key.
+    pub fn require_ttl(&self, key: &[u8], token: Token, min_ttl: Duration) -> Result<Duration> {
+        self.check()?;
+        Key::new(key)?;
+        match self.remaining(key, token) {
+            Duration::ZERO => {
+                Err(Error::new(Status::Expired, "the lock is no longer held").with_token(token.0))
+            }
+            remaining if remaining < min_ttl => {
+                let message = format!(
+                    "the grant expires in {} ms, but {} ms are required",
+                    remaining.as_millis(),
+                    min_ttl.as_millis()
+                );
+                Err(Error::new(Status::Expired, message).with_token(token.0))
+            }
+            remaining => Ok(remaining),
+        }
+    }
+
+    /// Returns why a grant was lost, or `None` if it is held or was released. The session remembers
+    /// its last 1024 losses.
+    pub fn loss_reason(&self, token: Token) -> Option<LossReason> {
+        if self.context.is_forked() {
+            return Some(LossReason::Forked);
+        }
+        if let Some(reason) = self.state.loss_reason(token) {
+            return Some(reason);
+        }
+        // The grant may have expired since the keeper thread's last round.
+        let remaining_ns = self.state.grants.remaining_ns(token, self.context.now());
+        (remaining_ns == Some(0)).then_some(LossReason::Expired)
+    }
+}

@@ -1,0 +1,185 @@
+//! Errors for shard commands that the ledger rejects.
+
+use crate::base::suggestions::did_you_mean;
+use crate::base::{Error, Status};
+use crate::ledger::routes::{AbortReason, RouteCommand, RouteRejection, RouteTable};
+
+/// Returns the name of an abort reason, as it appears in JSON.
+pub(super) fn abort_reason_name(reason: AbortReason) -> String {
+    serde_json::json!(reason).as_str().unwrap_or_default().to_owned()
+}
+
+/// Returns the error for a group that does not exist.
+pub(super) fn unknown_group_error(name: &str, table: &RouteTable) -> Error {
+    let hint = did_you_mean(name, table.groups.values().map(|group| group.name.as_str()));
+    Error::invalid("group", format_args!("{name:?} does not exist{hint}"))
+}
+
+/// Lists the command's nodes that are not registered, or all its nodes if none is missing.
+fn missing_nodes(command: &RouteCommand, table: &RouteTable) -> String {
+    let named: Vec<&str> = match command {
+        RouteCommand::CreateGroup(group) => group.replicas.iter().map(String::as_str).collect(),
+        RouteCommand::Decommission(nodes) => nodes.iter().map(String::as_str).collect(),
+        RouteCommand::ChangeReplica { node, replaces, .. } => vec![node, replaces],
+        RouteCommand::Switchover { node, .. }
+        | RouteCommand::AcceptLoss { node, .. }
+        | RouteCommand::Evacuate(node)
+        | RouteCommand::Restore(node) => vec![node],
+        _ => Vec::new(),
+    };
+    let mut missing = named.clone();
+    missing.retain(|name| !table.nodes.contains_key(*name));
+    let similar = |name: &&str| did_you_mean(name, table.nodes.keys().map(String::as_str));
+    let hint = missing.iter().map(similar).find(|hint| !hint.is_empty()).unwrap_or_default();
+    if missing.is_empty() { named } else { missing }.join(" or ") + &hint
+}
+
+/// Returns the name of the existing group that a command refers to.
+fn named_group(command: &RouteCommand) -> Option<&str> {
+    match command {
+        RouteCommand::DropGroup(group)
+        | RouteCommand::Migrate { to: group, .. }
+        | RouteCommand::ChangeReplica { group, .. }
+        | RouteCommand::Switchover { group, .. }
+        | RouteCommand::AcceptLoss { group, .. }
+        | RouteCommand::Assign { to: group, .. } => Some(group),
+        _ => None,
+    }
+}
+
+/// Converts a rejection into an error. `command` is the rejected command, if the operation was a
+/// command. `details` describes the groups that it would leave with too few nodes.
+pub(super) fn rejection_error(
+    reason: RouteRejection,
+    command: Option<&RouteCommand>,
+    table: &RouteTable,
+    details: &[String],
+) -> Error {
+    let error = |status: Status, message: String| Error::new(status, message);
+    let invalid = |message: &str| Error::new(Status::InvalidArgument, message.to_owned());
+    match reason {
+        RouteRejection::Changed { rev } => {
+            let message = format!("the routing table changed at revision {rev}; read it again");
+            error(Status::Conflict, message).with_token(rev)
+        }
+        RouteRejection::Stale => {
+            let message =
+                "the migration does not exist, has finished, or has moved to another step"
+                    .to_owned();
+            error(Status::Conflict, message)
+        }
+        RouteRejection::NotPrimary { current } => {
+            let message = "another node is now the group's primary".to_owned();
+            error(Status::Fenced, message).with_token(current.0)
+        }
+        RouteRejection::Busy { id } => {
+            let message = format!(
+                "migration {id} involves the same shards or group; wait for it, or abort it"
+            );
+            error(Status::Busy, message).with_token(id)
+        }
+        RouteRejection::SeveralGroups => {
+            invalid("shards: the shards belong to several groups; use one command per group")
+        }
+        RouteRejection::Defined { shards: 0 } => {
+            invalid("define: the number of shards must be between 1 and 1048576")
+        }
+        RouteRejection::Defined { shards } => error(
+            Status::Misuse,
+            format!(
+                "define: {shards} shards are already defined, and the number cannot be changed"
+            ),
+        ),
+        RouteRejection::NoShard => {
+            let shards = table.settings.shards;
+            error(
+                Status::InvalidArgument,
+                format!("shards: out of range; there are {shards} shards, numbered from 0"),
+            )
+        }
+        RouteRejection::NoGroup => match command.and_then(named_group) {
+            Some(name) => unknown_group_error(name, table),
+            None => invalid("group: does not exist"),
+        },
+        RouteRejection::NoNode => invalid(&format!(
+            "node: {} is not registered; a node registers shortly after it opens its shards",
+            command.map_or_else(String::new, |command| missing_nodes(command, table))
+        )),
+        RouteRejection::NotActive => error(
+            Status::Unsafe,
+            "the node is evacuated or being decommissioned; restore it, or choose another node"
+                .to_owned(),
+        ),
+        RouteRejection::NodeFull => {
+            error(Status::Limit, "the node has reached its `max_groups` limit".to_owned())
+        }
+        RouteRejection::Decommissioned => error(
+            Status::Refused,
+            "the node has been decommissioned; restore it to let it rejoin".to_owned(),
+        ),
+        RouteRejection::NoReplica => {
+            invalid("replica: the node is not in the group, is not in sync, or has no valid name")
+        }
+        RouteRejection::Exists => {
+            error(Status::Misuse, "the group already exists with different replicas".to_owned())
+        }
+        RouteRejection::NoPrimary => {
+            error(Status::Unsafe, "the target group has no primary".to_owned())
+        }
+        RouteRejection::TooFewInSync => {
+            error(Status::Unsafe, "too few replicas of the group would be in sync".to_owned())
+        }
+        RouteRejection::TooFewNodes { group, count } => {
+            let first = table.group_name(group);
+            let mut message =
+                format!("{count} groups, including {first}, would have too few replicas");
+            if !details.is_empty() {
+                message = details.join("; ");
+            }
+            error(Status::Unsafe, message)
+        }
+        RouteRejection::DecommissionInProgress => error(
+            Status::Unsafe,
+            "other nodes are being decommissioned; wait for them, or decommission all nodes in \
+             one command"
+                .to_owned(),
+        ),
+        RouteRejection::InUse => {
+            let message = match command {
+                Some(RouteCommand::AcceptLoss { .. }) => {
+                    "cannot accept data loss: a live replica has every write and will become \
+                     primary"
+                }
+                Some(RouteCommand::CreateGroup(_)) => {
+                    "the shards belong to another group; create the group without shards, then \
+                     migrate them"
+                }
+                _ => {
+                    "the group still has shards, an in-sync replica or a migration; migrate \
+                     its shards first"
+                }
+            };
+            error(Status::Unsafe, message.to_owned())
+        }
+        RouteRejection::PastCutover => error(
+            Status::Misuse,
+            "the migration has already cut over; migrate the shards back instead".to_owned(),
+        ),
+        RouteRejection::IsPrimary => {
+            error(Status::Unsafe, "the replica is the group's primary".to_owned())
+        }
+        RouteRejection::Full => error(
+            Status::Limit,
+            "the routing table has reached its limit of groups, nodes or migrations".to_owned(),
+        ),
+        RouteRejection::Frozen => error(
+            Status::Unsafe,
+            "the routing table is frozen after a cluster recovery; compare it with the data on \
+             the servers, then run `tenure shards confirm`"
+                .to_owned(),
+        ),
+        RouteRejection::NotFrozen => {
+            error(Status::Misuse, "the routing table is not frozen".to_owned())
+        }
+    }
+}

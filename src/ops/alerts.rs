@@ -1,0 +1,534 @@
+//! Alert rules, shared by the status page, `tenure status`, the `tenure_alerts` metric and the
+//! Prometheus rules based on it. `docs/operations.md` has a section for each rule.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+use super::format::{count, format_duration, healthy_members, list, shell_quote};
+use super::view::{GateRow, MemberRow, ScheduleRow, StatusView};
+use crate::node::catalog::CatalogHostRow;
+
+/// Alert when a certificate expires in fewer than this many seconds.
+const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
+/// Alert when p99 fsync latency exceeds this many microseconds.
+const SLOW_FSYNC_US: u64 = 50_000;
+
+/// Alert severity.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AlertLevel {
+    /// No problem.
+    #[default]
+    Ok,
+    /// Informational: no action is required.
+    Info,
+    /// Warning: action is required within hours or days.
+    Warning,
+    /// Critical: immediate action is required.
+    Critical,
+}
+
+impl AlertLevel {
+    /// Returns the level's name as it appears in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            AlertLevel::Ok => "ok",
+            AlertLevel::Info => "info",
+            AlertLevel::Warning => "warning",
+            AlertLevel::Critical => "critical",
+        }
+    }
+}
+
+/// An active alert.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Alert {
+    /// ID of the rule that raised the alert.
+    pub id: &'static str,
+    /// Severity, which is fixed per rule.
+    pub level: AlertLevel,
+    /// One-line summary, without a trailing period.
+    pub title: String,
+    /// Explanation and remedy.
+    pub text: String,
+    /// When the alert was first seen, in Unix milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<u64>,
+    /// Suggested command or setting change.
+    pub fix: String,
+    /// The affected object. Distinguishes alerts from the same rule.
+    #[serde(skip)]
+    pub subject: String,
+}
+
+/// An alert without its rule's ID and severity.
+struct Finding {
+    subject: String,
+    title: String,
+    text: String,
+    fix: String,
+}
+
+/// A rule that derives alerts from a status.
+pub struct AlertRule {
+    /// Stable ID.
+    pub id: &'static str,
+    /// Severity of the rule's alerts.
+    pub level: AlertLevel,
+    evaluate: fn(&StatusView) -> Vec<Finding>,
+}
+
+const fn rule(
+    id: &'static str,
+    level: AlertLevel,
+    evaluate: fn(&StatusView) -> Vec<Finding>,
+) -> AlertRule {
+    AlertRule { id, level, evaluate }
+}
+
+/// All alert rules, most severe first.
+pub const RULES: [AlertRule; 22] = [
+    rule("no_quorum", AlertLevel::Critical, no_quorum),
+    rule("node_poisoned", AlertLevel::Critical, node_poisoned),
+    rule("member_unreachable", AlertLevel::Critical, member_unreachable),
+    rule("writes_rejected", AlertLevel::Critical, writes_rejected),
+    rule("writes_unguarded", AlertLevel::Critical, writes_unguarded),
+    rule("entries_skipped", AlertLevel::Critical, entries_skipped),
+    rule("disk_full", AlertLevel::Critical, disk_full),
+    rule("no_fault_tolerance", AlertLevel::Warning, no_fault_tolerance),
+    rule("renewal_late", AlertLevel::Warning, renewal_late),
+    rule("clock_unreliable", AlertLevel::Warning, clock_unreliable),
+    rule("disk_slow", AlertLevel::Warning, disk_slow),
+    rule("certificate_expires", AlertLevel::Warning, certificate_expires),
+    rule("certificate_reload", AlertLevel::Warning, certificate_reload),
+    rule("schedule_failed", AlertLevel::Warning, schedule_failed),
+    rule("schedule_stuck", AlertLevel::Warning, schedule_stuck),
+    rule("schedule_missed", AlertLevel::Warning, schedule_missed),
+    rule("migration_stalled", AlertLevel::Warning, migration_stalled),
+    rule("host_stalled", AlertLevel::Warning, host_stalled),
+    rule("catalog_check_hung", AlertLevel::Warning, catalog_check_hung),
+    rule("ops_listen_failed", AlertLevel::Info, ops_listen_failed),
+    rule("version_skew", AlertLevel::Info, version_skew),
+    rule("unsafe_option", AlertLevel::Info, unsafe_option),
+];
+
+/// Evaluates all rules and returns the active alerts, in the order of [`RULES`].
+pub fn active_alerts(status: &StatusView) -> Vec<Alert> {
+    let evaluate_rule = |rule: &AlertRule| {
+        let (id, level) = (rule.id, rule.level);
+        (rule.evaluate)(status).into_iter().map(move |finding| Alert {
+            id,
+            level,
+            title: finding.title,
+            text: finding.text,
+            since: None,
+            fix: finding.fix,
+            subject: finding.subject,
+        })
+    };
+    RULES.iter().flat_map(evaluate_rule).collect()
+}
+
+/// Returns the number of reachable voters, the quorum size and the total number of voters.
+pub(super) fn voter_counts(status: &StatusView) -> (usize, usize, usize) {
+    let voters = status.members.iter().filter(|member| member.role != "learner");
+    let all = voters.clone().count();
+    (voters.filter(|member| member.is_healthy()).count(), all / 2 + 1, all)
+}
+
+/// Returns the command that diagnoses the connection to a member.
+fn doctor(member: Option<&MemberRow>) -> String {
+    match member.filter(|member| member.address.contains(':')) {
+        Some(member) => format!("tenure doctor --connect {}", shell_quote(&member.address)),
+        None => "tenure doctor".to_owned(),
+    }
+}
+
+fn doctor_for_node(status: &StatusView, node: &str) -> String {
+    doctor(status.members.iter().find(|member| member.name == node))
+}
+
+fn no_quorum(status: &StatusView) -> Vec<Finding> {
+    if status.leader.is_some() || !matches!(status.engine.as_str(), "raft" | "client") {
+        return Vec::new();
+    }
+    let (up, quorum, all) = voter_counts(status);
+    let addresses = status.members.iter().map(|member| member.address.as_str());
+    let addresses: Vec<&str> = addresses.filter(|address| address.contains(':')).collect();
+    let (title, text) = if status.whole_cluster && up < quorum {
+        let text = format!(
+            "A quorum requires {quorum}. Start the other members with their existing data \
+             directories. Do not wipe a directory: a member that has lost its state is rejected."
+        );
+        (format!("No quorum: {}", healthy_members(up, all)), text)
+    } else {
+        let text = "Locks and leases cannot be acquired or renewed. An election takes a second or \
+             two; if the alert persists, check the members.";
+        ("No leader".to_owned(), text.to_owned())
+    };
+    let fix = if addresses.is_empty() {
+        "tenure status".to_owned()
+    } else {
+        format!("tenure status --connect {}", shell_quote(&addresses.join(",")))
+    };
+    vec![Finding { subject: String::new(), title, text, fix }]
+}
+
+fn node_poisoned(status: &StatusView) -> Vec<Finding> {
+    let poisoned = status.members.iter().filter(|member| !member.poisoned.is_empty());
+    let finding = |member: &MemberRow| Finding {
+        subject: member.name.clone(),
+        title: format!("{} is poisoned and rejects all calls", member.name),
+        text: format!("Cause: {}. Fix the cause and restart the process.", member.poisoned),
+        fix: "tenure doctor --data-dir DIR".to_owned(),
+    };
+    poisoned.map(finding).collect()
+}
+
+fn member_unreachable(status: &StatusView) -> Vec<Finding> {
+    let unreachable: Vec<&MemberRow> =
+        status.members.iter().filter(|m| m.is_unreachable()).collect();
+    if unreachable.is_empty() {
+        return Vec::new();
+    }
+    let names = list(unreachable.iter().map(|member| member.name.as_str()));
+    let verb = if unreachable.len() == 1 { "is" } else { "are" };
+    vec![Finding {
+        title: format!("{names} {verb} unreachable"),
+        text: "Gates on an unreachable member close when their leases expire. Restart the process \
+               with its existing data directory, or check the network."
+            .to_owned(),
+        fix: doctor(unreachable.first().copied()),
+        subject: names,
+    }]
+}
+
+fn writes_rejected(status: &StatusView) -> Vec<Finding> {
+    // Standbys also reject writes. While another server has the gate open, that is a client error
+    // and not an outage.
+    let is_served =
+        |name: &str| status.gates.iter().any(|gate| gate.name == name && gate.phase != "closed");
+    let rejecting = status.gates.iter().filter(|g| g.rejected_recent > 0 && !is_served(&g.name));
+    let finding = |gate: &GateRow| Finding {
+        subject: format!("{} {}", gate.name, gate.node),
+        title: format!("{} is rejecting writes", gate.name),
+        text: format!(
+            "The gate is closed on {} ({}) and has recently rejected {}. It is not known to be \
+             open on any server.",
+            gate.node,
+            gate.reason.as_deref().unwrap_or("reason unknown"),
+            count(gate.rejected_recent, "write"),
+        ),
+        fix: "tenure locks --waiters".to_owned(),
+    };
+    rejecting.map(finding).collect()
+}
+
+fn writes_unguarded(status: &StatusView) -> Vec<Finding> {
+    let passing = status.gates.iter().filter(|gate| gate.passed_recent > 0);
+    let finding = |gate: &GateRow| Finding {
+        subject: format!("{} {}", gate.name, gate.node),
+        title: format!("{} is admitting writes without a lease", gate.name),
+        text: format!(
+            "The gate on {} is in {} mode and has recently admitted {} without a valid lease.",
+            gate.node,
+            gate.mode,
+            count(gate.passed_recent, "write"),
+        ),
+        fix: "gate.mode = block-write".to_owned(),
+    };
+    passing.map(finding).collect()
+}
+
+fn entries_skipped(status: &StatusView) -> Vec<Finding> {
+    let skipping = status.members.iter().filter(|member| member.skipped_entries > 0);
+    let finding = |member: &MemberRow| Finding {
+        subject: member.name.clone(),
+        title: format!("{} skipped log entries", member.name),
+        text: format!(
+            "Undecodable entries: {}. All members skip the same entries, so they remain \
+             consistent. Keep the data directory and report this as a bug.",
+            member.skipped_entries,
+        ),
+        fix: "tenure version".to_owned(),
+    };
+    skipping.map(finding).collect()
+}
+
+fn disk_full(status: &StatusView) -> Vec<Finding> {
+    let full = status.members.iter().filter(|member| member.disk_full);
+    let finding = |member: &MemberRow| Finding {
+        subject: member.name.clone(),
+        title: format!("The disk of {} is full", member.name),
+        text: "The member rejects new sessions and locks, but still renews existing ones. Free up \
+             space in its data directory."
+            .to_owned(),
+        fix: "df -h DIR".to_owned(),
+    };
+    full.map(finding).collect()
+}
+
+fn no_fault_tolerance(status: &StatusView) -> Vec<Finding> {
+    let (up, quorum, all) = voter_counts(status);
+    if !status.whole_cluster || status.leader.is_none() || all < 2 || up > quorum {
+        return Vec::new();
+    }
+    vec![Finding {
+        subject: String::new(),
+        title: "The cluster cannot tolerate a member failure".to_owned(),
+        text: format!(
+            "{up} of {all} voters are healthy, and a quorum requires {quorum}. One more failure \
+             makes the cluster unavailable."
+        ),
+        fix: if up == all { "tenure members --join-token NAME" } else { "tenure members" }
+            .to_owned(),
+    }]
+}
+
+fn renewal_late(status: &StatusView) -> Vec<Finding> {
+    let late = status.gates.iter().filter(|gate| gate.renewal_late && gate.is_open());
+    let finding = |gate: &GateRow| Finding {
+        subject: format!("{} {}", gate.name, gate.node),
+        title: format!("Lease renewals for {} are late", gate.name),
+        text: format!(
+            "Renewals reach {} with only {} of the {} TTL remaining. Check for a slow disk, CPU \
+             overload or network delay.",
+            gate.node,
+            format_duration(gate.min_remaining_ms.unwrap_or(gate.remaining_ms)),
+            format_duration(gate.ttl_ms),
+        ),
+        fix: doctor_for_node(status, &gate.node),
+    };
+    late.map(finding).collect()
+}
+
+fn clock_unreliable(status: &StatusView) -> Vec<Finding> {
+    let affected = status
+        .gates
+        .iter()
+        .filter(|gate| matches!(gate.reason.as_deref(), Some("clock" | "suspended" | "restored")));
+    let finding = |gate: &GateRow| Finding {
+        subject: format!("{} {}", gate.name, gate.node),
+        title: format!("The clock of {} is unreliable", gate.node),
+        text: format!(
+            "Gate {} stays closed until its lease is confirmed: the machine was suspended or \
+             restored, or its clocks disagree ({}).",
+            gate.name,
+            gate.reason.as_deref().unwrap_or_default(),
+        ),
+        fix: "timedatectl timesync-status".to_owned(),
+    };
+    affected.map(finding).collect()
+}
+
+fn disk_slow(status: &StatusView) -> Vec<Finding> {
+    let finding = |member: &MemberRow| {
+        let p99_us = member.fsync_p99_us.filter(|us| *us > SLOW_FSYNC_US)?;
+        Some(Finding {
+            subject: member.name.clone(),
+            title: format!("The disk of {} is slow", member.name),
+            text: format!(
+                "Recent p99 fsync latency is {}. It delays every lock acquisition and lease \
+                 renewal.",
+                format_duration(p99_us / 1_000),
+            ),
+            fix: "tenure doctor --data-dir DIR".to_owned(),
+        })
+    };
+    status.members.iter().filter_map(finding).collect()
+}
+
+fn certificate_expires(status: &StatusView) -> Vec<Finding> {
+    let finding = |member: &MemberRow| {
+        let remaining_s =
+            member.certificate_expires_s.filter(|remaining| *remaining < CERTIFICATE_WARNING_S)?;
+        let when = match u64::try_from(remaining_s) {
+            Ok(remaining_s) => format!("expires in {}", format_duration(remaining_s * 1_000)),
+            Err(_) => "has expired".to_owned(),
+        };
+        Some(Finding {
+            subject: member.name.clone(),
+            title: format!("The certificate of {} {when}", member.name),
+            text: "Replace the certificate files. They are reloaded within 10 seconds, without a \
+                   restart."
+                .to_owned(),
+            fix: "openssl x509 -enddate -noout -in FILE".to_owned(),
+        })
+    };
+    status.members.iter().filter_map(finding).collect()
+}
+
+fn certificate_reload(status: &StatusView) -> Vec<Finding> {
+    let finding = |member: &MemberRow| {
+        let error = member.reload_error.as_ref()?;
+        Some(Finding {
+            subject: member.name.clone(),
+            title: format!("{} cannot reload its certificate", member.name),
+            text: format!("The previous certificate remains in use: {error}"),
+            fix: "openssl verify -CAfile CA FILE".to_owned(),
+        })
+    };
+    status.members.iter().filter_map(finding).collect()
+}
+
+fn ops_listen_failed(status: &StatusView) -> Vec<Finding> {
+    let finding = |member: &MemberRow| {
+        let error = member.ops_listen_error.as_ref()?;
+        Some(Finding {
+            subject: member.name.clone(),
+            title: format!("{} cannot bind its ops_listen address", member.name),
+            text: format!(
+                "Health probes may be reaching another process. The node retries every second. \
+                 {error}"
+            ),
+            fix: "ops_listen = 127.0.0.1:7081".to_owned(),
+        })
+    };
+    status.members.iter().filter_map(finding).collect()
+}
+
+/// Returns an alert for each schedule whose last run finished in one of `states`. Skips paused
+/// schedules, on the assumption that the operator already knows about the problem.
+fn last_run_findings(
+    status: &StatusView,
+    states: &[&str],
+    title: impl Fn(&str) -> String,
+) -> Vec<Finding> {
+    let active = status.schedules.iter().filter(|schedule| schedule.paused.is_none());
+    let affected = active.filter(|schedule| states.contains(&schedule.last_state.as_str()));
+    let finding = |schedule: &ScheduleRow| Finding {
+        subject: schedule.id.clone(),
+        title: title(&schedule.id),
+        text: schedule.error.clone().unwrap_or_else(|| "No reason was given.".to_owned()),
+        fix: format!("tenure schedules history {}", shell_quote(&schedule.id)),
+    };
+    affected.map(finding).collect()
+}
+
+fn schedule_failed(status: &StatusView) -> Vec<Finding> {
+    last_run_findings(status, &["failed", "timed_out", "lost"], |id| {
+        format!("The last run of {id} failed")
+    })
+}
+
+fn schedule_stuck(status: &StatusView) -> Vec<Finding> {
+    last_run_findings(status, &["stuck"], |id| format!("A run of {id} ignored a stop request"))
+}
+
+fn schedule_missed(status: &StatusView) -> Vec<Finding> {
+    let mut findings = last_run_findings(status, &["missed"], |id| format!("{id} missed a tick"));
+    let blocked = status
+        .schedules
+        .iter()
+        .filter(|s| !s.blocked_reason.is_empty() && s.last_state != "missed");
+    findings.extend(blocked.map(|schedule| Finding {
+        subject: schedule.id.clone(),
+        title: format!("{} has no worker", schedule.id),
+        text: format!("Its runs cannot start: {}.", schedule.blocked_reason),
+        fix: format!("tenure schedules show {}", shell_quote(&schedule.id)),
+    }));
+    findings
+}
+
+fn migration_stalled(status: &StatusView) -> Vec<Finding> {
+    let stuck = status.migrations.iter().filter(|migration| migration.stuck);
+    let finding = |migration: &super::view::MigrationRow| Finding {
+        subject: migration.id.to_string(),
+        title: format!("Migration {} is stalled", migration.id),
+        text: format!(
+            "The migration from {} to {} has made no progress for a minute. {}",
+            migration.from, migration.to, migration.text
+        ),
+        fix: "tenure shards why".to_owned(),
+    };
+    stuck.map(finding).collect()
+}
+
+fn host_stalled(status: &StatusView) -> Vec<Finding> {
+    let stalled = status.hosts.iter().filter(|host| !host.stalled.is_empty());
+    let finding = |host: &CatalogHostRow| Finding {
+        subject: host.node.clone(),
+        title: format!("{} cannot apply a catalog change", host.node),
+        text: format!(
+            "Later changes to the same objects are blocked. The host keeps retrying: {}",
+            host.stalled
+        ),
+        fix: "tenure exec 'SHOW HOSTS'".to_owned(),
+    };
+    stalled.map(finding).collect()
+}
+
+fn catalog_check_hung(status: &StatusView) -> Vec<Finding> {
+    let hanging = status.members.iter().filter(|member| !member.hanging_checks.is_empty());
+    let finding = |member: &MemberRow| Finding {
+        subject: member.name.clone(),
+        title: format!("A catalog check is hung on {}", member.name),
+        text: format!(
+            "The change is rejected in the meantime, and each hung check occupies a thread until \
+             the process exits. Affected objects: {}.",
+            list(member.hanging_checks.iter().map(String::as_str)),
+        ),
+        fix: "gdb -batch -ex 'thread apply all bt' -p PID".to_owned(),
+    };
+    hanging.map(finding).collect()
+}
+
+fn version_skew(status: &StatusView) -> Vec<Finding> {
+    let mut by_version = BTreeMap::<(Option<u16>, &str), Vec<&str>>::new();
+    for member in &status.members {
+        if let Some(version) = &member.version {
+            by_version.entry((member.level, version)).or_default().push(&member.name);
+        }
+    }
+    if by_version.len() < 2 {
+        return Vec::new();
+    }
+    let versions: Vec<String> = by_version
+        .iter()
+        .map(|((_, version), names)| format!("{version} on {}", list(names.iter().copied())))
+        .collect();
+    let levels: BTreeSet<Option<u16>> = by_version.keys().map(|(level, _)| *level).collect();
+    let next = if levels.len() < 2 {
+        "Finish the upgrade or roll it back: both versions use the same data format."
+    } else {
+        "Finish the upgrade: until then, operations that require the newer version are rejected. \
+         You can roll back until one of them is used."
+    };
+    vec![Finding {
+        subject: String::new(),
+        title: "Members are running different versions".to_owned(),
+        text: format!("{}. {next}", versions.join("; ")),
+        fix: "tenure exec 'SHOW MEMBERS'".to_owned(),
+    }]
+}
+
+fn unsafe_option(status: &StatusView) -> Vec<Finding> {
+    let member_findings = |member: &MemberRow| {
+        let name = member.name.clone();
+        let finding = move |mode: &String| Finding {
+            subject: format!("{name} {mode}"),
+            title: format!("{name} has an unsafe option enabled"),
+            text: format!("{mode}."),
+            fix: safe_setting(mode),
+        };
+        member.unsafe_options.iter().map(finding).collect::<Vec<_>>()
+    };
+    status.members.iter().flat_map(member_findings).collect()
+}
+
+/// Returns the setting change that disables an unsafe option.
+fn safe_setting(mode: &str) -> String {
+    let setting = mode.split([' ', ':']).find_map(|word| word.split_once('='));
+    match setting {
+        Some(("gate.mode", _)) => "gate.mode = block-write".to_owned(),
+        Some(("gate.clock", _)) => "gate.clock = boottime".to_owned(),
+        Some((name, "true")) => format!("{name} = false"),
+        _ => "tenure doctor".to_owned(),
+    }
+}
+
+#[cfg(test)]
+#[path = "alerts_test.rs"]
+#[allow(clippy::unwrap_used)]
+mod tests;

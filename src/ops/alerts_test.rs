@@ -1,0 +1,170 @@
+//! Checks that each alert fires exactly when its condition holds.
+
+use super::*;
+use crate::base::SessionId;
+use crate::ops::view::{MigrationRow, NextTicks};
+
+fn member(name: &str) -> MemberRow {
+    MemberRow {
+        name: name.to_owned(),
+        address: format!("{name}.example:7001"),
+        role: "voter".to_owned(),
+        state: "healthy".to_owned(),
+        version: Some("0.1.0".to_owned()),
+        certificate_expires_s: Some(61 * 86_400),
+        fsync_p99_us: Some(1_000),
+        ..MemberRow::default()
+    }
+}
+
+fn gate(name: &str, node: &str, phase: &str) -> GateRow {
+    GateRow {
+        name: name.to_owned(),
+        node: node.to_owned(),
+        phase: phase.to_owned(),
+        mode: "block-write".to_owned(),
+        remaining_ms: 2_700,
+        ttl_ms: 3_000,
+        ..GateRow::default()
+    }
+}
+
+/// A healthy three-member cluster.
+fn healthy() -> StatusView {
+    StatusView {
+        engine: "raft".to_owned(),
+        whole_cluster: true,
+        leader: Some("a".to_owned()),
+        members: ["a", "b", "c"].map(member).to_vec(),
+        gates: vec![gate("orders", "a", "open"), gate("orders", "b", "closed")],
+        schedules: vec![ScheduleRow {
+            id: "nightly".to_owned(),
+            fires: String::new(),
+            scope: String::new(),
+            tasks: String::new(),
+            next: NextTicks::Times(Vec::new()),
+            far_ms: None,
+            history: Vec::new(),
+            last: String::new(),
+            run: None,
+            paused: None,
+            error: None,
+            last_state: "succeeded".to_owned(),
+            blocked_reason: String::new(),
+        }],
+        hosts: vec![CatalogHostRow {
+            node: "a".to_owned(),
+            session: SessionId(1),
+            applied: 7,
+            old_leases: 0,
+            oldest_ms: 0,
+            stalled: String::new(),
+        }],
+        migrations: vec![MigrationRow { id: 41, ..MigrationRow::default() }],
+        ..StatusView::default()
+    }
+}
+
+fn ids(status: &StatusView) -> Vec<&'static str> {
+    active_alerts(status).into_iter().map(|item| item.id).collect()
+}
+
+/// A change to the healthy status, and the IDs of the alerts that it must raise.
+type Case = (fn(&mut StatusView), &'static [&'static str]);
+
+const CASES: &[Case] = &[
+    (|s| s.leader = None, &["no_quorum"]),
+    (|s| s.members[1].poisoned = "the disk failed".to_owned(), &["node_poisoned"]),
+    (
+        |s| s.members[2].state = "unreachable".to_owned(),
+        &["member_unreachable", "no_fault_tolerance"],
+    ),
+    (
+        |s| {
+            s.gates.remove(0);
+            s.gates[0].rejected_recent = 4;
+        },
+        &["writes_rejected"],
+    ),
+    (|s| s.gates[0].passed_recent = 1, &["writes_unguarded"]),
+    (|s| s.members[0].skipped_entries = 1, &["entries_skipped"]),
+    (|s| s.members[1].disk_full = true, &["disk_full"]),
+    (|s| drop(s.members.pop()), &["no_fault_tolerance"]),
+    (|s| s.gates[0].renewal_late = true, &["renewal_late"]),
+    (|s| s.gates[1].reason = Some("suspended".to_owned()), &["clock_unreliable"]),
+    (|s| s.members[1].fsync_p99_us = Some(100_000), &["disk_slow"]),
+    (|s| s.members[1].certificate_expires_s = Some(86_400), &["certificate_expires"]),
+    (|s| s.members[1].certificate_expires_s = Some(-1), &["certificate_expires"]),
+    (|s| s.members[1].reload_error = Some("no key".to_owned()), &["certificate_reload"]),
+    (|s| s.schedules[0].last_state = "timed_out".to_owned(), &["schedule_failed"]),
+    (|s| s.schedules[0].last_state = "stuck".to_owned(), &["schedule_stuck"]),
+    (|s| s.schedules[0].last_state = "missed".to_owned(), &["schedule_missed"]),
+    (|s| s.schedules[0].blocked_reason = "no handler".to_owned(), &["schedule_missed"]),
+    (|s| s.migrations[0].stuck = true, &["migration_stalled"]),
+    (|s| s.hosts[0].stalled = "no such type".to_owned(), &["host_stalled"]),
+    (|s| s.members[1].hanging_checks.push("index \"i\"".to_owned()), &["catalog_check_hung"]),
+    (|s| s.members[1].ops_listen_error = Some("taken".to_owned()), &["ops_listen_failed"]),
+    (|s| s.members[2].version = Some("0.2.0".to_owned()), &["version_skew"]),
+    (|s| s.members[0].unsafe_options.push("insecure=true: plain".to_owned()), &["unsafe_option"]),
+];
+
+#[test]
+fn each_alert_fires_only_on_its_condition() {
+    assert_eq!(ids(&healthy()), [] as [&str; 0]);
+    for (number, (change, expected)) in CASES.iter().enumerate() {
+        let mut status = healthy();
+        change(&mut status);
+        assert_eq!(ids(&status), *expected, "case {number}");
+        for item in active_alerts(&status) {
+            assert!(!item.title.is_empty() && !item.title.ends_with('.'), "{item:?}");
+            assert!(!item.text.is_empty() && !item.fix.is_empty(), "{item:?}");
+        }
+    }
+    let covered: BTreeSet<&str> = CASES.iter().flat_map(|(_, ids)| ids.iter().copied()).collect();
+    let rows: BTreeSet<&str> = RULES.iter().map(|rule| rule.id).collect();
+    assert_eq!(covered, rows, "every rule has a test case");
+    assert_eq!(rows.len(), RULES.len());
+}
+
+#[test]
+fn version_skew_reports_whether_rollback_is_possible() {
+    let mut status = healthy();
+    status.members[2].version = Some("0.1.1".to_owned());
+    let text = |status: &StatusView| active_alerts(status)[0].text.clone();
+    assert!(text(&status).starts_with("0.1.0 on a and b; 0.1.1 on c. Finish the upgrade or roll"));
+    status.members[2].level = Some(2);
+    assert!(text(&status).contains("require the newer version are rejected"));
+}
+
+#[test]
+fn standby_rejecting_writes_raises_no_alert() {
+    let mut status = healthy();
+    status.gates[1].rejected_recent = 9;
+    assert_eq!(ids(&status), [] as [&str; 0]);
+}
+
+#[test]
+fn quorum_loss_reports_member_counts() {
+    let mut status = healthy();
+    status.leader = None;
+    status.members[1].state = "unreachable".to_owned();
+    status.members[2].state = "unreachable".to_owned();
+    let items = active_alerts(&status);
+    assert_eq!(items[0].title, "No quorum: 1 of 3 members healthy");
+    assert_eq!(items[1].title, "b and c are unreachable");
+    assert_eq!(items[1].fix, "tenure doctor --connect b.example:7001");
+}
+
+#[test]
+fn unsafe_option_suggests_the_safe_setting() {
+    let remedies = [
+        ("orders: gate.mode=log-only", "gate.mode = block-write"),
+        ("orders: gate.clock=tsc", "gate.clock = boottime"),
+        ("orders: gate.start_open=true", "gate.start_open = false"),
+        ("granter_trust_receipt=true: leases", "granter_trust_receipt = false"),
+        ("data_dir: unmarked", "tenure doctor"),
+    ];
+    for (mode, remedy) in remedies {
+        assert_eq!(safe_setting(mode), remedy);
+    }
+}

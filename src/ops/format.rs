@@ -1,0 +1,69 @@
+//! Formatting of durations, counts, lists and shell arguments for operators.
+
+const SECOND: u64 = 1_000;
+const MINUTE: u64 = 60 * SECOND;
+const HOUR: u64 = 60 * MINUTE;
+const DAY: u64 = 24 * HOUR;
+
+/// Formats a duration, such as `0.4 s`, `41 s`, `6 min`, `3 h` or `61 days`.
+pub(super) fn format_duration(ms: u64) -> String {
+    let rounded = |unit: u64| (ms + unit / 2) / unit;
+    match ms {
+        0..SECOND if !ms.is_multiple_of(100) => format!("{ms} ms"),
+        0..10_000 => format!("{}.{} s", ms / SECOND, ms % SECOND / 100),
+        _ if ms < 90 * SECOND => format!("{} s", rounded(SECOND)),
+        _ if ms < 90 * MINUTE => format!("{} min", rounded(MINUTE)),
+        _ if ms < 48 * HOUR => format!("{} h", rounded(HOUR)),
+        _ => format!("{} days", rounded(DAY)),
+    }
+}
+
+/// Formats a list as `a, b and c`.
+pub(super) fn list<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
+    let items: Vec<&str> = items.into_iter().collect();
+    match items.split_last() {
+        Some((last, [])) => (*last).to_owned(),
+        Some((last, first)) => format!("{} and {last}", first.join(", ")),
+        None => String::new(),
+    }
+}
+
+/// Formats a count with a singular or plural noun, such as `1 write` or `3 writes`.
+pub(super) fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Formats the number of reachable members out of the total.
+pub(super) fn healthy_members(up: usize, all: usize) -> String {
+    format!("{up} of {all} members healthy")
+}
+
+/// Quotes a shell argument if needed, so that a name cannot inject into a suggested command.
+pub(super) fn shell_quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@,+=".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_formatted_compactly() {
+        let spans = [7, 400, 2_700, 41_000, 6 * MINUTE, 5 * HOUR, 61 * DAY].map(format_duration);
+        assert_eq!(spans, ["7 ms", "0.4 s", "2.7 s", "41 s", "6 min", "5 h", "61 days"]);
+        assert_eq!([list(["a"]), list(["a", "b", "c"]), list([])], ["a", "a, b and c", ""]);
+        assert_eq!([count(1, "write"), count(2, "write")], ["1 write", "2 writes"]);
+    }
+
+    #[test]
+    fn shell_quoting_prevents_injection() {
+        assert_eq!(shell_quote("10.0.4.13:7001"), "10.0.4.13:7001");
+        assert_eq!(shell_quote("x;reboot"), "'x;reboot'");
+        assert_eq!(shell_quote("it's"), r"'it'\''s'");
+        assert_eq!(shell_quote(""), "''");
+    }
+}
