@@ -1,5 +1,6 @@
-# Tenure inside another CMake project, by add_subdirectory(tenure/bindings/cpp) or FetchContent with SOURCE_SUBDIR bindings/cpp.
-# Builds the library with cargo, and gives the same targets as the installed package: tenure::shared, tenure::static, tenure::tenure.
+# Builds Tenure inside another CMake project, through add_subdirectory(tenure/bindings/cpp) or
+# FetchContent with SOURCE_SUBDIR bindings/cpp. Runs cargo and defines the same targets as the
+# installed package: tenure::shared, tenure::static and tenure::tenure.
 cmake_minimum_required(VERSION 3.16)
 project(tenure LANGUAGES CXX)
 
@@ -32,7 +33,7 @@ else()
     VERBATIM)
 endif()
 
-# Programs look for the SONAME: a link of that name beside the library lets them start from the build tree.
+# The loader searches for the SONAME. This symlink lets programs run from the build tree.
 set(_soname "libtenure.so.${_series}")
 set(_links "${CMAKE_CURRENT_BINARY_DIR}/lib")
 file(MAKE_DIRECTORY "${_links}")

@@ -1,13 +1,17 @@
 #!/bin/sh
-# Installs the built library and, where it is built too, the `tenure` command: install.sh PREFIX [ARTIFACTS]
+# Installs the library, and the `tenure` and `tenure-sql` commands if they were built.
 #
-# ARTIFACTS is the output folder of `cargo build --release --features capi`, with libtenure.so,
-# libtenure.a, lib_core.so and tenure-sql; default: target/release.
-# What is installed can be moved as a whole; only tenure.pc has PREFIX in it. From the environment:
-#   LIBDIR   folder of the library, inside PREFIX: lib/x86_64-linux-gnu, say; default: lib
-#   STRIP    what removes debugging information; default: strip; empty: it stays
-#   COMMAND  empty: without the commands
-#   DESTDIR  put before PREFIX when files are written, for those who make packages
+# Usage: install.sh PREFIX [ARTIFACTS]
+#
+# ARTIFACTS is the output directory of `cargo build --release --features capi`, which contains
+# libtenure.so, libtenure.a, lib_core.so and tenure-sql. The default is target/release.
+# The installation is relocatable, except that tenure.pc contains PREFIX.
+#
+# Environment:
+#   LIBDIR   library directory inside PREFIX, such as lib/x86_64-linux-gnu (default: lib)
+#   STRIP    program that removes debug information (default: strip); if empty, nothing is stripped
+#   COMMAND  if set and empty, the commands are not installed
+#   DESTDIR  staging directory for packagers, prepended to every installed path
 set -eu
 
 root=$(cd "$(dirname "$0")/../.." && pwd)
@@ -23,7 +27,7 @@ libdir=${libdir%/}
 case /$libdir/ in //* | */../* | */./*) fail "LIBDIR must be a folder inside PREFIX: $libdir" ;; esac
 
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' "$root/Cargo.toml")
-# The library itself says what programs will look for.
+# Read the SONAME from the library, so that the symlink always matches it.
 soname=$(readelf -d "$artifacts/libtenure.so" | sed -n 's/.*(SONAME).*\[\(.*\)\]/\1/p')
 [ -n "$version" ] && [ -n "$soname" ] || fail "no version or no SONAME"
 
@@ -75,7 +79,7 @@ fi
 
 [ -z "${DESTDIR:-}" ] || exit 0
 PATH=$PATH:/usr/sbin:/sbin
-# -N -X: lists the folders in which programs look for libraries, and changes nothing.
+# -N -X lists the loader's search directories without changing anything.
 if ldconfig -v -N -X 2>/dev/null | grep -q "^$prefix/$libdir:"; then
   ldconfig 2>/dev/null || echo "install.sh: run ldconfig as root, or programs do not find $soname"
 else

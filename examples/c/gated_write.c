@@ -1,4 +1,4 @@
-/* A write that is acknowledged only while this node holds its office.
+/* A write that is acknowledged only while this node holds the lease.
  *
  * cc gated_write.c -ltenure && ./a.out */
 #include <stdio.h>

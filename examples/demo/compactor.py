@@ -1,7 +1,7 @@
-"""One node of the orchestrator's demo. It compacts its own database when it gets a run.
+"""One node of the orchestrator demo: a cluster member that compacts its local database.
 
-The node is a member of the cluster. Its argument is JSON. It reports its actions in lines of
-JSON: ``[name, what, idempotency_key, attempt, token, seconds]``.
+Its only argument is a JSON configuration. It prints one JSON line per event: ``[name, kind,
+idempotency_key, attempt, token, unix_time]``.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def main() -> None:
             database.execute_command("COMPACT")
             time.sleep(0.3)
             try:
-                # Before the piece counts as done, check that the run still belongs to this attempt.
+                # Check that this attempt still owns the run before checkpointing.
                 task.check()
                 task.save_checkpoint(str(piece + 1).encode())
             except tenure.Error as error:

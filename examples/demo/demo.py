@@ -1,11 +1,11 @@
-"""Split brain on real servers with real Redis clients, with and without the write gate.
+"""Demonstrates split brain on real servers, with and without the write gate.
 
-First there are two RocksDB servers and a controller that grants the master's office by
-heartbeats. Then there are three servers with an embedded cluster member each, which elect their
-master themselves.
+The first two parts use two RocksDB servers and a controller that grants the primary's lease by
+heartbeats. The third uses three servers that each embed a cluster member and elect the primary
+themselves.
 
-The exit status is 0 only if with the gate no write was acknowledged by two masters and none was
-lost, and if without the gate some were.
+Exits with status 0 only if the gate prevented split brain and data loss, and split brain did occur
+without it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tell import Claims, say
 from three import ThreeServers
 
 TTL_MS = 1_000
-# Margin of the controller for clocks that run at different speeds.
+# The controller's safety margin for clock drift.
 MARGIN_S = 0.02
 
 
@@ -48,7 +48,7 @@ class Tally(Claims):
 
 
 def connection_of(client: redis.Redis) -> Any:
-    """Returns a client's connection. Requests can be sent on it before their answers are read."""
+    """Returns the client's raw connection, for sending requests without awaiting replies."""
     client.ping()
     return client.connection
 
@@ -104,7 +104,7 @@ class Story:
             )
 
     def heartbeats_stop(self) -> None:
-        """The network between the controller and the master A is cut. Clients still reach A."""
+        """Partition: the controller cannot reach primary A, but clients can."""
         granter = self.promote(self.a, 1)
         with Load(self.a, 1) as on_a:
             wait_until(lambda: on_a.writes > 1_000, 60, "load on A")
@@ -133,7 +133,7 @@ class Story:
         self.report_overlap(on_a.acknowledged, on_b.acknowledged, "A")
 
     def stopped_process(self) -> None:
-        """Master B is stopped (SIGSTOP) with writes and a heartbeat waiting in its sockets."""
+        """Process pause: primary B is stopped (SIGSTOP) with writes and a heartbeat queued."""
         granter = self.promote(self.b, 3)
         with Load(self.b, 3) as on_b:
             wait_until(lambda: on_b.writes > 500, 60, "load on B")
@@ -183,7 +183,7 @@ class Story:
         self.report_overlap([*on_b.acknowledged, *queued], on_a.acknowledged, "B")
 
     def higher_epoch_elsewhere(self) -> None:
-        """A holds a lease of 30 s when it learns that B has epoch 6."""
+        """Higher epoch: A holds a 30 s lease when it learns that B has epoch 6."""
         granter = self.promote(self.a, 5, ttl_ms=30_000)
         granter.stop()
         with Load(self.a, 5) as on_a:
@@ -204,7 +204,7 @@ class Story:
         self.report_overlap(on_a.acknowledged, on_b.acknowledged, "A")
 
     def restart(self) -> None:
-        """Master B is killed (SIGKILL) and started again, while A has taken over."""
+        """Crash: primary B is killed (SIGKILL) and restarts after A has taken over."""
         granter = self.promote(self.b, 7)
         with Load(self.b, 7) as on_b:
             wait_until(lambda: on_b.writes > 500, 60, "load on B")
@@ -232,7 +232,7 @@ class Story:
         self.report_overlap([*on_b.acknowledged, *restarted.acknowledged], on_a.acknowledged, "B")
 
     def drain(self) -> None:
-        """A planned switch from A to B: A is drained, and B is granted the office at once."""
+        """Planned switchover: A drains its gate, and B is promoted immediately."""
         granter = self.promote(self.a, 9)
         if self.gated:
             wait_until(lambda: self.a.replication()["log_epoch"] == 9, 60, "the epoch's record")

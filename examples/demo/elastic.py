@@ -1,9 +1,9 @@
-"""An elastic cluster: groups of kvgate servers, to which a ledger gives the slots.
+"""A sharded cluster: groups of kvgate servers whose slots are assigned by a Tenure ledger.
 
 with ElasticCluster(directory, ["127.0.0.1:7001"]) as cluster:
     cluster.add_group("g1", ["a", "b"], "0-8191")
     cluster.add_group("g2", ["c", "d"], "8192-16383")
-    cluster.finish(cluster.move("0-99", to="g2"))
+    cluster.finish(cluster.migrate("0-99", to="g2"))
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class ElasticCluster:
             **settings,
         }
         self.servers: dict[str, Server] = {}
-        # An order whose answer does not come in time may have been carried out.
+        # Use a long timeout: the outcome of a command that times out is unknown.
         self.operator = tenure.connect(self.ledger, request_timeout=30.0)
         self.shards = self.operator.shards()
 
@@ -98,7 +98,7 @@ class ElasticCluster:
 
         def serving() -> Server | None:
             name = self.group(group)["primary"]
-            # The office of a server that was killed lasts for a while.
+            # A killed server remains listed as the primary until its lease expires.
             found = self.servers.get(name)
             if found is None or name == other_than:
                 return None
@@ -119,7 +119,7 @@ class ElasticCluster:
         return {member["node"] for member in self.group(group)["replicas"] if member["in_sync"]}
 
     def wait_in_sync(self, group: str) -> None:
-        """Waits until all members of a group are in sync."""
+        """Waits until all replicas of a group are in sync."""
         wait_until(
             lambda: len(self.in_sync(group)) == len(self.group(group)["replicas"]),
             120,
@@ -127,7 +127,7 @@ class ElasticCluster:
         )
 
     def recover(self) -> None:
-        """Brings members of groups back that were killed or drained. Waits until all is well."""
+        """Restarts killed servers, restores evacuated ones, and waits for healthy groups."""
         for node in self.shards.nodes():
             if node["state"] == "evacuating":
                 self.shards.restore(node["name"])
@@ -151,7 +151,7 @@ class ElasticCluster:
             self.finish(self.move(",".join(others), group))
 
     def owner(self, slot: int) -> str:
-        """Returns the group that has a slot."""
+        """Returns the group that owns a slot."""
         ranges = self.shards.ranges()
         return str(next(r["group"] for r in ranges if r["first"] <= slot <= r["last"]))
 
@@ -170,7 +170,7 @@ class ElasticCluster:
         return self._moves(number)[0]
 
     def step(self, number: int) -> str:
-        """Returns the present step of a move: copy, fence, clean, and then its end."""
+        """Returns the migration's current step (copy, fence or cleanup), or its outcome."""
         row = self.row(number)
         return str(row.get("end", row["step"]))
 
@@ -181,10 +181,11 @@ class ElasticCluster:
 
     @contextlib.contextmanager
     def held_in(self, step: str, slots: str) -> Iterator[int]:
-        """Moves slots to another group. During the block the move does not get past a step.
+        """Migrates slots to another group, and holds the migration in ``step`` during the block.
 
-        A stalled log holds it there: that of the target's leader, and in the last step that of the
-        source's leader. A counter in the first slot is written, so that something is left to copy.
+        It does so by stalling the write-ahead log of the target's primary or, for the cleanup step,
+        the source's primary. To hold the fence step, it also increments a counter in the first
+        slot, so that something remains to be copied.
         """
         if step == "cleanup":
             with contextlib.ExitStack() as stalls:
@@ -217,7 +218,7 @@ class ElasticCluster:
         raise TimeoutError(f"no move was held in the step {step}")
 
     def client(self, **options: Any) -> redis.RedisCluster:
-        """Returns a client library's ordinary client."""
+        """Returns a standard redis-py cluster client."""
         nodes = [ClusterNode(server.host, server.port) for server in self.running()]
         return redis.RedisCluster(startup_nodes=nodes, socket_timeout=60, **options)
 
@@ -240,17 +241,17 @@ def stalled(server: Server, seconds: float = 3_600.0) -> Iterator[None]:
 
 
 def has_sent_keys(source: Server) -> bool:
-    """Returns whether the source of the only move has little left to send."""
+    """Returns whether the source has nearly finished copying. Assumes a single migration."""
     info = source.info("shards")
     return bool(not info["copies_out"] or info["copies_out_missing_bytes"] < 1 << 20)
 
 
 class Counters:
-    """Clients that increment counters in many slots, and check each answer.
+    """Clients that increment counters in many slots and verify each reply.
 
-    No counter gives a number twice or goes back: a slot has one owner at a time, and what was
-    acknowledged stays. A client library repeats commands, so a counter may be larger than the
-    number of its increments.
+    A counter must never repeat a value or decrease, because a slot has one owner at a time and
+    acknowledged writes are durable. The client library retries commands, so a counter may exceed
+    its number of acknowledged increments.
     """
 
     def __init__(
@@ -261,7 +262,7 @@ class Counters:
         self.last = dict.fromkeys(self.keys, 0)
         self.lost: list[str] = []
         self.errors: list[redis.RedisError] = []
-        # Each increment: the time at which its answer came, and how long it took.
+        # Completion time and latency of each increment, in seconds.
         self.times: list[tuple[float, float]] = []
         self._given: dict[str, set[int]] = {key: set() for key in self.keys}
         self._noting = threading.Lock()
@@ -301,7 +302,7 @@ class Counters:
         wait_until(lambda: len(self.times) >= goal, 120, "increments")
 
     def check(self) -> None:
-        """Reads all counters back. Call it after the end."""
+        """Verifies the final value of every counter. Call it after the clients have stopped."""
         with self.cluster.client() as client:
             for key in self.keys:
                 value = int(client.get(key) or 0)

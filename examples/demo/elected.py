@@ -1,4 +1,4 @@
-"""Three kvgate servers with embedded cluster members, which elect their master themselves."""
+"""Three kvgate servers with embedded cluster members, which elect their primary themselves."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ OFFICE = "office/kv"
 
 
 class Trio:
-    """The servers n1, n2 and n3. A write is acknowledged when a second server has it."""
+    """The servers n1, n2 and n3. A write is acknowledged once a replica has it."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class Trio:
             return dict(client.info("member"))
 
     def leader(self, among: Sequence[str]) -> str:
-        """Returns the server whose member leads the cluster, or an empty name."""
+        """Returns the server whose embedded member is the Raft leader, or an empty string."""
         for name in among:
             try:
                 if self.member(name).get("node_cluster_role") == "leader":
@@ -100,9 +100,9 @@ class Trio:
 
 
 class Client:
-    """Client that writes to the present master.
+    """A client that writes to the current primary.
 
-    Each of its keys is written once. Each acknowledgement is recorded with its epoch.
+    It writes each key once, and records each acknowledgement with its epoch.
     """
 
     def __init__(self, trio: Trio, number: int) -> None:

@@ -1,4 +1,4 @@
-"""History of acknowledged writes, and its check: one master at a time, and no write lost."""
+"""Checks a history of acknowledged writes for split brain and data loss."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True)
 class Write:
-    """An acknowledged write. Times are those of this process's clock."""
+    """An acknowledged write. Times are from this process's monotonic clock."""
 
     server: str
     epoch: int
@@ -27,7 +27,7 @@ class Verdict:
 
 
 def check(history: list[Write], survived: Collection[str]) -> Verdict:
-    """Checks a history. ``survived`` has the keys that the last master has."""
+    """Checks a history. ``survived`` is the set of keys found on the final primary."""
     first: dict[int, float] = {}
     for write in history:
         first[write.epoch] = min(first.get(write.epoch, write.acknowledged), write.acknowledged)

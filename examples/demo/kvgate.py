@@ -29,7 +29,7 @@ _ports = itertools.count(10_000 + os.getpid() % 220 * 100)
 
 
 def node_id(name: str) -> str:
-    """Returns the cluster node id of a server: 40 digits of a hash (FNV-1a) of its name."""
+    """Returns a server's Redis Cluster node ID: 40 hex digits hashed (FNV-1a) from its name."""
     digits = ""
     for part in "123":
         value = 0xCBF29CE484222325
@@ -40,7 +40,7 @@ def node_id(name: str) -> str:
 
 
 def free_port() -> int:
-    """Returns a port that nobody listens on now.
+    """Returns an unused port.
 
     The port is below the ephemeral range and is reserved against other callers of this function,
     so it is still free when a server restarts.
@@ -82,7 +82,7 @@ class Beat:
 
 
 class Server:
-    """One kvgate process with a data directory of its own."""
+    """One kvgate process with its own data directory."""
 
     def __init__(
         self, directory: Path, name: str = "a", tenure: Sequence[str] = (), **settings: str
@@ -137,7 +137,7 @@ class Server:
         return self.log.read_text() if self.log.exists() else ""
 
     def client(self, **options: Any) -> redis.Redis:
-        """Returns a client with one connection. It never repeats a command by itself."""
+        """Returns a single-connection client that never retries a command."""
         options.setdefault("socket_timeout", 60)
         retry = redis.retry.Retry(redis.backoff.NoBackoff(), 0)
         return redis.Redis(
@@ -184,7 +184,7 @@ class Server:
     def take_office(self, epoch: int, ttl_ms: int = 60_000) -> None:
         """Grants the office and waits until the epoch's record is in the database.
 
-        All later writes in the database are those of clients.
+        After that, only clients write to the database.
         """
         beat = self.heartbeat(epoch, ttl_ms)
         if not beat.accepted:
@@ -192,7 +192,7 @@ class Server:
         wait_until(lambda: self.replication()["log_epoch"] == epoch, 60, "the epoch's record")
 
     def stop(self) -> int:
-        """Lets the server end by itself. Returns its exit status."""
+        """Shuts the server down gracefully and returns its exit status."""
         if self.process is None:
             return 0
         if self.process.poll() is None:
@@ -238,7 +238,7 @@ def _text(value: Any) -> str:
 
 
 class Granter:
-    """Heartbeat loop of a controller for one server. It renews the office until it is stopped."""
+    """A controller's heartbeat loop for one server. Renews the lease until stopped."""
 
     def __init__(self, server: Server, epoch: int, ttl_ms: int) -> None:
         self.server = server
@@ -253,7 +253,7 @@ class Granter:
         self._thread = threading.Thread(target=self._run, daemon=True)
 
     def start(self) -> Self:
-        """Starts the loop. Returns once the office is granted."""
+        """Starts the loop. Returns once the lease is granted."""
         with self.server.client() as client:
             nonce = int(client.execute_command("CLUSTERX", "NONCE"))
             self._beat(client, nonce)

@@ -1,4 +1,4 @@
-"""Three Tenure nodes, each a process of its own, that keep the table of shards.
+"""A cluster of three Tenure processes, whose ledger stores the routing table.
 
 with Ledger(directory) as ledger:
     operator = tenure.connect(",".join(ledger.addresses))
@@ -45,7 +45,7 @@ class Ledger:
             )
 
     def leader(self, client: tenure.Node) -> str:
-        """Waits until a node leads the others. Returns its name."""
+        """Waits for a Raft leader and returns its name."""
 
         def leading() -> str:
             found = [member.name for member in client.admin.members() if member.leader]

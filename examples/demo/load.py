@@ -13,7 +13,7 @@ from typing_extensions import Self
 
 @dataclass(frozen=True)
 class Write:
-    """An acknowledged write. Times are those of this process's monotonic clock."""
+    """An acknowledged write. Times are from this process's monotonic clock."""
 
     server: str
     epoch: int
@@ -23,7 +23,7 @@ class Write:
 
 
 class Load:
-    """Clients of one server. Each has a connection of its own and waits for each answer."""
+    """Synchronous writers to one server, each with its own connection."""
 
     def __init__(self, server: Server, epoch: int, writers: int = 4, first: int = 0) -> None:
         self.server = server
@@ -92,10 +92,10 @@ class Load:
 
 
 def overlap(old: list[Write], new: list[Write]) -> tuple[list[Write], set[str]]:
-    """Returns the writes that the old master acknowledged after the new one had begun to.
+    """Returns the writes that the old primary acknowledged after the new one took over.
 
-    Also returns those of their keys that the new master has acknowledged too. Such a key has two
-    values that clients rely on.
+    Also returns the conflicting keys: those that both primaries acknowledged, with different
+    values.
     """
     if not new:
         return [], set()

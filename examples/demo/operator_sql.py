@@ -1,9 +1,9 @@
-"""A cluster under load, and an operator with psql.
+"""Diagnoses a stuck lock holder with psql.
 
-Three Tenure nodes keep the locks of twelve workers. One worker has taken a lock and hangs. Ten
-questions in SQL lead to it, and a statement takes the lock away, so that the others go on.
+Twelve workers take locks from a three-node Tenure cluster. Another client holds a lock and hangs.
+Ten SQL queries identify it, and one statement force-releases the lock for the next waiter.
 
-The exit status is 0 only if every question had an answer and the next worker got the lock.
+Exits with status 0 only if every query succeeded and the waiter acquired the lock.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""Three nodes with one compaction schedule and clocks that disagree.
+"""Runs one compaction schedule on three nodes with skewed clocks.
 
-The demo counts how often each tick runs, and shows what happens to a run whose node is lost.
-Each node is a process: a member of the cluster beside a RocksDB server that it compacts.
+The demo counts how often each tick runs, and shows what happens to a run when its node fails. Each
+node is a process that embeds a cluster member and compacts its own RocksDB server.
 
-The exit status is 0 only if all of this holds: with claims every tick ran once, with a lock
-alone some ran more often, and a lost run was taken over with a larger token while the old
-attempt was refused.
+Exits with status 0 only if every tick ran once with claims, some ran more often with only a lock,
+and an interrupted run was taken over with a higher token while the old attempt was rejected.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ TICKS = 6
 
 
 class Nodes:
-    """The three processes of one part of the demo, and their reports."""
+    """The three node processes of one scenario, and the events that they report."""
 
     def __init__(
         self, directory: Path, servers: Sequence[Server], *, lock_only: bool, every: int

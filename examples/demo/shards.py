@@ -1,12 +1,11 @@
-"""A cluster of shards that grows, loses leaders and shrinks while clients write.
+"""Scales a sharded cluster and fails its primaries while clients write.
 
-Three groups of two servers on RocksDB have the 16 384 slots of Redis Cluster, and three Tenure
-nodes keep the table that says so. Clients of an ordinary library increment counters all the time. A
-fourth group gets slots of the others; leaders are killed in the middle of moves; a server is
-drained, and one leaves.
+Three groups of two RocksDB servers own the 16,384 Redis Cluster slots, and three Tenure nodes store
+the routing table. Standard Redis clients increment counters throughout. A fourth group takes over
+slots, primaries are killed during migrations, one server is evacuated and one is decommissioned.
 
-The exit status is 0 only if slots moved, a leader was killed while writes were held back, and no
-acknowledged increment was lost or given twice.
+Exits with status 0 only if slots were migrated, a primary was killed while writes were paused, and
+no acknowledged increment was lost or duplicated.
 """
 
 from __future__ import annotations
@@ -68,7 +67,7 @@ class Story:
         self.count()
 
     def latencies(self, since: float) -> list[float]:
-        """Returns how long the increments took that began after a time, in milliseconds."""
+        """Returns the latencies, in ms, of the increments that started after ``since``."""
         return [1e3 * took for ended, took in self.counters.times if ended - took > since]
 
     def a_group_is_added(self) -> None:
@@ -205,7 +204,7 @@ def main() -> int:
     if not BINARY.exists():
         say(f"{BINARY} is missing: `make demo-shards` builds it")
         return 2
-    # Warnings tell of the leaders that the demo kills.
+    # Suppress the expected warnings about the processes that the demo kills.
     logging.getLogger("tenure").setLevel(logging.ERROR)
     started = time.monotonic()
     directory = Path(tempfile.mkdtemp(prefix="tenure-demo-"))

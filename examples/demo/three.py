@@ -1,7 +1,4 @@
-"""Demo of three servers with embedded cluster members.
-
-The leader is killed, the master is stopped.
-"""
+"""Failover among three servers with embedded members: a leader crash and a primary pause."""
 
 from __future__ import annotations
 
@@ -17,8 +14,8 @@ from kvgate import BLOCKED, wait_until
 from tell import Claims, say
 
 TTL_MS = 2_000
-# Most time for the end of the lease, the election of a leader and the comparison of the logs,
-# with a reserve for a slow machine.
+# Failover time limit: lease expiry, Raft election and log comparison, plus slack for a slow
+# machine.
 BOUND_S = 6.0
 
 
@@ -32,7 +29,7 @@ class Result(Claims):
 
 
 class ThreeServers:
-    """The demo. No controller takes part in it."""
+    """Runs the failover scenarios, without a controller."""
 
     def __init__(self, directory: Path) -> None:
         self.trio = Trio(directory, TTL_MS)
@@ -77,9 +74,7 @@ class ThreeServers:
         return [write for client in self.clients for write in client.acknowledged]
 
     def gap_after(self, moment: float, epoch: int = 0) -> float:
-        """Returns the seconds until a write sent after ``moment`` was acknowledged under a later
-        epoch.
-        """
+        """Returns the seconds from ``moment`` to the next write acknowledged above ``epoch``."""
         wait_until(
             lambda: any(w.sent > moment and w.epoch > epoch for w in self.history()),
             120,

@@ -51,7 +51,7 @@ add_executable(kvgate
   src/slots.cpp
   src/status_text.cpp
   src/storage.cpp)
-# The library's C++ header asks for neither exceptions nor run-time type information.
+# Tenure's C++ headers require neither exceptions nor RTTI.
 target_compile_options(kvgate PRIVATE -Wall -Wextra -Wpedantic -fno-exceptions -fno-rtti)
 # Parsing these two headers takes most of the time of each translation unit.
 target_precompile_headers(kvgate PRIVATE <rocksdb/db.h> <tenure.hpp>)

@@ -1,15 +1,15 @@
 #!/usr/bin/env python3
-"""Controller for kvgate servers, modelled on that of Kvrocks.
+"""A failover controller for kvgate servers, modelled on the Kvrocks controller.
 
-    controller.py --ttl 2 --data-dir promises a=127.0.0.1:6666 b=127.0.0.1:6667 c=127.0.0.1:6668
+    controller.py --ttl 2 --data-dir leases a=127.0.0.1:6666 b=127.0.0.1:6667 c=127.0.0.1:6668
 
-It probes the servers and grants the master's office by heartbeats. When the master is gone, it
-waits until the granted lease has ended and promotes the server with the most complete log.
+It probes the servers and renews the primary's lease with heartbeats. When the primary becomes
+unreachable, it waits for the lease to expire and promotes the server with the most complete log.
 
-Each promise is recorded in a Tenure node before it is sent, so it still binds the controller
-after a restart. If that node is a member of a cluster, the promise binds the next controller
-too, and of several controllers only one is in office. Every server keeps the highest epoch it
-has seen and refuses a controller with a lower one.
+Each lease is recorded in a Tenure node before the heartbeat is sent, so a restarted controller
+still honours it. If that node is a cluster member, other controllers honour it too, and only one
+controller is the leader at a time. Every server persists the highest epoch it has seen and rejects
+heartbeats with a lower one.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ALL_SLOTS = "0-16383"
 
 @dataclass
 class Peer:
-    """State of a server, as the controller knows it."""
+    """The controller's view of one server."""
 
     name: str
     host: str
@@ -53,7 +53,7 @@ class Peer:
 
 
 class Controller:
-    """Controller of one shard: servers of which one is the master.
+    """The controller of one shard: a primary and its replicas.
 
     Call ``start`` and ``stop``, or use it as a context manager.
     """
@@ -70,7 +70,7 @@ class Controller:
     ) -> None:
         self.peers = [Peer(name, host, port) for name, (host, port) in servers.items()]
         self.ttl = ttl
-        # An acknowledged write is on the master and on ``replicas_ack`` replicas. So at least
+        # An acknowledged write is on the primary and on ``replicas_ack`` replicas. So at least
         # one of any ``quorum`` servers has it.
         self.quorum = (
             len(self.peers) - min(replicas_ack, len(self.peers) - 1) if replicas_ack else 1
@@ -108,8 +108,7 @@ class Controller:
         if self._own_node:
             self._node.close()
 
-    # -- One thread for each server: probes, topology, heartbeats
-    # -------------------------------------
+    # -- Probes, topology and heartbeats: one thread per server
 
     def _watch(self, peer: Peer) -> None:
         while not self._stop.wait(self.ttl / 8):
@@ -128,7 +127,7 @@ class Controller:
         if peer.client is not None:
             with contextlib.suppress(redis.RedisError, OSError):
                 peer.client.close()
-        # A nonce belongs to one connection. The next one may lead to a new process of the server.
+        # Discard the nonce: the next connection may reach a restarted server.
         peer.client, peer.nonce = None, None
 
     def _call(self, peer: Peer, *words: Any) -> Any:
@@ -188,8 +187,8 @@ class Controller:
     def promise(self, peer: Peer, epoch: int, nonce: int) -> tenure.granter.LeaseGrant | None:
         """Records a heartbeat before it is sent.
 
-        Returns ``None`` if another server is to be promoted, or if another controller is in
-        office.
+        Returns ``None`` if ``peer`` is no longer the primary, or if another controller is the
+        leader.
         """
         with self._lock, contextlib.suppress(tenure.Error):
             if self.master is peer and self.epoch == epoch and self._granter is not None:
@@ -203,8 +202,7 @@ class Controller:
             lines.append(f"{peer.id} {peer.host} {peer.port} {role}")
         return "\n".join(lines)
 
-    # -- One thread that decides
-    # ----------------------------------------------------------------------
+    # -- Failover: one thread
 
     def _decide(self) -> None:
         while not self._stop.wait(self.ttl / 20):

@@ -1,13 +1,13 @@
-r"""Builds indexes on data that clients write meanwhile. ``docs/catalog.md`` says why it is safe.
+r"""Builds secondary indexes while clients write. ``docs/catalog.md`` explains why it is safe.
 
-The data are in servers of ``examples/kvgate``. This program is the node that keeps their ledger::
+The data is stored in ``examples/kvgate`` servers. This program is their Tenure node::
 
     python examples/online_index/online_index.py --data-dir ledger --listen 127.0.0.1:7101
     kvgate --port 7001 --dir a --shards yes --indexes yes \
         --tenure node_id=a --tenure connect=127.0.0.1:7101
     export TENURE_CONNECT=127.0.0.1:7101
     tenure shards define 16384
-    tenure shards group g1 --members a --shards 0-16383
+    tenure shards group g1 --replicas a --shards 0-16383
     redis-cli -p 7001 INDEX.CREATE by_city ON city
     redis-cli -p 7001 INDEX.GET by_city Oslo
 """
@@ -26,15 +26,15 @@ import redis
 import tenure
 
 STATES = ("delete_only", "write_only", "filling", "public")
-"""States of an index. They are the first word of its definition; the field comes after it."""
+"""Index states, in order. An index definition is its state followed by the field name."""
 SLOTS = 16_384
 
 
 def take_step(node: tenure.Node, index: dict[str, Any]) -> None:
     """Brings an index to its next state.
 
-    The catalog refuses that, with ``NotConvergedError``, until all servers have taken the step
-    before and no write is under way that does not know of it.
+    The catalog raises ``NotConvergedError`` until every server has applied the previous change and
+    all writes that use the older definition have finished.
     """
     state, field = index["payload"].split(" ", 1)
     following = f"{STATES[STATES.index(state) + 1]} {field}"
@@ -43,9 +43,9 @@ def take_step(node: tenure.Node, index: dict[str, Any]) -> None:
 
 
 def fill(shards: tenure.shards.Shards, name: str) -> Iterator[float]:
-    """Has the servers add the entries of all rows. Yields the part that is done, 0 to 1.
+    """Backfills the index, yielding the progress from 0 to 1.
 
-    Leaders may change meanwhile, and slots may move: each slot is asked for where it is then.
+    The primary is looked up for each request, so failovers and migrations are tolerated.
     """
     slot = 0
     while slot < SLOTS:
@@ -60,9 +60,9 @@ def fill(shards: tenure.shards.Shards, name: str) -> Iterator[float]:
 
 
 def build_indexes(node: tenure.Node, orchestrator: tenure.orchestrator.Orchestrator) -> None:
-    """Has one node of the cluster build the indexes that are not public.
+    """Schedules a singleton task that builds every index that is not yet public.
 
-    If that node is lost, or a server does not follow, a later run goes on.
+    If its node fails or a server lags, a later run continues the build.
     """
     shards = node.shards()
 

@@ -1,6 +1,4 @@
-"""A file that refuses late writers: each write has an epoch, and lower epochs than seen are
-refused.
-"""
+"""A fenced file: each write carries an epoch, and writes from stale epochs are rejected."""
 
 import pathlib
 import tempfile
@@ -9,7 +7,7 @@ import tenure
 
 
 class FencedFile:
-    """A file, and beside it a fence with the highest epoch that has written to it."""
+    """A file and its fence, which persists the highest epoch that has written to it."""
 
     def __init__(self, path: pathlib.Path) -> None:
         self._path = path
@@ -26,7 +24,7 @@ class FencedFile:
         return cls(path)
 
     def append(self, line: str, epoch: int) -> str:
-        """Checks the epoch and writes. No write under another epoch can come in between."""
+        """Checks the epoch and writes. A higher epoch waits until this write has finished."""
         try:
             with self._fence.enter(epoch), self._path.open("a") as file:
                 file.write(f"{epoch}: {line}\n")
@@ -40,7 +38,7 @@ class FencedFile:
 
 
 def main() -> None:
-    """The first holder of a lock stops for too long, loses the lock, and comes back."""
+    """The first holder pauses, loses its lock, and then tries to write."""
     with tempfile.TemporaryDirectory() as folder, tenure.Node() as node:
         path = pathlib.Path(folder, "journal")
         file = FencedFile.create(path)
@@ -48,7 +46,7 @@ def main() -> None:
         first = node.acquire("journal", ttl=10)
         print("the first holder:", file.append("a", first.token))
 
-        # The first holder is stopped. An operator takes its lock away; it could also have expired.
+        # While the first holder is paused, its lock is force-released. Expiry has the same effect.
         node.force_release("journal")
         second = node.acquire("journal", ttl=10)
         print("the second holder:", file.append("b", second.token))

@@ -1,4 +1,4 @@
-"""SQL tables that refuse late writers, by a token in each row or by an epoch for the database."""
+"""Fencing in SQL, with a token per row or an epoch for the whole database."""
 
 import sqlite3
 
@@ -6,7 +6,7 @@ import tenure
 
 
 def set_balance(db: sqlite3.Connection, name: str, balance: int, token: int) -> bool:
-    """Checks a token in the row and writes, in one statement. For a lock that protects the row."""
+    """Checks the row's token and writes, in one statement. Use this with a per-row lock."""
     with db:
         return (
             db.execute(
@@ -20,7 +20,7 @@ def set_balance(db: sqlite3.Connection, name: str, balance: int, token: int) -> 
 def book(db: sqlite3.Connection, text: str, epoch: int) -> None:
     """Checks an epoch for the whole database and writes, in one transaction.
 
-    For an office, or a gate.
+    Use this with leader election or a gate.
     """
     # BEGIN IMMEDIATE takes the write lock first, so no other writer comes between check and write.
     db.execute("BEGIN IMMEDIATE")
@@ -33,7 +33,7 @@ def book(db: sqlite3.Connection, text: str, epoch: int) -> None:
 
 
 def main() -> None:
-    """A former holder comes back after its lock was given to another."""
+    """A stale holder writes after its lock was granted to another client."""
     db = sqlite3.connect(":memory:", isolation_level=None)
     db.executescript("""
         CREATE TABLE account (name TEXT PRIMARY KEY, balance INTEGER, token INTEGER NOT NULL);

@@ -1,4 +1,4 @@
-"""A write gate: a database asks the gate before it acknowledges a write."""
+"""A write gate: a database checks its lease before it acknowledges a write."""
 
 import time
 
@@ -6,7 +6,7 @@ import tenure
 
 
 def write(gate: tenure.Gate, log: list[tuple[int, str]], value: str) -> str:
-    """Writes a value. Returns the answer for the client."""
+    """Writes a value and returns the reply for the client."""
     try:
         with gate.write() as permit:
             log.append((permit.epoch, value))

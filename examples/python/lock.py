@@ -1,10 +1,10 @@
-"""A lock with a fencing token: the store refuses late writes of a former holder."""
+"""A lock with a fencing token: the store rejects late writes of a former holder."""
 
 import tenure
 
 
 class Store:
-    """The resource that the lock protects. It remembers the largest token that it has seen."""
+    """The resource that the lock protects. It remembers the highest token it has seen."""
 
     def __init__(self) -> None:
         self.seen = 0

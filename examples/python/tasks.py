@@ -1,4 +1,4 @@
-"""Locks with asyncio: tasks that queue for a lock, a cancelled one, and a limit of two at once."""
+"""Locks with asyncio: a FIFO queue, a cancelled waiter, and a semaphore of two units."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ import tenure.aio
 
 
 async def main() -> None:
-    """Waiting tasks are served in order. A cancelled one leaves nothing behind."""
+    """Waiters are served in order, and a cancelled waiter leaves the queue."""
     async with tenure.aio.Node(node_id="n1") as node:
         held = await node.acquire("turn")
         served: list[int] = []

@@ -1,4 +1,4 @@
-"""``python -m tenure``: the ``tenure`` command."""
+"""Entry point of ``python -m tenure``."""
 
 import sys
 

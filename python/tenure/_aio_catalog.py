@@ -22,15 +22,15 @@ def plain(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class CatalogChange(ChangeSteps):
-    """Steps that happen together or not at all: ``async with catalog.change() as change:``.
+    """An atomic catalog change: ``async with catalog.change() as change:``.
 
-    The end of the block commits them. An exception in the block rolls them back.
+    Leaving the block commits the change. An exception in the block rolls it back.
     """
 
     async def commit(self) -> CommittedChange:
-        """Commits the steps. See :meth:`tenure.catalog.CatalogChange.commit`.
+        """Commits the change. See :meth:`tenure.catalog.CatalogChange.commit`.
 
-        If the task is cancelled meanwhile, the change may happen all the same.
+        If the call is cancelled, the change may still be committed.
         """
         return await to_thread(self._commit)
 
@@ -45,9 +45,8 @@ class CatalogChange(ChangeSteps):
 class Catalog(Bound):
     """Catalog of a node. An async context manager that closes it.
 
-    See :class:`tenure.catalog.Catalog`.
-
-    ``async with node.catalog(...)`` and ``await node.catalog(...)`` open it on another thread.
+    ``async with node.catalog(...)`` and ``await node.catalog(...)`` open it on a worker thread. See
+    :class:`tenure.catalog.Catalog`.
     """
 
     def __init__(self, open_: Callable[[], _SyncCatalog]) -> None:
@@ -72,18 +71,18 @@ class Catalog(Bound):
 
     @property
     def position(self) -> bytes | None:
-        """Position of this host. ``None`` before it has applied anything."""
+        """Position of this host, or ``None`` if it has not applied anything yet."""
         return self._sync.position
 
     def change(self, wait: Duration = 10.0) -> CatalogChange:
-        """Begins a change: ``async with catalog.change() as change: change.create(...)``.
+        """Starts a change: ``async with catalog.change() as change: change.create(...)``.
 
         See :meth:`tenure.catalog.Catalog.change`.
         """
         return CatalogChange(self._sync._core.change(), self._sync._check, wait)
 
     async def lease(self) -> CatalogLease:
-        """Opens the lease of a transaction: ``with await catalog.lease() as lease:``.
+        """Acquires a catalog lease for one transaction: ``with await catalog.lease() as lease:``.
 
         The block may contain ``await``. See :meth:`tenure.catalog.Catalog.lease`.
         """

@@ -37,7 +37,7 @@ class Stop(Bound):
     __bool__ = is_set
 
     async def wait(self, timeout: Duration | None = None) -> bool:
-        """Waits until the leader must stop, at most ``timeout``. Returns whether it must stop."""
+        """Waits up to ``timeout`` until the leader must stop. Returns whether it must stop."""
         limit = seconds(timeout)
         end = None if limit is None else now() + limit
         while not self.is_set():
@@ -62,18 +62,18 @@ class Leadership(Bound):
 
     @property
     def token(self) -> int:
-        """The leader's term, larger than the term of every earlier leader."""
+        """The leader's term, greater than that of every earlier leader."""
         return self.grant.token
 
     async def proclaim(self, value: Key) -> None:
-        """Publishes a new value, up to 1024 bytes, to everybody who watches the election.
+        """Publishes a new value, up to 1024 bytes, to the election's observers.
 
         See :meth:`tenure.Leadership.proclaim`.
         """
         await self.grant.annotate(value)
 
     async def resign(self) -> None:
-        """Gives the office up. The next candidate in the queue leads at once.
+        """Gives up leadership. The next candidate in the queue is elected immediately.
 
         See :meth:`tenure.Leadership.resign`.
         """
@@ -103,9 +103,10 @@ class Election(Bound):
     async def campaign(
         self, value: Key | None = None, *, timeout: Duration | None = None
     ) -> Leadership:
-        """Waits until this session is elected, at most ``timeout``, and returns its leadership.
+        """Waits up to ``timeout`` for this session to be elected, and returns its leadership.
 
-        Cancelling the call leaves nothing held or queued. See :meth:`tenure.Election.campaign`.
+        Cancelling the call withdraws the candidate and leaves no lock held. See
+        :meth:`tenure.Election.campaign`.
         """
         shown = self._value if value is None else value
         return Leadership(
@@ -115,12 +116,11 @@ class Election(Bound):
     async def run(
         self, work: Callable[[Leadership], Awaitable[object]], stop: asyncio.Event | None = None
     ) -> None:
-        """Campaigns until elected, awaits ``work(leadership)``, and then gives the office up.
+        """Campaigns until elected, awaits ``work(leadership)``, and then resigns.
 
-        ``work`` is cancelled when the office was lost and when the program is to end. SIGTERM is
-        only noticed on the main thread of a program that has no SIGTERM handler of its own.
-        Elsewhere use ``stop``. Cancelling ``run`` gives the office up as well. See
-        :meth:`tenure.Election.run`.
+        ``work`` is cancelled on loss of leadership and on shutdown. SIGTERM is handled only on the
+        main thread, and only if the application has no handler of its own; otherwise use ``stop``.
+        Cancelling ``run`` also resigns. See :meth:`tenure.Election.run`.
         """
         loop, terminated = asyncio.get_running_loop(), asyncio.Event()
 
@@ -157,7 +157,7 @@ class Election(Bound):
     async def _lead(
         self, leadership: Leadership, work: Callable[[Leadership], Awaitable[object]]
     ) -> bool:
-        """Runs the work. Returns whether it ended while still in office."""
+        """Runs ``work`` and resigns. Returns whether it finished without losing leadership."""
         grant = leadership.grant
 
         async def do() -> None:
@@ -175,7 +175,7 @@ class Election(Bound):
         return not lost
 
     async def leader(self) -> Leader | None:
-        """Returns the present leader, or ``None`` if there is none. The read is linearizable.
+        """Returns the current leader, or ``None`` if there is none. The read is linearizable.
 
         See :meth:`tenure.Election.leader`.
         """
@@ -241,7 +241,7 @@ class LocksAndElections(Locks):
     """Base class of nodes and sessions: adds elections, which are built on locks."""
 
     def election(self, name: Key, *, ttl: Duration = DEFAULT_TTL, value: Key = b"") -> Election:
-        """Returns the election of this name. See :meth:`tenure.Node.election`."""
+        """Returns the election with this name. See :meth:`tenure.Node.election`."""
         return Election(self, name, ttl, value)
 
 
@@ -258,7 +258,7 @@ async def _poll_signals() -> None:
 async def _unless(work: Coroutine[Any, Any, None], *ends: Coroutine[Any, Any, object]) -> None:
     """Awaits ``work``, and cancels it once one of ``ends`` is done.
 
-    Raises the exception of ``work``.
+    An exception from ``work`` propagates.
     """
     doing = asyncio.ensure_future(work)
     others = [asyncio.ensure_future(end) for end in ends]

@@ -19,8 +19,8 @@ from tenure.types import Duration, HeartbeatReply, Key, Leader
 class Gate(Bound):
     """Write gate. An async context manager that closes the gate for good.
 
-    Methods that never wait are plain, the others awaitable. The block of ``with gate.write():``
-    may contain ``await``. See :class:`tenure.Gate`.
+    Methods that may block are coroutines. The body of ``with gate.write():`` may contain ``await``.
+    See :class:`tenure.Gate`.
     """
 
     def __init__(self, gate: _SyncGate, waits: bool) -> None:
@@ -34,7 +34,7 @@ class Gate(Bound):
 
     @property
     def mode(self) -> GateMode:
-        """Effect of a closed gate on writes. It may be changed while the gate is in use.
+        """How a closed gate treats writes. It can be changed while the gate is in use.
 
         See :attr:`tenure.Gate.mode`.
         """
@@ -45,7 +45,7 @@ class Gate(Bound):
         self._sync.mode = mode
 
     def write(self, write_class: WriteClass | str = WriteClass.CLIENT) -> Permit:
-        """Lets a write in: ``with gate.write() as permit:``. See :meth:`tenure.Gate.write`."""
+        """Admits a write: ``with gate.write() as permit:``. See :meth:`tenure.Gate.write`."""
         return self._sync.write(write_class)
 
     def enter(self, write_class: WriteClass | str = WriteClass.CLIENT) -> Permit:
@@ -56,18 +56,18 @@ class Gate(Bound):
         return self._sync.enter(write_class)
 
     def check(self) -> bool:
-        """Returns whether a write would be let in now. See :meth:`tenure.Gate.check`."""
+        """Returns whether a write would be admitted now. See :meth:`tenure.Gate.check`."""
         return self._sync.check()
 
     def require(self) -> int:
-        """Returns the epoch under which a write would be let in now.
+        """Returns the epoch under which a write would be admitted now.
 
         See :meth:`tenure.Gate.require`.
         """
         return self._sync.require()
 
     def check_epoch(self, epoch: int) -> None:
-        """Raises ``FencedError`` if this gate has seen a higher epoch than ``epoch``.
+        """Raises ``FencedError`` if this gate has seen an epoch higher than ``epoch``.
 
         See :meth:`tenure.Gate.check_epoch`.
         """
@@ -76,7 +76,7 @@ class Gate(Bound):
     async def heartbeat(
         self, epoch: int, *, ttl: Duration, nonce: int | None = None
     ) -> HeartbeatReply:
-        """Takes a controller's heartbeat, which grants or renews the lease in ``epoch``.
+        """Applies a controller's heartbeat, which grants or renews the lease in ``epoch``.
 
         See :meth:`tenure.Gate.heartbeat`.
         """
@@ -85,57 +85,57 @@ class Gate(Bound):
         return self._sync.heartbeat(epoch, ttl=ttl, nonce=nonce)
 
     def next_nonce(self) -> int:
-        """Returns a nonce for the next heartbeat. Its lease will count from this call.
+        """Returns a nonce for the next heartbeat, whose TTL is measured from this call.
 
         See :meth:`tenure.Gate.next_nonce`.
         """
         return self._sync.next_nonce()
 
     def ping_watchdog(self) -> None:
-        """Reports that the host is alive, for the setting ``watchdog_timeout_ms``.
+        """Reports that the application is alive, for the ``watchdog_timeout_ms`` setting.
 
         See :meth:`tenure.Gate.ping_watchdog`.
         """
         self._sync.ping_watchdog()
 
     async def observe(self, epoch: int, holder: str) -> None:
-        """Tells the gate that the node ``holder`` holds the office in ``epoch``.
+        """Notifies the gate that the node ``holder`` holds the lease in ``epoch``.
 
         See :meth:`tenure.Gate.observe`.
         """
         await to_thread(self._sync.observe, epoch, holder)
 
     async def reset(self) -> None:
-        """Drops the lease and gives the office back, for a server that becomes a replica.
+        """Drops and releases the lease, for a server that is becoming a replica.
 
         See :meth:`tenure.Gate.reset`.
         """
         await to_thread(self._sync.reset)
 
     async def hold(self, key: Key, *, ttl: Duration | None = None, metadata: Key = b"") -> None:
-        """Campaigns for the office ``key``: a lock of the node's own session.
+        """Campaigns for the lease ``key``, a lock in the node's own session.
 
         See :meth:`tenure.Gate.hold`.
         """
         await to_thread(self._sync.hold, key, ttl=ttl, metadata=metadata)
 
     def leader(self) -> Leader | None:
-        """Returns the holder of the office of :meth:`hold`: this node or another.
+        """Returns the holder of the lease passed to :meth:`hold`, which may be this node.
 
         See :meth:`tenure.Gate.leader`.
         """
         return self._sync.leader()
 
     async def drain(self, *, timeout: Duration = 10.0) -> None:
-        """Refuses new writes and waits until no write is in flight.
+        """Rejects new writes and waits until no writes are in flight.
 
-        If the call is cancelled, the drain goes on until ``timeout``. See
+        If the call is cancelled, the drain continues in the background until ``timeout``. See
         :meth:`tenure.Gate.drain`.
         """
         await to_thread(self._sync.drain, timeout=timeout)
 
     async def cancel_drain(self) -> None:
-        """Cancels a drain that has timed out. Writes are let in again while the lease holds.
+        """Cancels a drain that timed out. The gate admits writes again if its lease is valid.
 
         See :meth:`tenure.Gate.cancel_drain`.
         """
@@ -154,25 +154,25 @@ class Gate(Bound):
         return True
 
     async def grace(self, *, timeout: Duration = 10.0) -> None:
-        """Waits until every write that is in flight now has ended, while new writes are let in.
+        """Waits for the writes that are currently in flight, while still admitting new ones.
 
-        If the call is cancelled, the wait goes on in the background until ``timeout``. See
+        If the call is cancelled, the wait continues in the background until ``timeout``. See
         :meth:`tenure.Gate.grace`.
         """
         await to_thread(self._sync.grace, timeout=timeout)
 
     async def resign(self, *, timeout: Duration = 10.0) -> None:
-        """Drains the gate, then gives the office of :meth:`hold` back.
+        """Drains the gate, then releases the lease acquired by :meth:`hold`.
 
-        If the call is cancelled, it goes on in the background until ``timeout``. See
+        If the call is cancelled, it continues in the background until ``timeout``. See
         :meth:`tenure.Gate.resign`.
         """
         await to_thread(self._sync.resign, timeout=timeout)
 
     async def resign_to(self, node: str, *, timeout: Duration = 10.0) -> None:
-        """Resigns like :meth:`resign`, but hands the office to ``node``.
+        """Like :meth:`resign`, but transfers the lease to ``node``.
 
-        If the call is cancelled, it goes on in the background until ``timeout``. See
+        If the call is cancelled, it continues in the background until ``timeout``. See
         :meth:`tenure.Gate.resign_to`.
         """
         await to_thread(self._sync.resign_to, node, timeout=timeout)
@@ -182,7 +182,7 @@ class Gate(Bound):
         return self._sync.status()
 
     async def close(self) -> None:
-        """Closes the gate for good. A new gate may use its name. See :meth:`tenure.Gate.close`."""
+        """Closes the gate permanently. See :meth:`tenure.Gate.close`."""
         await to_thread(self._sync.close)
 
     async def __aenter__(self) -> Self:

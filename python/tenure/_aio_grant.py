@@ -1,4 +1,4 @@
-"""Grants for asyncio, and the requests that ask for them."""
+"""Grants and pending lock requests for asyncio."""
 
 from __future__ import annotations
 
@@ -49,10 +49,7 @@ def _settle(
 
 
 class Request:
-    """Submitted operation.
-
-    Its answer goes from the inbox's thread to the event loop of the caller.
-    """
+    """A submitted operation, whose result is passed from the inbox thread to the caller's loop."""
 
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
@@ -88,18 +85,18 @@ class Lost(Bound):
         self._lost = lost
 
     def is_set(self) -> bool:
-        """Returns whether the grant is lost. Never waits."""
+        """Returns whether the grant is lost. Never blocks."""
         return self._lost.is_set()
 
     __bool__ = is_set
 
     @property
     def reason(self) -> LossReason | None:
-        """Reason of the loss. See :attr:`tenure.Lost.reason`."""
+        """Why the lock was lost. See :attr:`tenure.Lost.reason`."""
         return self._lost.reason
 
     async def wait(self, timeout: Duration | None = None) -> bool:
-        """Waits until the grant is lost, at most ``timeout``. Returns whether it is lost."""
+        """Waits up to ``timeout`` for the grant to be lost. Returns whether it is lost."""
         lost = asyncio.Event()
         tell: Callable[[_Lost], None] = on_loop(asyncio.get_running_loop(), lambda _: lost.set())
         self._lost.add_callback(tell)
@@ -115,7 +112,7 @@ class Lost(Bound):
 
 
 class Grant(BaseGrant):
-    """A lock that is held. An async context manager that releases the lock.
+    """A held lock. An async context manager that releases the lock.
 
     Garbage collection does not release the lock; see :class:`tenure.Grant`.
     """
@@ -124,20 +121,20 @@ class Grant(BaseGrant):
 
     @property
     def lost(self) -> Lost:  # type: ignore[override]
-        """Event that is set when the lock is lost against the holder's will."""
+        """Event that is set when the lock is lost. It stays set after the grant is released."""
         return Lost(self._lost_event())
 
     async def release(self) -> None:
-        """Releases the lock. If the call is cancelled, the lock is released all the same.
+        """Releases the lock, even if the call is cancelled.
 
-        Raises the exceptions of :meth:`tenure.Grant.release`.
+        Raises the same exceptions as :meth:`tenure.Grant.release`.
         """
         await release(self)
 
     async def renew(self, *, ttl: Duration | None = None) -> float:
-        """Extends the grant to ``ttl`` from now and returns the seconds left.
+        """Extends the grant to ``ttl`` from now and returns the remaining seconds.
 
-        ``ttl`` defaults to that of the acquisition. See :meth:`tenure.Grant.renew`.
+        See :meth:`tenure.Grant.renew`.
         """
         core = self._owner._core
         wanted = self._ttl if ttl is None else ttl
@@ -147,7 +144,7 @@ class Grant(BaseGrant):
             return core.renew(self._key, self._token, wanted)
 
     async def annotate(self, metadata: Key) -> None:
-        """Replaces the metadata that ``holder()`` and watches show.
+        """Replaces the metadata that ``holder()`` and watches report.
 
         Raises ``NotHolderError`` if the lock was lost.
         """
@@ -169,8 +166,8 @@ class Grant(BaseGrant):
     ) -> None:
         """Releases the lock.
 
-        Raises ``NotHolderError`` if the lock was lost before the end of the block, unless the
-        block itself has failed.
+        Raises ``NotHolderError`` if the lock was lost during the block, unless the block raised an
+        exception of its own.
         """
         if self._released:
             return
@@ -207,15 +204,12 @@ async def release(grant: BaseGrant) -> None:
 
 
 class Grants(tuple[Grant, ...]):
-    """Grants that were acquired in one step. An async context manager that releases all of them."""
+    """Tuple of grants acquired atomically. An async context manager that releases them all."""
 
     __slots__ = ()
 
     async def release(self) -> None:
-        """Releases all grants.
-
-        If some releases fail, raises the first error after trying them all.
-        """
+        """Releases all grants. If any release fails, tries the rest and raises the first error."""
         await _all(grant.release() for grant in self)
 
     async def __aenter__(self) -> Self:

@@ -1,4 +1,4 @@
-"""Granter of offices for asyncio."""
+"""Lease granter for asyncio."""
 
 from __future__ import annotations
 
@@ -29,42 +29,42 @@ class Granter(Bound):
 
     @property
     def is_leader(self) -> bool:
-        """``True`` while the granter holds its lock, in its own view.
+        """``True`` while the granter holds its lock, according to its local deadline.
 
         See :attr:`tenure.Granter.is_leader`.
         """
         return self._sync.is_leader
 
     async def promote(self, key: Key, holder: str, epoch: int | None = None) -> int:
-        """Gives the office to ``holder`` under a new epoch. Returns the epoch.
+        """Assigns the lease ``key`` to ``holder`` in a new epoch, and returns the epoch.
 
         See :meth:`tenure.Granter.promote`.
         """
         return await to_thread(self._sync.promote, key, holder, epoch)
 
     async def heartbeat(self, key: Key, *, ttl: Duration, nonce: int | None = None) -> LeaseGrant:
-        """Lets the office's holder act for another ``ttl``. Returns the lease to send to it.
+        """Renews the lease ``key`` for ``ttl``, and returns the grant to send to its holder.
 
         See :meth:`tenure.Granter.heartbeat`.
         """
         return await to_thread(self._sync.heartbeat, key, ttl=ttl, nonce=nonce)
 
     async def acknowledge(self, key: Key, epoch: int) -> None:
-        """Records that the holder no longer acts in ``epoch``, for example after ``gate.drain()``.
+        """Records that the holder has stepped down from ``epoch``, as after ``gate.drain()``.
 
         See :meth:`tenure.Granter.acknowledge`.
         """
         await to_thread(self._sync.acknowledge, key, epoch)
 
     async def issued_lease(self, key: Key) -> IssuedLease | None:
-        """Returns the record of the office, or ``None`` if it was never given.
+        """Returns the record of the lease ``key``, or ``None`` if it was never issued.
 
         See :meth:`tenure.Granter.issued_lease`.
         """
         return await to_thread(self._sync.issued_lease, key)
 
     async def resign(self) -> None:
-        """Gives the granter's lock back. What was promised stands.
+        """Releases the granter's lock. Leases that it has issued remain valid.
 
         See :meth:`tenure.Granter.resign`.
         """

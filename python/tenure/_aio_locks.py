@@ -1,4 +1,4 @@
-"""Methods for asyncio that nodes and sessions have in common."""
+"""Lock objects, and the lock methods of nodes and sessions, for asyncio."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Locks(Bound):
     async def _ask(
         self, grants: Grants, ttl: Duration, timeout: Duration | None, options: LockOptions
     ) -> None:
-        """Acquires the locks of all grants, and gives the grants their tokens."""
+        """Acquires the locks for ``grants`` and sets their tokens."""
         core = self._sync._core
         if core.id == 0:
             await self._run(core.ready)
@@ -73,7 +73,7 @@ class Locks(Bound):
         except asyncio.CancelledError:
             core.cancel(op)
             future = request.future
-            # The locks were granted and the task was cancelled in the same turn of the loop.
+            # The locks may have been granted in the same loop iteration as the cancellation.
             if future.done() and not future.cancelled() and future.exception() is None:
                 claim = future.result()
                 if claim is not None:
@@ -86,7 +86,7 @@ class Locks(Bound):
     async def try_acquire(
         self, key: Key, *, ttl: Duration = DEFAULT_TTL, **options: Unpack[LockOptions]
     ) -> Grant | None:
-        """Takes the lock if it is free. Returns ``None`` if it is not.
+        """Acquires the lock if it is available. Otherwise returns ``None``.
 
         See :meth:`tenure.Node.try_acquire`.
         """
@@ -111,9 +111,9 @@ class Locks(Bound):
         timeout: Duration | None = None,
         **options: Unpack[LockOptions],
     ) -> Grant:
-        """Waits until the lock is free, at most ``timeout``, and takes it.
+        """Acquires the lock, waiting up to ``timeout``, and returns the grant.
 
-        Cancelling the call leaves nothing held. See :meth:`tenure.Node.acquire`.
+        Cancelling the call leaves no lock held. See :meth:`tenure.Node.acquire`.
         """
         grant = Grant(self._sync, key, 0, ttl, _owner_id(options))
         await self._acquire(grant, timeout, options)
@@ -135,9 +135,9 @@ class Locks(Bound):
         timeout: Duration | None = None,
         **options: Unpack[LockOptions],
     ) -> Grants:
-        """Takes all locks in one step, or none of them.
+        """Acquires several locks atomically: all of them or none.
 
-        Cancelling the call leaves nothing held. See :meth:`tenure.Node.acquire_all`.
+        Cancelling the call leaves no lock held. See :meth:`tenure.Node.acquire_all`.
         """
         if isinstance(keys, (str, bytes)):
             raise TypeError("keys: expected several keys, not one")
@@ -176,14 +176,14 @@ class Locks(Bound):
         await release(self._sync._releasable(key, _current_owner()))
 
     async def holder(self, key: Key) -> Holder | None:
-        """Returns the holder of the lock, or ``None`` if the lock is free.
+        """Returns a :class:`LockHolder` or the holder's node ID, or ``None`` if the lock is free.
 
         See :meth:`tenure.Node.holder`.
         """
         return await self._run(self._sync.holder, key)
 
     async def holder_local(self, key: Key) -> LocalHolder:
-        """Returns the holder of the lock as this node knows it, without asking another node.
+        """Returns the holder of the lock from this node's local state, without sending a request.
 
         See :meth:`tenure.Node.holder_local`.
         """
@@ -210,7 +210,7 @@ class Locks(Bound):
         force_after: Duration | None = None,
         token: int | None = None,
     ) -> int:
-        """Asks the holders of the lock to give it back. Returns the number of holders asked.
+        """Requests that the holders release the lock. Returns the number of holders notified.
 
         See :meth:`tenure.Node.revoke`.
         """
@@ -225,7 +225,7 @@ class Locks(Bound):
         return self._sync.secret
 
     async def inherited(self) -> Grants:
-        """Returns the locks that this session has taken over from another one.
+        """Returns the locks that this session inherited through :meth:`Node.take_over`.
 
         See :meth:`tenure.Node.inherited`.
         """
@@ -233,14 +233,14 @@ class Locks(Bound):
         return Grants(Grant(self._sync, key, token, DEFAULT_TTL) for key, token in found)
 
     async def release_all(self) -> int:
-        """Releases all locks of this session but the offices of its gates. Returns their number.
+        """Releases all locks of this session except gate leases. Returns the number released.
 
         See :meth:`tenure.Node.release_all`.
         """
         return await self._run(self._sync.release_all)
 
     async def force_release(self, key: Key, delay: Duration = 0.0) -> bool:
-        """Takes the lock away from its holder. Meant for operators.
+        """Forcibly releases the lock, whoever holds it. Intended for operators.
 
         See :meth:`tenure.Node.force_release`.
         """
@@ -270,7 +270,7 @@ class Lock(_locks.BaseLock[Grant]):
     async def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Acquires the lock. Returns ``False`` if it was not available in time.
 
-        Cancelling the call leaves nothing held. See :meth:`tenure.Lock.acquire`.
+        Cancelling the call leaves no lock held. See :meth:`tenure.Lock.acquire`.
         """
         try:
             await self._acquire(self._wait_limit(blocking, timeout))

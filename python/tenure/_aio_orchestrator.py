@@ -27,27 +27,27 @@ Handled = TypeVar("Handled", bound=Callable[..., Any])
 
 
 class Task(_SyncTask):
-    """One try of one task. Methods that wait are awaitable.
+    """One execution of a task. Methods that may block are coroutines.
 
     See :class:`tenure.orchestrator.Task`.
     """
 
     async def save_checkpoint(self, data: bytes) -> None:  # type: ignore[override]
-        """Saves up to 64 KiB for the next attempt.
+        """Saves a checkpoint of up to 64 KiB for the next attempt.
 
         See :meth:`tenure.orchestrator.Task.save_checkpoint`.
         """
         await to_thread(super().save_checkpoint, data)
 
     async def wait_cancelled(self, timeout: Duration) -> bool:  # type: ignore[override]
-        """Waits until the handler has to stop, at most ``timeout``. Returns whether it has to stop.
+        """Waits up to ``timeout`` until the handler must stop. Returns whether it must stop.
 
-        The wait takes a worker thread. See :meth:`tenure.orchestrator.Task.wait_cancelled`.
+        The wait occupies a worker thread. See :meth:`tenure.orchestrator.Task.wait_cancelled`.
         """
         return await to_thread(super().wait_cancelled, timeout)
 
     async def pace(self, byte_count: int = 0) -> bool:  # type: ignore[override]
-        """Pauses as the schedule's throttle demands, after a piece of work of ``byte_count`` bytes.
+        """Sleeps as required by the schedule's throttle, after processing ``byte_count`` bytes.
 
         See :meth:`tenure.orchestrator.Task.pace`.
         """
@@ -76,8 +76,8 @@ def on_loop(function: Callable[..., Any]) -> Callable[..., Any]:
 class Orchestrator(Bound):
     """Orchestrator of a node. An async context manager that closes it.
 
-    Coroutine functions given to ``task``, ``add_precondition`` and ``set_topology`` run on the loop
-    that was running at that time. Plain functions run on threads of their own. See
+    Coroutine functions passed to ``task``, ``add_precondition`` and ``set_topology`` run on the
+    loop that registered them. Other functions run on dedicated threads. See
     :class:`tenure.orchestrator.Orchestrator`.
     """
 
@@ -93,7 +93,7 @@ class Orchestrator(Bound):
     def task(self, kind: str) -> Callable[[Handled], Handled]:
         """Registers the handler of a kind of task: ``@orch.task("compaction")``.
 
-        A coroutine function gets a :class:`tenure.aio.Task`. See
+        A coroutine function receives a :class:`tenure.aio.Task`. See
         :meth:`tenure.orchestrator.Orchestrator.task`.
         """
 
@@ -118,7 +118,7 @@ class Orchestrator(Bound):
         return precondition
 
     def set_topology(self, topology: Callable[[str], Any] | None) -> None:
-        """Sets the function that names the shards, for schedules of scope ``each_shard``.
+        """Sets the callback that lists the shards, for schedules with the scope ``each_shard``.
 
         See :meth:`tenure.orchestrator.Orchestrator.set_topology`.
         """
@@ -135,7 +135,7 @@ class Orchestrator(Bound):
         expected: int | None = None,
         **fields: Unpack[ScheduleFields],
     ) -> int:
-        """Writes a schedule and returns its revision.
+        """Creates or replaces a schedule, and returns its revision.
 
         See :meth:`tenure.orchestrator.Orchestrator.schedule`.
         """
@@ -144,21 +144,21 @@ class Orchestrator(Bound):
         )
 
     async def put_themis(self, entry: Mapping[str, Any], expected: int | None = None) -> int:
-        """Writes a schedule in ThemisDB's JSON form and returns its revision.
+        """Stores a schedule given in ThemisDB's JSON format, and returns its revision.
 
         See :meth:`tenure.orchestrator.Orchestrator.put_themis`.
         """
         return await self._run(self._sync.put_themis, entry, expected)
 
     async def get_themis(self, schedule_id: str) -> dict[str, Any]:
-        """Returns a schedule in ThemisDB's JSON form.
+        """Returns a schedule in ThemisDB's JSON format.
 
         See :meth:`tenure.orchestrator.Orchestrator.get_themis`.
         """
         return await self._run(self._sync.get_themis, schedule_id)
 
     async def patch_themis(self, schedule_id: str, **fields: Any) -> int:
-        """Changes some fields of a schedule, by their names in ThemisDB. Returns the new revision.
+        """Updates fields of a schedule by their ThemisDB names, and returns the new revision.
 
         See :meth:`tenure.orchestrator.Orchestrator.patch_themis`.
         """
@@ -203,7 +203,7 @@ class Orchestrator(Bound):
         tick: datetime | None = None,
         params: Any = None,
     ) -> int:
-        """Requests a run and returns its number. Works on any node.
+        """Requests a run and returns its ID. It can be called on any node.
 
         See :meth:`tenure.orchestrator.Orchestrator.run_now`.
         """
@@ -216,14 +216,14 @@ class Orchestrator(Bound):
     async def backfill(
         self, schedule_id: str, start: datetime, end: datetime, target: str = ""
     ) -> list[int]:
-        """Requests a run for each tick from ``start`` to ``end``, both included.
+        """Requests a run for each tick from ``start`` to ``end`` inclusive. Returns the run IDs.
 
         See :meth:`tenure.orchestrator.Orchestrator.backfill`.
         """
         return await self._run(self._sync.backfill, schedule_id, start, end, target)
 
     async def cancel(self, run: int, reason: str = "") -> None:
-        """Asks a run to stop. Works on any node.
+        """Requests cancellation of a run. It can be called on any node.
 
         See :meth:`tenure.orchestrator.Orchestrator.cancel`.
         """
@@ -232,28 +232,28 @@ class Orchestrator(Bound):
     async def pause(
         self, schedule_id: str | None = None, note: str = "", until: datetime | None = None
     ) -> None:
-        """Pauses a schedule, or all schedules, until an instant. Current runs go on.
+        """Pauses one schedule or all schedules, optionally until a given time.
 
         See :meth:`tenure.orchestrator.Orchestrator.pause`.
         """
         await self._run(self._sync.pause, schedule_id, note, until)
 
     async def unpause(self, schedule_id: str | None = None) -> None:
-        """Ends a pause. The schedule's misfire policy decides about the ticks missed meanwhile.
+        """Resumes a paused schedule. Its misfire policy applies to the ticks that it missed.
 
         See :meth:`tenure.orchestrator.Orchestrator.unpause`.
         """
         await self._run(self._sync.unpause, schedule_id)
 
     async def reset(self, schedule_id: str | None = None) -> None:
-        """Starts ticks of a schedule again that were decided while the cluster's time was ahead.
+        """Makes ticks eligible again that were processed while cluster time was in the future.
 
         See :meth:`tenure.orchestrator.Orchestrator.reset`.
         """
         await self._run(self._sync.reset, schedule_id)
 
     async def set_distributed_lock(self, lock: LockService | Node | None) -> None:
-        """Sets the lock that is taken around each run on this node.
+        """Sets the lock that is held during each run on this node.
 
         See :meth:`tenure.orchestrator.Orchestrator.set_distributed_lock`.
         """
@@ -267,17 +267,14 @@ class Orchestrator(Bound):
         return await self._run(self._sync.history, schedule_id, limit)
 
     async def run(self, run: int) -> dict[str, Any] | None:
-        """Returns a run. ``None`` if it is not known.
+        """Returns a run by its ID, or ``None`` if it is unknown.
 
         See :meth:`tenure.orchestrator.Orchestrator.run`.
         """
         return await self._run(self._sync.run, run)
 
     async def runs(self) -> list[dict[str, Any]]:
-        """Returns the runs that have not ended.
-
-        See :meth:`tenure.orchestrator.Orchestrator.runs`.
-        """
+        """Returns all active runs. See :meth:`tenure.orchestrator.Orchestrator.runs`."""
         return await self._run(self._sync.runs)
 
     async def next_fires(
@@ -297,21 +294,21 @@ class Orchestrator(Bound):
         await self._run(self._sync.set_budget, name, limit)
 
     async def health(self) -> dict[str, Any]:
-        """Returns the health of maintenance.
+        """Returns the health of scheduled maintenance.
 
         See :meth:`tenure.orchestrator.Orchestrator.health`.
         """
         return await self._run(self._sync.health)
 
     async def themis_job(self, run: int) -> dict[str, Any] | None:
-        """Returns a run in the form of a ThemisDB job. ``None`` if it is not known.
+        """Returns a run in ThemisDB's job format, or ``None`` if it is unknown.
 
         See :meth:`tenure.orchestrator.Orchestrator.themis_job`.
         """
         return await self._run(self._sync.themis_job, run)
 
     async def status(self) -> OrchestratorStatus:
-        """Returns workers, budgets, counts, start lags, and the node that assigns the runs.
+        """Returns workers, budgets, counters, start lags, and the node that assigns runs.
 
         See :meth:`tenure.orchestrator.Orchestrator.status`.
         """
@@ -319,7 +316,7 @@ class Orchestrator(Bound):
 
     @property
     def handlers(self) -> list[str]:
-        """Kinds of tasks that this orchestrator has handlers for.
+        """Task kinds for which this orchestrator has handlers.
 
         See :attr:`tenure.orchestrator.Orchestrator.handlers`.
         """
@@ -327,14 +324,14 @@ class Orchestrator(Bound):
 
     @property
     def journal(self) -> str:
-        """Digest of all starts and ends of runs, in order.
+        """Digest of the sequence of all run starts and completions.
 
         See :attr:`tenure.orchestrator.Orchestrator.journal`.
         """
         return self._sync.journal
 
     async def close(self, *, timeout: Duration = 5.0) -> None:
-        """Stops taking runs, tells the handlers to stop, and waits for them at most ``timeout``.
+        """Stops accepting runs, signals the handlers to stop, and waits up to ``timeout``.
 
         See :meth:`tenure.orchestrator.Orchestrator.close`.
         """

@@ -33,13 +33,13 @@ class BaseWatch(Bound, Generic[State]):
         try:
             self._loop.call_soon_threadsafe(self._rung.set)
         except RuntimeError:
-            # The loop is closed, so no task waits any more.
+            # The loop is closed, so no task is waiting.
             return
 
     async def next(self, *, timeout: Duration | None = None) -> State | None:
-        """Waits at most ``timeout`` for the next state. Returns ``None`` if there was none.
+        """Waits up to ``timeout`` for the next state. Returns ``None`` on timeout.
 
-        Raises the exceptions of :meth:`tenure.Watch.next`.
+        Raises the same exceptions as :meth:`tenure.Watch.next`.
         """
         limit = seconds(timeout)
         end = None if limit is None else now() + limit
@@ -52,7 +52,7 @@ class BaseWatch(Bound, Generic[State]):
                 return None
 
     def close(self) -> None:
-        """Ends the watch and wakes the task that waits for it. Closing twice is no error."""
+        """Closes the watch and wakes the waiting task. Closing a closed watch does nothing."""
         self._core.close()
         self._ring()
 
@@ -75,10 +75,10 @@ class BaseWatch(Bound, Generic[State]):
 
 
 class Watch(BaseWatch[LockState]):
-    """Reports the holder of a lock, or of all locks with a prefix, each time it changes.
+    """Reports changes to the holder of a lock, or of all locks under a prefix.
 
-    An async iterator, and an async context manager that closes the watch. Only one task at a
-    time may wait for it. See :class:`tenure.Watch`.
+    An async iterator, and an async context manager that closes the watch. Only one task at a time
+    may wait on it. See :class:`tenure.Watch`.
     """
 
     def __init__(self, node: object, core: _core.Watch) -> None:
@@ -86,10 +86,10 @@ class Watch(BaseWatch[LockState]):
 
 
 class PeerWatch(BaseWatch[PeerChange]):
-    """Reports the peers of a node, each time one of them changes.
+    """Reports changes to the states of a node's peers.
 
-    An async iterator, and an async context manager that closes the watch. Only one task at a
-    time may wait for it. See :class:`tenure.watch.PeerWatch`.
+    An async iterator, and an async context manager that closes the watch. Only one task at a time
+    may wait on it. See :class:`tenure.watch.PeerWatch`.
     """
 
     def __init__(self, node: object, core: _core.PeerWatch) -> None:
@@ -112,7 +112,7 @@ class LeaderWatch(Bound):
         return None if state is None else (leader_of(state),)
 
     def close(self) -> None:
-        """Ends the watch."""
+        """Closes the watch."""
         self._watch.close()
 
     def __aiter__(self) -> Self:

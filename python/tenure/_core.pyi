@@ -1,4 +1,4 @@
-"""Native extension module. Use the package ``tenure`` instead: nothing here is promised to stay."""
+"""Private native extension module, with no stability guarantee. Import ``tenure`` instead."""
 
 from collections.abc import Callable, Iterable
 from typing import Any, Literal, Protocol, TypeAlias, TypeVar, final
@@ -123,14 +123,14 @@ class EpochFence:
 
 @final
 class EpochPass:
-    """A write in progress at a fenced resource. A context manager that ends the write."""
+    """A write in progress at a fenced resource. A context manager that calls :meth:`leave`."""
 
     @property
     def epoch(self) -> int:
-        """Epoch of the write."""
+        """The write's epoch."""
 
     def leave(self) -> None:
-        """Ends the write, whether it was done or not."""
+        """Releases the pass, whether or not the write succeeded."""
 
     def __enter__(self) -> EpochPass: ...
     def __exit__(self, _kind: object, _error: object, _trace: object) -> None: ...
@@ -305,31 +305,34 @@ class CatalogChange:
 
 @final
 class CatalogLease:
-    """Lease of a transaction, from ``catalog.lease()``. Any thread may use it.
+    """The catalog lease of one transaction, returned by ``catalog.lease()``. It is thread-safe.
 
-    The objects that it reads stay as they were when it was opened: the next change of them waits
-    until the lease has ended. A context manager that finishes it. An exception in the block ends
-    the lease without a result.
+    The lease reads objects in the versions that were current when it was opened. An object can
+    change at most once while the lease is open: a second change waits for its release.
+
+    As a context manager, it calls :meth:`finish` on exit. If the block raises, the lease is
+    released without validation.
     """
 
     def __getitem__(self, key: tuple[str, str], /) -> CatalogObject:
         """Returns an object: ``lease["collection", "orders"]``.
 
-        Raises ``NotFoundError``, and ``ReplacedError`` if it has changed since the lease was
-        opened: begin the transaction anew. Raises ``ExpiredError`` once the session has ended.
+        Raises ``NotFoundError`` if it does not exist, and ``ExpiredError`` if the session has
+        expired. Raises ``ReplacedError`` if it has changed since the lease was opened: restart the
+        transaction in that case.
         """
 
     @property
     def replaced(self) -> bool:
-        """``True`` once an object that the lease has read was changed.
+        """Whether an object read through this lease has since changed.
 
-        The lease stays valid. Others wait for its end.
+        The lease remains valid, but further changes wait for its release.
         """
 
     def finish(self) -> None:
-        """Ends the lease. Call it after the effect of the transaction, before its acknowledgement.
+        """Releases the lease. Call it after the transaction takes effect, before acknowledging it.
 
-        After an exception do not acknowledge: others may have changed the objects twice.
+        If it raises, do not acknowledge the transaction: the objects may have changed twice.
         """
 
     def __enter__(self) -> CatalogLease: ...
@@ -337,31 +340,31 @@ class CatalogLease:
 
 @final
 class CatalogObject:
-    """Object of the catalog, as a lease sees it."""
+    """A catalog object, in the version that a lease has read."""
 
     @property
     def id(self) -> int:
-        """Number of the object, never used again."""
+        """Object ID. IDs are never reused."""
 
     @property
     def kind(self) -> str:
-        """Kind of the object, such as ``collection``."""
+        """Object kind, such as ``collection``."""
 
     @property
     def name(self) -> str:
-        """Name of the object, unique in its kind."""
+        """Object name, unique within its kind."""
 
     @property
     def version(self) -> int:
-        """Version of the object, from 1. It also rises with each change of its children."""
+        """Object version, starting at 1. A change to a child also increments it."""
 
     @property
     def payload(self) -> bytes:
-        """Definition in the form of the host."""
+        """The object's definition, in a format chosen by the host."""
 
     @property
     def children(self) -> tuple[CatalogObject, ...]:
-        """Objects that were created on this one, in order."""
+        """Child objects, in order."""
 
 @final
 class Session:
@@ -481,14 +484,14 @@ class Gate:
 
 @final
 class Verdict:
-    """Verdict on a finished write. True in a condition only if the write may be acknowledged."""
+    """The verdict on a finished write. It is truthy only if the write may be acknowledged."""
 
     HELD: Verdict
     """The write took effect while the lease was provably valid. It may be acknowledged."""
     UNCERTAIN: Verdict
-    """The write may have taken effect after the lease had ended.
+    """The write may have taken effect after the lease expired.
 
-    It must not be acknowledged, and its effect may stay.
+    It must not be acknowledged, although its effect may persist.
     """
 
     def __bool__(self) -> bool: ...
@@ -497,34 +500,36 @@ class Verdict:
 
 @final
 class Permit:
-    """Permission to write. Any thread may finish it.
+    """Permission for one write. Any thread may finish it.
 
-    The gate counts the write as in flight until the permit is finished, left or collected as
-    garbage. A context manager: the end of the block finishes the permit and raises
+    The write is in flight until :meth:`finish` or :meth:`leave` is called or the permit is
+    garbage-collected. As a context manager, the permit finishes on exit and raises
     ``UncertainError`` if the write must not be acknowledged.
     """
 
     @property
     def epoch(self) -> int:
-        """Epoch to store with the write. 0 if the gate was closed and only a weaker mode let the
-        write pass.
+        """The epoch to store with the write.
+
+        It is 0 if the write was admitted without a lease, because of the gate's mode
+        (``disabled`` or ``log-only``) or the write's class.
         """
 
     def precommit(self) -> Verdict:
-        """Returns whether the write could still be acknowledged if it were done now.
+        """Returns whether the write could be acknowledged if it completed now.
 
-        Call it right before the first step that cannot be undone.
+        Call it immediately before the first irreversible step.
         """
 
     def finish(self) -> Verdict:
-        """Ends the write and returns the verdict on it.
+        """Releases the permit and returns the verdict.
 
-        Call it when the write has taken effect and before it is acknowledged. A second call
-        raises ``MisuseError``.
+        Call it after the write takes effect and before acknowledging it. A second call raises
+        ``MisuseError``.
         """
 
     def leave(self) -> None:
-        """Gives the permit back without a verdict, for a write that was not done."""
+        """Releases the permit without a verdict. Use it if nothing was written."""
 
     def __enter__(self) -> Permit: ...
     def __exit__(self, kind: object, _error: object, _trace: object) -> None: ...

@@ -44,16 +44,16 @@ AGAIN_S = 1.0
 
 
 class Event(Protocol):
-    """Protocol of an event that tells the program to end, for example a ``threading.Event``."""
+    """A shutdown event, such as a ``threading.Event``."""
 
     def is_set(self) -> bool:
-        """Returns whether the program is to end."""
+        """Returns whether shutdown was requested."""
 
 
 class Stop(Bound):
     """Event that tells a leader to stop, because the office was lost or the program is to end.
 
-    It is read like a ``threading.Event``.
+    It has the read-only methods of ``threading.Event``.
     """
 
     def __init__(self, grant: Grant, ended: Callable[[], bool]) -> None:
@@ -67,9 +67,9 @@ class Stop(Bound):
     __bool__ = is_set
 
     def wait(self, timeout: Duration | None = None) -> bool:
-        """Waits until the leader has to stop, at most ``timeout``. Returns whether it has to stop.
+        """Waits up to ``timeout`` until the leader must stop. Returns whether it must stop.
 
-        Ctrl-C ends the wait.
+        Ctrl-C interrupts the wait.
         """
         limit = seconds(timeout)
         end = None if limit is None else now() + limit
@@ -95,24 +95,24 @@ class Leadership(Bound):
 
     @property
     def token(self) -> int:
-        """The leader's term, larger than the term of every earlier leader.
+        """The leader's term, greater than that of every earlier leader.
 
-        Send it with everything that the leader writes.
+        Send it as a fencing token with every write.
         """
         return self.grant.token
 
     def proclaim(self, value: Key) -> None:
-        """Publishes a new value, up to 1024 bytes, to everybody who watches the election.
+        """Publishes a new value, up to 1024 bytes, to the election's observers.
 
-        Raises ``NotHolderError`` if the office was lost.
+        Raises ``NotHolderError`` if leadership was lost.
         """
         self.grant.annotate(value)
 
     @releasing
     def resign(self) -> None:
-        """Gives the office up. The next candidate in the queue leads at once.
+        """Gives up leadership. The next candidate in the queue is elected immediately.
 
-        Raises ``NotHolderError`` if the office was lost.
+        Raises ``NotHolderError`` if leadership was lost.
         """
         self.grant.release()
 
@@ -140,10 +140,10 @@ class Election(Bound):
         self._lock = Lock(owner, name, ttl, None, {"metadata": value})
 
     def campaign(self, value: Key | None = None, *, timeout: Duration | None = None) -> Leadership:
-        """Waits until this session is elected, at most ``timeout``, and returns its leadership.
+        """Waits up to ``timeout`` for this session to be elected, and returns its leadership.
 
-        Candidates are elected in the order in which they came. ``value`` (up to 1024 bytes) is
-        what the leader proclaims. Raises the exceptions of ``acquire()``.
+        Candidates are elected in FIFO order. ``value``, up to 1024 bytes, is published to
+        observers. Raises the same exceptions as ``Node.acquire``.
         """
         shown = self._value if value is None else value
         grant = Grant(self._owner, self._name, 0, self._ttl)
@@ -155,17 +155,18 @@ class Election(Bound):
             raise
 
     def run(self, work: Callable[[Leadership], object], stop: Event | None = None) -> None:
-        """Campaigns until elected, calls ``work(leadership)``, and then gives the office up.
+        """Campaigns until elected, calls ``work(leadership)``, and then resigns.
 
-        ``work`` has to return soon after ``leadership.stop`` is set. That event is set when the
-        office was lost and when the program is to end. After a loss, ``run`` campaigns again. It
-        does the same when no member of the cluster could be asked.
+        ``work`` must return promptly once ``leadership.stop`` is set, which happens on loss of
+        leadership and on shutdown. After a loss, or if the cluster is unavailable, ``run``
+        campaigns again.
 
-        ``run`` returns when ``work`` has returned while still in office, when ``stop`` is set,
-        at SIGTERM, and when the node is closed. SIGTERM is only noticed on the main thread of a
-        program that has no SIGTERM handler of its own. Elsewhere use ``stop``. If ``work``
-        raises, the leader resigns and the exception propagates. In a server, use :meth:`start`,
-        which campaigns again instead.
+        ``run`` returns when ``work`` returns while still leader, when ``stop`` is set, on SIGTERM,
+        or when the node is closed. SIGTERM is handled only on the main thread, and only if the
+        application has no handler of its own; otherwise use ``stop``.
+
+        If ``work`` raises, the leader resigns and the exception propagates. In a server, use
+        :meth:`start`, which campaigns again instead.
         """
         terminated = Flag()
 
@@ -202,7 +203,7 @@ class Election(Bound):
         return Candidate(self, work)
 
     def _lead(self, leadership: Leadership, work: Callable[[Leadership], object]) -> bool:
-        """Runs the work. Returns whether it ended while still in office."""
+        """Runs ``work`` and resigns. Returns whether it finished without losing leadership."""
         grant = leadership.grant
         try:
             work(leadership)
@@ -216,14 +217,14 @@ class Election(Bound):
         return not lost
 
     def leader(self) -> Leader | None:
-        """Returns the present leader, or ``None`` if there is none. The read is linearizable."""
+        """Returns the current leader, or ``None`` if there is none. The read is linearizable."""
         holder = self._owner.holder(self._name)
         return None if holder is None else Leader(holder.node, holder.token, holder.metadata)
 
     def observe(self) -> LeaderWatch:
         """Watches the election.
 
-        Reports the present leader first, then every change of leader or value.
+        The watch reports the current leader first, then each change of leader or value.
         """
         return LeaderWatch(self._owner.watch(self._name))
 
@@ -304,9 +305,9 @@ class LocksAndElections(Locks):
     """Base class of nodes and sessions: adds elections, which are built on locks."""
 
     def election(self, name: Key, *, ttl: Duration = DEFAULT_TTL, value: Key = b"") -> Election:
-        """Returns the election of this name, see :class:`tenure.Election`.
+        """Returns the :class:`tenure.Election` with this name.
 
-        ``value`` is what a leader proclaims until it calls ``proclaim()``.
+        ``value`` is the leader's initial published value; ``proclaim()`` replaces it.
         """
         return Election(self, name, ttl, value)
 

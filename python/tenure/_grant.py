@@ -1,4 +1,4 @@
-"""Grants: locks that are held."""
+"""Grants (held locks) and loss notification."""
 
 from __future__ import annotations
 
@@ -161,10 +161,9 @@ class LossTracker:
 class Lost(Bound):
     """Event that is set when a grant is lost.
 
-    The holder must then no longer believe that it holds the lock. The event follows the holder's
-    own view of the grant. That view ends before the lock can be granted to another session, and
-    it needs no answer from the cluster. Releasing a grant does not set the event, and does not
-    clear it.
+    Once it is set, the application must stop acting as the holder. The event follows the holder's
+    local deadline, which passes before the lock can be granted to another session and requires no
+    response from the cluster. Releasing the grant neither sets nor clears the event.
     """
 
     def __init__(self, owner: GrantOwner, key: Key, token: int) -> None:
@@ -187,9 +186,9 @@ class Lost(Bound):
     __bool__ = is_set
 
     def wait(self, timeout: Duration | None = None) -> bool:
-        """Waits until the grant is lost, at most ``timeout``. Returns whether it is lost.
+        """Waits up to ``timeout`` for the grant to be lost. Returns whether it is lost.
 
-        Ctrl-C ends the wait.
+        Ctrl-C interrupts the wait.
         """
         self._watch()
         return self._told.wait(seconds(timeout)) or self.is_set()
@@ -203,9 +202,9 @@ class Lost(Bound):
         return self._reason
 
     def add_callback(self, callback: Callable[[Lost], object]) -> None:
-        """Calls ``callback(lost)`` once when the grant is lost, on the thread "tenure-inbox".
+        """Calls ``callback(lost)`` once when the grant is lost, on the "tenure-inbox" thread.
 
-        If the loss is known already, the callback runs at once on the calling thread.
+        If the loss is already known, the callback runs immediately on the calling thread.
         """
         self._callbacks.append(callback)
         if self._told.is_set():
@@ -232,9 +231,8 @@ class Lost(Bound):
         if reason is not None:
             self._set(reason)
         elif self.is_set():
-            # The grant is lost but the reason has not arrived yet. The answer to this release
-            # arrives after everything that is already on its way. The release itself has no
-            # effect any more.
+            # The grant is lost, but the reason has not arrived yet. Use a release, which is now a
+            # no-op, as a barrier: its completion is delivered after all queued events.
             tag = inbox().expect(
                 lambda _claim, _error: self._set(
                     self._owner._core.loss_reason(self._token) or "expired"
@@ -268,7 +266,7 @@ class Lost(Bound):
             try:
                 callback = self._callbacks.pop(0)
             except IndexError:
-                # ``add_callback`` has called the last one.
+                # A concurrent `add_callback` took the last callback.
                 return
             callback(self)
 
@@ -317,31 +315,31 @@ class BaseGrant(Bound):
 
     @property
     def key(self) -> Key:
-        """Name of the lock, as the caller gave it."""
+        """Key of the lock, as passed by the caller."""
         return self._key
 
     @property
     def token(self) -> int:
-        """Fencing token, larger than that of every earlier grant of any lock.
+        """Fencing token, greater than that of every earlier grant of any lock.
 
-        Send it with every write that the lock protects, and let the receiver refuse a token that
-        is smaller than one it has seen.
+        Send it with every write that the lock protects. The receiver should reject a token lower
+        than the highest it has seen.
         """
         return self._token
 
     @property
     def remaining(self) -> float:
-        """Seconds left of the grant in the holder's own view.
+        """Seconds until the grant expires, according to the holder's local deadline.
 
-        0 if the grant was lost, released or closed, or if the time cannot be found out. For a
-        grant that the node renews this asks nobody. For ``renew="manual"`` it may ask the
-        ledger, which in a cluster can take as long as a read.
+        It is 0 if the grant was lost or released, its session was closed, or the time cannot be
+        determined. An automatically renewed grant sends no request. With ``renew="manual"`` this
+        may query the ledger, which in a cluster can take as long as a read.
         """
         return 0.0 if self._released else self._owner._core.remaining(self._key, self._token)
 
     @property
     def held(self) -> bool:
-        """``True`` while the lock is held, in the holder's own view."""
+        """``True`` while the lock is held, that is, while :attr:`remaining` is positive."""
         return self.remaining > 0
 
     def require_ttl(self, minimum: Duration) -> float:
@@ -471,8 +469,9 @@ class BaseGrant(Bound):
 class Grant(BaseGrant):
     """A held lock. A context manager that releases the lock. Any thread may use it.
 
-    The lock is held until it is released or lost, or its session ends. Garbage collection does not
-    release it: a dropped grant emits a ``RuntimeWarning``, and ``node.release(key)`` releases it.
+    The lock is held until it is released or lost, or its session closes. Garbage collection does
+    not release it: a dropped grant emits a ``RuntimeWarning``, and ``node.release(key)`` releases
+    it.
     """
 
     __slots__ = ()
@@ -488,10 +487,10 @@ class Grant(BaseGrant):
         release_grant(self)
 
     def renew(self, *, ttl: Duration | None = None) -> float:
-        """Extends the grant to ``ttl`` from now and returns the seconds left.
+        """Extends the grant to ``ttl`` from now and returns the remaining seconds.
 
-        ``ttl`` defaults to that of the acquisition. Only grants with ``renew="manual"`` need
-        this. Raises ``NotHolderError`` or ``ExpiredError`` if the grant was lost.
+        ``ttl`` defaults to the TTL used to acquire the lock. Only grants with ``renew="manual"``
+        need this. Raises ``NotHolderError`` or ``ExpiredError`` if the lock was lost.
         """
         with self._operation("renew"):
             return self._owner._core.renew(
@@ -499,7 +498,7 @@ class Grant(BaseGrant):
             )
 
     def annotate(self, metadata: Key) -> None:
-        """Replaces the metadata that ``holder()`` and watches show.
+        """Replaces the metadata that ``holder()`` and watches report.
 
         Raises ``NotHolderError`` if the lock was lost.
         """
@@ -519,8 +518,8 @@ class Grant(BaseGrant):
     ) -> None:
         """Releases the lock.
 
-        Raises ``NotHolderError`` if the lock was lost before the end of the block, unless the
-        block itself has failed.
+        Raises ``NotHolderError`` if the lock was lost during the block, unless the block raised an
+        exception of its own.
         """
         self._leave(error)
 
@@ -550,7 +549,7 @@ def release_grant(grant: BaseGrant) -> None:
 
 
 class Grants(tuple[Grant, ...]):
-    """Grants that were acquired in one step. A context manager that releases all of them."""
+    """Tuple of grants that were acquired atomically. A context manager that releases them all."""
 
     __slots__ = ()
 

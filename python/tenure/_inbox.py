@@ -1,12 +1,11 @@
-"""Inbox: the one thread on which completions and events of the core arrive.
+"""The inbox thread, which delivers completions and events from the core.
 
-The core's own threads never enter the interpreter. They put their items into an inbox in native
-memory, and this thread, which Python owns, takes them out. It ends at exit, before the
-interpreter does.
+The core's threads never enter the interpreter. They push items onto a native queue, which this
+Python thread consumes. The thread stops at exit, before the interpreter is finalized.
 
-Finalisers and signal handlers may interrupt any code on any thread. So no function here holds a
-lock while Python code runs. Tables are changed in single steps, and longer changes are posted to
-the inbox's thread.
+Finalizers and signal handlers can interrupt any code on any thread, so nothing here holds a lock
+while Python code runs. Each table update is a single atomic operation, and compound updates are
+posted to the inbox thread.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from tenure.errors import ClosedError, Error
 Answer = Callable[["_core.Claim | None", "Error | None"], None]
 """Function that is called with the answer to a request, on the inbox's thread.
 
-It gets the granted locks, if there are any, and the error. Locks that it drops are released.
+Its arguments are the granted locks, if any, and the error. Locks that it drops are released.
 """
 
 #: Longest wait at exit for a callback that is running, and for the log, in seconds.
@@ -51,7 +50,7 @@ class Host(Protocol):
 
 
 class Inbox:
-    """Items that this process waits for, and the threads that deliver them."""
+    """This process's pending requests and listeners, and the threads that serve them."""
 
     def __init__(self) -> None:
         self._answers: dict[int, Answer] = {}
@@ -80,8 +79,8 @@ class Inbox:
     def _end_with_worker(self) -> None:
         """Prepares the end of a process that multiprocessing has forked.
 
-        Such a process ends without the functions of ``atexit``, but it waits for its threads. So a
-        thread closes the nodes, after the other threads have ended.
+        Such a process skips ``atexit`` hooks but joins its non-daemon threads. A non-daemon thread
+        therefore closes the nodes once all other threads have exited.
         """
         from multiprocessing.util import Finalize  # noqa: PLC0415  # Only such processes need it.
 
@@ -100,7 +99,7 @@ class Inbox:
         try:
             run = self._turns[name].pop()
         except IndexError:
-            # Another thread has taken the function.
+            # This is a duplicate thread.
             return
         try:
             run()
@@ -210,7 +209,7 @@ class Inbox:
 
 
 def _is_forked_worker() -> bool:
-    """Returns whether multiprocessing has forked this process, from its parent or a server."""
+    """Returns whether this is a multiprocessing worker started by fork or forkserver."""
     multiprocessing = sys.modules.get("multiprocessing")
     if multiprocessing is None or multiprocessing.parent_process() is None:
         return False
@@ -243,7 +242,7 @@ def at_last(close: Callable[[], None]) -> None:
 def _quietly(
     told: Callable[[threading.ExceptHookArgs], object],
 ) -> Callable[[threading.ExceptHookArgs], object]:
-    """Wraps the hook for exceptions of threads: a ``ClosedError`` at exit is not reported."""
+    """Wraps ``threading.excepthook`` so that it ignores ``ClosedError``."""
 
     def tell(failed: threading.ExceptHookArgs) -> None:
         if not issubclass(failed.exc_type, ClosedError):

@@ -1,4 +1,4 @@
-"""Methods that nodes and sessions have in common."""
+"""Lock objects, and the lock methods of nodes and sessions."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ def _owner_id(options: LockOptions) -> int:
 
 
 class Locks(GrantOwner):
-    """Methods that nodes and sessions have in common."""
+    """Lock methods shared by nodes and sessions."""
 
     @with_options(LOCK_OPTIONS)
     def try_acquire(
         self, key: Key, *, ttl: Duration = DEFAULT_TTL, **options: Unpack[LockOptions]
     ) -> Grant | None:
-        """Takes the lock if it is free. Returns ``None`` if it is not.
+        """Acquires the lock if it is available. Otherwise returns ``None``.
 
         Keep the grant and release it: the lock stays held even if the grant is dropped.
 
@@ -73,13 +73,13 @@ class Locks(GrantOwner):
         timeout: Duration | None = None,
         **options: Unpack[LockOptions],
     ) -> Grant:
-        """Waits until the lock is free, at most ``timeout``, and takes it.
+        """Acquires the lock, waiting up to ``timeout``, and returns the grant.
 
-        Waiters are served in the order in which they came. ``timeout=None`` waits without a
-        limit. Ctrl-C ends the wait and leaves nothing held.
+        Waiters are served in FIFO order. ``timeout=None`` waits indefinitely. Ctrl-C interrupts the
+        wait and leaves no lock held.
 
-        Raises ``LockTimeout`` if the lock was not acquired in time, otherwise the exceptions of
-        ``try_acquire``.
+        Raises ``LockTimeout`` if the lock is not acquired in time, and the same exceptions as
+        :meth:`try_acquire`.
         """
         grant = Grant(self, key, 0, ttl, _owner_id(options))
         try:
@@ -112,10 +112,10 @@ class Locks(GrantOwner):
         timeout: Duration | None = None,
         **options: Unpack[LockOptions],
     ) -> Grants:
-        """Takes all locks in one step, or none of them.
+        """Acquires several locks atomically: all of them or none.
 
-        Returns the grants in the order of ``keys``. Callers whose sets of locks overlap cannot
-        deadlock. Raises the exceptions of ``acquire``.
+        Returns the grants in the order of ``keys``. Calls with overlapping keys cannot deadlock.
+        Raises the same exceptions as :meth:`acquire`.
         """
         if isinstance(keys, (str, bytes)):
             raise TypeError("keys: expected several keys, not one")
@@ -162,15 +162,16 @@ class Locks(GrantOwner):
     def holder(self, key: Key) -> Holder | None:
         """Returns the holder of the lock, or ``None`` if the lock is free.
 
-        With several holders it is the first by token. The read is linearizable.
+        If there are several holders, returns the one with the lowest token. The read is
+        linearizable.
         """
         fields = self._core.holder(key)
         return None if fields is None else Holder(*fields)
 
     def holder_local(self, key: Key) -> LocalHolder:
-        """Returns the holder of the lock as this node knows it, without asking another node.
+        """Returns the holder of the lock from this node's local state, without sending a request.
 
-        The answer may be old. Its field ``age`` says how old at most.
+        The result may be stale. Its ``age`` is an upper bound on the staleness.
         """
         fields, applied, age = self._core.holder_local(key)
         return LocalHolder(None if fields is None else Holder(*fields), applied, age)
@@ -196,15 +197,15 @@ class Locks(GrantOwner):
         force_after: Duration | None = None,
         token: int | None = None,
     ) -> int:
-        """Asks the holders of the lock to give it back. Returns the number of holders asked.
+        """Requests that the holders release the lock. Returns the number of holders notified.
 
-        Each holder gets the event ``revoke_requested``. ``reason`` is a reason for the holder to
-        read, up to 256 bytes. After ``force_after``, on the ledger's clock, the lock is taken
-        away from those that still hold it. A second request can bring that moment forward but
-        cannot delay it. With ``token`` only the grant with that token is asked for.
+        Each holder receives a ``revoke_requested`` event with ``reason`` (up to 256 bytes). After
+        ``force_after``, measured on the ledger clock, the remaining holders lose the lock. A later
+        request can shorten that deadline but not extend it. With ``token``, only that grant is
+        revoked.
 
-        The lease of a gate is not reassigned until its holder confirms that the gate is closed,
-        or until the lease expires.
+        A gate's lease is not reassigned until its holder confirms that the gate is closed, or until
+        the lease expires.
         """
         return self._core.revoke(key, reason, force_after, token)
 
@@ -212,20 +213,20 @@ class Locks(GrantOwner):
     def secret(self) -> bytes:
         """Secret that proves ownership of this session. Keep it confidential.
 
-        A later process needs it for :meth:`Node.take_over`. It changes when the session is
-        opened again after a loss.
+        A successor process needs it for :meth:`Node.take_over`. It changes when a lost session is
+        reopened.
         """
         return self._core.secret()
 
     def inherited(self) -> Grants:
-        """Returns the locks that this session has taken over from another one.
+        """Returns the locks that this session inherited through :meth:`Node.take_over`.
 
-        The caller owns the returned grants. A second call returns nothing.
+        The caller owns the returned grants. Later calls return an empty tuple.
         """
         return Grants(Grant(self, key, token, DEFAULT_TTL) for key, token in self._core.inherited())
 
     def release_all(self) -> int:
-        """Releases all locks of this session but the offices of its gates. Returns their number."""
+        """Releases all locks of this session except gate leases. Returns the number released."""
         grants = self._unreleased()
         count = self._core.release_all()
         for grant in grants:
@@ -234,14 +235,14 @@ class Locks(GrantOwner):
         return count
 
     def force_release(self, key: Key, delay: Duration = 0.0) -> bool:
-        """Takes the lock away from its holder. Meant for operators.
+        """Forcibly releases the lock, whoever holds it. Intended for operators.
 
-        Nobody is granted the lock for ``delay`` after that. Returns ``False`` if nobody held the
-        lock. The former holder is told (``lost`` is set) but may be in the middle of a write:
-        use fencing tokens to refuse late writes.
+        The lock then stays unavailable for ``delay``. Returns ``False`` if it was not held. The
+        former holder is notified through ``lost`` but may be in the middle of a write, so use
+        fencing tokens to reject late writes.
 
-        The lease of a gate is not reassigned until its holder confirms that the gate is closed,
-        or until the lease expires.
+        A gate's lease is not reassigned until its holder confirms that the gate is closed, or until
+        the lease expires.
         """
         return self._core.force_release(key, delay)
 

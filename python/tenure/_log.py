@@ -1,7 +1,4 @@
-"""Hands log records to :mod:`logging` on a thread of their own.
-
-A slow log handler then delays nothing else.
-"""
+"""Passes log records to :mod:`logging` on a dedicated thread, to isolate slow handlers."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ logger = logging.getLogger("tenure")
 def say(level: int, message: str, *arguments: object, error: BaseException | None = None) -> None:
     """Logs a message, with the traceback of ``error`` if there is one.
 
-    Never waits, so it may be called in finalisers and on threads that others depend on.
+    Never blocks, so it is safe in finalizers and on the inbox thread.
     """
     if not logger.isEnabledFor(level):
         return
@@ -28,9 +25,9 @@ def say(level: int, message: str, *arguments: object, error: BaseException | Non
 
 
 def run() -> None:
-    """Passes records to :mod:`logging` until the process ends."""
+    """Passes records to :mod:`logging` until the process exits."""
     while (records := _core.log_take(3600.0)) is not None:
         for level, name, text in records:
-            # A handler may fail, or even call sys.exit(). There is no place left to report that.
+            # A handler may raise or call sys.exit(), and there is nowhere to report that.
             with contextlib.suppress(BaseException):
                 logging.getLogger(name).log(level, "%s", text)

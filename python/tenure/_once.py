@@ -1,4 +1,4 @@
-"""Jobs whose ticks are started once in the whole cluster."""
+"""Tick calculation for :meth:`tenure.Node.once`."""
 
 from __future__ import annotations
 
@@ -35,15 +35,15 @@ def due(
     zone: str = "UTC",
     now: datetime | float | None = None,
 ) -> datetime:
-    """Returns the tick of a timetable that is due now: an argument for :meth:`Node.once`.
+    """Returns the tick (scheduled time) that is currently due, for :meth:`Node.once`.
 
-    The timetable is a period whose ticks count from 1970 in UTC, ``due(every=3600)``, or a cron
-    expression, ``due(cron="0 3 * * *", zone="Europe/Berlin")``. Processes that ask at about the
-    time of a tick get the same one although their clocks differ: a tick is due from half a minute
-    before its time, or half of the time between two ticks if that is shorter.
+    Pass either an interval aligned to the Unix epoch, ``due(every=3600)``, or a cron expression,
+    ``due(cron="0 3 * * *", zone="Europe/Berlin")``. ``now`` overrides the current time.
 
-    ``now`` is a time other than the present one. Raises ``InvalidArgumentError`` if the timetable
-    cannot be read or has no tick.
+    To tolerate clock skew, a tick becomes due 30 s early, or half the interval between ticks if
+    that is shorter. Processes that call this near the scheduled time therefore get the same tick.
+
+    Raises ``InvalidArgumentError`` if the schedule is invalid or no tick has occurred yet.
     """
     if (every is None) == (cron is None):
         raise InvalidArgumentError("due: expected either every or cron")

@@ -1,4 +1,4 @@
-"""Threads that answer the core's calls to an object of the program."""
+"""Thread pools that run the core's calls to application callbacks."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ _EXIT_WAIT_S = 1.0
 
 
 class Calls(Protocol):
-    """Calls of the core that wait for an answer."""
+    """Queue of pending calls from the core."""
 
     def take(self, idle: float) -> tuple[Any, ...] | None:
-        """Returns the next call.
+        """Returns the next call, or ``None`` if the thread should exit.
 
-        Its last field says whether another thread is needed. ``None`` if the thread may end.
+        The last field of a call is true if the pool needs another thread.
         """
 
     def close(self) -> None:
-        """Lets every call fail from now on."""
+        """Fails all further calls."""
 
 
 class CallRunner:
-    """Threads that call one object. They are started when they are needed."""
+    """Thread pool that calls one application object. Threads start on demand."""
 
     def __init__(self, calls: Calls, thread: str) -> None:
         self._calls = calls
@@ -40,7 +40,7 @@ class CallRunner:
         _runners.add(self)
 
     def _serve(self, *call: Any, **_: Any) -> None:
-        """Answers a call, also if the object fails."""
+        """Executes a call and reports its result, even if the callback raises."""
         raise NotImplementedError
 
     def _start(self) -> None:
@@ -66,10 +66,7 @@ class CallRunner:
             ended.set()
 
     def close(self) -> None:
-        """Lets every call fail from now on.
-
-        The threads end, except those that are stuck in the object.
-        """
+        """Fails all further calls and stops the threads, except those stuck in a callback."""
         self._calls.close()
         me, running = native("get_ident")(), self._running.copy()
         for thread, ended in running.items():

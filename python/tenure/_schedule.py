@@ -1,4 +1,4 @@
-"""Converts schedules as Python programs write them to the core's fields."""
+"""Converts the keyword arguments of a schedule to the core's JSON fields."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ _DAYS = ("sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "satu
 _SECONDS = ("every", "start_deadline", "jitter", "lease", "grace", "max_runtime")
 
 Window = Union["tuple[str, str]", "tuple[str, str, str | Iterable[str]]", "Mapping[str, int]"]
-"""Window: ``("22:00", "04:00")``, ``("22:00", "04:00", ["sat", "sun"])``, or the core's own
-form.
+"""Time window: ``("22:00", "04:00")``, ``("22:00", "04:00", ["sat", "sun"])``, or a mapping.
+
+A mapping has the keys of the JSON form: ``from_min``, ``to_min`` and ``days``.
 """
 
 

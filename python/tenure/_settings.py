@@ -61,7 +61,7 @@ def _text(name: str, value: Any) -> str:
 
 
 def _addresses(name: str, value: Mapping[Any, Any] | Iterable[Any]) -> str:
-    """Joins a list of addresses, or the addresses of named members, into the core's text form."""
+    """Formats a list of addresses, or a name-to-address mapping, as a comma-separated string."""
     parts = [f"{k}={v}" for k, v in value.items()] if isinstance(value, Mapping) else list(value)
     for part in parts:
         if not isinstance(part, str):
@@ -72,9 +72,7 @@ def _addresses(name: str, value: Mapping[Any, Any] | Iterable[Any]) -> str:
 
 
 def members(addresses: str | Iterable[str] | None) -> str:
-    """Returns the members' addresses for a client: those given, else ``TENURE_CONNECT`` of the
-    environment.
-    """
+    """Returns the addresses that a client connects to, by default from ``TENURE_CONNECT``."""
     if addresses is None:
         addresses = os.environ.get("TENURE_CONNECT", "")
         if not addresses:

@@ -1,4 +1,4 @@
-"""Stops long-running calls at SIGTERM, in programs that have no SIGTERM handler of their own."""
+"""Stops long-running calls on SIGTERM, unless the application has its own handler."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 _told: list[tuple[int, Callable[[], object]]] = []
 """Functions to call at SIGTERM, each with the id of the process that added it.
 
-The list is changed in single steps only, because the signal handler may interrupt any code.
+Every update is a single list operation, because the signal handler can interrupt any code.
 """
 
 
@@ -30,7 +30,7 @@ def _arrived(number: int, _frame: object) -> None:
 def at_sigterm(tell: Callable[[], object]) -> Iterator[None]:
     """Calls ``tell`` at SIGTERM while the block runs.
 
-    Does nothing outside the main thread, or if the program has a SIGTERM handler of its own.
+    Does nothing outside the main thread, or if the application has its own SIGTERM handler.
     """
     if threading.current_thread() is not threading.main_thread() or signal.getsignal(
         signal.SIGTERM

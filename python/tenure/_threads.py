@@ -1,7 +1,7 @@
-"""Native threads and events that also work when gevent or eventlet has replaced them by greenlets.
+"""Native threads and events that still work after gevent or eventlet monkey patching.
 
-No function here holds a lock while Python code runs, so finalisers and signal handlers may call
-all of them.
+Nothing here holds a lock while Python code runs, so finalizers and signal handlers may call any of
+these functions.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _LOOK_S = 0.2
 def now() -> float:
     """Returns the monotonic time in seconds.
 
-    Users' tests replace ``time.monotonic`` by a clock that stands still. Waits must end even then.
+    It avoids ``time.monotonic``, which application tests may freeze; timeouts must still expire.
     """
     return time.clock_gettime(time.CLOCK_MONOTONIC)
 
@@ -37,7 +37,7 @@ def seconds(timeout: float | timedelta | None) -> float | None:
 
 
 def native(name: str) -> Any:
-    """Returns a function of the module ``_thread``, even if gevent or eventlet has patched it."""
+    """Returns the original ``_thread`` function, even if gevent or eventlet has patched it."""
     gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
     if gevent is not None:
         return gevent.get_original("_thread", name)
@@ -45,19 +45,16 @@ def native(name: str) -> Any:
 
 
 def gets_signals() -> bool:
-    """Returns whether this is the main thread, on which Python runs the handlers of signals.
+    """Returns whether this is the main thread, which runs Python's signal handlers.
 
-    Threads are compared by the kernel's numbers, because gevent gives each greenlet one of its own.
-    The number that Python has of the main thread is that of the parent process after a fork.
+    It compares kernel thread IDs, because gevent gives each greenlet its own ident. After a fork,
+    ``main_thread().native_id`` is still the parent's, so the PID is checked as well.
     """
     return threading.get_native_id() in (os.getpid(), threading.main_thread().native_id)
 
 
 def greenlets() -> bool:
-    """Returns whether the program's threads are greenlets.
-
-    A native wait would then stop all of them.
-    """
+    """Returns whether threads are greenlets, all of which a native wait would block."""
     gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
     if gevent is not None and gevent.is_module_patched("time"):
         return True
@@ -100,9 +97,9 @@ def _named(run: Callable[..., object], name: str, arguments: tuple[object, ...])
 
 
 class Flag:
-    """An event that finalisers, signal handlers and other threads may set.
+    """One-shot event that is safe to set from finalizers, signal handlers and other threads.
 
-    While one greenlet waits for the event, the others run on.
+    A waiting greenlet does not block the other greenlets.
     """
 
     __slots__ = ("_set", "_waiting")
@@ -116,7 +113,7 @@ class Flag:
         return self._set
 
     def set(self) -> None:
-        """Sets the event for good and wakes all waiting threads."""
+        """Sets the event permanently and wakes all waiters."""
         self._set = True
         while self._waiting:
             try:
@@ -126,9 +123,9 @@ class Flag:
                 return
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Waits until the event is set, at most ``timeout`` seconds. Returns whether it is set.
+        """Waits up to ``timeout`` seconds for the event. Returns whether it is set.
 
-        Ctrl-C ends the wait.
+        Ctrl-C interrupts the wait.
         """
         if self._set:
             return True
@@ -156,8 +153,8 @@ class Flag:
         try:
             self._waiting.remove(turn)
         except (ValueError, IndexError):
-            # The thread was woken meanwhile, or the queue changed during the search. A lock that
-            # stays in the queue does no harm.
+            # The waiter was woken in the meantime, or the queue changed during the search. A stale
+            # lock left in the queue is harmless.
             return
 
     def _rest(self, timeout: float | None) -> None:

@@ -1,4 +1,4 @@
-"""Waits for locks in a way that lets other greenlets run and that can be stopped by a condition."""
+"""Lock acquisition that yields to other greenlets and can be aborted by a predicate."""
 
 from __future__ import annotations
 
@@ -53,11 +53,10 @@ def acquire(
     owner_id: int,
     stopped: Callable[[], bool] = lambda: False,
 ) -> bool:
-    """Acquires the locks of all grants, and gives the grants their tokens.
+    """Acquires the locks for ``grants`` and sets their tokens.
 
-    Returns ``False`` if ``stopped()`` became true first.
-
-    Raises the exceptions of ``Node.acquire_all``.
+    Returns ``False`` if ``stopped()`` becomes true first. Raises the same exceptions as
+    ``Node.acquire_all``.
     """
     core.ready()
     keys = [grant.key for grant in grants]

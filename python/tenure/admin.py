@@ -23,25 +23,25 @@ class Admin(Bound):
         self._node = node
 
     def members(self) -> list[Member]:
-        """Returns the members of the cluster as this node knows them.
+        """Returns the cluster's members, as seen by this node.
 
         Raises ``MisuseError`` if the node does not belong to a cluster.
         """
         return [Member(**row) for row in json.loads(self._node._open.members())]
 
     def transfer_leader(self, to: str | None = None) -> None:
-        """Hands the cluster's leadership to the member ``to`` and waits until that is done.
+        """Transfers Raft leadership to the member ``to``, and waits for completion.
 
-        Without ``to`` the new leader is the member whose log is most complete. Raises
-        ``InvalidArgumentError`` if there is no such voter, ``UnavailableError`` if no leader
-        could be asked in time.
+        By default the new leader is the member with the most up-to-date log. Raises
+        ``InvalidArgumentError`` if there is no such voter, and ``UnavailableError`` if no leader
+        could be reached in time.
         """
         self._node._open.transfer_leader(to)
 
     def gate_leases(self) -> list[GateLease]:
-        """Returns the offices for which gates of any node campaign, sorted by name.
+        """Returns the leases for which gates on any node are campaigning, sorted by name.
 
-        Raises ``MisuseError`` over a lock service.
+        Raises ``MisuseError`` if the node uses a lock service.
         """
         rows = json.loads(self._node._open.gate_leases())
         return [
@@ -57,81 +57,88 @@ class Admin(Bound):
     def switchover(
         self, gate: Key, to: str | None = None, *, timeout: Duration = 30.0
     ) -> Switchover:
-        """Has the holder of a gate's office hand it over, and waits until that is done.
+        """Transfers a gate's lease to another node, and waits for completion.
 
-        ``gate`` is the name of the office, or of its gate. The office goes to the node ``to``, or
-        to the next candidate. The holder drains its gate first, so that nobody waits for the end
-        of a lease, and is a candidate again afterwards. It has ``timeout`` for all of it; an order
-        that it has not begun by then is void.
+        ``gate`` is a lease key or a gate name. The lease goes to the node ``to``, or by default to
+        the next candidate. The holder drains its gate first, so the successor need not wait for the
+        lease to expire, and then campaigns again. ``timeout`` covers the whole operation; a request
+        that the holder has not started by then is discarded.
 
-        Nothing was done after ``InvalidArgumentError`` (no gate holds such an office, or ``to``
-        does not wait for it), ``UnsafeError`` (nobody waits for it), ``BusyError`` (another order
-        is under way), ``MisuseError`` (the office of a group of shards) and ``ForbiddenError`` (a
-        client that may not ``admin``). ``CancelledError`` has the reason for which the holder
-        kept the office, and ``OperationTimeout`` means that the holder has not answered.
+        These exceptions mean that nothing was changed:
+
+        - ``InvalidArgumentError``: no gate holds the lease, or ``to`` is not a candidate.
+        - ``UnsafeError``: there are no candidates.
+        - ``BusyError``: another switchover is in progress.
+        - ``MisuseError``: the lease belongs to a shard group.
+        - ``ForbiddenError``: the client lacks the ``admin`` permission.
+
+        ``CancelledError`` means that the holder kept the lease, and gives the reason.
+        ``OperationTimeout`` means that the holder did not respond.
         """
         key, holder, epoch, downtime = self._node._open.switchover(gate, to, timeout)
         return Switchover(key.decode(errors="replace"), holder, epoch, downtime)
 
     def remove_member(self, name: str) -> None:
-        """Removes a member from the cluster for good. Its data directory is refused from then on.
+        """Removes a member from the cluster permanently. Its data directory can never rejoin.
 
-        To replace a member, remove it and let a node with an empty data directory join. Raises
-        the exceptions of ``transfer_leader``.
+        To replace a member, remove it and add a node with an empty data directory. Raises the same
+        exceptions as :meth:`transfer_leader`.
         """
         self._node._open.remove_member(name)
 
     def join_token_create(self, node_id: str, *, ttl: Duration = 3600.0) -> str:
-        """Creates a token that lets the node ``node_id`` join the cluster once, within ``ttl``.
+        """Creates a single-use token that lets the node ``node_id`` join within ``ttl``.
 
-        The new node gets the token as its setting ``join_token``. ``ttl`` is 1 s to 7 days.
+        Pass the token to the new node in its ``join_token`` setting. ``ttl`` is 1 s to 7 days.
         """
         return self._node._open.join_token_create(node_id, ttl)
 
     def acl(self) -> str:
-        """Returns the rights and shares of the cluster's clients as ``set_acl`` has set them.
+        """Returns the ACL (client permissions and quotas), or an empty string if none is set.
 
-        The text is empty while none are set. Raises ``ForbiddenError`` for a client that may
-        neither ``read`` all names nor ``admin``.
+        Raises ``ForbiddenError`` unless the client has the ``admin`` permission, or ``read`` on all
+        keys.
         """
         return self._node._open.acl()
 
     def set_acl(self, text: str) -> None:
-        """Replaces the rights of the cluster's clients and their shares of its limits.
+        """Replaces the ACL, which defines client permissions and quotas.
 
-        Each line is ``CLIENT PREFIX PERMISSION...`` or ``CLIENT quota PERCENT%``, see
-        ``docs/security.md``. An empty text removes all rights and shares. Raises
-        ``InvalidArgumentError`` naming the line at fault, or if a client would take ``admin``
-        from itself, and ``ForbiddenError`` for a client that may not ``admin``.
+        Each line is ``CLIENT PREFIX PERMISSION...`` or ``CLIENT quota PERCENT%``; see
+        ``docs/security.md``. An empty string removes the ACL.
+
+        Raises ``InvalidArgumentError`` naming an invalid line, or if the client would remove its
+        own ``admin`` permission. Raises ``ForbiddenError`` if the client lacks that permission.
         """
         self._node._open.set_acl(text)
 
     def client_usage(self) -> list[ClientUsage]:
-        """Returns the numbers of sessions and locks of each client, sorted by name.
+        """Returns the number of sessions and locks per client, sorted by name.
 
-        Members' own sessions are listed under the members' names. Raises the exceptions of
-        ``acl``.
+        A member's own sessions are listed under its name. Raises the same exceptions as
+        :meth:`acl`.
         """
         return [ClientUsage(**row) for row in json.loads(self._node._open.client_usage())]
 
     def gossip_key(self, action: GossipKeyAction, key: int = 0) -> int:
-        """Changes the keys that seal the datagrams of gossip. Returns the number of the key.
+        """Manages the keys that protect gossip datagrams. Returns the key ID.
 
-        The cluster makes and rotates its keys by itself: this is for a key that may have become
-        known. ``install`` adds a new key, ``use`` seals with ``key`` from now on, ``remove``
-        removes it, and ``rotate`` does all of this for a new one, within a day.
+        The cluster generates and rotates keys automatically; use this if a key may be compromised.
+        ``install`` adds a new key, ``use`` makes ``key`` the active key, and ``remove`` deletes
+        ``key``. ``rotate`` performs all three steps for a new key within a day.
 
-        Raises ``InvalidArgumentError`` if there is no such key, ``UnsafeError`` if the key to
-        remove is in use, ``LimitError`` if there are 4 already, and ``ForbiddenError`` for a
-        client that may not ``admin``.
+        Raises ``InvalidArgumentError`` if the key does not exist, ``UnsafeError`` if the key to
+        remove is in use, ``LimitError`` if there are already 4 keys, and ``ForbiddenError`` if the
+        client lacks the ``admin`` permission.
         """
         return self._node._open.gossip_key(action, key)
 
     def execute(self, statement: str) -> StatementResult:
-        """Executes a statement for operators, such as ``SHOW LOCKS``. See ``docs/statements.md``.
+        """Executes an administrative statement, such as ``SHOW LOCKS``.
 
-        Each call stands for itself: a block needs :meth:`statements`, and ``BEGIN`` raises
-        :class:`~tenure.MisuseError` here. Raises as :meth:`tenure.statements.Statements.execute`.
+        Calls share no state, so ``BEGIN`` raises :class:`~tenure.MisuseError`; use
+        :meth:`statements` for transaction blocks. See ``docs/statements.md`` for the statements,
+        and :meth:`tenure.statements.Statements.execute` for the exceptions.
         """
         result = self.statements().execute(statement)
         if result.tag == "BEGIN":
@@ -139,5 +146,5 @@ class Admin(Bound):
         return result
 
     def statements(self) -> Statements:
-        """Returns an object that executes statements and keeps what ``SET`` has changed."""
+        """Returns a statement session, which keeps ``SET`` parameters and transaction blocks."""
         return Statements(self._node, self._node._open.statements())

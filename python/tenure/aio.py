@@ -1,10 +1,10 @@
-"""Nodes, sessions and grants for asyncio.
+"""The asyncio API. It mirrors the blocking API in :mod:`tenure`.
 
 ``async with tenure.aio.Node() as node: grant = await node.acquire("k")``
 
-Methods that may wait are awaitable. Those that never wait (``remaining``, ``lost.is_set()``,
-``gate.write()``) are plain. A cancelled acquisition leaves nothing held, even if the grant was
-already on its way. The same holds if the event loop is closed before the grant arrives.
+Methods that may block are coroutines. Those that never block, such as ``lost.is_set()`` and
+``gate.write()``, are ordinary methods. A cancelled acquisition leaves no lock held, even if the
+lock had already been granted. The same is true if the event loop closes before the grant arrives.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ __all__ = [
 
 
 class Session(LocksAndElections):
-    """A further session of a node. An async context manager that closes the session.
+    """An additional session on a node. An async context manager that closes the session.
 
     See :class:`tenure.Session`.
     """
@@ -102,16 +102,16 @@ class Session(LocksAndElections):
 
     @property
     def name(self) -> str:
-        """Name of the session, as ``holder()`` shows it."""
+        """Name of the session, as reported by ``holder()``."""
         return self._sync.name
 
     @property
     def id(self) -> int:
-        """Number of the session in the ledger. 0 while the session is opened again after a loss."""
+        """Session ID, or 0 while a lost session is being reopened."""
         return self._sync.id
 
     async def close(self) -> None:
-        """Releases the session's locks and ends the session."""
+        """Releases the session's locks and closes it."""
         await self._run(self._sync.close)
 
     async def __aenter__(self) -> Self:
@@ -123,10 +123,10 @@ class Session(LocksAndElections):
 
 @with_options(NODE_SETTINGS)
 class Node(LocksAndElections):
-    """A node of this process. An async context manager that closes the node.
+    """A Tenure node embedded in this process. An async context manager that closes the node.
 
-    ``async with Node(...)`` and ``await Node(...)`` open the node on another thread, because
-    that may take long. See :class:`tenure.Node`.
+    Open it with ``async with Node(...)`` or ``await Node(...)``. Opening can be slow, so it runs on
+    a worker thread. See :class:`tenure.Node`.
     """
 
     def __init__(
@@ -165,12 +165,12 @@ class Node(LocksAndElections):
 
     @property
     def node_id(self) -> str:
-        """Name of the node, as ``holder()`` shows it."""
+        """Name of the node, as reported by ``holder()``."""
         return self._sync.node_id
 
     @property
     def durable(self) -> bool:
-        """``True`` if the node keeps its locks in a data directory."""
+        """``True`` if the node persists its locks in a data directory."""
         return self._sync.durable
 
     @property
@@ -184,14 +184,14 @@ class Node(LocksAndElections):
         return self._opened is None or self._opened.closed
 
     async def wait_ready(self, *, timeout: Duration = 30.0) -> None:
-        """Waits until the node can be used. Only members and clients of a cluster have to wait.
+        """Waits until the node is ready for requests.
 
         See :meth:`tenure.Node.wait_ready`.
         """
         await to_thread(self._sync.wait_ready, timeout=timeout)
 
     def peers(self) -> list[Peer]:
-        """Returns the other processes of the cluster that take part in gossip.
+        """Returns the other processes that participate in gossip.
 
         See :meth:`tenure.Node.peers`.
         """
@@ -228,9 +228,10 @@ class Node(LocksAndElections):
     async def granter(
         self, key: Key, *, ttl: Duration = 10.0, timeout: Duration | None = None
     ) -> Granter:
-        """Makes this node the granter of offices: ``async with await node.granter("controller"):``.
+        """Becomes the lease granter: ``async with await node.granter("controller"):``.
 
-        Cancelling the call leaves nothing held in the end. See :meth:`tenure.Node.granter`.
+        If the call is cancelled and later acquires the lock, it releases it. See
+        :meth:`tenure.Node.granter`.
         """
         open_ = partial(self._sync.granter, key, ttl=ttl, timeout=timeout)
         return Granter(await open_in_thread(open_, lambda granter: granter.resign()))
@@ -240,10 +241,10 @@ class Node(LocksAndElections):
         return await self._run(self._sync.issued_leases, prefix)
 
     async def once(self, job: Key, tick: datetime | float) -> JobTick | None:
-        """Claims a tick of a job: of all callers in the cluster one gets it, the others ``None``.
+        """Claims a tick of a job. One caller in the cluster gets it; the others get ``None``.
 
-        If the call is cancelled, the next one on this loop for the same tick gets its answer. See
-        :meth:`tenure.Node.once`.
+        If the call is cancelled, the next call on this loop for the same tick receives its result.
+        See :meth:`tenure.Node.once`.
         """
         asked = (asyncio.get_running_loop(), job, tick)
         call = self._cancelled.pop(asked, None) or asyncio.ensure_future(
@@ -252,7 +253,7 @@ class Node(LocksAndElections):
         try:
             return await asyncio.shield(call)
         except asyncio.CancelledError:
-            # Marks an error as seen, in case nobody asks again.
+            # Retrieve the exception, so that asyncio does not log it if there is no retry.
             call.add_done_callback(lambda done: done.cancelled() or done.exception())
             self._cancelled[asked] = call
             if len(self._cancelled) > _CANCELLED_MAX:
@@ -267,7 +268,7 @@ class Node(LocksAndElections):
         return await self._run(self._sync.job_ticks, prefix)
 
     def watch_prefix(self, prefix: Key = b"") -> Watch:
-        """Watches the holders of all locks whose names start with ``prefix``.
+        """Watches the holders of all locks whose keys start with ``prefix``.
 
         See :meth:`tenure.Node.watch_prefix`.
         """
@@ -276,7 +277,7 @@ class Node(LocksAndElections):
     async def take_over(
         self, name: str, secret: bytes, *, ttl: Duration = DEFAULT_TTL, keep: bool = True
     ) -> Session:
-        """Opens a session that replaces another one, for example that of a crashed process.
+        """Opens a session that replaces an existing one, such as that of a crashed process.
 
         See :meth:`tenure.Node.take_over`.
         """
@@ -290,7 +291,7 @@ class Node(LocksAndElections):
         mode: GateMode | str | None = None,
         **options: Unpack[GateOptions],
     ) -> Gate:
-        """Opens a write gate. See :meth:`tenure.Node.gate`."""
+        """Creates a write gate. See :meth:`tenure.Node.gate`."""
         open_ = partial(self._sync.gate, name, mode, **options)
         return Gate(await open_in_thread(open_, lambda gate: gate.close()), self._waits)
 
@@ -319,9 +320,9 @@ class Node(LocksAndElections):
 
     @with_options(SHARD_OPTIONS)
     async def shards(self, host: object | None = None, **options: Unpack[ShardOptions]) -> Shards:
-        """Opens the shards of this node. See :meth:`tenure.Node.shards`.
+        """Opens the sharding service on this node. See :meth:`tenure.Node.shards`.
 
-        The methods of the host may be coroutine functions.
+        The host's methods may be coroutine functions.
         """
         called: Any = None if host is None else Host(host)
         open_ = partial(self._sync.shards, called, **options)
@@ -335,7 +336,7 @@ class Node(LocksAndElections):
         position: bytes | None = None,
         check: Callable[[tuple[CatalogStep, ...]], object] | None = None,
     ) -> Catalog:
-        """Makes this process a host of the cluster's catalog: ``async with node.catalog(...)``.
+        """Registers this process as a catalog host: ``async with node.catalog(...)``.
 
         ``apply`` and ``check`` may be coroutine functions. See :meth:`tenure.Node.catalog`.
         """
@@ -350,7 +351,7 @@ class Node(LocksAndElections):
         )
 
     async def status(self) -> NodeStatus:
-        """Returns the node's form, state, counts and gates, and the named weaker modes that are on.
+        """Returns the node's engine, state, counters, gates and unsafe options.
 
         See :meth:`tenure.Node.status`.
         """
@@ -359,18 +360,18 @@ class Node(LocksAndElections):
     async def ops(
         self, target: str, method: str = "GET", headers: Mapping[str, str] | None = None
     ) -> OpsResponse:
-        """Answers an HTTP request. See :meth:`tenure.Node.ops`."""
+        """Handles an operations request. See :meth:`tenure.Node.ops`."""
         return await to_thread(self._sync.ops, target, method, headers)
 
     def on_event(self, callback: Callable[[Event], object]) -> Callable[[], None]:
-        """Calls ``callback(event)`` on the running loop for every event from now on.
+        """Calls ``callback(event)`` on the running loop for each future event.
 
-        Returns a function that ends this.
+        Returns a function that unsubscribes.
         """
         return self._sync.on_event(on_loop(asyncio.get_running_loop(), callback))
 
     async def close(self, *, timeout: Duration = 5.0) -> None:
-        """Closes the node: its orchestrator first, then its gates and its sessions.
+        """Closes the node: first its orchestrator, then its gates and sessions.
 
         See :meth:`tenure.Node.close`.
         """
@@ -385,21 +386,21 @@ class Admin(Bound):
         self._node = node
 
     async def members(self) -> list[Member]:
-        """Returns the members of the cluster as this node knows them.
+        """Returns the cluster's members, as seen by this node.
 
         See :meth:`tenure.admin.Admin.members`.
         """
         return await self._node._run(self._node._sync.admin.members)
 
     async def transfer_leader(self, to: str | None = None) -> None:
-        """Hands the cluster's leadership to the member ``to`` and waits until that is done.
+        """Transfers Raft leadership to the member ``to``, and waits for completion.
 
         See :meth:`tenure.admin.Admin.transfer_leader`.
         """
         await self._node._run(self._node._sync.admin.transfer_leader, to)
 
     async def gate_leases(self) -> list[GateLease]:
-        """Returns the offices for which gates of any node campaign, sorted by name.
+        """Returns the leases for which gates on any node are campaigning, sorted by name.
 
         See :meth:`tenure.admin.Admin.gate_leases`.
         """
@@ -408,62 +409,57 @@ class Admin(Bound):
     async def switchover(
         self, gate: Key, to: str | None = None, *, timeout: Duration = 30.0
     ) -> Switchover:
-        """Has the holder of a gate's office hand it over, and waits until that is done.
+        """Transfers a gate's lease to another node, and waits for completion.
 
-        If the call is cancelled, the order stays. See :meth:`tenure.admin.Admin.switchover`.
+        Cancelling the call does not cancel the switchover. See
+        :meth:`tenure.admin.Admin.switchover`.
         """
         return await to_thread(self._node._sync.admin.switchover, gate, to, timeout=timeout)
 
     async def remove_member(self, name: str) -> None:
-        """Removes a member from the cluster for good. Its data directory is refused from then on.
+        """Removes a member from the cluster permanently. Its data directory can never rejoin.
 
         See :meth:`tenure.admin.Admin.remove_member`.
         """
         await self._node._run(self._node._sync.admin.remove_member, name)
 
     async def join_token_create(self, node_id: str, *, ttl: Duration = 3600.0) -> str:
-        """Creates a token that lets the node ``node_id`` join the cluster once, within ``ttl``.
+        """Creates a single-use token that lets the node ``node_id`` join within ``ttl``.
 
         See :meth:`tenure.admin.Admin.join_token_create`.
         """
         return await self._node._run(self._node._sync.admin.join_token_create, node_id, ttl=ttl)
 
     async def acl(self) -> str:
-        """Returns the rights and shares of the cluster's clients.
-
-        See :meth:`tenure.admin.Admin.acl`.
-        """
+        """Returns the ACL. See :meth:`tenure.admin.Admin.acl`."""
         return await self._node._run(self._node._sync.admin.acl)
 
     async def set_acl(self, text: str) -> None:
-        """Replaces the rights and shares of the cluster's clients.
-
-        See :meth:`tenure.admin.Admin.set_acl`.
-        """
+        """Replaces the ACL. See :meth:`tenure.admin.Admin.set_acl`."""
         await self._node._run(self._node._sync.admin.set_acl, text)
 
     async def client_usage(self) -> list[ClientUsage]:
-        """Returns the numbers of sessions and locks of each client, sorted by name.
+        """Returns the number of sessions and locks per client, sorted by name.
 
         See :meth:`tenure.admin.Admin.client_usage`.
         """
         return await self._node._run(self._node._sync.admin.client_usage)
 
     async def gossip_key(self, action: GossipKeyAction, key: int = 0) -> int:
-        """Changes the keys of gossip. See :meth:`tenure.admin.Admin.gossip_key`."""
+        """Manages the gossip keys. See :meth:`tenure.admin.Admin.gossip_key`."""
         return await self._node._run(self._node._sync.admin.gossip_key, action, key)
 
     async def execute(self, statement: str) -> StatementResult:
-        """Executes a statement for operators. See :meth:`tenure.admin.Admin.execute`."""
+        """Executes an administrative statement. See :meth:`tenure.admin.Admin.execute`."""
         return await to_thread(self._node._sync.admin.execute, statement)
 
     def statements(self) -> Statements:
-        """Returns an object that executes statements and keeps what ``SET`` has changed."""
+        """Returns a statement session, which keeps ``SET`` parameters and transaction blocks."""
         return Statements(self._node._sync.admin.statements())
 
 
 class Statements:
-    """Executes statements for operators. See :class:`tenure.statements.Statements`."""
+    """A statement session. See :class:`tenure.statements.Statements`."""
 
     def __init__(self, statements: _SyncStatements) -> None:
         self._sync = statements
@@ -475,9 +471,9 @@ class Statements:
 
 @with_options(NODE_SETTINGS)
 def connect(addresses: str | Iterable[str] | None = None, **options: Unpack[NodeOptions]) -> Node:
-    """Creates a client of a cluster, which is opened like a :class:`Node`.
+    """Creates a cluster client. Open it with ``async with`` or ``await``, like a :class:`Node`.
 
-    The arguments are those of :func:`tenure.connect`.
+    The arguments are the same as for :func:`tenure.connect`.
     """
     options["connect"] = members(addresses)
     return Node(**options)

@@ -1,6 +1,6 @@
-"""Definitions of a database that all its nodes share, such as collections and indexes.
+"""Replicated schema catalog for objects such as collections and indexes.
 
-They change all or nothing, and no transaction works by a definition that is two versions old::
+Changes are atomic, and no transaction uses a definition that is two versions old::
 
     with node.catalog(position=store.position, kinds=["collection"], apply=store.apply) as catalog:
         with catalog.change() as change:
@@ -8,7 +8,7 @@ They change all or nothing, and no transaction works by a definition that is two
         with catalog.lease() as lease:
             write(lease["collection", "orders"].payload)
 
-``docs/catalog.md`` is the guide.
+See ``docs/catalog.md`` for a guide.
 """
 
 from __future__ import annotations
@@ -46,67 +46,64 @@ class CatalogEffect:
 
     action: Literal["create", "alter", "drop"]
     id: int
-    """Number of the object, never used again."""
+    """Object ID. IDs are never reused."""
     kind: str
     name: str
-    """Name of the object, after the effect."""
+    """Name of the object after the effect."""
     former_name: str | None
-    """Name before the effect. ``None`` unless it has changed."""
+    """Previous name if the object was renamed, otherwise ``None``."""
     parent: int
-    """Number of the parent of a created object. 0 for none, and for other effects."""
+    """Parent ID of a created object. 0 if it has no parent, and for other actions."""
     version: int
-    """Version of the object, from 1. 0 for a dropped one."""
+    """Version of the object, starting at 1. 0 for a dropped object."""
     payload: bytes | None
-    """Definition of the object. ``None`` if it has not changed, and for a dropped one."""
+    """Definition of the object. ``None`` if it is unchanged or the object was dropped."""
 
 
 @dataclasses.dataclass(frozen=True)
 class CatalogBatch:
-    """Effects that a host applies together, in one transaction with ``position``."""
+    """Effects that a host must persist in one transaction, together with ``position``."""
 
     position: bytes
     """Position of the host after the batch, 24 bytes."""
     reset: bool
-    """``True`` if the batch creates all objects that there are.
-
-    The host drops what it has before.
-    """
+    """``True`` if the batch is a full snapshot. The host must first drop all existing objects."""
     effects: tuple[CatalogEffect, ...]
     """The effects in order. Parents are created before their children, and dropped after them."""
 
 
 @dataclasses.dataclass(frozen=True)
 class CatalogStep:
-    """Step of a change, as the host's ``check`` gets it."""
+    """One step of a change, as passed to the host's ``check`` callback."""
 
     action: Literal["create", "alter", "rename", "drop"]
     kind: str
     name: str
     payload: bytes | None = None
-    """Definition that the object gets. ``None`` if the step gives it none."""
+    """New definition of the object, or ``None`` if the step does not set one."""
     parent: str | None = None
     """Name of the parent under which the object is created."""
     new_name: str | None = None
-    """Name that the object gets. ``None`` unless it is renamed."""
+    """New name for a rename, otherwise ``None``."""
 
 
 @dataclasses.dataclass(frozen=True)
 class CommittedChange:
-    """A change that has happened."""
+    """A committed catalog change."""
 
     position: bytes
     """Position of a host that has applied the change."""
     converged: bool
-    """``True`` once all hosts have applied it, and no transaction uses a version before it."""
+    """``True`` if all hosts have applied the change and no transaction uses an older version."""
     pending_hosts: tuple[str, ...]
-    """Names of the hosts for which it has not settled."""
+    """Names of the hosts on which the change has not converged."""
 
 
 class ChangeSteps(Bound):
     """Steps of a change, for programs with threads and for asyncio."""
 
     result: CommittedChange | None = None
-    """Result of the commit. ``None`` before it."""
+    """Result of the commit, or ``None`` until the change is committed."""
 
     def __init__(
         self,
@@ -128,10 +125,11 @@ class ChangeSteps(Bound):
         on: str | tuple[str, str] | None = None,
         if_not_exists: bool = False,
     ) -> None:
-        """Creates an object, with a definition of at most 64 KiB.
+        """Creates an object with a definition of up to 64 KiB.
 
-        ``on`` is the name of the object under which it is created, or that object's kind and name.
-        Both are one *family* then: a new index is a new version of its collection.
+        ``on`` identifies the parent, by name or as ``(kind, name)``. A parent and its children form
+        a *family* that is versioned together: adding an index creates a new version of its
+        collection.
         """
         data = _bytes(payload)
         parent = ("", on) if isinstance(on, str) else on
@@ -148,9 +146,9 @@ class ChangeSteps(Bound):
         version: int | None = None,
         if_exists: bool = False,
     ) -> None:
-        """Gives an object another definition.
+        """Replaces an object's definition.
 
-        With ``version`` the commit raises ``ConflictError`` if the object has another version.
+        With ``version``, the commit raises ``ConflictError`` if the object's version differs.
         """
         data = _bytes(payload)
         self._core.alter(kind, name, data, version, if_exists)
@@ -165,7 +163,7 @@ class ChangeSteps(Bound):
         version: int | None = None,
         if_exists: bool = False,
     ) -> None:
-        """Gives an object another name. ``version`` is as in :meth:`alter`."""
+        """Renames an object. ``version`` works as in :meth:`alter`."""
         self._core.rename(kind, name, new_name, version, if_exists)
         self._steps.append(CatalogStep("rename", kind, name, new_name=new_name))
 
@@ -178,7 +176,8 @@ class ChangeSteps(Bound):
         self._steps.append(CatalogStep("drop", kind, name))
 
     def _commit(self) -> CommittedChange:
-        # The host may object to what the first attempt has done.
+        # Skip validation on a retry: the first attempt may have committed, and the host would then
+        # reject the change as conflicting with itself.
         check = self._check
         if check is not None and not self._core.may_have_happened():
             check(tuple(self._steps))
@@ -192,23 +191,25 @@ def _bytes(payload: str | bytes) -> bytes:
 
 
 class CatalogChange(ChangeSteps):
-    """Steps that happen together or not at all: ``with catalog.change() as change:``.
+    """An atomic catalog change: ``with catalog.change() as change:``.
 
-    The end of the block commits them. An exception in the block rolls them back.
+    Leaving the block commits the change. An exception in the block rolls it back.
     """
 
     def commit(self) -> CommittedChange:
-        """Commits the steps, and waits until they have settled, at most the ``wait`` of the change.
+        """Commits the change, and waits up to the change's ``wait`` for it to converge.
 
-        Before that, it waits for earlier changes of the same objects. Returns once the change has
-        happened, settled or not.
+        It first waits for earlier changes to the same objects. A normal return means that the
+        change is committed, whether or not it has converged.
 
-        After ``UnavailableError`` the change may have happened: call this again, which has no
-        second effect. It may have happened too after ``ClosedError`` and ``PoisonedError``, which
-        end the node. After any other exception nothing has happened: ``ExistsError``,
-        ``NotFoundError``, ``ConflictError``, ``UnsafeError`` with the children of a dropped object,
-        ``NotConvergedError`` with the hosts that an earlier change waits for, ``UnsupportedError``
-        with a host that does not know a kind, and exceptions of the host's ``check``.
+        After ``UnavailableError`` the outcome is unknown; call ``commit`` again, which is
+        idempotent. The outcome is also unknown after ``ClosedError`` and ``PoisonedError``, which
+        leave the node unusable.
+
+        Any other exception means that nothing was changed: ``ExistsError``, ``NotFoundError``,
+        ``ConflictError``, ``UnsafeError`` (a dropped object has children), ``NotConvergedError``
+        (an earlier change is still waiting for hosts), ``UnsupportedError`` (a host does not
+        support a kind), or an exception from the host's ``check``.
         """
         return self._commit()
 
@@ -221,7 +222,7 @@ class CatalogChange(ChangeSteps):
 
 
 class ApplyRunner(CallRunner):
-    """Thread that calls ``apply`` of one host."""
+    """Thread that calls a host's ``apply`` callback."""
 
     def __init__(self, apply: Callable[[CatalogBatch], object]) -> None:
         self._apply = apply
@@ -241,7 +242,7 @@ class ApplyRunner(CallRunner):
 
 
 class CheckRunner(CallRunner):
-    """Threads that call ``check`` of one host, for changes that others have begun."""
+    """Thread pool that calls a host's ``check`` callback for changes submitted elsewhere."""
 
     def __init__(self, check: Callable[[tuple[CatalogStep, ...]], object]) -> None:
         self._check = check
@@ -254,7 +255,7 @@ class CheckRunner(CallRunner):
         except Error as error:
             self.plug.failed(number, error.code or InvalidArgumentError.code, str(error))
         except BaseException as error:
-            # Even a sys.exit() in the host must not end this thread, which serves other calls too.
+            # This thread serves other calls too, so it must survive even sys.exit().
             self.plug.failed(number, InvalidArgumentError.code, str(error) or repr(error))
         else:
             self.plug.done(number)
@@ -263,7 +264,7 @@ class CheckRunner(CallRunner):
 class Catalog(Bound):
     """Catalog of a node, made by ``node.catalog()``. A context manager that closes it.
 
-    Any thread may use it.
+    It is thread-safe.
     """
 
     def __init__(
@@ -281,28 +282,28 @@ class Catalog(Bound):
 
     @property
     def position(self) -> bytes | None:
-        """Position of this host. ``None`` before it has applied anything."""
+        """Position of this host, or ``None`` if it has not applied anything yet."""
         return self._core.position
 
     def change(self, wait: Duration = 10.0) -> CatalogChange:
-        """Begins a change: ``with catalog.change() as change: change.create(...)``.
+        """Starts a change: ``with catalog.change() as change: change.create(...)``.
 
-        ``wait`` is how long the commit waits for other hosts and their transactions.
+        ``wait`` limits how long the commit waits for other hosts and their transactions.
         """
         return CatalogChange(self._core.change(), self._check, wait)
 
     def lease(self) -> CatalogLease:
-        """Opens the lease of a transaction: ``with catalog.lease() as lease:``.
+        """Acquires a catalog lease for one transaction: ``with catalog.lease() as lease:``.
 
-        It sends nothing, and waits only while this host is behind, such as after its start. Raises
-        ``UnavailableError`` if it still is after the setting ``request_timeout``.
+        It sends no request, and blocks only while this host is catching up, for example at startup.
+        Raises ``UnavailableError`` if the host is still behind after ``request_timeout``.
         """
         return self._core.lease()
 
     def close(self, *, timeout: Duration = 5.0) -> None:
-        """Closes the catalog: nobody waits for its leases any more, which fail when they finish.
+        """Closes the catalog. Its open leases no longer delay changes, and fail when finished.
 
-        Waits for a call of the host at most ``timeout``.
+        Waits up to ``timeout`` for a running host callback.
         """
         self._core.close(timeout)
         mark_closed(self._node, self)
@@ -323,7 +324,7 @@ def make(
     apply: Callable[[CatalogBatch], object],
     check: Callable[[tuple[CatalogStep, ...]], object] | None,
 ) -> Catalog:
-    """Opens the catalog of a node, for ``Node.catalog``."""
+    """Implements ``Node.catalog``."""
     if isinstance(kinds, str):
         raise TypeError("kinds: expected several kinds, not one")
     batches = ApplyRunner(apply)

@@ -1,11 +1,10 @@
-"""Test suite for lock services. A host can run it against its own service.
+"""Conformance test suite for lock services.
 
-``python -m tenure.conformance module:factory`` runs the suite. ``factory(node_id)`` returns a
-:class:`tenure.plug.LockService` that knows its node by this name. All services that it returns must
-share one set of locks. Tenure's own tests run the same suite against nodes in memory, durable
-nodes and members of a cluster.
+Run it with ``python -m tenure.conformance module:factory``. ``factory(node_id)`` must return a
+:class:`tenure.plug.LockService` for the node with that ID, and all returned services must share one
+set of locks. Tenure runs the same suite against its in-memory, durable and clustered nodes.
 
-The exit status is 0 if everything holds that the service claims, 1 otherwise.
+The exit status is 0 if the service passes every check that applies to it, and 1 otherwise.
 """
 
 from __future__ import annotations
@@ -53,27 +52,27 @@ class Parties:
         default_factory=lambda: Capabilities(fencing=True, renew=True, linearizable_reads=True)
     )
     ttl: float = 1.0
-    """Ttl of grants that are meant to expire, in seconds. Not below the service's shortest ttl."""
+    """TTL of grants that are meant to expire, in seconds. At least the service's minimum TTL."""
 
     @property
     def all(self) -> tuple[Node | Session, ...]:
-        """The three competitors."""
+        """The three contenders."""
         return (self.a, self.b, self.c)
 
     def name(self, party: Node | Session) -> str:
-        """Returns the name under which others see a competitor as a holder."""
+        """Returns the name that ``holder()`` reports for a contender."""
         return party.name if isinstance(party, Session) else party._node.node_id
 
 
 @dataclass(frozen=True)
 class Behaviour:
-    """Behaviour that the suite checks."""
+    """A behaviour that the suite checks."""
 
     name: str
     needs: tuple[str, ...]
-    """Capabilities that the service must have for this behaviour."""
+    """Capabilities that the behaviour requires."""
     check: Callable[[Parties, str], None]
-    """Check of the behaviour. It is called with an unused key and raises :class:`Failure`."""
+    """The check. It is called with an unused key and raises :class:`Failure` if it fails."""
 
 
 BEHAVIOURS: list[Behaviour] = []
@@ -135,7 +134,7 @@ def a_held_lock_is_refused(p: Parties, key: str) -> None:
 
 @_behaviour()
 def keys_are_independent(p: Parties, key: str) -> None:
-    """Keys are independent, also long keys and keys that are not text."""
+    """Keys are independent, including long and binary keys."""
     names: list[Key] = [key, f"{key}/2", (key.encode() + b"\x00\xff\xfe").ljust(1024, b"\x80")]
     grants = [p.a.acquire(name, timeout=PATIENCE) for name in names]
     for name in names:
@@ -202,7 +201,7 @@ def holder_is_never_old(p: Parties, key: str) -> None:
 
 @_behaviour("fencing")
 def tokens_increase(p: Parties, key: str) -> None:
-    """Tokens strictly increase, whoever gets the lock and however the last grant ended."""
+    """Tokens strictly increase across holders, releases and expirations."""
     last = 0
     for party in p.all * 5:
         with party.lock(key, timeout=PATIENCE) as grant:
@@ -220,8 +219,8 @@ def tokens_increase(p: Parties, key: str) -> None:
 def a_grant_runs_out(p: Parties, key: str) -> None:
     """A grant expires, but not before its ttl.
 
-    The former holder does not believe that it holds the lock when another session has it. Its
-    release has no effect then.
+    The old holder sees the loss before another session acquires the lock, and its late release has
+    no effect.
     """
     before = time.monotonic()
     grant = p.a.acquire(key, ttl=p.ttl, timeout=PATIENCE, renew="manual")
@@ -413,9 +412,9 @@ def a_gate_holds_office(p: Parties, key: str) -> None:
 
 
 def applicable(behaviour: Behaviour, parties: Parties) -> str:
-    """Returns the reason why a behaviour is not required of this service, or an empty text.
+    """Returns the reason to skip a behaviour, or an empty string if it applies.
 
-    The reason is a capability that the behaviour needs and the service does not claim.
+    A behaviour is skipped if it requires a capability that the service does not claim.
     """
     missing = [need for need in behaviour.needs if not getattr(parties.capabilities, need)]
     return f"needs {', '.join(missing)}" if missing else ""
@@ -430,7 +429,7 @@ def run(parties: Parties, behaviour: Behaviour) -> None:
 def plugged(
     factory: Callable[[str], LockService], **settings: Unpack[NodeOptions]
 ) -> Iterator[Parties]:
-    """Opens three nodes over services of one factory."""
+    """Opens three nodes, each with its own service from ``factory``."""
     suffix = secrets.token_hex(4)
     services = [factory(f"{name}-{suffix}") for name in ("a", "b", "c")]
     caps: Capabilities = getattr(services[0], "capabilities", None) or Capabilities()

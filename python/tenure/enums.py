@@ -125,7 +125,7 @@ class DenialReason(_StrEnum):
     - ``FORKED``: the gate belongs to the parent process.
     - ``CLOSED``: the gate was closed.
     - ``AWAY``: another group owns the shard.
-    - ``FROZEN``: the shard is being handed over.
+    - ``FROZEN``: writes to the shard are paused for a cutover.
     - ``UNKNOWN_SHARD``: the shard does not exist.
     """
 

@@ -16,33 +16,33 @@ from tenure.enums import DenialReason, LossReason
 
 
 class Error(Exception):
-    """Base class of all exceptions of Tenure.
+    """Base class of all Tenure exceptions.
 
-    The class attributes describe the kind of failure. The instance attributes describe this one.
+    Class attributes describe the kind of failure, and instance attributes the occurrence.
     """
 
-    #: Number of the status, as in C. 0 for this base class.
+    #: Status code, as in the C API. 0 for this base class.
     code: ClassVar[int] = 0
-    #: Name of the status, as in C without ``TENURE_``.
+    #: Name of the status, as in the C API but without the prefix.
     status: ClassVar[str] = ""
     #: True if the same call, with the same arguments, may succeed later.
     retriable: ClassVar[bool] = False
     #: True if the operation may have taken effect although it did not report success.
     maybe_applied: ClassVar[bool] = False
-    #: True if the object cannot be used any more.
+    #: True if the object can no longer be used.
     fatal: ClassVar[bool] = False
 
-    #: One sentence that names the argument, file, limit or key concerned.
+    #: Description that names the relevant argument, file, limit or key.
     message: str
     #: ``errno`` of the failed system call, or 0.
     os_errno: int
-    #: Fencing token or epoch concerned, or 0.
+    #: The relevant fencing token or epoch, or 0.
     token: int
     #: Key of the lock, for a lock that was lost, is not held or timed out. Otherwise ``None``.
     key: str | bytes | None
     #: Why a write was rejected (``DeniedError``) or a lock was lost. Otherwise ``None``.
     reason: DenialReason | LossReason | None
-    #: Seconds until the same call can succeed, if known (``TooEarlyError``). Else 0.
+    #: Seconds until the same call can succeed, if known (``TooEarlyError``). Otherwise 0.
     retry_after: float
 
     def __init__(
@@ -85,7 +85,7 @@ class GateError(Error):
 
 
 class ContentionError(Error):
-    """Another holder or operation is in the way. A retry may succeed."""
+    """The request conflicts with another holder or operation. A retry may succeed."""
 
 
 class StateError(Error):

@@ -1,7 +1,4 @@
-"""Fences at the resource that is written.
-
-They refuse a write under an epoch lower than one seen before.
-"""
+"""Resource-side fencing: rejects writes whose epoch is lower than the highest seen."""
 
 from __future__ import annotations
 
@@ -18,20 +15,20 @@ __all__ = ["EpochAdmission", "EpochFence", "EpochPass", "admit_epoch", "read_epo
 
 
 class EpochAdmission(NamedTuple):
-    """Admission of a write."""
+    """Result of :func:`admit_epoch`."""
 
     record: bytes
     """Record to store in the same transaction as the write."""
     raised: bool
-    """``True`` if the record has to be stored, because its epoch is higher than the stored one."""
+    """``True`` if the epoch increased, in which case ``record`` must be stored."""
 
 
 def admit_epoch(stored: bytes | None, epoch: int) -> EpochAdmission:
-    """Checks whether a write under ``epoch`` may be done, for a resource with transactions.
+    """Checks whether a transactional resource may accept a write in ``epoch``.
 
-    ``stored`` is the resource's stored record, ``None`` or ``b""`` if none was ever stored. Read
-    it in the write's own transaction. Raises ``FencedError`` with the higher epoch as ``token``
-    if the write must not be done, ``DataCorruptError`` if ``stored`` is not a valid record.
+    ``stored`` is the resource's epoch record, or ``None`` or ``b""`` if it has never had one. Read
+    it in the same transaction as the write. Raises ``FencedError``, with the higher epoch as
+    ``token``, if the write must be rejected, and ``DataCorruptError`` if ``stored`` is invalid.
     """
     return EpochAdmission(*_core.admit_epoch(stored or b"", epoch))
 
@@ -44,10 +41,11 @@ def read_epoch(stored: bytes | None) -> int:
 class EpochFence(Bound):
     """File with the highest epochs of resources that have no transactions.
 
-    A context manager that closes the file. One process at a time can have the file open; any
-    thread may use it. Raises ``DataLostError`` if there is no file. It is never created here,
-    because a new file knows no epoch and would admit writes under old ones. :meth:`create`
-    creates it.
+    It is a thread-safe context manager that closes the file. Only one process at a time can open
+    the file.
+
+    Raises ``DataLostError`` if the file does not exist. It is never created implicitly, because an
+    empty file would admit writes from old epochs; use :meth:`create`.
     """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
@@ -55,28 +53,30 @@ class EpochFence(Bound):
 
     @staticmethod
     def create(path: str | os.PathLike[str]) -> None:
-        """Creates the file of a fence. Do this once, when the resource itself is created.
+        """Creates the fence file. Call it once, when the resource itself is created.
 
         Raises ``MisuseError`` if the file exists.
         """
         _core.EpochFence.create(os.fspath(path))
 
     def enter(self, epoch: int, resource: str = "", *, timeout: Duration = 10.0) -> EpochPass:
-        """Lets a write begin, which ends with the block: ``with fence.enter(epoch):``.
+        """Admits a write for the duration of the block: ``with fence.enter(epoch):``.
 
-        Raises ``FencedError`` with the higher epoch as ``token`` if the write must not be done.
-        A new epoch is stored durably before this returns. The first write under it waits at most
-        ``timeout`` for writes under lower epochs. Then it raises ``OperationTimeout``; no new write
-        under a lower epoch can begin, so try again.
+        Raises ``FencedError``, with the higher epoch as ``token``, if the write must be rejected. A
+        new epoch is persisted before the call returns.
+
+        The first write in a new epoch waits up to ``timeout`` for writes from lower epochs to
+        finish, then raises ``OperationTimeout``. Retry in that case: no new write from a lower
+        epoch can start.
         """
         return self._core.enter(epoch, resource, timeout)
 
     def highest(self, resource: str = "") -> int:
-        """Returns the highest epoch that was admitted. 0 if there was none."""
+        """Returns the highest admitted epoch, or 0 if there is none."""
         return self._core.highest(resource)
 
     def close(self) -> None:
-        """Closes the file. Another process can open it once all writes under way have ended."""
+        """Closes the file. Another process can open it once all writes in flight have finished."""
         self._core.close()
 
     def __enter__(self) -> Self:

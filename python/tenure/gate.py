@@ -1,4 +1,4 @@
-"""Write gate: tells whether this process may acknowledge a write now."""
+"""Write gate: decides whether this process may acknowledge a write."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ __all__ = ["Gate", "Permit", "Verdict"]
 class Gate(Bound):
     """Write gate. A context manager that closes the gate for good.
 
-    The gate denies writes until it gets a lease, by :meth:`heartbeat` or :meth:`hold`. Any
-    thread may use it. :meth:`write` and :meth:`check` never wait.
+    The gate rejects writes until it obtains a lease through :meth:`heartbeat` or :meth:`hold`. It
+    is thread-safe. :meth:`write` and :meth:`check` never block.
     """
 
     def __init__(self, node: BaseNode, core: _core.Gate) -> None:
@@ -35,10 +35,10 @@ class Gate(Bound):
 
     @property
     def mode(self) -> GateMode:
-        """Effect of a closed gate on writes. It may be changed while the gate is in use.
+        """How a closed gate treats writes. It can be changed while the gate is in use.
 
-        ``block-write`` refuses them. ``log-only`` and ``disabled`` are named weaker modes that
-        let them pass.
+        ``block-write`` rejects them. ``log-only`` and ``disabled`` are unsafe options that admit
+        them.
         """
         return GateMode(self._core.mode)
 
@@ -47,16 +47,16 @@ class Gate(Bound):
         self._core.set_mode(mode)
 
     def write(self, write_class: WriteClass | str = WriteClass.CLIENT) -> Permit:
-        """Lets a write in: ``with gate.write() as permit:``.
+        """Admits a write and returns its permit: ``with gate.write() as permit:``.
 
-        Acknowledge it after the block, never inside.
+        Store ``permit.epoch`` with the write. Acknowledge the write after the block, never inside
+        it.
 
-        Store ``permit.epoch`` with the write. The call raises ``DeniedError`` if the gate is
-        closed; its ``reason`` says why. It raises ``ClosedError``, ``ForkedError`` or
-        ``PoisonedError`` if the gate cannot open again.
+        Raises ``DeniedError``, with a ``reason``, if the gate is closed. Raises ``ClosedError``,
+        ``ForkedError`` or ``PoisonedError`` if it can never reopen.
 
-        The end of the block raises ``UncertainError`` if the lease was not provably valid until
-        then. The write may have taken effect but must not be acknowledged.
+        Leaving the block raises ``UncertainError`` unless the lease was provably valid throughout.
+        The write may then have taken effect, but must not be acknowledged.
         """
         return self._core.enter(write_class)
 
@@ -65,101 +65,102 @@ class Gate(Bound):
         return self._core.enter(write_class)
 
     def check(self) -> bool:
-        """Returns whether a write would be let in now.
+        """Returns whether a write would be admitted now.
 
-        No permit is counted, so a drain does not wait for what follows.
+        It takes no permit, so a drain does not wait for the caller.
         """
         return self._core.is_open()
 
     def require(self) -> int:
-        """Returns the epoch under which a write would be let in now.
+        """Returns the epoch under which a write would be admitted now.
 
-        Raises the exceptions of :meth:`write` if the gate is closed. No permit is counted, so a
-        drain does not wait for what follows.
+        Raises the same exceptions as :meth:`write` if the gate is closed. It takes no permit, so a
+        drain does not wait for the caller.
         """
         return self._core.check()
 
     def check_epoch(self, epoch: int) -> None:
-        """Raises ``FencedError`` if this gate has seen a higher epoch than ``epoch``.
+        """Raises ``FencedError`` if this gate has seen an epoch higher than ``epoch``.
 
-        Meant for receivers of records that another node has written.
+        Use it to validate records received from another node.
         """
         self._core.check_epoch(epoch)
 
     def heartbeat(self, epoch: int, *, ttl: Duration, nonce: int | None = None) -> HeartbeatReply:
-        """Takes a controller's heartbeat, which grants or renews the lease in ``epoch``.
+        """Applies a controller's heartbeat, which grants or renews the lease in ``epoch``.
 
-        The lease lasts until ``ttl`` after ``nonce`` was issued. A heartbeat without a nonce
-        counts only under the named weaker mode ``trust_receipt``. If a valid heartbeat does not
-        renew the lease, the reply has the reason.
+        The lease expires ``ttl`` after ``nonce`` was issued. A heartbeat without a nonce is
+        accepted only with the unsafe option ``trust_receipt``. If a valid heartbeat does not renew
+        the lease, the reply gives the reason.
 
-        Raises ``FencedError`` if a higher epoch was seen, ``InvalidArgumentError`` for the ttl
-        or for a step of the epoch that is too large.
+        Raises ``FencedError`` if the gate has seen a higher epoch, and ``InvalidArgumentError`` if
+        ``ttl`` is out of range or the epoch jumps too far ahead.
         """
         return HeartbeatReply(*self._core.heartbeat(epoch, ttl, nonce))
 
     def next_nonce(self) -> int:
-        """Returns a nonce for the next heartbeat. Its lease will count from this call."""
+        """Returns a nonce for the next heartbeat, whose TTL is measured from this call."""
         return self._core.next_nonce()
 
     def ping_watchdog(self) -> None:
-        """Reports that the host is alive, for the setting ``watchdog_timeout_ms``.
+        """Reports that the application is alive, for the ``watchdog_timeout_ms`` setting.
 
-        Call it from code that stops when the host hangs, such as its main loop.
+        Call it from code that stops running if the application hangs, such as its main loop.
         """
         self._core.ping_watchdog()
 
     def observe(self, epoch: int, holder: str) -> None:
-        """Tells the gate that the node ``holder`` holds the office in ``epoch``.
+        """Notifies the gate that the node ``holder`` holds the lease in ``epoch``.
 
-        A higher epoch that belongs to another node closes the gate at once.
+        A higher epoch held by another node closes the gate immediately.
         """
         self._core.observe(epoch, holder)
 
     def reset(self) -> None:
-        """Drops the lease and gives the office back, for a server that becomes a replica.
+        """Drops and releases the lease, for a server that is becoming a replica.
 
-        The office is free once no write is in flight. The epochs seen so far stay known.
+        The lease becomes available once no writes are in flight. The gate remembers the epochs it
+        has seen.
         """
         self._core.reset()
 
     def hold(self, key: Key, *, ttl: Duration | None = None, metadata: Key = b"") -> None:
-        """Campaigns for the office ``key``: a lock of the node's own session.
+        """Campaigns for the lease ``key``, a lock in the node's own session.
 
-        The gate is open while the node holds that lock. Its epoch is the lock's token. Returns
-        at once; an event reports the opening, and :meth:`wait` blocks until then.
+        The gate is open while the node holds that lock, and its epoch is the lock's token. The call
+        returns immediately. An event reports when the gate opens, and :meth:`wait` blocks until
+        then.
 
-        ``ttl`` must not exceed the session's TTL. The default is 10 s, or the session's TTL if
-        that is shorter.
+        ``ttl`` must not exceed the session's TTL. The default is 10 s, or the session's TTL if that
+        is shorter.
 
-        ``metadata`` (at most 1024 bytes) is shown by :meth:`leader` on the other nodes while
-        this node holds the office, for example the service's address.
+        ``metadata``, up to 1024 bytes, is reported by :meth:`leader` on other nodes while this node
+        holds the lease. A typical value is the service's address.
         """
         self._core.hold(key, ttl, metadata)
 
     def leader(self) -> Leader | None:
-        """Returns the holder of the office of :meth:`hold`: this node or another.
+        """Returns the holder of the lease passed to :meth:`hold`, which may be this node.
 
-        The ``value`` of the result is the metadata that the holder gave to :meth:`hold`. The
-        answer is this node's view, which may be old: use it for redirects, not for decisions.
-        ``None`` while the office is free or its holder is not known, and over a lock service.
+        Its ``value`` is the holder's ``metadata``. The result is this node's local view and may be
+        stale: use it for redirects, never for safety decisions. Returns ``None`` if the lease is
+        free, the holder is unknown, or the node uses a lock service.
         """
         fields = self._core.leader()
         return None if fields is None else Leader(*fields)
 
     def drain(self, *, timeout: Duration = 10.0) -> None:
-        """Refuses new writes and waits until no write is in flight.
+        """Rejects new writes and waits until no writes are in flight.
 
-        Raises ``OperationTimeout`` if writes are still in flight after ``timeout``. The gate then
-        goes on draining: call ``drain`` again or :meth:`cancel_drain`. The same holds after
-        Ctrl-C.
+        Raises ``OperationTimeout`` if writes are still in flight after ``timeout``. After a timeout
+        or Ctrl-C the gate keeps draining: call ``drain`` again, or :meth:`cancel_drain`.
         """
         self._core.drain(timeout)
 
     def cancel_drain(self) -> None:
-        """Cancels a drain that has timed out. Writes are let in again while the lease holds.
+        """Cancels a drain that timed out. The gate admits writes again if its lease is valid.
 
-        Raises ``MisuseError`` if no drain is under way.
+        Raises ``MisuseError`` if no drain is in progress.
         """
         self._core.cancel_drain()
 
@@ -171,43 +172,40 @@ class Gate(Bound):
         return self._core.wait(timeout)
 
     def grace(self, *, timeout: Duration = 10.0) -> None:
-        """Waits until every write that is in flight now has ended, while new writes are let in.
+        """Waits for the writes that are currently in flight, while still admitting new ones.
 
-        Call it after a change that new writes take notice of, such as a key range that is closed
-        to them: then no write that overlooked the change is left. Writes of the classes
-        ``replication`` and ``bootstrap`` are not waited for.
+        Call it after a change that new writes observe, such as blocking a key range. When it
+        returns, no write that missed the change is still running. It does not wait for
+        ``replication`` or ``bootstrap`` writes.
 
-        Raises ``OperationTimeout`` if such a write is still in flight after ``timeout``, and
-        ``UnsafeError`` in the modes ``disabled`` and ``log-only``, which do not count their writes.
+        Raises ``OperationTimeout`` if an earlier write is still in flight after ``timeout``, and
+        ``UnsafeError`` in the ``disabled`` and ``log-only`` modes, which do not track writes.
         """
         self._core.grace(timeout)
 
     def resign(self, *, timeout: Duration = 10.0) -> None:
-        """Drains the gate, then gives the office of :meth:`hold` back.
+        """Drains the gate, then releases the lease acquired by :meth:`hold`.
 
-        Raises ``OperationTimeout`` if writes are still in flight after ``timeout``. The office is
-        kept then.
+        Raises ``OperationTimeout``, and keeps the lease, if writes are still in flight after
+        ``timeout``.
         """
         self._core.resign(timeout)
 
     def resign_to(self, node: str, *, timeout: Duration = 10.0) -> None:
-        """Resigns like :meth:`resign`, but hands the office to ``node``.
+        """Like :meth:`resign`, but transfers the lease to ``node``.
 
-        The node must campaign for the same office. Raises ``UnavailableError`` if no candidate
-        has that name; nothing was drained then. It raises the same if that candidate has left
-        during the drain; the office was given back then.
+        ``node`` must be campaigning for the same lease. Otherwise the call raises
+        ``UnavailableError`` without draining. If the candidate withdraws during the drain, the call
+        releases the lease and raises the same exception.
         """
         self._core.resign_to(node, timeout)
 
     def status(self) -> GateStatus:
-        """Returns the gate's status.
-
-        It has the phase, epoch, time left, reason, counts of refusals and named weaker modes.
-        """
+        """Returns the gate's status: phase, epoch, remaining time, counters and unsafe options."""
         return _gate_status(json.loads(self._core.status()))
 
     def close(self) -> None:
-        """Closes the gate for good. A new gate may use its name."""
+        """Closes the gate permanently. Its name can then be reused."""
         self._core.close()
         mark_closed(self._node, self)
 

@@ -1,4 +1,4 @@
-"""Granter: a controller that gives offices to other nodes and extends their leases."""
+"""Granter: a controller that issues leases to other nodes and renews them."""
 
 from __future__ import annotations
 
@@ -14,48 +14,45 @@ __all__ = ["Granter", "IssuedLease", "LeaseGrant"]
 
 
 class LeaseGrant(NamedTuple):
-    """Lease to send to the holder of an office.
+    """A lease grant to send to its holder.
 
     The holder passes it to ``gate.heartbeat(lease.epoch, ttl=lease.ttl, nonce=lease.nonce)``.
     """
 
     epoch: int
-    """Epoch of the office."""
+    """Epoch of the lease."""
     ttl: float
-    """Seconds for which the holder may act, counted from when it made the nonce."""
+    """TTL in seconds, measured from when the holder created the nonce."""
     nonce: int | None
-    """Nonce of the holder."""
+    """The holder's nonce."""
     holder: str
-    """Name of the holder, to which the lease is to be sent."""
+    """Name of the node to send the grant to."""
     reserved: float
-    """Seconds from now for which the office cannot be given to another holder.
-
-    This is the ttl and a margin for the clocks.
-    """
+    """Seconds from now during which the lease cannot be reassigned: the TTL plus a clock margin."""
 
 
 class IssuedLease(NamedTuple):
-    """Record of an office in the granter's ledger."""
+    """The ledger's record of a lease issued by a granter."""
 
     key: bytes
     """Key of the lease."""
     epoch: int
-    """Epoch of the office."""
+    """Epoch of the lease."""
     holder: str
     """Name of the holder."""
     remaining: float
-    """Most seconds for which the holder may still act."""
+    """Upper bound on how long the holder may still use the lease, in seconds."""
     acknowledged: bool
     """``True`` once the holder has confirmed that it stepped down."""
     term: int
-    """Term of the granter that gave the office: the token of the granter's lock."""
+    """Term of the granter that issued the lease."""
 
 
 class Granter(Bound):
     """Controller that gives offices to other nodes. A context manager that resigns.
 
-    It is a granter while it holds its lock; after that its methods raise ``FencedError``. Its
-    promises are kept in the node's ledger and bind the next granter. Any thread may use it.
+    Once it no longer holds its lock, its methods raise ``FencedError``. Issued leases are recorded
+    in the ledger, and the next granter honors them. A granter is thread-safe.
     """
 
     def __init__(self, node: BaseNode, core: _core.Granter) -> None:
@@ -71,41 +68,41 @@ class Granter(Bound):
 
     @property
     def is_leader(self) -> bool:
-        """``True`` while the granter holds its lock, in its own view."""
+        """``True`` while the granter holds its lock, according to its local deadline."""
         return self._core.is_leader()
 
     def promote(self, key: Key, holder: str, epoch: int | None = None) -> int:
-        """Gives the office to ``holder`` under a new epoch. Returns the epoch.
+        """Assigns the lease ``key`` to ``holder`` in a new epoch, and returns the epoch.
 
-        ``epoch`` defaults to one above the last. Nothing is promised to the new holder before
-        the first :meth:`heartbeat`. Raises ``TooEarlyError`` while the former holder may still
-        act; its ``retry_after`` has the seconds to wait at most.
+        ``epoch`` defaults to the previous epoch plus one. The new holder gets no lease time until
+        the first :meth:`heartbeat`. Raises ``TooEarlyError`` while the previous holder's lease may
+        still be valid; its ``retry_after`` is the maximum wait in seconds.
         """
         return self._core.promote(key, holder, epoch)
 
     def heartbeat(self, key: Key, *, ttl: Duration, nonce: int | None = None) -> LeaseGrant:
-        """Lets the office's holder act for another ``ttl``. Returns the lease to send to it.
+        """Renews the lease ``key`` for ``ttl``, and returns the grant to send to its holder.
 
-        ``nonce`` is one that the holder has made: by ``gate.next_nonce()``, or in its last
-        answer. To leave it out needs the named weaker mode ``granter_trust_receipt``. Raises
-        ``NotHolderError`` if the office was given to nobody, or if its holder has stepped down.
+        ``nonce`` comes from the holder's ``gate.next_nonce()`` or its last heartbeat reply.
+        Omitting it requires the unsafe option ``granter_trust_receipt``. Raises ``NotHolderError``
+        if the lease is unassigned or its holder has stepped down.
         """
         return LeaseGrant(*self._core.heartbeat(key, ttl, nonce))
 
     def acknowledge(self, key: Key, epoch: int) -> None:
-        """Records that the holder no longer acts in ``epoch``, for example after ``gate.drain()``.
+        """Records that the holder has stepped down from ``epoch``, as after ``gate.drain()``.
 
-        The office can then be given to another node at once.
+        The lease can then be reassigned immediately.
         """
         self._core.acknowledge(key, epoch)
 
     def issued_lease(self, key: Key) -> IssuedLease | None:
-        """Returns the record of the office, or ``None`` if it was never given."""
+        """Returns the record of the lease ``key``, or ``None`` if it was never issued."""
         fields = self._core.issued_lease(key)
         return None if fields is None else IssuedLease(*fields)
 
     def resign(self) -> None:
-        """Gives the granter's lock back. What was promised stands."""
+        """Releases the granter's lock. Leases that it has issued remain valid."""
         try:
             self._core.resign()
         finally:

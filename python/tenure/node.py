@@ -75,10 +75,10 @@ class PeerCalls:
 
 
 class Session(LocksAndElections):
-    """A further session of a node. Its locks are held in its own name and end with the session.
+    """An additional session on a node. It holds locks under its own name until it is closed.
 
-    A context manager that closes the session. Garbage collection closes a session only if it
-    holds no locks.
+    Create it with :meth:`Node.session`. It is a context manager that closes the session. Garbage
+    collection closes a session only if it holds no locks.
     """
 
     _node: Node
@@ -91,19 +91,19 @@ class Session(LocksAndElections):
 
     @property
     def name(self) -> str:
-        """Name of the session, as ``holder()`` shows it."""
+        """Name of the session, as reported by ``holder()``."""
         return self._core.name
 
     @property
     def id(self) -> int:
-        """Number of the session in the ledger. 0 while the session is opened again after a loss."""
+        """Session ID, or 0 while a lost session is being reopened."""
         return self._core.id
 
     @releasing
     def close(self) -> None:
-        """Releases the session's locks and ends the session.
+        """Releases the session's locks and closes it.
 
-        Closing twice is no error, nor is closing a session after its node.
+        Does nothing if the session or its node is already closed.
         """
         with contextlib.suppress(ClosedError):
             self._core.close()
@@ -133,34 +133,34 @@ class Session(LocksAndElections):
 
 @with_options(NODE_SETTINGS)
 class Node(LocksAndElections, BaseNode):
-    """A node of this process. A context manager that closes the node.
+    """A Tenure node embedded in this process. A context manager that closes the node.
 
-    Without arguments the node lives in memory, and its locks are private to this process. It
-    warns if ``TENURE_CONNECT`` is set, because :func:`connect` was probably intended. With
-    ``data_dir`` it is durable. With ``listen`` and either ``peers`` or ``seeds`` it is also a
-    member of a cluster::
+    By default the node is in-memory, and its locks are private to this process. It warns if
+    ``TENURE_CONNECT`` is set, because :func:`connect` was probably intended. With ``data_dir`` the
+    node is durable. With ``listen`` and either ``peers`` or ``seeds`` it is also a cluster member::
 
         Node(node_id="a", data_dir="/var/lib/db", listen="10.0.0.1:7000",
              peers={"a": "10.0.0.1:7000", "b": "10.0.0.2:7000", "c": "10.0.0.3:7000"})
 
-    The constructor does not wait for the other members; ``wait_ready()`` does. Without a
-    majority, calls raise ``UnavailableError`` within ``request_timeout``.
+    The constructor does not wait for the other members; :meth:`wait_ready` does. Without a quorum,
+    calls raise ``UnavailableError`` within ``request_timeout``.
 
-    Keyword arguments are the settings of ``docs/configuration.md``. A setting whose name ends in
-    ``_ms`` may be given without the ending; it then takes seconds or a ``timedelta``.
-    ``gate.mode`` is spelt ``gate_mode``.
+    Keyword arguments are the settings in ``docs/configuration.md``. The suffix ``_ms`` may be
+    omitted; the value is then in seconds, or a ``timedelta``. Dots become underscores, so
+    ``gate.mode`` is ``gate_mode``.
 
-    With ``lock_service`` (a :class:`tenure.plug.LockService`) the node works over a lock service
-    that the host already runs, see ``docs/plug-ins.md``.
+    With ``lock_service``, a :class:`tenure.plug.LockService`, the node uses an existing lock
+    service as its backend; see ``docs/plug-ins.md``.
 
-    Any thread may use the node. After a fork its methods raise ``ForkedError`` in the child,
-    which can open nodes of its own. A node that is still open when the interpreter exits is
-    closed, which frees its locks. Garbage collection closes a node only if it holds no locks and
-    no object obtained from it is still in use.
+    A node is thread-safe. In a forked child its methods raise ``ForkedError``; the child can open
+    its own nodes. A node that is still open at interpreter exit is closed, which releases its
+    locks. Garbage collection closes a node only if it holds no locks and no object obtained from it
+    is still in use.
 
-    Raises ``UnknownOptionError`` or ``InvalidArgumentError`` naming the setting, or ``IoError``.
-    For a data directory that cannot be used it raises ``DataLostError``, ``DataCorruptError``,
-    ``DataForeignError``, ``DataLockedError`` or ``DataVersionError`` naming the file.
+    Raises ``UnknownOptionError`` or ``InvalidArgumentError`` for a bad setting, and ``IoError`` for
+    an I/O failure. An unusable data directory raises ``DataLostError``, ``DataCorruptError``,
+    ``DataForeignError``, ``DataLockedError`` or ``DataVersionError``. The message names the setting
+    or file.
     """
 
     _node: Node
@@ -207,17 +207,17 @@ class Node(LocksAndElections, BaseNode):
 
     @property
     def node_id(self) -> str:
-        """Name of the node, as ``holder()`` shows it."""
+        """Name of the node, as reported by ``holder()``."""
         return self._open.id
 
     @property
     def durable(self) -> bool:
-        """``True`` if the node keeps its locks in a data directory."""
+        """``True`` if the node persists its locks in a data directory."""
         return self._open.durable
 
     @property
     def closed(self) -> bool:
-        """``True`` once ``close()`` was called."""
+        """``True`` once :meth:`close` has been called."""
         return self._closed
 
     @property
@@ -226,19 +226,20 @@ class Node(LocksAndElections, BaseNode):
         return tenure.admin.Admin(self)
 
     def wait_ready(self, *, timeout: Duration = 30.0) -> None:
-        """Waits until the node can be used. Only members and clients of a cluster have to wait.
+        """Waits until the node is ready for requests.
 
-        They need a majority of the cluster and an open session. Raises ``OperationTimeout`` if that
-        took longer than ``timeout``, ``ForbiddenError`` for a client without rights, and
-        ``PoisonedError`` if the cluster has refused this node; the message says why.
+        Only cluster members and clients need to wait. They are ready once the cluster has a quorum
+        and their session is open. Raises ``OperationTimeout`` after ``timeout``, ``ForbiddenError``
+        if the client has no permissions, and ``PoisonedError``, with the reason, if the cluster
+        rejected this node.
         """
         self._open.wait_ready(timeout)
 
     def peers(self) -> list[Peer]:
-        """Returns the other processes of the cluster that take part in gossip.
+        """Returns the other processes that participate in gossip.
 
-        This is a hint, see ``docs/membership.md``. Nobody is asked. Raises ``MisuseError`` unless
-        the node was opened with ``gossip_listen``.
+        The result is this node's local view and only a hint; see ``docs/membership.md``. Raises
+        ``MisuseError`` unless the node was opened with ``gossip_listen``.
         """
         rows = json.loads(self._open.peers())
         return [Peer(since=row.pop("since_ms") / 1000, **row) for row in rows]
@@ -252,10 +253,10 @@ class Node(LocksAndElections, BaseNode):
     def watch_peers(
         self, on_change: Callable[[PeerChange], object] | None = None
     ) -> PeerWatch | Callable[[], None]:
-        """Watches the peers: ``for change in node.watch_peers(): ...``.
+        """Watches peer state changes: ``for change in node.watch_peers(): ...``.
 
-        With ``on_change`` the changes go to that function, under the rules of ``on_event``, and
-        the result is a function that ends this. Raises the exceptions of ``peers``.
+        With ``on_change``, calls it for each change, as :meth:`on_event` does, and returns a
+        function that unsubscribes. Raises the same exceptions as :meth:`peers`.
         """
         core = self._open.watch_peers()
         if on_change is None:
@@ -271,10 +272,10 @@ class Node(LocksAndElections, BaseNode):
         return stop
 
     def session(self, name: str, *, ttl: Duration = DEFAULT_TTL) -> Session:
-        """Opens a further session. The node renews it like its own.
+        """Opens an additional session, which the node renews automatically.
 
-        ``name`` has 1 to 64 characters, like a node id. A client with a certificate can only use
-        the name in it.
+        ``name`` has 1 to 64 characters, like a node ID. A client with a certificate must use the
+        name in that certificate.
         """
         return Session(self, self._open.open_session(name, ttl))
 
@@ -293,10 +294,11 @@ class Node(LocksAndElections, BaseNode):
     def granter(
         self, key: Key, *, ttl: Duration = 10.0, timeout: Duration | None = None
     ) -> Granter:
-        """Makes this node the granter of offices: ``with node.granter("controller") as granter:``.
+        """Becomes the lease granter: ``with node.granter("controller") as granter:``.
 
-        The granter holds the lock ``key``. Waits for that lock at most ``timeout``; ``None`` waits
-        without a limit. Raises ``LockTimeout``, or ``BusyError`` for a timeout of 0.
+        The granter holds the lock ``key``. The call waits up to ``timeout`` for that lock, or
+        indefinitely if it is ``None``. Raises ``LockTimeout``, or ``BusyError`` if ``timeout`` is
+        0.
         """
         try:
             return Granter(self, self._open.granter(key, ttl, timeout))
@@ -308,17 +310,19 @@ class Node(LocksAndElections, BaseNode):
         return [IssuedLease(*row) for row in self._open.issued_leases(prefix)]
 
     def once(self, job: Key, tick: datetime | float) -> JobTick | None:
-        """Claims a tick of a job: of all callers in the cluster one gets it, the others ``None``.
+        """Claims a tick of a job. One caller in the cluster gets it; the others get ``None``.
 
-        ``if claimed := node.once("report", tenure.due(cron="0 3 * * *")): ...``. ``tick`` is the
-        instant at which the job is due by its timetable, not the present time: a ``datetime`` with
-        a time zone, or seconds since 1970. :func:`tenure.due` finds it. ``job`` is a name like that
-        of a lock, but independent of locks.
+        Typical use is ``if node.once("report", tenure.due(cron="0 3 * * *")): ...``. ``tick`` is
+        the job's scheduled time, not the current time: a timezone-aware ``datetime`` or a Unix
+        timestamp in seconds, usually from :func:`tenure.due`. ``job`` follows the rules for lock
+        keys, in a separate namespace.
 
-        The tick is given to nobody else, even if this process ends before it has started the job.
-        Raises ``UnavailableError`` without a majority; the same call, repeated on this node, then
-        gets the tick if it was claimed after all. Raises ``InvalidArgumentError`` for a tick more
-        than a day ahead of this node's clock, ``LimitError`` if the ledger has 16384 jobs.
+        A tick is claimed at most once, even if the process exits before it starts the job.
+
+        Raises ``UnavailableError`` without a quorum. If the claim was committed regardless,
+        retrying on this node returns the tick. Raises ``InvalidArgumentError`` if ``tick`` is more
+        than a day ahead of this node's clock, and ``LimitError`` if the ledger already has 16384
+        jobs.
         """
         at = tick_ms(tick)
         token = self._open.once(job, at)
@@ -328,7 +332,7 @@ class Node(LocksAndElections, BaseNode):
     def job_ticks(self, prefix: Key = b"") -> list[JobTick]:
         """Returns the last claimed tick of each job whose name starts with ``prefix``.
 
-        They are sorted by name.
+        The result is sorted by job name.
         """
         return [
             JobTick(job, moment(at), token, node, age_ms / 1000)
@@ -336,24 +340,24 @@ class Node(LocksAndElections, BaseNode):
         ]
 
     def watch_prefix(self, prefix: Key = b"") -> Watch:
-        """Watches the holders of all locks whose names start with ``prefix``.
+        """Watches the holders of all locks whose keys start with ``prefix``.
 
-        The first states are the locks that are held now. After them comes every change.
+        The watch first reports the locks that are currently held, then their changes.
         """
         return Watch(self, self._open.watch_locks(prefix, True))
 
     def take_over(
         self, name: str, secret: bytes, *, ttl: Duration = DEFAULT_TTL, keep: bool = True
     ) -> Session:
-        """Opens a session that replaces another one, for example that of a crashed process.
+        """Opens a session that replaces an existing one, such as that of a crashed process.
 
-        The old session ends, and its requests are refused. ``secret`` is the old session's
-        secret. With ``keep`` the new session gets the old one's locks, each under a new and
-        larger token: see ``session.inherited()``. Without ``keep`` the locks are lost and become
-        free after their lock-delays.
+        ``secret`` is the :attr:`secret` of the old session, which is closed and has its requests
+        rejected. With ``keep``, the new session inherits the locks, each with a new, higher token;
+        see ``session.inherited()``. Otherwise the locks are lost and become available after their
+        lock delays.
 
-        Raises ``ExpiredError`` if the old session has ended, ``LimitError`` if it holds more
-        than 4096 locks.
+        Raises ``ExpiredError`` if the old session no longer exists, and ``LimitError`` if it holds
+        more than 4096 locks.
         """
         session = Session(self, self._open.take_over(name, secret, ttl, keep))
         if keep:
@@ -368,10 +372,10 @@ class Node(LocksAndElections, BaseNode):
         mode: GateMode | str | None = None,
         **options: Unpack[GateOptions],
     ) -> Gate:
-        """Opens a write gate: ``node.gate("writes", refresh_window=0.5)``.
+        """Creates a write gate: ``node.gate("writes", refresh_window=0.5)``.
 
-        ``options`` are the ``gate.*`` settings without the prefix. Raises ``MisuseError`` if a
-        gate of this name is open.
+        ``options`` are the ``gate.*`` settings without the prefix. Raises ``MisuseError`` if the
+        node already has a gate with this name.
         """
         return Gate(self, self._open.gate(name, settings({"mode": mode, **options}, "gate.")))
 
@@ -385,17 +389,18 @@ class Node(LocksAndElections, BaseNode):
         lock_only: bool = False,
         wall_offset: Duration = 0.0,
     ) -> tenure.orchestrator.Orchestrator:
-        """Creates the node's orchestrator, see :mod:`tenure.orchestrator`.
+        """Creates the node's orchestrator; see :mod:`tenure.orchestrator`.
 
-        - ``labels``, ``version``: properties of this node that schedules may require.
-        - ``capacity``: most runs at once on this node. 0 means no limit.
-        - ``drive``: whether this node may be the one that assigns runs to the workers.
-        - ``ramp_up``: after this node has begun to assign runs, it starts at most ten runs a
-          second and worker for this long.
-        - ``lock_only``: the weaker mode of ThemisDB. Schedules are kept in this node's memory,
-          and only a lock coordinates the nodes, so a tick can run on several of them.
-        - ``wall_offset``: error added to this node's wall clock, to show the effect of clock
-          skew. It may be negative.
+        - ``labels``, ``version``: properties of this node that schedules can require.
+        - ``capacity``: maximum concurrent runs on this node. 0 means no limit.
+        - ``drive``: whether this node is eligible to assign runs to workers.
+        - ``ramp_up``: period after this node starts assigning runs during which it starts at most
+          ten runs per second per worker.
+        - ``lock_only``: an unsafe option that reproduces ThemisDB's behavior. Schedules are kept in
+          this node's memory and only a lock coordinates the nodes, so a tick can run on several
+          nodes.
+        - ``wall_offset``: offset added to this node's wall clock to simulate clock skew. It may be
+          negative.
         """
         seconds = wall_offset.total_seconds() if isinstance(wall_offset, timedelta) else wall_offset
         offset_ms = round(seconds * 1000)
@@ -416,12 +421,12 @@ class Node(LocksAndElections, BaseNode):
         host: tenure.shards.ShardHost | None = None,
         **options: Unpack[tenure.shards.ShardOptions],
     ) -> tenure.shards.Shards:
-        """Opens the shards of this node, see :mod:`tenure.shards`.
+        """Opens the sharding service on this node; see :mod:`tenure.shards`.
 
-        With a ``host`` the node can be a member of groups, and the library calls the host to
-        replicate, to lead and to move shards. Without one it gives orders and asks questions.
+        With a ``host``, the node can store replicas, and Tenure calls the host to replicate, become
+        primary and migrate shards. Without one, it can only run commands and queries.
 
-        Raises ``MisuseError`` if the node has a host already, and over a lock service.
+        Raises ``MisuseError`` if the node already has a shard host or uses a lock service.
         """
         return tenure.shards.make(self, host, **options)
 
@@ -433,49 +438,51 @@ class Node(LocksAndElections, BaseNode):
         position: bytes | None = None,
         check: Callable[[tuple[tenure.catalog.CatalogStep, ...]], object] | None = None,
     ) -> tenure.catalog.Catalog:
-        """Makes this process a host of the cluster's catalog, see :mod:`tenure.catalog`.
+        """Registers this process as a host of the cluster's catalog; see :mod:`tenure.catalog`.
 
-        - ``kinds``: kinds of objects that the host knows, such as ``collection``: the letters a to
-          z and ``_``. No others can be created while it runs.
-        - ``apply``: makes a batch durable, together with its position, on a thread of its own. An
-          exception does not refuse the batch: it comes again, in 0.1 s at first and up to 10 s
-          later. Calls that wait raise ``WouldDeadlockError`` in it.
-        - ``position``: the position that the host has stored. ``None`` for a host without data.
-        - ``check``: gets the steps of a change before they are sent. An exception refuses them. One
-          host checks each change, also those of clients and statements: that of the member which
-          gets the change, else that of another member. Several threads may call it at once.
+        - ``kinds``: object kinds that the host supports, such as ``collection``. Names consist of
+          ``a`` to ``z`` and ``_``. No other kinds can be created while the host is running.
+        - ``apply``: called on a dedicated thread to persist a batch together with its position. An
+          exception does not reject the batch: it is retried with a backoff of 0.1 s to 10 s.
+          Blocking Tenure calls raise ``WouldDeadlockError`` inside ``apply``.
+        - ``position``: the position that the host has stored, or ``None`` if it has no data.
+        - ``check``: validates the steps of a change before they are submitted, and raises to reject
+          them. One host validates each change, including changes from clients and SQL statements:
+          the host on the member that receives the change, or else a host on another member. It may
+          be called from several threads at once.
 
-        Raises ``DataForeignError`` for a position of another catalog, ``UnsupportedError`` if there
-        are objects of kinds that the host does not know, and ``MisuseError`` if the node has a
-        catalog already.
+        Raises ``DataForeignError`` if ``position`` belongs to another catalog, ``UnsupportedError``
+        if the catalog contains objects of unsupported kinds, and ``MisuseError`` if the node
+        already has a catalog.
         """
         return tenure.catalog.make(self, position, kinds, apply, check)
 
     def status(self) -> NodeStatus:
-        """Returns the node's form, state, counts and gates, and the named weaker modes that are on.
+        """Returns the node's engine, state, counters, gates and unsafe options.
 
-        Works in every state of the node, also after it was closed.
+        It works in every state, including after :meth:`close`.
         """
         return _node_status(json.loads(self._open.status()))
 
     def ops(
         self, target: str, method: str = "GET", headers: Mapping[str, str] | None = None
     ) -> OpsResponse:
-        """Answers an HTTP request, for programs with an HTTP server of their own.
+        """Handles an operations request, for applications that run their own HTTP server.
 
-        ``target`` is a path of ``docs/probes.md`` with its query: ``node.ops("/health/ready")``.
-        ``headers`` are those of the request. The program decides who may ask. A drain wants the
-        token of ``ops_token_file`` in any case, and is the only request that waits.
+        ``target`` is a path from ``docs/probes.md`` with its query string, as in
+        ``node.ops("/health/ready")``. ``headers`` are the request headers. The application is
+        responsible for access control, but a drain always requires the token from
+        ``ops_token_file``. A drain is the only request that blocks.
         """
         lines = "\n".join(f"{name}: {value}" for name, value in (headers or {}).items())
         status, answered, body = self._open.ops(method, target, lines)
         return OpsResponse(status, dict(answered), body)
 
     def on_event(self, callback: Callable[[Event], object]) -> Callable[[], None]:
-        """Calls ``callback(event)`` for every event from now on. Returns a function that ends this.
+        """Calls ``callback(event)`` for each future event. Returns a function that unsubscribes.
 
-        Callbacks run one after the other on the thread "tenure-inbox". They may call any method.
-        Exceptions that they raise are logged.
+        Callbacks run one at a time on the "tenure-inbox" thread and may call any method. Their
+        exceptions are logged.
         """
         self._listeners.append(callback)
 
@@ -486,12 +493,13 @@ class Node(LocksAndElections, BaseNode):
         return stop
 
     def close(self, *, timeout: Duration = 5.0) -> None:
-        """Closes the node: its orchestrator first, then its gates and its sessions.
+        """Closes the node: first its orchestrator, then its gates and sessions.
 
-        The node's locks are released and its threads end. Closing twice is no error. Waits at
-        most ``timeout`` and raises ``OperationTimeout`` if the end of the sessions was not recorded
-        by then; the sessions then expire by themselves. No callback runs after ``close()`` has
-        returned.
+        This releases the node's locks and stops its threads. No callback runs after it returns.
+        Closing a closed node does nothing.
+
+        Raises ``OperationTimeout`` if closing the sessions is not committed within ``timeout``. The
+        sessions then expire on their own.
         """
         if self._closed:
             return
@@ -554,15 +562,15 @@ class Node(LocksAndElections, BaseNode):
 
 @with_options(NODE_SETTINGS)
 def connect(addresses: str | Iterable[str] | None = None, **options: Unpack[NodeOptions]) -> Node:
-    """Opens a client of a cluster: a node that is no member but has all methods of one.
+    """Connects to a cluster and returns a client: a :class:`Node` that is not a member.
 
-    ``addresses`` is ``"host:port,..."`` or several such texts. One reachable member is enough,
-    because the client learns the other addresses from it. Without ``addresses`` the environment
-    variable ``TENURE_CONNECT`` names the members.
+    ``addresses`` is ``"host:port,..."`` or an iterable of addresses, and defaults to the
+    environment variable ``TENURE_CONNECT``. One reachable member is enough, because the client
+    discovers the others. ``options`` are the same as for :class:`Node`. A client stores nothing on
+    disk.
 
-    ``options`` are settings as for :class:`Node`. A client keeps nothing on disk. This function
-    does not wait for a member. The first call that needs one waits at most ``request_timeout``
-    and then raises ``UnavailableError``; ``wait_ready()`` can wait longer.
+    This function does not wait for a connection. The first call that needs one waits up to
+    ``request_timeout`` and then raises ``UnavailableError``. Use ``wait_ready()`` to wait longer.
     """
     options["connect"] = members(addresses)
     return Node(**options)

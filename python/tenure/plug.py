@@ -1,8 +1,8 @@
-"""Lock service of the host as the base of a node: ``tenure.Node(lock_service=service)``.
+"""Runs a node on an existing lock service: ``tenure.Node(lock_service=service)``.
 
-The node's sessions, renewals, events and gates then work over that service. ``docs/plug-ins.md``
-describes each capability and what is weaker without it.
-``python -m tenure.conformance module:factory`` tests a service.
+Sessions, renewals, events and gates then use that service as their backend. ``docs/plug-ins.md``
+describes each capability and the guarantees that depend on it. Test a service with
+``python -m tenure.conformance module:factory``.
 """
 
 from __future__ import annotations
@@ -22,95 +22,86 @@ __all__ = ["Capabilities", "LockHolder", "LockService"]
 
 @dataclasses.dataclass(frozen=True)
 class Capabilities:
-    """Features of a lock service. The default claims none."""
+    """Optional features of a lock service. All are disabled by default."""
 
     fencing: bool = False
     """Every grant has a fencing token from 1 to 2^63-1.
 
-    The token is larger than those of all earlier grants of the same key. No grant of another key
-    has the same one.
+    Tokens increase for each key, and no two keys share a token.
     """
     renew: bool = False
-    """``renew`` works. Without it a grant ends after its ttl, whatever its holder does."""
+    """The service implements ``renew``. Otherwise every grant expires after its initial TTL."""
     wait: bool = False
-    """``acquire`` works. Without it the library waits for a lock by asking repeatedly."""
+    """The service implements a blocking ``acquire``. Otherwise Tenure polls ``try_acquire``."""
     fair: bool = False
-    """Waiters in ``acquire``, on all nodes, get the lock in the order in which they came."""
+    """``acquire`` serves waiters in FIFO order across all nodes."""
     linearizable_reads: bool = False
-    """``holder`` reflects every call that was answered before.
-
-    Without this its answer may be old.
-    """
+    """``holder`` reflects every completed call. Otherwise its result may be stale."""
     ttl_granularity: Duration = 0.001
-    """Unit of the service's ttl. The library rounds a ttl up to a multiple of it."""
+    """Resolution of the service's TTLs. Tenure rounds each TTL up to a multiple of it."""
     ttl_min: Duration = 0.001
-    """Shortest ttl that the service accepts. The library asks for at least this."""
+    """Minimum TTL that the service accepts. Tenure requests at least this TTL."""
     ttl_max: Duration = 86400.0
-    """Longest ttl that the service accepts. A longer one is refused."""
+    """Maximum TTL that the service accepts. Longer TTLs are rejected."""
 
 
 @dataclasses.dataclass(frozen=True)
 class LockHolder:
-    """Holder of a lock, as the service reports it."""
+    """Holder of a lock, as reported by the service."""
 
     node: str
-    """Node id of the holder."""
+    """Node ID of the holder."""
     token: int = 0
-    """Fencing token of the holder. 0 if it is not known."""
+    """Fencing token of the holder, or 0 if it is unknown."""
     remaining: float | None = None
-    """Seconds left of the holder's ttl, if the service reports them."""
+    """Seconds until the grant expires, if the service reports it."""
 
 
 @runtime_checkable
 class LockService(Protocol):
-    """Interface of a lock service that a host provides.
+    """Interface of a lock service provided by the application.
 
-    The library calls the methods on threads of its own, several at a time. For one key, the
-    calls of ``try_acquire``, ``acquire``, ``renew`` and ``release`` never overlap, unless an
-    earlier one was given up because it took longer than ``timeout`` seconds. If a call that was
-    given up still takes the lock, the library releases that lock.
+    Tenure calls the methods concurrently on its own threads. For any one key, calls to
+    ``try_acquire``, ``acquire``, ``renew`` and ``release`` never overlap, unless an earlier call
+    was abandoned after ``timeout`` seconds. If an abandoned call later acquires the lock, Tenure
+    releases it.
 
-    An ``OSError`` (also ``ConnectionError`` and ``TimeoutError``) means that the outcome is not
-    known: the library tries again, or its caller gets an ``UnavailableError``. The caller gets
-    an exception of ``tenure`` unchanged. Any other exception is logged, and the caller gets a
-    ``LockServiceError``.
+    An ``OSError``, including ``ConnectionError`` and ``TimeoutError``, means that the outcome is
+    unknown: Tenure retries, or raises ``UnavailableError`` to its caller. A ``tenure.Error``
+    reaches the caller unchanged. Any other exception is logged and becomes a ``LockServiceError``.
 
     Optional members:
 
-    - ``capabilities``: a :class:`Capabilities`. Without it the service claims none.
+    - ``capabilities``: a :class:`Capabilities`. By default the service has none.
     - ``renew(key, token, ttl, timeout) -> bool``: extends the grant to ``ttl`` from now.
-    - ``acquire(key, ttl, wait) -> int | None``: waits for the lock, at most ``wait`` seconds.
+    - ``acquire(key, ttl, wait) -> int | None``: waits up to ``wait`` seconds for the lock.
     """
 
     @property
     def node_id(self) -> str:
-        """Name under which the service knows this node, 1 to 64 printable ASCII characters."""
+        """This node's name in the service, 1 to 64 printable ASCII characters."""
 
     def try_acquire(self, key: bytes, ttl: float, timeout: float) -> int | None:
-        """Takes the lock for ``ttl`` seconds if it is free, and returns its token.
+        """Acquires the lock for ``ttl`` seconds if it is free, and returns its token.
 
-        The token is 0 for a service without fencing. Returns ``None`` if another holder has the
-        lock.
+        The token is 0 if the service has no fencing. Returns ``None`` if the lock is already held.
         """
 
     def release(self, key: bytes, token: int, timeout: float) -> bool:
         """Releases the lock.
 
-        Returns ``False``, and changes nothing, if ``token`` is not that of the current grant.
+        Returns ``False``, and changes nothing, if ``token`` does not match the current grant.
         """
 
     def holder(self, key: bytes, timeout: float) -> LockHolder | str | None:
-        """Returns the holder of the lock, or ``None`` if the lock is free.
-
-        The holder is a :class:`LockHolder` or just the node id.
-        """
+        """Returns the holder as a :class:`LockHolder` or node ID. ``None`` if the lock is free."""
 
 
 Holding = Union[LockHolder, str, None]
 
 
 class Runner(CallRunner):
-    """Threads that call one lock service."""
+    """Thread pool that calls a :class:`LockService`."""
 
     def __init__(self, service: LockService) -> None:
         if not isinstance(service, LockService):

@@ -1,6 +1,6 @@
-"""The way back after a majority of a cluster's members was lost for good.
+"""Recovery from permanent quorum loss, using one surviving member.
 
-``tenure recover`` is the same from a shell; ``docs/recover.md`` says when and how to use it.
+``tenure recover`` is the command-line equivalent. ``docs/recover.md`` describes the procedure.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ __all__ = ["Survivor", "inspect", "recover"]
 
 
 class Survivor(TypedDict):
-    """Contents of a stopped member's data directory.
+    """Summary of a stopped member's data directory.
 
-    Of several survivors recover the one with the largest ``last_term``, and among equal ones the
-    one with the largest ``log_end``.
+    If several members survive, recover the one with the highest ``last_term``. Break ties by the
+    highest ``log_end``.
     """
 
     node: str
@@ -26,31 +26,31 @@ class Survivor(TypedDict):
     cluster: str
     """Name of the cluster."""
     last_term: int
-    """Term of the last entry of the log."""
+    """Term of the last log entry."""
     log_end: int
-    """Index after the last entry of the log."""
+    """Index after the last log entry."""
     committed_end: int
     """Index after the last entry that the member knew to be committed."""
     last_token: int
-    """Largest fencing token that was granted."""
+    """Highest fencing token granted."""
     members: list[str]
     """Members of the cluster."""
     voters: list[str]
-    """Those of them that vote."""
+    """Voting members."""
     addresses: dict[str, str]
     """Addresses of the members, by name."""
     incarnation: str
-    """Number that distinguishes the cluster from others of the same name."""
+    """Cluster incarnation, which distinguishes clusters with the same name."""
     recoveries: int
     """Number of recoveries so far."""
     longest_lease_ms: int
-    """Longest time for which a lease can outlive its last renewal."""
+    """Maximum time for which a lease can remain valid after its last renewal."""
 
 
 def inspect(data_dir: str | os.PathLike[str]) -> Survivor:
-    """Returns what the data directory of a stopped member has. Changes nothing.
+    """Summarizes a stopped member's data directory without modifying it.
 
-    Raises ``DataLockedError`` while the member runs.
+    Raises ``DataLockedError`` if the member is running.
     """
     found: Survivor = json.loads(_core.inspect_member(os.fspath(data_dir)))
     return found
@@ -59,16 +59,17 @@ def inspect(data_dir: str | os.PathLike[str]) -> Survivor:
 def recover(
     data_dir: str | os.PathLike[str], tokens_above: int = 0, others_may_run: bool = False
 ) -> Survivor:
-    """Makes a stopped member the only one of its cluster. Returns what it has then.
+    """Makes a stopped member the only member of its cluster, and returns its new state.
 
-    Only for a cluster that has lost a majority of its data directories for good. Waits for
-    ``longest_lease_ms`` first: the lost members may have granted locks that this one does not know.
-    ``tokens_above`` is the largest token that is known to have been granted, if it is larger than
-    ``last_token``. If the process ends meanwhile, the directory is as it was, or recovered.
+    Use it only if a majority of the data directories is permanently lost. It first waits for
+    ``longest_lease_ms``, because the lost members may have granted locks that the survivor has no
+    record of. If you know of a granted token higher than ``last_token``, pass it as
+    ``tokens_above``. Recovery is atomic: after a crash the directory is either unchanged or
+    recovered.
 
-    Raises ``MisuseError`` if the member needs no recovery, or was recovered already, and while
-    another member answers at its address. ``others_may_run`` leaves the latter out, for addresses
-    that belong to others by now.
+    Raises ``MisuseError`` if the member needs no recovery, was already recovered, or another member
+    responds at its recorded address. ``others_may_run`` skips that last check, for addresses that
+    have been reassigned.
     """
     found: Survivor = json.loads(
         _core.recover_member(os.fspath(data_dir), tokens_above, others_may_run)

@@ -1,13 +1,14 @@
-"""Shards of a database: who keeps them, and how they move from one group of nodes to another.
+"""Shard placement, failover and online migration.
 
-The program keeps the data and replicates them, as a :class:`ShardHost`. The library decides which
-group has a shard and which node leads a group, and moves shards while they are written::
+The application stores and replicates the data by implementing :class:`ShardHost`. Tenure decides
+which replica group owns each shard and which node is the group's primary, and migrates shards while
+writes continue::
 
     shards = node.shards(host, address="10.0.0.1:6379")
     with shards.enter(tenure.shards.key_slot(key)) as permit:
         write(key, value, permit.epoch)
 
-``docs/shards.md`` is the guide.
+See ``docs/shards.md`` for a guide.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ __all__ = [
 ]
 
 SLOTS = 16_384
-"""Number of slots of Redis Cluster."""
+"""Number of hash slots in Redis Cluster."""
 
 _DURATIONS = frozenset(
     (
@@ -96,40 +97,40 @@ class ShardOptions(TypedDict, total=False):
 
 @dataclasses.dataclass(frozen=True)
 class ShardCopy:
-    """Copy of shards from one group to another."""
+    """A copy of shards from one group to another, as part of a migration."""
 
     id: int
-    """Number of the move. Later moves have larger numbers."""
+    """Migration ID. Later migrations have higher IDs."""
     shards: tuple[range, ...]
-    """The shards, in runs."""
+    """The shards, as contiguous ranges."""
     source: str
-    """Group that gives the shards. This node leads it."""
+    """Source group. This node is its primary."""
     epoch: int
-    """Office of this node.
+    """This node's epoch.
 
-    Send it and ``id`` with each batch: the target passes both to ``may_copy()``.
+    Send it and ``id`` with each batch. The target passes both to ``may_copy()``.
     """
     to: str
-    """Group that gets the shards."""
+    """Target group."""
     target: str
-    """Node that leads that group."""
+    """Primary of the target group."""
     address: str
-    """Address at which clients of the program reach that node."""
+    """Address at which the application's clients reach the target."""
     target_epoch: int
-    """Office of that node."""
+    """The target's epoch."""
 
 
 class CopyProgress(NamedTuple):
     """Progress of a copy."""
 
     done: int
-    """Bytes that have been copied."""
+    """Bytes copied so far."""
     total: int
-    """Bytes that are to be copied, as far as the program knows."""
+    """Estimated total bytes to copy."""
     lag: int = 0
-    """Bytes that are not at the target yet."""
+    """Bytes that have not reached the target yet."""
     reachable: bool = True
-    """Whether the target answers."""
+    """Whether the target is reachable."""
 
 
 class ShardLoad(NamedTuple):
@@ -137,135 +138,137 @@ class ShardLoad(NamedTuple):
 
     shard: int
     bytes: int
-    """Bytes of its data."""
+    """Data size in bytes."""
     requests: int
     """Requests per second."""
 
 
 @dataclasses.dataclass(frozen=True)
 class NodeLoad:
-    """Load of a node. ``None`` stands for a value that is not known."""
+    """Load of a node. Unknown values are ``None``."""
 
     cpu: float | None = None
-    """Use of its processors, 0 to 1."""
+    """CPU utilization, 0 to 1."""
     p95: float | None = None
-    """Seconds within which 95 % of the requests are answered."""
+    """95th percentile of request latency, in seconds."""
     bytes: int | None = None
-    """Bytes of all its data."""
+    """Total data size in bytes."""
     shards: Sequence[ShardLoad] = ()
-    """Loads of its shards, at least of the hottest ones."""
+    """Load per shard. Include at least the hottest shards."""
 
 
 class ShardLocation(NamedTuple):
-    """Place to which requests for a shard go."""
+    """Where to route requests for a shard."""
 
     group: str
-    """Group that has the shard."""
+    """Group that owns the shard."""
     node: str
-    """Node that leads the group."""
+    """The group's primary."""
     address: str
-    """Address at which clients of the program reach that node."""
+    """Address at which the application's clients reach the primary."""
     epoch: int
-    """Office of that node."""
+    """The primary's epoch."""
 
 
 class ShardRead(NamedTuple):
-    """A read that has begun at a member, from :meth:`Shards.begin_read`."""
+    """A replica read in progress, from :meth:`Shards.begin_read`."""
 
     began_us: int
     level: str
 
 
 class ReadDecision(NamedTuple):
-    """Decision about a read at a member."""
+    """How a replica must handle a read, from :meth:`Shards.may_read`."""
 
     action: Literal["serve", "wait", "ask", "forward"]
     """What the member has to do.
 
-    - ``serve``: answer now.
-    - ``wait``: answer once it has applied ``position``.
-    - ``ask``: send a new question to the leader, or wait for the next answer.
-    - ``forward``: let the leader answer.
+    - ``serve``: serve the read now.
+    - ``wait``: serve it once the replica has applied ``position``.
+    - ``request``: send a new read-index request to the primary, or wait for the next response.
+    - ``forward``: forward the read to the primary.
     """
     position: int
 
 
 class ShardHost(Protocol):
-    """Interface of a program that keeps the data of shards.
+    """Callbacks through which Tenure controls the application's storage and replication.
 
-    The library calls the methods on threads of its own: one call at a time for each move, and one
-    for each group. ``position`` and ``acked`` may come beside them. The methods may use the
-    :class:`Shards`, but must not close them.
+    Tenure calls them on its own threads, one call at a time per migration and per group.
+    ``position`` and ``acked`` may run concurrently with other calls. Callbacks may use the
+    :class:`Shards` object but must not close it. They must be idempotent, because they may be
+    retried after a crash.
 
-    A ``TimeoutError`` means "not yet": the call comes again. After any other exception it comes
-    again too, and after several of them a move is given up. An exception that is neither an
-    ``OSError`` nor one of ``tenure`` is logged. A call may come again after a crash, and has to do
-    no harm then.
+    Raise ``TimeoutError`` to report that the work is not finished; the call is then retried. Other
+    exceptions also cause a retry, but repeated failures abort the migration. Exceptions other than
+    ``OSError`` and ``tenure.Error`` are logged.
 
-    Optional method: ``load() -> NodeLoad | None`` returns the load of this node, by which shards
-    are spread. It is called each 30 s, beside other calls.
+    The optional method ``load() -> NodeLoad | None`` reports this node's load for rebalancing. It
+    is called every 30 s by default, concurrently with other calls.
     """
 
     def follow(self, group: str, leader: str, address: str, epoch: int) -> None:
         """Begins to replicate a group from its leader, and returns at once.
 
-        Drops what the leader's log lacks. Refuses offices below the highest one seen.
+        Discard any entries that are not in the primary's log. Reject an epoch lower than the
+        highest seen.
         """
 
     def lead(self, group: str, epoch: int, timeout: float) -> None:
-        """Prepares to lead. The group's gate opens when this returns.
+        """Prepares this node to become primary. The group's gate opens when this returns.
 
-        Applies everything that was received, and returns once all members of ``shards.acks(group)``
-        have confirmed it. With any exception but ``TimeoutError`` another member is elected.
+        Apply all received entries, and return once every replica in ``shards.acks(group)`` has
+        acknowledged them. Any exception other than ``TimeoutError`` causes another replica to be
+        elected.
         """
 
     def position(self, group: str) -> int:
-        """Returns the last position of this leader's log. Positions never decrease."""
+        """Returns the last position in this primary's log. Positions never decrease."""
 
     def acked(self, group: str, node: str) -> int:
-        """Returns the position up to which a member has confirmed this leader's log.
+        """Returns the log position that the replica ``node`` has acknowledged to this primary.
 
-        On its present connection: 0 if that has ended, or is silent.
+        Only the current connection counts: return 0 if it is closed or unresponsive.
         """
 
     def copy_begin(self, copy: ShardCopy) -> None:
-        """Begins to send the shards to the target, or resumes: all data, then what is written.
+        """Starts or resumes sending shards to the target: existing data first, then new writes.
 
-        It takes the place of an earlier copy with the same number. At the target it replaces what
-        an earlier move has left of these shards.
+        It replaces an earlier copy with the same ID. On the target, it overwrites any data that an
+        earlier migration left for these shards.
         """
 
     def copy_poll(self, copy: ShardCopy) -> CopyProgress:
         """Returns the progress of a copy."""
 
     def copy_finish(self, copy: ShardCopy, position: int, timeout: float) -> None:
-        """Returns once the target has everything up to ``position``.
+        """Waits until the target has all writes up to ``position``.
 
-        All members that have to confirm the target's writes must have it. Nobody writes these
-        shards meanwhile.
+        Every replica that must acknowledge the target's writes must have them too. Writes to these
+        shards are paused during the call.
         """
 
     def copy_cancel(self, copy: ShardCopy) -> None:
-        """Lets go of what a copy uses here. Every copy that has begun ends with this call.
+        """Releases the copy's local resources. It is the last call for every copy that started.
 
-        The data at the target stay.
+        The data on the target is kept.
         """
 
     def unpark(self, shards: tuple[range, ...]) -> None:
-        """Runs the requests again that were refused as ``frozen``.
+        """Retries the requests that were rejected as ``frozen``.
 
-        Each finds its shard open, away, or frozen once more. Called on all members of the group
-        that gives the shards.
+        Each is then admitted, or rejected as ``away`` or ``frozen``. It is called on every replica
+        of the source group.
         """
 
     def drop_shards(self, group: str, shards: tuple[range, ...], upto: int) -> None:
         """Deletes the data of shards that the group does not own.
 
-        What a move with a number above ``upto`` has brought stays.
+        Keep any data written by a migration whose ID is greater than ``upto``.
         """
 
     def drop_group(self, group: str) -> None:
-        """Deletes all data of a group of which this node is no longer a member."""
+        """Deletes all data of a group of which this node is no longer a replica."""
 
 
 METHODS = (
@@ -285,7 +288,7 @@ METHODS = (
 
 
 def _argument(value: Any) -> Any:
-    """Converts an argument of the core: runs of shards become ranges."""
+    """Converts a JSON argument from the core: shard intervals become ``range`` objects."""
     if isinstance(value, dict):
         return ShardCopy(**{**value, "shards": _argument(value["shards"])})
     if isinstance(value, list):
@@ -294,7 +297,7 @@ def _argument(value: Any) -> Any:
 
 
 class HostRunner(CallRunner):
-    """Threads that call one host."""
+    """Thread pool that calls a :class:`ShardHost`."""
 
     def __init__(self, host: object) -> None:
         missing = [name for name in METHODS if not callable(getattr(host, name, None))]
@@ -349,7 +352,7 @@ def _plain(fields: Mapping[str, Any], durations: frozenset[str]) -> str:
 class Shards(Bound):
     """Shards of a node, made by ``node.shards()``. A context manager that closes them.
 
-    Any thread may use it. :meth:`enter` and :meth:`check` never wait.
+    It is thread-safe. :meth:`enter` and :meth:`check` never block.
     """
 
     def __init__(self, node: BaseNode, core: _core.Shards, runner: HostRunner | None) -> None:
@@ -360,85 +363,91 @@ class Shards(Bound):
             keep_open(node, self)
 
     def enter(self, shard: int, *others: int) -> Permit:
-        """Lets a write to a shard in: ``with shards.enter(shard) as permit:``.
+        """Admits a write to a shard: ``with shards.enter(shard) as permit:``.
 
-        ``others`` are further shards that the same write changes. All of them must belong to one
-        group. The permit is that of the group's gate, see :meth:`tenure.Gate.write`: finish it once
-        every member of :meth:`acks` has the write, and store ``permit.epoch`` with it.
+        ``others`` are additional shards that the write changes; all must belong to the same group.
+        The permit comes from the group's gate; see :meth:`tenure.Gate.write`. Store
+        ``permit.epoch`` with the write, and finish the permit once every replica in :meth:`acks`
+        has acknowledged it.
 
-        Raises ``DeniedError`` if the write is not let in. Its ``reason`` is ``away`` if another
-        group has the shard (see :meth:`locate`), ``frozen`` while the shard is handed over (wait
-        for the host's ``unpark``), ``unknown_shard``, or that of a closed gate.
+        Raises ``DeniedError`` if the write is rejected. Its ``reason`` is ``away`` if another group
+        owns the shard (see :meth:`locate`), ``frozen`` during a cutover (wait for the host's
+        ``unpark``), ``unknown_shard``, or the reason why the gate is closed.
         """
         return self._core.enter(shard, list(others))
 
     def enter_group(
         self, group: str, write_class: WriteClass | str = WriteClass.DEFERRABLE
     ) -> Permit:
-        """Lets a write of the program itself in, such as a copy that arrives.
+        """Admits an internal write to a group, such as an incoming batch of a copy.
 
-        Meant for data of shards that the group does not own. Raises ``InvalidArgumentError`` if
-        this node is no member of the group, and the exceptions of :meth:`tenure.Gate.write`.
+        Use it for shards that the group does not own. Raises ``InvalidArgumentError`` if this node
+        is not a replica of the group, and the same exceptions as :meth:`tenure.Gate.write`.
         """
         return self._core.enter_group(group, write_class)
 
     def check(self, shard: int) -> int:
-        """Returns a number that stays the same while this node may answer reads of the shard.
+        """Returns a version that stays constant while this node may serve reads of the shard.
 
-        Call it before the read and after it: the answer is the owner's if both numbers are equal.
-        Raises the exceptions of :meth:`enter`.
+        Call it before and after a read. If the versions are equal, this node owned the shard
+        throughout. Raises the same exceptions as :meth:`enter`.
         """
         return self._core.check(shard)
 
     def acks(self, group: str) -> list[str]:
-        """Returns the members that have to confirm a write to a group that this node leads.
+        """Returns the replicas that must acknowledge a write. Call it on the group's primary.
 
-        Ask once the write has a position in the log, and again until all of them have confirmed it:
-        a member that does not answer is excluded. Raises ``UnavailableError`` while too few members
-        are in sync: nothing may be acknowledged then.
+        Call it after the write has a log position, and repeat until all returned replicas have
+        acknowledged it: unresponsive replicas are removed from the set. Raises ``UnavailableError``
+        while too few replicas are in sync; no write may be acknowledged then.
         """
         return self._core.acks(group)
 
     def may_copy(self, migration: int, epoch: int) -> None:
-        """Checks that a batch of a copy may be written here, at its target.
+        """Checks, on the target of a copy, that an incoming batch may be written.
 
-        Call it under a lock that covers the write of the batch too, and the host's ``drop_shards``.
-        The arguments are those of the source's :class:`ShardCopy`. Raises ``FencedError`` if the
-        batch is refused for good, and ``OperationTimeout`` if this node has not seen the move yet:
-        try again.
+        The arguments come from the source's :class:`ShardCopy`. Hold one lock across this call and
+        the write of the batch, and take the same lock in the host's ``drop_shards``.
+
+        Raises ``FencedError`` if the batch is permanently rejected. Raises ``OperationTimeout`` if
+        this node has not seen the migration yet; retry in that case.
         """
         self._core.may_copy(migration, epoch)
 
     def locate(self, shard: int | Key) -> ShardLocation:
-        """Returns the place to which requests for a shard go.
+        """Returns where to route requests for a shard.
 
-        A key stands for its slot, see :func:`key_slot`. Raises ``UnavailableError`` while no group
-        has the shard, or its group has no leader that answers.
+        A key is mapped to a shard by :func:`key_slot`. Raises ``UnavailableError`` if no group owns
+        the shard or the group has no reachable primary.
         """
         number = shard if isinstance(shard, int) else key_slot(shard)
         return ShardLocation(*self._core.location(number))
 
     def begin_read(self, level: str) -> ShardRead:
-        """Begins a read at a member that need not lead the shard's group.
+        """Starts a read on any replica of a shard's group.
 
-        ``level`` is ``strong`` (the read sees every write that was acknowledged before it began),
-        ``bounded_staleness:<seconds>`` (the same, that long before) or ``eventual`` (it sees what
-        the member has).
+        ``level`` is the consistency level:
+
+        - ``strong``: the read sees every write acknowledged before it started.
+        - ``bounded_staleness:<seconds>``: it sees every write acknowledged at least that long
+          before it started.
+        - ``eventual``: it sees whatever the replica has applied.
         """
         return ShardRead(self._core.begin_read(level), level)
 
     def may_read(self, read: ShardRead, shard: int, applied: int) -> ReadDecision:
-        """Decides whether this member may answer a read.
+        """Decides whether this replica may serve a read.
 
-        ``applied`` is the position up to which it has applied the leader's log.
+        ``applied`` is the position up to which the replica has applied the primary's log.
         """
         return ReadDecision(*self._core.may_read(read.began_us, read.level, shard, applied))
 
     def ask_reads(self, peer: str) -> bytes:
         """Returns a question to the leader ``peer``, for its :meth:`answer_reads`.
 
-        Send it each 200 ms over the program's own connection, and once more for a read that has to
-        ask. Empty if this node replicates no group from that leader.
+        Send one every 200 ms over the application's own connection, and another when
+        :meth:`may_read` returns ``request``. The result is empty if this node replicates no group from
+        ``peer``.
         """
         return self._core.ask_reads(peer)
 
@@ -451,67 +460,68 @@ class Shards(Bound):
         self._core.hear_reads(answer)
 
     def closed_time(self, group: str) -> datetime | None:
-        """Returns the time up to which a group has no write in flight, by the leader's clock.
+        """Returns the group's closed timestamp: no write at or before it is still in flight.
 
-        Meant for versioned data. ``None`` if it is not known.
+        It is measured on the primary's clock and intended for multi-version storage. Returns
+        ``None`` if it is unknown.
         """
         closed_ms = self._core.closed_ms(group)
         return EPOCH + timedelta(milliseconds=closed_ms) if closed_ms else None
 
     def execute(self, **command: Any) -> int:
-        """Carries out an order: ``shards.execute(migrate="0-4095", to="g4")``.
+        """Executes a shard command: ``shards.execute(migrate="0-4095", to="g4")``.
 
-        ``docs/shards.md`` lists the orders. Returns the number of the move that has begun, for
-        :meth:`wait`; 0 if there is nothing to wait for.
+        ``docs/shards.md`` lists the commands. Returns the ID of the migration that was started, for
+        :meth:`wait`, or 0 if there is nothing to wait for.
 
-        Raises ``UnsafeError`` with all that depends on what would be taken away, ``BusyError`` with
-        the move that is in the way, ``ConflictError`` if a row has changed since the order's
+        Raises ``UnsafeError`` listing what depends on the object to be removed, ``BusyError``
+        naming a conflicting migration, ``ConflictError`` if a row has changed since the command's
         ``rev``, and ``InvalidArgumentError``.
         """
         return self._core.order(_plain(command, frozenset(("pause",))))
 
     def plan(self, **command: Any) -> dict[str, list[Any]]:
-        """Tries an order without carrying it out: ``shards.plan(decommission=["n1"])["rejections"]``.
+        """Performs a dry run of a command: ``shards.plan(decommission=["n1"])["rejections"]``.
 
-        The answer has all that forbids the order (``forbidden``), the orders that the rebalancer
-        would give after it (``orders``), and explanations (``notes``). Without an order it has what
-        the rebalancer would order now.
+        The result lists the reasons why the command would be rejected (``rejections``), the
+        commands that the rebalancer would issue afterwards (``commands``), and explanations
+        (``notes``). Without a command, it shows what the rebalancer would do now.
         """
         text = _plain(command, frozenset(("pause",))) if command else ""
         found: dict[str, list[Any]] = json.loads(self._core.ask("plan", text, 0))
         return found
 
     def define(self, shards: int = SLOTS) -> None:
-        """Sets the number of shards, once for all."""
+        """Sets the number of shards. It cannot be changed later."""
         self.execute(define=shards)
 
     def wait(self, migration: int, *, timeout: Duration | None = None) -> None:
-        """Waits until a move has ended, as this node sees it.
+        """Waits until this node sees that a migration has finished.
 
-        Raises ``CancelledError`` with the reason if it was undone, and ``OperationTimeout`` with
-        its step if it has not ended within ``timeout``.
+        Raises ``CancelledError`` with the reason if it was rolled back, and ``OperationTimeout``
+        with its current step if it is still running after ``timeout``.
         """
         self._core.wait(migration, timeout)
 
     def evacuate(self, node: str, *, timeout: Duration | None = 60.0) -> None:
-        """Takes a node out of service until :meth:`restore`, and waits until it leads no group.
+        """Moves all primaries off a node and waits for completion. :meth:`restore` undoes it.
 
-        The node stays a member of its groups. Raises ``OperationTimeout`` with the groups that are
-        left and the reasons; the node goes on draining then.
+        The node keeps its replicas. Raises ``OperationTimeout`` with the remaining groups and the
+        reasons; the evacuation then continues.
         """
         self.execute(evacuate=node)
         self.wait_node(node, timeout=timeout)
 
     def restore(self, node: str) -> None:
-        """Takes a node back into service after :meth:`evacuate`."""
+        """Returns a node to service after :meth:`evacuate`."""
         self.execute(restore=node)
 
     def decommission(self, nodes: str | Iterable[str], *, timeout: Duration | None = None) -> None:
-        """Takes nodes out for good, and waits until their memberships have moved to others.
+        """Removes nodes permanently, and waits until their replicas have moved to other nodes.
 
-        Nodes that are dead can leave too. Raises ``UnsafeError`` with the groups if too few nodes
-        would be left: nothing begins then. Raises ``OperationTimeout`` with what is left; the nodes
-        go on leaving then.
+        Dead nodes can be decommissioned too. Raises ``UnsafeError`` with the affected groups, and
+        changes nothing, if too few nodes would remain. Raises ``OperationTimeout`` with the
+        remaining work; the decommission then continues.
         """
         names = [nodes] if isinstance(nodes, str) else list(nodes)
         self.execute(decommission=names)
@@ -520,9 +530,9 @@ class Shards(Bound):
             self.wait_node(name, timeout=None if end is None else max(0.0, end - now()))
 
     def wait_node(self, node: str, *, timeout: Duration | None = None) -> None:
-        """Waits until a node that is drained leads no group, or one that leaves has gone.
+        """Waits until the evacuation or decommission of a node is complete.
 
-        Raises ``OperationTimeout`` with the groups that are left and the reasons.
+        Raises ``OperationTimeout`` with the remaining groups and the reasons.
         """
         self._core.wait_node(node, timeout)
 
@@ -544,16 +554,17 @@ class Shards(Bound):
         return found
 
     def explain(self, name: str = "", migration: int = 0) -> list[dict[str, Any]]:
-        """Returns the reasons why something does not go on, each with what it is ``subject``.
+        """Explains why operations are blocked. Each reason has a ``subject``.
 
-        ``name`` is a group or a node. Without arguments all reasons are returned.
+        ``name`` selects a group or node, and ``migration`` a migration. Without arguments, all
+        reasons are returned.
         """
         return self._ask("explain", name, migration)
 
     def close(self, *, timeout: Duration = 5.0) -> None:
-        """Closes the gates of all groups, and gives their offices back after the last write.
+        """Closes the gates of all groups, and releases their leases after the last write.
 
-        Waits for calls of the host at most ``timeout``.
+        Waits up to ``timeout`` for running host callbacks.
         """
         self._core.close(timeout)
         mark_closed(self._node, self)
@@ -586,10 +597,10 @@ def make(node: BaseNode, host: object | None, **options: Unpack[ShardOptions]) -
 
 
 def key_slot(key: Key) -> int:
-    """Returns the slot of a key, 0 to 16383, as Redis Cluster computes it.
+    """Returns the Redis Cluster hash slot of a key, 0 to 16383.
 
-    If the key has a part in braces that is not empty, only the first such part counts, so that keys
-    with the same part are in one slot.
+    If the key has a hash tag (non-empty text within the first pair of braces), only the tag is
+    hashed, so keys with the same tag share a slot.
 
     >>> key_slot("{user7}.name") == key_slot("{user7}.mail")
     True

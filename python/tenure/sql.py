@@ -1,8 +1,8 @@
-"""The tables of ``docs/statements.md`` inside a PostgreSQL server.
+"""Exposes the tables of ``docs/statements.md`` inside a PostgreSQL server.
 
-``tenure sql --print`` prints the script of :func:`script`, which creates the schema ``tenure``: a
-view for each table, and functions that act. The server runs them by PL/Python, and they use this
-module. ``docs/sql.md`` is the guide.
+``tenure sql --print`` prints the output of :func:`script`, which creates the schema ``tenure`` with
+one view per table and a function that executes statements. They call this module through PL/Python.
+See ``docs/sql.md`` for a guide.
 """
 
 from __future__ import annotations
@@ -63,8 +63,8 @@ LANGUAGE plpython3u SECURITY DEFINER SET search_path = pg_catalog AS $tenure$
 $tenure$;
 """
 
-# The function returns rows of the view, because PostgreSQL adds columns to a view that it replaces,
-# and refuses to add them to a function.
+# The function returns the view's row type, because PostgreSQL can add columns when it replaces a
+# view, but not when it replaces a function.
 _TABLE = """
 CREATE OR REPLACE VIEW tenure.{name} AS
   SELECT * FROM tenure_private.rows('{name}') AS ({columns});
@@ -91,10 +91,10 @@ def _quoted(text: str) -> str:
 
 
 def script(settings: Mapping[str, str]) -> str:
-    """Returns the SQL that creates the schema ``tenure``.
+    """Returns the SQL script that creates the schema ``tenure``.
 
-    ``settings`` are those of a client, ``connect`` among them. The script must be run by a
-    superuser, because PL/Python may do everything that the server may do.
+    ``settings`` are client settings and must include ``connect``. A superuser must run the script,
+    because PL/Python runs with all privileges of the server process.
     """
     parts = [_HEAD]
     kept = {**settings, "python_path": str(Path(tenure.__file__).resolve().parent.parent)}
@@ -121,11 +121,11 @@ def script(settings: Mapping[str, str]) -> str:
 
 
 _PARAMETERS = ("tenure.read_consistency", "tenure.ddl_wait")
-"""Parameters of statements. PostgreSQL keeps for each connection what ``SET`` says of them."""
+"""Statement parameters. PostgreSQL stores their ``SET`` values per connection."""
 
 
 class Backend:
-    """Client of the cluster in one process of a PostgreSQL server. ``plpy`` is PL/Python's."""
+    """Cluster client inside one PostgreSQL backend process. ``plpy`` is the PL/Python module."""
 
     def __init__(self, plpy: Any, settings: Mapping[str, str]) -> None:
         self._plpy = plpy
@@ -138,9 +138,7 @@ class Backend:
         self._parameters = dict.fromkeys(_PARAMETERS, "")
 
     def rows(self, table: str, prefix: str = "") -> list[dict[str, Any]]:
-        """Returns the rows of a table whose names begin with ``prefix``, as ``orders/`` or
-        ``orders/%``.
-        """
+        """Returns the rows of a table that match ``prefix``: ``orders/`` or ``orders/%``."""
         like = f" LIKE {_quoted(prefix.removesuffix('%') + '%')}" if prefix else ""
         return self._run(f"SHOW {table}{like}").dicts()
 

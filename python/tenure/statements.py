@@ -1,6 +1,6 @@
-"""Statements for operators: ``SHOW LOCKS``, ``DRAIN NODE db-1``.
+"""Administrative SQL statements, such as ``SHOW LOCKS`` and ``DRAIN NODE db-1``.
 
-``docs/statements.md`` lists them, and the tables that ``SHOW`` reads.
+``docs/statements.md`` lists the statements and the tables that ``SHOW`` reads.
 """
 
 from __future__ import annotations
@@ -19,26 +19,26 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 @dataclasses.dataclass(frozen=True)
 class StatementResult:
-    """Answer to a statement."""
+    """Result of a statement."""
 
     tag: str
-    """First words of the statement: ``SHOW``, ``DRAIN NODE``."""
+    """Command tag, such as ``SHOW`` or ``DRAIN NODE``."""
     columns: tuple[str, ...]
-    """Names of the columns; none for a statement without rows."""
+    """Column names. Empty if the statement returns no rows."""
     types: tuple[str, ...]
-    """Types of the columns, as PostgreSQL names them."""
+    """PostgreSQL type names of the columns."""
     rows: tuple[tuple[Any, ...], ...]
     """Rows. A ``timestamptz`` is a ``datetime`` in UTC."""
     notice: str | None = None
-    """Warning, for people."""
+    """Human-readable warning, if any."""
 
     def dicts(self) -> list[dict[str, Any]]:
-        """Returns each row with the names of its columns."""
+        """Returns the rows as dicts keyed by column name."""
         return [dict(zip(self.columns, row, strict=True)) for row in self.rows]
 
 
 class Statements:
-    """Executes statements, and keeps what ``SET`` has changed. Any thread may use it."""
+    """A statement session, which keeps ``SET`` parameters between calls. It is thread-safe."""
 
     def __init__(self, node: object, open_: _core.Statements) -> None:
         self._node = node  # Keeps the node alive.
@@ -47,8 +47,8 @@ class Statements:
     def execute(self, statement: str) -> StatementResult:
         """Executes one statement.
 
-        Raises ``InvalidArgumentError`` for a text that is none, with the place, and the errors of
-        the cluster. Their messages end with the code that SQL has for them: ``(SQLSTATE 42601)``.
+        Raises ``InvalidArgumentError`` with the position of a syntax error, or an error from the
+        cluster. Messages end with the SQL error code, such as ``(SQLSTATE 42601)``.
         """
         answer = json.loads(self._open.execute(statement))
         types = tuple(column["type"] for column in answer["columns"])

@@ -16,16 +16,16 @@ from tenure.enums import (
 )
 
 Key = Union[str, bytes]
-"""Name of a lock, 1 to 1024 bytes.
+"""Key of a lock, 1 to 1024 bytes.
 
-A ``str`` stands for its UTF-8 bytes: ``"k"`` and ``b"k"`` name the same lock.
+A ``str`` is encoded as UTF-8, so ``"k"`` and ``b"k"`` identify the same lock.
 """
 
 Duration = Union[float, timedelta]
 """Duration in seconds, or a ``timedelta``."""
 
 DEFAULT_TTL = 10.0
-"""Default ttl of a grant, in seconds: how long the grant outlives its last renewal."""
+"""Default TTL of a grant, in seconds, measured from its last renewal."""
 
 GossipKeyAction = Literal["install", "use", "remove", "rotate"]
 
@@ -51,26 +51,23 @@ def _convert(record: object, field: str, enum: type[str]) -> None:
 
 @dataclasses.dataclass(frozen=True)
 class Holder:
-    """Holder of a lock. Times are seconds on the ledger's clock at the moment of the answer."""
+    """Holder of a lock. Times are in seconds on the ledger clock, as of the read."""
 
     node: str
-    """Name of the holder's session. For a node's own session it is the node id."""
+    """Name of the holder's session. For a node's own session, this is the node ID."""
     session: int
     token: int
     remaining: float
-    """Seconds until the grant ends unless it is renewed."""
+    """Seconds until the grant expires unless it is renewed."""
     held_for: float
     mode: LockMode
     units: int
-    """Number of units taken of a semaphore. 1 for other modes."""
+    """Number of semaphore units held. 1 for other modes."""
     limit: int
-    """Number of units that the lock has.
-
-    1 for an exclusive lock, 0 (no limit) for a shared one.
-    """
+    """Total units of a semaphore. 1 for an exclusive lock, and 0 (unlimited) for a shared lock."""
     metadata: bytes
     waiters: int
-    """Number of sessions that wait for the lock."""
+    """Number of sessions waiting for the lock."""
 
     def __post_init__(self) -> None:
         _convert(self, "mode", LockMode)
@@ -78,13 +75,13 @@ class Holder:
 
 @dataclasses.dataclass(frozen=True)
 class Waiter:
-    """A session that waits for a lock."""
+    """A session that is waiting for a lock."""
 
     node: str
-    """Name of the waiting session. For a node's own session it is the node id."""
+    """Name of the waiting session. For a node's own session, this is the node ID."""
     session: int
     waited: float
-    """Seconds waited so far, on the ledger's clock."""
+    """Seconds waited so far, on the ledger clock."""
     mode: LockMode
     units: int
     limit: int
@@ -99,31 +96,31 @@ class Contenders:
     """Holders and waiters of a lock."""
 
     holders: tuple[Holder, ...]
-    """Holders in the order of their tokens."""
+    """Holders, sorted by token."""
     waiters: tuple[Waiter, ...]
     """Waiters in the order in which they will be served."""
     delay: float
-    """Seconds left of the lock-delay. 0 if there is none."""
+    """Remaining lock delay in seconds, or 0."""
 
 
 @dataclasses.dataclass(frozen=True)
 class LocalHolder:
-    """Holder of a lock as one node knows it. The answer may be old."""
+    """Holder of a lock according to one node's local state, which may be stale."""
 
     holder: Holder | None
     applied: int
-    """Index of the last log entry that the node has applied. 0 for a node in memory."""
+    """Index of the last log entry that the node has applied. 0 for an in-memory node."""
     age: float
-    """Age of the answer in seconds, at most. 0 for a node that is not part of a cluster."""
+    """Upper bound on the staleness, in seconds. 0 for a node that is not part of a cluster."""
 
 
 @dataclasses.dataclass(frozen=True)
 class LockState:
-    """State of a lock as a watch reports it. With several holders it names the first by token."""
+    """State of a lock, from a watch. Of several holders, it shows the one with the lowest token."""
 
     key: bytes
     held: bool
-    """``False`` if the lock is free or in its lock-delay. The fields below are empty then."""
+    """``False`` if the lock is free or in its lock delay. The fields below are then empty."""
     node: str = ""
     """Name of the holder's session."""
     session: int = 0
@@ -138,16 +135,16 @@ class Leader:
     """Leader of an election."""
 
     node: str
-    """Name of the leader's session. For a node's own session it is the node id."""
+    """Name of the leader's session. For a node's own session, this is the node ID."""
     token: int
-    """The leader's term, larger than the term of every leader before it."""
+    """The leader's term, greater than that of every earlier leader."""
     value: bytes
-    """Value that the leader has proclaimed."""
+    """The leader's published value."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Member:
-    """Member of a cluster, as one node knows it."""
+    """A cluster member, as seen by one node."""
 
     name: str
     address: str
@@ -155,24 +152,24 @@ class Member:
     """``True`` if the member votes. ``False`` while it catches up with the log."""
     leader: bool
     log_end: int | None
-    """Index after the last entry that this member has on disk. Known on the leader only."""
+    """Index after the last entry that this member has persisted. Known only on the leader."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Peer:
-    """Process of the cluster that takes part in gossip, as one node knows it."""
+    """A process that participates in gossip, as seen by one node."""
 
     node: str
     address: str
-    """Address for its datagrams."""
+    """The peer's gossip address."""
     state: PeerState
-    """``suspect``: it did not answer, and can still refute that."""
+    """State according to gossip."""
     incarnation: int
-    """Number that grows with each life of the peer, and whenever it refutes a suspicion."""
+    """Incarnation number. It increases when the peer restarts or refutes a suspicion."""
     since: float
-    """Time for which this node has known the state, in seconds."""
+    """Seconds since this node learned of the current state."""
     breaker: Literal["closed", "open"]
-    """``open``: the peer does not answer this node, so requests to it fail at once."""
+    """Circuit breaker state. While it is ``open``, requests to the peer fail immediately."""
 
     def __post_init__(self) -> None:
         _convert(self, "state", PeerState)
@@ -180,11 +177,11 @@ class Peer:
 
 @dataclasses.dataclass(frozen=True)
 class PeerChange:
-    """Change of a peer."""
+    """A change in a peer's state."""
 
     node: str
     old: PeerState | None
-    """State that was reported last. ``None`` for the first one."""
+    """Previously reported state, or ``None`` in the first report."""
     new: PeerState
     incarnation: int
 
@@ -195,7 +192,7 @@ class PeerChange:
 
 @dataclasses.dataclass(frozen=True)
 class GateLease:
-    """Office for which gates campaign."""
+    """A lease for which gates are campaigning."""
 
     gate: str
     """Name of the gate."""
@@ -203,13 +200,13 @@ class GateLease:
     """Key of the lock that backs the lease."""
     state: Literal["held", "free"]
     holder: str | None
-    """Name of the node in office."""
+    """Name of the node that holds the lease."""
     epoch: int
     """Epoch of the holder. 0 if there is none."""
     remaining: float
-    """Seconds until the holder's lease ends unless it is renewed."""
+    """Seconds until the lease expires unless it is renewed."""
     candidates: tuple[str, ...]
-    """Names of the nodes that wait for the office, the next one first."""
+    """Names of the nodes waiting for the lease, in queue order."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -219,26 +216,26 @@ class Switchover:
     key: str
     """Key of the lock that backs the lease."""
     holder: str
-    """Name of the node that holds the office now."""
+    """Name of the new holder."""
     epoch: int
     downtime: float
-    """Seconds for which the former holder refused writes until the office had its new holder."""
+    """Seconds from when the old holder stopped admitting writes until the new one had the lease."""
 
 
 @dataclasses.dataclass(frozen=True)
 class ClientUsage:
-    """Use that one client makes of a cluster."""
+    """One client's resource usage."""
 
     name: str
     """Name of the client's sessions. With TLS it is the name in its certificate."""
     sessions: int
     locks: int
-    """Number of locks that it holds or waits for."""
+    """Number of locks that the client holds or is waiting for."""
 
 
 @dataclasses.dataclass(frozen=True)
 class OpsResponse:
-    """Answer to an HTTP request, from ``Node.ops()``."""
+    """HTTP response from ``Node.ops()``."""
 
     status: int
     headers: dict[str, str]
@@ -247,14 +244,11 @@ class OpsResponse:
 
 @dataclasses.dataclass(frozen=True)
 class LockInfo:
-    """A lock and its holders, as ``locks()`` lists them."""
+    """A lock and its holders, as listed by ``locks()``."""
 
     key: bytes
     holders: tuple[Holder, ...]
-    """Holders of the lock.
-
-    Several for shared locks and semaphores, none while the lock is in its lock-delay.
-    """
+    """Holders. Shared locks and semaphores can have several; a lock in its lock delay has none."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -267,9 +261,9 @@ class Event:
     session: int | None = None
     reason: LossReason | DenialReason | str | None = None
     remaining: float | None = None
-    """Seconds until the grant ends."""
+    """Seconds until the grant expires."""
     by: str | None = None
-    """Name of the session that asks for the lock."""
+    """Name of the session that requested the revocation."""
     gate: str | None = None
     phase: Literal["open", "draining", "closed"] | None = None
     """For gate events: the phase after the change. ``reason`` is set unless it is ``open``."""
@@ -281,7 +275,8 @@ class Event:
     refused: dict[str, int] | None = None
     """Numbers of refused writes since the last ``gate_rejected`` event, by reason.
 
-    Also the numbers of writes that ``passed`` and of writes that were ``uncertain``.
+    The keys ``passed`` and ``uncertain`` count writes that were admitted in log-only mode and
+    writes whose outcome was uncertain.
     """
 
     def __post_init__(self) -> None:
@@ -294,20 +289,20 @@ class Event:
 
 @dataclasses.dataclass(frozen=True)
 class HeartbeatReply:
-    """Answer of a gate to a heartbeat."""
+    """A gate's reply to a heartbeat."""
 
     accepted: bool
     """``True`` if the heartbeat granted or renewed the lease."""
     epoch: int
-    """Epoch of the lease. Without a lease, the highest epoch that the gate knows."""
+    """Epoch of the lease. Without a lease, the highest epoch that the gate has seen."""
     remaining: float
-    """Seconds until the lease ends."""
+    """Seconds until the lease expires."""
     next_nonce: int
-    """Nonce to send with the next heartbeat. The lease of that heartbeat counts from now."""
+    """Nonce for the next heartbeat, whose TTL is measured from this reply."""
     reason: HeartbeatRejection | None
     """Why the heartbeat was rejected."""
     closed: DenialReason | None
-    """Reason why the gate is closed. ``None`` while it is open."""
+    """Why the gate is closed. ``None`` while it is open."""
 
     def __post_init__(self) -> None:
         _convert(self, "reason", HeartbeatRejection)
@@ -321,13 +316,10 @@ class JobTick:
     job: bytes
     """Name of the job."""
     tick: datetime
-    """Instant at which the job is due by its timetable, in UTC."""
+    """Scheduled time of the job, in UTC."""
     token: int
-    """Fencing token, larger than those of all earlier ticks.
-
-    Give it to the resource that the job writes to.
-    """
+    """Fencing token, greater than those of all earlier ticks. Send it with the job's writes."""
     node: str
-    """Name of the node that has claimed the tick."""
+    """Name of the node that claimed the tick."""
     age: float = 0.0
-    """Seconds since the claim, on the ledger's clock."""
+    """Seconds since the claim, on the ledger clock."""

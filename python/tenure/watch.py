@@ -19,16 +19,16 @@ State = TypeVar("State")
 
 
 class CoreWatch(Protocol[Fields_co]):
-    """A watch of the core."""
+    """Interface of the extension module's watches."""
 
     def next(self, timeout: Duration | None) -> Fields_co | None:
-        """Waits at most ``timeout`` for the next state."""
+        """Waits up to ``timeout`` for the next state."""
 
     def ring(self, tag: int) -> None:
         """Puts an item with this tag into the inbox when there is a state."""
 
     def close(self) -> None:
-        """Ends the watch."""
+        """Closes the watch."""
 
 
 def watched(fields: tuple[bytes, tuple[str, int, int, bytes, int] | None]) -> LockState:
@@ -38,7 +38,7 @@ def watched(fields: tuple[bytes, tuple[str, int, int, bytes, int] | None]) -> Lo
 
 
 def peer_change(fields: tuple[str, PeerState | None, PeerState, int]) -> PeerChange:
-    """Converts the core's change of a peer."""
+    """Converts the core's tuple to a :class:`PeerChange`."""
     return PeerChange(*fields)
 
 
@@ -56,17 +56,17 @@ class BaseWatch(Bound, Generic[State]):
         self._convert = convert
 
     def next(self, *, timeout: Duration | None = None) -> State | None:
-        """Waits at most ``timeout`` for the next state. Returns ``None`` if there was none.
+        """Waits up to ``timeout`` for the next state. Returns ``None`` on timeout.
 
-        Ctrl-C ends the wait. Raises ``ClosedError`` once the watch or its node is closed,
-        ``ForbiddenError`` once a client may not see the locks any more, ``PoisonedError`` or
+        Ctrl-C interrupts the wait. Raises ``ClosedError`` if the watch or its node is closed,
+        ``ForbiddenError`` if the client has lost permission to read the locks, ``PoisonedError`` or
         ``ForkedError``.
         """
         fields = self._core.next(timeout)
         return None if fields is None else self._convert(fields)
 
     def close(self) -> None:
-        """Ends the watch."""
+        """Closes the watch."""
         self._core.close()
 
     def __iter__(self) -> Iterator[State]:
@@ -88,12 +88,12 @@ class BaseWatch(Bound, Generic[State]):
 
 
 class Watch(BaseWatch[LockState]):
-    """Reports the holder of a lock, or of all locks with a prefix, each time it changes.
+    """Reports changes to the holder of a lock, or of all locks under a prefix.
 
-    An iterator, and a context manager that closes the watch. The first states are the present
-    ones; for a prefix they cover the locks that are held. After them come the changes, in order
-    for each lock. A slow reader may miss some states in between but always gets the last one.
-    The watch does not poll. The iteration ends when the watch or its node is closed.
+    It is an iterator, and a context manager that closes the watch. It yields the current state
+    first (for a prefix, each held lock), then the changes, in order for each lock. A slow reader
+    may miss intermediate states but always receives the latest one. The watch does not poll.
+    Iteration stops when the watch or its node is closed.
     """
 
     def __init__(self, node: object, core: _core.Watch) -> None:
@@ -101,10 +101,9 @@ class Watch(BaseWatch[LockState]):
 
 
 class PeerWatch(BaseWatch[PeerChange]):
-    """Reports the peers of a node, each time one of them changes.
+    """Reports changes to the states of a node's peers.
 
-    An iterator, and a context manager that closes the watch. The first changes are the present
-    states. Otherwise like :class:`Watch`.
+    It yields the current states first, and otherwise behaves like :class:`Watch`.
     """
 
     def __init__(self, node: object, core: _core.PeerWatch) -> None:
@@ -114,24 +113,24 @@ class PeerWatch(BaseWatch[PeerChange]):
 class LeaderWatch(Bound):
     """Reports the leader of an election and its value each time one of them changes.
 
-    An iterator, and a context manager that closes the watch. The first item is the present
-    state. ``None`` means that there is no leader. Otherwise like :class:`Watch`.
+    It yields the current leader first, and ``None`` while there is no leader. It otherwise behaves
+    like :class:`Watch`.
     """
 
     def __init__(self, watch: Watch) -> None:
         self._watch = watch
 
     def next(self, *, timeout: Duration | None = None) -> tuple[Leader | None] | None:
-        """Waits for the next state and returns ``(leader,)``. Returns ``None`` after ``timeout``.
+        """Waits for the next state and returns ``(leader,)``, or ``None`` after ``timeout``.
 
-        ``leader`` is ``None`` while there is no leader. Raises the exceptions of
+        ``leader`` is ``None`` if there is no leader. Raises the same exceptions as
         :meth:`Watch.next`.
         """
         state = self._watch.next(timeout=timeout)
         return None if state is None else (leader_of(state),)
 
     def close(self) -> None:
-        """Ends the watch."""
+        """Closes the watch."""
         self._watch.close()
 
     def __iter__(self) -> Iterator[Leader | None]:

@@ -108,7 +108,7 @@ pub struct MemberRow {
     /// Why the member cannot listen on its `ops_listen_error` address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ops_listen_error: Option<String>,
-    /// See [`crate::node::NodeReport::hanging_checks`].
+    /// See [`crate::node::NodeReport::hung_checks`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hanging_checks: Vec<String>,
     /// Seconds until the member's certificate expires. Negative if it has expired.

@@ -7,7 +7,7 @@ static tenure_node node;
 static tenure_session session;
 static tenure_gate gate;
 
-/* Every output that a call may write to, and a copy that they must still be equal to afterwards. */
+/* All output parameters, and a canary copy that proves that a failed call wrote none of them. */
 static struct outputs {
   uint64_t token, number, remaining, tokens[4];
   size_t needed;
@@ -85,8 +85,8 @@ static int refusals;
 
 static uint64_t stale_node, stale_session, stale_gate;
 
-/* Tries a call with bad handles: 0, all ones, one bit off in each part, freed, of the other
- * types. */
+/* Tries a call with bad handles: 0, all ones, a flipped bit in each field, a freed handle, and
+ * handles of other types. */
 #define BAD_HANDLE(type, var, good, stale, call)                          \
   do {                                                                    \
     const uint64_t ids[] = {0,                                            \
@@ -735,8 +735,7 @@ static void gates(void) {
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_state_of(g, &o.state, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_close(g, err));
 
-  /* Functions that the inline code of tenure/permit.h calls, with arguments that it never passes.
-   */
+  /* The slow-path functions behind tenure/permit.h, with arguments that it never passes. */
   tenure_gate_permit permit;
   memset(&permit, 0, sizeof permit);
   CHECK(tenure_gate_enter_slow(NULL, TENURE_WRITE_CLASS_CLIENT, &permit) != TENURE_REASON_NONE);
@@ -773,10 +772,10 @@ static void rest(void) {
   CHECK(strcmp(tenure_version_string(), TENURE_VERSION_STRING) == 0 &&
         tenure_version_number() == TENURE_VERSION_NUMBER);
   CHECK(tenure_abi_version() == TENURE_ABI_VERSION);
-  /* An error that is misaligned is not written to; NULL is accepted everywhere. */
+  /* The error pointer may always be NULL. */
   CHECK(tenure_node_session(node, NULL, NULL) == TENURE_ERR_INVALID_ARGUMENT);
   CHECK(tenure_session_try_acquire(session, huge, NULL, NULL, NULL) == TENURE_ERR_INVALID_ARGUMENT);
-  /* Handles that do not exist can be freed, even twice. */
+  /* Freeing an invalid or already freed handle has no effect. */
   const uint64_t ids[] = {0, 1, UINT64_MAX, stale_node, stale_session, stale_gate};
   for (size_t i = 0; i < sizeof ids / sizeof ids[0]; i++) {
     tenure_node n = {ids[i]};
@@ -786,7 +785,7 @@ static void rest(void) {
     tenure_session_free(s);
     tenure_gate_free(g);
   }
-  /* A handle of another type frees nothing, and the node's own session stays. */
+  /* Neither has freeing a handle of another type, or the node's default session. */
   tenure_node as_node = {session.id};
   tenure_session as_session = {node.id};
   tenure_node_free(as_node);

@@ -1,4 +1,4 @@
-/* Like arguments.c, for the functions of the catalog: each bad argument has its typed error, and no
+/* Like arguments.c, for the catalog functions: each bad argument returns its typed error, and no
  * output is written. */
 #include "common.h"
 
@@ -161,7 +161,7 @@ int main(void) {
   tenure_catalog_free(catalog);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);
-  /* The first batch, the change, and the end of the host. */
+  /* One call for the initial batch, one for the change, and 1000 for freeing the host. */
   WAIT_UNTIL(__atomic_load_n(&calls, __ATOMIC_SEQ_CST) == 1002);
   return 0;
 }

@@ -1,5 +1,5 @@
-/* Like arguments.c, for the functions about epochs at a resource: each bad argument has its typed
- * error, and no output is written. */
+/* Like arguments.c, for the epoch fence functions: each bad argument returns its typed error, and
+ * no output is written. */
 #include "common.h"
 
 static struct {

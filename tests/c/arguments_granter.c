@@ -1,4 +1,4 @@
-/* Like arguments.c, for the granter's functions: each bad argument has its typed error, and no
+/* Like arguments.c, for the granter functions: each bad argument returns its typed error, and no
  * output is written. */
 #include "common.h"
 

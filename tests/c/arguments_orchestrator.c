@@ -1,5 +1,5 @@
-/* Like arguments.c, for the orchestrator's functions: each bad argument has its typed error, and no
- * output is written. */
+/* Like arguments.c, for the orchestrator functions: each bad argument returns its typed error, and
+ * no output is written. */
 #include "common.h"
 
 static struct {
@@ -214,7 +214,7 @@ int main(void) {
   REFUSED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_orchestrator_status(x, NULL, &o.needed, err));
 
-  /* The handler tries the functions of a task. The task's handle is invalid after the run. */
+  /* The handler exercises the task functions. The task handle is invalid after the run. */
   uint64_t run = 0;
   static char *json;
   size_t needed;

@@ -6,7 +6,7 @@ root=$(cd "$(dirname "$0")/../.." && pwd)
 library=${1:?usage: asan.sh LIBRARY}
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
-# Each function panics once. A backtrace of each would take minutes.
+# The tests panic once in every function. Printing the backtraces would take minutes.
 export RUST_BACKTRACE=0
 
 flags="-g -O0 -fsanitize=address,undefined -fno-sanitize-recover=all -fno-omit-frame-pointer -D_GNU_SOURCE -DTENURE_ENABLE_INJECT -I$root/include"
@@ -28,7 +28,8 @@ int main(void) {
 }
 END
 cc -std=c11 $flags -I"$root/tests/c" "$out/freed.c" $library -o "$out/freed" $system
-# The first field, stored by Rust; a library that is not instrumented is found out only where it copies the message.
+# Require the report for the first field, which Rust code stores. Without instrumentation, only the
+# later memcpy of the message would be detected.
 if "$out/freed" 2> "$out/freed.log" || ! grep -q "^WRITE of size 4 " "$out/freed.log" || ! grep -q "src/ffi/error.rs" "$out/freed.log"; then
   echo "a use after free that was planted is not found in the library" >&2
   exit 1

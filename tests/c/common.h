@@ -1,5 +1,5 @@
-/* Shared helpers of the C test programs. A failed check prints its place and ends the program with
- * status 1. */
+/* Shared helpers for the C test programs. A failed check prints its location and exits with status
+ * 1. */
 #ifndef TENURE_TEST_COMMON_H
 #define TENURE_TEST_COMMON_H
 
@@ -26,7 +26,7 @@
     }                                                                                      \
   } while (0)
 
-/* Checks that a call succeeds. The call passes `err` for its error. */
+/* Checks that a call succeeds. The call must use `err` as its error argument. */
 #define OK(call) CHECK_STATUS(TENURE_OK, call)
 
 static inline tenure_bytes text(const char *s) {

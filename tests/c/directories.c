@@ -1,5 +1,5 @@
-/* Data directories that are refused. Each has its own status and a message that names the file, and
- * nothing is created. */
+/* Unusable data directories. Each is rejected with a specific status and a message that names the
+ * path, and nothing is created. */
 #include <unistd.h>
 
 #include "common.h"
@@ -40,14 +40,14 @@ int main(int argc, char **argv) {
   c = configured("data_dir = %s\ndata_dir_create = false", path);
   const int32_t deeper = tenure_node_open(c, &n, &e);
   CHECK(deeper == TENURE_ERR_IO && e.os_errno == ENOENT && n.id == 77);
-  /* The path is that of a file. */
+  /* The path is a regular file. */
   snprintf(path, sizeof path, "%s/file", base);
   FILE *f = fopen(path, "w");
   CHECK(f != NULL && fputs("x", f) >= 0 && fclose(f) == 0);
   c = configured("data_dir = %s\ndata_dir_create = false", path);
   const int32_t file = tenure_node_open(c, &n, &e);
   CHECK(file >= 200 && file < 300 && n.id == 77 && strstr(e.message, path) != NULL);
-  /* The directory holds other files. */
+  /* The directory contains unrelated files. */
   c = configured("data_dir = %s\ndata_dir_create = false", base);
   const int32_t foreign = tenure_node_open(c, &n, &e);
   CHECK(foreign >= 200 && foreign < 300 && n.id == 77 && strstr(e.message, base) != NULL);

@@ -1,5 +1,6 @@
-/* The library is loaded with dlopen(), used and unloaded several times. Host threads that have used
- * it end after the unloading. Usage: dlopen LIBRARY. The program is not linked with the library. */
+/* Repeatedly loads the library with dlopen(), uses it and unloads it. A thread that used the
+ * library exits after each unload. The program is not linked against the library.
+ * Usage: dlopen LIBRARY */
 #include <dlfcn.h>
 #include <pthread.h>
 #include <stdio.h>

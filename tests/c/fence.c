@@ -1,5 +1,4 @@
-/* Epochs at a resource: the record for hosts with transactions, and the fence that has its own
- * file. */
+/* Epoch fencing at a resource: records for transactional hosts, and the file-backed fence. */
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -54,8 +53,8 @@ int main(int argc, char **argv) {
   OK(tenure_epoch_fence_enter(fence, text("wal"), 7, 0, &old, err));
   CHECK(tenure_epoch_fence_enter(fence, text("wal"), 6, 0, &pass, &e) == TENURE_ERR_FENCED &&
         e.token == 7);
-  /* A write of epoch 7 is under way. The first write of epoch 8 waits for it, and no other write of
-   * epoch 7 may begin. */
+  /* A write with epoch 7 is in progress. The first write with epoch 8 waits for it, and further
+   * writes with epoch 7 are fenced. */
   CHECK_STATUS(TENURE_ERR_TIMEOUT, tenure_epoch_fence_enter(fence, text("wal"), 8, 1, &pass, err));
   CHECK(tenure_epoch_fence_enter(fence, text("wal"), 7, 0, &pass, &e) == TENURE_ERR_FENCED &&
         e.token == 8);

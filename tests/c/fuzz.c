@@ -1,8 +1,8 @@
-/* 64 threads call all functions with handles that are valid, freed, of another type, or random. No
- * call may crash, hang, or return an unknown status.
- * Usage: fuzz [SEED [CALLS]]; the seed is printed. Or fuzz - FILE...: a single thread, which takes
- * its choices from the bytes of each file.
- * With TENURE_FUZZ_TARGET defined, this file is a target for libFuzzer instead of a program. */
+/* 64 threads call the API with valid, freed, mistyped and random handles. No call may crash, hang,
+ * or return an unknown status. With TENURE_FUZZ_TARGET defined, this file is a libFuzzer target.
+ *
+ * Usage: fuzz [SEED [CALLS]] prints the seed and runs random calls.
+ * fuzz - FILE... replays the choices in each file on a single thread. */
 #include <pthread.h>
 #include <unistd.h>
 
@@ -14,7 +14,7 @@
 
 static uint64_t pool[POOL];
 
-/* Source of the random choices: a seed, or a buffer, of which each choice takes two bytes. */
+/* Source of random choices: a seeded generator, or a buffer that supplies two bytes per choice. */
 typedef struct {
   uint64_t state;
   const uint8_t *at, *end;
@@ -52,8 +52,8 @@ static void release(uint64_t h) {
   tenure_node_free(n);
 }
 
-/* Stores a handle in a random place of the pool, and frees the previous handle there even if
- * another thread is using it. */
+/* Stores a handle in a random pool slot. Frees the slot's previous handle, even if another thread
+ * is using it. */
 static void keep(source *s, uint64_t h) {
   release(__atomic_exchange_n(&pool[next(s) % POOL], h, __ATOMIC_SEQ_CST));
 }
@@ -215,7 +215,7 @@ static void free_all(void) {
   }
 }
 
-/* Runs the calls that `data` chooses, at most 400, so that no input takes too long. */
+/* Runs the calls that `data` selects. The limit of 400 bounds the run time of an input. */
 int tenure_fuzz_calls(const uint8_t *data, size_t size) {
   source s = {0, data, data + size};
   for (int i = 0; s.at < s.end && i < 400; i++) call(&s);

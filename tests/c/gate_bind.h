@@ -1,5 +1,5 @@
-/* Functions of the library that tenure/permit.h needs, for shared objects that gate/writers.rs
- * loads. They call the functions of the process that loads the object. */
+/* The library functions that tenure/permit.h needs, for the shared objects that gate/writers.rs
+ * loads. They forward to the implementations in the loading process. */
 #ifndef GATE_BIND_H
 #define GATE_BIND_H
 

@@ -1,5 +1,5 @@
-/* The gate on a kernel without membarrier, which seccomp refuses here. Writers then use fences, and
- * a drain is as exact as with membarrier. */
+/* The gate on a kernel without membarrier, simulated with seccomp. Writers fall back to memory
+ * fences, and a drain must still wait for every write. */
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <pthread.h>

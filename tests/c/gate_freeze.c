@@ -1,12 +1,12 @@
-/* Writers into a log that can be frozen, on real threads. gate/writers.rs loads this file as
- * a shared object, gives it the library's functions, and freezes the log again and again. */
+/* Writer threads that append to a freezable log. gate/writers.rs loads this file as a shared
+ * object, binds the library's functions, and freezes the log repeatedly. */
 #include <stdint.h>
 
 #include "gate_bind.h"
 
 typedef struct {
   uint32_t stop, frozen;
-  /* Number of writes, and of those that met the frozen log. */
+  /* The number of appended writes, and the number that found the log frozen. */
   uint64_t position, parked;
 } frozen_log;
 
@@ -14,7 +14,7 @@ void log_write(const tenure_gate_cell *cell, frozen_log *log) {
   while (!__atomic_load_n(&log->stop, __ATOMIC_RELAXED)) {
     tenure_gate_permit permit;
     if (tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE) continue;
-    /* The permit is counted first and the log is looked at second. */
+    /* Order matters: the permit is counted before the frozen flag is read. */
     if (__atomic_load_n(&log->frozen, __ATOMIC_RELAXED))
       __atomic_fetch_add(&log->parked, 1, __ATOMIC_RELAXED);
     else

@@ -1,5 +1,5 @@
-/* Prints the layout that tenure/permit.h and tenure/route.h declare, one "type.field offset" on
- * each line. gate/inline_header.rs compares it. */
+/* Prints the layout that tenure/permit.h and tenure/route.h declare, as "type.field offset" lines.
+ * gate/inline_header.rs compares it with the Rust layout. */
 #include <stdio.h>
 
 #include "tenure/route.h"

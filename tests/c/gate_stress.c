@@ -1,6 +1,5 @@
-/* Writers on real threads, which use the inline functions. gate/writers.rs loads this file as
- * a shared object, gives it the library's functions, starts its threads, and drains the gate again
- * and again. */
+/* Writer threads that use the inline gate functions. gate/writers.rs loads this file as a shared
+ * object, binds the library's functions, starts the threads, and drains the gate repeatedly. */
 #include <sched.h>
 #include <stdint.h>
 

@@ -1,4 +1,4 @@
-/* A gate through the C interface: opened by heartbeats and by an office, checked by the inline
+/* Gates through the C API: opened by heartbeats or by holding a lease, and checked with the inline
  * header. Usage: gates [DIRECTORY]; with a directory, the node is durable. */
 #include <unistd.h>
 
@@ -40,7 +40,7 @@ static void heartbeats(tenure_node node) {
   CHECK(tenure_gate_check(cell, &epoch) == TENURE_REASON_NONE && epoch == 7);
   CHECK(tenure_gate_check_epoch(cell, 7) == 0 && tenure_gate_check_epoch(cell, 6) == 7);
 
-  /* A heartbeat of an earlier epoch is refused. */
+  /* A heartbeat with an older epoch is fenced. */
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_error e;
   h.epoch = 6, h.ttl_ms = 60000, h.nonce = r.next_nonce, h.flags = TENURE_HEARTBEAT_NONCE;
@@ -79,7 +79,7 @@ static void heartbeats(tenure_node node) {
   OK(tenure_gate_close(gate, err));
   OK(tenure_gate_close(gate, err));
   tenure_gate_free(gate);
-  /* The cell outlives its gate, and then answers "closed". */
+  /* The cell outlives its gate and then reports "closed". */
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_CLOSED);
 }
 
@@ -147,7 +147,7 @@ static void standby(tenure_node node) {
   tenure_gate_free(gate);
 }
 
-/* The node is closed while its gate waits for an office that another session holds. */
+/* Closes the node while its gate waits for a lease that another session holds. */
 static void closed_while_campaigning(void) {
   tenure_node node = open_node("node_id", "candidate", NULL);
   tenure_session other;

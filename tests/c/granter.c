@@ -1,4 +1,4 @@
-/* A granter on one node, and the gate that it grants an office to on another. */
+/* A granter on one node issues a lease to a gate on another. */
 #include "common.h"
 #include "tenure/permit.h"
 
@@ -42,7 +42,7 @@ int main(void) {
   const uint64_t passed = now_ms() - promised;
   CHECK(e.token == 5 && e.retry_after_ms + passed > 55000 && e.retry_after_ms < 62000 &&
         epoch == 5);
-  /* A heartbeat without a nonce is allowed only in the weaker mode. */
+  /* A heartbeat without a nonce requires the unsafe option granter_trust_receipt. */
   CHECK_STATUS(
       TENURE_ERR_INVALID_ARGUMENT,
       tenure_granter_heartbeat(first, shard, 60000, NULL, &grant, err));

@@ -1,5 +1,5 @@
-/* Checks the sizes, offsets and numbers that compiled programs rely on. A change here breaks those
- * programs: raise TENURE_ABI_VERSION. */
+/* Checks the sizes, offsets and constants that compiled programs rely on. A change here breaks the
+ * ABI: increment TENURE_ABI_VERSION. */
 #include "tenure.h"
 
 #define IS(what, value) _Static_assert((what) == (value), #what " is not " #value)
@@ -232,7 +232,7 @@ IS(TENURE_LOG_LEVEL_DEBUG, 4);
 IS(TENURE_LOG_LEVEL_TRACE, 5);
 
 int main(void) {
-  /* The program was compiled with the header of the library that it runs with. */
+  /* The headers and the linked library have the same version. */
   return tenure_version_number() == TENURE_VERSION_NUMBER &&
                  tenure_abi_version() == TENURE_ABI_VERSION
              ? 0

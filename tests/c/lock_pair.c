@@ -1,5 +1,5 @@
-/* Takes and releases free locks of a node in memory. test_instructions.py counts the instructions
- * of measured(). Usage: lock_pair PAIRS */
+/* Acquires and releases uncontended in-memory locks. test_instructions.py counts the instructions
+ * in measured(). Usage: lock_pair PAIRS */
 #include "common.h"
 
 #define NAMES 1000u
@@ -30,7 +30,7 @@ static void pairs(tenure_session session, unsigned long count) {
   }
 }
 
-/* Has a name that callgrind finds. */
+/* Not static or inlined, so that callgrind can find it by name. */
 void measured(tenure_session session, unsigned long count);
 __attribute__((noinline)) void measured(tenure_session session, unsigned long count) {
   pairs(session, count);
@@ -50,7 +50,7 @@ int main(int argc, char **argv) {
     }
     OK(tenure_session_try_acquire(other, name(held[i]), NULL, &token, err));
   }
-  /* The same locks as below, so that nothing is set up for the first time while it is measured. */
+  /* Warm up with the same keys, so that the measurement excludes one-time initialization. */
   pairs(own, count);
   measured(own, count);
   OK(tenure_node_close(node, 0, err));

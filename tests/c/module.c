@@ -1,6 +1,6 @@
-/* Test of the inline gate in a host's plug-in, for C libraries other than glibc. It runs without
- * libtenure, so the plug-in itself defines the one function needed.
- * With MODULE defined, this file is the plug-in, otherwise the program that loads it.
+/* Tests the inline gate in a dynamically loaded module, including with C libraries other than
+ * glibc. The test runs without libtenure, so the module defines the one function that it needs.
+ * With MODULE defined, this file is the module. Otherwise it is the program that loads it.
  * Usage: module FILE */
 #ifdef MODULE
 
@@ -8,7 +8,7 @@
 
 uint32_t tenure_gate_thread_index(void) { return 3; }
 
-/* Returns whether the program's thread finds its slot, and the slot is then noted in the thread. */
+/* Returns whether the calling thread finds its slot and caches it in thread-local storage. */
 int finds_its_slot(void) {
   const uint32_t slot = TENURE_GATE_SLOTS_OFFSET + 2 * sizeof(tenure_gate_slot);
   return tenure_gate_find_slot() == slot && tenure_gate_tls_slot == slot;

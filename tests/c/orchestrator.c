@@ -1,5 +1,5 @@
-/* The orchestrator through the C interface. One task fails, saves a checkpoint and succeeds when it
- * is tried again. Others fail, are cancelled, or end later on another thread. */
+/* The orchestrator through the C API. One task saves a checkpoint, fails, and succeeds on retry.
+ * Others fail, are cancelled, or are completed later by another thread. */
 #include "common.h"
 
 #include <pthread.h>
@@ -108,8 +108,8 @@ int main(int argc, char **argv) {
   OK(tenure_orchestrator_register(orchestrator, text("later"), later, NULL, NULL,
                                   TENURE_TASK_DEFERRED, err));
 
-  /* A schedule can only be changed with its current revision. A failed task is tried again, and
-   * finds its checkpoint. */
+  /* Changing a schedule requires its current revision. A failed task is retried and sees its
+   * checkpoint. */
   tenure_task_spec spec;
   tenure_schedule s = singleton("s", "work", &spec);
   s.params = text("{\"n\":1}"), s.required_labels = &ssd, s.required_label_count = 1;

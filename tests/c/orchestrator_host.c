@@ -1,5 +1,5 @@
-/* Callbacks from the orchestrator to its host, in C: gates that hold runs back, shards with their
- * owners, and invalid answers. */
+/* The orchestrator's host callbacks in C: preconditions that postpone runs, topologies that map
+ * targets to nodes, and invalid responses. */
 #include "common.h"
 
 #include <pthread.h>
@@ -103,14 +103,14 @@ int main(void) {
   set(&full, 1);
   OK(tenure_orchestrator_add_precondition(orchestrator, disk, &full, NULL, err));
 
-  /* The run waits while the gate refuses it, and shows the gate's reason. Then it runs once. */
+  /* The run waits while the precondition fails, and reports the reason. Then it runs once. */
   put_singleton(orchestrator, "s", "work");
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), NULL, &run, err));
   WAIT_UNTIL(says("run", run, "disk 12 % free"));
   CHECK(says("run", run, "\"state\":\"due\"") && value(&ran[0]) == 0 && value(&asked) >= 1);
   set(&full, 0);
 
-  /* Each shard of this node gets its run. Shards of other nodes, or of none, get no run here. */
+  /* Each target on this node gets a run. Targets on other nodes, or on no node, do not. */
   tenure_task_spec task;
   tenure_schedule each = singleton("shards", "work", &task);
   each.scope = TENURE_RUN_SCOPE_EACH_TARGET, each.every_ms = 1000, each.max_parallel = 1;
@@ -123,7 +123,7 @@ int main(void) {
   CHECK(value(&ran[0]) == 1 && says("health", 0, "\"status\":\"healthy\"") &&
         says("status", 0, "{\"count\":4,\"failure\":null}"));
 
-  /* After a failure the orchestrator keeps the shards it knew, and reports the failure. */
+  /* After a failure the orchestrator keeps the last known targets and reports the error. */
   const struct {
     int how;
     const char *words;
@@ -140,7 +140,7 @@ int main(void) {
     CHECK(says("health", 0, "degraded") && says("status", 0, "\"count\":4"));
   }
 
-  /* The topology is removed, and the host's data for it is freed. */
+  /* Clearing the topology callback frees its user data. */
   CHECK(value(&freed) == 0);
   OK(tenure_orchestrator_set_topology(orchestrator, NULL, NULL, NULL, err));
   WAIT_UNTIL(value(&freed) == 1);

@@ -1,6 +1,5 @@
-/* A panic inside each function and each callback. The host gets TENURE_ERR_PANIC, the node is
- * poisoned, its gate refuses writes, and the process lives on. Needs a library with the feature
- * `inject`. */
+/* Injects a panic into each function and callback. The host gets TENURE_ERR_PANIC, the node is
+ * poisoned, its gate rejects writes, and the process survives. Requires the `inject` feature. */
 #include "common.h"
 #include "tenure/permit.h"
 
@@ -217,12 +216,11 @@ int main(void) {
   tenure_free(buf);
   tenure_test_inject(1, 0);
   tenure_node_free(node);
-  /* Handles that a panic kept from being freed can still be freed. */
+  /* A handle can still be freed after a panic in an earlier attempt to free it. */
   tenure_test_inject(0, 0);
   tear_down();
 
-  /* A panic while a callback is delivered loses only that callback. The library and later callbacks
-   * go on. */
+  /* A panic during callback delivery loses only that callback. Later callbacks are delivered. */
   set_up();
   OK(tenure_node_subscribe(node, on_event, &calls, &number, err));
   tenure_test_inject(0, 1);

@@ -1,4 +1,4 @@
-/* Like panics.c, for the functions of the catalog. Needs a library with the feature `inject`. */
+/* Like panics.c, for the catalog functions. Requires the `inject` feature. */
 #include "common.h"
 
 static int32_t apply(void *user, const tenure_catalog_batch *batch, tenure_error *err) {
@@ -46,7 +46,7 @@ int main(void) {
   POISONS(tenure_catalog_lease_replaced(lease, &replaced, err));
   POISONS(tenure_catalog_lease_finish(lease, err));
 
-  /* Handles that a panic kept from being freed still work, and can be freed later. */
+  /* After a panic in its free function, a handle remains usable and can be freed again. */
   node = open_node("request_timeout_ms", "60000", NULL);
   OK(tenure_catalog_open(node, &opts, &catalog, err));
   OK(tenure_catalog_change_begin(catalog, &change, err));

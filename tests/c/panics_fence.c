@@ -1,5 +1,4 @@
-/* Like panics.c, for the functions about epochs at a resource. Needs a library with the feature
- * `inject`. */
+/* Like panics.c, for the epoch fence functions. Requires the `inject` feature. */
 #include "common.h"
 
 #define PANICS(call)                           \
@@ -27,7 +26,7 @@ int main(int argc, char **argv) {
   PANICS(tenure_epoch_fence_enter(fence, none, 1, 0, &pass, err));
   PANICS(tenure_epoch_fence_highest(fence, none, &epoch, err));
   OK(tenure_epoch_fence_enter(fence, none, 1, 0, &pass, err));
-  /* Handles that a panic kept from being freed can still be freed. */
+  /* A handle can still be freed after a panic in an earlier attempt to free it. */
   tenure_test_inject(1, 0);
   tenure_epoch_pass_free(pass);
   tenure_test_inject(0, 0);

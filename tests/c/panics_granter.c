@@ -1,4 +1,4 @@
-/* Like panics.c, for the granter's functions. Needs a library with the feature `inject`. */
+/* Like panics.c, for the granter functions. Requires the `inject` feature. */
 #include "common.h"
 
 #define POISONS(call)                                                                     \
@@ -32,7 +32,7 @@ int main(void) {
   POISONS(tenure_granter_resign(granter, err));
   POISONS(tenure_node_issued_leases(node, empty, 10, &leases, &needed, err));
 
-  /* A handle that a panic kept from being freed still works, and can be freed later. */
+  /* After a panic in its free function, a handle remains usable and can be freed again. */
   node = open_node(NULL);
   OK(tenure_granter_open(node, text("lock"), 60000, 0, &granter, err));
   tenure_test_inject(1, 0);

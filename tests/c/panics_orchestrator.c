@@ -1,5 +1,5 @@
-/* Like panics.c, for the orchestrator's functions. A panic in a task's function, or around a
- * handler, fails that task only. Needs a library with the feature `inject`. */
+/* Like panics.c, for the orchestrator functions. A panic in a task function, or while calling a
+ * handler, fails only that task. Requires the `inject` feature. */
 #include <stdatomic.h>
 
 #include "common.h"
@@ -27,9 +27,8 @@
 static volatile int panicking;
 static atomic_int working;
 
-/* Causes panics in the functions of a task. An injected panic hits the whole process, and a run
- * counts as ended before this function returns. So the next test that injects a panic waits until
- * `working` is 0. */
+/* Injects a panic into each task function. Injection is process-wide, and the run is reported as
+ * failed before this handler returns, so the next injection must wait until `working` is 0. */
 static int32_t work(void *user, tenure_task task, tenure_error *e) {
   (void)user, (void)e;
   tenure_task_info info = TENURE_TASK_INFO_INIT;
@@ -99,8 +98,8 @@ static void asks(tenure_orchestrator x) {
   OK(tenure_orchestrator_cancel(x, run, text(""), err));
   panicking = 1;
   OK(tenure_orchestrator_set_topology(x, topology, NULL, NULL, err));
-  /* This kind has no handler. Its runs would otherwise call the gate and the handler, and take the
-   * injected panic. */
+  /* This task kind has no handler. Otherwise its runs would call the precondition and the handler,
+   * and consume the injected panic. */
   tenure_task_spec task;
   tenure_schedule each = singleton("e", "nobody's", &task);
   each.scope = TENURE_RUN_SCOPE_EACH_TARGET, each.every_ms = 1000;

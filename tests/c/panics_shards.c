@@ -1,4 +1,4 @@
-/* Like panics.c, for the functions of shards. Needs a library with the feature `inject`. */
+/* Like panics.c, for the shard functions. Requires the `inject` feature. */
 #include "common.h"
 
 #define POISONS(call)                                                                        \
@@ -51,7 +51,7 @@ int main(void) {
   POISONS(tenure_shards_read_index_receive(s, empty, err));
   POISONS(tenure_shards_closed_time(s, text("g1"), &id, err));
 
-  /* A handle that a panic kept from being freed still works, and can be freed later. */
+  /* After a panic in its free function, a handle remains usable and can be freed again. */
   node = open_node(NULL);
   OK(tenure_shards_open(node, NULL, NULL, &s, err));
   tenure_test_inject(1, 0);

@@ -1,5 +1,5 @@
-/* Client process that takes part in gossip. Prints the changes of one peer, a line "OLD NOW" each,
- * until its standard input ends. Usage: peers ADDRESSES GOSSIP_ADDRESS PEER */
+/* A client that participates in gossip. Prints one "OLD NOW" line for each state change of PEER,
+ * until stdin is closed. Usage: peers ADDRESSES GOSSIP_ADDRESS PEER */
 #include "common.h"
 
 static const char *watched;
@@ -17,7 +17,7 @@ int main(int argc, char **argv) {
   uint64_t watch;
   if (argc != 4) return 2;
   watched = argv[3];
-  /* Nobody is suspected during the test for not answering. */
+  /* Long timeouts, so that a slow peer is never suspected during the test. */
   const tenure_node_opts *config =
       configured("node_id = c\ngossip_listen = %s\ngossip_interval_ms = 60000\n"
                  "gossip_direct_ms = 25000\ngossip_indirect_ms = 25000\n"

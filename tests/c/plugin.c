@@ -1,4 +1,4 @@
-/* A lock service written in C, over one table in memory, and nodes that use it. Driven by
+/* A lock service implemented in C over an in-memory table, and nodes that use it. Driven by
  * tests/python/support/nativeservice.py. */
 #include <pthread.h>
 #include <stdbool.h>
@@ -87,7 +87,7 @@ static int32_t acquire(void *user, tenure_bytes key, uint64_t ttl_ms, uint64_t w
   int32_t status;
   while ((status = take(user, r, ttl_ms, out_token)) == TENURE_ERR_BUSY &&
          now_ms(CLOCK_MONOTONIC) < end) {
-    /* Rows expire without a signal, so the thread checks again after 20 ms at the latest. */
+    /* Expiry does not signal the condition variable, so poll every 20 ms. */
     const uint64_t until = now_ms(CLOCK_REALTIME) + 20;
     const struct timespec at = {(time_t)(until / 1000u), (long)(until % 1000u) * 1000000l};
     pthread_cond_timedwait(&changed, &mutex, &at);

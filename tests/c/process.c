@@ -1,6 +1,6 @@
 /* The library inside a host process: its threads, its descriptors, fork(), and an exit without a
  * close.
- * Usage: process threads | fds DIRECTORY | closed DIRECTORY | fork [ignored | refused] | exit */
+ * Usage: process threads | fds DIRECTORY | closed DIRECTORY | fork [ignored | rejected] | exit */
 #include <dirent.h>
 #include <fcntl.h>
 #include <linux/filter.h>
@@ -98,8 +98,8 @@ static int threads(void) {
 }
 
 static int fds(const char *directory) {
-  /* Like a daemon, the host closes 0 to 2. Then the next file that it opens takes the place of its
-   * standard error. */
+  /* Like a daemon, the host closes descriptors 0 to 2. A file that it opens later becomes its
+   * stderr. */
   const int out = fcntl(2, F_DUPFD_CLOEXEC, 100);
   CHECK(out >= 100);
   char path[1024];
@@ -115,7 +115,7 @@ static int fds(const char *directory) {
     const int fd = atoi(d->d_name);
     if (d->d_name[0] == '.' || fd == dirfd(dir) || (fd < 1024 && before[fd])) continue;
     const int flags = fcntl(fd, F_GETFD);
-    /* The library reads some files from time to time, and may have closed this one by now. */
+    /* The library reads some files periodically, and may have closed this one by now. */
     if (fd > 2 && flags < 0) continue;
     if (fd < 3 || flags < 0 || !(flags & FD_CLOEXEC)) {
       dprintf(out, "descriptor %d has flags %d\n", fd, flags);
@@ -153,8 +153,7 @@ static int fds(const char *directory) {
   return 0;
 }
 
-/* The host closes all descriptors but its own, as some daemons do, and then opens files of its
- * own. */
+/* The host closes all descriptors above 2, as some daemons do, and then opens its own files. */
 static int closed(const char *directory) {
   char path[1024], own[4096], found[4096];
   snprintf(path, sizeof path, "%s/data", directory);
@@ -172,7 +171,7 @@ static int closed(const char *directory) {
     victims[i] = open(path, O_RDWR | O_CREAT | O_EXCL, 0600);
     CHECK(victims[i] > 2 && write(victims[i], own, sizeof own) == (ssize_t)sizeof own);
   }
-  /* The node can no longer store its locks, and the error says why. */
+  /* The node can no longer persist its locks, and the error explains why. */
   const int32_t status = tenure_session_try_acquire(session, text("after"), NULL, &token, &e);
   CHECK((status == TENURE_ERR_IO || status == TENURE_ERR_POISONED) &&
         strstr(e.message, "closed a descriptor") != NULL);
@@ -234,7 +233,7 @@ static int in_child(tenure_node node, tenure_session session, tenure_gate gate,
   tenure_gate_free(gate);
   tenure_session_free(session);
   tenure_node_free(node);
-  /* The child can open a node of its own, with threads and log. */
+  /* The child can open its own node, with working threads and logging. */
   tenure_node own = busy_node(NULL, "thread");
   int done = 0;
   OK(tenure_session_acquire_async(session_of(own), text("async"), NULL, 0, on_done, &done, NULL,
@@ -246,7 +245,7 @@ static int in_child(tenure_node node, tenure_session session, tenure_gate gate,
 }
 
 static void *hammer(void *user) {
-  /* Keeps the library's locks busy, so that fork() happens while they are in different states. */
+  /* Keeps the library's mutexes busy, so that fork() catches them in varying states. */
   tenure_node node = *(tenure_node *)user;
   for (;;) {
     tenure_session s;

@@ -1,5 +1,5 @@
-/* Makes every kind of call on threads with the smallest stack that the header allows. Usage: stacks
- * DIRECTORY HOST:PORT */
+/* Makes every kind of call on threads with the minimum documented stack size.
+ * Usage: stacks DIRECTORY HOST:PORT */
 #include <pthread.h>
 
 #include "common.h"
@@ -83,7 +83,7 @@ static void *on_disk(void *directory) {
   return NULL;
 }
 
-/* Uses the only member of a cluster, and a client of that cluster. */
+/* Uses a single-member cluster and a client of it. */
 static void *in_a_cluster(void *directory) {
   char path[1024], peers[256];
   tenure_node member, client;

@@ -31,7 +31,7 @@ run() {
   echo "$name: no race"
 }
 
-# A build that reports no race where there is one proves nothing.
+# Prove that the sanitizer works by running a program with a deliberate race.
 cat > "$out/race.c" <<'EOF'
 #include <pthread.h>
 static int shared;

@@ -41,7 +41,7 @@ static void one_thread(void) {
   OK(tenure_session_renew(a, text("k"), t1, 20000, &left, err));
   CHECK(left > 0);
 
-  /* One caller gets each tick of a job, whatever is locked. */
+  /* Exactly one caller claims each tick of a job, regardless of locks on the same key. */
   uint64_t first, later = 0;
   OK(tenure_node_once(node, text("k"), 1000, &first, err));
   CHECK(first > t1);
@@ -62,7 +62,7 @@ static void one_thread(void) {
   CHECK(released);
   OK(tenure_session_remaining(b, text("k"), t2, &left, err));
 
-  /* Shared locks, permits, reentrant locks, and metadata. */
+  /* Shared locks, semaphores, re-entrant locks and metadata. */
   tenure_lock_opts opts = TENURE_LOCK_OPTS_INIT;
   opts.mode = TENURE_LOCK_MODE_SHARED;
   OK(tenure_session_try_acquire(a, text("s"), &opts, &t1, err));
@@ -93,7 +93,7 @@ static void one_thread(void) {
   OK(tenure_session_release_all(a, &count, err));
   CHECK(count >= 4);
 
-  /* A grant that nobody renews ends by itself. */
+  /* A grant that is not renewed expires. */
   tenure_lock_opts brief = TENURE_LOCK_OPTS_INIT;
   brief.flags = TENURE_LOCK_MANUAL;
   /* On a slow machine, a short grant can expire before the call returns. */
@@ -200,7 +200,7 @@ static void callbacks(void) {
   WAIT_UNTIL(atomic_load(&x.calls) == 5);
   CHECK(x.status == TENURE_ERR_NOT_HOLDER);
 
-  /* Closing the node ends waiting requests, and no callback comes after that. */
+  /* Closing the node fails waiting requests, and no callback runs after it returns. */
   OK(tenure_session_acquire_async(a, text("k"), NULL, TENURE_FOREVER, on_done, &x, NULL, err));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   CHECK(atomic_load(&x.calls) == 6 && x.status != TENURE_OK);
@@ -231,7 +231,7 @@ static void eventfd(void) {
   }
   WAIT_UNTIL(readable(fd));
   CHECK(atomic_load(&x.calls) == 0);
-  /* With a durable node the callbacks become due one after the other. */
+  /* On a durable node, the callbacks may become ready one at a time. */
   for (size_t all = 0; all < 2; all += done) {
     WAIT_UNTIL(readable(fd));
     OK(tenure_node_dispatch(node, 2 - all, &done, err));
@@ -241,14 +241,14 @@ static void eventfd(void) {
   WAIT_UNTIL(readable(fd));
   OK(tenure_node_dispatch(node, 2, &done, err));
   CHECK(done == 1 && atomic_load(&x.calls) == 3 && !readable(fd));
-  /* Waiting is also refused in a callback that dispatch runs. */
+  /* Blocking calls are also rejected in a callback that tenure_node_dispatch() runs. */
   x.session = a, x.node = node;
   OK(tenure_session_acquire_async(a, text("d"), NULL, 0, on_done_that_misbehaves, &x, NULL, err));
   WAIT_UNTIL(readable(fd));
   OK(tenure_node_dispatch(node, 10, &done, err));
   CHECK(done == 1 && atomic_load(&x.calls) == 4 && x.status == TENURE_OK);
   for (int i = 0; i < 7; i++) CHECK(x.in_callback[i] == TENURE_ERR_WOULD_DEADLOCK);
-  /* Closing the node runs the callbacks that are still due. */
+  /* Closing the node runs the pending callbacks. */
   OK(tenure_session_acquire_async(a, text("e"), NULL, 0, on_done, &x, NULL, err));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   CHECK(atomic_load(&x.calls) == 5);
@@ -365,7 +365,7 @@ static void watches(void) {
   while (contenders->waiter_count == 0);
   CHECK(equals(contenders->waiters->node, "two"));
 
-  /* The holder is asked to release the lock. It does not, and loses the lock. */
+  /* The holder ignores a revocation request and loses the lock. */
   OK(tenure_session_revoke(b, text("e"), 0, text("please"), 50, &number, err));
   CHECK(number == 1);
   WAIT_UNTIL(atomic_load(&holder.asked) == 1);
@@ -413,7 +413,7 @@ static void on_line(void *user, int32_t level, tenure_bytes target, tenure_bytes
 
 static void logging(void) {
   OK(tenure_log_set(TENURE_LOG_LEVEL_TRACE, on_line, &lines, err));
-  /* Changes of a gate are logged. */
+  /* Gate state changes are logged. */
   tenure_node node = open_node(NULL);
   tenure_gate gate;
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));

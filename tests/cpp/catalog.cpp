@@ -116,7 +116,7 @@ int main() {
   }
   catalog.close(60s).value();
 
-  // The host goes on from its position.
+  // The host resumes from its stored position.
   auto again = tenure::Catalog::open(node, store, "collection,index", store.position()).value();
   again.close(60s).value();
   node.close(60s).value();

@@ -1,5 +1,5 @@
-// Client process of a cluster. Takes the lock KEY, prints its token, waits for a line on stdin,
-// then releases the lock. Usage: client ADDRESSES KEY
+// A cluster client. Acquires the lock KEY, prints its token, waits for a line on stdin, and
+// releases the lock. Usage: client ADDRESSES KEY
 #include <tenure.hpp>
 
 #include <cstdio>

@@ -1,8 +1,8 @@
-// A process with a tenure::ClusterLock, controlled by lines on stdin: `try KEY TTL_MS`, `release
-// KEY`, `holder KEY`. Each is answered by a line.
+// A process with a tenure::ClusterLock. It reads commands from stdin and prints one line for each:
+// `try KEY TTL_MS`, `release KEY` and `holder KEY`.
 //
-// Usage: cluster_lock NAME ADDRESS [DIRECTORY]. With a directory the process is the only member of
-// the cluster, without one a client.
+// Usage: cluster_lock NAME ADDRESS [DIRECTORY]. With a directory, the process is the cluster's only
+// member. Otherwise it is a client.
 #include <tenure.hpp>
 
 #include <iostream>

@@ -1,5 +1,5 @@
-// Tests of tenure::DistributedLock within one process, as far as a maintenance orchestrator relies
-// on it.
+// Single-process tests of the tenure::DistributedLock behavior that a maintenance orchestrator
+// relies on.
 #include <tenure.hpp>
 
 #include <cstdio>
@@ -27,7 +27,7 @@ int main() {
   tenure::DistributedLock &a = **first, &b = **second;
   CHECK(a.nodeId() == "node-a" && b.nodeId() == "node-b" && a.getHolderNodeId("job").empty());
 
-  // DL-9: the first call acquires the lock. Calls by another node and by the same node are refused.
+  // DL-9: the first call acquires the lock. Further calls fail, even from the same node.
   CHECK(a.tryAcquire("job", 60'000) && !b.tryAcquire("job", 60'000) &&
         !a.tryAcquire("job", 60'000));
   CHECK(a.getHolderNodeId("job") == "node-a" && b.getHolderNodeId("job") == "node-a");
@@ -38,10 +38,10 @@ int main() {
   CHECK(a.getHolderNodeId("job").empty() && b.tryAcquire("job", 60'000));
   b.release("job");
 
-  // A lock that is not released becomes free after its ttl, and then has no holder.
+  // A lock that is not released expires after its TTL.
   const auto start = std::chrono::steady_clock::now();
   CHECK(a.tryAcquire("ttl", 200));
-  // On a slow machine the ttl may end before the holder is read.
+  // On a slow machine the lock may expire before the holder is read.
   CHECK(b.getHolderNodeId("ttl") == "node-a" || std::chrono::steady_clock::now() - start >= 200ms);
   WAIT_UNTIL(b.getHolderNodeId("ttl").empty());
   CHECK(std::chrono::steady_clock::now() - start >= 200ms);

@@ -78,7 +78,7 @@ static std::string run(DatabaseMaintenanceOrchestrator& o, const char* id, const
   return *told;
 }
 
-// Several threads set locks and handlers, ask for the status, and stop and start the orchestrator,
+// Several threads set locks and handlers, read the status, and stop and start the orchestrator
 // while jobs run.
 static void from_many_threads(const tenure::Node& node) {
   DatabaseMaintenanceOrchestrator o(node, no_ramp_up());
@@ -217,8 +217,8 @@ int main() {
   CHECK(o.createSchedule("f", R"({"id": "f", "name": "F", "tasks": ["consistency_check"]})"));
   run(o, "f", "\"failed\"");
   CHECK((recording->released() == std::vector<std::string>{"a", "f"}));
-  // DL-4: the lock's ttl follows from the window. DL-5: a ttl in the schedule overrides that. DL-6,
-  // DL-7: the ttl survives a round trip and can be patched.
+  // DL-4: the lock TTL is derived from the window. DL-5: a TTL in the schedule overrides it. DL-6,
+  // DL-7: the TTL survives a round trip and can be patched.
   CHECK(recording->acquired()[0].second == 4 * 3'600'000 + 30'000);
   CHECK(says(o.patchSchedule("a", R"({"lock_ttl_ms": 120000})"), "\"lock_ttl_ms\":120000"));
   run(o, "a", "\"succeeded\"");

@@ -1,5 +1,5 @@
-// Tests of tenure::Orchestrator: tasks that succeed, fail, are cancelled, or end later on another
-// thread.
+// Tests of tenure::Orchestrator: tasks that succeed, fail, are cancelled, or are completed later by
+// another thread.
 #include <tenure.hpp>
 
 #include <atomic>
@@ -86,7 +86,7 @@ int main() {
   CHECK(run);
   WAIT_UNTIL(says(orchestrator.run(*run), "bad: disk full"));
 
-  // One task is cancelled, another ends later on another thread.
+  // One task is cancelled, and another is completed later by another thread.
   CHECK(orchestrator.on("long", [](const tenure::Task& task) -> tenure::Result<void> {
     CHECK(task.stop_reason(60s) == tenure::StopReason::Cancelled);
     return tenure::Error(tenure::Status::Io, "stopped");

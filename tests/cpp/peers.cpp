@@ -1,5 +1,5 @@
-// Client process that takes part in gossip. Prints the changes of one peer, a line "OLD NOW" each,
-// until its standard input ends. Usage: peers ADDRESSES GOSSIP_ADDRESS PEER
+// A client that participates in gossip. Prints one "OLD NOW" line for each state change of PEER,
+// until stdin is closed. Usage: peers ADDRESSES GOSSIP_ADDRESS PEER
 #include <tenure.hpp>
 
 #include <cstdio>
@@ -14,7 +14,7 @@ static int failed(const tenure::Error& error) {
 
 int main(int argc, char** argv) {
   if (argc != 4) return 2;
-  // Nobody is suspected during the test for not answering.
+  // Long timeouts, so that a slow peer is never suspected during the test.
   auto node = tenure::connect(argv[1], {{"node_id", "cpp"},
                                         {"gossip_listen", argv[2]},
                                         {"gossip_interval_ms", "60000"},

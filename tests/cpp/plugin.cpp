@@ -1,5 +1,5 @@
-// A lock service written in C++, and nodes that use it. Other nodes here use a lock with ThemisDB's
-// four methods. Driven by tests/python/support/nativeservice.py.
+// A lock service implemented in C++, and nodes that use either it or a lock with ThemisDB's
+// four-method interface. Driven by tests/python/support/nativeservice.py.
 #include <atomic>
 #include <condition_variable>
 #include <map>

@@ -1,5 +1,5 @@
-// Tests of tenure::Scope in a miniature server: commands, transactions, scripts, clients that are
-// woken up, and the server's own background work.
+// Tests of tenure::Scope in a miniature server: commands, transactions, scripts, unblocked clients
+// and background work.
 #include <tenure.hpp>
 
 #include <atomic>
@@ -14,7 +14,7 @@ using namespace std::chrono_literals;
 
 enum class Outcome { kDone, kRefused, kUncertain };
 
-// The storage layer. Every write goes through it, and it knows nothing of commands.
+// The storage layer. Every write goes through it, and it is independent of commands.
 struct Storage {
   tenure::GateRef gate;
   // Epoch of each write.
@@ -31,7 +31,7 @@ struct Storage {
   }
 };
 
-// Runs a command that is flagged as writing: one permit and one verdict for any number of writes.
+// Runs a write command: one permit and one verdict cover any number of writes.
 static Outcome execute(Storage& storage, int writes) {
   tenure::Scope scope(storage.gate);
   if (!scope) return Outcome::kRefused;
@@ -73,14 +73,14 @@ static void a_command_has_one_permit() {
   const uint64_t before = server.state().permits;
   CHECK(execute(server.storage, 5) == Outcome::kDone);
   CHECK(server.state().permits == before + 1 && server.storage.log == std::vector<uint64_t>(5, 3));
-  // The commands of a transaction have scopes of their own within its scope.
+  // Each command of a transaction has a scope nested in the transaction's scope.
   {
     tenure::Scope transaction(server.gate);
     CHECK(!transaction.nested() && execute(server.storage, 2) == Outcome::kDone &&
           execute(server.storage, 2) == Outcome::kDone);
     CHECK(server.state().in_flight == 1 && transaction.finish() == tenure::Verdict::Held &&
           transaction.finish() != tenure::Verdict::Held);
-    // A scope that begins after the verdict takes a new permit.
+    // A scope created after the verdict takes a new permit.
     tenure::Scope after(server.gate);
     CHECK(!after.nested() && after.finish() == tenure::Verdict::Held);
   }
@@ -108,7 +108,7 @@ static void a_script_is_not_halved() {
   CHECK(server.storage.write() == Outcome::kDone && server.storage.log.back() == 5);
 }
 
-// BLPOP ends without a write. Later another client's thread wakes the waiting client, and writes on
+// BLPOP blocks without writing. Later, another client's thread unblocks the client and writes on
 // its behalf.
 static void a_woken_client_has_a_permit_of_its_own() {
   Server server;
@@ -120,7 +120,7 @@ static void a_woken_client_has_a_permit_of_its_own() {
     CHECK(server.storage.write() == Outcome::kDone && server.state().permits == before + 1);
   }).join();
   CHECK(waker.finish() == tenure::Verdict::Held);
-  // A waiting client holds no permit, so the office can be handed over in the meantime.
+  // A blocked client holds no permit, so it does not delay a drain.
   CHECK(server.gate.drain(20s));
   std::thread([&] { CHECK(server.storage.write() == Outcome::kRefused); }).join();
 }
@@ -166,7 +166,7 @@ static void gates_do_not_share() {
   tenure::Scope second(other.gate);
   CHECK(!second.nested() && other.storage.write() == Outcome::kDone &&
         other.storage.log.back() == 8);
-  // Scopes may end in any order, and without a verdict.
+  // Scopes may be destroyed in any order, and without a verdict.
   outer.reset();
   CHECK(one.state().in_flight == 0 && other.state().in_flight == 1);
   CHECK(other.storage.write() == Outcome::kDone && one.storage.write() == Outcome::kDone &&

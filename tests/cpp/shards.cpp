@@ -1,4 +1,5 @@
-// Tests of tenure::Shards: one node whose host keeps shards in memory, in two groups of one member.
+// Tests of tenure::Shards on one node. Its host keeps shards in memory, in two single-replica
+// groups.
 #include <tenure.hpp>
 
 #include <atomic>
@@ -15,7 +16,7 @@ static bool says(const tenure::Result<std::string>& json, const char* words) {
   return json && json->find(words) != std::string::npos;
 }
 
-// Keeps one number for each shard, and the move that has brought it.
+// Stores one counter per shard, with the ID of the migration that copied it here.
 class MemoryHost final : public tenure::ShardHost {
  public:
   struct Value {
@@ -190,7 +191,7 @@ int main() {
   group.shards = "";
   CHECK(operating->execute(group));
 
-  // A write, once the group has a leader.
+  // Write as soon as the group has a primary.
   WAIT_UNTIL(bool(shards.enter(3)));
   const auto write = [&](uint32_t shard) {
     tenure::RoutePermit permit = shards.enter(shard);
@@ -211,7 +212,7 @@ int main() {
     CHECK(moved.extend(16) == tenure::DenialReason::UnknownShard);
   }
 
-  // A move, with writes meanwhile: each of them is in the group that has the shard in the end.
+  // Migrate shards during writes. Every write must end up in the destination group.
   WAIT_UNTIL([&] {
     auto state = operating->groups();
     return state && state->find("null") == std::string::npos;
@@ -237,7 +238,7 @@ int main() {
   const auto late = shards.may_copy(*move, 1);
   CHECK(!late && late.error().status() == tenure::Status::Fenced);
 
-  // A read at a member. The leader answers itself, as it does for others.
+  // A replica read. The primary responds to its own read-index request as to any other.
   CHECK(!shards.begin_read("session"));
   auto read = shards.begin_read("bounded_staleness:60");
   CHECK(read && shards.may_read(*read, 3, 0)->decision == tenure::ReadDecision::Request);

@@ -1,5 +1,5 @@
-// Callbacks of the C interface that throw. The exception ends at the library, the process goes on,
-// and nothing is written to descriptor 2. Usage: throws FILE
+// C API callbacks that throw. The library catches the exception, the process survives, and nothing
+// is written to stderr. Usage: throws FILE
 #include <fcntl.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -14,8 +14,7 @@
 #include "../c/check.h"
 #include "tenure.h"
 
-// Reports the line of a failure by the exit status, because the test checks that descriptor 2 stays
-// empty.
+// Reports the failing line through the exit status, because stderr must stay empty.
 #undef CHECK
 #define CHECK(condition) \
   if (!(condition)) std::_Exit(__LINE__ % 251 + 1)

@@ -14,7 +14,7 @@
 
 using namespace std::chrono_literals;
 
-// Returns the value, or ends the test with the error.
+// Returns the value, or prints the error and exits.
 template <class T>
 static T must(tenure::Result<T> result) {
   if (!result.has_value()) {
@@ -83,7 +83,7 @@ static void locks() {
     auto timeout = other.acquire("k", 10ms);
     CHECK(!timeout && timeout.error().status() == tenure::Status::Timeout &&
           timeout.error().retriable() && !timeout.error().fatal());
-    // Moving keeps one owner.
+    // Moving a grant transfers ownership.
     tenure::Grant moved = std::move(*grant);
     CHECK(moved.token() == first && grant->token() == 0 && grant->lost());
     CHECK(!granted(other.try_acquire("k")));
@@ -207,7 +207,7 @@ static void events() {
     key = e.key;
     lost++;
   })));
-  // This subscription ends itself in its own callback.
+  // This subscription cancels itself from its own callback.
   std::mutex mutex;
   std::optional<tenure::Subscription> self;
   {
@@ -307,13 +307,13 @@ static void gates() {
           moved.finish() == tenure::Verdict::Held && moved.finish() != tenure::Verdict::Held);
   }
   {
-    // This permit is given back without finish(). The drain does not wait for it.
+    // This permit is destroyed without finish(). The drain must not wait for it.
     auto permit = gate.enter();
     CHECK(permit);
   }
   {
-    // A permit that has passed precommit() keeps passing it until the write ends, even if the lease
-    // ends before that: a step that has begun is completed.
+    // Once precommit() has succeeded, it keeps succeeding until the write finishes, even if the
+    // lease is lost. A partially applied write can therefore complete.
     auto permit = gate.enter();
     CHECK(permit.precommit());
     CHECK(must(gate.state()).in_flight == 1);

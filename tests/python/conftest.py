@@ -24,12 +24,12 @@ from waiting import LIMIT
 def pytest_configure() -> None:
     """Restores the default handling of SIGINT, SIGHUP and SIGTERM if this process ignores them.
 
-    Programs that tests start would inherit that, for example under nohup(1) or in a script's
-    background.
+    Child processes would otherwise inherit the ignored signals, for example under nohup(1) or
+    in a background job.
     """
     for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
-        # Only the main thread may set handlers. A new program does not inherit a handler, only
-        # an ignored signal.
+        # Only the main thread may set handlers. A child process inherits ignored signals, but not
+        # handlers.
         with contextlib.suppress(ValueError):
             if signal.getsignal(number) is signal.SIG_IGN:
                 signal.signal(
@@ -55,7 +55,7 @@ def changed_sources() -> list[Path]:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Warns at the end of the run, where it is seen, that the tests used outdated code."""
+    """Warns at the end of the run, where it is most visible, if the extension is stale."""
     if changed := changed_sources():
         terminalreporter.write_line(
             f"WARNING: the Python extension is stale: {changed[0].relative_to(ROOT)} changed after "
@@ -110,9 +110,9 @@ def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
 
 @pytest.fixture
 def program() -> Callable[..., subprocess.CompletedProcess[str]]:
-    """``program(code, *arguments)`` runs Python code in a process of its own.
+    """``program(code, *arguments)`` runs Python code in a separate process.
 
-    The process must end within ``seconds``.
+    The process must exit within ``seconds``.
     """
 
     def run(
@@ -141,7 +141,7 @@ def node() -> Iterator[tenure.Node]:
 
 @pytest.fixture
 def member(tmp_path: Path) -> Iterator[tuple[tenure.Node, str]]:
-    """Member of a cluster of one, and its address."""
+    """The member of a single-member cluster in this process, and its address."""
     address = free_address()
     settings = {"data_dir": tmp_path / "a", "listen": address, "peers": {"a": address}}
     with tenure.Node(node_id="a", request_timeout=LIMIT, **settings) as node:

@@ -1,6 +1,7 @@
-//! Converts arguments from Python: keys, durations, options of a lock. A value of a wrong type
-//! is a `TypeError`, a wrong value of the right type an `InvalidArgumentError`; both name the
-//! argument.
+//! Converts Python arguments: keys, durations and lock options.
+//!
+//! A value of the wrong type raises `TypeError`, and an invalid value raises
+//! `InvalidArgumentError`. Both messages name the argument.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ fn wrong_type(argument: &str, wanted: &str, found: &Bound<'_, PyAny>) -> PyErr {
     PyTypeError::new_err(format!("{argument}: expected {wanted}, not {found}"))
 }
 
-/// The bytes of a `str` (as UTF-8) or `bytes`.
+/// Borrows the contents of a `bytes` object, or the UTF-8 encoding of a `str`.
 pub fn bytes<'a>(argument: &str, value: &'a Bound<'_, PyAny>) -> PyResult<&'a [u8]> {
     if value.is_instance_of::<PyString>() {
         return utf8(argument, value).map(str::as_bytes);
@@ -28,7 +29,7 @@ pub fn bytes<'a>(argument: &str, value: &'a Bound<'_, PyAny>) -> PyResult<&'a [u
     }
 }
 
-/// The text of a `str`.
+/// Borrows a `str` as UTF-8.
 pub fn utf8<'a>(argument: &str, value: &'a Bound<'_, PyAny>) -> PyResult<&'a str> {
     match value.cast::<PyString>() {
         Ok(text) => text.to_str().map_err(|_| {
@@ -38,8 +39,8 @@ pub fn utf8<'a>(argument: &str, value: &'a Bound<'_, PyAny>) -> PyResult<&'a str
     }
 }
 
-/// A text that the program's code has made, such as the message of an exception. A lone surrogate, as
-/// in the name of a file that is no UTF-8, is replaced: a message must get through in any case.
+/// Text supplied by the application, such as an exception message. Conversion is lossy, so that a
+/// lone surrogate (from a non-UTF-8 file name, for example) cannot suppress the message.
 pub struct HostText(pub String);
 
 impl FromPyObject<'_, '_> for HostText {
@@ -50,12 +51,12 @@ impl FromPyObject<'_, '_> for HostText {
     }
 }
 
-/// A lock's name: `str` or `bytes`, 1 to 1024 bytes.
+/// Converts a lock key: a `str` or `bytes` of 1 to 1024 bytes.
 pub fn key(value: &Bound<'_, PyAny>) -> PyResult<Key> {
     Key::new(bytes("key", value)?).map_err(|e| raise(value.py(), &e))
 }
 
-/// Names of several locks. A lone `str` is refused, because it would be taken letter by letter.
+/// Converts an iterable of lock keys. Rejects a single key, which would be iterated by character.
 pub fn keys(values: &Bound<'_, PyAny>) -> PyResult<Vec<Key>> {
     if values.is_instance_of::<PyString>() || values.is_instance_of::<PyBytes>() {
         return Err(wrong_type("keys", "several keys", values));
@@ -63,7 +64,7 @@ pub fn keys(values: &Bound<'_, PyAny>) -> PyResult<Vec<Key>> {
     values.try_iter()?.map(|k| key(&k?)).collect()
 }
 
-/// Seconds as a number, or a `timedelta`.
+/// Converts a number of seconds or a `timedelta`.
 pub fn duration(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> {
     let py = value.py();
     if value.is_instance_of::<PyBool>() {
@@ -76,7 +77,7 @@ pub fn duration(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> 
                 .map(|r| r.to_string().chars().take(40).collect::<String>())
                 .unwrap_or_default()
         };
-        // An int beyond the range of a float is out of any range here.
+        // An int that overflows a float is also out of range for a duration.
         let seconds = value.extract::<f64>().unwrap_or(f64::INFINITY);
         return Duration::try_from_secs_f64(seconds).map_err(|_| {
             invalid(py, argument, format_args!("{} is no duration in seconds", shown()))
@@ -88,7 +89,7 @@ pub fn duration(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> 
     Err(wrong_type(argument, "seconds or a timedelta", value))
 }
 
-/// A timeout; `None` waits for as long as it takes.
+/// Converts a timeout. `None` means no limit.
 pub fn timeout(value: &Bound<'_, PyAny>) -> PyResult<Option<Duration>> {
     if value.is_none() { Ok(None) } else { duration("timeout", value).map(Some) }
 }

@@ -1,4 +1,4 @@
-//! The catalog of a node, and hosts written in Python that keep data by its definitions.
+//! Catalog bindings, and the bridge to schema hosts implemented in Python.
 
 use std::sync::{Arc, Mutex};
 
@@ -21,11 +21,11 @@ use crate::host_calls::HostCalls;
 type BatchCalls = HostCalls<CatalogBatch, Result<()>>;
 type CheckCalls = HostCalls<Vec<CatalogStep>, Result<()>>;
 
-/// The host that the core has. The core drops it when the catalog is closed and no call is in
-/// progress.
+/// Forwards the core's schema host callbacks to Python. The core drops it once the catalog is
+/// closed and no callback is in progress.
 struct PythonSchemaHost {
     batches: Arc<BatchCalls>,
-    /// `None` for a host that checks nothing.
+    /// `None` if the host does not validate changes.
     checks: Option<Arc<CheckCalls>>,
 }
 
@@ -57,11 +57,11 @@ impl SchemaHost for PythonSchemaHost {
     }
 }
 
-/// The fields of `CatalogEffect`, in its order.
+/// The fields of `CatalogEffect`, in declaration order.
 type EffectFields<'py> =
     (&'static str, u64, String, String, Option<String>, u64, u64, Option<Bound<'py, PyBytes>>);
 
-/// Number of a call, the fields of `CatalogBatch`, and whether another thread is needed.
+/// The call ID, the fields of `CatalogBatch`, and whether another worker thread is needed.
 type BatchFields<'py> = (u64, Bound<'py, PyBytes>, bool, Vec<EffectFields<'py>>, bool);
 
 fn effect_fields(py: Python<'_>, effect: CatalogEffect) -> EffectFields<'_> {
@@ -82,7 +82,7 @@ fn effect_fields(py: Python<'_>, effect: CatalogEffect) -> EffectFields<'_> {
     }
 }
 
-/// The calls to a host, for the Python threads that answer them.
+/// Queue of catalog batches, which Python worker threads apply.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct CatalogPlug(Arc<BatchCalls>);
 
@@ -93,11 +93,11 @@ impl CatalogPlug {
         CatalogPlug(Arc::default())
     }
 
-    /// Waits for the next batch; `None` when the thread may end.
+    /// Waits for the next batch. Returns `None` when the worker thread should exit.
     fn take<'py>(&self, py: Python<'py>, idle: f64) -> PyResult<Option<BatchFields<'py>>> {
         node::set_in_callback(false);
         let Some((number, batch, more)) = self.0.take(py, idle)? else { return Ok(None) };
-        // The core's thread waits for this one.
+        // A core thread is blocked on this worker, so the restrictions on callbacks apply here.
         node::set_in_callback(true);
         let position = PyBytes::new(py, &batch.position.to_bytes());
         let effects = batch.effects.into_iter().map(|effect| effect_fields(py, effect)).collect();
@@ -109,22 +109,22 @@ impl CatalogPlug {
         self.0.answer(number, Ok(()));
     }
 
-    /// Reports that a batch was not applied, and has to come again.
+    /// Reports that a batch was not applied and must be retried.
     fn failed(&self, number: u64, message: HostText) {
         self.0.answer(number, Err(Error::new(Status::ServiceFailed, message.0)));
     }
 
-    /// Lets every call fail from now on, also those in progress.
+    /// Fails all pending and future calls.
     fn close(&self) {
         self.0.close();
     }
 }
 
-/// The fields of `CatalogStep`, in its order.
+/// The fields of `CatalogStep`, in declaration order.
 type StepFields<'py> =
     (&'static str, String, String, Option<Bound<'py, PyBytes>>, Option<String>, Option<String>);
 
-/// Returns the fields of a step; `None` for a schedule, which is none of the hosts' business.
+/// Returns the fields of a step, or `None` for a schedule step, which hosts do not see.
 fn step_fields(py: Python<'_>, step: CatalogStep) -> Option<StepFields<'_>> {
     let ObjectName { kind, name } = step.name().clone();
     let kind = kind.into();
@@ -144,7 +144,7 @@ fn step_fields(py: Python<'_>, step: CatalogStep) -> Option<StepFields<'_>> {
     })
 }
 
-/// The changes that a host has to check, for the Python threads that answer.
+/// Queue of catalog changes, which Python worker threads validate.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct CheckPlug(Arc<CheckCalls>);
 
@@ -155,8 +155,8 @@ impl CheckPlug {
         CheckPlug(Arc::default())
     }
 
-    /// Waits for the next change: its number, its steps, and whether another thread is needed.
-    /// Returns `None` when the thread may end.
+    /// Waits for the next change. Returns the call ID, the steps, and whether another worker thread
+    /// is needed, or `None` when this thread should exit.
     fn take<'py>(
         &self,
         py: Python<'py>,
@@ -169,17 +169,17 @@ impl CheckPlug {
         Ok(Some((number, steps, more)))
     }
 
-    /// Reports that the host has no objection.
+    /// Reports that the host accepts the change.
     fn done(&self, number: u64) {
         self.0.answer(number, Ok(()));
     }
 
-    /// Reports the objection of the host, with the code of a status.
+    /// Reports that the host rejects the change. `code` is a status code.
     fn failed(&self, number: u64, code: i32, message: HostText) {
         self.0.answer(number, Err(host_error(code, message.0)));
     }
 
-    /// Lets every call fail from now on, also those in progress.
+    /// Fails all pending and future calls.
     fn close(&self) {
         self.0.close();
     }
@@ -218,19 +218,19 @@ impl Catalog {
 
 #[pymethods]
 impl Catalog {
-    /// Position of the host; `None` before it has applied anything.
+    /// The host's catalog position, or `None` until it has applied a batch.
     #[getter]
     fn position<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyBytes>>> {
         let position = self.0.get(py)?.position();
         Ok(position.map(|position| PyBytes::new(py, &position.to_bytes())))
     }
 
-    /// Begins a change.
+    /// Starts a catalog change.
     fn change(&self, py: Python<'_>) -> PyResult<CatalogChange> {
         Ok(CatalogChange(ForkSafe::new(Mutex::new(self.0.get(py)?.change()))))
     }
 
-    /// Opens a lease. Waits while the host is behind.
+    /// Opens a catalog lease, waiting for the host to catch up if necessary.
     fn lease(&self, py: Python<'_>) -> PyResult<CatalogLease> {
         if let Some(lease) = self.try_lease(py)? {
             return Ok(lease);
@@ -238,7 +238,7 @@ impl Catalog {
         self.call(py, catalog::Catalog::lease).map(CatalogLease::new)
     }
 
-    /// Opens a lease; `None` while the host is behind.
+    /// Opens a catalog lease, or returns `None` if the host has not caught up.
     fn try_lease(&self, py: Python<'_>) -> PyResult<Option<CatalogLease>> {
         Ok(self.0.get(py)?.try_lease().map(CatalogLease::new))
     }
@@ -250,12 +250,12 @@ impl Catalog {
     }
 }
 
-/// Steps that are committed together.
+/// A list of steps that commit atomically.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct CatalogChange(ForkSafe<Mutex<catalog::CatalogChange>>);
 
 impl CatalogChange {
-    /// Runs a call without the interpreter: another thread may be committing.
+    /// Runs `f` with the GIL released, because another thread may hold the mutex during a commit.
     fn call<T: Send>(
         &self,
         py: Python<'_>,
@@ -269,7 +269,7 @@ impl CatalogChange {
 
 #[pymethods]
 impl CatalogChange {
-    /// Creates an object. `parent` is its parent's kind, which may be empty, and name.
+    /// Creates an object. `parent` is the parent's kind (which may be empty) and name.
     fn create(
         &self,
         py: Python<'_>,
@@ -285,7 +285,7 @@ impl CatalogChange {
         self.call(py, |c| c.add(CatalogStep::Create { name, parent, payload, if_not_exists }))
     }
 
-    /// Gives an object another payload.
+    /// Replaces an object's payload.
     fn alter(
         &self,
         py: Python<'_>,
@@ -299,7 +299,7 @@ impl CatalogChange {
         self.call(py, |c| c.add(CatalogStep::Alter { name, edit, expected, if_exists }))
     }
 
-    /// Gives an object another name.
+    /// Renames an object.
     fn rename(
         &self,
         py: Python<'_>,
@@ -331,8 +331,8 @@ impl CatalogChange {
         self.call(py, |c| Ok(c.may_have_committed()))
     }
 
-    /// Commits the steps: the fields of `CommittedChange`. `checked`: the host of this process
-    /// has checked them.
+    /// Commits the steps and returns the fields of `CommittedChange`. `checked` means that the
+    /// local host has already validated them.
     fn commit<'py>(
         &self,
         py: Python<'py>,
@@ -351,7 +351,7 @@ impl CatalogChange {
     }
 }
 
-/// Lease of a transaction.
+/// The catalog lease of one transaction.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct CatalogLease(ForkSafe<Mutex<Option<catalog::CatalogLease>>>);
 
@@ -360,7 +360,7 @@ impl CatalogLease {
         CatalogLease(ForkSafe::new(Mutex::new(Some(lease))))
     }
 
-    /// Runs a call that never waits. The lock is free again before the interpreter runs anything.
+    /// Runs a non-blocking call. The mutex is released before any Python code can run.
     fn read<T>(
         &self,
         py: Python<'_>,
@@ -393,13 +393,13 @@ impl CatalogLease {
         Ok(CatalogObject { object: leased.object().clone(), family: Some(leased) })
     }
 
-    /// True once an object that the lease has read was changed.
+    /// Whether an object read through this lease has since changed.
     #[getter]
     fn replaced(&self, py: Python<'_>) -> PyResult<bool> {
         self.read(py, |lease| Ok(lease.is_replaced()))
     }
 
-    /// Ends the lease: after the effect of the transaction, and before its acknowledgement.
+    /// Releases the lease. Call it after the transaction takes effect and before acknowledging it.
     fn finish(&self, py: Python<'_>) -> PyResult<()> {
         let ended = || Err(Error::new(Status::Misuse, "the lease has ended"));
         let finished = self.take(py)?.map_or_else(ended, catalog::CatalogLease::finish);
@@ -424,47 +424,47 @@ impl CatalogLease {
     }
 }
 
-/// Object as a lease sees it.
+/// A catalog object, in the version that a lease has read.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct CatalogObject {
     object: Arc<catalog::CatalogObject>,
-    /// The object with its children; `None` for an object that was reached as a child.
+    /// Provides the children. `None` if this object was itself obtained as a child.
     family: Option<LeasedObject>,
 }
 
 #[pymethods]
 impl CatalogObject {
-    /// Number of the object, never used again.
+    /// Object ID. IDs are never reused.
     #[getter]
     fn id(&self) -> u64 {
         self.object.id
     }
 
-    /// Kind of the object.
+    /// Object kind, such as `collection`.
     #[getter]
     fn kind(&self) -> &str {
         &self.object.name.kind
     }
 
-    /// Name of the object.
+    /// Object name, unique within its kind.
     #[getter]
     fn name(&self) -> &str {
         &self.object.name.name
     }
 
-    /// Version of the object, from 1.
+    /// Object version, starting at 1.
     #[getter]
     fn version(&self) -> u64 {
         self.object.version
     }
 
-    /// Definition in the form of the host.
+    /// The object's definition, in a format chosen by the host.
     #[getter]
     fn payload<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
         PyBytes::new(py, &self.object.payload)
     }
 
-    /// Children of the object.
+    /// Child objects.
     #[getter]
     fn children<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
         let children = self.family.iter().flat_map(LeasedObject::children);

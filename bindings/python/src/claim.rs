@@ -1,7 +1,8 @@
-//! Locks between the core and the Python objects that hold them.
+//! Transfers ownership of locks between the core and Python objects.
 //!
-//! The handler of a signal may raise an exception between any two steps of Python code, but none
-//! within a native call. So a lock passes into a grant, and leaves it for good, in one such call.
+//! A signal handler can raise an exception between any two Python bytecodes, but not inside a
+//! native call. Each transfer to or from a `Grant` is therefore a single native call, so that an
+//! interrupt cannot leak a lock.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -22,7 +23,7 @@ pub struct UnclaimedGrants {
 }
 
 impl UnclaimedGrants {
-    /// Gives the locks to the caller; returns the first token.
+    /// Transfers ownership of the locks to the caller and returns the first token.
     pub fn take(mut self) -> Token {
         self.keys.clear();
         self.first
@@ -45,7 +46,7 @@ pub fn give(grants: &Bound<'_, PyAny>, first: u64) -> PyResult<()> {
     Ok(())
 }
 
-/// Locks that were granted to a submitted request. They are released unless a caller takes them.
+/// The locks granted to an asynchronous request. They are released unless assigned to grants.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Claim(ForkSafe<Mutex<Option<UnclaimedGrants>>>);
 
@@ -78,8 +79,8 @@ impl Claim {
     }
 }
 
-/// Decorates a method that releases what its object holds, such as `__exit__`. The locks are released
-/// even if the handler of a signal raises an exception before the method's first step.
+/// Decorates a method that releases its object's locks, such as `__exit__`. The locks are released
+/// even if a signal handler raises before the method's first statement.
 #[pyfunction]
 pub fn releasing<'py>(method: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
     let decorated = ReleasingMethod { method: method.clone().unbind(), pops: false };
@@ -155,13 +156,14 @@ fn pop_and_exit<'py>(
     grant.call_method1(intern!(py, "__exit__"), exc_info)
 }
 
-/// Returns whether an exception is one of `tenure.errors`. After these the method has done its part.
+/// Returns whether `error` is a `tenure.Error`. Such an error is the method's own result, not an
+/// interruption, so no cleanup is needed.
 fn is_own(py: Python<'_>, error: &PyErr) -> bool {
     let class = py.import("tenure.errors").and_then(|module| module.getattr("Error"));
     class.is_ok_and(|class| error.is_instance(py, &class))
 }
 
-/// Releases the locks of a grant, of several ones, of a leadership or of a session.
+/// Releases the locks of a grant, a tuple of grants, a leadership or a session.
 fn release(holder: &Bound<'_, PyAny>) -> PyResult<()> {
     if let Ok(grants) = holder.cast::<PyTuple>() {
         return grants.iter().try_for_each(|grant| release(&grant));

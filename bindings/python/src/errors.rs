@@ -1,4 +1,4 @@
-//! Raises errors and panics of the core as exceptions of `tenure.errors`.
+//! Converts errors and panics of the core to the exceptions in `tenure.errors`.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,12 +11,12 @@ use tenure::base::{Error, Result, Status};
 
 static FROM_STATUS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
-/// The exception for a failure of the core.
+/// Builds the Python exception for an error of the core.
 pub fn raise(py: Python<'_>, error: &Error) -> PyErr {
     raise_because(py, error, "")
 }
 
-/// As [`raise`], with the cause as a word.
+/// Like [`raise`], but also sets the exception's `reason` attribute.
 pub fn raise_because(py: Python<'_>, error: &Error, reason: &str) -> PyErr {
     let made = FROM_STATUS
         .get_or_try_init(py, || Ok(py.import("tenure.errors")?.getattr("from_status")?.unbind()))
@@ -39,18 +39,18 @@ pub fn raise_because(py: Python<'_>, error: &Error, reason: &str) -> PyErr {
     }
 }
 
-/// [`Status::InvalidArgument`] naming the argument and the reason.
+/// Builds an `InvalidArgumentError` that names the argument and the reason.
 pub fn invalid(py: Python<'_>, argument: &str, why: impl std::fmt::Display) -> PyErr {
     raise(py, &Error::invalid(argument, why))
 }
 
 thread_local! {
-    /// Exception of a signal handler that ran during the present call.
+    /// The exception that a signal handler raised during the current call, if any.
     static RAISED: RefCell<Option<PyErr>> = const { RefCell::new(None) };
 }
 
-/// Runs the handlers of signals that have arrived. The call ends if one of them has raised an
-/// exception, as that of Ctrl-C does. Python runs handlers on its main thread only.
+/// Runs pending signal handlers, and aborts the current call if one raises (as on Ctrl-C). Python
+/// runs signal handlers only on the main thread.
 fn run_signal_handlers() -> InterruptPoll {
     Python::try_attach(|py| match py.check_signals().and_then(|()| gets_signals(py)) {
         Ok(true) => InterruptPoll::Continue,
@@ -63,14 +63,14 @@ fn run_signal_handlers() -> InterruptPoll {
     .unwrap_or(InterruptPoll::Continue)
 }
 
-/// Returns whether Python runs the handlers of signals on this thread. An error may be the exception
-/// of a handler.
+/// Returns whether Python runs signal handlers on this thread. This executes Python code, so an
+/// error may be a handler's exception.
 pub fn gets_signals(py: Python<'_>) -> PyResult<bool> {
     py.import("tenure._threads")?.call_method0("gets_signals")?.extract()
 }
 
-/// Runs a call of the core. A panic in it becomes a `PanicError`, after a call of `poison`. Ctrl-C
-/// ends the call.
+/// Runs a call into the core, which Ctrl-C can interrupt. On a panic, calls `poison` and raises
+/// `PanicError`.
 pub fn guard<T>(
     py: Python<'_>,
     poison: impl FnOnce(&str),
@@ -98,7 +98,7 @@ pub fn guard<T>(
     }
 }
 
-/// Returns the error with which a callback of the host has failed.
+/// Builds the error for a failed host callback. An invalid `code` becomes `ServiceFailed`.
 pub fn host_error(code: i32, message: String) -> Error {
     let status = Status::from_code(code).filter(|s| *s != Status::Ok);
     Error::new(status.unwrap_or(Status::ServiceFailed), message)

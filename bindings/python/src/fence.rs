@@ -1,4 +1,4 @@
-//! Epoch fences: a resource refuses writes under lower epochs than it has admitted.
+//! Epoch fences: a resource rejects writes whose epoch is below the highest it has admitted.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
@@ -12,7 +12,7 @@ use crate::args;
 use crate::errors::{guard, raise};
 use crate::fork_safe::ForkSafe;
 
-/// The record to store with a write under `epoch`, and whether it has to be stored.
+/// Admits a write with `epoch`. Returns the record to store with it, and whether it has changed.
 #[pyfunction]
 pub fn admit_epoch<'py>(
     py: Python<'py>,
@@ -23,13 +23,13 @@ pub fn admit_epoch<'py>(
     Ok((PyBytes::new(py, &admission.record), admission.raised))
 }
 
-/// The epoch in a record.
+/// Returns the epoch in a stored record.
 #[pyfunction]
 pub fn read_epoch(py: Python<'_>, stored: &[u8]) -> PyResult<u64> {
     fence::read(stored).map_err(|e| raise(py, &e))
 }
 
-/// An epoch fence in a file.
+/// A file-backed epoch fence.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct EpochFence {
     inner: Mutex<Option<ForkSafe<fence::EpochFence>>>,
@@ -64,12 +64,12 @@ impl EpochFence {
         guard(py, |_| (), || py.detach(|| fence::EpochFence::create(&path)))
     }
 
-    /// The highest epoch admitted.
+    /// Returns the highest epoch admitted for `resource`.
     fn highest(&self, py: Python<'_>, resource: &str) -> PyResult<u64> {
         self.call(py, |f| f.highest(resource))
     }
 
-    /// Lets a write begin.
+    /// Admits a write to `resource`.
     fn enter(
         &self,
         py: Python<'_>,
@@ -82,14 +82,14 @@ impl EpochFence {
         Ok(EpochPass { epoch, inner: Mutex::new(Some(pass)) })
     }
 
-    /// Closes the fence. The file is unlocked when the last pass has ended.
+    /// Closes the fence. The file stays locked until the last pass is released.
     fn close(&self, py: Python<'_>) {
         let fence = self.inner.lock().unwrap_or_else(PoisonError::into_inner).take();
         py.detach(|| drop(fence));
     }
 }
 
-/// A write under way at a resource. A context manager: the end of the block ends the write.
+/// A write in progress at a fenced resource. As a context manager, it releases itself on exit.
 #[pyclass(frozen, module = "tenure.fence")]
 pub struct EpochPass {
     epoch: u64,
@@ -98,13 +98,13 @@ pub struct EpochPass {
 
 #[pymethods]
 impl EpochPass {
-    /// The epoch under which the write is done.
+    /// The write's epoch.
     #[getter]
     fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Ends the write, whether or not it was done.
+    /// Releases the pass, whether or not the write succeeded.
     fn leave(&self) {
         drop(self.inner.lock().unwrap_or_else(PoisonError::into_inner).take());
     }

@@ -1,5 +1,4 @@
-//! Objects of the core behind Python objects: usable and dropped only in the process that opened
-//! them.
+//! Wrappers that restrict the use and destruction of core objects to the creating process.
 
 use std::ops::Deref;
 
@@ -9,8 +8,8 @@ use tenure::node::Node;
 
 use crate::errors::{guard, raise};
 
-/// An object of the core. In a forked child it refuses use, and is leaked when it is dropped:
-/// its threads do not exist there, and its locks may stay locked for ever.
+/// A core object that fails on use in a forked child, and is leaked there instead of dropped. Its
+/// threads do not exist in the child, and its mutexes may be permanently locked.
 pub struct ForkSafe<T> {
     inner: Option<T>,
     generation: u64,
@@ -21,7 +20,7 @@ impl<T> ForkSafe<T> {
         ForkSafe { inner: Some(inner), generation: process::generation() }
     }
 
-    /// Returns the object; an error in a forked child.
+    /// Returns the object, or an error in a forked child.
     pub fn get(&self, py: Python<'_>) -> PyResult<&T> {
         process::check_generation(self.generation).map_err(|e| raise(py, &e))?;
         Ok(self)
@@ -47,7 +46,7 @@ impl<T> Drop for ForkSafe<T> {
     }
 }
 
-/// An object of the core together with its node, which a panic in the object poisons.
+/// A core object paired with its node, so that a panic in the object poisons the node.
 pub struct NodeBound<T> {
     pub object: ForkSafe<T>,
     node: ForkSafe<Node>,
@@ -58,7 +57,7 @@ impl<T: Sync> NodeBound<T> {
         NodeBound { object: ForkSafe::new(object), node: ForkSafe::new(node) }
     }
 
-    /// Calls `f` with the interpreter released.
+    /// Calls `f` with the GIL released.
     pub fn call<R: Send>(
         &self,
         py: Python<'_>,

@@ -18,8 +18,8 @@ use crate::json::to_json;
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Gate(pub NodeBound<node::Gate>);
 
-/// The exception for a refused write. Three of the reasons concern the whole process or node,
-/// and have exceptions of their own.
+/// Builds the exception for a rejected write. Reasons that affect the whole process or node have
+/// their own exception classes.
 #[cold]
 pub fn denied(py: Python<'_>, reason: DenialReason) -> PyErr {
     let status = match reason {
@@ -31,10 +31,10 @@ pub fn denied(py: Python<'_>, reason: DenialReason) -> PyErr {
     raise_because(py, &Error::new(status, format!("the gate is closed: {reason}")), reason.name())
 }
 
-/// The fields of `tenure.HeartbeatReply`, in its order.
+/// The fields of `HeartbeatReply`, in declaration order.
 type ReplyFields = (bool, u64, f64, u64, Option<&'static str>, Option<&'static str>);
 
-/// The class of a write by its name.
+/// Parses the name of a write class.
 pub fn write_class(py: Python<'_>, name: &str) -> PyResult<WriteClass> {
     match name {
         "client" => Ok(WriteClass::Client),
@@ -51,13 +51,13 @@ pub fn write_class(py: Python<'_>, name: &str) -> PyResult<WriteClass> {
 
 #[pymethods]
 impl Gate {
-    /// Name of the gate within its node.
+    /// The gate's name, unique within its node.
     #[getter]
     fn name(&self, py: Python<'_>) -> PyResult<String> {
         Ok(self.0.object.get(py)?.name().to_owned())
     }
 
-    /// Mode of the gate, which says what a closed gate does.
+    /// The gate's mode, which determines how writes are treated while it is closed.
     #[getter]
     fn mode(&self, py: Python<'_>) -> PyResult<&'static str> {
         Ok(self.0.object.get(py)?.mode().name())
@@ -69,14 +69,14 @@ impl Gate {
         self.0.call(py, |g| g.set_mode(mode))
     }
 
-    /// Asks to admit a write; returns the permit.
+    /// Admits a write and returns its permit.
     fn enter(&self, py: Python<'_>, write_class: &Bound<'_, PyAny>) -> PyResult<Permit> {
         let class = self::write_class(py, args::utf8("write_class", write_class)?)?;
         let gate = self.0.object.get(py)?.cell();
         gate.enter_class(class).map(Permit::new).map_err(|reason| denied(py, reason))
     }
 
-    /// The epoch under which a write would be admitted now.
+    /// Returns the epoch with which a write would be admitted now.
     fn check(&self, py: Python<'_>) -> PyResult<u64> {
         self.0.object.get(py)?.cell().check().map_err(|reason| denied(py, reason))
     }
@@ -86,12 +86,12 @@ impl Gate {
         self.0.object.get(py).is_ok_and(|gate| gate.cell().check().is_ok())
     }
 
-    /// Refuses an epoch below the highest one seen.
+    /// Fails if `epoch` is below the highest epoch seen.
     fn check_epoch(&self, py: Python<'_>, epoch: u64) -> PyResult<()> {
         self.0.call(py, |g| g.check_epoch(epoch))
     }
 
-    /// Grants or renews the lease; returns the fields of `tenure.HeartbeatReply`.
+    /// Grants or renews the lease. Returns the fields of `HeartbeatReply`.
     fn heartbeat(
         &self,
         py: Python<'_>,
@@ -113,17 +113,17 @@ impl Gate {
         ))
     }
 
-    /// A nonce for a heartbeat.
+    /// Returns a nonce for the next heartbeat.
     fn next_nonce(&self, py: Python<'_>) -> PyResult<u64> {
         self.0.call(py, node::Gate::next_nonce)
     }
 
-    /// Reports an epoch that was seen elsewhere, and its holder.
+    /// Records an epoch and its holder that the host learned of from another source.
     fn observe(&self, py: Python<'_>, epoch: u64, holder: &str) -> PyResult<()> {
         self.0.call(py, |g| g.observe(epoch, holder))
     }
 
-    /// Reports that the host is alive.
+    /// Reports that the host's main loop is making progress.
     fn ping_watchdog(&self, py: Python<'_>) -> PyResult<()> {
         self.0.object.get(py)?.ping_watchdog();
         Ok(())
@@ -134,7 +134,7 @@ impl Gate {
         self.0.call(py, node::Gate::reset)
     }
 
-    /// Campaigns for an office.
+    /// Campaigns for the lease on `key`.
     fn hold(
         &self,
         py: Python<'_>,
@@ -150,19 +150,19 @@ impl Gate {
         self.0.call(py, |g| g.hold_as(key, ttl.unwrap_or_else(|| g.default_ttl()), metadata))
     }
 
-    /// Holder of the office campaigned for: the fields of `tenure.Leader`.
+    /// Returns the current holder of the lease key, as the fields of `Leader`.
     fn leader<'py>(&self, py: Python<'py>) -> PyResult<Option<(String, u64, Bound<'py, PyBytes>)>> {
         let leader = self.0.call(py, |g| Ok(g.leader()))?;
         Ok(leader.map(|l| (l.node, l.token.0, PyBytes::new(py, &l.value))))
     }
 
-    /// Stops admitting writes, and waits until none is in flight.
+    /// Stops admitting writes and waits for those in flight.
     fn drain(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
         self.0.call(py, |g| g.drain(timeout))
     }
 
-    /// Ends a drain. Writes are admitted again.
+    /// Cancels a drain, so that writes are admitted again.
     fn cancel_drain(&self, py: Python<'_>) -> PyResult<()> {
         self.0.call(py, node::Gate::cancel_drain)
     }
@@ -177,45 +177,44 @@ impl Gate {
         })
     }
 
-    /// Waits until every write that is in flight now has ended.
+    /// Waits for the writes that are currently in flight to finish.
     fn grace(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
         self.0.call(py, |g| g.grace(timeout))
     }
 
-    /// Drains the gate and releases the office.
+    /// Drains the gate and releases the lease.
     fn resign(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
         self.0.call(py, |g| g.resign(timeout))
     }
 
-    /// As `resign`, with the successor's name.
+    /// Like `resign`, but hands the lease to `node`.
     fn resign_to(&self, py: Python<'_>, node: &str, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
         self.0.call(py, |g| g.resign_to(node, timeout))
     }
 
-    /// The gate's state and counts, as JSON.
+    /// Returns the gate's state and counters as JSON.
     fn status(&self, py: Python<'_>) -> PyResult<String> {
         let gate = self.0.object.get(py)?;
         to_json(py, &gate.status())
     }
 
-    /// Closes the gate for good.
+    /// Closes the gate permanently.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.0.call(py, node::Gate::close)
     }
 }
 
-/// Verdict on a finished write. True in a condition only if the write may be acknowledged.
+/// The verdict on a finished write. It is truthy only if the write may be acknowledged.
 #[pyclass(frozen, eq, hash, rename_all = "UPPERCASE", module = "tenure")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// The effect was complete while the lease was provably valid: the write may be
-    /// acknowledged.
+    /// The write took effect while the lease was provably valid. It may be acknowledged.
     Held,
-    /// The lease may have ended before the effect was complete: the write must not be
-    /// acknowledged. The effect may stay.
+    /// The lease may have expired before the write took effect. The write must not be acknowledged,
+    /// although its effect may persist.
     Uncertain,
 }
 
@@ -235,11 +234,11 @@ impl From<gate::Verdict> for Verdict {
     }
 }
 
-/// Permission for one write. The write counts as in flight until the permit is finished, left or
-/// garbage-collected. Any thread may finish the permit.
+/// Permission for one write. The write is in flight until `finish()` or `leave()` is called or the
+/// permit is garbage-collected. Any thread may finish the permit.
 ///
-/// A context manager: the end of the block finishes the permit, and raises `UncertainError` when
-/// the write must not be acknowledged.
+/// As a context manager, it finishes on exit and raises `UncertainError` if the write must not be
+/// acknowledged.
 #[pyclass(frozen, module = "tenure")]
 pub struct Permit {
     epoch: u64,
@@ -258,21 +257,22 @@ impl Permit {
 
 #[pymethods]
 impl Permit {
-    /// The epoch to be stored with the write; 0 when only a weaker mode let the write pass.
+    /// The epoch to store with the write. It is 0 if the write was admitted without a lease,
+    /// because of the gate's mode (`disabled` or `log-only`) or the write's class.
     #[getter]
     fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Returns whether the write could still be acknowledged if it were done now. Call this
-    /// right before the first irrevocable step.
+    /// Returns whether the write could be acknowledged if it completed now. Call this immediately
+    /// before the first irreversible step.
     fn precommit(&self) -> Verdict {
         let permit = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         permit.as_ref().map_or(Verdict::Uncertain, |p| p.precommit().into())
     }
 
-    /// Ends the permit and returns the verdict. Call this when the write's effect is complete,
-    /// and before it is acknowledged. A second call raises `MisuseError`.
+    /// Releases the permit and returns the verdict. Call this after the write takes effect and
+    /// before acknowledging it. A second call raises `MisuseError`.
     fn finish(&self, py: Python<'_>) -> PyResult<Verdict> {
         match self.take() {
             Some(permit) => Ok(permit.finish().into()),
@@ -283,7 +283,7 @@ impl Permit {
         }
     }
 
-    /// Ends the permit without a verdict: nothing was written.
+    /// Releases the permit without a verdict. Use this if nothing was written.
     fn leave(&self) {
         drop(self.take());
     }
@@ -314,7 +314,7 @@ impl Permit {
     }
 }
 
-/// Sets the fields of `tenure.Event` for an event of a gate.
+/// Sets the fields of `tenure.Event` for a gate event.
 pub fn event_fields(fields: &Bound<'_, PyDict>, name: &str, event: &GateEvent) -> PyResult<()> {
     let seconds = |ns: u64| Duration::from_nanos(ns).as_secs_f64();
     fields.set_item("gate", name)?;

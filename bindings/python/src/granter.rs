@@ -1,4 +1,4 @@
-//! Granters, which give offices to other nodes.
+//! Granters, which issue leases to the gates of other nodes.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use crate::fork_safe::NodeBound;
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Granter(pub NodeBound<node::Granter>);
 
-/// The fields of `tenure.granter.LeaseGrant`, in its order.
+/// The fields of `tenure.granter.LeaseGrant`, in declaration order.
 type OrderFields = (u64, f64, Option<u64>, String, f64);
-/// The fields of `tenure.granter.IssuedLease`, in its order.
+/// The fields of `tenure.granter.IssuedLease`, in declaration order.
 pub type PromiseFields = (Vec<u8>, u64, String, f64, bool, u64);
 
 pub fn promise_fields(p: node::IssuedLease) -> PromiseFields {
@@ -41,7 +41,7 @@ impl Granter {
         self.0.call(py, |g| Ok(g.is_leader()))
     }
 
-    /// Gives an office to a holder; returns the new epoch.
+    /// Assigns the lease on `key` to `holder` and returns the new epoch.
     fn promote(
         &self,
         py: Python<'_>,
@@ -53,7 +53,7 @@ impl Granter {
         self.0.call(py, |g| g.promote(key, holder, epoch))
     }
 
-    /// Promises the holder another ttl; returns the fields of `tenure.granter.LeaseGrant`.
+    /// Extends the holder's lease by `ttl`. Returns the fields of `tenure.granter.LeaseGrant`.
     fn heartbeat(
         &self,
         py: Python<'_>,
@@ -72,7 +72,7 @@ impl Granter {
         self.0.call(py, |g| g.acknowledge(key, epoch))
     }
 
-    /// The promise that is recorded for an office.
+    /// Returns the lease issued for `key`, if any.
     fn issued_lease(
         &self,
         py: Python<'_>,

@@ -1,8 +1,8 @@
-//! Calls of the core to objects that are written in Python.
+//! Queues calls from the core to objects implemented in Python.
 //!
-//! The core's threads leave their calls here and wait. Threads that Python owns take the calls,
-//! call the object and return the answers. So no thread of the core enters the interpreter, and an
-//! object that hangs at exit is left behind with its own thread.
+//! A core thread enqueues a call and blocks. A Python worker thread dequeues it, invokes the object
+//! and posts the response. Core threads therefore never enter the interpreter, and an object that
+//! hangs at exit blocks only its own worker thread.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -18,12 +18,12 @@ struct CallQueue<C, A> {
     waiting: VecDeque<(u64, C)>,
     reply_senders: HashMap<u64, SyncSender<A>>,
     next: u64,
-    /// Python threads that wait for a call.
+    /// Number of worker threads that are waiting for a call.
     idle: usize,
     closed: bool,
 }
 
-/// Calls of type `C` to one object, and their answers of type `A`.
+/// A queue of requests of type `C` to one object, with responses of type `A`.
 pub struct HostCalls<C, A> {
     queue: Mutex<CallQueue<C, A>>,
     changed: Condvar,
@@ -43,7 +43,7 @@ impl<C, A> Default for HostCalls<C, A> {
 }
 
 impl<C: Send, A: Send> HostCalls<C, A> {
-    /// Leaves a call and waits for its answer; `None` once the calls are closed.
+    /// Enqueues a call and waits for its response. Returns `None` if the queue is closed.
     pub fn call(&self, call: C) -> Option<A> {
         let (tx, rx) = sync_channel(1);
         {
@@ -60,9 +60,9 @@ impl<C: Send, A: Send> HostCalls<C, A> {
         rx.recv().ok()
     }
 
-    /// Waits for the next call. Returns its number, the call, and whether another thread is needed
-    /// for the calls behind it. Returns `None` when the thread may end: the calls are closed, or
-    /// none came for `idle` seconds and another thread waits as well.
+    /// Waits for the next call. Returns its ID, the call, and whether another worker thread is
+    /// needed for later calls. Returns `None` when this thread should exit: the queue is closed, or
+    /// no call arrived for `idle` seconds and another worker is also idle.
     pub fn take(&self, py: Python<'_>, idle: f64) -> PyResult<Option<(u64, C, bool)>> {
         let idle =
             Duration::try_from_secs_f64(idle).map_err(|_| invalid(py, "idle", "is no duration"))?;
@@ -76,8 +76,7 @@ impl<C: Send, A: Send> HostCalls<C, A> {
                     .changed
                     .wait_timeout_while(queue, idle, nothing)
                     .unwrap_or_else(PoisonError::into_inner);
-                // Busy threads may hang in the object, so one thread has to stay here for the next
-                // call.
+                // Busy workers may hang in Python code, so the last idle worker must not exit.
                 if !late.timed_out() || queue.idle > 1 {
                     break;
                 }
@@ -88,16 +87,16 @@ impl<C: Send, A: Send> HostCalls<C, A> {
         }))
     }
 
-    /// Returns the answer to a call.
+    /// Delivers the response to a call.
     pub fn answer(&self, id: u64, answer: A) {
         let tx = lock(&self.queue).reply_senders.remove(&id);
         if let Some(tx) = tx {
-            // Fails only when the calls were closed meanwhile, and no caller waits.
+            // This fails only if the caller has stopped waiting.
             let _ = tx.send(answer);
         }
     }
 
-    /// Lets every call fail from now on, also those in progress.
+    /// Fails all pending and future calls.
     pub fn close(&self) {
         let dropped = {
             let mut queue = lock(&self.queue);

@@ -1,10 +1,9 @@
-//! Completions, events and log records on their way to Python.
+//! Queues that deliver completions, events and log records to Python.
 //!
-//! No thread of the core ever enters the interpreter, because a native thread that enters a
-//! finalising interpreter is ended by it, or hangs. The threads of the core put plain data here,
-//! and one thread that Python owns takes it out; that one is stopped before the interpreter
-//! ends. Log records have a queue and a thread of their own, because a log handler may block,
-//! for example on a pipe that nobody reads.
+//! Core threads never enter the interpreter, because a native thread that does so during
+//! finalization is terminated or hangs. Instead they enqueue plain data. A Python thread dequeues
+//! it, and is stopped before the interpreter shuts down. Log records have a separate queue and
+//! thread, because a log handler may block, for example on a full pipe.
 
 #![allow(unsafe_code)]
 
@@ -25,7 +24,7 @@ use tenure::node::orchestrator::TaskContext;
 use crate::claim::UnclaimedGrants;
 use crate::question::Question;
 
-/// Most log records that wait. Further ones are dropped and counted.
+/// Capacity of the log queue. Further records are dropped and counted.
 const LOGS_MAX: usize = 10_000;
 
 /// Result of a submitted operation.
@@ -52,7 +51,7 @@ pub enum InboxItem {
         orchestrator: u64,
         context: TaskContext,
     },
-    /// The orchestrator asks its host a question, and waits for the answer.
+    /// A call to a precondition or topology callback. The orchestrator waits for the response.
     Question {
         tag: u64,
         question: Question,
@@ -71,7 +70,7 @@ struct MailboxQueue<T> {
     closed: bool,
 }
 
-/// A queue that any thread fills and one thread of Python empties.
+/// A queue with many producers and a single Python consumer thread.
 struct Mailbox<T> {
     queue: Mutex<MailboxQueue<T>>,
     filled: Condvar,
@@ -87,11 +86,11 @@ impl<T> Default for Mailbox<T> {
 }
 
 impl<T> Mailbox<T> {
-    /// Adds an item. Returns false when there are `most` items already.
+    /// Enqueues an item. Returns false if the queue already has `most` items.
     fn push(&self, item: T, most: usize) -> bool {
         let mut queue = lock(&self.queue);
         if queue.closed {
-            // The item is dropped outside the lock, because this may release a lock of the core.
+            // Unlock first, because dropping the item may call into the core to release a lock.
             drop(queue);
             return true;
         }
@@ -103,8 +102,8 @@ impl<T> Mailbox<T> {
         true
     }
 
-    /// Waits for items and takes all of them; empty when the time ran out, `None` when it is closed
-    /// and empty.
+    /// Waits for items and removes all of them. Returns an empty queue on a timeout, and `None`
+    /// once closed and empty.
     fn take(&self, timeout: Duration) -> Option<VecDeque<T>> {
         let empty = |q: &mut MailboxQueue<T>| q.items.is_empty() && !q.closed;
         let (mut queue, _) = self
@@ -117,7 +116,7 @@ impl<T> Mailbox<T> {
         Some(std::mem::take(&mut queue.items))
     }
 
-    /// Refuses new items. Those that wait can still be taken out.
+    /// Discards items that arrive from now on. Queued items remain available.
     fn close(&self) {
         lock(&self.queue).closed = true;
         self.filled.notify_all();
@@ -134,11 +133,11 @@ pub struct Inbox {
 
 static CURRENT: AtomicPtr<Inbox> = AtomicPtr::new(ptr::null_mut());
 
-/// Id of the interpreter that owns the inbox; -1 before the first import.
+/// ID of the interpreter that owns the inbox, or -1 before the first import.
 static OWNER: AtomicI64 = AtomicI64::new(-1);
 
-/// Sets up the inbox of the interpreter that imports the extension. A second interpreter is
-/// refused, because a process has one inbox.
+/// Creates the inbox for the importing interpreter. Rejects a second interpreter, because a process
+/// has only one inbox.
 pub fn claim(py: Python<'_>) -> PyResult<()> {
     // SAFETY: called with an interpreter attached.
     let id = unsafe { ffi::PyInterpreterState_GetID(ffi::PyInterpreterState_Get()) };
@@ -157,26 +156,26 @@ pub fn claim(py: Python<'_>) -> PyResult<()> {
     Ok(())
 }
 
-/// Starts with an empty inbox: at import, and in a forked child, where the parent's may be locked
-/// for ever.
+/// Installs an empty inbox. Called at import, and in a forked child, where the inherited inbox may
+/// be permanently locked.
 pub fn reset() {
     CURRENT.store(Box::into_raw(Box::default()), SeqCst);
 }
 
-/// The inbox of this process.
+/// Returns this process's inbox.
 pub fn current() -> Option<&'static Inbox> {
     // SAFETY: the pointer is null or comes from a box that is never freed.
     unsafe { CURRENT.load(SeqCst).as_ref() }
 }
 
-/// Puts an item into this process's inbox.
+/// Enqueues an item in this process's inbox.
 pub fn push(item: InboxItem) {
     if let Some(inbox) = current() {
         inbox.items.push(item, usize::MAX);
     }
 }
 
-/// Puts a record into this process's log.
+/// Enqueues a log record, or counts it as dropped if the queue is full.
 pub fn log(record: LogRecord) {
     if let Some(inbox) = current()
         && !inbox.log.push(record, LOGS_MAX)
@@ -186,13 +185,13 @@ pub fn log(record: LogRecord) {
 }
 
 impl Inbox {
-    /// Waits for items and takes all of them; empty when the time ran out, `None` when the inbox is
-    /// closed and empty.
+    /// Waits for items and removes all of them. Returns an empty queue on a timeout, and `None`
+    /// once closed and empty.
     pub fn take(&self, timeout: Duration) -> Option<VecDeque<InboxItem>> {
         self.items.take(timeout)
     }
 
-    /// As [`Inbox::take`], for log records.
+    /// Like [`Inbox::take`], for log records.
     pub fn take_log(&self, timeout: Duration) -> Option<VecDeque<LogRecord>> {
         let mut records = self.log.take(timeout)?;
         let dropped = self.dropped.swap(0, SeqCst);
@@ -205,7 +204,7 @@ impl Inbox {
         Some(records)
     }
 
-    /// Refuses new items. Those that wait can still be taken out.
+    /// Discards items that arrive from now on. Queued items remain available.
     pub fn close(&self) {
         self.items.close();
         self.log.close();

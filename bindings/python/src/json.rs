@@ -1,4 +1,4 @@
-//! Results that cross to Python as JSON text.
+//! Serializes results that are passed to Python as JSON.
 
 use pyo3::prelude::*;
 use serde::Serialize;

@@ -1,8 +1,8 @@
-//! The extension module `tenure._core`: the functions of the core for the Python package
-//! `tenure`, which holds the public interface.
+//! The extension module `tenure._core`. It exposes the core to the Python package `tenure`, which
+//! defines the public API.
 //!
-//! Every Python object here is immutable and may be used from any thread. No thread of the core
-//! enters the interpreter: see `inbox`.
+//! Every Python object defined here is frozen and may be used from any thread. Core threads never
+//! enter the interpreter: see `inbox`.
 
 mod args;
 mod catalog;
@@ -37,7 +37,7 @@ use crate::args::HostText;
 use crate::errors::raise;
 use crate::inbox::{InboxItem, OperationOutcome};
 
-/// The core with its Python-facing types.
+/// Tenure's native extension module.
 #[pymodule(gil_used = false)]
 mod _core {
     #[pymodule_export]
@@ -87,29 +87,29 @@ mod _core {
     }
 }
 
-/// Version of the library.
+/// Returns the library version.
 #[pyfunction]
 fn version() -> &'static str {
     env!("CARGO_PKG_VERSION")
 }
 
-/// Every setting: name, default, description.
+/// Returns the name, default and description of every setting.
 #[pyfunction]
 fn settings() -> Vec<(&'static str, &'static str, &'static str)> {
     SETTINGS.iter().map(|s| (s.name, s.default, s.description)).collect()
 }
 
-/// Passes on log records of this level of `logging` and above.
+/// Sets the minimum `logging` level of the records that are forwarded to Python.
 #[pyfunction]
 fn set_log_level(level: u32) {
     log::set_level(level);
 }
 
-/// Takes all items out of the inbox; waits for at most `timeout` seconds if there are none.
-/// `None` once the inbox is closed and empty.
+/// Removes all items from the inbox, waiting up to `timeout` seconds if it is empty. Returns `None`
+/// once the inbox is closed and empty.
 ///
 /// Items are `("done", tag, claim, exception)`, `("event", node, fields)`, `("ready", tag)`,
-/// `("task", orchestrator, task)`, `("question", tag, question)`.
+/// `("task", orchestrator, task)` and `("request", tag, request)`.
 #[pyfunction]
 fn inbox_take(py: Python<'_>, timeout: f64) -> PyResult<Option<Vec<Bound<'_, PyTuple>>>> {
     let timeout = Duration::try_from_secs_f64(timeout).unwrap_or(Duration::from_secs(3600));
@@ -140,8 +140,8 @@ fn convert(py: Python<'_>, item: InboxItem) -> PyResult<Bound<'_, PyTuple>> {
     }
 }
 
-/// Waits for at most `timeout` seconds for log records: level, name of the logger, text. `None`
-/// once the inbox is closed and none is left.
+/// Waits up to `timeout` seconds for log records, and returns each as level, logger name and text.
+/// Returns `None` once the inbox is closed and no record is left.
 #[pyfunction]
 fn log_take(py: Python<'_>, timeout: f64) -> Option<Vec<(u32, String, String)>> {
     let timeout = Duration::try_from_secs_f64(timeout).unwrap_or(Duration::from_secs(3600));
@@ -150,14 +150,13 @@ fn log_take(py: Python<'_>, timeout: f64) -> Option<Vec<(u32, String, String)>> 
     Some(records.into_iter().map(|r| (r.level, r.target, r.text)).collect())
 }
 
-/// Adds a record to those of the core.
+/// Enqueues a record from Python in the core's log queue.
 #[pyfunction]
 fn log_push(level: u32, target: String, text: HostText) {
     inbox::log(inbox::LogRecord { level, target, text: text.0 });
 }
 
-/// Closes the inbox. What arrives from now on is dropped, and a granted lock among it is
-/// released.
+/// Closes the inbox. Later items are discarded, and any locks that they carry are released.
 #[pyfunction]
 fn inbox_close() {
     if let Some(inbox) = inbox::current() {
@@ -165,14 +164,13 @@ fn inbox_close() {
     }
 }
 
-/// Puts a mark into the inbox: a "done" item without a claim, which comes out after all items
-/// that are there now.
+/// Enqueues a barrier: a "done" item without a claim, which is delivered after all current items.
 #[pyfunction]
 fn inbox_mark(tag: u64) {
     inbox::push(InboxItem::Done { tag, answer: OperationOutcome::Released });
 }
 
-/// Starts with an empty inbox in a forked child.
+/// Installs an empty inbox in a forked child.
 #[pyfunction]
 fn inbox_reset() {
     inbox::reset();

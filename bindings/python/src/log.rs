@@ -1,4 +1,4 @@
-//! Passes the core's log records to `logging.getLogger("tenure")`.
+//! Forwards the core's log records to `logging.getLogger("tenure")`.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -7,10 +7,10 @@ use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use crate::inbox::{self, LogRecord};
 
-/// Lowest level of Python's `logging` for which records are made.
+/// The minimum `logging` level of forwarded records.
 static LEVEL: AtomicU32 = AtomicU32::new(30);
 
-/// Passes on records of this level of Python's `logging` and above.
+/// Sets the minimum `logging` level of the records that are forwarded to Python.
 pub fn set_level(level: u32) {
     LEVEL.store(level, Relaxed);
     tracing::callsite::rebuild_interest_cache();

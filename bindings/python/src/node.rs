@@ -24,7 +24,7 @@ use crate::shards::{ShardPlug, Shards};
 use crate::statements::Statements;
 use crate::watch::{PeerWatch, Watch};
 
-/// Time that the closing of a dropped node may take.
+/// Timeout for closing a garbage-collected node.
 const DROPPED_LIMIT: Duration = Duration::from_secs(1);
 
 /// Status, headers and body of an HTTP response.
@@ -33,7 +33,7 @@ type ResponseFields = (u16, Vec<(&'static str, String)>, String);
 /// Job, tick in UTC ms, token, node and age in ms.
 type JobTickFields = (Vec<u8>, i64, u64, String, u64);
 
-/// A node. `number` names it in the inbox.
+/// A node. `number` identifies its items in the inbox.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Node {
     inner: ForkSafe<node::Node>,
@@ -42,7 +42,7 @@ pub struct Node {
     watched: AtomicBool,
 }
 
-/// Settings from a dict of names and texts.
+/// Builds a configuration from a dict of setting names and string values.
 fn config(py: Python<'_>, settings: &Bound<'_, PyDict>) -> PyResult<Config> {
     let mut config = Config::new();
     for (name, value) in settings.iter() {
@@ -92,51 +92,51 @@ impl Node {
         Ok(Node { inner: ForkSafe::new(node), number, form, watched: AtomicBool::new(false) })
     }
 
-    /// Name of the node.
+    /// The node ID.
     #[getter]
     fn id(&self, py: Python<'_>) -> PyResult<String> {
         Ok(self.inner.get(py)?.id().to_string())
     }
 
-    /// Returns whether the node keeps its locks in a directory.
+    /// Whether the node persists its locks in a data directory.
     #[getter]
     fn durable(&self) -> bool {
         matches!(self.form, "durable" | "raft")
     }
 
-    /// Returns whether a call may take long and has to leave the interpreter to others: only a node
-    /// in memory is sure to be fast.
+    /// Whether calls may block and must therefore release the GIL. Only an in-memory node never
+    /// blocks.
     #[getter]
     fn waits(&self) -> bool {
         self.form != "memory"
     }
 
-    /// The node's own session.
+    /// Returns the node's default session.
     fn session(&self, py: Python<'_>) -> PyResult<Session> {
         let node = self.inner.get(py)?;
         Ok(Session::new(node.session(), node.clone(), self.waits()))
     }
 
-    /// Waits until the node can be used.
+    /// Waits until the node is ready.
     fn wait_ready(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
         self.call(py, |n| n.wait_ready(timeout))
     }
 
-    /// The members of the cluster, as JSON.
+    /// Returns the cluster members as JSON.
     fn members(&self, py: Python<'_>) -> PyResult<String> {
         let members = self.call(py, |n| n.members())?;
         to_json(py, &members)
     }
 
-    /// Answers of the members, each asked by itself, as JSON. For clients.
+    /// Queries each member directly and returns the responses as JSON. For client nodes.
     fn survey(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<String> {
         let timeout = args::duration("timeout", timeout)?;
         let surveyed = self.call(py, |n| n.survey(timeout))?;
         to_json(py, &surveyed)
     }
 
-    /// The latest events of the cluster, as JSON. Of the ledger's events those after the number
+    /// Returns recent cluster events as JSON. Includes ledger events only if their number is above
     /// `after`.
     fn events(&self, py: Python<'_>, after: u64, timeout: &Bound<'_, PyAny>) -> PyResult<String> {
         let timeout = args::duration("timeout", timeout)?;
@@ -144,13 +144,14 @@ impl Node {
         to_json(py, &events)
     }
 
-    /// The offices for which gates campaign, as JSON.
+    /// Returns the leases that gates campaign for, as JSON.
     fn gate_leases(&self, py: Python<'_>) -> PyResult<String> {
         let offices = self.call(py, |n| n.gate_leases())?;
         to_json(py, &offices)
     }
 
-    /// Has the holder of an office hand it over: office, new holder, epoch, seconds of refusals.
+    /// Transfers a gate's lease. Returns the lease key, the new holder, the epoch, and the write
+    /// downtime in seconds.
     fn switchover<'py>(
         &self,
         py: Python<'py>,
@@ -164,17 +165,17 @@ impl Node {
         Ok((office, done.holder, done.epoch, done.downtime.as_secs_f64()))
     }
 
-    /// Transfers the leadership of the cluster to a member.
+    /// Transfers Raft leadership to another member.
     fn transfer_leader(&self, py: Python<'_>, to: Option<String>) -> PyResult<()> {
         self.call(py, |n| n.transfer_leader(to.as_deref()))
     }
 
-    /// Removes a member from the cluster for good.
+    /// Permanently removes a member from the cluster.
     fn remove_member(&self, py: Python<'_>, name: String) -> PyResult<()> {
         self.call(py, |n| n.remove_member(&name))
     }
 
-    /// Makes a join token.
+    /// Creates a join token.
     fn join_token_create(
         &self,
         py: Python<'_>,
@@ -185,17 +186,17 @@ impl Node {
         self.call(py, |n| n.join_token_create(&node_id, ttl))
     }
 
-    /// The rights of the cluster's clients.
+    /// Returns the cluster's ACL.
     fn acl(&self, py: Python<'_>) -> PyResult<String> {
         self.call(py, |n| n.acl())
     }
 
-    /// Replaces the rights of the cluster's clients.
+    /// Replaces the cluster's ACL.
     fn set_acl(&self, py: Python<'_>, text: String) -> PyResult<()> {
         self.call(py, |n| n.set_acl(&text))
     }
 
-    /// The use that each client makes of the cluster, as JSON.
+    /// Returns each client's resource usage as JSON.
     fn client_usage(&self, py: Python<'_>) -> PyResult<String> {
         let usage = self.call(py, |n| n.client_usage())?;
         to_json(py, &usage)
@@ -213,19 +214,19 @@ impl Node {
         Ok(Session::new(session, self.inner.get(py)?.clone(), self.waits()))
     }
 
-    /// Makes an orchestrator; `options` is JSON.
+    /// Creates an orchestrator. `options` is JSON.
     fn orchestrator(&self, py: Python<'_>, options: &str, number: u64) -> PyResult<Orchestrator> {
         let node = self.inner.get(py)?;
         Orchestrator::open(py, node, node.session(), options, number)
     }
 
-    /// Opens the shards; `options` is JSON.
+    /// Opens the shard service. `options` is JSON.
     fn shards(&self, py: Python<'_>, plug: Option<&ShardPlug>, options: &str) -> PyResult<Shards> {
         Shards::open(py, self.inner.get(py)?, plug, options)
     }
 
-    /// Opens the catalog for a host with these kinds of objects. `position` is what it has stored, or
-    /// empty.
+    /// Opens the catalog for a host that supports the given object kinds. `position` is the host's
+    /// stored position, or empty.
     fn catalog(
         &self,
         py: Python<'_>,
@@ -250,7 +251,7 @@ impl Node {
         Ok(Gate(NodeBound::new(gate, self.inner.get(py)?.clone())))
     }
 
-    /// Waits for the granter's lock; returns the granter.
+    /// Waits to acquire the granter's lock and returns the granter.
     fn granter(
         &self,
         py: Python<'_>,
@@ -278,7 +279,7 @@ impl Node {
             .collect())
     }
 
-    /// Claims a tick of a job; returns the token, or 0 if the tick was claimed before.
+    /// Claims a job's tick. Returns the token, or 0 if the tick was already claimed.
     fn once(&self, py: Python<'_>, job: &Bound<'_, PyAny>, tick_ms: i64) -> PyResult<u64> {
         let job = args::bytes("job", job)?;
         self.call(py, |n| match n.once(job, tick_ms) {
@@ -315,7 +316,7 @@ impl Node {
         Ok(found.into_iter().map(row).collect())
     }
 
-    /// Watches a lock, or with `prefix` all whose names start with it.
+    /// Watches one key or, if `prefix` is true, all keys that start with `name`.
     fn watch_locks(
         &self,
         py: Python<'_>,
@@ -327,19 +328,19 @@ impl Node {
         Ok(Watch::new(watch, self.inner.get(py)?.clone()))
     }
 
-    /// The peers, as JSON.
+    /// Returns the gossip peers as JSON.
     fn peers(&self, py: Python<'_>) -> PyResult<String> {
         let peers = self.call(py, |n| n.peers())?;
         to_json(py, &peers)
     }
 
-    /// Watches the peers.
+    /// Watches for changes of peer state.
     fn watch_peers(&self, py: Python<'_>) -> PyResult<PeerWatch> {
         let watch = self.call(py, |n| n.watch_peers())?;
         Ok(PeerWatch::new(watch, self.inner.get(py)?.clone()))
     }
 
-    /// Changes the keys of gossip; returns the number of the key.
+    /// Installs, activates, removes or rotates a gossip key. Returns the key's number.
     fn gossip_key(&self, py: Python<'_>, action: &str, key: u32) -> PyResult<u32> {
         let change = match action {
             "install" => GossipKeyChange::Install,
@@ -354,7 +355,7 @@ impl Node {
         self.call(py, |n| n.gossip_key(change))
     }
 
-    /// Opens a session that takes the place of another one.
+    /// Opens a session that replaces the session identified by `secret`.
     fn take_over(
         &self,
         py: Python<'_>,
@@ -373,14 +374,14 @@ impl Node {
         Ok(Session::new(session, self.inner.get(py)?.clone(), self.waits()))
     }
 
-    /// The node's state, as JSON.
+    /// Returns the node's status as JSON.
     fn status(&self, py: Python<'_>) -> PyResult<String> {
         let node = self.inner.get(py)?;
         let status = py.detach(|| node.status());
         to_json(py, &status)
     }
 
-    /// Answers an HTTP request: status, headers, body.
+    /// Handles an HTTP request. Returns the status, headers and body.
     fn ops(
         &self,
         py: Python<'_>,
@@ -393,12 +394,12 @@ impl Node {
         Ok((response.status, response.headers, response.body))
     }
 
-    /// Opens a place for statements.
+    /// Opens a context for executing SQL statements.
     fn statements(&self, py: Python<'_>) -> PyResult<Statements> {
         Ok(Statements::new(tenure::admin::Statements::new(self.inner.get(py)?)))
     }
 
-    /// Lets the node's events arrive in the inbox from now on.
+    /// Starts delivering the node's events to the inbox.
     fn watch(&self, py: Python<'_>) -> PyResult<()> {
         if self.watched.swap(true, SeqCst) {
             return Ok(());
@@ -410,14 +411,14 @@ impl Node {
         self.call(py, |n| n.subscribe(listener).map(|_| ()))
     }
 
-    /// Closes the node. In a forked child nothing is done.
+    /// Closes the node. Fails in a forked child.
     fn close(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
         self.call(py, |n| n.close(timeout))
     }
 
-    /// Closes a node that was dropped: on the calling thread if no other process has to answer,
-    /// otherwise on a worker thread.
+    /// Closes a garbage-collected node. A local node is closed on the calling thread. A node that
+    /// may have to wait for another process is closed on a worker thread.
     fn close_dropped(&self, py: Python<'_>) {
         let Ok(node) = self.inner.get(py) else { return };
         let close = |node: &node::Node| {
@@ -436,7 +437,7 @@ impl Node {
     }
 }
 
-/// The fields of `tenure.Event` that the event gives, by name.
+/// Returns the keyword arguments for `tenure.Event`.
 pub fn event_fields<'py>(py: Python<'py>, event: &Event) -> PyResult<Bound<'py, PyDict>> {
     let fields = PyDict::new(py);
     let set_grant = |kind: &str, session: &SessionId, key: &Key, token: &Token| {

@@ -20,8 +20,8 @@ use crate::plug::Plug;
 use crate::question::{HostAnswer, Question};
 use crate::session::Session;
 
-/// The tick of a timetable that is due at `at_ms`, UTC ms: of a cron expression, or for an empty
-/// one of a period. `None` if there is none.
+/// Returns the tick that is due at `at_ms`, if any. Times are UTC ms. The schedule is `cron`, or
+/// the period `every_ms` if `cron` is empty.
 #[pyfunction]
 pub fn due_tick(
     py: Python<'_>,
@@ -35,7 +35,7 @@ pub fn due_tick(
     Ok(calendar.due(at_ms))
 }
 
-/// An orchestrator. `number` names it in the inbox.
+/// An orchestrator. `number` identifies its items in the inbox.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Orchestrator {
     inner: ForkSafe<Core>,
@@ -77,7 +77,7 @@ impl Orchestrator {
 
 #[pymethods]
 impl Orchestrator {
-    /// Registers a handler for a kind of task. The tasks arrive in the inbox.
+    /// Registers a task kind. Its tasks are delivered to the inbox.
     fn register(&self, py: Python<'_>, kind: &str) -> PyResult<()> {
         let number = self.number;
         let push = move |context: TaskContext| {
@@ -86,22 +86,22 @@ impl Orchestrator {
         self.call(py, |o| o.register(kind, Handler::Deferred(Arc::new(push))))
     }
 
-    /// Writes a schedule given as JSON.
+    /// Creates or replaces a schedule from JSON.
     fn put(&self, py: Python<'_>, text: &str, expected: Option<u64>) -> PyResult<u64> {
         self.call(py, |o| o.put_json(text, expected))
     }
 
-    /// Writes a schedule given as ThemisDB's JSON.
+    /// Creates or replaces a schedule from ThemisDB's JSON format.
     fn put_themis(&self, py: Python<'_>, text: &str, expected: Option<u64>) -> PyResult<u64> {
         self.call(py, |o| o.put_themis(text, expected))
     }
 
-    /// Changes fields given as ThemisDB's JSON.
+    /// Patches a schedule's fields from ThemisDB's JSON format.
     fn patch_themis(&self, py: Python<'_>, schedule: &str, patch: &str) -> PyResult<u64> {
         self.call(py, |o| o.patch_themis(schedule, patch))
     }
 
-    /// Sets the lock that is taken around each run: a lock service, a session's locks, or none.
+    /// Sets the lock provider that guards each run: a lock service, a session, or none.
     fn set_lock(
         &self,
         py: Python<'_>,
@@ -113,7 +113,7 @@ impl Orchestrator {
         self.call(py, |o| o.set_distributed_lock(service))
     }
 
-    /// Adds a gate for runs. Its questions arrive in the inbox under this tag.
+    /// Adds a precondition. Its requests are delivered to the inbox with `tag`.
     fn add_precondition(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
         let ask = move |schedule: &Schedule, target: &str| match ask_host(tag, &schedule.id, target)
         {
@@ -123,7 +123,7 @@ impl Orchestrator {
         self.call(py, |o| o.add_precondition(Arc::new(ask)))
     }
 
-    /// Sets the topology, or none. Its questions arrive in the inbox under this tag.
+    /// Sets or clears the topology callback. Its requests are delivered to the inbox with `tag`.
     fn set_topology(&self, py: Python<'_>, tag: Option<u64>) -> PyResult<()> {
         let topology = tag.map(|tag| {
             let ask = move |schedule: &Schedule| match ask_host(tag, &schedule.id, "") {
@@ -140,7 +140,7 @@ impl Orchestrator {
         self.call(py, |o| o.remove(schedule, expected))
     }
 
-    /// Switches a schedule on or off.
+    /// Enables or disables a schedule.
     fn enable(&self, py: Python<'_>, schedule: &str, enabled: bool) -> PyResult<()> {
         self.call(py, |o| o.enable(schedule, enabled))
     }
@@ -150,7 +150,7 @@ impl Orchestrator {
         self.call(py, |o| o.query_json(what, name, number)).map(|v| v.to_string())
     }
 
-    /// Requests a run; returns its number.
+    /// Requests a run and returns its ID.
     #[allow(clippy::too_many_arguments)]
     fn run_now(
         &self,
@@ -166,7 +166,7 @@ impl Orchestrator {
         self.call(py, |o| o.run_now(schedule, &how))
     }
 
-    /// Requests a run for each tick of a range; returns their numbers.
+    /// Requests a run for each tick in a range, and returns the run IDs.
     fn backfill(
         &self,
         py: Python<'_>,
@@ -178,7 +178,7 @@ impl Orchestrator {
         self.call(py, |o| o.backfill(schedule, target, from_ms, to_ms))
     }
 
-    /// Asks a run to stop.
+    /// Requests cancellation of a run.
     fn cancel(&self, py: Python<'_>, run: u64, reason: &str) -> PyResult<()> {
         self.call(py, |o| o.cancel(run, reason))
     }
@@ -194,12 +194,12 @@ impl Orchestrator {
         self.call(py, |o| o.pause(schedule, note, until_ms.unwrap_or(i64::MAX)))
     }
 
-    /// Ends a pause.
+    /// Resumes a paused schedule, or lifts the global pause.
     fn unpause(&self, py: Python<'_>, schedule: Option<&str>) -> PyResult<()> {
         self.call(py, |o| o.unpause(schedule))
     }
 
-    /// Starts schedules again after a clock that was ahead has been corrected.
+    /// Restarts schedules after a clock that was ahead has been corrected.
     fn reset(&self, py: Python<'_>, schedule: Option<&str>) -> PyResult<()> {
         self.call(py, |o| o.reset(schedule))
     }
@@ -209,7 +209,7 @@ impl Orchestrator {
         self.call(py, |o| o.set_budget(name, limit))
     }
 
-    /// The next fire times, UTC ms.
+    /// Returns the next fire times in UTC ms.
     fn next_fires(
         &self,
         py: Python<'_>,
@@ -220,7 +220,7 @@ impl Orchestrator {
         self.call(py, |o| o.next_fires(schedule, after_ms, count))
     }
 
-    /// The journal's digest.
+    /// Returns the journal's digest.
     fn journal(&self, py: Python<'_>) -> PyResult<String> {
         self.call(py, Core::journal).map(|digest| format!("{digest:016x}"))
     }
@@ -308,7 +308,7 @@ impl Task {
         self.inner.remaining().as_secs_f64()
     }
 
-    /// Reason for which the handler has to stop; empty if it need not.
+    /// Returns the reason why the handler must stop, or an empty string if it may continue.
     fn stop(&self) -> &'static str {
         self.inner.stop().as_str()
     }
@@ -323,23 +323,23 @@ impl Task {
         self.inner.progress(done);
     }
 
-    /// Raises once the lease may be over.
+    /// Raises if the run's lease may have expired.
     fn check(&self, py: Python<'_>) -> PyResult<()> {
         self.call(py, TaskContext::check)
     }
 
-    /// Waits until the handler has to stop; returns whether it has to.
+    /// Waits for a stop request. Returns false on a timeout.
     fn wait_stop(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<bool> {
         let timeout = args::duration("timeout", timeout)?;
         self.call(py, |t| Ok(t.wait_stop(timeout)))
     }
 
-    /// Sleeps as the throttle requires. Returns false when the handler has to stop.
+    /// Sleeps as the throttle requires. Returns false if the handler must stop.
     fn pace(&self, py: Python<'_>, byte_count: u64) -> PyResult<bool> {
         self.call(py, |t| Ok(t.pace(byte_count)))
     }
 
-    /// Ends the task; `failure` is the reason if it has failed.
+    /// Completes the task. `failure` is the error message if it failed.
     fn finish(&self, py: Python<'_>, failure: Option<HostText>) -> PyResult<()> {
         self.call(py, |t| {
             t.finish(failure.map_or(Ok(()), |why| Err(why.0)));
@@ -348,11 +348,11 @@ impl Task {
     }
 }
 
-/// Sends a question to Python through the inbox and waits for the answer.
+/// Sends a request to Python through the inbox and waits for the response.
 fn ask_host(tag: u64, schedule: &str, target: &str) -> Option<HostAnswer> {
     let (question, answer) = Question::new(schedule, target);
     inbox::push(InboxItem::Question { tag, question });
-    // This thread may wait for ever. The orchestrator goes on without the answer after 5 s.
+    // This wait needs no timeout: the orchestrator continues without the response after 5 s.
     answer.recv().ok()
 }
 
@@ -370,7 +370,7 @@ impl Simulation {
         Ok(Simulation { inner: ForkSafe::new(inner) })
     }
 
-    /// The simulation's orchestrator.
+    /// Returns the simulation's orchestrator.
     fn orchestrator(&self, py: Python<'_>) -> PyResult<Orchestrator> {
         Ok(Orchestrator {
             inner: ForkSafe::new(self.inner.get(py)?.orchestrator().clone()),
@@ -385,13 +385,14 @@ impl Simulation {
         guard(py, |_| (), || sim.handle(kind))
     }
 
-    /// Lets time pass until a task is due; returns the task.
+    /// Advances virtual time until a task is due or `until_ms` is reached. Returns the task, if
+    /// any.
     fn next_task(&self, py: Python<'_>, until_ms: u64) -> PyResult<Option<Task>> {
         let sim = self.inner.get(py)?;
         guard(py, |_| (), || Ok(py.detach(|| sim.next_task(until_ms)).map(Task::new)))
     }
 
-    /// The present, UTC ms.
+    /// The current virtual time in UTC ms.
     #[getter]
     fn now_ms(&self, py: Python<'_>) -> PyResult<u64> {
         Ok(self.inner.get(py)?.now_ms())

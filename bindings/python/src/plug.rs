@@ -1,4 +1,4 @@
-//! Lock services written in Python, for the core.
+//! The bridge from the core to lock services implemented in Python.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,6 @@ use crate::args::{self, HostText};
 use crate::errors::{host_error, invalid};
 use crate::host_calls::HostCalls;
 
-/// Answer of the service to a call.
 enum ServiceAnswer {
     Token(u64),
     Held(u64),
@@ -76,8 +75,8 @@ fn done(answer: ServiceAnswer) -> Result<bool> {
     }
 }
 
-/// The lock service that the core holds. The core drops it when the node is closed and no call
-/// is in progress.
+/// Forwards the core's lock service calls to Python. The core drops it once the node is closed and
+/// no call is in progress.
 pub struct PythonLockService(Arc<ServiceBridge>);
 
 impl Drop for PythonLockService {
@@ -119,8 +118,8 @@ impl LockService for PythonLockService {
     }
 }
 
-/// The calls to a lock service, for the Python threads that answer them. `fencing` and the
-/// arguments after it are the service's capabilities, with times in seconds.
+/// Queue of lock service calls, which Python worker threads execute. The constructor's arguments
+/// after `node_id` are the service's capabilities, with durations in seconds.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Plug(Arc<ServiceBridge>);
 
@@ -163,8 +162,8 @@ impl Plug {
         Ok(Plug(Arc::new(ServiceBridge { node_id, caps, calls: HostCalls::default() })))
     }
 
-    /// Waits for the next call. Returns its number, verb, key, token, ttl and timeout, and
-    /// whether another thread is needed for the calls behind it; `None` when the thread may end.
+    /// Waits for the next call. Returns its ID, method, key, token, TTL and timeout, and whether
+    /// another worker thread is needed. Returns `None` when this thread should exit.
     #[allow(clippy::type_complexity)]
     fn take<'py>(
         &self,
@@ -177,22 +176,22 @@ impl Plug {
         }))
     }
 
-    /// Answers an acquisition: the lock is taken.
+    /// Completes an acquire call: the lock was acquired.
     fn acquired(&self, number: u64, token: u64) {
         self.answer(number, ServiceAnswer::Token(token));
     }
 
-    /// Answers an acquisition: another holder has the lock, under this token if it is not 0.
+    /// Completes an acquire call: the lock is busy. `token` is the holder's token, or 0 if unknown.
     fn held(&self, number: u64, token: u64) {
         self.answer(number, ServiceAnswer::Held(token));
     }
 
-    /// Answers a release or a renewal; `done` is false if the grant was gone.
+    /// Completes a release or renew call. `done` is false if the grant no longer existed.
     fn done(&self, number: u64, done: bool) {
         self.answer(number, ServiceAnswer::Done(done));
     }
 
-    /// Answers `holder`; without a name the lock is free.
+    /// Completes a `holder` call. `node` is `None` if the lock is free.
     fn holding(
         &self,
         py: Python<'_>,
@@ -213,12 +212,12 @@ impl Plug {
         Ok(())
     }
 
-    /// Answers a call with an error.
+    /// Completes a call with an error.
     fn failed(&self, number: u64, code: i32, message: HostText) {
         self.answer(number, ServiceAnswer::Failed(host_error(code, message.0)));
     }
 
-    /// Lets every call fail from now on, also those in progress.
+    /// Fails all pending and future calls.
     fn close(&self) {
         self.0.calls.close();
     }

@@ -1,4 +1,4 @@
-//! Calls from the orchestrator to a gate or topology that is written in Python.
+//! Requests from the orchestrator to a precondition or topology callback implemented in Python.
 
 use std::sync::mpsc;
 
@@ -7,15 +7,14 @@ use tenure::node::orchestrator::ShardList;
 
 use crate::args::HostText;
 
-/// Answer of the host to a question.
 pub enum HostAnswer {
-    /// Reason for which a run may not begin; `None` if it may.
+    /// The reason why the run may not start, or `None` if it may.
     Gate(Option<String>),
     Shards(std::result::Result<ShardList, String>),
 }
 
-/// A question of the orchestrator to its host. A native thread waits for the answer, or until
-/// the question is dropped.
+/// A request to a host callback. A core thread blocks until the request is completed or dropped.
+/// Only the first response is used.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Question {
     #[pyo3(get)]

@@ -1,4 +1,4 @@
-//! Offline steps on the data directory of a stopped member.
+//! Offline operations on the data directory of a stopped member.
 
 use std::path::PathBuf;
 
@@ -9,14 +9,14 @@ use tenure::node::{inspect_survivor, recover_survivor};
 use crate::errors::guard;
 use crate::json::to_json;
 
-/// Contents of a stopped member's data directory, as JSON.
+/// Returns a JSON summary of a stopped member's data directory.
 #[pyfunction]
 pub fn inspect_member(py: Python<'_>, data_dir: PathBuf) -> PyResult<String> {
     let report = guard(py, |_| (), || py.detach(|| inspect_survivor(&data_dir)))?;
     to_json(py, &report)
 }
 
-/// Makes a stopped member the only one of its cluster. Returns what it knows then, as JSON.
+/// Makes a stopped member the sole member of its cluster. Returns its new state as JSON.
 #[pyfunction]
 pub fn recover_member(
     py: Python<'_>,

@@ -18,9 +18,9 @@ use crate::inbox::{self, InboxItem, OperationOutcome};
 
 /// Interval at which a waiting call checks for signals, such as Ctrl-C.
 pub const SIGNAL_CHECK: Duration = Duration::from_millis(50);
-/// Longest slice of a wait on a thread that gets no signals.
+/// Maximum duration of one wait on a thread that does not run signal handlers.
 pub const UNDISTURBED: Duration = Duration::from_secs(3600);
-/// Shortest slice of a wait. It is used after the timeout, for an answer that is on its way.
+/// Minimum duration of one wait. It applies after the timeout, while a response is in flight.
 const TURN_MIN: Duration = Duration::from_millis(1);
 
 /// A session of a node.
@@ -28,7 +28,7 @@ const TURN_MIN: Duration = Duration::from_millis(1);
 pub struct Session {
     inner: ForkSafe<node::Session>,
     node: ForkSafe<node::Node>,
-    /// True when a call may take long.
+    /// Whether calls may block.
     waits: bool,
 }
 
@@ -37,13 +37,13 @@ impl Session {
         Session { inner: ForkSafe::new(inner), node: ForkSafe::new(node), waits }
     }
 
-    /// The session's locks as a lock service, for the runs of an orchestrator.
+    /// Exposes the session as a lock service, which can guard an orchestrator's runs.
     pub fn lock_service(&self, py: Python<'_>) -> PyResult<Arc<dyn LockService>> {
         Ok(self.inner.get(py)?.lock_service())
     }
 
-    /// Runs a call of the core. If the call may take long, other Python threads run meanwhile. A
-    /// call in memory is over too soon for them to gain from it.
+    /// Runs a call into the core, and releases the GIL if the call may block. In-memory calls are
+    /// too short for other threads to benefit.
     fn call<T: Send>(
         &self,
         py: Python<'_>,
@@ -70,8 +70,7 @@ impl Session {
         self.call(py, |s| s.submit_acquire_all(&names, options, timeout, done))
     }
 
-    /// Waits until the session is open, for at most the limit of a request. Errors are left to the
-    /// call that follows.
+    /// Waits up to the request timeout for the session to open. The next call reports any error.
     fn opened(&self, py: Python<'_>) -> PyResult<()> {
         if !self.waits || self.inner.get(py)?.id().0 != 0 {
             return Ok(());
@@ -82,8 +81,8 @@ impl Session {
         })
     }
 
-    /// Requests locks and waits for them in slices, so that Ctrl-C can end the wait. The request
-    /// is then cancelled, and locks that were granted meanwhile are released.
+    /// Requests locks and waits for them, checking periodically for signals. If a signal handler
+    /// raises, the request is cancelled and any locks granted in the meantime are released.
     fn wait(
         &self,
         py: Python<'_>,
@@ -116,8 +115,8 @@ impl Session {
             let left =
                 timeout.map_or(look, |t| t.saturating_sub(started.elapsed()).clamp(TURN_MIN, look));
             let result = py.detach(|| slot.wait(left));
-            // Signals come before the result: a grant that Ctrl-C keeps from its caller is
-            // released.
+            // Check signals before claiming the result. If Ctrl-C interrupts the caller, dropping
+            // the unclaimed result releases the locks.
             let checked = py.check_signals().and_then(|()| {
                 if result.is_none() && !gets_signals(py)? {
                     look = UNDISTURBED;
@@ -133,10 +132,9 @@ impl Session {
                 let result = result.map(|granted| granted.take().0);
                 return result.map_err(|e| self.not_acquired(py, &keys, e));
             }
-            // The ledger also ends the wait, by its own clock. This bound holds even when the
-            // ledger cannot answer. It does not apply to a timeout of 0: that request does not
-            // wait in the queue, but takes as long as a commit, and ends within the limit of a
-            // request.
+            // The ledger also enforces the timeout, by its own clock. This local check covers an
+            // unreachable ledger. A zero timeout is exempt: such a request is never queued, but
+            // needs time to commit, and the request timeout bounds it.
             if timeout.is_some_and(|t| !t.is_zero() && started.elapsed() >= t) && session.cancel(op)
             {
                 slot.abandon();
@@ -145,7 +143,7 @@ impl Session {
         }
     }
 
-    /// Waits for a lock; returns the token.
+    /// Waits for a lock and returns its token.
     fn acquire_token(
         &self,
         py: Python<'_>,
@@ -155,10 +153,10 @@ impl Session {
         grant: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<u64> {
         if self.waits {
-            // One request, which Ctrl-C can end.
+            // Use a single request, which Ctrl-C can cancel.
             return self.wait(py, vec![key], options, timeout, grant);
         }
-        // Most locks are free, and then no other thread is needed.
+        // Fast path: most locks are free, and acquiring one involves no other thread.
         let refused = self.call(py, |s| match s.try_acquire_token(key.as_bytes(), options) {
             Ok(token) => Ok(Ok(token.0)),
             Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => Ok(Err(e)),
@@ -171,8 +169,8 @@ impl Session {
         }
     }
 
-    /// The exception for locks that were not acquired. Callers of `acquire` expect a timeout where
-    /// a lock was not free, also when they did not wait.
+    /// Builds the exception for a failed acquisition. A busy lock is reported as a timeout even if
+    /// the caller did not wait, because that is what callers of `acquire` expect.
     fn not_acquired(&self, py: Python<'_>, keys: &[Key], error: Error) -> PyErr {
         match error.status() {
             Status::Busy | Status::LockDelay | Status::Timeout => {
@@ -187,19 +185,20 @@ type TokenCallback = Box<dyn FnOnce(Result<Token>) + Send>;
 
 #[pymethods]
 impl Session {
-    /// Name under which others see the session as a holder.
+    /// The holder name that other sessions see.
     #[getter]
     fn name(&self, py: Python<'_>) -> PyResult<String> {
         Ok(self.inner.get(py)?.name().to_owned())
     }
 
-    /// Number of the session in the ledger; 0 while it is being opened anew.
+    /// The session's ID in the ledger, or 0 while the session is being reopened.
     #[getter]
     fn id(&self, py: Python<'_>) -> PyResult<u64> {
         Ok(self.inner.get(py)?.id().0)
     }
 
-    /// Takes a lock if it is free, and gives the grant its token. Returns whether the lock was free.
+    /// Acquires a lock if it is free, and stores the token in `grant`. Returns whether it
+    /// succeeded.
     fn try_acquire(
         &self,
         py: Python<'_>,
@@ -220,7 +219,7 @@ impl Session {
             && token != 0
             && let Err(signal) = py.check_signals()
         {
-            // Ctrl-C came during the call, so the caller does not get the lock.
+            // Ctrl-C arrived during the call, so the caller will never see this lock.
             self.inner.get(py)?.release_later(name, Token(token));
             return Err(signal);
         }
@@ -230,7 +229,7 @@ impl Session {
         Ok(token != 0)
     }
 
-    /// Waits for a lock, and gives the grant its token.
+    /// Waits for a lock and stores the token in `grant`.
     fn acquire(
         &self,
         key: &Bound<'_, PyAny>,
@@ -248,7 +247,7 @@ impl Session {
         grant.setattr(intern!(py, "_token"), token)
     }
 
-    /// Takes several locks in one step, and gives the grants their tokens.
+    /// Acquires several locks atomically and stores their tokens in `grants`.
     fn acquire_all(
         &self,
         keys: &Bound<'_, PyAny>,
@@ -274,13 +273,13 @@ impl Session {
         Ok(raise(py, &error).into_value(py).into_bound(py).into_any())
     }
 
-    /// Waits until the session is open, for as long as a call may.
+    /// Waits up to the request timeout for the session to open.
     fn ready(&self, py: Python<'_>) -> PyResult<()> {
         self.opened(py)
     }
 
-    /// Requests locks without waiting. The answer arrives in the inbox with `tag`. Returns the
-    /// number with which the request can be cancelled.
+    /// Requests locks without blocking. The result is delivered to the inbox with `tag`. Returns a
+    /// request ID for `cancel`.
     fn submit_acquire(
         &self,
         tag: u64,
@@ -306,7 +305,7 @@ impl Session {
         Ok(self.submit(py, &keys, &options, timeout, done)?.0)
     }
 
-    /// Releases a lock without waiting. The answer arrives in the inbox with `tag`.
+    /// Releases a lock without blocking. The result is delivered to the inbox with `tag`.
     fn submit_release(
         &self,
         py: Python<'_>,
@@ -323,7 +322,7 @@ impl Session {
         self.call(py, |s| s.submit_release(key.as_bytes(), Token(token), done).map(|_| ()))
     }
 
-    /// Cancels a submitted request. Returns false when it has ended already.
+    /// Cancels a submitted request. Returns false if it has already completed.
     fn cancel(&self, py: Python<'_>, op: u64) -> PyResult<bool> {
         self.call(py, |s| Ok(s.cancel(node::AcquireId(op))))
     }
@@ -356,7 +355,7 @@ impl Session {
         result.map(|()| true)
     }
 
-    /// Releases a lock without waiting and without an answer. Does nothing in a forked child.
+    /// Releases a lock in the background and discards the result. Does nothing in a forked child.
     fn release_later(&self, py: Python<'_>, key: &Bound<'_, PyAny>, token: u64) -> PyResult<()> {
         let name = args::bytes("key", key)?;
         if let Ok(session) = self.inner.get(py) {
@@ -365,7 +364,7 @@ impl Session {
         Ok(())
     }
 
-    /// Extends a grant; returns the seconds that are left of it.
+    /// Renews a grant and returns its remaining TTL in seconds.
     fn renew(
         &self,
         py: Python<'_>,
@@ -377,12 +376,12 @@ impl Session {
         self.call(py, |s| s.renew(name, Token(token), ttl).map(|left| left.as_secs_f64()))
     }
 
-    /// Releases every lock of the session; returns how many.
+    /// Releases all locks of the session and returns their number.
     fn release_all(&self, py: Python<'_>) -> PyResult<u64> {
         self.call(py, node::Session::release_all)
     }
 
-    /// Takes a lock away from its holder. Returns false when the lock was free.
+    /// Forcibly releases a lock. Returns false if it was free.
     fn force_release(
         &self,
         py: Python<'_>,
@@ -393,7 +392,7 @@ impl Session {
         self.call(py, |s| s.force_release(name, delay))
     }
 
-    /// Asks the holders of a lock to release it; returns how many were asked.
+    /// Requests that the holders release a lock. Returns the number of holders notified.
     fn revoke(
         &self,
         py: Python<'_>,
@@ -423,7 +422,7 @@ impl Session {
         self.call(py, |s| s.annotate(name, Token(token), metadata))
     }
 
-    /// Returns the seconds that are left of a grant; an error if they are below `minimum`.
+    /// Returns a grant's remaining TTL in seconds. Fails if it is below `minimum`.
     fn require_ttl(
         &self,
         py: Python<'_>,
@@ -435,13 +434,13 @@ impl Session {
         self.call(py, |s| s.require_ttl(name, Token(token), left).map(|left| left.as_secs_f64()))
     }
 
-    /// Reason for which a grant was lost; `None` while it is held.
+    /// Returns the reason why a grant was lost, or `None` while it is held.
     fn loss_reason(&self, token: u64) -> Option<&'static str> {
         self.inner.loss_reason(Token(token)).map(node::LossReason::as_str)
     }
 
-    /// Holders and waiters of a lock, as the fields of `tenure.Holder` and `Waiter`, and
-    /// the seconds that are left of its lock-delay.
+    /// Returns a lock's holders and waiters, as the fields of `Holder` and `Waiter`, and its
+    /// remaining lock-delay in seconds.
     fn contenders<'py>(
         &self,
         py: Python<'py>,
@@ -465,8 +464,8 @@ impl Session {
         Ok((holders, found.waiters.into_iter().map(waiter).collect(), found.delay.as_secs_f64()))
     }
 
-    /// Holder of the lock as far as this node knows: the holder's fields, the applied log index,
-    /// and the greatest age of the answer in seconds.
+    /// Reads a lock's holder from local state, which may be stale. Returns the holder's fields, the
+    /// applied log index, and the maximum staleness in seconds.
     fn holder_local<'py>(
         &self,
         py: Python<'py>,
@@ -477,14 +476,13 @@ impl Session {
         Ok((local.holder.map(|h| holder_fields(py, h)), local.applied, local.age.as_secs_f64()))
     }
 
-    /// The session's secret, which proves who owns the session.
+    /// Returns the session secret, which proves ownership of the session.
     fn secret<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
         let secret = self.call(py, node::Session::secret)?;
         Ok(PyBytes::new(py, &secret.to_le_bytes()))
     }
 
-    /// Names and tokens of the locks that this session has got from the one that it has taken
-    /// over.
+    /// Returns the keys and tokens of the locks inherited from the session that this one replaced.
     fn inherited<'py>(&self, py: Python<'py>) -> PyResult<Vec<(Bound<'py, PyBytes>, u64)>> {
         let found = self.call(py, node::Session::inherited)?;
         Ok(found
@@ -493,7 +491,7 @@ impl Session {
             .collect())
     }
 
-    /// Holder of the lock, as the fields of `tenure.Holder`.
+    /// Returns a lock's holder, as the fields of `Holder`.
     fn holder<'py>(
         &self,
         py: Python<'py>,
@@ -503,20 +501,21 @@ impl Session {
         Ok(self.call(py, |s| s.holder(name))?.map(|h| holder_fields(py, h)))
     }
 
-    /// Seconds left of a grant in the holder's own view; 0 when it is lost.
+    /// Returns a grant's remaining TTL in seconds by the local clock, or 0 if the grant is lost.
     fn remaining(&self, py: Python<'_>, key: &Bound<'_, PyAny>, token: u64) -> PyResult<f64> {
         let name = args::bytes("key", key)?;
         self.call(py, |s| Ok(s.remaining(name, Token(token)).as_secs_f64()))
     }
 
-    /// Ends the session without waiting and without an answer. Does nothing in a forked child.
+    /// Closes the session in the background and discards the result. Does nothing in a forked
+    /// child.
     fn close_later(&self, py: Python<'_>) {
         if let Ok(session) = self.inner.get(py) {
             session.close_later();
         }
     }
 
-    /// Ends the session.
+    /// Closes the session.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.call(py, node::Session::close)
     }
@@ -533,7 +532,7 @@ pub fn check_lock_options(
     args::lock_options(ttl, options, 0).map(drop)
 }
 
-/// The fields of `Waiter`, in its order.
+/// The fields of `Waiter`, in declaration order.
 pub type WaiterFields<'py> = (String, u64, f64, &'static str, u32, u32, Bound<'py, PyBytes>);
 
 fn mode_fields(mode: LockMode) -> (&'static str, u32, u32) {
@@ -544,7 +543,7 @@ fn mode_fields(mode: LockMode) -> (&'static str, u32, u32) {
     }
 }
 
-/// The fields of `tenure.Holder`, in its order.
+/// The fields of `Holder`, in declaration order.
 pub type HolderFields<'py> =
     (String, u64, u64, f64, f64, &'static str, u32, u32, Bound<'py, PyBytes>, u32);
 
@@ -565,7 +564,7 @@ pub fn holder_fields(py: Python<'_>, h: node::Holder) -> HolderFields<'_> {
     )
 }
 
-/// Place for the result that a caller waits for.
+/// Passes the result of an acquisition to the waiting caller.
 #[derive(Default)]
 struct GrantSlot {
     state: Mutex<GrantSlotState>,
@@ -587,7 +586,7 @@ impl GrantSlot {
         }
     }
 
-    /// Waits for the result; `None` when the time ran out first.
+    /// Waits for the result. Returns `None` on a timeout.
     fn wait(&self, timeout: Duration) -> Option<Result<UnclaimedGrants>> {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let empty = |s: &mut GrantSlotState| s.result.is_none();
@@ -598,7 +597,7 @@ impl GrantSlot {
         state.result.take()
     }
 
-    /// Gives up the wait. Locks that have been granted, or will be, are released.
+    /// Abandons the wait. Locks that were granted, or are granted later, are released.
     fn abandon(&self) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.abandoned = true;

@@ -1,4 +1,4 @@
-//! The shards of a node, and hosts written in Python that keep their data.
+//! Shard service bindings, and the bridge to shard hosts implemented in Python.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,6 @@ use crate::fork_safe::NodeBound;
 use crate::gate::{self, Permit, denied};
 use crate::host_calls::HostCalls;
 
-/// Answer of a host to a call.
 enum HostReply {
     Done,
     Position(u64),
@@ -29,7 +28,7 @@ enum HostReply {
     Failed(Error),
 }
 
-/// Name of a method of the host, and its arguments as a JSON array.
+/// The name of a host method, and its arguments as a JSON array.
 type HostQuestion = (&'static str, Value);
 type HostQuestions = HostCalls<HostQuestion, HostReply>;
 
@@ -37,8 +36,8 @@ fn confused() -> Error {
     Error::new(Status::ServiceFailed, "the host of the shards answered another question")
 }
 
-/// The host that the core has. The core drops it when the shards are closed and no call is in
-/// progress.
+/// Forwards the core's shard host callbacks to Python. The core drops it once the shard service is
+/// closed and no callback is in progress.
 struct PythonShardHost(Arc<HostQuestions>);
 
 impl Drop for PythonShardHost {
@@ -140,7 +139,7 @@ impl ShardHost for PythonShardHost {
     }
 }
 
-/// The calls to a host, for the Python threads that answer them.
+/// Queue of shard host calls, which Python worker threads execute.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct ShardPlug(Arc<HostQuestions>);
 
@@ -151,8 +150,8 @@ impl ShardPlug {
         ShardPlug(Arc::default())
     }
 
-    /// Waits for the next call. Returns its number, the method, its arguments as JSON, and whether
-    /// another thread is needed; `None` when the thread may end.
+    /// Waits for the next call. Returns its ID, the method, its arguments as JSON, and whether
+    /// another worker thread is needed. Returns `None` when this thread should exit.
     fn take(
         &self,
         py: Python<'_>,
@@ -162,23 +161,23 @@ impl ShardPlug {
         Ok(taken.map(|(id, (method, arguments), more)| (id, method, arguments.to_string(), more)))
     }
 
-    /// Answers a call that has no result.
+    /// Completes a call that has no result.
     fn done(&self, number: u64) {
         self.0.answer(number, HostReply::Done);
     }
 
-    /// Answers `position` or `acked`.
+    /// Completes a `position` or `acked` call.
     fn position(&self, number: u64, position: u64) {
         self.0.answer(number, HostReply::Position(position));
     }
 
-    /// Answers `copy_poll`.
+    /// Completes a `copy_poll` call.
     fn progress(&self, number: u64, done: u64, total: u64, lag: u64, reachable: bool) {
         let progress = CopyProgress { done, total, lag, reachable };
         self.0.answer(number, HostReply::Progress(progress));
     }
 
-    /// Answers `load`. A shard has its number, bytes and requests per second.
+    /// Completes a `load` call. Each shard is given as its number, bytes and requests per second.
     fn load(
         &self,
         number: u64,
@@ -193,31 +192,31 @@ impl ShardPlug {
         self.0.answer(number, HostReply::Load(Some(load)));
     }
 
-    /// Answers `load` if it is not known.
+    /// Completes a `load` call when the load is unknown.
     fn no_load(&self, number: u64) {
         self.0.answer(number, HostReply::Load(None));
     }
 
-    /// Answers a call with an error.
+    /// Completes a call with an error.
     fn failed(&self, number: u64, code: i32, message: HostText) {
         self.0.answer(number, HostReply::Failed(host_error(code, message.0)));
     }
 
-    /// Lets every call fail from now on, also those in progress.
+    /// Fails all pending and future calls.
     fn close(&self) {
         self.0.close();
     }
 }
 
-/// The shards of a node.
+/// The shard service of a node.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Shards {
     inner: NodeBound<Core>,
-    /// Words by which writers find their gates; `None` without a host.
+    /// The lock-free routing table, or `None` without a host.
     routes: Option<RouteRef>,
 }
 
-/// The exception for a refused write to a shard.
+/// Builds the exception for a rejected shard access.
 #[cold]
 fn refused(py: Python<'_>, shard: u32, why: RouteDenial) -> PyErr {
     let text = match why {
@@ -268,12 +267,12 @@ impl Shards {
         self.inner.call(py, |s| s.execute(ShardCommand::from_json(order)?))
     }
 
-    /// Waits until a move has ended.
+    /// Waits for a migration to finish.
     fn wait(&self, py: Python<'_>, number: u64, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         self.wait_for(py, timeout, |s, timeout| s.wait(number, timeout))
     }
 
-    /// Waits until a drained node leads nothing, or a leaving one has gone.
+    /// Waits until an evacuating node has no primaries, or a decommissioning node is removed.
     fn wait_node(&self, py: Python<'_>, node: &str, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         self.wait_for(py, timeout, |s, timeout| s.wait_node(node, timeout))
     }
@@ -289,17 +288,17 @@ impl Shards {
         Ok((found.group, found.node, found.address, found.epoch))
     }
 
-    /// Members that have to confirm a write to a group.
+    /// Returns the replicas that must acknowledge a write to a group.
     fn acks(&self, py: Python<'_>, group: &str) -> PyResult<Vec<String>> {
         self.inner.call(py, |s| s.acks(group)).map(|names| names.to_vec())
     }
 
-    /// Checks that data of a move may be written here.
+    /// Checks that a migration's data may be written on this node.
     fn may_copy(&self, py: Python<'_>, number: u64, epoch: u64) -> PyResult<()> {
         self.inner.call(py, |s| s.may_copy(number, epoch))
     }
 
-    /// Asks to admit a write to shards of one group; returns the gate's permit.
+    /// Admits a write to shards of one group and returns the gate's permit.
     fn enter(&self, py: Python<'_>, shard: u32, others: Vec<u32>) -> PyResult<Permit> {
         let permit = self.routes(py)?.enter(shard).map_err(|reason| refused(py, shard, reason))?;
         for other in others {
@@ -308,7 +307,7 @@ impl Shards {
         Ok(Permit::new(permit.into_gate_permit()))
     }
 
-    /// Asks to admit a write of the host's own to a group; returns the gate's permit.
+    /// Admits a host-internal write to a group and returns the gate's permit.
     fn enter_group(
         &self,
         py: Python<'_>,
@@ -320,17 +319,17 @@ impl Shards {
         gate.enter_class(class).map(Permit::new).map_err(|reason| denied(py, reason))
     }
 
-    /// Word of a shard whose reads this node may answer now.
+    /// Checks that this node may serve reads of a shard now, and returns its routing table entry.
     fn check(&self, py: Python<'_>, shard: u32) -> PyResult<u64> {
         self.routes(py)?.check(shard).map_err(|reason| refused(py, shard, reason))
     }
 
-    /// Time of this node's clock at which a read begins, after the check of its level.
+    /// Validates a consistency level and returns the read's start time in µs on the local clock.
     fn begin_read(&self, py: Python<'_>, level: &str) -> PyResult<u64> {
         self.inner.call(py, |s| s.begin_read(level)).map(|read| read.started_us)
     }
 
-    /// Decides whether this member may answer a read: the fields of `ReadDecision`.
+    /// Decides whether this replica may serve a read. Returns the fields of `ReadDecision`.
     fn may_read(
         &self,
         py: Python<'_>,
@@ -368,12 +367,12 @@ impl Shards {
         self.inner.call(py, |s| s.read_index_receive(answer))
     }
 
-    /// Time up to which a group has no write in flight, UTC ms.
+    /// Returns the time, in UTC ms, up to which a group has no write in flight.
     fn closed_ms(&self, py: Python<'_>, group: &str) -> PyResult<u64> {
         self.inner.call(py, |s| s.closed_time(group))
     }
 
-    /// Closes the shards.
+    /// Closes the shard service.
     fn close(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         let timeout = args::duration("timeout", timeout)?;
         self.inner.call(py, |s| s.close(timeout))

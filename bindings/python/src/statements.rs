@@ -1,4 +1,4 @@
-//! Statements for operators.
+//! Administrative SQL statements.
 
 use pyo3::prelude::*;
 use tenure::admin::{self, Table};
@@ -8,7 +8,7 @@ use crate::errors::guard;
 use crate::fork_safe::ForkSafe;
 use crate::json::to_json;
 
-/// Statements of one operator.
+/// The statement context of one client.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Statements(ForkSafe<admin::Statements>);
 
@@ -18,10 +18,10 @@ impl Statements {
     }
 }
 
-/// Name, type and meaning of a column.
+/// A column's name, type and description.
 type ColumnFields = (&'static str, &'static str, &'static str);
 
-/// The tables that statements read: name, meaning and columns.
+/// Returns the name, description and columns of each system table.
 #[pyfunction]
 pub fn tables() -> Vec<(&'static str, &'static str, Vec<ColumnFields>)> {
     let columns = |table: &Table| {
@@ -35,7 +35,7 @@ pub fn tables() -> Vec<(&'static str, &'static str, Vec<ColumnFields>)> {
 
 #[pymethods]
 impl Statements {
-    /// Executes a statement and returns its answer as JSON.
+    /// Executes a statement and returns its result as JSON.
     fn execute(&self, py: Python<'_>, statement: &str) -> PyResult<String> {
         let statements = self.0.get(py)?;
         let execute = || statements.execute(statement).map_err(Error::from);

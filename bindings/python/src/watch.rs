@@ -1,4 +1,4 @@
-//! Watches of locks and of peers.
+//! Lock watches and peer watches.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,12 +12,12 @@ use crate::fork_safe::NodeBound;
 use crate::inbox::{self, InboxItem};
 use crate::session::{SIGNAL_CHECK, UNDISTURBED};
 
-/// Part that watches of all kinds have in common.
+/// The implementation shared by both kinds of watch.
 struct BaseWatch<E: 'static>(NodeBound<node::Watch<E>>);
 
 impl<E: Send + 'static> BaseWatch<E> {
-    /// Waits for the next event, in slices, so that Ctrl-C can end the wait. Returns `None` when
-    /// no event came in time. The timeout `None` waits as long as it takes, 0 not at all.
+    /// Waits for the next event, checking periodically for signals. Returns `None` on a timeout. A
+    /// timeout of `None` means no limit, and 0 polls.
     fn next(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<Option<E>> {
         let timeout = crate::args::timeout(timeout)?;
         let started = Instant::now();
@@ -44,7 +44,7 @@ impl<E: Send + 'static> BaseWatch<E> {
         Ok(())
     }
 
-    /// Ends the watch. Does nothing in a forked child.
+    /// Closes the watch. Does nothing in a forked child.
     fn close(&self, py: Python<'_>) {
         if let Ok(watch) = self.0.object.get(py) {
             py.detach(|| watch.close());
@@ -52,7 +52,7 @@ impl<E: Send + 'static> BaseWatch<E> {
     }
 }
 
-/// A watch of one lock or of a prefix.
+/// A watch on one key or a key prefix.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Watch(BaseWatch<WatchEvent>);
 
@@ -75,7 +75,7 @@ fn fields(py: Python<'_>, told: WatchEvent) -> WatchEventFields<'_> {
 
 #[pymethods]
 impl Watch {
-    /// As `BaseWatch::next`.
+    /// See `BaseWatch::next`.
     fn next<'py>(
         &self,
         py: Python<'py>,
@@ -89,13 +89,13 @@ impl Watch {
         self.0.ring(py, tag)
     }
 
-    /// As `BaseWatch::close`.
+    /// See `BaseWatch::close`.
     fn close(&self, py: Python<'_>) {
         self.0.close(py);
     }
 }
 
-/// A watch of the peers.
+/// A watch on peer states.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct PeerWatch(BaseWatch<PeerChange>);
 
@@ -110,7 +110,7 @@ type PeerChangeFields = (String, Option<&'static str>, &'static str, u64);
 
 #[pymethods]
 impl PeerWatch {
-    /// As `BaseWatch::next`.
+    /// See `BaseWatch::next`.
     fn next(
         &self,
         py: Python<'_>,
@@ -128,7 +128,7 @@ impl PeerWatch {
         self.0.ring(py, tag)
     }
 
-    /// As `BaseWatch::close`.
+    /// See `BaseWatch::close`.
     fn close(&self, py: Python<'_>) {
         self.0.close(py);
     }

@@ -1,14 +1,13 @@
-// A RocksDB database that refuses writes of earlier epochs. The epoch check, the record of the
-// highest epoch and the write itself are one step.
+// A RocksDB wrapper that rejects writes from stale epochs. Checking the epoch, recording the
+// highest epoch and writing the data are one atomic step.
 //
-// All writes go through one of three functions: write() for the writes of a master, adopt() for
-// batches that another shard has written, and replicate() for batches from the replica's own
-// master.
+// Every write must use one of three functions: write() on the primary, adopt() for batches written
+// by another shard, and replicate() for batches from the replica's own primary.
 //
-// The highest epoch is stored in the database under one key, in the same batch as the first write
-// of that epoch. Each batch is also stamped with its epoch as LogData, which goes into the
-// write-ahead log and to replicas, and costs neither a sequence number nor a key. If a batch has
-// several stamps, the last one counts.
+// The highest epoch is stored under one key (the epoch record), in the same batch as the first
+// write of that epoch. Each batch is also stamped with its epoch as LogData, which reaches the
+// write-ahead log and the replicas but consumes neither a sequence number nor a key. If a batch has
+// several stamps, the last one wins.
 #ifndef TENURE_EXAMPLE_EPOCH_GUARD_HPP
 #define TENURE_EXAMPLE_EPOCH_GUARD_HPP
 
@@ -25,34 +24,35 @@
 
 class EpochGuard {
  public:
-  // Key of the record of the highest epoch. WARNING: if this key is deleted, the fence is gone, and
-  // earlier epochs are admitted again. So nothing else may write to the key, and its column family
-  // must have no compaction filter that drops unknown keys.
+  // Key of the epoch record. WARNING: deleting this key removes the fence and admits stale epochs
+  // again. Nothing else may write to it, and its column family must not have a compaction filter
+  // that drops unknown keys.
   static constexpr std::string_view kKey = "!tenure/epoch";
-  // First bytes of a stamp. The rest is the record of tenure_epoch_admit(), or nothing for a write
-  // without a lease. A server that reads its own LogData has to skip the stamps.
+  // Stamp prefix. It is followed by the record from tenure_epoch_admit(), or by nothing for a write
+  // without a lease. A server that parses its own LogData must skip these stamps.
   static constexpr std::string_view kStamp = "tenure/epoch:";
 
-  // `family` holds the record. Use a separate column family, which is left alone when the data is
-  // deleted. `db` and `family` must outlive the guard. A database may have only one guard at a
-  // time, because a second one would not learn of new epochs from the first.
+  // `family` stores the epoch record. Use a separate column family, so that deleting the data keeps
+  // the record. `db` and `family` must outlive the guard. Use only one guard per database: each
+  // guard caches the current epoch.
   EpochGuard(rocksdb::DB* db, rocksdb::ColumnFamilyHandle* family) : db_(db), family_(family) {}
 
-  // Writes the batch if no later epoch has written to the database. If one has, returns Aborted
-  // with that epoch in the message: nothing was written, and this write can never succeed. Other
-  // errors are those of DB::Write. The stamp is added to `batch`, and for a new epoch the record
-  // too. Epoch 0 stands for a write without a lease, which gate.mode log-only or disabled let pass;
-  // it is never refused.
+  // Writes the batch unless a higher epoch has written to the database. In that case it returns
+  // Aborted with the higher epoch in the message: nothing was written, and retrying cannot succeed.
+  // Other errors come from DB::Write. Appends the stamp to `batch`, and also the epoch record if
+  // the epoch is new. Epoch 0 means a write without a lease (gate.mode log-only or disabled) and is
+  // never rejected.
   //
-  // A new master should write at once, if only an empty batch. Until then its database counts as
-  // one of the previous epoch.
+  // A new primary should write immediately, even if only an empty batch. Until then, its database
+  // still reports the previous epoch.
   rocksdb::Status write(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch,
                         uint64_t epoch) {
     return write_as(options, batch, epoch, false);
   }
 
-  // Like write(), for a batch from another shard, as when a slot is moved. The other shard's epochs
-  // mean nothing here: the batch gets a new stamp, and a record that it contains is overridden.
+  // Like write(), for a batch from another shard, for example during a slot migration. Epochs of
+  // different shards are unrelated, so the batch is restamped and any epoch record in it is
+  // overridden.
   rocksdb::Status adopt(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch,
                         uint64_t epoch) {
     Facts facts(family_->GetID());
@@ -60,9 +60,9 @@ class EpochGuard {
     return write_as(options, batch, epoch, facts.touched);
   }
 
-  // Writes a batch from the master on a replica, under the epoch of its stamp. Adds nothing to the
-  // batch, so that the sequence numbers stay equal to the master's. Returns Aborted when the epoch
-  // is behind, because the sender is no longer the master.
+  // Applies a batch from the primary on a replica, under the epoch in its stamp. Appends nothing,
+  // so that sequence numbers match the primary's. Returns Aborted if the epoch is stale, which
+  // means that the sender is no longer the primary.
   rocksdb::Status replicate(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch) {
     Facts facts(family_->GetID());
     if (rocksdb::Status read = batch->Iterate(&facts); !read.ok()) return read;
@@ -86,9 +86,9 @@ class EpochGuard {
     return write_alone(options, batch, epoch, *admission);
   }
 
-  // Checks, on a replica, whether the database may be replaced by another one of `epoch`, which the
-  // sender reads with highest(). Returns Aborted when that epoch is behind. Call it before the
-  // transfer and again after it.
+  // Checks whether a full sync may replace this replica's database with one at `epoch`, which the
+  // sender obtains from highest(). Returns Aborted if that epoch is stale. Call it both before and
+  // after the transfer.
   rocksdb::Status admits(uint64_t epoch) const {
     uint64_t ours = 0;
     if (rocksdb::Status known = highest(db_, family_, &ours); !known.ok()) return known;
@@ -122,8 +122,7 @@ class EpochGuard {
 
     // Epoch of the last stamp.
     std::optional<uint64_t> epoch;
-    // True when the batch writes to the record's key; `record` is then the epoch that it leaves
-    // there.
+    // Whether the batch modifies the epoch record. If so, `record` is the resulting epoch.
     bool touched = false;
     uint64_t record = 0;
 
@@ -138,7 +137,7 @@ class EpochGuard {
       return touch(family, key, read ? *read : 0);
     }
 #if ROCKSDB_MAJOR > 7 || (ROCKSDB_MAJOR == 7 && ROCKSDB_MINOR >= 8)
-    // Wide columns. Without this function, Iterate() would fail on them, and a replica would refuse
+    // Wide columns. Without this function, Iterate() would fail on them, and a replica would reject
     // the batch.
     rocksdb::Status PutEntityCF(uint32_t family, const rocksdb::Slice& key,
                                 const rocksdb::Slice&) override {
@@ -188,8 +187,8 @@ class EpochGuard {
                   : rocksdb::Status::Corruption(why);
   }
 
-  // `restate` is true when the batch itself writes to the record. The right record is then added
-  // after that.
+  // `override_record` is set if the batch itself modifies the epoch record. The correct record is
+  // then appended, so that it wins.
   rocksdb::Status write_as(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch,
                            uint64_t epoch, bool restate) {
     if (restate && epoch == 0)
@@ -224,8 +223,7 @@ class EpochGuard {
   // Writes a batch whose epoch may be new. The caller holds the lock exclusively.
   rocksdb::Status write_alone(rocksdb::WriteOptions options, rocksdb::WriteBatch* batch,
                               uint64_t epoch, const tenure::EpochAdmission& admission) {
-    // The record is always synced to disk, whatever `options` say: a power cut must not remove the
-    // fence.
+    // Sync a new epoch record regardless of `options`: a power failure must not remove the fence.
     if (admission.raised) options.sync = true;
     const rocksdb::Status status = db_->Write(options, batch);
     if (status.ok()) {

@@ -1,7 +1,6 @@
-// Test of EpochGuard with two masters. A late write of the old master is refused by the new
-// master's database, by the replica that follows the log, and by a replica that is offered the old
-// master's whole database. Further tests cover compaction filters and data that moves between
-// shards.
+// Tests EpochGuard with two primaries. A late write from the old primary must be rejected by the
+// new primary's database, by a replica that tails the log, and in a full sync. Further tests cover
+// compaction filters and migration between shards.
 #include "epoch_guard.hpp"
 
 #include <rocksdb/compaction_filter.h>

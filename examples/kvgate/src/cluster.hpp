@@ -1,5 +1,5 @@
-// The cluster's topology, as the controller or an election last set it: the nodes, the slots that
-// each master serves, and this node's own id.
+// The cluster topology, as last set by the controller or an election: the nodes, each primary's
+// slots, and this node's ID.
 #pragma once
 
 #include <array>
@@ -29,12 +29,12 @@ struct Topology {
   std::string my_id;
   std::vector<ClusterNode> nodes;
 
-  // Answers of CLUSTER NODES and CLUSTER INFO.
+  // Replies to CLUSTER NODES and CLUSTER INFO.
   std::string describe_nodes() const;
   std::string describe_info() const;
 };
 
-// Returns the cluster node id of a server: 40 digits of a hash of its name.
+// Returns a server's Redis Cluster node ID: 40 hex digits hashed from its name.
 std::string cluster_id(const std::string& name);
 
 class Cluster {
@@ -45,19 +45,18 @@ class Cluster {
   bool set_my_id(const std::string& id, std::string& error);
   std::string my_id() const;
 
-  // Replaces the topology. `text` has one line for each node:
-  // "<id> <host> <port> <master|slave> <master id|-> [slot | first-last]...".
+  // Replaces the topology. `text` has one line per node:
+  // "<id> <host> <port> <master|slave> <primary id|-> [slot | first-last]...".
   //
-  // Unless `force` is true, a version below the current one is refused, and the current version
-  // changes nothing.
+  // Unless `force` is true, an older version is rejected and the current version is a no-op.
   bool set_nodes(const std::string& text, int64_t version, bool force, std::string& error);
-  // Version of the topology; -1 before the first one was set.
+  // Returns the topology version, or -1 until a topology is set.
   int64_t version() const;
 
   // Finds this node in the topology. Returns false when the topology does not contain it.
   bool me(ClusterNode& node) const;
   bool find(const std::string& id, ClusterNode& node) const;
-  // Finds the master of a slot. Returns false when no node serves the slot.
+  // Finds the primary of a slot. Returns false when no node serves the slot.
   bool owner(int slot, ClusterNode& node) const;
   Topology topology() const;
 

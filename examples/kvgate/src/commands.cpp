@@ -38,8 +38,8 @@ bool arity_fits(const CommandSpec& spec, const Args& args) {
 
 constexpr int kNoSlot = -1;
 
-// Finds the slot of a request's keys; kNoSlot without keys, and outside a cluster. Appends an error
-// and returns false when they are in several.
+// Finds the slot of a request's keys, or kNoSlot if there are no keys or cluster mode is off.
+// Appends an error and returns false if the keys span several slots.
 bool find_slot(Server& server, const std::vector<std::string_view>& keys, int& slot,
                std::string& out) {
   slot = kNoSlot;
@@ -54,8 +54,8 @@ bool find_slot(Server& server, const std::vector<std::string_view>& keys, int& s
   return true;
 }
 
-// Returns whether this node serves a slot of a cluster whose topology was set. If not, appends a
-// redirection or an error.
+// Checks slot ownership against the topology (not used with --shards). Appends a redirect or an
+// error and returns false if this node does not serve the slot.
 bool serves(Server& server, const Connection& connection, int slot, bool writes,
             std::string& out) {
   if (server.sharded() || slot == kNoSlot) return true;
@@ -84,8 +84,8 @@ bool held_back(Server& server, int slot) {
   return server.sharded() && slot != kNoSlot && !server.sharding().leads(slot);
 }
 
-// Returns this thread's unit, emptied, for the current database. Hold a Storage::Use while the unit
-// is used.
+// Returns this thread's unit, cleared and bound to the current database. Hold a Storage::Use while
+// using it.
 Unit& thread_unit(Server& server) {
   thread_local std::optional<Unit> unit;
   thread_local uint64_t generation = 0;
@@ -103,8 +103,7 @@ bool refused_on_replica(Server& server, std::string& out) {
   return true;
 }
 
-// Asks the optional read gate. Appends an error and returns false when reads may not be answered
-// now.
+// Checks the optional read gate. Appends an error and returns false if reads are blocked.
 bool reads_allowed(Server& server, std::string& out) {
   if (!server.gates_reads() || server.gate().may_read()) return true;
   const tenure::Permit why = server.gate().probe();
@@ -114,8 +113,8 @@ bool reads_allowed(Server& server, std::string& out) {
   return false;
 }
 
-// Takes the lease of the definitions by which a request writes, if the server has indexes. Appends an
-// error and returns false when there is none now.
+// Takes a catalog lease on the index definitions, if indexes are enabled. Appends an error and
+// returns false if no lease is available.
 bool lease_indexes(Server& server, std::optional<IndexLease>& indexes, std::string& out) {
   if (!server.indexed()) return true;
   std::string error;
@@ -128,7 +127,7 @@ bool lease_indexes(Server& server, std::optional<IndexLease>& indexes, std::stri
   return indexes.has_value();
 }
 
-// Has the indexes follow what a unit writes to these keys.
+// Adds the index updates for a unit's writes to these keys.
 void update_indexes(Server& server, const std::optional<IndexLease>& indexes, Unit& unit,
                     const std::vector<std::string_view>& keys) {
   if (!indexes || unit.batch()->Count() == 0) return;
@@ -235,7 +234,7 @@ bool run_transaction(Server& server, Connection& connection) {
 }
 
 // Handles MULTI and DISCARD, and queues the commands between MULTI and EXEC. Returns true when the
-// request has been answered.
+// request has been handled.
 bool handle_transaction(Connection& connection, const CommandSpec* spec, const Args& args) {
   const std::string_view name = spec == nullptr ? "" : spec->name;
   if (name == "multi") {
@@ -267,10 +266,9 @@ bool handle_transaction(Connection& connection, const CommandSpec* spec, const A
   return true;
 }
 
-// Runs "EVALWRITES count [argc name argument...]...": several writes in a row, as a script makes
-// them. Each write is in the database before the next command runs, and all are under one permit.
-// The replies are sent only if the lease was valid until the last write was complete. Returns the
-// same as run_command().
+// Runs "EVALWRITES count [argc name argument...]...": a sequence of writes under one permit, like a
+// Lua script. Each write reaches the database before the next command runs. The replies are sent
+// only if the lease was valid until the last write completed. Returns the same as run_command().
 bool run_script(Server& server, Connection& connection, const Args& args) {
   std::vector<Args> commands;
   std::vector<Step> steps;
@@ -356,7 +354,7 @@ Lane lane_of(const Connection& connection, const Args& args) {
     return equals_ignoring_case(spec->name, name) && args.size() > 1 &&
            equals_ignoring_case(args[1], what);
   };
-  // These wait for long, and must hold up no other client.
+  // These commands can block for a long time, and must not delay other clients.
   if (is("clusterx", "drain") || (spec->flags & kAdminLane) != 0) return Lane::kAdmin;
   if (is("debug", "stall")) return Lane::kStall;
   if ((spec->flags & (kReads | kWrites | kWorkerLane)) != 0) return Lane::kWorker;

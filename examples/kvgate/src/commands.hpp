@@ -14,9 +14,9 @@ namespace kvgate {
 
 class Server;
 
-// Arguments of a command's function. The function appends exactly one reply to `out`, or none after
-// a failed read, which fails the unit. A command that writes puts its writes into `unit`; its reply
-// is sent only if the unit is acknowledged.
+// Context of a command handler. The handler appends exactly one reply to `out`, or none after a
+// failed read, which fails the unit. It puts writes into `unit`; the reply is sent only if the unit
+// is acknowledged.
 struct Call {
   Server& server;
   Connection& connection;
@@ -44,7 +44,7 @@ struct CommandSpec {
   void (*run)(Call&);
 };
 
-// The commands of each file.
+// Command tables, one per source file.
 const std::vector<CommandSpec>& string_commands();
 const std::vector<CommandSpec>& collection_commands();
 const std::vector<CommandSpec>& keyspace_commands();
@@ -52,15 +52,15 @@ const std::vector<CommandSpec>& index_commands();
 const std::vector<CommandSpec>& server_commands();
 const std::vector<CommandSpec>& cluster_commands();
 
-// Finds a command by its name, in any case. Returns nullptr when there is none.
+// Finds a command by name, ignoring case. Returns nullptr if it is unknown.
 const CommandSpec* find_command(std::string_view name);
 std::vector<const CommandSpec*> all_commands();
 
 // Returns the kind of event loop that has to serve the request.
 Lane lane_of(const Connection& connection, const Args& args);
 
-// Runs one request and appends its reply to the connection's output. Returns false when nothing was
-// done because the request has to wait for its slot: call this again later.
+// Runs one request and appends its reply to the connection's output. Returns false, with no effect,
+// if the request must wait for its slot; retry it later.
 bool run_command(Server& server, Connection& connection, const Args& args);
 
 // Appends the reply to a write: `reply` when the write is acknowledged, otherwise an error with the

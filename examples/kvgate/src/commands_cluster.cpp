@@ -1,4 +1,4 @@
-// Commands on the topology and the master's lease: CLUSTER for clients, CLUSTERX for the
+// Commands on the topology and the primary's lease: CLUSTER for clients, CLUSTERX for the
 // controller.
 #include <algorithm>
 #include <chrono>
@@ -233,8 +233,8 @@ void reply_nonce_form(std::string& out, Protocol protocol, const HeartbeatReply&
   reply_bulk(out, reply.reason);
 }
 
-// Answers a heartbeat without a nonce in the format of INFO, from which such a controller reads the
-// role and the sequence number.
+// Replies to a heartbeat without a nonce in INFO format, from which such controllers parse the role
+// and the sequence number.
 void reply_plain_form(Call& call, const HeartbeatReply& reply) {
   std::string text = describe(call.server, "replication");
   text += "\r\n" + describe(call.server, "keyspace");
@@ -266,8 +266,8 @@ void heartbeat(Call& call) {
   }
 }
 
-// Runs "CLUSTERX DRAIN timeout-ms": refuses new writes, waits for those in flight, and gives up the
-// office. After "OK" no write of this epoch is under way. After a timeout, "CLUSTERX DRAIN CANCEL"
+// Runs "CLUSTERX DRAIN timeout-ms": rejects new writes, waits for those in flight, and releases the
+// lease. After "OK", no write of this epoch is in flight. After a timeout, "CLUSTERX DRAIN CANCEL"
 // admits writes again.
 void drain(Call& call) {
   uint64_t timeout_ms = 0;
@@ -343,8 +343,8 @@ const std::vector<CommandSpec>& cluster_commands() {
   static const std::vector<CommandSpec> commands = {
       {"cluster", -2, kWorkerLane, 0, 0, 0, cluster},
       {"clusterx", -2, kControlLane | kNotInMulti, 0, 0, 0, clusterx},
-      // A slot has one owner at any time, so no client is ever redirected by ASK. A client that
-      // sends ASKING is answered all the same.
+      // A slot always has a single owner, so kvgate never sends ASK. ASKING is accepted for
+      // compatibility.
       {"asking", 1, 0, 0, 0, 0, asking},
       {"readonly", 1, 0, 0, 0, 0, readonly},
       {"readwrite", 1, 0, 0, 0, 0, readwrite},

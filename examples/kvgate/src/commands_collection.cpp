@@ -7,7 +7,7 @@ namespace kvgate {
 
 namespace {
 
-// Reads a key that must be of `type` or not exist. Returns false when the command cannot go on.
+// Loads a key that must have `type` or not exist. Returns false if the command must stop.
 bool load_as(Call& call, ValueType type, Value& value) {
   if (!call.unit.read_ok(load(call.unit, call.args[1], value))) return false;
   if (value.type == type || value.type == ValueType::kNone) return true;

@@ -25,8 +25,8 @@ void index_create(Call& call) {
   }
 }
 
-// Runs "INDEX.FILL name slot". Replies with the slot to go on with: the first one that this server
-// does not lead, or has not come to.
+// Runs "INDEX.FILL name slot". Replies with the slot at which to continue: the first one that this
+// call did not backfill.
 void index_fill(Call& call) {
   if (!has_indexes(call)) return;
   int64_t slot = 0;
@@ -41,8 +41,8 @@ void index_fill(Call& call) {
   }
 }
 
-// Runs "INDEX.GET name value": the keys of the hashes whose field has this value, of all slots that
-// clients may see here.
+// Runs "INDEX.GET name value". Replies with the keys, in this server's slots, of the hashes whose
+// field has that value.
 void index_get(Call& call) {
   if (!has_indexes(call)) return;
   std::string error;

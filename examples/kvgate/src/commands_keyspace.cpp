@@ -1,4 +1,4 @@
-// Commands on all keys of a server: those of the slots that clients may see here.
+// Keyspace commands. They cover only the slots that are visible to clients on this server.
 #include <fnmatch.h>
 
 #include <algorithm>
@@ -26,8 +26,8 @@ void dbsize(Call& call) {
   if (call.unit.read_ok(at->status())) reply_integer(call.out, count);
 }
 
-// Appends the matching keys of whole slots, from `slot` on, until there are `wanted` of them.
-// Returns the next slot; 0 at the end.
+// Appends matching keys, one whole slot at a time from `slot`, until there are at least `wanted`.
+// Returns the next slot, or 0 at the end.
 int collect_slots(Call& call, rocksdb::Iterator& at, int slot, const std::string& pattern,
                   uint64_t wanted, std::vector<std::string>& keys) {
   for (const auto& [first, last] : call.server.visible_slots()) {
@@ -55,8 +55,8 @@ void keys(Call& call) {
   if (call.unit.read_ok(at->status())) reply_keys(call.out, found);
 }
 
-// Runs "SCAN cursor [MATCH pattern] [COUNT count]". The cursor is a slot, and all keys of a slot
-// come in one reply. So a key that exists all the time comes exactly once.
+// Runs "SCAN cursor [MATCH pattern] [COUNT count]". The cursor is a slot number and a reply
+// contains whole slots, so a key that exists throughout the scan is returned exactly once.
 void scan(Call& call) {
   int64_t slot = 0;
   uint64_t count = 10;

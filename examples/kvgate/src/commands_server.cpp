@@ -209,8 +209,8 @@ void replica_of(Call& call) {
   reply_simple(call.out, "OK");
 }
 
-// Takes the socket of a connection over, for a thread that uses it in blocking mode. Returns -1
-// when the process is out of descriptors. The event loop closes the connection.
+// Detaches a connection's socket for blocking use by another thread. Returns -1 if the process is
+// out of file descriptors. The event loop then closes its own descriptor.
 int take_socket(Connection& connection) {
   connection.broken = true;
   const int socket = fcntl(connection.fd, F_DUPFD_CLOEXEC, 3);
@@ -244,8 +244,8 @@ void psync(Call& call) {
   if (socket >= 0) call.server.feeders().attach(socket, request);
 }
 
-// Runs "IMPORTSLOTS move epoch slots resume|anew", the offer of another group's leader to send
-// slots. From here on the connection belongs to the receiver.
+// Runs "IMPORTSLOTS migration epoch slots resume|restart", which the source's primary sends to
+// start a copy. The connection then belongs to the receiver.
 void import_slots(Call& call) {
   ImportRequest request;
   if (!call.server.sharded() || !parse_uint(call.args[1], request.move) ||
@@ -267,8 +267,8 @@ void log_position(Call& call) {
   reply_bulk(call.out, std::to_string(position.sequence));
 }
 
-// Replies with the epoch of this connection's last acknowledged write. The client can pass it on
-// with what it writes elsewhere.
+// Replies with the epoch of this connection's last acknowledged write, which the client can use as
+// a fencing token.
 void last_epoch(Call& call) { reply_bulk(call.out, std::to_string(call.connection.last_epoch)); }
 
 void metrics(Call& call) { reply_bulk(call.out, describe_metrics(call.server)); }
@@ -314,7 +314,7 @@ void debug_wal_epochs(Call& call) {
 
 constexpr uint64_t kLongestStallMs = 3'600'000;
 
-// Runs "DEBUG STALL milliseconds". The stall ends early if the client hangs up.
+// Runs "DEBUG STALL milliseconds". The stall stops early if the client disconnects.
 void debug_stall(Call& call, uint64_t milliseconds) {
   const rocksdb::Status status = call.server.storage().stall([&call, milliseconds] {
     pollfd client{call.connection.fd, POLLRDHUP, 0};

@@ -158,8 +158,8 @@ void type(Call& call) {
   }
 }
 
-// Runs "APPLYBATCH <serialised RocksDB batch>". On a master the batch is a client's write, on a
-// replica a batch from the master.
+// Runs "APPLYBATCH <serialised RocksDB batch>". On a primary the batch is a client's write, on a
+// replica a batch from the primary.
 void apply_batch(Call& call) {
   if (call.server.sharded()) {
     reply_error(call.out, "ERR a batch names no slot, so a cluster of shards cannot place it");

@@ -130,7 +130,7 @@ bool Config::parse(int argc, char** argv, std::string& error) {
     if (!check(name.substr(2), argv[i + 1], true, error)) return false;
     values_[name.substr(2)] = argv[i + 1];
   }
-  // Groups of shards are durable unless their order says otherwise.
+  // Shard groups are durable by default, which requires synced writes.
   if (values_["sync-writes"].empty()) values_["sync-writes"] = values_["shards"];
   return true;
 }

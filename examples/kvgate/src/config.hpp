@@ -13,13 +13,11 @@ class Config {
  public:
   Config();
 
-  // Reads `--name value` pairs. Returns false, with a message for the user in `error`, when one is
-  // wrong.
+  // Parses `--name value` pairs. On invalid input, returns false and sets `error`.
   bool parse(int argc, char** argv, std::string& error);
-  // Changes a setting at run time. Refuses settings that can only be given at the start.
+  // Changes a setting at run time. Rejects startup-only settings.
   bool set(const std::string& name, const std::string& value, std::string& error);
-  // Checks a value without storing it. Unless `at_start` is true, this also refuses settings that
-  // can only be given at the start.
+  // Validates a value without storing it. Rejects startup-only settings unless `at_start` is true.
   bool check(const std::string& name, const std::string& value, bool at_start,
              std::string& error) const;
 

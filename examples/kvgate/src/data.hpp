@@ -33,7 +33,7 @@ constexpr uint64_t kListMiddle = 1ULL << 63;
 
 const char* name_of(ValueType type);
 
-// Numbers in stored keys and values, big endian, so that keys are in the order of their numbers.
+// Big-endian encoding, so that keys sort numerically.
 void append_u64(std::string& out, uint64_t number);
 uint64_t read_u64(std::string_view bytes);
 

@@ -105,9 +105,9 @@ void Election::follow(const std::string& name, uint64_t epoch) {
 }
 
 Election::Verdict Election::compare_logs() const {
-  // An acknowledged write is in the logs of its master and of min-replicas-ack replicas. So at
-  // least one of any `needed` servers has it. With min-replicas-ack 0 it may be in one log only, so
-  // all servers are asked, and those that do not answer are left out.
+  // An acknowledged write is on its primary and on min-replicas-ack replicas, so any `needed`
+  // servers include one that has it. With min-replicas-ack 0 it may be in only one log, so query
+  // every server and skip the unreachable ones.
   const size_t replicas = static_cast<size_t>(server_.config().number("min-replicas-ack"));
   const size_t needed =
       replicas == 0 ? peers_.size() : peers_.size() - std::min(peers_.size() - 1, replicas);

@@ -1,6 +1,6 @@
-// Election of the master by the servers themselves. The server that holds the office's lock becomes
-// master, once it has made sure that no acknowledged write is missing from its log. The others
-// replicate from it.
+// Primary election without a controller. The server that acquires the lease becomes the primary
+// once it has verified that its log contains every acknowledged write. The others replicate from
+// it.
 #pragma once
 
 #include <atomic>
@@ -23,7 +23,7 @@ class Election {
   explicit Election(Server& server) : server_(server) {}
   ~Election() { stop(); }
 
-  // Sets the servers that take part, this one included, from "NAME=HOST:PORT,...".
+  // Sets the participants, including this server, from "NAME=HOST:PORT,...".
   bool set_peers(const std::string& text, std::string& error);
   bool start(std::string& error);
   void stop();

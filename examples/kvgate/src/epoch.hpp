@@ -1,5 +1,5 @@
-// Epochs in the database. Each batch carries its epoch as a stamp, and one key records the highest
-// epoch, so that late writes of a former master are refused.
+// Epoch fencing in the database. Each batch is stamped with its epoch, and one key records the
+// highest epoch, so that late writes from a deposed primary are rejected.
 #pragma once
 
 #include <rocksdb/write_batch.h>
@@ -15,14 +15,13 @@
 
 namespace kvgate {
 
-// Key of the record of the highest epoch written to this database. The first batch of an epoch
-// carries the record, so both are written in one step, here and on every replica.
+// Key of the epoch record: the highest epoch written to this database. It is part of the first
+// batch of each epoch, so the two are atomic on the primary and on every replica.
 constexpr std::string_view kEpochKey = "!epoch";
 
-// First bytes of a stamp. The stamp is part of a batch's log data: it reaches the write-ahead log
-// and every reader of the log, but takes no sequence number and is not part of the data. It is
-// short because every write pays for it: RocksDB's checksum of a longer stamp would cost more than
-// the gate.
+// Stamp prefix. A stamp is RocksDB log data: it reaches the write-ahead log and its readers, but
+// consumes no sequence number and is not stored as a key. It is short because RocksDB checksums it
+// on every write, and a longer one would cost more than the gate does.
 constexpr std::string_view kEpochStampMagic = "TnE1";
 using EpochStamp = std::array<char, kEpochStampMagic.size() + sizeof(uint64_t)>;
 EpochStamp encode_epoch_stamp(uint64_t epoch);
@@ -39,13 +38,13 @@ BatchFacts inspect(const rocksdb::WriteBatch& batch);
 // Reads a serialised batch into `batch`. It is one only if the facts are `readable`.
 BatchFacts parse_batch(const std::string& bytes, rocksdb::WriteBatch& batch);
 
-// Returns a hash of a batch. If two logs have the same hash at one sequence number, they are taken
-// to be equal up to there.
+// Hashes a batch. Two logs with the same hash at a sequence number are assumed to be identical up
+// to that point.
 uint64_t fingerprint(std::string_view batch);
 
-// Keeps the epochs of one database's log in order: after the first batch of an epoch, no batch of
-// an earlier epoch is written. A master needs this as much as a replica, because a write that was
-// admitted under one epoch may reach the database under the next.
+// Keeps epochs monotonic in the log: once an epoch has written, no batch from a lower epoch is
+// written. The primary needs this too, because a write admitted in one epoch may reach the database
+// during the next.
 class EpochOrder {
  public:
   // Permission to write one batch. Keep it until the batch is written.
@@ -65,11 +64,10 @@ class EpochOrder {
     bool admitted_ = false;
   };
 
-  // Asks for permission to write a batch of this epoch. For a new epoch, waits for batches of
-  // earlier epochs that are being written. Epoch 0, of a gate that never had a lease, is always
-  // admitted and raises nothing.
+  // Requests permission to write a batch in this epoch. A new epoch first waits for in-flight
+  // batches of lower epochs. Epoch 0 (no lease) is always admitted and never raises the record.
   Turn enter(uint64_t epoch);
-  // Notes that the first batch of an epoch has been written. `turn` is the one that raises() it.
+  // Records that the first batch of an epoch was written. `turn.raises()` must be true.
   void raised(const Turn& turn, uint64_t epoch) {
     record_ = turn.record();
     highest_.store(epoch);
@@ -78,8 +76,8 @@ class EpochOrder {
   void settle() { std::unique_lock<std::shared_mutex> wait(mutex_); }
 
   uint64_t highest() const { return highest_.load(); }
-  // Takes over the record of a newly opened database; empty when there is none. Returns false when
-  // the record is damaged.
+  // Loads the epoch record of a newly opened database (empty if it has none). Returns false if the
+  // record is corrupt.
   bool recovered(const std::string& record);
 
  private:

@@ -34,12 +34,12 @@ class EventLoop {
 
   // Starts the thread. `listener` is a listening socket that this loop accepts from, or -1.
   bool start(int listener, const std::string& thread_name, std::string& error);
-  // Asks the loop to end, closes its connections, and waits for the thread.
+  // Stops the loop, closes its connections, and joins the thread.
   void stop();
 
-  // Hands a connection over to this loop. Any thread.
+  // Transfers a connection to this loop. Thread-safe.
   void adopt(std::unique_ptr<Connection> connection);
-  // Has the parked requests run again. Any thread.
+  // Retries the parked requests. Thread-safe.
   void unpark();
 
   Lane lane() const { return lane_; }

@@ -41,8 +41,7 @@ void Feeders::attach(int socket, const FeedRequest& request) {
     ::close(socket);
     return;
   }
-  // A replica that reconnects has left its old connection, which must not count as a second
-  // replica.
+  // Stop a reconnecting replica's old feed, so that the replica is not counted twice.
   for (const std::unique_ptr<Feeder>& feeder : feeders_) {
     const FeedRequest& former = feeder->request();
     if (former.peer == request.peer || (!request.node.empty() && former.node == request.node))
@@ -229,8 +228,7 @@ bool Feeder::feed() {
     if (!send_batches(tail, idle)) return false;
     if (idle) {
       sleeping_.store(true);
-      // A batch that was written before `sleeping_` was set has woken nobody, so the log is read
-      // again.
+      // Read the log again: a batch written before `sleeping_` was set triggered no wakeup.
       if (!send_batches(tail, idle)) return false;
     }
     if (idle) {

@@ -1,5 +1,5 @@
-// The master's side of replication. Each replica has a thread that sends it the write-ahead log as
-// it grows, or the whole database when the replica's log is not a part of the master's log.
+// The primary's side of replication. One thread per replica streams the write-ahead log, or sends a
+// full snapshot if the replica's log is not a prefix of the primary's.
 #pragma once
 
 #include <atomic>
@@ -23,9 +23,9 @@ namespace kvgate {
 class Server;
 class Feeder;
 
-// Request of a replica: "PSYNC next-sequence proof port [node group]". The proof shows that the
-// replica's log is a part of ours. It is the fingerprint of the replica's last batch, or the name of
-// the snapshot that the replica has just received.
+// A replica's request: "PSYNC next-sequence proof port [node group]". The proof shows that its log
+// is a prefix of ours. It is the fingerprint of the replica's last batch, or the name of the
+// snapshot that it has just installed.
 struct FeedRequest {
   uint64_t next = 0;
   std::string proof;
@@ -45,12 +45,12 @@ class Feeders {
 
   // Starts to feed the replica at the other end of the socket. Takes ownership of the socket.
   void attach(int socket, const FeedRequest& request);
-  // Tells all feeds to end. join() waits until they have ended.
+  // Signals all feeds to stop. join() waits for them.
   void retire();
   void join();
 
-  // Wakes the feeders, because the log has grown, and waits until `needed` replicas hold everything
-  // up to `sequence`. Returns false after `timeout_ms`, or when this server stops being the master.
+  // Wakes the feeders and waits until `needed` replicas have acknowledged `sequence`. Returns false
+  // after `timeout_ms`, or if this server stops being the primary.
   bool wait(uint64_t sequence, long needed, long timeout_ms);
   // As wait(), for the replicas on the nodes that `members` returns. It is called again and again,
   // because a replica that does not answer stops being a member.
@@ -63,7 +63,7 @@ class Feeders {
   std::string describe();
   int64_t count() const { return count_.load(); }
 
-  // Names a new snapshot. The name is valid until this server stops being the master; a replica
+  // Names a new snapshot. The name is valid until this server stops being the primary; a replica
   // that has just received the snapshot may continue from it.
   std::string name_snapshot();
   bool gave_snapshot(const std::string& name);

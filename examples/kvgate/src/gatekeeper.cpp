@@ -99,8 +99,8 @@ Admission Gatekeeper::enter(WriteClass write_class) {
     if (serving_.load()) return Admission("serving");
     return Admission(gate_->enter(tenure::WriteClass::Bootstrap), false, nullptr);
   }
-  // The batch is counted before the role is read. So heartbeat() grants the office to a new master
-  // only when no batch from the old master is still being applied.
+  // Count the batch before reading the role, so that heartbeat() never grants the lease to a new
+  // primary while a batch from the old one is still being applied.
   replicating_.fetch_add(1);
   if (role_.load() != Role::kReplica) {
     replicating_.fetch_sub(1);

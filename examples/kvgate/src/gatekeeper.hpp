@@ -1,6 +1,6 @@
-// The server's write gate. Every write path asks the Gatekeeper for permission, and the
-// controller's heartbeats renew the lease that keeps the gate open. This is a thin layer over the
-// library's gate: it adds the server's role, master or replica.
+// The server's write gate: a thin layer over Tenure's gate that adds the role, primary or replica.
+// Every write path takes a permit here, and the controller's heartbeats renew the lease that keeps
+// the gate open.
 #pragma once
 
 #include <atomic>
@@ -17,7 +17,7 @@
 
 namespace kvgate {
 
-// Origin of a write. It decides what the gate demands.
+// Origin of a write, which determines the admission rule.
 enum class WriteClass {
   kClient,       // on behalf of a client: needs the lease
   kDeferrable,   // the server's own, can wait: needs the lease; a refusal is not counted
@@ -35,8 +35,7 @@ struct GateSettings {
   // Settings of the library's node, by name. With node_id, listen, peers and so on the node becomes
   // a member of a Tenure cluster.
   std::vector<std::pair<std::string, std::string>> node;
-  // Lock whose lease grants the office; the library renews that lease. Empty when a controller's
-  // heartbeats grant the office.
+  // Lock key of the lease, which Tenure renews. Empty if a controller's heartbeats grant the lease.
   std::string own_lease_key;
   std::chrono::milliseconds own_lease_ttl{0};
   // True when the servers elect their master. Then replicas compete for the lock too, and its
@@ -44,7 +43,7 @@ struct GateSettings {
   bool stands_as_replica = false;
 };
 
-// Answer to a heartbeat.
+// Reply to a heartbeat.
 struct HeartbeatReply {
   bool accepted = false;
   uint64_t epoch = 0;  // epoch of the lease, or the highest known one
@@ -55,17 +54,17 @@ struct HeartbeatReply {
   std::string error;   // message when the library reported an error; otherwise empty
 };
 
-// Permission to write, or the reason for its refusal. An Admission that is destroyed before
-// finish() gives the permit back without a verdict.
+// A write permit, or the reason why it was denied. Destroying it before finish() releases the
+// permit without a verdict.
 class Admission {
  public:
   explicit Admission(const char* refusal) : permit_(refusal) {}
   Admission(tenure::Permit permit, bool stamped, std::atomic<int64_t>* counted)
       : permit_(std::move(permit)), stamped_(stamped), counted_(counted) {}
-  // Permission of the gate of a slot's group.
+  // A permit from the gate of the slot's group.
   explicit Admission(tenure::RoutePermit permit) : permit_(std::move(permit)) {}
-  // Permission for what a server writes while no gate is open: as the leader that was elected with
-  // this epoch, or, with epoch 0, in an empty database.
+  // Admits a write while no gate is open: by the primary just elected in this epoch or, with epoch
+  // 0, to an empty database.
   static Admission without_gate(uint64_t epoch) {
     Admission admission("");
     admission.permit_.emplace<uint64_t>(epoch);
@@ -85,7 +84,7 @@ class Admission {
     if (const auto* permit = std::get_if<tenure::RoutePermit>(&permit_)) return bool(*permit);
     return std::holds_alternative<uint64_t>(permit_);
   }
-  // Reason for the refusal, in one word.
+  // Reason for the rejection, in one word.
   const char* reason() const {
     if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return permit->reason_name();
     const auto* refusal = std::get_if<const char*>(&permit_);
@@ -99,7 +98,7 @@ class Admission {
     const auto* permit = std::get_if<tenure::Permit>(&permit_);
     return permit != nullptr && stamped_ ? permit->epoch() : 0;
   }
-  // Gives the verdict on a completed write: true only if the lease was valid all the time.
+  // Returns the verdict on a completed write: true only if the lease was valid throughout.
   bool finish() {
     if (auto* permit = std::get_if<tenure::Permit>(&permit_))
       return permit->finish() == tenure::Verdict::Held;
@@ -117,21 +116,20 @@ class Admission {
 // The gate, the lease and the role of one server.
 class Gatekeeper {
  public:
-  // Opens the library's node and its gate, which starts closed. This starts threads, so call it
-  // after going to the background.
+  // Opens the Tenure node and its gate, which starts closed. This starts threads, so call it after
+  // daemonizing.
   bool open(const GateSettings& settings, std::string& error);
   void close();
 
-  // Asks for permission to write. Every write calls this, from any thread, so it takes no lock.
+  // Requests a write permit. Thread-safe and lock-free, because every write calls it.
   Admission enter(WriteClass write_class);
 
-  // Returns whether a read may be answered now: a replica always may, a master only while it holds
-  // the lease. Ask before the read and again after it.
+  // Returns whether a read may be served: always on a replica, and on a primary only while it holds
+  // the lease. Check both before and after the read.
   bool may_read() const;
-  // Returns a client's permit that no write uses. It tells why writes are refused.
+  // Takes a client permit without writing, to find out why writes are rejected.
   tenure::Permit probe() const { return gate_->enter(); }
-  // Epoch under which the gate is open now. Nothing when the gate is closed or does not block
-  // writes.
+  // Returns the gate's epoch, or nullopt if the gate is closed or not in block-write mode.
   std::optional<uint64_t> open_epoch() const;
 
   // Renews the lease by a controller's heartbeat. Never waits for a write. Call it on the thread
@@ -142,15 +140,15 @@ class Gatekeeper {
   HeartbeatReply heartbeat_for(const std::string& node_id, uint64_t epoch);
   uint64_t issue_nonce();
 
-  // Changes the role. A new replica gives up the lease. A new master's gate stays closed until the
-  // master is granted the office. When the servers elect their master, the lease is left alone.
+  // Changes the role. A new replica releases the lease, and a new primary's gate stays closed until
+  // it is granted one. With `replicas_campaign`, the lease is not affected.
   void set_role(Role role);
   Role role() const { return role_.load(std::memory_order_acquire); }
-  // Ends the bootstrap phase: bootstrap writes are refused from now on. If the office is granted by
-  // the lock `own_lease_key`, a master (and in an election every server) now asks for that lock.
+  // Leaves the bootstrap phase, after which bootstrap writes are rejected. If `own_lease_key` is
+  // set, a primary (or, with `replicas_campaign`, every server) starts to campaign for it.
   bool serve(std::string& error);
 
-  // Refuses new writes, waits for those in flight, then gives up the office.
+  // Rejects new writes, waits for those in flight, then releases the lease.
   bool drain(std::chrono::milliseconds timeout, std::string& error);
   // Admits writes again after a drain that timed out.
   bool cancel_drain(std::string& error);
@@ -179,8 +177,8 @@ class Gatekeeper {
  private:
   Admission enter_office(tenure::WriteClass write_class);
   HeartbeatReply unrenewed(const char* reason);
-  // Highest epoch seen, of any node. Epoch 0 is behind all others, so check_epoch() answers with
-  // the highest one.
+  // Highest epoch seen from any node. Epoch 0 is always stale, so check_epoch() returns the highest
+  // one.
   uint64_t epoch_seen() const { return gate_->check_epoch(0); }
   bool hold_own_lease(std::string& error);
 

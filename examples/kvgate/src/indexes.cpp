@@ -9,7 +9,7 @@ namespace {
 
 constexpr char kEntry = 'i';
 
-// Object to which all indexes belong. Each write leases it, and so all of them.
+// Parent object of all indexes. Each write leases it, and thereby every index.
 constexpr const char* kParentKind = "collection";
 constexpr const char* kParent = "hashes";
 constexpr const char* kIndex = "index";
@@ -65,7 +65,8 @@ IndexLease::~IndexLease() {
 }
 
 int32_t IndexLease::read(std::string& error) {
-  // Without this object the lease would cover nothing, and no change would wait for this request.
+  // Read the parent first. Otherwise the lease would cover no object, and schema changes would not
+  // wait for this request.
   const tenure::Result<tenure::CatalogObject> parent = lease_.get(kParentKind, kParent);
   if (!parent) {
     error = parent.error().message();
@@ -114,7 +115,7 @@ void IndexLease::finish(WriteOutcome& outcome) {
   outcome.detail = finished.error().message();
 }
 
-// -- The server's part ----------------------------------------------------------------------------
+// -- Catalog host ---------------------------------------------------------------------------------
 
 bool Indexes::open(std::string& error) {
   tenure::Node& node = server_.gate().node();
@@ -130,7 +131,7 @@ bool Indexes::open(std::string& error) {
     return false;
   }
   catalog_.emplace(std::move(*catalog));
-  // Another server may have been first.
+  // Another server may have created it first.
   const int32_t status = define(kParentKind, kParent, "", "", error);
   return status == TENURE_OK || status == TENURE_ERR_EXISTS;
 }
@@ -160,7 +161,7 @@ std::optional<IndexLease> Indexes::lease(std::string& error) {
     IndexLease lease(std::move(*opened), open_);
     const int32_t status = lease.read(error);
     if (status == TENURE_OK) return lease;
-    // A change came in between.
+    // Retry if a concurrent schema change replaced the definitions.
     if (status != TENURE_ERR_REPLACED) return std::nullopt;
   }
 }
@@ -188,7 +189,7 @@ std::optional<int> Indexes::fill(const std::string& name, int slot, std::string&
 }
 
 bool Indexes::fill_slot(const Index& index, int slot, size_t& hashes, std::string& error) {
-  // Under a permit the slot stays here.
+  // The permit keeps the slot from migrating away.
   tenure::RoutePermit permit = server_.sharding().enter(slot);
   if (!permit) {
     error = "this server does not lead slot " + std::to_string(slot);

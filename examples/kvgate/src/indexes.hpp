@@ -1,6 +1,6 @@
-// Indexes on fields of hashes. An entry is in the slot of its hash, and in the same batch, so that
-// replicas and moves of slots need nothing of their own. The definitions are those of the cluster's
-// catalog: a server keeps none, and each write takes a lease of them.
+// Secondary indexes on hash fields. An entry is stored in the same slot and batch as its hash, so
+// replication and migration need no special handling. The definitions live in the cluster's
+// catalog: the server stores none, and each write takes a catalog lease on them.
 #pragma once
 
 #include <atomic>
@@ -17,7 +17,7 @@ namespace kvgate {
 
 class Server;
 
-// Definition of an index, as a lease shows it.
+// An index definition, as seen through a catalog lease.
 struct Index {
   uint64_t id = 0;
   std::string name;
@@ -26,21 +26,21 @@ struct Index {
   bool readable = false;      // true in the last state
 };
 
-// Lease of the definitions, for one request. As long as it lives, no server works by definitions
-// that are more than one step away.
+// A catalog lease on the definitions, for one request. While it is held, no server uses definitions
+// that differ by more than one version.
 class IndexLease {
  public:
   IndexLease(IndexLease&& other) noexcept;
   ~IndexLease();
 
-  // Adds to a unit the entries that follow from its writes to a key.
+  // Adds to `unit` the index updates for its writes to `key`.
   void update(Storage& storage, Unit& unit, const std::string& key) const;
-  // Ends the lease of a write, after its effect: a good outcome becomes kUncertain if the lease had
-  // ended before.
+  // Releases a write's lease after the write took effect. A successful outcome becomes kUncertain
+  // if the lease had already expired.
   void finish(WriteOutcome& outcome);
-  // Ends the lease of another request. Returns false if it had ended before.
+  // Releases the lease of any other request. Returns false if it had already expired.
   bool finish();
-  // Returns the index of this name; nullptr when there is none.
+  // Returns the named index, or nullptr.
   const Index* find(std::string_view name) const;
 
  private:
@@ -58,23 +58,23 @@ class Indexes final : public tenure::CatalogHost {
  public:
   explicit Indexes(Server& server) : server_(server) {}
 
-  // Makes this server a host of the cluster's catalog.
+  // Registers this server as a catalog host.
   bool open(std::string& error);
   void close() { catalog_.reset(); }
 
-  // Takes a lease of the definitions. Returns nothing, with the reason in `error`, while this
-  // server does not know them, such as after its session has ended.
+  // Takes a lease on the definitions. Returns nullopt and sets `error` while they are unavailable,
+  // for example after the session has expired.
   std::optional<IndexLease> lease(std::string& error);
-  // Defines an index in its first state. examples/online_index takes it through the others.
+  // Creates an index in the delete_only state. examples/online_index advances it from there.
   bool create(const std::string& name, const std::string& field, std::string& error);
-  // Adds the entries of the hashes in the slots from `slot` on that this server leads, as far as
-  // one call goes. Returns the slot to go on with; nothing, with the reason in `error`, after a
-  // failure.
+  // Backfills a bounded number of hashes, starting at `slot` and stopping at the first slot for
+  // which this server is not the primary. Returns the slot at which to continue. On failure,
+  // returns nullopt and sets `error`.
   std::optional<int> fill(const std::string& name, int slot, std::string& error);
   // Lines for INFO.
   std::string describe() const;
 
-  // Keeps nothing: leases show the definitions.
+  // Nothing to store: requests read the definitions through leases.
   tenure::Result<void> apply(const tenure::CatalogBatch&) override { return {}; }
 
  private:
@@ -88,7 +88,7 @@ class Indexes final : public tenure::CatalogHost {
   std::atomic<int64_t> open_{0};  // leases that requests hold
 };
 
-// Returns the prefix of the entries of a slot that have a value of an index. The key follows.
+// Returns the key prefix of a slot's index entries for one value. The hash's key follows it.
 std::string entry_prefix(int slot, const Index& index, std::string_view value);
 
 }  // namespace kvgate

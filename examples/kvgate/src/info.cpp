@@ -1,4 +1,4 @@
-// The text of INFO, by sections.
+// The INFO sections.
 #include <unistd.h>
 
 #include "resp.hpp"

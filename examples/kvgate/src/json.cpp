@@ -67,7 +67,7 @@ class JsonReader {
     return out;
   }
 
-  // The library writes all characters as they are, except for control characters.
+  // Tenure uses \u escapes only for control characters, so one byte suffices.
   char escaped(char c) {
     switch (c) {
       case 'n': return '\n';

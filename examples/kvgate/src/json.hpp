@@ -1,4 +1,4 @@
-// Reader of the library's answers, which are JSON.
+// A minimal parser for the JSON that Tenure returns.
 #pragma once
 
 #include <cstdint>
@@ -9,7 +9,7 @@
 
 namespace kvgate {
 
-// A JSON value. Text that is not JSON gives the value up to the fault.
+// A JSON value. Malformed input yields whatever was parsed before the error.
 class Json {
  public:
   enum class Kind { kNull, kScalar, kArray, kObject };
@@ -18,18 +18,18 @@ class Json {
 
   Kind kind() const { return kind_; }
   bool is_null() const { return kind_ == Kind::kNull; }
-  // A text, a number as it is written, or "1" and "0" for true and false; empty for other kinds.
+  // A string, a number as written, or "1" and "0" for true and false. Empty for other kinds.
   const std::string& text() const { return text_; }
-  // The number; 0 for what is none.
+  // The value as an unsigned integer, or 0 if it is not one.
   uint64_t number() const;
   bool flag() const { return text_ == "1"; }
-  // Elements of an array, and members of an object. A temporary value gives them away.
+  // Array elements and object members. The rvalue overloads move them out.
   const std::vector<Json>& items() const& { return items_; }
   std::vector<Json> items() && { return std::move(items_); }
   using Members = std::vector<std::pair<std::string, Json>>;
   const Members& members() const& { return members_; }
   Members members() && { return std::move(members_); }
-  // Returns a member of an object, and null when there is none of this name.
+  // Returns the named member of an object, or null.
   const Json& operator[](std::string_view name) const;
 
  private:

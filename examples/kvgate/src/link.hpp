@@ -32,8 +32,8 @@ class Link {
   Received receive(Args& frame, int timeout_ms, int interrupt = -1);
   // Returns whether more data has already been received.
   bool more() const { return !in_.empty(); }
-  // Interrupts another thread's call on this link. No other method may be called while a call is
-  // under way.
+  // Interrupts another thread's call on this link. It is the only method that may be called
+  // concurrently.
   void shut();
 
  private:

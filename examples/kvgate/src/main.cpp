@@ -1,4 +1,4 @@
-// kvgate: a key-value server on RocksDB that speaks RESP2 and asks a Tenure gate at every write.
+// kvgate: a Redis-compatible key-value server on RocksDB that checks a Tenure gate on every write.
 #include <errno.h>
 #include <fcntl.h>
 #include <signal.h>

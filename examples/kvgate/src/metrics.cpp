@@ -1,4 +1,4 @@
-// The numbers of INFO as metrics. The library's own endpoint has those of the gate.
+// Exports the INFO fields as Prometheus metrics. Tenure's own endpoint exports the gate metrics.
 #include <cctype>
 #include <cstdlib>
 #include <sstream>

@@ -1,5 +1,5 @@
-// Limits and counts of parked requests: those that wait because their slot is being handed over, or
-// has no leader. Each event loop keeps the parked connections that it has.
+// Limits and statistics for parked requests, which wait because their slot is migrating or has no
+// primary. Each event loop keeps its own list of parked connections.
 #pragma once
 
 #include <atomic>
@@ -15,12 +15,12 @@ class Parking {
  public:
   using Clock = std::chrono::steady_clock;
 
-  // Returns whether a connection's request may wait, or go on waiting, for `limit` in all.
+  // Returns whether a request may be parked, or stay parked, given a total wait of `limit`.
   bool admits(const Connection& connection, std::chrono::milliseconds limit) const {
     if (!connection.parked_since) return limit.count() > 0 && parked_.load() < kMost;
     return Clock::now() - *connection.parked_since < limit;
   }
-  // Counts a request that begins to wait, and its end.
+  // Record the start and the end of a wait.
   void begin(Connection& connection);
   void end(Connection& connection);
   // Lines for INFO.

@@ -114,7 +114,7 @@ void Replica::run() {
       pause(-1);
       continue;
     }
-    // Waits for the feeds and writes that remain from this server's own time as a master.
+    // Wait for feeds and writes left over from when this server was the primary.
     server_.feeders().join();
     server_.storage().settle();
     Link link = Link::connect(host, port, kAnswerMs);
@@ -138,7 +138,7 @@ bool Replica::confirm(Link& link) {
 
 bool Replica::ask(Link& link) {
   Storage& storage = server_.storage();
-  // The master takes what comes before as confirmed.
+  // Sync first: the primary treats everything before the requested position as acknowledged.
   const uint64_t sequence = storage.sequence();
   const rocksdb::Status synced = storage.sync_log();
   if (!synced.ok()) {

@@ -1,5 +1,5 @@
-// The replica's side of replication. It applies the master's log, and takes the master's whole
-// database when the two logs differ.
+// The replica's side of replication. It applies the primary's log, and falls back to a full sync
+// when the logs have diverged.
 #pragma once
 
 #include <atomic>
@@ -23,19 +23,18 @@ class Replica {
   bool start(std::string& error);
   void stop();
 
-  // Replicates from host:port from now on, in place of the previous master; from no master if
-  // `host` is empty. Returns at once: a batch that is being applied may still be completed after
-  // that.
+  // Switches replication to host:port, or stops it if `host` is empty. Does not block, so a batch
+  // that is being applied may complete afterwards.
   void follow(const std::string& host, uint16_t port);
 
   std::string host() const;
   uint16_t port() const;
-  // Returns whether no master is followed and no batch is being applied.
+  // Returns whether no primary is followed and no batch is being applied.
   bool idle() const { return idle_.load(); }
   // Waits until idle().
   bool wait_idle(std::chrono::milliseconds timeout) const;
   bool link_up() const { return link_up_.load(); }
-  // Number of sequence numbers by which this log is behind the master's, as far as is known.
+  // Last known replication lag, in sequence numbers.
   uint64_t lag() const;
   uint64_t full_syncs() const { return full_syncs_.load(); }
   // Number of the master's batches and databases that were refused, as when their epoch is behind.
@@ -48,7 +47,7 @@ class Replica {
   static constexpr std::chrono::milliseconds kConfirm{50};
 
   void run();
-  // Applies the master's frames until the connection breaks or the target changes.
+  // Applies the primary's frames until the connection breaks or the target changes.
   void tail(Link& link, uint64_t target);
   bool ask(Link& link);
   // Syncs what was applied to disk, and tells the master.

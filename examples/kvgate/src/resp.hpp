@@ -1,5 +1,5 @@
-// Parser and reply writers for the Redis protocol: RESP2, and the maps and the null of RESP3. They
-// know nothing of commands or sockets.
+// Parser and reply writers for the Redis protocol: RESP2, plus RESP3 maps and nulls. They are
+// independent of commands and sockets.
 #pragma once
 
 #include <cstddef>
@@ -24,8 +24,8 @@ class RequestParser {
   static constexpr int64_t kMaxArgs = 1 << 20;
   static constexpr size_t kMaxInline = 64 << 10;
 
-  // Takes the next request from `buffer` (bytes received and not yet discarded) into `out`.
-  // On kProtocolError, error() says why; the connection is of no further use.
+  // Parses the next request from `buffer` (bytes received and not yet discarded) into `out`. On
+  // kProtocolError, error() has the reason and the connection must be closed.
   Result next(const std::string& buffer, Args& out);
 
   // Drops what has been consumed from the front of `buffer`. Call it once per batch of requests.

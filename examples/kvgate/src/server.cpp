@@ -20,8 +20,7 @@ namespace {
 // Interval at which the server checks for a new epoch and records it.
 constexpr std::chrono::milliseconds kUpkeep{50};
 
-// Deletes unfinished transfers of an earlier run: databases on their way to a replica or from a
-// master.
+// Deletes incomplete full-sync transfers, in either direction, from an earlier run.
 void remove_leftovers(const std::string& directory) {
   std::error_code ignored;
   for (const std::filesystem::directory_entry& entry :
@@ -159,11 +158,11 @@ bool Server::listen(std::string& error) {
 
 void Server::stop() {
   election_.stop();
-  // The last writes of an office still need their replicas.
+  // Close the shards first: the primary's last writes still need their replicas.
   sharding_.close();
-  // Ends all waits for replicas, so that the event loops can stop.
+  // Cancel all waits for replicas, so that the event loops can stop.
   feeders_.retire();
-  // The control loop accepts connections and hands them on, so it ends first.
+  // The control loop accepts connections and passes them on, so it stops first.
   if (control_) control_->stop();
   if (admin_) admin_->stop();
   if (stall_) stall_->stop();
@@ -214,7 +213,7 @@ void Server::change_role(Role role, const std::string& host, uint16_t port) {
   std::lock_guard<std::mutex> guard(role_mutex_);
   if (role == gate_.role() && host == replica_.host() && port == replica_.port()) return;
   // The lease is given up before anything is fetched, so that no client's write mixes with the
-  // master's writes.
+  // primary's writes.
   gate_.set_role(role);
   if (role == Role::kReplica) {
     feeders_.retire();

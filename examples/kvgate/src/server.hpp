@@ -38,21 +38,21 @@ class Server {
         sharding_(*this),
         indexes_(*this) {}
 
-  // Opens everything and starts serving. Call it after going to the background: the library and
-  // RocksDB start threads, which a fork would lose.
+  // Opens all components and starts serving. Call it after daemonizing: Tenure and RocksDB start
+  // threads, which do not survive a fork.
   bool start(std::string& error);
   void stop();
 
-  // Asks the main thread to end the server. Any thread.
+  // Signals the main thread to shut down. Thread-safe.
   void request_shutdown();
 
-  // Becomes a replica of host:port, or a master if `host` is empty. A new replica gives up the
-  // lease; a new master refuses writes until it is granted the office.
+  // Becomes a replica of host:port, or the primary if `host` is empty. A new replica releases the
+  // lease; a new primary rejects writes until it is granted one.
   void set_replica_of(const std::string& host, uint16_t port);
-  // Becomes a replica of nobody, and waits until nothing changes the database any more. Returns
-  // false if that takes too long.
+  // Becomes a replica without a primary, and waits until all writes have stopped. Returns false on
+  // timeout.
   bool stand_by(std::chrono::milliseconds timeout);
-  // Takes the role that the topology gives this node.
+  // Assumes the role that the topology assigns to this node.
   void follow_topology();
 
   Config& config() { return config_; }
@@ -63,13 +63,13 @@ class Server {
   Feeders& feeders() { return feeders_; }
   Election& election() { return election_; }
   Sharding& sharding() { return sharding_; }
-  // Returns whether the server is a member of a group of shards.
+  // Returns whether the server is part of a sharded cluster.
   bool sharded() const { return sharded_; }
   // Returns whether the server keeps the indexes that the cluster's catalog defines.
   bool indexed() const { return indexed_; }
   Indexes& indexes() { return indexes_; }
   Parking& parking() { return parking_; }
-  // Has the parked requests run again. Any thread.
+  // Retries the parked requests. Thread-safe.
   void unpark();
   // Returns the name of the setting by which the servers choose their master themselves; nullptr
   // when they do not.
@@ -91,7 +91,7 @@ class Server {
   bool cluster_enabled() const { return cluster_enabled_; }
   uint16_t port() const { return port_; }
 
-  // Returns the event loop for a lane. The workers take turns.
+  // Returns the event loop for a lane. Workers are chosen round-robin.
   EventLoop& loop_for(Lane lane);
   uint64_t next_id() { return ids_.fetch_add(1) + 1; }
   void count_connection(int change) { connections_.fetch_add(change); }
@@ -141,7 +141,7 @@ class Server {
   uint16_t port_ = 0;
 };
 
-// The numbers of INFO, in Prometheus' text format.
+// The INFO fields in the Prometheus text format.
 std::string describe_metrics(Server& server);
 
 // INFO's text; an empty section, "all", "default" and "everything" give all sections.

@@ -17,7 +17,7 @@ constexpr std::chrono::seconds kIdle{5};
 // Time for which a replica relies on having been in sync.
 constexpr std::chrono::milliseconds kInSync{50};
 
-// Returns the status of a write of the server's own.
+// Converts the outcome of an internal write to a callback result.
 tenure::Result<void> status_of(const WriteOutcome& outcome) {
   if (outcome.good()) return {};
   return tenure::Error(outcome.kind == WriteOutcome::Kind::kFailed ? tenure::Status::Io
@@ -90,7 +90,7 @@ bool Sharding::open(std::string& error) {
   const Config& config = server_.config();
   std::string address = config.text("shards-address");
   if (address.empty()) address = config.text("bind") + ":" + std::to_string(server_.port());
-  // A replica that does not answer is excluded before the writes that wait for it are given up.
+  // Drop an unresponsive replica from the in-sync set before the writes waiting for it time out.
   const long lag_ms = std::max(1L, config.number("replica-ack-timeout-ms") / 2);
   const std::string kept = server_.storage().group();
   tenure::ShardOptions options;
@@ -124,8 +124,9 @@ void Sharding::close() {
 bool Sharding::may_read(int slot, bool from_replica, uint64_t& word) const {
   const int reason = tenure_route_check(routes_, static_cast<uint32_t>(slot), &word);
   if (reason == TENURE_REASON_NONE || !from_replica) return reason == TENURE_REASON_NONE;
-  // A reason of the gate means that the slot is the group's, and that another server leads it. The
-  // log may be ahead of the table: then the data of a slot that has moved are gone already.
+  // A gate-level reason means that this group owns the slot but another server is its primary. The
+  // replicated log may be ahead of the routing table, so a migrated slot's data may already have
+  // been deleted.
   return reason < TENURE_REASON_AWAY && server_.gate().role() == Role::kReplica &&
          server_.replica().link_up() && in_sync() && !mover_.dropped(slot);
 }
@@ -236,7 +237,7 @@ std::string Sharding::describe() {
          "\r\nmoves_longest_pause_us:" + std::to_string(longest_us) + "\r\n";
 }
 
-// -- Writes of the server's own -------------------------------------------------------------------
+// -- Internal writes ------------------------------------------------------------------------------
 
 std::string Sharding::group() const {
   std::lock_guard<std::mutex> guard(mutex_);
@@ -275,7 +276,7 @@ std::string Sharding::objection(uint64_t move, uint64_t epoch,
   return "";
 }
 
-// -- What the library asks for --------------------------------------------------------------------
+// -- ShardHost callbacks --------------------------------------------------------------------------
 
 tenure::Result<void> Sharding::observe(std::string_view group, uint64_t epoch) {
   const std::string owner = server_.storage().group();
@@ -413,7 +414,7 @@ tenure::Result<void> Sharding::drop_group(std::string_view group) {
     group_.clear();
     epoch_ = led_ = 0;
   }
-  // The member was removed before the group's data had arrived.
+  // This replica was removed before it received any of the group's data.
   if (server_.storage().group() != group) return {};
   std::string error;
   if (!server_.storage().clear(error)) return tenure::Error(tenure::Status::Io, error);

@@ -1,6 +1,6 @@
-// The server's part in a cluster of shards, which are its slots. The server is a member of one
-// group. The library elects the leader of the group and moves slots between groups. This class does
-// what the library asks of the group's data, and says which requests may be served here.
+// The server's part in a sharded cluster, where each hash slot is a shard. The server is a replica
+// of one group. Tenure elects the group's primary and migrates slots between groups. This class
+// implements the ShardHost callbacks and decides which requests may be served locally.
 #pragma once
 
 #include <chrono>
@@ -30,16 +30,16 @@ class Sharding final : public tenure::ShardHost {
  public:
   explicit Sharding(Server& server) : server_(server), mover_(server) {}
 
-  // Registers this server, which may then be asked to follow or to lead at once.
+  // Registers this server. follow() or lead() may be called immediately.
   bool open(std::string& error);
-  // Gives the leadership up once the last write has ended, and ends all copies.
+  // Drains and resigns as primary, and stops all copies.
   void close();
 
-  // Asks for a permit to write to a slot.
+  // Requests a write permit for a slot.
   tenure::RoutePermit enter(int slot) const { return shards_->enter(static_cast<uint32_t>(slot)); }
-  // Returns whether a read of a slot may be answered. Ask before the read and after it: the answer
-  // holds if `word` is the same. A replica in sync answers for the slots of its group if
-  // `from_replica`. Hold a Storage::Use then.
+  // Returns whether a read of a slot may be served. Check before and after the read: the result is
+  // valid if `word` is unchanged. With `from_replica`, an in-sync replica may serve its group's
+  // slots; the caller must then hold a Storage::Use.
   bool may_read(int slot, bool from_replica, uint64_t& word) const;
   // Returns whether a write to a slot would be admitted now. Takes no lock and no permit.
   bool leads(int slot) const {
@@ -82,8 +82,8 @@ class Sharding final : public tenure::ShardHost {
   tenure::Result<void> drop_group(std::string_view group) override;
 
  private:
-  // Returns whether this server has every acknowledged write of its group, as the library knew a
-  // moment ago.
+  // Returns whether this server has every acknowledged write of its group. The result is cached
+  // briefly.
   bool in_sync() const;
   // Makes sure that no other member of a group has data which this server, that has none, would
   // replace. The status is TENURE_ERR_UNAVAILABLE when one has, and TENURE_ERR_TIMEOUT until all

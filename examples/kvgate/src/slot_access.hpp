@@ -1,5 +1,4 @@
-// How a request gets to its slot in a cluster of shards: it is served here, sent to another server,
-// or waits.
+// Request routing in a sharded cluster: a request is served locally, redirected or parked.
 #pragma once
 
 #include <cstdint>
@@ -13,8 +12,8 @@ namespace kvgate {
 
 class Server;
 
-// Right of one request to its slot, with a permit if the request writes. It is taken before the
-// first read: what is written back then depends on nothing that is out of date.
+// One request's access to its slot, including a permit if it writes. Acquire it before the first
+// read, so that a read-modify-write never uses stale data.
 class SlotAccess {
  public:
   SlotAccess(Server& server, const Connection& connection, int slot, bool writes);
@@ -22,8 +21,8 @@ class SlotAccess {
   bool granted() const { return granted_; }
   // Begins the writes of a request that writes several batches.
   PermittedWrites writes();
-  // Ends the request, with the batch that it writes, if any. After kRefused nothing was written,
-  // and what was read must not be sent.
+  // Completes the request and writes its batch, if any. After kRejected, nothing was written and
+  // the data that was read must not be returned.
   WriteOutcome commit(rocksdb::WriteBatch* batch);
 
  private:
@@ -35,8 +34,8 @@ class SlotAccess {
   std::optional<Admission> permit_;
 };
 
-// Sends the client to the leader of a slot that this server does not serve. Returns false when the
-// request has to wait here instead: the slot is being handed over, or its group elects a leader.
+// Redirects the client to the slot's primary. Returns false if the request must be parked instead,
+// because the slot is migrating or its group is electing a primary.
 bool redirect(Server& server, Connection& connection, int slot);
 
 }  // namespace kvgate

@@ -1,5 +1,5 @@
-// The target's side of a move of slots. A thread writes what the source sends, and confirms it once
-// all members of this server's group have it.
+// The target's side of a slot migration. A thread writes what the source sends, and acknowledges it
+// once the group's in-sync replicas have it.
 #pragma once
 
 #include <atomic>
@@ -16,7 +16,8 @@ namespace kvgate {
 
 class Server;
 
-// Request of a source: "IMPORTSLOTS move epoch slots resume|anew". The epoch is that of its office.
+// The source's request: "IMPORTSLOTS migration epoch slots resume|restart". `epoch` is the source
+// primary's epoch.
 struct ImportRequest {
   uint64_t move = 0;
   uint64_t epoch = 0;
@@ -26,8 +27,8 @@ struct ImportRequest {
 
 class SlotReceiver {
  public:
-  // Takes ownership of the socket. `former` served the source's last connection, if there was one.
-  // It ends before this one begins, so that no older data come after newer ones.
+  // Takes ownership of the socket. `previous` is the receiver of the source's last connection, if
+  // any. It is stopped first, so that older data cannot overwrite newer data.
   SlotReceiver(Server& server, SlotStore& store, int socket, ImportRequest request,
                std::unique_ptr<SlotReceiver> former);
   ~SlotReceiver();
@@ -37,7 +38,7 @@ class SlotReceiver {
 
  private:
   void run();
-  // Each returns why the copy ends, or nothing when it goes on.
+  // Each returns an error message, or an empty string on success.
   std::string begin();
   std::string take(Args& frame);
   std::string write(PermittedWrites& writes, const Args& frame);

@@ -33,8 +33,8 @@ constexpr uint64_t kNoPosition = std::numeric_limits<uint64_t>::max();
 // arrive, because a copy that does not come closer is given up.
 constexpr uint64_t kKeysMissing = uint64_t{1} << 50;
 
-// Copies the writes to some slots from one batch to another. Deletions of ranges are left out: only
-// slots that this server's group does not own are deleted so.
+// Copies the writes to the selected slots from one batch to another. Range deletions are skipped,
+// because they only affect slots that this group does not own.
 class SlotFilter : public rocksdb::WriteBatch::Handler {
  public:
   SlotFilter(const std::vector<SlotRange>& slots, rocksdb::WriteBatch& out)
@@ -83,7 +83,7 @@ SlotSender::SlotSender(Server& server, const tenure::ShardCopy& copy, std::strin
     const std::string end = slot_prefix(slots_.back().second + 1);
     const rocksdb::Range range(begin, end);
     uint64_t size = 0;
-    // The size is only shown to people, so an error does not matter.
+    // The size is only used for progress reports, so errors are ignored.
     if (db->GetApproximateSizes(sizes, db->DefaultColumnFamily(), &range, 1, &size).ok())
       total_ += size;
   }
@@ -300,7 +300,7 @@ bool SlotSender::take_acks(Link& link, int wait_ms) {
 
 bool SlotSender::await_members(Link& link, uint64_t position) {
   if (position <= confirmed_) return true;
-  // Waits for the log's present end only: while clients write, the last one may never be confirmed.
+  // Wait for a fixed position: under load, the moving end of the log may never be acknowledged.
   const uint64_t latest = server_.storage().sequence();
   while (!server_.sharding().confirmed(latest, std::chrono::milliseconds(kIdleMs)))
     if (!take_acks(link, 0)) return false;
@@ -338,7 +338,7 @@ bool SlotSender::finish(uint64_t position, std::chrono::milliseconds timeout) {
   std::unique_lock<std::mutex> lock(mutex_);
   changed_.wait_for(lock, timeout, [this, position] {
     finished_ = connected_ && copied_ >= position && sent_ == acked_;
-    // Writers do not wait for a target that is gone.
+    // Do not keep writers paused for a disconnected target.
     return finished_ || !connected_ || stopping_.load();
   });
   return finished_;

@@ -1,8 +1,8 @@
-// The source's side of a move of slots. A thread sends the keys of the slots to the leader of
-// another group, and then the changes in the write-ahead log as it grows.
+// The source's side of a slot migration. A thread sends the slots' keys to the target's primary,
+// and then streams changes from the write-ahead log.
 //
-// Nothing is sent before all members of this server's group have confirmed it. So whoever leads the
-// group next has everything that the target has, and goes on where this copy has ended.
+// Data is sent only after this group's in-sync replicas have acknowledged it. The next primary
+// therefore has everything that the target has, and can resume the copy.
 #pragma once
 
 #include <rocksdb/write_batch.h>
@@ -26,21 +26,21 @@ class Server;
 
 class SlotSender {
  public:
-  // `host` and `port` are those of the target's leader.
+  // `host` and `port` are the address of the target's primary.
   SlotSender(Server& server, const tenure::ShardCopy& copy, std::string host, uint16_t port);
   ~SlotSender();
-  // Ends the thread, and the wait of finish(). Takes at most a second. Nothing is read from the
-  // database after that.
+  // Stops the thread and interrupts finish(). Takes at most a second. The database is not read
+  // afterwards.
   void stop();
 
-  // Returns whether this is that copy, to the same leader.
+  // Returns whether `copy` is the same migration between the same primaries.
   bool matches(const tenure::ShardCopy& copy) const {
     return copy.id == id_ && copy.epoch == epoch_ && copy.target_epoch == target_epoch_;
   }
 
   tenure::CopyProgress progress();
-  // Waits until the target has confirmed everything up to a position of this server's log. After
-  // that nothing is sent until resume() is called, because the slots may be the target's.
+  // Waits until the target has acknowledged the log up to `position`. Nothing more is sent until
+  // resume(), because the target may now own the slots.
   bool finish(uint64_t position, std::chrono::milliseconds timeout);
   void resume();
 
@@ -49,10 +49,10 @@ class SlotSender {
   bool greet(Link& link);
   // Sends keys that the target lacks, for a limited time. Returns false when the copy breaks off.
   bool send_keys(Link& link);
-  // Sends the changes in the log. Returns true once keys are due again, and false when the copy
-  // breaks off.
+  // Sends changes from the log. Returns true when it is time to send more keys, and false if the
+  // copy is interrupted.
   bool send_changes(Link& link);
-  // Sends `batch_` with the progress that it makes, and empties it.
+  // Sends `batch_` with the current progress mark, and clears it.
   bool send(Link& link);
   // Returns whether the target has to confirm something, or time has to pass, before more is sent.
   bool is_ahead();
@@ -73,7 +73,7 @@ class SlotSender {
   std::vector<SlotRange> slots_;
   const uint64_t bytes_per_second_;  // 0 for no limit
 
-  // State of the thread.
+  // Used only by the sender thread.
   CopyMark mark_;
   rocksdb::WriteBatch batch_;
   bool anew_ = false;
@@ -90,7 +90,7 @@ class SlotSender {
   uint64_t copied_ = 0;  // position up to which the changes were sent; 0 while keys are sent
   uint64_t done_ = 0;
   uint64_t total_ = 0;
-  // Size of the log that was read, and its number of writes; a guess at first.
+  // Bytes and writes read from the log, for the lag estimate. The initial values are a guess.
   uint64_t log_bytes_ = 100;
   uint64_t log_writes_ = 1;
   std::chrono::steady_clock::time_point since_;  // start of the connection

@@ -10,11 +10,11 @@ namespace {
 
 constexpr size_t kNumberSize = sizeof(uint64_t);
 
-// Number in the record of a slot whose data were deleted.
+// Migration ID that marks a slot whose data was deleted.
 constexpr uint64_t kDropped = 0;
 
-// Key of the record of the move that has brought a slot. The record has the number of the move and,
-// for the first slot of the move, its progress.
+// Key of a slot's origin record: the ID of the migration that imported the slot and, for the
+// migration's first slot, its progress.
 std::string origin_key(int slot) { return "!slot" + slot_prefix(slot); }
 
 std::string encode_origin(uint64_t move, const CopyMark& mark) {
@@ -32,7 +32,7 @@ WriteOutcome failure(std::string detail) {
   return outcome;
 }
 
-// Deletes the data of slots, and gives those that had any the record of a dropped slot.
+// Deletes a range of slots, and marks those that had data as dropped.
 void drop_slots(rocksdb::Iterator& at, rocksdb::WriteBatch& batch, int first, int last) {
   bool found = false;
   for (int slot = first; slot <= last; ++slot) {

@@ -1,5 +1,5 @@
-// The part of the database that moves of slots change. For each slot that a move has brought, the
-// database has the number of that move. So the late clean-up of an earlier move leaves it alone.
+// Storage for slot migrations. Each imported slot records the ID of its migration, so that a
+// delayed cleanup of an earlier migration does not delete it.
 #pragma once
 
 #include <cstdint>
@@ -13,13 +13,13 @@
 
 namespace kvgate {
 
-// Progress of a copy of slots, as it is in the target's database.
+// Progress of a slot copy, as persisted by the target.
 struct CopyMark {
-  // Position up to which the changes in the source's log have arrived; 0 before the copy has begun.
+  // Source log position up to which changes have been received; 0 before the copy starts.
   uint64_t position = 0;
-  // Fingerprint of the batch that ends there. A log that has another one is not the source's.
+  // Fingerprint of the batch at that position, to detect a diverged source log.
   uint64_t fingerprint = 0;
-  // Last RocksDB key that has arrived; empty once all have that existed when the copy began.
+  // Last RocksDB key received; empty once all pre-existing keys have been copied.
   std::string key;
   bool has_all_keys() const { return position != 0 && key.empty(); }
 };
@@ -46,8 +46,8 @@ class SlotStore {
 
  private:
   Storage& storage_;
-  // Held from an objection, or a look at a slot's move, to the write that depends on it. So nothing
-  // of a former source comes after the first data of the next one.
+  // Makes each validation or origin lookup atomic with the write that depends on it, so that a
+  // deposed source cannot write after its successor.
   std::mutex mutex_;
 };
 

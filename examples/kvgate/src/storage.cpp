@@ -87,9 +87,9 @@ bool Storage::read_record(rocksdb::DB* db, std::string& record, std::string& err
   return false;
 }
 
-// The first batch of an epoch is always synced to disk, whatever the settings say: a power cut must
-// not undo the fence against earlier epochs. The server's own batches are synced together, before
-// PermittedWrites::finish() confirms them, and the master's before the replica confirms them.
+// The first batch of an epoch is always synced, regardless of the settings: a power failure must
+// not remove the fence. Internal and replicated batches are synced later in groups, by
+// PermittedWrites::finish() and before the replica's acknowledgement respectively.
 rocksdb::Status Storage::write(rocksdb::WriteBatch* batch, const EpochOrder::Turn& turn,
                                uint64_t epoch, WriteClass write_class) {
   rocksdb::WriteOptions options;
@@ -234,8 +234,8 @@ void Storage::announce_epoch() {
   const Use in_use = use();
   rocksdb::WriteBatch batch;
   PermittedWrites writes(*this, WriteClass::kDeferrable);
-  // A refused record is tried again at the next call. The first client's write carries the record
-  // too. Nobody is told of this write, so it needs no verdict.
+  // A rejected record is retried on the next call, and the first client write carries it too. This
+  // write is not acknowledged to anyone, so it needs no verdict.
   static_cast<void>(writes.write(&batch));
 }
 
@@ -374,8 +374,7 @@ Storage::KeyLocks::~KeyLocks() {
 
 bool LogTail::read(LoggedBatch& batch, std::string& error) {
   if (storage_.sequence() < next_) return false;
-  // An iterator at the end of the log can go on when the log grows. If its log file has been closed
-  // in the meantime, a new iterator is needed.
+  // An exhausted iterator can continue when the log grows, unless its WAL file has been closed.
   if (iterator_ && !iterator_->Valid()) iterator_->Next();
   if (!iterator_ || !iterator_->Valid()) {
     const rocksdb::Status status = storage_.db()->GetUpdatesSince(next_, &iterator_);

@@ -1,5 +1,5 @@
-// The server's RocksDB database. Every write goes through PermittedWrites, which asks the gate
-// before the write and again after it.
+// The server's RocksDB database. Every write goes through PermittedWrites, which checks the gate
+// before and after the write.
 #pragma once
 
 #include <rocksdb/db.h>
@@ -92,25 +92,24 @@ class Storage {
   struct Settings {
     std::string path;
     bool sync = false;  // fsync the write-ahead log before a write is acknowledged
-    // Waits until enough replicas hold everything up to this sequence number. Returns false when
-    // they do not in time.
+    // Waits until enough replicas have acknowledged this sequence number. Returns false on timeout.
     std::function<bool(uint64_t)> replicated;
   };
 
   bool open(const Settings& settings, Gatekeeper* gate, std::string& error);
   void close();
 
-  // Takes a permit, writes the batch, and then asks the gate again: the write is acknowledged only
-  // if the lease was valid all the time. A batch without writes is never refused.
+  // Takes a permit, writes the batch, and checks the gate again: the write is acknowledged only if
+  // the lease was valid throughout. An empty batch is never rejected.
   WriteOutcome commit(rocksdb::WriteBatch* batch, WriteClass write_class);
 
-  // Applies a serialised batch: a client's on a master, the master's on a replica. A replica keeps
-  // the batch's stamp, and refuses an epoch that is behind that of its own log. It has to call
-  // sync_log() before it confirms the batch.
+  // Applies a serialised batch: from a client on the primary, or from the primary on a replica. A
+  // replica keeps the batch's stamp and rejects a stale epoch. It must call sync_log() before
+  // acknowledging the batch.
   WriteOutcome apply(const std::string& bytes, WriteClass write_class);
 
-  // Writes the record of a new epoch, if the gate is open under one. So every replica refuses older
-  // epochs even before the first client's write of this epoch.
+  // Writes the epoch record if the gate is open in a new epoch, so that replicas reject older
+  // epochs even before the first client write.
   void announce_epoch();
 
   // Writes the first batch of an office whose gate is still closed: the record of its epoch, and
@@ -118,34 +117,33 @@ class Storage {
   WriteOutcome take_over(uint64_t epoch, const std::string& group);
   // Returns the group of shards that the data belong to; empty for none.
   std::string group() const;
-  // Deletes all data, the record of the highest epoch included. Nobody else may use the database.
+  // Deletes all data, including the epoch record. The database must not be in use.
   bool clear(std::string& error);
 
-  // Waits until every write that was admitted before the last change of role has ended.
+  // Waits for every write that was admitted before the last role change.
   void settle() { order_.settle(); }
 
-  // Syncs the write-ahead log to disk, if the settings ask for it.
+  // Syncs the write-ahead log if `Settings::sync` is set.
   rocksdb::Status sync_log();
 
   // Reads at most `limit` batches of the write-ahead log, beginning at sequence number `from`.
   rocksdb::Status read_log(uint64_t from, size_t limit, std::vector<LoggedBatch>& out);
-  // Returns the fingerprint of the batch that ends at `sequence`; nothing when the log no longer
-  // has it.
+  // Returns the fingerprint of the batch that ends at `sequence`, or nullopt if the log no longer
+  // contains it.
   std::optional<uint64_t> fingerprint_at(uint64_t sequence);
   // Returns whether the log has every batch from a sequence number on.
   bool has_log_from(uint64_t sequence);
 
-  // Replaces this database by the one in `path`, a checkpoint of a master's database. Refused when
-  // the epoch of that database is behind.
+  // Replaces the database with the primary's checkpoint in `path`. Fails if its epoch is stale.
   bool replace(const std::string& path, std::string& error);
 
-  // Flushes the memory tables and compacts all levels. Returns when the work is done.
+  // Flushes the memtables and compacts all levels. Blocks until done.
   rocksdb::Status compact();
 
   // Locks RocksDB's write-ahead log until `wait` returns, to test how the server behaves in a write
   // stall.
   rocksdb::Status stall(const std::function<void()>& wait);
-  // Returns whether stall() holds writes back now.
+  // Returns whether stall() is blocking writes.
   bool stalled() const { return stalled_.load(); }
 
   // Latest sequence number. Never waits: while the database is being replaced, returns the last
@@ -178,7 +176,7 @@ class Storage {
   static constexpr size_t kLockStripes = 1024;
 
   bool open_database(std::string& error);
-  // Opens the database after the files in its place have changed. Ends the process if that fails.
+  // Reopens the database after its directory was replaced. Exits the process on failure.
   void reopen_database();
   bool write_format_marker(Admission admission, std::string& error);
   bool read_record(rocksdb::DB* db, std::string& record, std::string& error) const;
@@ -206,8 +204,8 @@ class PermittedWrites {
   PermittedWrites(Storage& storage, WriteClass write_class, Admission admission)
       : storage_(storage), class_(write_class), admission_(std::move(admission)) {}
 
-  // Stamps the permit's epoch into the batch and writes it. After a good outcome the batch is
-  // written, but only finish() acknowledges it.
+  // Stamps the batch with the permit's epoch and writes it. On success the batch is written, but
+  // must not be acknowledged until finish() succeeds.
   WriteOutcome write(rocksdb::WriteBatch* batch);
   // Writes a batch from the master unchanged.
   WriteOutcome write_replicated(rocksdb::WriteBatch* batch, const BatchFacts& facts);
@@ -222,12 +220,12 @@ class PermittedWrites {
   Admission admission_;
 };
 
-// Reads the write-ahead log from a sequence number on, and follows the log as it grows.
+// Tails the write-ahead log from a sequence number.
 class LogTail {
  public:
   LogTail(Storage& storage, uint64_t from) : storage_(storage), next_(from) {}
-  // Reads the next batch. Returns false at the current end of the log, and after an error, which is
-  // then in `error`.
+  // Reads the next batch. Returns false at the current end of the log, or on failure, which sets
+  // `error`.
   bool read(LoggedBatch& batch, std::string& error);
 
  private:

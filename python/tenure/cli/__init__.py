@@ -2,14 +2,14 @@
 
 Exit statuses:
 
-- 0: success. For ``once``: also if another host runs the program.
-- 1: the command failed. For ``lock``: the lock was not acquired, like flock(1).
-- 64: wrong usage.
-- 69: the cluster does not answer.
-- 75: the lock was lost while the program ran.
+- 0: success. For ``once``: also if another host claimed the tick.
+- 1: the command failed. For ``lock``: the lock was not acquired, as in flock(1).
+- 64: usage error.
+- 69: the cluster is unavailable.
+- 75: the lock was lost while the program was running.
 
-With ``--json``, standard output has one JSON value per line. A command that a signal interrupts
-ends itself by the same signal.
+With ``--json``, standard output has one JSON value per line. A command that is interrupted by a
+signal terminates with that signal.
 """
 
 from __future__ import annotations
@@ -50,9 +50,7 @@ Run = Callable[[argparse.Namespace, Output], int]
 
 
 class _Parser(argparse.ArgumentParser):
-    """Argument parser that exits with ``EX_USAGE``, so that scripts can tell wrong usage from a
-    held lock.
-    """
+    """Exits with ``EX_USAGE`` on errors, which scripts can distinguish from a busy lock."""
 
     def error(self, message: str) -> None:  # type: ignore[override]  # It does not return.
         self.print_usage(sys.stderr)
@@ -63,8 +61,9 @@ class _Parser(argparse.ArgumentParser):
 
 
 class _Collect(argparse.Action):
-    """Collects values given before and after a subcommand. argparse's ``append`` forgets the
-    former.
+    """Collects values from both sides of a subcommand.
+
+    argparse's ``append`` action discards the values that precede the subcommand.
     """
 
     def __call__(
@@ -278,9 +277,9 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Runs a command and returns its exit status. Does not return if a signal ended the command."""
+    """Runs a command and returns its exit status. Does not return if a signal terminates it."""
     if isinstance(sys.stdout, io.TextIOWrapper):
-        # A name may have letters that the terminal cannot show.
+        # Names may contain characters that the terminal cannot encode.
         sys.stdout.reconfigure(errors="backslashreplace")
     given = _parse(arguments)
     out = Output(as_json=given.json)
@@ -292,8 +291,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except Ended as ended:
         return end_by(ended.number)
     except BrokenPipeError:
-        # The reader of our output has closed the pipe. Without this the interpreter would report
-        # an error at exit.
+        # The reader closed the pipe. Redirect stdout, or the flush at interpreter exit fails too.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 141
     except (Usage, tenure.Error, OSError, UnicodeError) as error:

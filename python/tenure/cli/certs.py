@@ -1,4 +1,4 @@
-"""``tenure certs``: creates the certificates of a cluster, and shows when they expire."""
+"""``tenure certs``: creates a cluster's TLS certificates and shows when they expire."""
 
 from __future__ import annotations
 

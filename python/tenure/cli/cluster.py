@@ -1,6 +1,4 @@
-"""``tenure status``, ``locks``, ``members``, ``transfer`` and ``acl``: inspect and change a
-cluster.
-"""
+"""Cluster administration: ``status``, ``locks``, ``members``, ``transfer`` and ``acl``."""
 
 from __future__ import annotations
 
@@ -284,7 +282,7 @@ def acl(given: argparse.Namespace, out: Output) -> int:
 
 @dataclasses.dataclass(frozen=True)
 class _Survey:
-    """Answers of the members, each asked separately."""
+    """The state of the cluster, from querying each member individually."""
 
     leader: str | None
     term: int
@@ -386,7 +384,7 @@ def _holder(key: bytes, holder: tenure.Holder) -> dict[str, Any]:
 
 
 def _with_progress(out: Output, text: str, work: Callable[[], T]) -> T:
-    """Runs ``work`` and shows the progress if it takes long."""
+    """Runs ``work``, and reports the elapsed time if it takes more than a second."""
     done = threading.Event()
 
     def tell() -> None:

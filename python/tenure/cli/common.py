@@ -1,4 +1,4 @@
-"""Exit statuses, settings and connection that several commands share."""
+"""Exit statuses, settings and connection setup shared by the commands."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from tenure._settings import NAMES
 from tenure.cli.output import printable
 
 EX_USAGE = 64
-"""Exit status for wrong usage, from sysexits.h."""
+"""Exit status for a usage error, from sysexits.h."""
 EX_UNAVAILABLE = 69
-"""Exit status if the cluster does not answer."""
+"""Exit status if the cluster is unavailable."""
 EX_TEMPFAIL = 75
-"""Exit status if the lock was lost while the program ran."""
+"""Exit status if the lock was lost while the program was running."""
 
 
 class Usage(Exception):
@@ -63,8 +63,7 @@ def connect(given: argparse.Namespace, **defaults: Any) -> Iterator[tenure.Node]
     try:
         yield client
     finally:
-        # A client that gets no answer leaves its session to expire. The command has not failed
-        # because of that.
+        # If closing times out, the session expires on its own. The command still succeeded.
         with contextlib.suppress(tenure.OperationTimeout):
             client.close()
 
@@ -89,7 +88,7 @@ def name_of(text: str) -> bytes:
 
 
 def seconds(text: str) -> float:
-    """Parses a duration on the command line: seconds, 0 or more."""
+    """Parses a command-line duration: a finite, non-negative number of seconds."""
     value = float(text)
     if not 0 <= value < float("inf"):
         raise ValueError(text)

@@ -1,4 +1,4 @@
-"""``tenure version`` and ``tenure doctor``: show this installation and test it on this machine."""
+"""``tenure version`` and ``tenure doctor``: version information and installation checks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``tenure events``: what has happened in a cluster, one line each."""
+"""``tenure events``: lists recent cluster events, one per line."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def _is_new(row: dict[str, Any], told: dict[tuple[str | None, str], int]) -> boo
     """Returns whether an event was not printed before, and remembers it."""
     if "number" in row:
         return True
-    # Members report a change of the cluster one after the other, each with its own time.
+    # Every member reports a cluster-wide change, each with its own timestamp.
     event = (row["member"], row["text"])
     before = told.pop(event, None)
     told[event] = max(row["at_ms"], before or 0)

@@ -1,4 +1,4 @@
-"""``tenure gates`` and ``switchover``: who may write, and a planned change of that."""
+"""``tenure gates`` and ``switchover``: list gate leases, and hand one over to another node."""
 
 from __future__ import annotations
 

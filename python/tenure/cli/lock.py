@@ -1,6 +1,6 @@
-"""``tenure lock KEY -- COMMAND``: runs a program under a lock of the cluster.
+"""``tenure lock KEY -- COMMAND``: runs a program while holding a cluster lock.
 
-The exit statuses are those of flock(1).
+The exit statuses follow flock(1).
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ except OSError as error:
     print(f"tenure: {command[0]}: {error.strerror}", file=sys.stderr)
     os._exit(127 if isinstance(error, FileNotFoundError) else 126)
 """
-"""Python program that starts the user's program in its own place.
+"""Python script that sets up signals and then execs the user's program.
 
-The kernel signals the program (PR_SET_PDEATHSIG) when the process that holds the lock is gone.
-Changes that Python makes to signals when it starts are undone. An ignored SIGPIPE is not
-restored, because Python does not tell whether it was ignored before.
+PR_SET_PDEATHSIG makes the kernel signal the program if the lock-holding process dies. The script
+also undoes the signal changes that Python makes at startup. SIGPIPE is always reset to its default,
+because Python does not record whether it was originally ignored.
 """
 
 

@@ -1,4 +1,4 @@
-"""``tenure node``: runs one member of a cluster in a process of its own."""
+"""``tenure node``: runs a cluster member as a standalone process."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ _LOOK = 0.2
 _ELECTION = 2.0
 """Time without a leader that is not worth a line, in seconds."""
 _DEV_ADDRESS = "127.0.0.1:7001"
-"""Address at which a ``--dev`` member listens."""
+"""Default listen address of a ``--dev`` member."""
 _OPS_ADDRESS = "127.0.0.1:7080"
-"""Address at which a member answers probes, unless its setting ``ops_listen`` says otherwise."""
+"""Default for the ``ops_listen`` setting."""
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:

@@ -1,6 +1,6 @@
-"""``tenure once JOB --every 1h -- COMMAND``: runs a program on one host for each tick.
+"""``tenure once JOB --every 1h -- COMMAND``: runs a program on one host per tick.
 
-``tenure jobs`` shows when each job was last started, and where.
+``tenure jobs`` shows when and where each job last started.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _COLUMNS = ("job", "tick", "node", "token", "age")
 
 
 class _Program(argparse.Action):
-    """Reads what follows the job's name: options of the command up to ``--``, and the program."""
+    """Parses the arguments after the job name: further options up to ``--``, then the program."""
 
     def __call__(
         self,

@@ -1,4 +1,4 @@
-"""Output of the commands: text for people, JSON lines for programs, progress on standard error."""
+"""Command output: text or JSON lines on standard output, progress on standard error."""
 
 from __future__ import annotations
 
@@ -19,9 +19,7 @@ def _json(value: object) -> object:
 
 
 def printable(text: bytes | str) -> str:
-    """Returns a text from outside in a form that is safe to print: one line without control
-    characters.
-    """
+    """Escapes control characters and invalid UTF-8, so that untrusted text prints as one line."""
     if isinstance(text, bytes):
         text = text.decode("utf-8", "backslashreplace")
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
@@ -43,9 +41,9 @@ class Output:
                 print(line, flush=True)
 
     def table(self, rows: Sequence[dict[str, Any]], columns: Sequence[str], empty: str) -> None:
-        """Prints rows: as JSON lines, or aligned under headings.
+        """Prints rows as JSON lines or as an aligned table.
 
-        Prints ``empty`` if there are none.
+        In text mode, prints ``empty`` if there are no rows.
         """
         if self.as_json:
             for row in rows:
@@ -69,8 +67,7 @@ class Output:
     def progress(self, text: str) -> None:
         """Shows the progress of a long operation on standard error.
 
-        On a terminal one line is updated. Elsewhere a line is printed every five seconds at
-        most.
+        On a terminal, rewrites a single line. Otherwise prints at most one line every five seconds.
         """
         if sys.stderr.isatty():
             self._progress = max(self._progress, len(text))

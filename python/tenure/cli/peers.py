@@ -1,4 +1,4 @@
-"""``tenure peers`` and ``gossip-key``: which processes answer, and the keys of their datagrams."""
+"""``tenure peers`` and ``gossip-key``: gossip peer states and encryption keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``tenure recover``: the way back after a majority of the members was lost for good."""
+"""``tenure recover``: recovers from permanent quorum loss, using one surviving member."""
 
 from __future__ import annotations
 

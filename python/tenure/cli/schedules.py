@@ -1,4 +1,4 @@
-"""``tenure schedules``: shows and controls the schedules of the orchestrator."""
+"""``tenure schedules``: inspects and controls the orchestrator's schedules."""
 
 from __future__ import annotations
 

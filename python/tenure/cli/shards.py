@@ -1,5 +1,6 @@
-"""``tenure shards``, ``move``, ``drain``, ``undrain``, ``leave`` and ``roll``: the shards of a
-database, and the nodes that keep them.
+"""Commands for shard placement and node maintenance.
+
+``tenure shards``, ``migrate``, ``evacuate``, ``restore``, ``decommission`` and ``roll``.
 """
 
 from __future__ import annotations
@@ -227,7 +228,7 @@ def _clipped(text: str, width: int) -> str:
 
 
 def _fitted(rows: Iterable[dict[str, Any]], columns: Sequence[str]) -> list[dict[str, Any]]:
-    """Shortens the last column so that the table is no wider than it may be."""
+    """Truncates the last column to fit the table into ``_MAX_WIDTH``."""
     rows = list(rows)
     *others, last = columns
     taken = sum(max(len(str(row[name])) for row in [{name: name}, *rows]) + 2 for name in others)

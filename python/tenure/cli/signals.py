@@ -1,6 +1,7 @@
-"""SIGINT, SIGTERM and SIGHUP in commands.
+"""Handling of SIGINT, SIGTERM and SIGHUP.
 
-They end a command that waits, and are passed on to the program that a command runs.
+These signals terminate a waiting command. Once a command has started a program, they are forwarded
+to that program.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class Ended(BaseException):
 def heeded() -> list[signal.Signals]:
     """Returns the ending signals that this process does not ignore.
 
-    nohup(1) and the ``&`` of a shell script start a process with some of them ignored.
+    nohup(1) and ``&`` in a shell script start a process with some of them ignored.
     """
     return [number for number in ENDING if signal.getsignal(number) != signal.SIG_IGN]
 
@@ -49,7 +50,7 @@ def end_by(number: int) -> int:
 def _from_terminal() -> bool:
     """Returns whether this process is in the foreground of a terminal.
 
-    A Ctrl-C there reaches its child processes too.
+    If so, Ctrl-C also reaches its child processes directly.
     """
     try:
         terminal = os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
@@ -72,10 +73,10 @@ def _has_child() -> bool:
 
 
 class Signals:
-    """Handles signals of a command that runs a program.
+    """Signal handling for a command that runs a program.
 
-    Before the program runs a signal raises :class:`Ended`. From then on signals are passed on to
-    the program.
+    Until the program starts, a signal raises :class:`Terminated`. After that, signals are forwarded
+    to the program.
     """
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""``tenure sql``: a cluster as tables in PostgreSQL."""
+"""``tenure sql``: queries the cluster through a temporary PostgreSQL server."""
 
 from __future__ import annotations
 
@@ -34,8 +34,10 @@ options="-c listen_addresses= -c unix_socket_directories='$folder' -c fsync=off"
 echo "$folder"
 read -r end
 """
-"""Shell script that runs the server until its standard input is closed, which the kernel does too
-when the command is killed. Then it removes the server's folder, whose name it prints.
+"""Shell script that starts the server and prints its temporary directory.
+
+It stops the server and removes the directory when its standard input closes, which also happens if
+this process is killed.
 """
 
 
@@ -104,7 +106,7 @@ def run(given: argparse.Namespace, out: Output) -> int:
 
 
 def _copy(path: str, copy: Path) -> str:
-    """Copies a file for the server's user alone, who may be another one than this process's."""
+    """Makes a copy of a file that only the server's user can read. That user may not be ours."""
     content = Path(path).read_bytes()
     with open(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         os.fchown(file.fileno(), copy.parent.stat().st_uid, -1)

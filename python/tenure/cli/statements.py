@@ -1,4 +1,4 @@
-"""``tenure exec``: statements for operators."""
+"""``tenure exec``: executes administrative statements."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def run(given: argparse.Namespace, out: Output) -> int:
 
 
 def input_lines() -> Iterator[str]:
-    """Returns the lines of the input that have a statement."""
+    """Returns the lines of standard input, skipping blank lines and comments."""
     if sys.stdin.isatty():
         print("tenure: one statement a line; Ctrl-D ends", file=sys.stderr)
     return (line for line in sys.stdin if line.strip() and not line.lstrip().startswith("--"))

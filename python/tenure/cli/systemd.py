@@ -1,4 +1,4 @@
-"""Messages to systemd, for services with ``Type=notify``: see sd_notify(3)."""
+"""systemd notifications for ``Type=notify`` services; see sd_notify(3)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import time
 
 
 class ServiceManager:
-    """systemd, if it has started this process. Otherwise nothing is sent."""
+    """Sends notifications to systemd. Does nothing unless systemd started this process."""
 
     def __init__(self) -> None:
         self._address = os.environ.pop("NOTIFY_SOCKET", "")
@@ -32,7 +32,7 @@ class ServiceManager:
             self._send("WATCHDOG=1")
 
     def stopping(self) -> None:
-        """Reports that the service ends."""
+        """Reports that the service is shutting down."""
         self._send("STOPPING=1")
 
     def _send(self, message: str) -> None:
@@ -41,7 +41,7 @@ class ServiceManager:
         address = self._address
         if address.startswith("@"):  # An abstract address begins with a zero byte.
             address = "\0" + address[1:]
-        # The member goes on without systemd.
+        # A failed notification must not stop the member.
         with (
             contextlib.suppress(OSError),
             socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager,

@@ -1,4 +1,4 @@
-"""``tenure top``: a cluster while it works, in a terminal."""
+"""``tenure top``: a live view of the cluster in a terminal."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tenure.cli.common import Usage, connect
 from tenure.cli.output import Output, printable
 
 _INTERVAL = 1.0
-"""Interval between two questions to the cluster, in seconds."""
+"""Interval between status requests, in seconds."""
 _VIEWS = {"g": "gates", "l": "locks", "s": "schedules", "m": "members"}
 _COLOURS = {"critical": "31", "warning": "33", "ok": "32", "info": "2"}
 _SHAPES = {"critical": "■", "warning": "▲", "ok": "●", "info": "○"}
@@ -66,7 +66,7 @@ def _ask(client: tenure.Node) -> dict[str, Any]:
 
 
 class Screen:
-    """What is on the screen: one table of the status, and the user's choices."""
+    """Display state: the current view, filter and selection."""
 
     def __init__(self, view: str) -> None:
         self.view = view
@@ -77,7 +77,7 @@ class Screen:
         """Set while the queue of the selected lock is shown."""
 
     def press(self, key: str) -> bool:
-        """Handles a key. Returns whether the user goes on."""
+        """Handles a key press. Returns ``False`` if the user quits."""
         if self.is_typing:
             if key in ("\r", "\n", "\x1b"):
                 self.is_typing = False
@@ -96,7 +96,7 @@ class Screen:
         return key != "q" or self.is_typing
 
     def lines(self, status: dict[str, Any], age: float, width: int, height: int) -> list[str]:
-        """Returns the picture of a status that was received ``age`` seconds ago."""
+        """Renders a status that was received ``age`` seconds ago."""
         health = status["health"]
         silent = f"  (no answer for {_span(age * 1000)})" if age > 3 * _INTERVAL else ""
         lines = [f"{status['cluster_id']}  {_SHAPES[health['level']]} {health['headline']}{silent}"]
@@ -222,7 +222,7 @@ def _follow(client: tenure.Node, screen: Screen) -> None:
 def _keys() -> Iterator[Any]:
     """Switches the terminal to single keys and another screen, for the duration of a block.
 
-    Returns a function that waits for keys for at most some seconds.
+    Yields a function that reads key presses, given a timeout in seconds.
     """
     file = sys.stdin.fileno()
 

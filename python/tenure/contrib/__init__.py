@@ -1,1 +1,1 @@
-"""Adapters for other libraries. Each module needs its library, and is imported only when used."""
+"""Integrations with third-party libraries. Each module requires its library to be installed."""

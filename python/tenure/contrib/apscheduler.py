@@ -1,6 +1,6 @@
-"""APScheduler 3: each run of a job starts in one process of the cluster.
+"""APScheduler 3 integration: each run of a job starts in only one process of the cluster.
 
-Every process has the same jobs, each under an id of its own choice::
+Define the same jobs in every process, and give each job an explicit ID::
 
     executor = OnceExecutor(ThreadPoolExecutor(), tenure.connect())
     scheduler = BackgroundScheduler(executors={"default": executor})
@@ -24,17 +24,17 @@ if TYPE_CHECKING:
 
 
 class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no types.
-    """Executor that passes to ``inner`` only the runs that this process has claimed.
+    """Executor that submits to ``inner`` only the runs that this process has claimed.
 
-    A claim takes as long as a write to the cluster, during which the scheduler waits. Without a
-    majority no run is started, and a warning says so.
+    Each claim blocks the scheduler for one write to the cluster. Without a quorum, no run starts
+    and a warning is logged.
     """
 
     def __init__(self, inner: BaseExecutor, node: tenure.Node) -> None:
         super().__init__()
         self._inner = inner
         self._node = node
-        # The inner executor calls this once it has room for the job.
+        # Intercept here, so that a run is claimed only after the `max_instances` check has passed.
         self._submit = inner._do_submit_job
         inner._do_submit_job = self._do_submit_job
 
@@ -44,13 +44,14 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         self._inner.start(scheduler, alias)
 
     def shutdown(self, wait: bool = True) -> None:
-        """Shuts the inner executor down. The node stays open."""
+        """Shuts down the inner executor. The node stays open."""
         self._inner.shutdown(wait)
 
     def submit_job(self, job: Job, run_times: Sequence[datetime]) -> None:
         """Submits the runs that this process claims.
 
-        Raises ``ValueError`` for a job of which each process would have runs of its own.
+        Raises ``ValueError`` if the job has a generated ID or jitter, because its runs would then
+        differ between processes.
         """
         if re.fullmatch("[0-9a-f]{32}", job.id):
             raise ValueError(f"{job.name}: give the job an id that all processes share")
@@ -63,13 +64,13 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         if started:
             self._submit(job, started)
         else:
-            # The caller counts a run from now on.
+            # The caller increments the job's instance count regardless, so offset that.
             self._inner._run_job_success(job.id, [])
 
     def _claims(self, job: Job, run_time: datetime) -> bool:
         tick = run_time
         if isinstance(job.trigger, IntervalTrigger):
-            # Without a start_date the intervals of each process begin at another time.
+            # Without a start_date, intervals start at a different time in each process.
             tick = tenure.due(job.trigger.interval, now=run_time)
         try:
             return self._node.once(f"apscheduler/{job.id}", tick) is not None

@@ -1,7 +1,7 @@
-"""Celery: beat runs on several hosts, and each periodic task is sent once.
+"""Celery integration: run ``celery beat`` on several hosts, and send each periodic task once.
 
-``celery -A app beat -S tenure.contrib.celery:OnceScheduler``, with the cluster's members in
-``TENURE_CONNECT`` or in the setting ``tenure_connect`` of the app.
+Run ``celery -A app beat -S tenure.contrib.celery:OnceScheduler``, with the cluster's addresses in
+``TENURE_CONNECT`` or in the app's ``tenure_connect`` setting.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ _logger = get_logger(__name__)
 
 
 class OnceScheduler(PersistentScheduler):  # type: ignore[misc]  # The library has no types.
-    """Scheduler of ``celery beat`` that sends only the tasks that this process has claimed.
+    """A ``celery beat`` scheduler that sends only the tasks that this process has claimed.
 
-    Without a majority of the cluster no task is sent, and a warning says so.
+    Without a quorum, no task is sent and a warning is logged.
     """
 
     @cached_property
     def node(self) -> tenure.Node:
-        """Client of the cluster. Override this for further settings, such as TLS."""
+        """The cluster client. Override it to pass other settings, such as TLS."""
         name = platform.node()[:64]
         return tenure.connect(self.app.conf.get("tenure_connect"), node_id=name)
 
@@ -51,13 +51,13 @@ class OnceScheduler(PersistentScheduler):  # type: ignore[misc]  # The library h
 
 
 def _tick(entry: ScheduleEntry) -> datetime:
-    """Returns the instant at which an entry became due: the same in all processes."""
+    """Returns the time at which an entry became due, which is the same in all processes."""
     schedule = entry.schedule
     last = schedule.maybe_make_aware(entry.last_run_at)
     if isinstance(schedule, interval):
-        # The intervals of each process begin at another time.
+        # Intervals start at a different time in each process.
         return tenure.due(schedule.run_every, now=last + schedule.run_every)
     now = schedule.maybe_make_aware(schedule.now())
     due = now + schedule.remaining_estimate(last)
-    # Some time has passed between the two looks at the clock.
+    # Round away the time that elapsed between the two clock reads.
     return datetime.fromtimestamp(round(due.timestamp()), timezone.utc)

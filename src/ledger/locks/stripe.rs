@@ -35,7 +35,7 @@ const IDLE_LISTS: u32 = 16;
 pub(crate) struct RequestOrigin {
     pub(crate) session: SessionId,
     pub(crate) req: u64,
-    /// [`super::slab::REMEMBERED`] if the session caches the outcome.
+    /// [`super::slab::OUTCOME_CACHED`] if the session caches the outcome.
     pub(crate) flags: u8,
 }
 

@@ -100,7 +100,7 @@ impl Orchestrator {
 
     /// Returns the status of this orchestrator and of all schedules as JSON. It contains the fields
     /// of [`crate::ledger::schedules::OrchestratorStatus`], plus:
-    /// - `node`, `drives` (whether this node is the driver), `running` (its number of attempts)
+    /// - `node`, `is_driver`, `running` (its number of attempts)
     ///   and `closed`.
     /// - `metrics`: this node's metrics.
     /// - `start_lag`, `claim_latency` and `run_duration`, each with the suffixes `_p50_ms` and

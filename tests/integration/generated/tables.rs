@@ -1,6 +1,6 @@
-//! What is generated from the core's two tables, and whether the checked-in copies say what the
-//! tables say: the classes in `python/tenure/errors.py`, `docs/errors.md`, `docs/configuration.md`,
-//! `python/tenure/_options.py`. `make fix` regenerates them.
+//! Generates files from the status and setting tables, and checks that the checked-in copies are
+//! current: the classes in `python/tenure/errors.py`, `python/tenure/_options.py`, `docs/errors.md`
+//! and `docs/configuration.md`. `make fix` rewrites them.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -30,7 +30,7 @@ fn path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(name)
 }
 
-/// Compares a checked-in file with what it should be, or rewrites it.
+/// Fails unless the checked-in file has this text. `make fix` writes it instead.
 fn hold(name: &str, wanted: &str) {
     let path = path(name);
     if std::env::var_os("UPDATE_GENERATED").is_some() {
@@ -44,7 +44,7 @@ fn hold(name: &str, wanted: &str) {
     );
 }
 
-/// The doc comment of a variant of `Status`, as written in the source.
+/// Returns the doc comment of a `Status` variant.
 fn doc(status: Status) -> String {
     let source = include_str!("../../../src/base/status.rs");
     let line = format!("    {status:?} = {},", status as i32);
@@ -57,7 +57,7 @@ fn doc(status: Status) -> String {
     lines.join(" ")
 }
 
-/// Breaks a text into lines of at most `width` characters.
+/// Wraps text to lines of at most `width` characters.
 fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split(' ') {
@@ -217,7 +217,7 @@ fn docs_configuration_lists_the_table() {
     hold("docs/configuration.md", &out);
 }
 
-/// Python type of a setting.
+/// Returns the Python type of a setting.
 fn python_type(form: SettingType) -> String {
     match form {
         SettingType::Choice(["false", "true"]) => "bool".to_owned(),
@@ -232,12 +232,12 @@ fn python_type(form: SettingType) -> String {
     }
 }
 
-/// The keyword arguments whose names are the settings' with `from` replaced by `to`.
+/// Returns a `TypedDict` of the settings that start with `from`, with that prefix replaced by `to`.
 fn python_options(class: &str, text: &str, from: &str, to: &str) -> String {
     let mut out = format!("class {class}(TypedDict, total=False):\n    \"\"\"{text}\"\"\"\n\n");
     for s in SETTINGS.iter().filter(|s| s.name.starts_with(from)) {
         let name = format!("{to}{}", s.name.trim_start_matches(from)).replace('.', "_");
-        // `Node.gate` has it as an argument of its own.
+        // `Node.gate` has an explicit `mode` parameter.
         if name == "mode" {
             continue;
         }

@@ -25,7 +25,7 @@ SERVICE_SETTINGS = {"service_poll": 0.02, "request_timeout": LIMIT}
 
 @contextlib.contextmanager
 def one_node(**settings):
-    """Three sessions of one node."""
+    """Yields three sessions of one node."""
     with tenure.Node(**settings) as node:
         yield Parties(node.session("a"), node.session("b"), node.session("c"))
 
@@ -39,7 +39,7 @@ def durable(directories):
 
 
 def close_member(node):
-    # The last members have no majority, so the end of their sessions cannot be recorded.
+    # The last members to close have no quorum, so they cannot commit their session close.
     with contextlib.suppress(tenure.OperationTimeout):
         node.close(timeout=0.5)
 
@@ -64,7 +64,7 @@ def members(directories):
 
 @contextlib.contextmanager
 def clients(directories):
-    """Opens three clients of a cluster. Each knows the address of one member at first."""
+    """Opens three clients of a cluster, each seeded with the address of a different member."""
     with members(directories) as cluster, contextlib.ExitStack() as stack:
         opened = []
         for member in cluster.all:
@@ -96,7 +96,7 @@ def fenced(directories):
 
 @contextlib.contextmanager
 def native(plugin, opener="plugin_open"):
-    """Opens nodes over a compiled lock service, through the C interface."""
+    """Opens nodes backed by a compiled lock service, through the C API."""
     services = []
 
     def service(name):
@@ -118,13 +118,13 @@ def cpp(directories):
 
 
 def distributed(directories):
-    """Opens nodes over a lock with ThemisDB's four methods."""
+    """Opens nodes backed by a lock that implements ThemisDB's four-method interface."""
     return native(compiled("c++", directories), "plugin_open_distributed")
 
 
 @contextlib.contextmanager
 def etcd(directories):
-    """Opens nodes over a real etcd."""
+    """Opens nodes backed by a real etcd server."""
     with contextlib.ExitStack() as stack:
         address = stack.enter_context(etcdserver.etcd(directories.mktemp("etcd")))
         nodes = [
@@ -219,5 +219,5 @@ def test_no_thread_of_a_closed_node_is_left():
     table, before = Table(), set(threading.enumerate())
     with plugged(lambda name: Fenced(table, name)) as parties:
         parties.a.acquire("k").release()
-    # A thread that has ended its work is listed for a moment longer.
+    # A thread stays listed briefly after its function returns.
     wait_until(lambda: "tenure-plug" not in {t.name for t in set(threading.enumerate()) - before})

@@ -1,4 +1,4 @@
-"""A node over a lock service in Python that is slow, wrong, stuck or limited."""
+"""Nodes backed by a Python lock service that is slow, faulty, hung or lacks capabilities."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def open_node(service, request_timeout=LIMIT, **settings):
 
 
 class Stuck(Polled):
-    """Lock service that hangs in one method for one key until the test lets it go on."""
+    """Lock service that hangs on the ``(method, key)`` in ``hang_at`` until ``resume`` is set."""
 
     def __init__(self, table, node_id="n1"):
         super().__init__(table, node_id)
@@ -95,7 +95,7 @@ def test_a_renewal_that_hangs_costs_its_own_key_only(
             return epoch != office
 
         wait_until(closed)
-        # The gate is closed before the service may grant the lock to another node.
+        # The gate must close before the service can grant the lease to another node.
         assert seen_open[-1] < free_at
         wait_until(lambda: office in {e.token for e in told if e.kind == "lost"})
         wait_until(
@@ -459,7 +459,7 @@ def test_a_native_service_is_given_back_once(
     assert plugin.plugin_live() == before + 1
     service.close()
     wait_until(lambda: plugin.plugin_live() == before)
-    # Closing the node has released its lock.
+    # Closing the first node released its lock.
     other = NativeService(plugin, "n2")
     assert other.try_acquire(b"k", 60.0, 1.0) > token
     other.close()

@@ -31,7 +31,7 @@ record = b"".join([b"TNR"])
 ctypes.c_ssize_t.from_address(id(record) + 16).value = 24
 tenure._core.read_epoch(record)
 """,
-    # An owner forgets the memory that it owns.
+    # The only pointers to an allocation are overwritten.
     "leak": """
 session.close()
 node.close()

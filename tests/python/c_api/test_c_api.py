@@ -98,7 +98,7 @@ def test_descriptors(c_program, tmp_path):
 def test_a_host_that_closes_our_descriptors(c_program, tmp_path):
     """A host closes the library's descriptors. Its next files get the same numbers.
 
-    The library must not write to them.
+    The library must not write to those files.
     """
     run([c_program("process"), "closed", tmp_path])
 
@@ -109,7 +109,7 @@ def test_threads_with_little_stack(c_program, tmp_path):
 
 
 def test_callbacks_that_throw(prefix, tmp_path):
-    """A callback throws: the process goes on, and nothing is written to descriptor 2."""
+    """If a callback throws, the process survives and nothing is written to stderr."""
     run(
         [
             compile_program(
@@ -175,7 +175,7 @@ def test_the_c_headers_compile_clean(prefix, tmp_path, standard, compiler):
     language = "c++" if "++" in standard else "c"
     sources = [ROOT / f"tests/c/include_{x}.c" for x in "ab"]
     out = tmp_path / "include"
-    # The two units share a function. In C++ its name is mangled.
+    # The two translation units share a function, whose name is mangled in C++.
     flags = ["-x", language, f"-std={standard}", *WARNINGS, "-I", prefix / "include"]
     run(
         [
@@ -208,7 +208,7 @@ def test_the_wrapper(prefix, tmp_path, flags):
 def test_a_permit_gets_to_the_storage(prefix, tmp_path):
     """``tenure::Scope`` carries a permit to the storage.
 
-    The cases are PUBLISH, a woken BLPOP, scripts and background work.
+    The cases are PUBLISH, an unblocked BLPOP, scripts and background work.
     """
     run(
         [
@@ -329,7 +329,7 @@ def test_the_orchestrator_in_cpp(prefix, tmp_path, name, flags):
 
 @pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
 def test_shards_in_cpp(prefix, tmp_path, flags):
-    """A host keeps shards in memory, and one of them moves while it is written."""
+    """An in-memory host migrates a shard while it is being written."""
     run(
         [
             compile_program(
@@ -392,8 +392,7 @@ def test_the_headers_declare_what_is_exported():
 def test_no_function_is_left_out(program):
     """Every function is called with bad arguments, and every function panics once."""
     text = "".join(path.read_text() for path in (ROOT / "tests/c").glob(f"{program}*.c"))
-    # The functions that tenure/permit.h calls have a guard of their own, so tests cannot make them
-    # panic.
+    # The slow-path functions behind tenure/permit.h use a separate guard without panic injection.
     symbols = (ROOT / "tests/abi/symbols.txt").read_text().split()
     names = [symbol.removesuffix("_abi") for symbol in symbols]
     if program == "panics":

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.suite("dist")
 
 PAIRS = 5000
 LOCK_PAIR_MAX = 1_800
-"""Most instructions for taking and releasing a free lock in memory, the C program's included."""
+"""Instruction budget for one uncontended in-memory acquire and release, including the C caller."""
 
 
 @pytest.mark.skipif(shutil.which("valgrind") is None, reason="valgrind is not installed")

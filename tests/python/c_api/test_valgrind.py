@@ -1,6 +1,6 @@
-"""The programs of tests/c under valgrind.
+"""Runs the programs in tests/c under valgrind.
 
-They make no invalid access, use no uninitialised memory, and lose no memory for certain.
+They must have no invalid memory access, use of uninitialized memory, or definite leak.
 """
 
 from __future__ import annotations

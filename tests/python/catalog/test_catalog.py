@@ -1,4 +1,4 @@
-"""The catalog: hosts in this process and in others, that are stopped and killed."""
+"""Catalog changes and leases, with in-process hosts and host processes that crash."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ with (
 
 
 class Store:
-    """Host whose data are a dict."""
+    """Host that stores its objects in a dict."""
 
     def __init__(self):
         self.objects = {}
@@ -229,7 +229,7 @@ def test_a_host_that_crashed_before_its_position_gets_what_it_missed(member, sto
             host.expect("batch 1")
             assert host.end().code == 9
             host = start()
-            # The batch of the crash comes whole once more, and then the next one.
+            # The interrupted batch is redelivered in full, followed by the next batch.
             host.expect("batch 1")
             host.expect("batch 1")
         finally:

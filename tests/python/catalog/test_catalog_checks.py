@@ -1,4 +1,4 @@
-"""Checks of changes of the catalog: a host may refuse what clients and statements ask for."""
+"""The ``check`` callback, with which a host validates catalog changes before they commit."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ SHORT_TIMEOUT = scaled(1.5)
 
 
 def ignore(batch):
-    """Applies a batch to nothing."""
+    """An ``apply`` callback that discards the batch."""
 
 
 def open_catalog(node, check):
@@ -72,7 +72,7 @@ def end(node):
 
 @pytest.fixture
 def members(tmp_path):
-    """Opens members of one cluster, in this process."""
+    """Yields a function that opens members of one cluster in this process."""
     with contextlib.ExitStack() as stack:
 
         def open_members(*names, others=(), **settings):
@@ -128,7 +128,7 @@ def test_a_host_refuses_what_clients_and_statements_ask_for(members, capsys):
         change.create("collection", "taken")
         with pytest.raises(tenure.errors.ConflictError):
             change.commit()
-        # Nothing has happened, so that the change can get more steps.
+        # The rejected change was not committed, so it still accepts steps.
         change.drop("collection", "taken")
         with pytest.raises(tenure.errors.ConflictError):
             change.commit()

@@ -1,4 +1,4 @@
-"""The ``tenure`` command, run as from a shell."""
+"""Tests of the ``tenure`` command, run as a subprocess."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The ``tenure`` command as people, scripts and supervisors use it."""
+"""Tests of the ``tenure`` command with shells, scripts and supervisors."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def at(cluster):
 def test_a_signal_ends_the_wait_for_a_lock(cluster, at, number):
     """A signal ends the wait for a lock, and the command leaves the queue."""
     token = cluster[0].try_acquire("busy", ttl=600)
-    # A process that ends without leaving the queue would stay in it until its session expires.
+    # With this session TTL, a waiter that exited without cancelling would stay in the queue.
     waiting = start(
         "lock",
         *at,
@@ -119,7 +119,7 @@ def test_a_supervisors_signal_reaches_the_program(cluster, at, number):
 
 
 def test_ctrl_c_reaches_the_program_once(cluster, at):
-    """The terminal sends SIGINT to the command and to the program. The program must get it once."""
+    """The terminal sends SIGINT to both processes, so the command must not forward it."""
     terminal = [
         sys.executable,
         "-c",
@@ -158,7 +158,7 @@ def test_a_lock_alone_lets_each_host_run_a_short_job(cluster):
 
 
 def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
-    """Killed and stopped members are shown as silent: first one, then two, then all three."""
+    """Takes down one member, then two, then all three."""
     with Cluster(tmp_path) as cluster:
         at = ["--connect", ",".join(cluster.addresses)]
         well = run_until(lambda done: done.returncode == 0, "status", "--json", *ASK, *at)
@@ -280,7 +280,7 @@ def test_the_readmes_first_commands_run(tmp_path):
     (shown,) = re.findall(r"^```sh\nmake python [^\n]*\n([^`]*)\n```", readme, re.MULTILINE)
     address = free_address()
     script = shown.replace("127.0.0.1:7001", address)
-    # The script waits until the member has started.
+    # Make the script wait for the member to start.
     ready = f"until tenure status --timeout {LIMIT / 2} >/dev/null 2>&1; do sleep 0.1; done"
     script = re.sub(r"(tenure node --dev) (&.*)", rf"\1 --listen {address} \2\n{ready}", script)
     command = tmp_path / ".venv/bin/tenure"

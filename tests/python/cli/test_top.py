@@ -1,4 +1,4 @@
-"""``tenure top``, in a terminal and without one."""
+"""Tests of ``tenure top``, with and without a terminal."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.suite("integration")
 
 @pytest.fixture(scope="module")
 def address(tmp_path_factory):
-    """Address of a cluster in which ``waiter`` waits for the lock that ``holder`` has."""
+    """Yields the address of a cluster in which ``waiter`` is queued for a lock of ``holder``."""
     timeouts = {"request_timeout": LIMIT, "session_ttl": LIMIT}
     with (
         Cluster(tmp_path_factory.mktemp("top"), 1, **timeouts) as cluster,
@@ -47,7 +47,7 @@ def address(tmp_path_factory):
 
 
 class Terminal:
-    """A command in a terminal of its own."""
+    """Runs the command in a pseudo-terminal."""
 
     def __init__(self, *words: str) -> None:
         self._end, inner = pty.openpty()

@@ -52,7 +52,7 @@ def test_a_client_does_what_a_node_does(tmp_path):
             assert cluster[2].try_acquire("k") is None
             assert [info.key for info in client.locks("k")] == [b"k"]
         assert client.holder("k") is None
-        # A member's release ends a client's wait, and the other way round.
+        # A member's release wakes a waiting client, and vice versa.
         token = cluster[0].try_acquire("k")
         got = []
         waiter = threading.Thread(target=lambda: got.append(client.acquire("k", timeout=LIMIT)))
@@ -185,7 +185,7 @@ def test_a_client_holds_an_office(tmp_path):
     with (
         Cluster(tmp_path, 1, **PATIENT) as cluster,
         connected(cluster) as client,
-        # The longest leash keeps the gate open while a busy machine runs no thread of the process.
+        # The maximum refresh window keeps the gate open if a busy machine stalls the process.
         client.gate("writes", refresh_window=10.0) as gate,
     ):
         gate.hold("office")
@@ -217,8 +217,8 @@ def test_a_killed_leader_costs_a_client_nothing(tmp_path):
 
         def work():
             while not stop.is_set():
-                # Only this thread takes the lock. A grant that was made but never answered would
-                # block it.
+                # Only this thread takes the lock, so a grant whose response was lost would block
+                # it.
                 grant = client.acquire("work", ttl=LONG_TTL, timeout=LIMIT)
                 seen.append(grant.token)
                 grant.release()

@@ -1,4 +1,4 @@
-"""Three processes as one cluster: all know every grant, and the grants outlive each process."""
+"""Three-process clusters: every member sees every grant, and grants survive a member's crash."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_three_processes_are_one_cluster(tmp_path):
         )
         assert all(m.status()["engine"] == "raft" for m in cluster)
 
-        # A release on one member ends a wait on another.
+        # A release on one member wakes a waiter on another.
         waiting = cluster[2].start("acquire", "k0")
         wait_until(lambda: cluster[1].holder("k0")["waiters"] == 1, "it waits")
         assert not waiting.done()

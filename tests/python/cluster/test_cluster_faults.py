@@ -1,8 +1,8 @@
-"""Members are killed and stopped while processes work under the cluster's locks.
+"""Members are killed and paused while a workload runs under the cluster's locks.
 
 No acknowledged operation may be lost, and no two grants of a key may overlap. The seeds are
-printed; ``FAULT_SEEDS=7,8`` selects others. These tests need no root.
-``test_cluster_network.py`` tests cut networks.
+printed; ``FAULT_SEEDS=7,8`` selects others. These tests do not need root. For network partitions,
+see ``test_cluster_network.py``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Membership of a cluster: members that join, leave, hand over, or are refused."""
+"""Cluster membership: joins, removals, leadership transfers and rejected nodes."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_nodes_that_start_at_once_with_the_same_seeds_are_one_cluster(tmp_path):
         )
         token = acquired(cluster[3], "k")
         assert all(member.holder("k")["token"] == token for member in cluster)
-        # A member may come back with the same seeds: asking to join again changes nothing.
+        # Joining is idempotent, so a member can restart with the same seeds.
         cluster.kill(3)
         cluster.restart(3)
         wait_for_members(cluster[3], "n0", "n1", "n2", "n3")
@@ -158,7 +158,7 @@ def test_a_wiped_member_is_refused_by_the_others(tmp_path):
 @pytest.mark.parametrize("taken", ["before its last start", "since its last start"])
 def test_an_old_backup_is_refused_whoever_leads(tmp_path, taken):
     def copy(source: Path, target: Path, name: str) -> None:
-        # The backup includes the marker beside the directory, so the node itself notices nothing.
+        # The backup includes the marker file, so the node cannot detect the restore by itself.
         shutil.copytree(source / name, target / name)
         shutil.copy(source / f".{name}.tenure", target)
 

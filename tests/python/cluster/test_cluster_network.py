@@ -1,8 +1,8 @@
-"""Members in network namespaces of their own, whose connections are cut.
+"""Network partitions between members that run in separate network namespaces.
 
-No lock has two holders, no acknowledged operation is lost, and a majority goes on working. The
-tests need root and iproute2. Cuts in one direction and lost packets also need nftables.
-`make test-faults` installs the tools where it may, and runs more seeds.
+No lock may have two holders, no acknowledged operation may be lost, and a quorum must keep working.
+The tests need root and iproute2; one-way partitions and packet loss also need nftables. `make
+test-faults` installs the tools if it can, and runs more seeds.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def filters(network: Network) -> Network:
 class Spaces(Cluster):
     """Cluster with a network namespace for each member. Its clients are on the bridge.
 
-    The members talk beyond loopback without TLS, so the named weaker mode ``insecure`` is on.
+    The members communicate outside loopback without TLS, which needs the option ``insecure``.
     """
 
     def __init__(self, where: Path, network: Network, count: int = 3, **settings: object) -> None:
@@ -136,14 +136,13 @@ def test_a_majority_that_meets_in_one_member_only_has_a_leader(
         for one, other in (sides, sides[::-1]):
             for name in one:
                 filters.filter(name, dict.fromkeys(other, 100))
-        # n2 and either side are a majority of three. A client that reaches all members finds its
-        # leader.
+        # n2 forms a quorum with either side. A client that reaches all members finds the leader.
         for i in range(5):
             client.acquire(f"split-{i}", timeout=LIMIT).release()
         wait_until(
             lambda: sum(member.view()["role"] == "leader" for member in cluster) == 1, "one leads"
         )
-        # The other side takes over when the leader is cut off.
+        # The other side takes over when the leader is isolated.
         leader = cluster.leader()
         cluster.network.cut(f"n{leader}", True)
         if leader != 2:

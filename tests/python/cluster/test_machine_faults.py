@@ -1,7 +1,7 @@
 """Clusters on a failing machine: scenarios F06, F08, F28, F32 and F33 of docs/evidence.md.
 
-Each test checks a count that shows that the fault did happen. The tests need root and some
-features of the kernel; otherwise they are skipped with the reason. `make test-faults` runs them.
+Each test verifies with a counter that its fault occurred. The tests need root and certain kernel
+features, and are otherwise skipped with the reason. `make test-faults` runs them.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def test_grants_survive_power_loss_on_all_members(tmp_path: Path) -> None:
                     )
                     for i in range(300)
                 }
-                # The power is cut in the middle of the work. Every answer given before counts.
+                # Cut the power with requests in flight. Every acknowledged grant must survive.
                 wait_until(
                     lambda asked=asked: sum(one.done() for one in asked.values()) >= 20,
                     "some are answered",
@@ -134,7 +134,7 @@ def test_cluster_continues_while_the_leaders_disk_is_full(tmp_path: Path) -> Non
         disks[victim].fill()
         full = disks[victim].filled
         assert full > 0
-        # This is more than fits into the segments that were already there.
+        # This exceeds the capacity of the preallocated segments.
         for i in range(1000):
             client.acquire(f"{i}-{'x' * 200}", ttl=LONG_TTL, timeout=LIMIT).release()
         rest = cluster.others(victim)
@@ -196,7 +196,7 @@ def test_single_member_with_a_full_disk_renews_but_rejects_new_locks(tmp_path: P
 # Scenario F33 of docs/evidence.md.
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_member_stops_serving_after_a_failed_sync(tmp_path: Path, role: str) -> None:
-    """I-18: a member whose sync has failed answers nobody any more. The others go on without it."""
+    """I-18: the member stops responding, and the other members continue without it."""
     with Cluster(tmp_path) as cluster, connected(cluster) as client:
         assert_held = hold_locks(cluster, client)
         leader = cluster.leader()
@@ -214,8 +214,8 @@ def test_member_stops_serving_after_a_failed_sync(tmp_path: Path, role: str) -> 
         assert count >= 1
         leader = cluster.leader(rest)
         client.acquire("k", timeout=LIMIT).release()
-        # The failed member's disk works again, but the member stays silent. So there is no
-        # majority when one of the others is stopped.
+        # The disk works again, but the failed member must stay out of the quorum, so pausing
+        # another member makes the cluster unavailable.
         with (
             paused(cluster[next(i for i in rest if i != leader)]),
             pytest.raises(tenure.UnavailableError),
@@ -258,8 +258,8 @@ def test_clock_offsets_neither_shorten_nor_extend_leases(tmp_path: Path) -> None
         wait = waiter.start("acquire", "k", timeout=3 * LIMIT)
         wait.add_done_callback(lambda _: regranted.append(time.monotonic()))
         for i in range(3):
-            # The next leader's clocks are days away from this one's. The old leader comes
-            # back with clocks that are behind or ahead.
+            # The next leader's clocks are days away from this one's, and the old leader restarts
+            # with clocks that have jumped backward or forward.
             old = cluster.leader()
             cluster.kill(old)
             cluster[old].prefix = clock_ahead((20 + i) * DAY) if old == 2 else []
@@ -273,9 +273,9 @@ def test_clock_offsets_neither_shorten_nor_extend_leases(tmp_path: Path) -> None
 # Scenario F08 of docs/evidence.md.
 @pytest.mark.parametrize("who", ["leader", "worker"])
 def test_cpu_starvation_loses_nothing(tmp_path: Path, who: str) -> None:
-    """I-01, I-02: a process gets only half a percent of one processor.
+    """I-01, I-02: a process is limited to 0.5% of one CPU.
 
-    A leader is replaced then. A holder's lease ends first in its own view.
+    A starved leader is replaced. A starved holder's lease expires locally first.
     """
     with Cluster(tmp_path) as cluster, FencedWorkload(cluster, clients=2) as workload:
         workload.progress("before")

@@ -1,4 +1,4 @@
-"""Peers: which processes of a cluster answer, as hosts see it."""
+"""Gossip-based failure detection, as hosts observe it."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ QUIET = {
     "gossip_indirect": 25.0,
     "gossip_suspicion_min": 60.0,
 }
-"""Settings with which nobody is suspected during a test for not answering."""
+"""Gossip timeouts so long that no peer is suspected during a test."""
 STATES = (None, "alive", "suspect", "dead", "left")
-"""States in the order of their numbers."""
+"""Peer states, indexed by their value in the C API."""
 
 
 def host(cluster, name, **settings):
@@ -174,7 +174,7 @@ def test_of_two_processes_with_one_name_the_later_one_is_listed(tmp_path):
 
 
 class LossyRelay:
-    """Passes datagrams on to an address, and loses some of them."""
+    """Forwards datagrams to an address, dropping the fraction ``loss_rate``."""
 
     def __init__(self, address: str, target: str, lost: float) -> None:
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -196,7 +196,7 @@ class LossyRelay:
                 self._socket.sendto(datagram, self._target)
 
     def close(self) -> None:
-        # An empty datagram ends the thread.
+        # An empty datagram stops the thread.
         self._socket.sendto(b"", self._socket.getsockname())
         self._thread.join(LIMIT)
         self._socket.close()

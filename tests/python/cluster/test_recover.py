@@ -1,4 +1,4 @@
-"""The way back after a majority of the data directories was lost, as docs/recover.md has it."""
+"""Recovery from permanent quorum loss, as described in docs/recover.md."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Writer:
             except tenure.FencedError:
                 self.fenced += 1
             except tenure.Error:
-                # There is no majority, or the lock was lost with it.
+                # There is no quorum, or the lock was lost along with it.
                 continue
 
     def goes_on(self) -> None:
@@ -66,7 +66,7 @@ class Writer:
         self._stopped.set()
         self._thread.join(LIMIT)
         self.fence.close()
-        # Without a cluster the end of the session is not recorded.
+        # Without a cluster, closing the session times out.
         with contextlib.suppress(tenure.OperationTimeout):
             self.client.close()
 
@@ -101,7 +101,7 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
             early = tenure_command("recover", "--data-dir", survivor)
             assert (early.returncode, "member n2 is reachable" in early.stderr) == (1, True)
             cluster.kill(2)
-            # One disk is gone. Somebody has kept the other one, and will try it later.
+            # One disk is lost. The other is set aside, to be started again after the recovery.
             cluster.wipe("n1")
             (tmp_path / "kept").mkdir()
             for place in directories(cluster, "n2"):
@@ -115,7 +115,7 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
             again = tenure_command("recover", "--data-dir", survivor)
             assert (again.returncode, "needs no recovery" in again.stderr) == (1, True)
 
-            # Nobody touches the table or the client.
+            # The table and the client need no intervention.
             cluster.restart(0)
             writer.goes_on()
             tokens = writer.tokens[:]

@@ -1,4 +1,4 @@
-"""Short soak test, see ``soak.py``. ``make soak`` runs it for long, with ten thousand sessions."""
+"""Short run of ``soak.py``. ``make soak`` runs it for longer, with 10,000 sessions."""
 
 from __future__ import annotations
 

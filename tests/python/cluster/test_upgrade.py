@@ -1,7 +1,7 @@
-"""Three members go from an older release to this one under load, one by one, and back.
+"""Rolling upgrade of three members from an older release, and rollback, under load.
 
-``make test-upgrade OLD=REVISION`` builds the older package, keeps it, and runs this. Without
-``OLD`` both versions are the current one, which tests the rolling restart alone.
+``make test-upgrade OLD=REVISION`` builds and caches the older package, then runs this test. Without
+``OLD`` both versions are the current one, which tests only the rolling restart.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from workload import check, history
 
 NEW = str(Path(tenure.__file__).parents[1])
 OLD = os.environ.get("TENURE_OLD_PACKAGE") or NEW
-"""Folder with the older package, for PYTHONPATH."""
+"""Directory that contains the older package, for PYTHONPATH."""
 
 pytestmark = pytest.mark.suite("upgrade")
 
@@ -35,7 +35,7 @@ class Mixed(Cluster):
         return under(NEW if name == "w1" else OLD)
 
     def replace(self, i: int, package: str) -> None:
-        """Ends a member in good order, and starts it again with another package."""
+        """Shuts a member down gracefully and restarts it with another package."""
         self.members[i].work_stop()
         self.members[i].end()
         self.members[i].prefix = under(package)

@@ -27,7 +27,7 @@ SNIPPETS = [
 def test_a_snippet_runs(program, text, tmp_path, request, monkeypatch):
     if ".connect()" in text and ".Node(" not in text:
         monkeypatch.setenv("TENURE_CONNECT", request.getfixturevalue("service").address)
-    # A busy machine may stall for longer than a lease of 3 s or a gate's leash.
+    # A busy machine may stall for longer than a 3 s lease or a gate's refresh window.
     text = text.replace("ttl=3.0", f"ttl={scaled(30.0)}")
     text = text.replace('gate("writes")', 'gate("writes", refresh_window=10)')
     ended = program(text, cwd=tmp_path)
@@ -119,8 +119,8 @@ int main(int, char** argv) {
 def test_the_guide_begins_with_a_program_that_works_and_its_write_path_refuses(prefix, tmp_path):
     """The guide's first C++ program has at most 15 lines. Its other parts also form a program.
 
-    With a small database that program serves writes, refuses them and reports uncertain ones, as
-    the guide says.
+    Its other snippets form a second program, which must acknowledge writes, reject them and report
+    uncertain ones as documented.
     """
     text = (ROOT / "docs/gate-your-database.md").read_text()
     first, *rest = re.findall(r"^```cpp\n(.*?)^```", text, re.MULTILINE | re.DOTALL)

@@ -1,6 +1,4 @@
-"""Runs the commands of docs/cluster.md and docs/security.md in their order, and the servers of
-docs/orchestrator.md.
-"""
+"""Runs the examples in docs/cluster.md, docs/security.md and docs/orchestrator.md."""
 
 from __future__ import annotations
 
@@ -25,7 +23,7 @@ DOCS = ROOT / "docs"
 
 
 def commands(page: str) -> list[str]:
-    """Returns the blocks of shell commands of a page."""
+    """Returns a page's shell code blocks."""
     return re.findall(r"^```sh\n(.*?)^```", (DOCS / page).read_text(), re.MULTILINE | re.DOTALL)
 
 
@@ -34,14 +32,14 @@ def run(shown: list[str], tmp_path: Path) -> str:
     script = "set -e -o pipefail\n" + "\n".join(shown)
     for port in sorted(set(re.findall(r"127\.0\.0\.1:\d+", script))):
         script = script.replace(port, free_address())
-    # On a busy machine members answer late, so they get more time.
+    # Lengthen the timeouts, because members respond slowly on a busy machine.
     script = re.sub(r"tenure (status|members)", rf"tenure \1 --timeout {LIMIT / 2}", script)
     script = re.sub(
         r"tenure (locks?|members|transfer|rights)\b",
         rf"tenure \1 --set request_timeout_ms={scaled_ms(30_000)}",
         script,
     )
-    # A new member is a learner at first.
+    # A new member joins as a learner, so wait for its promotion.
     script = script.replace('grep -q "^d "', 'grep -Eq "^d .*(voter|leader)"')
     command = tmp_path / "bin/tenure"
     command.parent.mkdir()

@@ -1,4 +1,4 @@
-"""The examples print what is expected."""
+"""The example programs produce their expected output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Offices on a cluster: handed over without a wait, and kept when the granter dies."""
+"""Gate leases on a cluster: immediate handover, and survival of a granter failure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A durable node beside a database, and a gate in front of its writes."""
+"""Disk usage of a durable node that only has a gate, and the epoch of unprotected writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Epoch fences at a resource: the record, the file, and the RocksDB example."""
+"""Epoch fences at a resource: the epoch record, the fence file and the RocksDB example."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The write gate from Python: heartbeats, offices, expiry, epochs, drains and modes."""
+"""The write gate: heartbeats, held leases, expiry, epochs, drains and modes."""
 
 from __future__ import annotations
 
@@ -466,7 +466,7 @@ def test_a_watchdog_is_fed_and_disarmed(
 ):
     device = tmp_path / "watchdog"
     os.mkfifo(device)
-    # A reader has the other end open, like the driver of a real watchdog device.
+    # Keep the read end open, standing in for the watchdog driver.
     reader = os.open(device, os.O_RDONLY | os.O_NONBLOCK)
     try:
         fed = bytearray()

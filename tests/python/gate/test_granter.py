@@ -1,4 +1,4 @@
-"""Granters: promises, heartbeats, and the records that survive in a cluster."""
+"""Granters: issued leases, heartbeats and promotion of a successor."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``tenure switchover`` and ``gates``: a planned change of the node that may write."""
+"""``tenure switchover`` and ``tenure gates``: planned transfer of a gate's lease."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def at(cluster):
 
 
 class Server:
-    """Node with a gate that campaigns for an office."""
+    """Node with a gate that campaigns for a lease."""
 
     def __init__(self, address: str, name: str, office: str = OFFICE) -> None:
         self.node = tenure.connect(address, node_id=name, **PATIENT)
@@ -59,7 +59,7 @@ class Server:
 
 
 class Writer(threading.Thread):
-    """Client that writes to whichever server lets it in."""
+    """Client that writes to whichever server's gate is open."""
 
     def __init__(self, servers: list[Server]) -> None:
         super().__init__()

@@ -22,7 +22,7 @@ CONSUMER = ROOT / "tests/consumer"
 
 @pytest.fixture(scope="module")
 def moved(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """An installed tree that was moved after its installation."""
+    """An installation that was moved to another directory."""
     first = install(tmp_path_factory.mktemp("first"))
     second = tmp_path_factory.mktemp("second") / "moved"
     shutil.move(first, second)
@@ -101,8 +101,8 @@ def test_what_programs_look_for_is_installed(moved):
 def test_what_a_static_link_needs_is_what_is_written_down():
     """tenure.pc and the CMake files list the system libraries that the compiler names for the .a.
 
-    gcc_s is left out: every compiler driver adds an unwinder, and a fully static program has no
-    shared one.
+    gcc_s is omitted: every compiler driver adds an unwinder, and a fully static program cannot link
+    a shared one.
     """
     needed = built(DIST_BUILD / "system-libraries", "test-dist").read_text()
     written = (

@@ -89,9 +89,9 @@ def test_cmake_finds_a_multiarch_library(installed: Path, tmp_path: Path) -> Non
 
 
 def test_pkg_config_finds_a_multiarch_library(installed: Path) -> None:
-    """pkg-config finds a library in a multiarch folder and does not ask for gcc_s.
+    """pkg-config finds a library in a multiarch directory and does not list gcc_s.
 
-    The compiler links gcc_s by itself.
+    The compiler links gcc_s automatically.
     """
     environment = {**os.environ, "PKG_CONFIG_PATH": str(installed / LIBDIR / "pkgconfig")}
     flags = run(

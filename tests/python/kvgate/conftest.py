@@ -13,13 +13,13 @@ StartServer = Callable[..., Server]
 
 @pytest.fixture
 def start_server(tmp_path: Path) -> Iterator[StartServer]:
-    """Starts servers, each with a directory of its own, and ends them after the test."""
+    """Starts servers, each in its own directory, and stops them after the test."""
     if not BINARY.exists():
         pytest.fail(f"{BINARY} is missing: `make server` builds it")
     started: list[Server] = []
 
     def start(name: str = "a", tenure: Sequence[str] = (), **settings: str) -> Server:
-        # A busy machine may run no thread of the process for a second.
+        # A busy machine may deschedule the whole process for a second.
         member = ["gate.refresh_window_ms=10000", *tenure]
         server = Server(tmp_path / name, name, member, **settings)
         started.append(server)
@@ -32,5 +32,5 @@ def start_server(tmp_path: Path) -> Iterator[StartServer]:
 
 @pytest.fixture
 def server(start_server: StartServer) -> Server:
-    """A clustered master in block-write mode that holds no lease yet."""
+    """A clustered primary in block-write mode that holds no lease yet."""
     return start_server()

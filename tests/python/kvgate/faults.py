@@ -1,7 +1,6 @@
-"""Real kvgate servers and a controller under random faults, with a check of all acknowledged
-writes.
+"""Injects random faults into kvgate servers and checks all acknowledged writes.
 
-As a program it runs many seeds: ``python tests/python/kvgate/faults.py --seeds 20 --faults 10``.
+Run it as a program for many seeds: ``python tests/python/kvgate/faults.py --seeds 20``.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ class MasterChangedError(Exception):
 
 
 class Writer:
-    """Client that writes keys of its own, to one server or to any that acknowledges."""
+    """A client that writes unique keys, either to one server or to whichever accepts them."""
 
     def __init__(self, run: Run, name: str, server: Server | None) -> None:
         self.run = run
@@ -97,7 +96,7 @@ class Writer:
 
 
 class Run:
-    """Run of one seed: servers, controller, writers, faults and the check.
+    """One seeded run: the servers, controller, writers, faults and final check.
 
     A ``privileged`` run also uses network namespaces and CPU quotas, if it runs as root.
     """
@@ -112,9 +111,7 @@ class Run:
         self.ended = threading.Event()
         self.cut_off: set[str] = set()
         self.margins: list[int] = []
-        """Smallest margins between an acknowledgement and the published deadline, in
-        microseconds.
-        """
+        """Minimum margins between an acknowledgement and the gate's deadline, in microseconds."""
         mode, replicas = ("block-write", "1") if gated else ("disabled", "0")
         self.servers: dict[str, Server] = {}
         for name in NAMES:
@@ -155,7 +152,7 @@ class Run:
     def epoch_of(self, server: Server, client: redis.Redis, acknowledged: float) -> int:
         """Returns the epoch of an acknowledged write.
 
-        A gate knows it. Without a gate it is the epoch of the server's last promotion.
+        A gated server reports it. Without a gate, it is the epoch of the server's last promotion.
         """
         if self.gated:
             return int(client.execute_command("LASTEPOCH"))
@@ -166,7 +163,7 @@ class Run:
         ]
         return max(offices, default=0)
 
-    # -- Faults, each of the server that is master -----------------------------------------------
+    # -- Faults, injected into the current primary -----------------------------------------------
 
     def kinds(self) -> list[str]:
         kinds = [
@@ -234,9 +231,9 @@ class Run:
     def stopped_with_heartbeat_queued(
         self, name: str, server: Server, _length: float
     ) -> Iterator[None]:
-        """A heartbeat waits in the socket of a stopped server.
+        """Queues a heartbeat in the socket of a paused server.
 
-        Its lease must not count from the receipt.
+        Its TTL must not count from the time of receipt.
         """
         peer = next(peer for peer in self.controller.peers if peer.name == name)
         nonce, epoch = server.nonce(), self.controller.epoch
@@ -346,9 +343,9 @@ class Run:
                 self.margins += [margin] if isinstance(margin, int) else []
 
     def survived(self) -> set[str]:
-        """Returns the acknowledged keys that the master has.
+        """Returns the acknowledged keys that the primary has.
 
-        On a busy machine the master may change during the read, which then starts again.
+        On a busy machine the primary may change during the read, which then starts again.
         """
         for _ in range(20):
             try:

@@ -197,9 +197,9 @@ def test_apply_batch_passes_the_gate(server: Server) -> None:
 def test_data_moved_from_a_shard_of_a_higher_epoch_is_stamped_anew(
     start_server: StartServer,
 ) -> None:
-    """Batches of a moved slot carry epochs of another shard. The server stamps them with its own.
+    """A migrated batch carries another shard's epoch, which the server overrides.
 
-    Otherwise its replicas would refuse the master's next writes.
+    Otherwise its replicas would reject the primary's next writes.
     """
     master, replica = start_server("m"), start_server("r")
     replica.command("REPLICAOF", "127.0.0.1", master.port)

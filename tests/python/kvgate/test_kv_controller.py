@@ -1,4 +1,4 @@
-"""The example controller of kvgate as a program, and cluster clients that follow its decisions."""
+"""kvgate's example controller, and cluster clients that follow its failovers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PROGRAM = ROOT / "examples/kvgate/controller.py"
 
 
 class Program:
-    """The program controller.py with a directory for its promises."""
+    """A controller.py process with a persistent data directory."""
 
     def __init__(self, servers: list[Server], directory: Path) -> None:
         self.directory = directory
@@ -92,8 +92,7 @@ def test_it_promotes_another_and_remembers_its_promises(
         assert int(client.execute_command("LASTEPOCH")) == 0
     after = second.lease()["lease_epoch"]
     assert after > epoch
-    # A killed controller has made promises. The next one waits for their end and uses higher
-    # epochs.
+    # The restarted controller waits for the leases it issued to expire, and uses a higher epoch.
     program.kill()
     program.start()
     third = wait_until(
@@ -103,7 +102,7 @@ def test_it_promotes_another_and_remembers_its_promises(
     wait_until(lambda: master_of([third]), "its writes")
     promoted = "is promoted under epoch"
     wait_until(lambda: program.log().count(promoted) >= 3, "the log")
-    # Each promotion follows one of the controller's two starts, or a master's silence.
+    # Each promotion follows one of the controller's two starts, or an unreachable primary.
     log = program.log()
     assert log.count(promoted) <= 2 + log.count("has not been heard"), log
     # The killed server comes back as a replica of the present master.
@@ -119,7 +118,7 @@ def test_cluster_clients_follow(cluster: tuple[list[Server], Program]) -> None:
     first = wait_until(lambda: master_of(servers), "a master")
     replica = next(server for server in servers if server is not first)
     wait_until(lambda: replica.replication()["role"] == "slave", "a replica")
-    # MOVED sends redis-cli to the master, whose answer it prints.
+    # MOVED sends redis-cli to the primary, whose response it prints.
     cli = subprocess.run(
         ["redis-cli", "-c", "-p", str(replica.port), "SET", "by", "redis-cli"],
         capture_output=True,

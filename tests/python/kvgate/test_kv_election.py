@@ -1,4 +1,4 @@
-"""Three servers with embedded cluster members elect their master and lose no acknowledged write."""
+"""Three servers with embedded cluster members elect a primary and lose no acknowledged write."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Replication of the kvgate server: replicas follow the master's log and refuse earlier epochs."""
+"""Replication of the kvgate server: replicas follow the primary's log and reject earlier epochs."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_the_stream_reaches_the_replica_with_lag_reported(pair: tuple[Server, Se
         client.readonly()
         assert client.get("k499") == b"499"
         assert client.hget("{h}", "f") == b"v"
-    # A stopped replica falls behind and later goes on where it stopped.
+    # A paused replica falls behind, and later catches up from where it stopped.
     replica.freeze()
     with master.client() as client:
         client.set("more", "1")
@@ -215,7 +215,7 @@ def test_a_write_is_acknowledged_only_with_enough_replicas(pair: tuple[Server, S
 
 
 class RawReplica:
-    """Replica's side of the protocol. It confirms whatever the test tells it to."""
+    """The replica's side of the protocol, with acknowledgements controlled by the test."""
 
     def __init__(self, master: Server, *request: object) -> None:
         self.socket = socket.create_connection((master.host, master.port), LIMIT)
@@ -296,8 +296,7 @@ def test_a_write_in_flight_when_the_role_changes_is_not_acknowledged(
     assert answers[0].startswith(UNCERTAIN)
 
 
-# -- Other features
-# ----------------------------------------------------------------------------------
+# -- Other features --------------------------------------------------------------------------------
 
 
 def test_reads_are_gated_when_asked_to_be(server: Server) -> None:

@@ -1,4 +1,4 @@
-"""The master's lease of the kvgate server: Kvrocks's specification, and additions of the gate."""
+"""kvgate's primary lease: the behaviour that Kvrocks specifies, and what the gate adds."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ DRAIN_TIMEOUT_MS = scaled_ms(30_000)
 
 
 def is_blocked(client: redis.Redis, key: str = "probe") -> bool:
-    """Returns whether a write is refused for lack of the lease. Other errors are raised."""
+    """Returns whether a write is rejected for lack of the lease. Other errors are raised."""
     try:
         client.set(key, "1")
     except redis.ResponseError as error:
@@ -79,8 +79,7 @@ def run_past_lease_expiry(server: Server, client: redis.Redis, *command: object)
         return write.result(LIMIT)
 
 
-# -- Specified by Kvrocks
-# ----------------------------------------------------------------------------
+# -- Specified by Kvrocks --------------------------------------------------------------------------
 
 
 def test_cold_start_is_closed(server: Server) -> None:
@@ -115,7 +114,7 @@ def test_valid_lease_admits_writes(server: Server) -> None:
 def test_writes_stop_when_the_lease_ends(server: Server) -> None:
     with server.client() as client:
         expiry = hold_briefly(server, client) + SHORT_TTL_MS / 1000
-        # The write during which the lease ends is uncertain. The next one is blocked.
+        # The write during which the lease expires is uncertain. The next one is rejected.
         with contextlib.suppress(redis.ResponseError):
             while True:
                 sent = time.monotonic()
@@ -299,8 +298,7 @@ def test_prefix_of_the_error_is_configurable(server: Server) -> None:
             client.set("key", "1")
 
 
-# -- Added by the gate
-# -------------------------------------------------------------------------------
+# -- Added by the gate -----------------------------------------------------------------------------
 
 
 def test_nonce_form_answers_and_counts_from_the_nonce(server: Server) -> None:
@@ -428,7 +426,7 @@ def test_a_script_that_outlives_its_lease_is_not_acknowledged(server: Server) ->
 
 
 def _stalls(server: Server) -> bool:
-    """Returns whether writes hang: a test write gets no answer at once."""
+    """Returns whether a probe write times out."""
     try:
         with server.client(socket_timeout=0.2) as client:
             client.set("probe", "1")
@@ -484,8 +482,7 @@ def test_drain_is_exact_under_load(start_server: StartServer) -> None:
         thread.join(LIMIT)
         assert not thread.is_alive()
     assert server.sequence() == after_drain
-    # The log has one write for each acknowledged one, the first one of every database, and the
-    # record of the epoch.
+    # The log has one entry per acknowledged write, plus the format marker and the epoch record.
     assert not unclear
     assert after_drain == sum(len(numbers) for numbers in acknowledged) + 2
     lease = server.lease()
@@ -493,7 +490,7 @@ def test_drain_is_exact_under_load(start_server: StartServer) -> None:
     assert lease["lease_reason"] == "draining"
     assert lease["lease_drains"] == 1
     assert lease["lease_in_flight"] == 0
-    # The office was given up, so only a new heartbeat opens the gate again.
+    # The lease was released, so only a new heartbeat reopens the gate.
     assert server.heartbeat(epoch=2, ttl_ms=LONG_TTL_MS).accepted
     with server.client() as client:
         assert not is_blocked(client)

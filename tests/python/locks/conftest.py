@@ -17,7 +17,7 @@ def api(request):
     params=["memory", "durable", pytest.param("client", marks=pytest.mark.suite("integration"))]
 )
 async def any_node(request, api, tmp_path):
-    """A node of the API under test."""
+    """A node for each combination of API and engine."""
     if request.param == "client":
         settings = {"connect": request.getfixturevalue("service").address, **PATIENT}
     else:

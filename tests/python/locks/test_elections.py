@@ -1,4 +1,4 @@
-"""``election.run``: work for the leader alone, ended by a loss, by the program or by SIGTERM."""
+"""``election.run``: leader-only work that stops on leadership loss, on request or on SIGTERM."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ print("end", flush=True)
 def test_a_leader_that_is_told_to_end_makes_place(start, service, first, second):
     """SIGTERM ends the work, gives the office up and lets the program end.
 
-    A candidate ends in the same way, without output.
+    A waiting candidate also exits, without running its work.
     """
     leader = start(first, service.address)
     token = int(leader.line().removeprefix("leads "))
@@ -139,7 +139,7 @@ def work(leadership):
 
 async def aio_work(leadership):
     work(leadership)
-    # This is long enough for a signal to the helper to arrive here by mistake.
+    # Give the loop time to handle the child's signal, if it was misdelivered here.
     for _ in range(10):
         await asyncio.sleep(0)
     print("done", flush=True)
@@ -170,7 +170,7 @@ def test_a_leader_that_loses_its_office_stands_again(node):
     def work(leadership):
         terms.append(leadership.token)
         assert leadership.stop.wait(LIMIT)
-        # This leader has not noticed the loss.
+        # Act as a leader that has not noticed the loss.
         leadership.proclaim("late")
 
     leader = threading.Thread(target=node.election("e").run, args=(work, stop))
@@ -271,7 +271,7 @@ def test_a_leader_ends_with_its_node():
 def test_aio_leaders():
     """With asyncio a loss cancels the work, which then begins again.
 
-    ``stop`` ends ``run``, and so does cancelling it.
+    ``run`` exits when ``stop`` is set or when its task is cancelled.
     """
 
     async def main():

@@ -1,4 +1,4 @@
-"""A lock is still usable when it is granted at the end of a wait."""
+"""A lock that is granted after a long wait still has time left on its TTL."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def test_a_lock_is_held_when_it_arrives(tmp_path: Path, kind: str) -> None:
                         lambda grant=grant: other.contenders(grant.key).waiters,
                         f"{grant.key!r} is waited for",
                     )
-                # The waits are longer than the ttl.
+                # Make every request wait for longer than its TTL.
                 time.sleep(TTL + 0.2)
                 for grant in grants:
                     grant.release()
@@ -134,7 +134,7 @@ def test_a_coroutine_gets_it_held(tmp_path: Path) -> None:
                 waiting = asyncio.create_task(node.acquire("k", ttl=TTL))
                 await asyncio.sleep(TTL + 0.2)
                 await grant.release()
-                # A round may fail if the machine stands still for a whole ttl.
+                # Retry, because a round fails if the machine stalls for a whole TTL.
                 with contextlib.suppress(tenure.NotHolderError):
                     async with await waiting as mine:
                         if mine.held and not mine.lost.is_set():

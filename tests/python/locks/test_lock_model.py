@@ -1,4 +1,4 @@
-"""Compares the lock table with a model of it, through the Python package."""
+"""Model-based test of the lock table, through the Python API."""
 
 from __future__ import annotations
 

@@ -56,7 +56,7 @@ async def test_dropped_grant_keeps_its_session_open_until_it_is_lost(api, any_no
 
 
 class Host:
-    """Shard host that is never called."""
+    """Shard host whose callbacks do nothing."""
 
     def __getattr__(self, _name):
         return lambda *_: None

@@ -1,4 +1,4 @@
-"""Locks from Python: the methods of nodes, sessions and grants, and the arguments they refuse."""
+"""The blocking lock API: nodes, sessions, grants and argument validation."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_a_timeout_says_who_holds_the_lock_and_what_to_do(member):
         def names_the_holder(call: Callable[[], object]) -> bool:
             with pytest.raises(tenure.LockTimeout, match=r"^timed out waiting for lock") as late:
                 call()
-            # A client waits for the name for 0.1 s at most.
+            # A client waits at most 0.1 s for the holder's name, so the caller retries.
             text = f"a holds it with token {held.token}; increase the timeout, or request"
             return text in str(late.value) and late.value.token == held.token
 

@@ -1,4 +1,4 @@
-"""Locks from asyncio. A cancelled, abandoned or interrupted acquisition leaves nothing held."""
+"""The asyncio lock API. A cancelled, abandoned or interrupted acquisition leaks no lock."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ async def test_a_cancelled_release_releases_once(node):
         await asyncio.sleep(0)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
-    # This request is served after all earlier ones.
+    # Acts as a barrier: this request is processed after all earlier ones.
     await (await node.acquire("k", reentrant=True)).release()
     assert node._sync.holder("k").token == outer.token
     await outer.release()

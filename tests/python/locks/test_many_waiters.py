@@ -1,4 +1,4 @@
-"""Programs with a great many threads that wait for the same lock."""
+"""Blocked threads do not poll."""
 
 from __future__ import annotations
 

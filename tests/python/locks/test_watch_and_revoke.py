@@ -1,4 +1,4 @@
-"""Watches, contenders, elections, revocation and take-over through the public interface."""
+"""Watches, contenders, elections, revocation and session takeover."""
 
 import asyncio
 import os
@@ -31,7 +31,7 @@ def node(request, tmp_path):
         if request.param != "client":
             yield opened
         else:
-            # The client has the member's name, so that others see the same holder in both cases.
+            # The client uses the member's node ID, so the holder's name is the same for both.
             with tenure.connect(address, node_id="a", request_timeout=LIMIT) as client:
                 client.wait_ready(timeout=LIMIT)
                 yield client
@@ -134,7 +134,7 @@ def test_a_local_read_says_how_old_it_is(node):
     with node.lock("k") as grant:
         local = node.holder_local("k")
         assert local.holder.token == grant.token
-        # A node without other replicas has no newer state elsewhere.
+        # A node without replicas is never stale.
         assert local.age == 0.0 or (node.status()["cluster"] and local.age < LIMIT)
         assert (local.applied > 0) == (node.status()["engine"] != "memory")
     wait_until(lambda: node.holder_local("k").holder is None)
@@ -258,7 +258,7 @@ def test_a_session_is_taken_over_by_its_secret(node):
 
 
 def crash(path, pipe, **options):
-    """Runs a process that takes a lock and ends without closing its node."""
+    """Forks a process that acquires a lock and exits without closing its node."""
     pid = os.fork()
     if pid == 0:
         try:

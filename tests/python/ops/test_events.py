@@ -1,4 +1,4 @@
-"""``tenure events``: what has happened in a cluster, with the reasons."""
+"""``tenure events``: the cluster's event history."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The status page of a real cluster, with shards that move, while its members are killed."""
+"""The status page of a real cluster with a migration in progress, while members are killed."""
 
 from __future__ import annotations
 

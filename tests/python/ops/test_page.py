@@ -1,4 +1,4 @@
-"""The status page in a browser: what it says, what it never does, and who can read it."""
+"""The status page in a browser: content, security and accessibility."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.suite("browser")
 
 AXE = Path(sys.prefix) / "axe-core.js"
-"""Checks of accessibility: https://github.com/dequelabs/axe-core."""
+"""Accessibility checker: https://github.com/dequelabs/axe-core."""
 HOSTILE = "<img src=x onerror=\"document.title='run'\">" + "x" * 150
 SILENCE = "This server is unreachable."
 
@@ -68,7 +68,7 @@ import(new URL("page.js", location)).then(({ show }) => {
   done([tried, wrong]);
 });
 """
-"""Shows each status once without each of its fields, and tells what went wrong."""
+"""Renders each status with each field removed in turn, and returns the rendering errors."""
 
 
 @pytest.fixture(scope="module")
@@ -103,7 +103,7 @@ def fall_silent(browser: Browser, server: StatusServer) -> None:
 
 
 def violations(browser: Browser, options: dict[str, Any]) -> list[tuple[str, str]]:
-    """Returns each rule of accessibility that the page breaks, with the first place."""
+    """Returns each accessibility rule that the page violates, with the first offending element."""
     options = {"resultTypes": ["violations"], **options}
     found = browser.execute_async_script("axe.run(arguments[0]).then(arguments[1])", options)
     assert found["passes"]
@@ -131,7 +131,7 @@ def test_everybody_can_read_it(browser: Browser, server: StatusServer, situation
 def test_names_are_text_and_no_request_leaves_the_origin(
     browser: Browser, server: StatusServer
 ) -> None:
-    """Others choose the names of locks, and may choose one that is HTML."""
+    """Lock names are untrusted input and may contain HTML."""
     browser.requests()
     browser.complaints()
     status = server.statuses["trouble"]

@@ -23,8 +23,10 @@ from waiting import LIMIT, scaled, wait_until
 TOKEN = "0123456789abcdef"
 AUTHORIZED = {"Authorization": f"Bearer {TOKEN}"}
 PATIENT = {"gate_refresh_window": 10.0, "session_ttl": scaled(600.0), "request_timeout": LIMIT}
-"""Settings of servers that lose no office while the machine is busy. A successor that had to wait
-for the end of a lease would fail the test."""
+"""Settings under which servers keep their leases on a busy machine.
+
+The TTL is so long that a test fails if a successor has to wait for a lease to expire.
+"""
 DRAIN = f"/health/drain?timeout={LIMIT:.0f}"
 
 
@@ -96,10 +98,10 @@ def test_members_stay_live_and_are_ready_only_with_a_quorum(tmp_path):
 
 
 class Servers:
-    """Two servers of a database, one of which is the master, each with a thread that writes.
+    """Two database servers, one of them the primary, each with a writer thread.
 
-    Each has data of its own. A new master begins with a copy of the other's, so what the other
-    writes after that is lost.
+    A new primary starts from a copy of the other server's data, so anything that the old primary
+    writes afterwards is lost.
     """
 
     def __init__(self, addresses: list[str], token_file: str) -> None:
@@ -188,9 +190,9 @@ def servers(tmp_path: Path, token_file: str) -> Iterator[Servers]:
     ],
 )
 def test_alternating_drains_keep_one_primary_and_lose_no_write(servers, rounds):
-    """Once a server is the master under an epoch, none says so under a lower one.
+    """Once a server is the primary in some epoch, no server claims to be in a lower one.
 
-    What was acknowledged is there after every drain.
+    Every acknowledged write survives every drain.
     """
     highest, wrong, over = [0], [], threading.Event()
 
@@ -230,7 +232,7 @@ def test_alternating_drains_keep_one_primary_and_lose_no_write(servers, rounds):
 
 
 def test_drain_reports_remaining_work_and_can_be_undone(token_file):
-    """A write in flight keeps the office until it ends. The write is acknowledged."""
+    """A write in flight keeps the lease held until it completes, and is acknowledged."""
     with tenure.Node(ops_token_file=token_file, **PATIENT) as node:
         gate = node.gate("g")
         gate.hold("office", ttl=600)
@@ -252,7 +254,7 @@ def test_drain_reports_remaining_work_and_can_be_undone(token_file):
 
 @pytest.mark.suite("integration")
 def test_draining_the_leader_transfers_leadership(tmp_path, token_file):
-    """A leader that is drained is a follower when the answer comes."""
+    """A drained leader is already a follower when the response arrives."""
     with Cluster(tmp_path, ops_token_file=token_file) as cluster:
         leader = cluster.leader()
 
@@ -267,7 +269,7 @@ def test_draining_the_leader_transfers_leadership(tmp_path, token_file):
 
 # Scenario F60 of docs/evidence.md.
 def test_drain_requires_the_ops_token(tmp_path, token_file):
-    """Without the setting nobody may drain, and with it whoever shows the token."""
+    """Draining is forbidden without ``ops_token_file``, and otherwise requires the token."""
     for settings, headers, expected in (
         ({}, AUTHORIZED, 403),
         ({"ops_token_file": str(tmp_path / "missing")}, AUTHORIZED, 403),
@@ -304,7 +306,7 @@ def test_drained_or_decommissioned_server_is_not_ready(tmp_path):
 
 
 def test_gate_probe_fails_for_an_open_gate_without_a_lease():
-    """Weaker modes let writes in, and no load balancer should send them."""
+    """Unsafe options admit writes without a lease, but a load balancer must not route any there."""
     with tenure.Node(gate_refresh_window=10.0) as node:
         gate = node.gate("a/b", start_open=True)
         assert gate.check()

@@ -1,4 +1,4 @@
-"""The unit ``deploy/tenure@.service``, and what a member tells systemd."""
+"""The unit ``deploy/tenure@.service``, and a member's notifications to systemd."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Adapters for APScheduler and Celery. Tests of a library that is not installed are skipped."""
+"""Adapters for APScheduler and Celery. Each test is skipped if its library is not installed."""
 
 from __future__ import annotations
 
@@ -44,11 +44,11 @@ with tenure.connect(sys.argv[1], request_timeout=float(sys.argv[2])) as node:
                           misfire_grace_time=None)
     scheduler.shutdown()
 """
-"""Process with a job store in memory. Each line of its standard input is a tick."""
+"""Scheduler process with an in-memory job store. It reads one tick per line from stdin."""
 
 
 class Worker:
-    """A process of ``WORKER``, whose lines go into a queue."""
+    """A ``WORKER`` process whose output lines are forwarded to a queue."""
 
     def __init__(self, address: str, said: queue.Queue[str]) -> None:
         self.process = subprocess.Popen(
@@ -180,7 +180,7 @@ def test_celery_sends_only_claimed_ticks(node, tmp_path, caplog):
     minute = timedelta(minutes=1)
     for hours in range(3):
         last = TICK + timedelta(hours=hours)
-        # Each process has sent the task at a moment of its own.
+        # Each process last sent the task at a slightly different time.
         due(first, crontab(minute=0, app=app), last + minute / 60, "hourly")
         due(second, crontab(minute=0, app=app), last + minute / 30, "hourly")
         due(second, schedule(3600, app=app), last + 5 * minute, "interval")

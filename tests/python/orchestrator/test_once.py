@@ -1,4 +1,4 @@
-"""Jobs whose ticks are started once in the cluster: ``node.once`` and ``tenure once``."""
+"""``node.once`` and ``tenure once``: each tick of a job starts once across the cluster."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_the_due_tick_of_a_timetable():
             tenure.due(**wrong)
 
 
-# A lock does not do: the job is over before the last host has asked.
+# A lock would not be enough: the job can finish before the last host requests the lock.
 @pytest.mark.suite("integration")
 def test_hosts_with_skewed_clocks_run_each_tick_once(cluster):
     rng, runs = random.Random(1), []
@@ -124,7 +124,7 @@ def test_a_wrong_command_line_is_refused(arguments, says, capsys):
     assert says in capsys.readouterr().err
 
 
-# The call that fails may have claimed the tick. The next one on its node finds out.
+# A call that fails may still have claimed the tick. The next call on that node resolves it.
 @pytest.mark.suite("integration")
 def test_quorum_loss_runs_nothing_and_loses_no_tick(tmp_path):
     with Cluster(tmp_path, 3) as cluster, client(cluster) as other:

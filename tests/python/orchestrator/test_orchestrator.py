@@ -1,4 +1,4 @@
-"""The orchestrator from Python: on one node, in virtual time and in real time."""
+"""The orchestrator on a single node, in virtual and in real time."""
 
 from __future__ import annotations
 
@@ -159,7 +159,7 @@ def test_a_run_that_does_not_stop_is_fenced_off_and_somebody_is_told(caplog):
         orch.cancel(run)
         wait_until(lambda: orch.run(run)["state"] == "stuck")
         assert orch.run(run)["reason"] == "did not stop within the grace period (cancelled)"
-        # The log, the counts and the health report the run that does not stop.
+        # The stuck run must show up in the log, the counters and the health report.
         wait_until(
             lambda: [
                 r
@@ -225,7 +225,7 @@ def test_a_handler_that_lets_nothing_else_run_keeps_its_lease():
 
         @orch.task("busy")
         def busy(task):
-            # A foreign function that keeps the interpreter's lock, as it should not.
+            # PyDLL does not release the GIL during the call.
             ctypes.PyDLL(None).usleep(round(1.1 * lease * 1e6))
             task.check()
             tokens.append((task.attempt, task.token))

@@ -9,7 +9,7 @@ import pytest
 
 import tenure
 
-# This day is a Thursday.
+# A Thursday.
 START = datetime(2026, 1, 1, tzinfo=timezone.utc)
 EVERY_FORM = [
     ("*/20 * * * *", ["2026-01-01T00:20", "2026-01-01T00:40", "2026-01-01T01:00"]),
@@ -57,7 +57,7 @@ def test_every_form_of_an_expression(cron, wanted):
         assert ran == ticks
 
 
-# In Berlin clocks go forward on the 29th of March and back on the 25th of October.
+# Berlin's clocks go forward on 29 March and back on 25 October.
 @pytest.mark.parametrize(
     "first",
     [datetime(2026, 3, 27, tzinfo=timezone.utc), datetime(2026, 10, 23, tzinfo=timezone.utc)],

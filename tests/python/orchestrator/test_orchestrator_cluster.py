@@ -1,4 +1,4 @@
-"""Orchestrators of several members: equal answers, also after a restart, and no majority."""
+"""Orchestrators in a cluster: consistent state, restarts and quorum loss."""
 
 from __future__ import annotations
 

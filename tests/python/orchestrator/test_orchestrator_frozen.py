@@ -1,4 +1,4 @@
-"""A process is stopped (SIGSTOP) for longer than its lease and then goes on."""
+"""A process is paused with SIGSTOP for longer than its lease, and then resumed."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ def test_a_runner_that_was_frozen_is_refused_everything_when_it_goes_on(tmp_path
         first = cluster[frozen].job_told()[0]
         cluster.stop(frozen)
 
-        # The next attempt begins on another node, with a larger token, while the first one is
-        # stopped.
+        # While the first runner is paused, the next attempt starts on another node with a higher
+        # token.
         others = cluster.others(frozen)
         second_at = wait_until(
             lambda: [i for i in others if cluster[i].job_told()], "it is taken over"

@@ -1,6 +1,4 @@
-"""Functions of the host that the orchestrator calls: gates that hold runs back, and the topology
-of shards.
-"""
+"""Host callbacks of the orchestrator: preconditions and the shard topology."""
 
 from __future__ import annotations
 
@@ -75,7 +73,7 @@ def test_a_gate_that_hangs_has_said_no():
         orch.schedule("s", "work", scope="singleton")
         run = orch.run_now("s")
         assert hung.wait(LIMIT)
-        # Nothing waits for the gate that hangs: the status and the next attempt are answered.
+        # The hung precondition blocks neither the status query nor the next attempt.
         assert orch.status()["running"] == 1
         wait_until(lambda: orch.run(run)["reason"] == "a precondition timed out", "it is put off")
         wait_until(lambda: orch.run(run)["state"] == "succeeded", "it runs")
@@ -99,7 +97,7 @@ def test_each_shard_runs_once_a_tick_and_a_topology_that_fails_leaves_the_former
                 raise OSError("no catalogue")
             return shards
 
-        # Each shard runs the latest missed tick and three more.
+        # Each target runs the latest missed tick and three more.
         orch.set_topology(topology)
         sim.run(minutes=3)
         assert Counter(target for target, _ in ran) == {"a": 4, "b": 4}
@@ -114,7 +112,7 @@ def test_each_shard_runs_once_a_tick_and_a_topology_that_fails_leaves_the_former
         assert orch.status()["shards"] == {"s": {"count": 3, "failure": "OSError: no catalogue"}}
         assert orch.health()["status"] == "degraded"
 
-        # A shard that moves to this node runs here, from the schedule's present tick on.
+        # A target that moves to this node runs here, starting from the current tick.
         ran.clear()
         shards = {"b": ["sim"], "c": ["sim"]}
         sim.run(minutes=2)
@@ -147,7 +145,7 @@ def test_shards_run_on_their_owners_in_a_cluster(tmp_path):
             orch.task("work")(lambda task, name=name: ran.append((name, task.target, task.tick)))
             orch.set_topology(lambda _schedule: owners)
             orchestrators.append(orch)
-        # A node that registers later could become the owner of a shard, so all must be registered.
+        # Wait for every worker, because a late registration could reassign a target.
         wait_until(
             lambda: (
                 {worker["node"] for worker in orchestrators[0].status()["workers"]} == set(names)
@@ -162,7 +160,7 @@ def test_shards_run_on_their_owners_in_a_cluster(tmp_path):
         wait_until(lambda: len({tick for _, _, tick in ran}) >= 3, "several times")
         assert all(name in owners[target] for name, target, _ in ran)
         assert max(Counter((target, tick) for _, target, tick in ran).values()) == 1
-        # One of several owners runs a shard's ticks, always the same one.
+        # A target with several owners always runs on the same owner.
         assert len({name for name, target, _ in ran if target == "d"}) == 1
     finally:
         for open_one in [*orchestrators, *nodes]:

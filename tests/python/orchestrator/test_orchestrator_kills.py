@@ -124,8 +124,8 @@ class Process:
 def test_a_killed_process_costs_no_tick(tmp_path, victim):
     addresses = {f"n{i}": free_address() for i in range(3)}
     peers = ",".join(f"{name}={address}" for name, address in addresses.items())
-    # The session's ttl is shorter than the lease, so another node assigns the runs within the
-    # lease.
+    # The session TTL is shorter than the run lease, so a new driver takes over before the lease
+    # expires.
     timing = {
         **TIMING,
         "heartbeat": scaled(0.1),

@@ -1,4 +1,4 @@
-"""Schedules in practice: wrong clocks, mistyped fields, programs that write them at each start."""
+"""Schedules in practice: clock errors, mistyped fields and redefinition at every startup."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_a_clock_that_was_an_hour_ahead_holds_up_nothing():
             with node.orchestrator(ramp_up=0, wall_offset=offset) as orch:
                 every_second(orch, ran)
                 wait_until(lambda ran=ran: len(ran) >= 2)
-                # The list may grow between two looks at it.
+                # Take a copy, because handlers are still appending.
                 ticks = list(ran)
                 assert len(set(ticks)) == len(ticks)
 

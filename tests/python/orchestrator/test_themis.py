@@ -1,6 +1,4 @@
-"""ThemisDB's lock around each run, tested with two nodes; and the weaknesses of a lock without
-claims.
-"""
+"""ThemisDB's per-run distributed lock, and why a lock without tick claims is not enough."""
 
 from __future__ import annotations
 
@@ -30,7 +28,7 @@ def closed(node):
 
 @pytest.fixture
 def pair(tmp_path, caplog):
-    """Two nodes of one cluster in this process, with all log records."""
+    """Yields two members of one cluster in this process, and captures all log records."""
     caplog.set_level(logging.DEBUG, "tenure")
     addresses = {name: free_address() for name in ("node-a", "node-b")}
     peers = ",".join(f"{name}={address}" for name, address in addresses.items())
@@ -87,7 +85,7 @@ def test_a_job_whose_lock_a_peer_holds_is_skipped_and_names_it(pair, caplog):
             ),
             "the line",
         )
-        # After the peer's release the next job runs, and its lock is free when the job has ended.
+        # Once the peer releases the lock, the next job runs and then releases it too.
         held.release()
         again = orch.run_now("s", force=True)
         assert ended(orch, again)["state"] == "succeeded"
@@ -123,7 +121,7 @@ def test_the_lock_is_this_nodes_while_a_job_runs_and_free_after_every_end(pair):
 def test_a_lock_whose_ttl_is_over_is_the_peers_to_take(pair):
     """The lock's ttl counts from the start of the job.
 
-    A job that runs for longer goes on without the lock. That is why ticks are claimed as well.
+    A job that outlasts the TTL continues without the lock, which is why ticks are also claimed.
     """
     a, b = pair
     with a.orchestrator(ramp_up=0) as orch:
@@ -160,7 +158,7 @@ def test_nobody_runs_what_nobody_can_tell_of():
         orch.put_themis(entry("s"))
         orch.set_distributed_lock(Broken())
         run = orch.run_now("s", force=True)
-        # The run waits. It has neither failed nor been skipped, because no answer is not a refusal.
+        # The run is neither failed nor skipped: an error does not mean that a peer holds the lock.
 
         def put_off():
             line = orch.run(run)
@@ -175,7 +173,7 @@ def test_nobody_runs_what_nobody_can_tell_of():
 def ticks_and_runs(make, done):
     """Counts the runs of each tick of a 10 ms job until ``done(counts)`` is true.
 
-    It is due every second on three nodes whose clocks are 50 ms apart.
+    The job is due every second on three nodes whose clocks are 50 ms apart.
     """
     runs: Counter = Counter()
     orchestrators = []
@@ -240,7 +238,7 @@ def test_with_claims_the_same_ticks_run_once(tmp_path):
 def test_a_node_has_one_orchestrator():
     """A node has one orchestrator at a time, because two would each begin the node's runs.
 
-    A run that one orchestrator had begun is not begun again by the next one.
+    A later orchestrator does not repeat an attempt that its predecessor started.
     """
     with tenure.Node() as node:
         begun, go_on, orch = [], threading.Event(), node.orchestrator(ramp_up=0)

@@ -91,7 +91,7 @@ class CApi:
         self.write("put", f"{{{THEMIS}}}")
 
     def call(self, name: str, *arguments: object) -> c_uint64:
-        """Calls a function that ends in an output and an error parameter; returns the output."""
+        """Calls a function whose last parameters are an output and an error; returns the output."""
         output, error = c_uint64(), CError(struct_size=ctypes.sizeof(CError))
         converted = [Bytes(a.encode(), len(a)) if isinstance(a, str) else a for a in arguments]
         status = getattr(self.library, f"tenure_{name}")(*converted, byref(output), byref(error))

@@ -15,7 +15,7 @@ COPIES = {"copy": copy.copy, "deepcopy": copy.deepcopy, "pickle": pickle.dumps}
 
 @pytest.fixture(scope="module")
 def held(tmp_path_factory):
-    """One object of each kind that belongs to a process."""
+    """One object of each type that holds a process-local resource."""
     fence = str(tmp_path_factory.mktemp("fence") / "epochs")
     tenure.EpochFence.create(fence)
     with (

@@ -1,4 +1,4 @@
-"""Ctrl-C ends every call that waits, not only that for a lock."""
+"""Ctrl-C interrupts every blocking call, not only lock acquisition."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ PROGRAM = """
 import signal, sys, threading, time
 import tenure
 
-# As Ctrl-C, but only once a call had time to begin.
+# SIGALRM acts like Ctrl-C, and its timer gives the call time to block first.
 signal.signal(signal.SIGALRM, signal.default_int_handler)
 
 def interrupted(call, after=0.3):

@@ -1,6 +1,6 @@
-"""Empty settings, for example from an unset variable, are refused.
+"""Empty and misspelt settings are rejected.
 
-They must not silently open a weaker node.
+An empty value, for example from an unset variable, must not silently disable a guarantee.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def test_an_empty_setting_is_refused_by_name(setting):
 
 
 def test_connect_reads_the_environment(service, monkeypatch):
-    """``connect()`` reads TENURE_CONNECT, like the command."""
+    """``connect()`` reads TENURE_CONNECT, as the CLI does."""
     monkeypatch.delenv("TENURE_CONNECT", raising=False)
     with pytest.raises(tenure.InvalidArgumentError, match="TENURE_CONNECT"):
         tenure.connect()

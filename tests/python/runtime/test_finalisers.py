@@ -1,7 +1,7 @@
-"""The garbage collector and signal handlers may interrupt any line of the package.
+"""The garbage collector and signal handlers can interrupt any line of the package.
 
-They may use Tenure there, so the package must hold no lock while Python code runs. Each program
-is traced. Before each line of the package runs, the collector frees objects or a signal arrives.
+Both may call back into Tenure, so the package must not hold a mutex while Python code runs. A trace
+function triggers a collection or a signal before the first execution of each line.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ lines = set()
 armed = False
 
 class Dropped:
-    # A reference cycle that only the collector frees, with objects that programs forget to close.
+    # A reference cycle, freed only by the collector, that owns unclosed resources.
     def __init__(self):
         self.me = self
         self.grant = node.try_acquire(f"dropped-{next(names)}")

@@ -1,4 +1,4 @@
-"""Tests of users that stop Python's clocks, as ``freezegun`` does."""
+"""Applications whose tests freeze Python's clocks, as ``freezegun`` does."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""While a call waits for another process or thread, the rest of the program runs.
+"""Every call that waits for another process or thread releases the GIL.
 
-In these tests the interpreter never switches threads by itself (``setswitchinterval``). The call
-can end only after another thread has run, and that thread runs only if the call releases the
-interpreter's lock.
+These tests disable preemptive thread switching with ``setswitchinterval``. Each call can return
+only after another thread has run, and that thread can run only if the call releases the GIL.
 """
 
 from __future__ import annotations
@@ -124,7 +123,7 @@ def test_every_verb_is_here():
 
 @pytest.fixture
 def no_switching():
-    """Stops the interpreter from switching threads by itself."""
+    """Disables preemptive thread switching."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(3600)
     yield

@@ -1,4 +1,4 @@
-"""Programs whose threads are greenlets."""
+"""Programs that use gevent or eventlet."""
 
 from __future__ import annotations
 

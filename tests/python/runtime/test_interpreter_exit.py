@@ -1,4 +1,4 @@
-"""Programs that end while calls are under way or work goes on."""
+"""Shutdown while calls or runs are in progress."""
 
 from __future__ import annotations
 

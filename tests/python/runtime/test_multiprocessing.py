@@ -51,7 +51,7 @@ if __name__ == "__main__":
         worker.join()
         assert worker.exitcode == 0, worker.exitcode
         with tenure.connect(address, request_timeout=60) as node:
-            # Its ttl is an hour: the end of the worker has freed it.
+            # The TTL is an hour, so only the worker's exit can have released the lock.
             node.acquire("job", timeout=30).release()
 """
 

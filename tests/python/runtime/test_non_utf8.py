@@ -1,6 +1,6 @@
-"""Names and messages with bytes that are no UTF-8, as names of files have them.
+"""Keys and messages that are not valid UTF-8, as file names can be.
 
-Python has such a byte as a lone surrogate: ``"\\udcff"``.
+Python represents each invalid byte as a lone surrogate, such as ``"\\udcff"``.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def test_a_host_of_the_catalog_that_fails_once_goes_on(
 
 
 class Failing:
-    """A lock service that cannot be used."""
+    """Lock service whose methods always fail."""
 
     node_id = "n"
     capabilities = tenure.plug.Capabilities()

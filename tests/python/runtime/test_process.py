@@ -1,4 +1,4 @@
-"""Life of a process: Ctrl-C, exit with work pending, fork, spawn."""
+"""Process lifecycle: Ctrl-C, exit with pending work, fork and spawn."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("integration")
 
-# Programs in the background of a shell inherit an ignored SIGINT, so the handler is set here.
+# A shell's background jobs inherit an ignored SIGINT, so restore the default handler.
 PREFIX = """
 import os, sys, threading, time, signal
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -50,7 +50,7 @@ def tell():
     while node.holder("k").waiters == 0 and WAITS: time.sleep(0.001)
     print("waiting", flush=True)
 async def ticking(wait):
-    # Python sees a signal that arrives just before an event loop sleeps only when the loop wakes.
+    # A signal that arrives just before the event loop sleeps is handled only when it next wakes.
     async def tick():
         while True: await asyncio.sleep(0.05)
     ticks = asyncio.ensure_future(tick())
@@ -150,7 +150,7 @@ with tenure.Node(lock_service=Service()) as node:
 def test_ctrl_c_that_meets_a_grant_leaves_nothing_held(call):
     """Ctrl-C arrives while the grant is on its way to the caller. The lock must be released.
 
-    Its ttl is longer than the test, so it cannot expire by itself.
+    The TTL outlasts the test, so only a release can free the lock.
     """
     with start(MET.replace("CALL", call)) as process:
         out, err = process.communicate()

@@ -1,4 +1,4 @@
-"""Programs in which the handler of a signal raises an exception, as for a timeout."""
+"""Signal handlers that raise an exception, for example to implement a timeout."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Programs whose standard error is a pipe that nobody reads."""
+"""Programs whose stderr is a full pipe."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ orch.task("work")(lambda task: done.set())
 for kind in ("fail", "work"):
     orch.schedule(kind, kind, every=3600, scope="singleton")
 for epoch in range(1, 4000, 2):
-    # Each turn logs a warning.
+    # Each iteration logs a warning.
     gate.heartbeat(epoch, ttl=5, nonce=gate.next_nonce())
     gate.observe(epoch + 1, "other")
 node.on_event(lambda event: 1 / 0)

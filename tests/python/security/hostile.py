@@ -2,12 +2,12 @@
 
     python tests/python/security/hostile.py --seconds 60 --connections 1000
 
-It starts three members and measures a client, first alone and then beside hostile connections.
-Those send garbage, half frames, every operation with fields of all sizes, questions whose
-answers they never read, and requests for other clients' sessions.
+It starts three members and measures a client's latency, first alone and then alongside hostile
+connections. These send garbage, truncated frames, every operation with fields of all sizes,
+queries whose responses they never read, and requests for other clients' sessions.
 
 The result is one line of JSON. The program fails if a lease was lost, or if a member died or
-used too much memory. It does not judge the times.
+used too much memory. Latencies are reported but not checked.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ def frame(number: int, message: bytes) -> bytes:
 def large(seed: int) -> list[list[bytes]]:
     """Returns frames with fields at and beyond their bounds, four for each request number.
 
-    They are made once, because their checksums take long in Python.
+    They are built only once, because computing their checksums in Python is slow.
     """
     worst = Worst(seed, (0, 255, 256, 1_024, 1_025, 4_096, 70_000))
     return [[frame(number, worst.message(0)) for _ in range(4)] for number in range(2, 52)]
@@ -202,7 +202,7 @@ async def connection(
 
 
 def attack(addresses: list[str], connections: int, seconds: float, seed: int, sent: Any) -> None:
-    """Runs the hostile connections in a process of their own."""
+    """Runs the hostile connections. Called in a separate process."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 65_536), hard))
     counted, ready = [0], large(seed)
@@ -223,7 +223,7 @@ def attack(addresses: list[str], connections: int, seconds: float, seed: int, se
 def pairs(client: tenure.Node, seconds: float) -> list[float]:
     """Acquires and releases a lock repeatedly, at least five times.
 
-    Returns the seconds of each pair.
+    Returns the duration of each cycle, in seconds.
     """
     took: list[float] = []
     end = time.monotonic() + seconds

@@ -1,10 +1,10 @@
 """Second implementation of the wire protocol, for messages that the library would never send.
 
-    with Raw(address, "mallory") as raw:
-        raw.call(ask_run(close_session(session=3)))
+    with RawConnection(address, "mallory") as raw:
+        raw.call(run_request(request(3, close_session())))
 
-Integers have bincode's variable length, and an enum is the number of its variant. Each message
-is in an envelope with a CRC-32C.
+Integers use bincode's variable-length encoding, and an enum starts with its variant index. Each
+message is wrapped in an envelope with a CRC-32C.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ def hello(
 ) -> bytes:
     """Returns the first frame of a client.
 
-    With ``node`` it is that of a node with this data directory.
+    If ``node`` (a disk ID) is given, returns the first frame of a node instead.
     """
     party = number(1 if node is None else 0) + text(name)
     role = 2 if node is None else 0
@@ -137,7 +137,7 @@ def sealed(plain: socket.socket, files: dict[str, str]) -> ssl.SSLSocket:
 
 
 class Reader:
-    """Reads the values of an answer one after the other."""
+    """Decodes the values of a response in sequence."""
 
     def __init__(self, data: bytes) -> None:
         self._data, self._at = data, 0
@@ -161,8 +161,8 @@ class Refused(Exception):
 class Raw:
     """Connection to a member.
 
-    With ``node`` it claims to be that of a node with this data directory. With ``files``, the
-    settings of a certificate, it talks TLS.
+    With ``node`` it claims to come from a node with that disk ID. With ``files``, the TLS
+    settings of a certificate, it uses TLS.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""``tenure certs``. test_docs_cluster.py starts a cluster with its certificates."""
+"""``tenure certs``. The documentation tests start a cluster with its certificates."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.suite("integration")
 
 @pytest.fixture
 def certs(tmp_path, capsys):
-    """Runs an action in a new folder. Returns its exit status, output and error."""
+    """Runs a subcommand in a temporary directory. Returns its exit status, stdout and stderr."""
 
     def run(action, *words):
         status = main(["certs", action, "--dir", str(tmp_path / "certs"), *words])

@@ -20,7 +20,7 @@ DAY = 86_400.0
 
 
 def test_client_clock_skew_does_not_shift_schedules(tmp_path: Path) -> None:
-    """Schedules go on after a client whose clock is a day ahead has requested a run."""
+    """Schedules keep firing after a client whose clock is a day ahead has requested a run."""
     address, ran = free_address(), list[datetime]()
     with (
         tenure.Node(

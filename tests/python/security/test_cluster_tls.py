@@ -92,8 +92,8 @@ def test_strangers_are_not_let_in(tmp_path: Path) -> None:
                 wait_until(lambda before=before: refused() > before, "the rejection is counted")
                 with pytest.raises(tenure.UnavailableError):
                     client.try_acquire("other")
-        # A member with another authority's certificate can talk to nobody. With its own
-        # certificate it is part of the cluster again.
+        # A member with a certificate from another CA cannot communicate. It rejoins once it has a
+        # trusted certificate again.
         cluster.kill(2)
         cluster.members[2] = cluster.start_member(
             "n2", cluster.addresses[2], **stranger.member("n2")

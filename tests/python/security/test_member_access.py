@@ -1,4 +1,4 @@
-"""Access to members: sessions belong to their clients, and only members give orders."""
+"""Access to members: sessions belong to their clients, and only members may use member RPCs."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.suite("integration")
 
 
 def test_client_cannot_use_another_clients_session(tmp_path: Path) -> None:
-    """Another client cannot close a session, release its locks or renew it by its number."""
+    """Knowing a session's ID does not let another client close it, or use or release its locks."""
     with (
         Cluster(tmp_path, 1, **PATIENT) as cluster,
         tenure.connect(cluster[0].address, node_id="owner", **PATIENT) as owner,
@@ -54,7 +54,7 @@ def test_client_cannot_use_another_clients_session(tmp_path: Path) -> None:
 
 
 def test_client_keeps_its_session_after_failover(tmp_path: Path) -> None:
-    """The owner proves its session to the next member with the secret, and goes on."""
+    """The owner authenticates its session to the next member with the session secret."""
     with (
         Cluster(tmp_path, 3, **PATIENT) as cluster,
         tenure.connect([m.address for m in cluster], node_id="owner", **PATIENT) as owner,
@@ -78,7 +78,7 @@ def test_client_keeps_its_session_after_failover(tmp_path: Path) -> None:
 
 
 def test_non_member_may_only_request_to_join(tmp_path: Path) -> None:
-    """Orders, votes and operations of a node that is no member are refused and counted."""
+    """Commands, votes and operations from a non-member are rejected and counted."""
     with Cluster(tmp_path, 1, **PATIENT) as cluster:
         before = cluster[0].view()
         ballot = wire.number(1 << 60) + wire.number(9) + b"\0"
@@ -216,7 +216,7 @@ def fingerprint(certificate: str) -> str:
 def test_connections_cannot_exhaust_file_descriptors(tmp_path: Path) -> None:
     """Idle connections of nodes cannot use up the member's file descriptors.
 
-    The member refuses some of them and goes on writing its log.
+    The member rejects some of them and keeps writing its log.
     """
     limit = 512
     with Cluster(tmp_path, 1, wal_segment_bytes=65_536, **PATIENT) as cluster:
@@ -225,7 +225,7 @@ def test_connections_cannot_exhaust_file_descriptors(tmp_path: Path) -> None:
         with pytest.raises(wire.Refused, match="file descriptors"):
             ping = wire.seal(wire.PING, bytes(12))
             while len(idle) < limit:
-                # The member closes connections that are silent for a few seconds.
+                # The member closes connections that are idle for a few seconds.
                 for raw in idle[len(idle) % 16 :: 16]:
                     raw.socket.sendall(ping)
                 idle.append(
@@ -250,9 +250,7 @@ def test_connections_cannot_exhaust_file_descriptors(tmp_path: Path) -> None:
 
 
 def test_idle_sockets_do_not_block_new_connections(tmp_path: Path) -> None:
-    """Silent connections cannot block new ones: a new one replaces the oldest that has sent
-    nothing.
-    """
+    """A new connection evicts the oldest connection that has sent nothing."""
     with Cluster(tmp_path, 1, **PATIENT) as cluster:
         host, port = cluster[0].address.rsplit(":", 1)
         silent = [socket.create_connection((host, int(port))) for _ in range(200)]
@@ -266,9 +264,9 @@ def test_idle_sockets_do_not_block_new_connections(tmp_path: Path) -> None:
 
 @pytest.mark.suite("slow")
 def test_unread_responses_are_bounded_across_clients(tmp_path: Path) -> None:
-    """The client with the most unread answers is disconnected when they exceed the limit.
+    """Above the limit, the client with the most unread responses is disconnected.
 
-    The other clients notice nothing.
+    Other clients are unaffected.
     """
     with (
         Cluster(tmp_path, 1, net_bytes=4 << 20, **PATIENT) as cluster,
@@ -296,7 +294,7 @@ def test_unread_responses_are_bounded_across_clients(tmp_path: Path) -> None:
         wait_until(is_closed_after_another_client, "some of them are closed")
         assert memory(cluster[0].process.pid) < before + 100_000_000
         assert all(grant.held for grant in kept)
-        # A busy machine may forget a request before it is repeated.
+        # On a busy machine, a request's result may be discarded before the retry arrives.
         names = map("k{}".format, itertools.count())
         wait_until(lambda: other.acquire(next(names), timeout=LIMIT), "another client goes on")
         for raw in greedy:

@@ -1,4 +1,4 @@
-"""No message of a client or member can end a member, and members can read all that they store."""
+"""No message can crash a member, and members can read back everything that they store."""
 
 from __future__ import annotations
 
@@ -28,9 +28,7 @@ def numbers(*of_them: int) -> bytes:
 
 
 def snapshot_header(claimed: int) -> bytes:
-    """Returns the header of a ledger's snapshot that claims this many sessions, keys and
-    records.
-    """
+    """Returns a ledger snapshot header that claims this many sessions, keys and records."""
     params = numbers(2_000, 4_096, 128, 1 << 24, 1 << 16, 1_024, 1_024, 256, 100, 86_400_000)
     applied, clock, counters = numbers(1, 1), numbers(0, 0, 0, 0, 0), numbers(0, 0, 0)
     return wire.seal(2, params + applied + clock + counters + numbers(claimed, claimed, claimed))
@@ -56,9 +54,9 @@ def resident(cluster: Cluster, i: int) -> int:
 
 
 def test_join_token_for_an_oversized_name_is_rejected(tmp_path):
-    """A request with a name that is too long is refused before it gets into the log.
+    """The request must be rejected before it reaches the log.
 
-    Otherwise no member could apply the entry, and all would end for good.
+    Otherwise no member could apply the entry, and all of them would fail permanently.
     """
     with Cluster(tmp_path, **PATIENT) as cluster:
         held = cluster[0].try_acquire("k", ttl=600)
@@ -87,7 +85,7 @@ def test_snapshot_holds_many_schedules_of_maximum_size(tmp_path):
         orch = client.orchestrator()
         for n in range(36):
             orch.schedule(f"s{n}", tasks, scope="singleton", enabled=False)
-        # The entries that are replayed are enough for another snapshot of everything.
+        # Replaying the log triggers another full snapshot.
         cluster.restart_all()
         wait_until(
             lambda: (tmp_path / "n0" / "state.redb").stat().st_size > 36 * 954_000,
@@ -106,7 +104,7 @@ def test_snapshot_holds_many_schedules_of_maximum_size(tmp_path):
 
 
 def test_snapshot_header_cannot_force_a_large_allocation(tmp_path):
-    """Memory is not reserved for what a snapshot's header claims."""
+    """A member does not preallocate memory for the counts in a snapshot header."""
     with Cluster(tmp_path, 1) as cluster:
         before = resident(cluster, 0)
         with wire.Raw(cluster.addresses[0], "x", node=7, lane=wire.SNAPSHOT) as node:

@@ -1,4 +1,4 @@
-"""Rights and shares of clients: what each may do, and how much of the cluster it may use."""
+"""Client ACLs and quotas: what each client may do, and how much of the cluster it may use."""
 
 from __future__ import annotations
 
@@ -131,13 +131,13 @@ OPERATIONS: dict[str, dict[str, Callable[[tenure.Node], object]]] = {
 
 
 def is_forbidden(call: Callable[[tenure.Node], object], client: tenure.Node) -> bool:
-    """Returns whether the cluster refuses the call for want of a right, and names the client."""
+    """Returns whether the call fails with a permission error that names the client."""
     try:
         call(client)
     except PermissionError as error:
         return isinstance(error, tenure.ForbiddenError) and client.node_id in str(error)
     except tenure.InvalidArgumentError as error:
-        # The right is there, and the member "nobody" is not.
+        # The permission check passed, but the member "nobody" does not exist.
         if "nobody" not in str(error):
             raise
     return False
@@ -453,7 +453,7 @@ def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
                 grants.append(greedy.acquire(f"greedy/{len(grants)}", ttl=600, timeout=LIMIT))
 
             def connections() -> int:
-                """Opens connections until one is refused. Returns the number."""
+                """Opens connections until one is rejected, and returns how many succeeded."""
                 for count in range(100):
                     try:
                         raw = wire.Raw(cluster[0].address, "greedy", files=files)
@@ -495,7 +495,7 @@ def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
             with connect(cluster, "third") as third:
                 third.acquire("third", timeout=LIMIT).release()
 
-            # What the greedy client gives back it can take again.
+            # Releasing a resource frees its quota.
             sessions.pop().close()
             open_session()
             grants.pop().release()

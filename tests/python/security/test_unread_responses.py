@@ -20,7 +20,7 @@ def peak_memory_mb(pid: int) -> int:
     return int(re.search(r"VmHWM:\s+(\d+)", status)[1]) >> 10
 
 
-# The locks end with the cluster, because releasing each of them would be slow.
+# The locks are discarded with the cluster, because releasing each of them would be slow.
 def test_unread_responses_are_not_built(tmp_path: Path) -> None:
     """All responses together would take 200 MB."""
     with Cluster(tmp_path, 1, **PATIENT) as cluster, connected(cluster, **PATIENT) as client:
@@ -37,7 +37,7 @@ def test_unread_responses_are_not_built(tmp_path: Path) -> None:
         with wire.Raw(cluster[0].address, "hostile") as raw:
             for _ in range(QUERIES):
                 raw.send(query)
-            # Connections take turns, so each of these reads would let one query be answered.
+            # Connections are served in turn, so each read would let one hostile query run.
             for _ in range(QUERIES):
                 assert client.holder("lock-0") is not None
             assert peak_memory_mb(cluster[0].process.pid) - before < 64

@@ -1,1 +1,1 @@
-"""Shards, with real servers that the tests share (fixtures of this scope need a package)."""
+"""Shard tests. A package, so that they can share servers through package-scoped fixtures."""

@@ -1,4 +1,4 @@
-"""Fixtures for clusters of shards on real kvgate servers."""
+"""Fixtures for sharded clusters of real kvgate servers."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SERVER_SETTINGS = {
 
 @pytest.fixture(scope="package")
 def ledger(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ledger]:
-    """The nodes that keep the table of shards."""
+    """The Tenure cluster that stores the routing table."""
     with Ledger(tmp_path_factory.mktemp("ledger"), **LEDGER_SETTINGS) as nodes:
         yield nodes
 
@@ -51,9 +51,9 @@ def servers(tmp_path_factory: pytest.TempPathFactory, ledger: Ledger) -> Iterato
 
 @pytest.fixture
 def elastic(servers: ElasticCluster) -> ElasticCluster:
-    """Two groups of two servers that are all well. Each group has half of the slots.
+    """Two healthy groups of two servers, each group owning half of the slots.
 
-    The servers, and their data, are those of the tests before.
+    The servers and their data carry over from earlier tests.
     """
     servers.recover()
     servers.give("g1", 0, 8191)

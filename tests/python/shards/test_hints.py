@@ -1,4 +1,4 @@
-"""Leaders that are killed: with gossip, hosts pass them over before the lease ends."""
+"""With gossip, hosts stop routing to a killed primary before its lease expires."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ KEY = next(key for key in map(str, itertools.count()) if tenure.shards.key_slot(
 
 
 class RoutedHost:
-    """A process that is no member, and sends requests for a slot to its leader."""
+    """A client node that routes requests for slot 0 to the slot's primary."""
 
     def __init__(self, cluster: ElasticCluster, number: int) -> None:
         self.cluster = cluster
@@ -60,7 +60,7 @@ class RoutedHost:
 def routed_hosts(
     directory: Path, count: int, lease_ms: int
 ) -> Iterator[tuple[ElasticCluster, list[RoutedHost]]]:
-    """Starts a group of three servers, and ``count`` hosts that know its leader and all peers."""
+    """Starts a three-server group and ``count`` hosts that have discovered it by gossip."""
     node_settings = {**GOSSIP, "session_ttl_ms": lease_ms, "gate.refresh_window_ms": 10_000}
     with contextlib.ExitStack() as stack:
         ledger = stack.enter_context(Ledger(directory / "ledger", **GOSSIP))

@@ -1,4 +1,4 @@
-"""An index that is built while clients write and servers are killed has each row once."""
+"""An index built under concurrent writes and server failures contains each row exactly once."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ SEEDS = [
 
 @pytest.fixture
 def database(tmp_path: Path) -> Iterator[ElasticCluster]:
-    """Three servers in two groups, and the example as the node that keeps their ledger."""
+    """Three servers in two groups. The example program runs their ledger node."""
     address = f"127.0.0.1:{free_port()}"
     command = [sys.executable, str(EXAMPLE / "online_index.py"), "--listen", address]
     ledger = subprocess.Popen([*command, "--data-dir", str(tmp_path / "ledger")])
@@ -69,7 +69,7 @@ def database(tmp_path: Path) -> Iterator[ElasticCluster]:
 
 
 class Writers:
-    """Clients that write, change and remove a field of the rows."""
+    """Clients that set a field of random rows, and delete random rows."""
 
     def __init__(self, cluster: ElasticCluster, field: str, seed: int) -> None:
         self.cluster = cluster
@@ -126,7 +126,7 @@ def rows(cluster: ElasticCluster, field: str) -> list[tuple[bytes, bytes]]:
 
 
 def entries(cluster: ElasticCluster, index: str) -> list[tuple[bytes, bytes]]:
-    """Returns the same as the index has it."""
+    """Returns the index entries, in the same format as ``rows``."""
     return sorted(
         (key, value.encode())
         for server in leaders(cluster)
@@ -136,7 +136,7 @@ def entries(cluster: ElasticCluster, index: str) -> list[tuple[bytes, bytes]]:
 
 
 def create(cluster: ElasticCluster, index: str, field: str) -> bool:
-    """Returns whether the index was created. It is not while an earlier change has not settled."""
+    """Tries to create the index. This fails until the previous catalog change has converged."""
     with contextlib.suppress(redis.ResponseError):
         return bool(cluster.wait_leader("g2").command("INDEX.CREATE", index, "ON", field))
     return False

@@ -1,4 +1,4 @@
-"""Reads at members, judged by the clock of the clients."""
+"""Replica reads, checked against the client's clock."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from waiting import scaled, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 BOUND = scaled(0.5)
-"""Staleness that the reads allow, in seconds."""
+"""Maximum staleness of a read, in seconds."""
 
 
 @dataclasses.dataclass
 class View:
-    """What a member has applied: it lags behind what it has received."""
+    """A replica's applied state, which lags behind what it has received."""
 
     position: int = 0
     value: int = 0
@@ -48,7 +48,7 @@ class LateMember:
         shards.hear_reads(self.db[self.leader].shards.answer_reads(question))
 
     def read(self, level: str) -> tuple[str, int]:
-        """Reads once. Returns what was decided, and the value."""
+        """Reads once, and returns the read decision's action and the value."""
         read, view = self.server.shards.begin_read(level), self.view
         decision = self.server.shards.may_read(read, self.shard, view.position)
         return decision.action, view.value
@@ -72,7 +72,7 @@ def test_bounded_read_keeps_its_bound(tmp_path):
                 acknowledged.append((time.monotonic(), value))
 
         def latest(before):
-            """Returns the last value that was acknowledged before a time."""
+            """Returns the last value acknowledged at or before the given time."""
             return max((value for at, value in list(acknowledged) if at <= before), default=0)
 
         writer = threading.Thread(target=write)

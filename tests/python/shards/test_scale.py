@@ -1,4 +1,4 @@
-"""Servers of shards that come and go: many groups at once, restarts, lost disks."""
+"""Shard server churn: mass failover, decommission, rolling restart and disk loss."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_all_groups_of_a_stopped_server_fail_over(tmp_path):
     """``TENURE_GROUPS`` sets the number of groups."""
     with (
         Cluster(tmp_path / "ledger", 1) as cluster,
-        # Eight threads of Python prepare for all these offices.
+        # Eight Python threads run the promotion callbacks of all groups, so allow extra time.
         Database(cluster.addresses, ["s1", "s2"], lead=LIMIT) as db,
     ):
         shards = db["s2"].shards
@@ -103,7 +103,7 @@ def test_two_leaves_at_once_second_refused(tmp_path):
 
 @pytest.mark.suite("slow")
 def test_roll_three_nodes_under_load(tmp_path):
-    """`tenure roll` restarts each server in turn, and nobody loses a write."""
+    """``tenure roll`` restarts each server in turn without losing a write."""
     with one_group(tmp_path, ["s1", "s2", "s3"]) as db, Writers(db, ["a", "b"]) as writers:
         restarted = []
 

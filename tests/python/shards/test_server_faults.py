@@ -1,4 +1,4 @@
-"""Faults of servers with shards: empty disks, slow copies and late replicas lose nothing."""
+"""Empty disks, slow copies and lagging replicas lose no data on real shard servers."""
 
 from __future__ import annotations
 

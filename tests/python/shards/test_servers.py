@@ -1,7 +1,7 @@
-"""Shards on real servers: moves, drains and fail-overs under load lose nothing.
+"""Migrations, evacuations and failovers under load lose no data on real servers.
 
-``make test`` kills the source's leader in the fence step of a migration. ``make test-faults``
-covers the other steps, and the target's leader.
+``make test`` kills the source primary in the fence step of a migration. ``make test-faults`` covers
+the other steps, and the target primary.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
-# Key of a slot that is moved, and a key of another slot of the first group.
+# A key in the slot that is migrated, and a key in another slot of the first group.
 MOVED, STAYS = "moved:2", "stays:1"
 SLOT = key_slot(MOVED.encode())
 
 
 def check(cluster: ElasticCluster, *counters: Counters) -> None:
-    """Checks that nothing was lost, and that clients saw nothing but lost connections."""
+    """Checks that no write was lost, and that clients saw only failover-related errors."""
     for each in counters:
         each.check()
         assert not each.lost
@@ -47,7 +47,7 @@ def check(cluster: ElasticCluster, *counters: Counters) -> None:
 
 @pytest.fixture
 def load(elastic: ElasticCluster) -> Iterator[list[Counters]]:
-    """Clients that write all slots, and others that write the slot that is moved."""
+    """Clients that write to all slots, and clients that write only to the migrated slot."""
     counters = [Counters(elastic), Counters(elastic, "{" + MOVED + "}", 5)]
     with counters[0], counters[1]:
         yield counters
@@ -210,7 +210,7 @@ def test_redis_py_sees_only_moved(elastic: ElasticCluster, load: list[Counters])
 
 
 def test_redis_cli_sees_no_error(elastic: ElasticCluster) -> None:
-    """A shell's client goes on through moves and a drain, one number after the other."""
+    """redis-cli sees consecutive counter values across migrations and an evacuation."""
     key = "{" + MOVED + "}:cli"
     cli = ["redis-cli", "-c", "-p", str(elastic.wait_leader("g2").port)]
     with (
@@ -239,9 +239,10 @@ def test_redis_cli_sees_no_error(elastic: ElasticCluster) -> None:
 
 
 def test_redis_benchmark_sees_no_error(elastic: ElasticCluster) -> None:
-    """The benchmark goes on through moves, and finds the next leader after a drain.
+    """redis-benchmark runs through migrations, and finds the new primary after an evacuation.
 
-    It takes no leader that it did not know at its start, whatever the cluster.
+    It is restarted for the evacuation because it only uses the primaries that it found at startup,
+    with any cluster.
     """
     port = str(elastic.wait_leader("g2").port)
     command = ["redis-benchmark", "--cluster", "-p", port, "-q", "-t", "set", "-c", "8", "-n"]
@@ -316,7 +317,7 @@ def test_a_lost_group_stops_writes_only_there(elastic: ElasticCluster) -> None:
 
 
 def is_down(client: redis.Redis, key: str) -> bool:
-    """Returns whether a write is refused because its slot has no leader."""
+    """Returns whether a write is rejected because its slot has no primary."""
     try:
         client.set(key, "1")
     except redis.exceptions.ClusterDownError:

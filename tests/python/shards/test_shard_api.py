@@ -1,4 +1,4 @@
-"""Shards of a database that is written in Python, with the nodes of its servers in this process."""
+"""The shard API, with a Python database whose servers all run in this process."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_slots_are_those_of_redis():
         0,
     ]
     assert tenure.shards.key_slot("{user7}.name") == tenure.shards.key_slot("user7")
-    # Empty braces, and braces that do not close, belong to the key.
+    # Empty or unclosed braces are not a hash tag.
     assert tenure.shards.key_slot("{}x") != tenure.shards.key_slot("x")
     assert tenure.shards.key_slot("{x") != tenure.shards.key_slot("x")
 
@@ -52,7 +52,7 @@ def test_groups_elect_leaders_and_writes_go_where_they_are_told(db):
     assert told == shards.locate(tenure.shards.key_slot(key))
     db.put(key, 7)
     assert db.get(key) == 7
-    # Another group's server, and the member that does not lead, let no write in.
+    # Both another group's server and this group's replica deny the write.
     with pytest.raises(tenure.DeniedError) as denied:
         shards.enter(tenure.shards.key_slot(key))
     assert denied.value.reason == "away"

@@ -1,4 +1,4 @@
-"""The commands for shards, run as from a shell, at a database whose servers are in this process."""
+"""The shard CLI commands, run against a database whose servers are in this process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``tenure-sql`` as clients of PostgreSQL see it."""
+"""``tenure-sql`` as PostgreSQL clients see it."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_show_is_select(connection):
     row = connection.execute("SELECT key, mode, waiters FROM tenure.locks").fetchone()
     assert row == ("orders/it's", "exclusive", 0)
     assert connection.execute("SHOW LOCKS LIKE 'orders/%'").fetchone()[1] == "orders/it's"
-    # Nobody gossips here. A member that has much to do may answer too late.
+    # Gossip is disabled here. A busy member may respond too late, so poll.
     query = "SELECT peer, state, rtt_ms > 0 FROM tenure.peers"
     answered = [("n0", "alive", True)]
     wait_until(lambda: connection.execute(query).fetchall() == answered, "the member answers")
@@ -105,7 +105,7 @@ def test_other_sql_points_to_the_views(connection, query):
 
 
 def test_describe_equals_execute_in_binary(connection):
-    """Each type has one description, and one value in both forms."""
+    """Describe and Execute agree on types, and text and binary formats agree on values."""
     queries = [
         "SELECT token, key, metadata, held_ms >= 0 FROM tenure.locks",
         "SELECT '2020-01-01 10:00:00.25+02'::timestamptz, 1.5::float8, 7::oid, 7::int2",
@@ -242,7 +242,7 @@ def test_garbage_leaves_others_served(server, connection):
     ]
     for sent in starts + [begun + message for message in messages]:
         with (
-            # A connection is reset if it is closed before all was read.
+            # A connection is reset if the server closes it with unread input.
             contextlib.suppress(OSError),
             socket.create_connection((server.host, server.port), LIMIT) as link,
         ):
@@ -388,7 +388,7 @@ def test_other_machines_need_passwords_and_are_told_of_plain_text(cluster, tmp_p
 
 
 def test_read_consistency_changes_what_is_read(tmp_path):
-    """Without a majority only those who ask for less get rows."""
+    """Without a quorum, only eventually consistent reads return rows."""
     with (
         Cluster(tmp_path, 2) as cluster,
         SqlServer(cluster, timeout=scaled(1.0)) as server,
@@ -401,7 +401,7 @@ def test_read_consistency_changes_what_is_read(tmp_path):
         with server.connect(options="-c tenure.read_consistency=eventual") as stale:
             wait_until(lambda: code_of(stale, sessions) is None, "a copy answers")
             assert stale.execute("SHOW tenure.read_consistency").fetchone() == ("eventual",)
-        # Nothing is sent, so that nothing can have happened.
+        # The write is never sent, so its outcome is known.
         with tenure.connect(cluster.addresses, request_timeout=scaled(1.0)) as client:
 
             def write_error() -> str:

@@ -1,4 +1,4 @@
-"""The tables of a cluster inside PostgreSQL, as docs/sql.md has them."""
+"""The cluster's tables as views inside PostgreSQL, as described in docs/sql.md."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ needs_postgresql = pytest.mark.skipif(
 )
 GUIDE = ROOT / "docs/sql.md"
 NOWHERE = "127.0.0.1:1"
-"""Address of no cluster."""
+"""Address at which no cluster listens."""
 
 
 @pytest.fixture
@@ -45,9 +45,9 @@ def test_the_script_has_every_table():
 
 @needs_postgresql
 def test_tenure_sql_in_postgresql(cluster):
-    """Reads and acts by SQL. Every view answers, to a user with the grants of the guide.
+    """Queries and commands work, and a user with the guide's grants can read every view.
 
-    The client has a key that the server's user cannot read.
+    The server's OS user cannot read the client's private key.
     """
     admin = {**cluster.authority.client("admin"), "node_id": "admin"}
     config = cluster.where / "admin.conf"
@@ -144,7 +144,7 @@ SLEEPS = (
     *("-c", r"\setenv FOLDER :HOST", "-c", r"\! echo $FOLDER"),
     *("-c", "SELECT pg_sleep(600)"),
 )
-"""Queries that print the folder of the server, and then last long."""
+"""Commands that print the server's directory and then sleep."""
 
 
 @needs_postgresql

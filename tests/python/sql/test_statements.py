@@ -1,4 +1,4 @@
-"""Statements as programs and people say them: ``node.admin.execute`` and ``tenure exec``."""
+"""Administrative statements through ``node.admin.execute`` and ``tenure exec``."""
 
 from __future__ import annotations
 

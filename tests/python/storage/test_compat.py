@@ -1,7 +1,7 @@
-"""Data directories of earlier releases open, with all that was in them.
+"""Data directories written by earlier releases open with their contents intact.
 
-``RECORD_COMPAT=1 pytest tests/python/storage/test_compat.py`` writes those of the present release.
-They must not change any more once it is out; see ``docs/upgrade.md``.
+``RECORD_COMPAT=1 pytest tests/python/storage/test_compat.py`` records the fixtures for the current
+release. They must not change once it is published; see ``docs/upgrade.md``.
 """
 
 from __future__ import annotations

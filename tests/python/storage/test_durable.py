@@ -1,4 +1,4 @@
-"""Durable nodes: their state survives a restart, and foreign or damaged directories are refused."""
+"""Durable nodes: state survives a restart, and foreign or damaged directories are rejected."""
 
 from __future__ import annotations
 

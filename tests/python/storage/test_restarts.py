@@ -1,6 +1,6 @@
-"""Services that a supervisor restarts again and again.
+"""Processes that a supervisor restarts repeatedly.
 
-The locks of a dead process become free in time, and its successor can start.
+A dead process's locks must expire on time, and its successor must be able to start.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Judges a run of `make test-asan`: ``asanlog.py FOLDER MINIMUM``.
+"""Evaluates a run of `make test-asan`: ``asanlog.py DIRECTORY MINIMUM``.
 
-FOLDER has the sanitizer's reports as ``log.PID`` and pytest's ``tests.xml``. MINIMUM is the
-smallest number of tests that must have run. Memory that the interpreter itself never frees does
-not count. A leak counts if the extension asked for the memory.
+DIRECTORY contains the sanitizer's reports (``log.PID``) and pytest's ``tests.xml``. MINIMUM is the
+minimum number of tests that must have run. Only leaks of memory that the extension allocated count,
+because the interpreter never frees some of its own.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ KNOWN_LEAKS = (
     # Two 24-byte callbacks for each opened shard service; see "Open defects" in docs/evidence.md.
     "ShardsCore3news_",
 )
-"""Parts of the function names that identify a known leak in its allocation stack."""
+"""Substrings of function names that identify a known leak by its allocation stack."""
 
 
 def faults(report: str) -> list[str]:
-    """Returns the faults in a process's report, and the extension's leaks, with their stacks."""
+    """Returns the memory errors and extension leaks in one process's report, with their stacks."""
     found = [
         part
         for part in re.split(r"^={60,}\n", report, flags=re.MULTILINE)
         if "ERROR: AddressSanitizer" in part
     ]
-    # A forked child does not free what belongs to its parent's threads. The sanitizer misses
-    # those threads and says so, so its leaks do not count.
+    # A forked child cannot free memory owned by its parent's threads. The sanitizer reports those
+    # threads as not suspended, which identifies the reports whose leaks to ignore.
     if "was not suspended" not in report:
         found += [
             leak

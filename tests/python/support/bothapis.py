@@ -39,7 +39,7 @@ class Api:
         return [item async for item in listing] if self.is_async else list(listing)
 
     def spawn(self, function) -> asyncio.Task:
-        """Runs a coroutine function as another owner: in a new task, or on a new thread."""
+        """Runs a coroutine function as a different lock owner: in a new task or thread."""
         if self.is_async:
             return asyncio.create_task(function())
         return asyncio.create_task(_on_new_thread(function))

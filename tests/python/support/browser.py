@@ -42,7 +42,7 @@ def missing() -> list[str]:
 
 
 class Browser(webdriver.Chrome):
-    """A browser with a new profile, whose clock is in Berlin."""
+    """Browser with a fresh profile and the Europe/Berlin time zone."""
 
     def __init__(self, profile: Path) -> None:
         chromium, driver = (shutil.which(name) for name in PROGRAMS)
@@ -65,16 +65,16 @@ class Browser(webdriver.Chrome):
         self.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": [feature]})
 
     def text(self, selector: str = "body") -> str:
-        """Returns the text of the first element that fits; none if there is no such element."""
+        """Returns the text of the first matching element, or an empty string if none matches."""
         script = "return document.querySelector(arguments[0])?.innerText ?? ''"
         return str(self.execute_script(script, selector))
 
     def wait(self, selector: str, text: str) -> None:
-        """Waits until an element that fits has this text. It fails after ``LIMIT``."""
+        """Waits until a matching element contains ``text``. Fails after ``LIMIT``."""
         self.execute_async_script(WAIT, selector, text)
 
     def requests(self) -> list[str]:
-        """Returns the addresses that have been asked for since the last call."""
+        """Returns the URLs requested since the last call."""
         events = [json.loads(entry["message"])["message"] for entry in self.get_log("performance")]
         return [
             event["params"]["request"]["url"]

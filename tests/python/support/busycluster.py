@@ -1,4 +1,4 @@
-"""A cluster with something in each section of the status page, one of whose members is killed."""
+"""Cluster that populates every section of the status page, with a member that can be killed."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ NAMES = ("db-1", "db-2", "db-3")
 
 
 class SlowServer(Server):
-    """Server whose copies of shards take long."""
+    """Server whose shard copies never finish."""
 
     def copy_poll(self, _: tenure.shards.ShardCopy) -> tenure.shards.CopyProgress:
         return tenure.shards.CopyProgress(done=1_900 << 20, total=3_100 << 20, lag=1_200 << 20)
 
 
 class SlowDatabase(Database):
-    """Two servers, each with a group. Some shards are on their way from one to the other."""
+    """Two servers with one group each, and a shard migration in progress between them."""
 
     server = SlowServer
 
@@ -39,7 +39,7 @@ class SlowDatabase(Database):
 
 
 def wait_for(node: tenure.Node, key: str, metadata: bytes) -> None:
-    """Waits for a lock on a thread, until the node is closed."""
+    """Waits for a lock on a background thread until the node is closed."""
 
     def wait() -> None:
         with contextlib.suppress(tenure.Error):

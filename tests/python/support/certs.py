@@ -40,10 +40,9 @@ class Authority:
         )
 
     def issue(self, name: str, *uris: str, days: int = 30) -> dict[str, str]:
-        """Issues a certificate with these URI names. Returns the settings with its files.
+        """Issues a certificate with these URI SANs and returns the TLS settings that use it.
 
-        The files replace those issued before under ``name``, first the key, then the
-        certificate.
+        Replaces any files issued earlier under ``name``: first the key, then the certificate.
         """
         key, request, certificate, names = (
             self.where / f"{name}.{end}" for end in ("key", "csr", "pem", "ext")

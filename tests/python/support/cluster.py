@@ -4,8 +4,8 @@
         token = cluster[0].try_acquire("k")
         cluster.kill(cluster.leader())
 
-Every wait is for a condition and has a generous limit, so no test depends on the speed of the
-machine.
+Every wait polls for a condition and has a generous timeout, so no test depends on the speed of
+the machine.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ TIMING: dict[str, Any] = {
     "request_timeout": scaled(5.0),
     "session_ttl": scaled(10.0),
 }
-"""Settings slower than the defaults, so that a slow member does not count as dead."""
+"""Timeouts longer than the defaults, so that a slow member is not considered dead."""
 
 LONG_TTL = 3600.0
 """TTL that outlasts any test, so that expiry cannot explain a result."""
@@ -57,15 +57,15 @@ def host() -> str:
 
 
 def free_address() -> str:
-    """Returns an address of this machine with a port that nobody uses."""
+    """Returns an unused loopback address and port."""
     return f"{host()}:{next(_ports)}"
 
 
 class Member:
-    """One process with one node.
+    """Handle to a process that runs one node.
 
-    Its methods are those of the node: ``member.holder("k")``. ``start`` calls a method without
-    waiting for the answer.
+    Method calls are forwarded to the node: ``member.holder("k")``. ``start`` makes the same call
+    asynchronously.
     """
 
     def __init__(
@@ -168,7 +168,7 @@ class Member:
         self.process.send_signal(number)
 
     def kill(self) -> None:
-        """Kills the process and waits until it is gone."""
+        """Kills the process and waits until it has exited."""
         self.signal(signal.SIGKILL)
         self._gone()
 
@@ -189,9 +189,9 @@ class Member:
 
 
 class Cluster:
-    """Cluster founded by the members ``n0``, ``n1``, ...
+    """Cluster with the initial members ``n0``, ``n1``, ...
 
-    They are killed at the end of the block. ``timing={}`` selects the default timeouts.
+    The members are killed when the block exits. ``timing={}`` selects the default timeouts.
     """
 
     def __init__(
@@ -229,7 +229,7 @@ class Cluster:
         )
 
     def prefix(self, name: str) -> Sequence[str]:
-        """Returns the words that a member's command line begins with."""
+        """Returns the prefix of a member's command line."""
         return ()
 
     def __enter__(self) -> Cluster:
@@ -311,7 +311,7 @@ class Cluster:
         self.members[i].signal(signal.SIGCONT)
 
     def restart(self, i: int, wait: bool = True, **settings: Any) -> Member:
-        """Starts a member again after its end, with its old directory and address."""
+        """Restarts a member that has exited, with the same data directory and address."""
         old = self.members[i]
         assert not old.alive, "it still runs"
         given = {**old.settings, **settings}
@@ -343,10 +343,10 @@ class Cluster:
                 shutil.rmtree(path) if path.is_dir() else path.unlink()
 
     def converged(self) -> None:
-        """Waits until all living members have applied the same entries.
+        """Waits until all running members have applied the same entries.
 
-        As others may go on working, it is enough if all have applied every entry that any member
-        has now.
+        Clients may still be writing, so it also suffices that every member has applied all entries
+        that existed when the wait began.
         """
         living = [m for m in self.members if m.alive]
 

@@ -1,12 +1,12 @@
-"""A database of shards in the memory of one process.
+"""Sharded key-value database in the memory of one process.
 
-Its servers are clients of a cluster, one node each. They replicate by function calls::
+Each server is a client of the cluster, with its own node. Replication uses function calls::
 
     with two_groups(tmp_path) as db:
         db.put("key", 1)
         assert db.get("key") == 1
 
-Each group has a log, of which only the result is kept: a position, and the data of the shards.
+Replication logs are not stored: a replica keeps only its log position and its shards' data.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from cluster import Cluster
 from waiting import LIMIT, scaled, wait_until
 
 PATIENT: dict[str, Any] = {"lease_ttl": scaled(10.0), "lag": scaled(5.0)}
-"""Options with which a server that the machine pauses for a second keeps its offices."""
+"""Options under which a server keeps its leases through a stall of a second."""
 
 
 HALF = 8191
@@ -35,7 +35,7 @@ HALF = 8191
 
 @dataclasses.dataclass
 class Shard:
-    """Data of a shard, and the move that has brought them."""
+    """A shard's data, and the ID of the migration that copied it here."""
 
     values: dict[str, int] = dataclasses.field(default_factory=dict)
     origin: int = 0
@@ -43,7 +43,7 @@ class Shard:
 
 @dataclasses.dataclass
 class Replica:
-    """A group's log at one server."""
+    """One server's replica of a group."""
 
     epoch: int = 0
     """Highest office seen."""
@@ -57,9 +57,9 @@ class Replica:
 
 
 class Server:
-    """Server with one node. It is the host of the node's shards.
+    """Database server with one node. Implements the shard host callbacks.
 
-    ``replicas`` are what its disk has from before.
+    ``replicas`` is the state recovered from its disk.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class Server:
     def replica(self, group: str) -> Replica:
         return self.replicas.setdefault(group, Replica())
 
-    # The callbacks.
+    # Shard host callbacks.
 
     def follow(self, group, leader, address, epoch):
         assert address == f"{leader}:1"
@@ -140,12 +140,12 @@ class Server:
         with self.db.lock:
             self.replicas.pop(group, None)
 
-    # What the callbacks and the clients use.
+    # Helpers for the callbacks and for clients.
 
     def commit(
         self, group: str, permit: tenure.Permit, change: Any, check: Any = lambda: None
     ) -> None:
-        """Changes the data of a group here and at its members, and waits for their answers."""
+        """Applies a change on the primary and its replicas, and waits for acknowledgements."""
         with self.db.lock:
             mine, epoch = self.replica(group), permit.epoch
             if mine.epoch != epoch or mine.leader:
@@ -168,13 +168,13 @@ class Server:
         wait_until(settled, f"the members of {group} confirm")
 
     def confirmed(self, group: str, position: int) -> bool:
-        """Returns whether all members that have to confirm a position have done so."""
+        """Returns whether all required replicas have acknowledged ``position``."""
         with contextlib.suppress(tenure.UnavailableError, ConnectionError):
             return all(self.acked(group, m) >= position for m in self.shards.acks(group))
         return False
 
     def send(self, copy: tenure.shards.ShardCopy) -> None:
-        """Sends shards to the leader of their next group."""
+        """Sends shards to the primary of the target group."""
         with self.db.lock:
             source = self.replica(copy.source).copy()
         data = {n: s for n, s in source.items() if any(n in run for run in copy.shards)}
@@ -192,7 +192,7 @@ class Server:
             self.commit(copy.to, permit, bring, may)
 
     def put(self, shard: int, key: str, value: int) -> None:
-        """Writes a value. It is acknowledged if no exception is raised."""
+        """Writes a value. Returning without an exception acknowledges the write."""
 
         def write(data: dict[int, Shard]) -> None:
             data.setdefault(shard, Shard()).values[key] = value
@@ -212,14 +212,14 @@ class Server:
 
 
 class Database:
-    """The servers, and a client that asks the one to which a key belongs."""
+    """The servers, and a client that routes each key to the server that owns it."""
 
     server = Server
 
     def __init__(self, addresses: list[str], names: list[str], **options: Any) -> None:
         self.addresses, self.options = addresses, options
         self.lock = threading.RLock()
-        # Replaced as a whole, because writers look through it while servers come and go.
+        # Copy-on-write, because writers iterate over it while servers start and stop.
         self.servers: dict[str, Server] = {}
         for name in names:
             self.start(name)
@@ -231,12 +231,12 @@ class Database:
         return server
 
     def start(self, name: str, disk: dict[str, Replica] | None = None) -> None:
-        """Starts a server with the disk that :meth:`stop` has returned, or with an empty one."""
+        """Starts a server, with an empty disk or the state that :meth:`stop` returned."""
         server = self.server(self, name, ",".join(self.addresses), disk or {}, **self.options)
         self.servers = {**self.servers, name: server}
 
     def stop(self, name: str) -> dict[str, Replica]:
-        """Ends a server. Returns its disk."""
+        """Stops a server and returns its disk state."""
         server = self.servers[name]
         self.servers = {other: s for other, s in self.servers.items() if other != name}
         server.node.close(timeout=LIMIT)
@@ -282,9 +282,9 @@ class Database:
 
 
 class Writers:
-    """Threads that write rising numbers, each to a key of its own.
+    """Threads that each write increasing numbers to their own key.
 
-    ``written`` has the latest number that was acknowledged.
+    ``written`` holds the last acknowledged number for each key.
     """
 
     def __init__(self, db: Database, names: list[str]) -> None:
@@ -321,7 +321,7 @@ def leaders(shards: tenure.shards.Shards) -> dict[str, str | None]:
 
 
 def in_sync(shards: tenure.shards.Shards, group: str) -> set[str]:
-    """Returns the members of a group that are in sync."""
+    """Returns the in-sync replicas of a group."""
     (found,) = [g for g in shards.groups() if g["name"] == group]
     return {m["node"] for m in found["replicas"] if m["in_sync"]}
 

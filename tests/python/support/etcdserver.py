@@ -1,4 +1,4 @@
-"""Runs a real etcd on the loopback interface, with a directory of its own."""
+"""Runs a real etcd server on the loopback interface."""
 
 from __future__ import annotations
 

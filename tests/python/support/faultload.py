@@ -21,9 +21,9 @@ _CLIENT = {"request_timeout": scaled(5.0), "session_ttl": scaled(3.0)}
 
 
 class FencedWorkload:
-    """Cluster with a resource, and processes that write to the resource under the cluster's locks.
+    """Processes that write to a fenced resource under the cluster's locks.
 
-    The processes are the members and some clients.
+    The workload runs on every member and on ``clients`` additional client processes.
     """
 
     def __init__(self, cluster: Cluster, clients: int = 2, **settings: object) -> None:

@@ -1,6 +1,6 @@
-"""Test job for the members of ``cluster.py``.
+"""Orchestrator job that runs in the member processes of ``cluster.py``.
 
-It writes to a database that checks tokens, and records the results.
+It writes to a database that checks fencing tokens, and records the results.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from waiting import LIMIT
 
 
 class Database:
-    """SQLite file that refuses writes under a token lower than one seen before."""
+    """SQLite database that rejects writes whose token is lower than the highest one seen."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -44,15 +44,15 @@ class Database:
             db.execute("INSERT INTO writes (token) VALUES (?)", (token,))
 
     def tokens(self) -> list[int]:
-        """Returns the tokens of all writes, in their order."""
+        """Returns the tokens of all writes, in commit order."""
         with self.open() as db:
             return [token for (token,) in db.execute("SELECT token FROM writes ORDER BY number")]
 
 
 class Jobs:
-    """Orchestrator with a handler for one kind of task, ``work``.
+    """Orchestrator with a handler for the task kind ``work``.
 
-    The handler writes once. It then waits until ``go`` is set or it is told to stop.
+    The handler writes once, then waits until ``finish`` is set or the task is cancelled.
     """
 
     def __init__(self, node: tenure.Node, database: str) -> None:

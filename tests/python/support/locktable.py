@@ -1,4 +1,4 @@
-"""Lock services in Python over one table in memory, with and without the optional methods."""
+"""Python lock services on a shared in-memory table, with and without the optional methods."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Table:
         self.tokens = itertools.count(1)
 
     def live(self, key):
-        """Returns the grant as (node, token, end) unless it has expired."""
+        """Returns the grant as (node, token, expiry), unless it has expired."""
         grant = self.grants.get(key)
         return grant if grant and grant[2] > time.monotonic() else None
 
@@ -31,9 +31,9 @@ class Table:
 
 
 class Plain:
-    """Smallest possible lock service: four methods and no tokens.
+    """Minimal lock service, without fencing tokens.
 
-    A release names no grant, as in ThemisDB's interface.
+    As in ThemisDB's interface, a release does not identify the grant.
     """
 
     def __init__(self, table: Table, node_id: str):

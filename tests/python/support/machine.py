@@ -1,7 +1,7 @@
-"""Faults of a machine: full and failing disks, power cuts, wrong clocks, too little processor time.
+"""Machine faults: full and failing disks, power loss, clock offsets and CPU starvation.
 
-Most of them need root. Each fault counts its effects, so that a test can check that it did
-happen. If a fault is not possible on this machine, the test is skipped with the reason.
+Most faults need root. Each one counts its effects, so that a test can verify that the fault
+occurred. A test is skipped, with the reason, if this machine cannot inject its fault.
 """
 
 from __future__ import annotations
@@ -88,9 +88,9 @@ class Power:
         run("a power cut", "mount", "-o", "loop", str(self.image), str(self.where))
 
     def cut(self) -> None:
-        """Cuts the power: nothing reaches the disk from now on.
+        """Cuts the power: no further write reaches the disk.
 
-        A file that is never synced shows later that this worked.
+        ``restore`` uses an unsynced canary file to verify that data was lost.
         """
         (self.where / "never-synced").write_bytes(b"\1" * 65536)
         root = os.open(self.where, os.O_RDONLY)
@@ -162,7 +162,7 @@ class Injected:
                     for task in tasks
                 )
             except (FileNotFoundError, ProcessLookupError):
-                # A thread has ended since the folder was read.
+                # A thread exited after the directory was listed.
                 return False
 
         wait_until(traced, "all its threads are traced")
@@ -215,7 +215,7 @@ class Starved:
 
     @property
     def count(self) -> int:
-        """Number of times that the process had to wait for its next share."""
+        """Number of times that the process was throttled."""
         stat = dict(line.split() for line in (self.group / "cpu.stat").read_text().splitlines())
         return int(stat["nr_throttled"])
 

@@ -1,10 +1,13 @@
-"""Process with one node. Lines of JSON on its standard input call the node's methods.
+"""Runs one node and calls its methods on behalf of ``cluster.py``.
 
-``cluster.py`` starts it. A question is
-``{"n": 1, "call": "try_acquire", "args": ["k"], "kwargs": {"ttl": 5}}``. Each one runs on a
-thread of its own. The answer is ``{"n": 1, "value": ...}`` or
-``{"n": 1, "error": "UnavailableError", "message": "..."}``. Answers come in the order in which
-the calls end.
+Each line of standard input is a JSON request, such as
+
+    {"n": 1, "call": "try_acquire", "args": ["k"], "kwargs": {"ttl": 5}}
+
+Every request runs on its own thread, so responses are written in completion order:
+
+    {"n": 1, "value": ...}
+    {"n": 1, "error": "UnavailableError", "message": "..."}
 """
 
 from __future__ import annotations
@@ -36,9 +39,9 @@ def say(answer: dict[str, Any]) -> None:
 
 
 class Calls:
-    """Methods that questions can call, besides those of the node.
+    """Methods that requests can call in addition to those of the node.
 
-    They keep objects such as grants between the questions.
+    Objects that cannot be serialized, such as grants, are kept here between requests.
     """
 
     def __init__(self, node: tenure.Node) -> None:
@@ -72,7 +75,7 @@ class Calls:
         self.gate.hold(office, ttl=ttl)
 
     def epoch(self) -> int | None:
-        """Returns the gate's epoch if a write would be let in."""
+        """Returns the gate's epoch if the gate would admit a write."""
         return self.gate.require() if self.gate.check() else None
 
     def resign_to(self, node: str) -> None:
@@ -107,7 +110,7 @@ class Calls:
             self.workers.pop().stop()
 
     def fork(self) -> int:
-        """Forks a child that does nothing, as one that saves data. Returns its process id."""
+        """Forks an idle child, as a server does for a background save. Returns its PID."""
         child = os.fork()
         if child == 0:
             os.closerange(0, 3)  # The end of the parent's output has to be seen.

@@ -1,7 +1,7 @@
 """Lock services in C and C++, used by a Python node through the C interface.
 
-The compiled service is the lock service of a native node. A Python node uses a session of that
-node as its own lock service. So the same suite can test all services.
+A native node runs on the compiled service, and a Python node uses a session of the native node
+as its lock service. This lets one test suite cover services in every language.
 """
 
 from __future__ import annotations

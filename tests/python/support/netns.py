@@ -1,6 +1,6 @@
-"""Network namespaces on one bridge, one for each process.
+"""Network namespaces on one bridge, one per process.
 
-Tests can cut a namespace off, block one direction and drop packets. This needs root on Linux.
+Tests can isolate a namespace, block one direction and drop packets. This needs root on Linux.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ import subprocess
 
 
 class Network:
-    """Bridge with a namespace for each name that is added.
+    """Bridge with one namespace per added name.
 
-    ``missing`` names the missing rights or tools, if any.
+    ``missing`` describes the privilege or tool that is unavailable, if any.
     """
 
     def __init__(self, kind: str = "tn") -> None:
@@ -39,7 +39,7 @@ class Network:
 
     @property
     def cannot_filter(self) -> str | None:
-        """Reason why single directions cannot be blocked here. ``None`` if they can."""
+        """Reason why packet filters are unavailable, or ``None`` if they work."""
         if self.missing is not None:
             return self.missing
         works = self._nft(
@@ -87,10 +87,7 @@ class Network:
         return f"{self.subnet}.{self.names.index(name) + 1}"
 
     def prefix(self, name: str) -> list[str]:
-        """Returns the prefix of a command that is to run in this namespace.
-
-        Empty for unknown names.
-        """
+        """Returns the command prefix that enters a namespace, or ``[]`` for an unknown name."""
         return self._inside(name) if name in self.names else []
 
     def _added(self, name: str) -> str | None:
@@ -113,9 +110,9 @@ class Network:
         return self.address(name) if made else None
 
     def add(self, name: str) -> tuple[str, list[str]]:
-        """Adds a namespace. Returns its address and the prefix of a command in it.
+        """Adds a namespace and returns its address and command prefix.
 
-        Without namespaces these are the loopback address and an empty prefix.
+        If namespaces are unavailable, returns the loopback address and an empty prefix.
         """
         if not self.usable:
             return "127.0.0.1", []
@@ -125,7 +122,7 @@ class Network:
         return address, self.prefix(name)
 
     def cut(self, name: str, cut: bool) -> None:
-        """Cuts a namespace off from the bridge, or connects it again."""
+        """Disconnects a namespace from the bridge, or reconnects it."""
         self._ip("link", "set", self._outer(name), "down" if cut else "up")
 
     def filter(self, name: str, lost: dict[str, int]) -> None:
@@ -142,7 +139,7 @@ class Network:
             raise RuntimeError(f"nft refused: {rules}")
 
     def heal(self) -> None:
-        """Connects all namespaces again and removes all filters."""
+        """Reconnects all namespaces and removes all filters."""
         for name in self.names:
             self.cut(name, False)
             self._nft(name, "add table inet tenure; delete table inet tenure")

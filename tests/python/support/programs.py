@@ -1,4 +1,4 @@
-"""Runs a program in a process of its own and reads the lines that it prints."""
+"""Runs a program in a separate process and reads its output line by line."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Ended:
     """Exit code of a program, and its output that was not read before."""
 
     code: int
-    """Exit code, or minus the number of the signal that ended the program."""
+    """Exit code, or the negated number of the signal that killed the program."""
     out: str
     err: str
 
@@ -28,8 +28,8 @@ class Ended:
 class Program:
     """A running program.
 
-    ``expect`` waits for a line, ``say`` writes one, ``signal`` sends a signal, and ``end`` waits
-    for the end of the program.
+    ``expect`` reads a line, ``send`` writes one, ``signal`` sends a signal, and ``wait`` waits
+    for the program to exit.
     """
 
     def __init__(self, command: Sequence[str], env: dict[str, str] | None = None) -> None:
@@ -40,7 +40,7 @@ class Program:
             stderr=subprocess.PIPE,
             text=True,
             env={**os.environ, "PYTHONUNBUFFERED": "1", **(env or {})},
-            # The program has a process group of its own, so that its child processes end with it.
+            # A separate process group lets `kill` reach the program's children too.
             start_new_session=True,
         )
         self._lines: queue.SimpleQueue[str | None] = queue.SimpleQueue()

@@ -20,7 +20,7 @@ class Proxy:
         self._closed = threading.Event()
         self.address = f"{host()}:{self._listener.getsockname()[1]}"
         self.response_delay = 0.0
-        """Seconds for which data from the upstream server is held back."""
+        """Seconds by which data from the upstream server is delayed."""
         self.partitioned = False
         """While this is true, all data is discarded and connections stay open."""
         threading.Thread(target=self._accept, daemon=True).start()

@@ -1,6 +1,6 @@
-"""Takes pictures of the status page, light and dark: ``screenshots.py docs/status-page``.
+"""Takes light and dark screenshots of the status page: ``screenshots.py docs/status-page``.
 
-They show a running cluster, one of whose members was killed. ``make screenshots`` takes those of
+They show a running cluster after one member was killed. ``make screenshots`` updates the images in
 the documentation.
 """
 

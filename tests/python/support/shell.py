@@ -27,7 +27,7 @@ LONG_TIMEOUTS = [
 
 
 def start(*arguments: object, **options: Any) -> subprocess.Popen[str]:
-    """Starts the command in a session of its own, without a terminal."""
+    """Starts the command in a new session, without a controlling terminal."""
     return subprocess.Popen(
         [*COMMAND, *map(str, arguments)],
         stdout=subprocess.PIPE,
@@ -39,7 +39,7 @@ def start(*arguments: object, **options: Any) -> subprocess.Popen[str]:
 
 
 def tenure_command(*arguments: object, **environment: str) -> subprocess.CompletedProcess[str]:
-    """Runs the command to its end."""
+    """Runs the command to completion."""
     return subprocess.run(
         [*COMMAND, *map(str, arguments)],
         capture_output=True,

@@ -1,8 +1,8 @@
-"""Soak test: a cluster under load for a long time.
+"""Soak test: runs a cluster under sustained load.
 
-Memory, files and threads must stay flat, and no lease may be lost. ``make soak MINUTES=10`` runs
-it, or ``python tests/python/support/soak.py --minutes 10 --sessions 10000``. It prints the
-figures and exits with 1 if one is wrong.
+Memory, file descriptors and threads must stay flat, and no lease may be lost. Run it with ``make
+soak MINUTES=10`` or ``python tests/python/support/soak.py --minutes 10``. It prints its
+measurements and exits with status 1 if a check fails.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ LEAST = {
 WARM = 1 / 3
 """Share of the time that is ignored at the start, while caches fill and pools grow."""
 MIN_SAMPLES = 9
-"""Fewest resource samples from which growth can be judged after the warm-up."""
+"""Minimum number of resource samples needed to detect growth after the warm-up."""
 
 
 @dataclass
 class Usage:
-    """Resources that a process has used, measured at intervals."""
+    """Periodic samples of a process's resource usage."""
 
     rss_mb: list[float] = field(default_factory=list)
     files: list[float] = field(default_factory=list)
@@ -61,9 +61,9 @@ class Usage:
     def grown(self, alike: Sequence[Usage] = ()) -> list[str]:
         """Returns the resources that have grown by more than chance explains.
 
-        A resource has grown if the median of its last values exceeds the maximum of the values
-        before. ``alike`` has processes of the same kind. They count too, because a leader has
-        more connections, and this process may not have led before.
+        A resource has grown if the median of the later samples exceeds the maximum of the earlier
+        ones. That maximum includes ``peers``, the processes of the same kind, because a leader has
+        more connections and this process may have become the leader only recently.
         """
         wrong = []
         for what, part, slack in (
@@ -121,7 +121,7 @@ def soak(
 ) -> Verdict:
     """Runs three members and some clients, which share the sessions.
 
-    The leadership is handed over now and then.
+    Leadership is transferred periodically.
     """
     usage: dict[str, Usage] = {}
     counts: Counter[str] = Counter()
@@ -137,7 +137,7 @@ def soak(
                 "connect": ",".join(cluster.addresses),
                 "request_timeout": scaled(20.0),
                 "session_ttl": TTL,
-                # On a busy machine the library's thread runs late.
+                # A busy machine delays the background thread.
                 "gate_refresh_window": 10.0,
             }
             loads.append(Member(given, where / f"load{i}.log"))
@@ -169,7 +169,7 @@ def soak(
         interval = max(0.2, min(seconds / 60, 10.0))
 
         def idle() -> bool:
-            """Returns whether too little has happened so far. The questions come last."""
+            """Returns whether a minimum count is still unmet. Holders are verified later."""
             done = sum((Counter(load.load_report()) for load in loads), Counter(counts))
             return any(done[what] < n for what, n in LEAST.items() if what != "asked")
 

@@ -1,4 +1,4 @@
-"""Load of one process in the soak test: many objects that stay, and few that come and go."""
+"""Load from one soak test process: many long-lived objects and a few short-lived ones."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ import tenure
 from waiting import LIMIT, scaled
 
 SHARED = 8
-"""Number of locks that the threads of all processes take in turn."""
+"""Number of locks that the threads of all processes contend for."""
 
 
 class Load:
     """Load on a cluster.
 
-    Sessions, with their locks, and gates are held and renewed all the time. Threads open
-    sessions, take locks, write, release and close. ``leak`` names a resource to leak in each
-    turn, to test that this is noticed: ``memory``, ``files`` or ``threads``.
+    Long-lived sessions, locks and gates are held and renewed throughout. Worker threads open
+    sessions, acquire locks, write, release and close. To test leak detection, ``leak`` names a
+    resource to leak in each iteration: ``memory``, ``files`` or ``threads``.
     """
 
     def __init__(
@@ -66,8 +66,8 @@ class Load:
             try:
                 self._turn(number, turn)
             except (tenure.LockTimeout, tenure.UnavailableError):
-                # The leader changes now and then. The outcome may be unknown then, so the next
-                # turn tries again.
+                # Leadership changes periodically, which can leave the outcome unknown. The next
+                # iteration tries again.
                 self.done["unavailable"] += 1
             self._lose()
 
@@ -92,8 +92,8 @@ class Load:
             with tenure.connect(self.addresses, request_timeout=scaled(20.0)) as client:
                 client.acquire(f"visit-{self.name}-{number}", timeout=scaled(20.0)).release()
             del client
-            # A node is part of a reference cycle. Only the collector frees it, and its last
-            # descriptors.
+            # A node is part of a reference cycle, so only the garbage collector frees it and its
+            # remaining descriptors.
             gc.collect()
             self.done["clients"] += 1
 
@@ -116,9 +116,7 @@ class Load:
                 threading.Thread(target=threading.Event().wait, daemon=True).start()
 
     def report(self) -> dict[str, int]:
-        """Returns the counts of work done, and of lost grants and closed gates in the holder's
-        own view.
-        """
+        """Returns operation counts and the local view of lost grants and closed gates."""
         lost = sum(not grant.held for grant in self.grants)
         closed = sum(not gate.check() for gate in self.gates)
         return {

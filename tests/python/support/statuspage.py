@@ -1,7 +1,7 @@
-"""Serves the status page with made-up answers: ``/NAME/`` is the page of the situation ``NAME``.
+"""Serves the status page with canned responses: ``/NAME/`` shows the scenario ``NAME``.
 
-Its answers are in ``tests/python/ops/situations.json``. A situation has the fields of the one that
-it is ``like``, but for its own.
+The scenarios are in ``tests/python/ops/scenarios.json``. A scenario inherits the fields of the one
+that it ``extends``, and may override them.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def situations() -> dict[str, dict[str, Any]]:
 
 
 class StatusServer(ThreadingHTTPServer):
-    """Server in a thread of its own. What it answers may be changed at any time."""
+    """HTTP server on a background thread. Tests may change its responses at any time."""
 
     daemon_threads = True
 
@@ -58,7 +58,7 @@ class StatusServer(ThreadingHTTPServer):
         self.silent = False
         """Whether connections are closed without an answer."""
         self.token = ""
-        """Token that a status needs; none if empty."""
+        """Bearer token that status requests require, or empty for none."""
         self._thread = threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True)
 
     def __enter__(self) -> StatusServer:

@@ -1,7 +1,7 @@
-"""Processes that take locks and write under their tokens, and the check of their records.
+"""Workload that writes under fencing tokens, and the checker for its history.
 
-Each process records its actions line by line in a file of its own, so the record survives if the
-process is killed. Times are those of CLOCK_MONOTONIC, which all processes of a machine share.
+Each process appends its events to its own file, line by line, so the history survives a kill.
+Timestamps come from CLOCK_MONOTONIC, which all processes on a machine share.
 """
 
 from __future__ import annotations
@@ -24,12 +24,10 @@ from waiting import LIMIT, scaled
 
 
 class Resource:
-    """Resource that the locks protect.
+    """Fenced resource that the locks protect.
 
-    It refuses a token lower than the highest one seen for the key.
-
-    Each key has a list of numbers, which every addition rewrites as a whole. Two writers at once
-    would lose some of them.
+    It rejects any token lower than the highest one seen for the key. Each key holds a list of
+    numbers, and every append rewrites the whole list, so concurrent writers would lose updates.
     """
 
     def __init__(self) -> None:
@@ -60,8 +58,8 @@ class Resource:
     def answer(self, key: str, token: int, value: list[int] | None = None) -> Any:
         """Answers a read or a write.
 
-        A read returns the list, or ``None`` if a higher token was seen. A write returns ``True``
-        if it was done, else ``None``.
+        A read returns the list and a write returns ``True``. Both return ``None`` if a higher token
+        has been seen.
         """
         with self._lock:
             if self._tokens.get(key, 0) > token:
@@ -102,7 +100,7 @@ class Remote:
 
 
 class Work:
-    """Thread that acquires, reads, writes and releases until it is told to stop."""
+    """Thread that repeatedly acquires, reads, writes and releases until it is stopped."""
 
     def __init__(
         self,
@@ -182,7 +180,7 @@ class Work:
     def _held(self, key: str, grant: tenure.Grant, granted: float) -> None:
         """Records that the process believed to hold the lock until now.
 
-        The time is read before the view, so the belief was true at that time.
+        The clock is read before the grant is checked, so the belief was true at that timestamp.
         """
         now = time.monotonic()
         if grant.remaining > 0:
@@ -199,7 +197,7 @@ class Work:
 def history(where: Path) -> list[dict[str, Any]]:
     """Returns the records of all processes, from the files ``*.history``.
 
-    A line that a kill has cut off is ignored.
+    A line truncated by a kill is ignored.
     """
     lines = []
     for path in sorted(where.glob("*.history")):
@@ -209,7 +207,7 @@ def history(where: Path) -> list[dict[str, Any]]:
 
 
 def operations(lines: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Converts the records to the form of ``src/sim/history.rs``."""
+    """Converts the events to the format of ``src/sim/history.rs``."""
 
     def ns(seconds: float) -> int:
         return int(seconds * 1e9)
@@ -234,7 +232,7 @@ def operations(lines: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
             case "held":
                 found.append({**about, "call": ns(line["to"]), "op": "held", "result": "held"})
             case "releasing" if (line["by"], line["token"]) not in stale:
-                # A release may be answered before it is durable. It is repeated if the leader
+                # A release may be acknowledged before it is durable. It is retried if the leader
                 # fails, so it can take effect later.
                 found.append(
                     {**about, "call": ns(line["asked"]), "op": "release", "result": "unknown"}
@@ -264,7 +262,7 @@ def check(lines: Sequence[dict[str, Any]], stored: dict[str, list[int]]) -> dict
     assert len(set(tokens)) == len(tokens), (
         f"given twice: {sorted(t for t in tokens if tokens.count(t) > 1)}"
     )
-    # A request made after a grant was answered gets a larger token, whatever the key.
+    # A request sent after a grant was acknowledged gets a larger token, regardless of the key.
     by_time = sorted(grants, key=lambda g: g["granted"])
     highest, told = 0, iter(by_time)
     nearest = next(told, None)
