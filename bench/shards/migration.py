@@ -84,7 +84,7 @@ def fill(cluster: ElasticCluster) -> None:
     """Writes the data to migrate."""
     tags = [key_in(slot) for slot in range(FIRST, LAST, 100)]
     value = "x" * SIZE
-    with cluster.wait_leader(cluster.owner(FIRST)).client() as client:
+    with cluster.wait_primary(cluster.owner(FIRST)).client() as client:
         for first in range(0, KEYS, 1_000):
             pipeline = client.pipeline(transaction=False)
             for number in range(first, min(KEYS, first + 1_000)):
@@ -95,7 +95,7 @@ def fill(cluster: ElasticCluster) -> None:
 def migrate(cluster: ElasticCluster) -> float:
     """Migrates the slots to the other group. Returns the write pause, in milliseconds."""
     to = "g2" if cluster.owner(FIRST) == "g1" else "g1"
-    row = cluster.finish(cluster.move(f"{FIRST}-{LAST}", to))
+    row = cluster.finish(cluster.migrate(f"{FIRST}-{LAST}", to))
     if row["end"] != "done":
         raise RuntimeError(f"migration failed ({row['end']}): {row['note']}")
     return float(row["pause_us"]) / 1_000
@@ -178,8 +178,8 @@ def try_write(client: redis.Redis) -> bool:
 def report_failovers(cluster: ElasticCluster) -> None:
     gaps = []
     for _ in range(FAILOVERS):
-        primary = cluster.wait_leader("g1")
-        (successor,) = cluster.members("g1", other_than=primary.name)
+        primary = cluster.wait_primary("g1")
+        (successor,) = cluster.replicas("g1", other_than=primary.name)
         with successor.client() as client:
             primary.kill()
             killed_at = time.monotonic()

@@ -6,7 +6,7 @@ project(tenure LANGUAGES CXX)
 
 option(TENURE_STATIC "Make tenure::tenure the static library" OFF)
 set(TENURE_PROFILE release CACHE STRING "Cargo profile of the library: release, dist or dev")
-set(TENURE_LIBRARY_DIR "" CACHE PATH "Folder with libtenure.so and libtenure.a built already; empty: build them")
+set(TENURE_LIBRARY_DIR "" CACHE PATH "Directory with prebuilt libraries; if empty, build them")
 
 get_filename_component(_root "${CMAKE_CURRENT_SOURCE_DIR}/../.." ABSOLUTE)
 file(STRINGS "${_root}/Cargo.toml" _version REGEX "^version = \"[0-9]+\\.[0-9]+\\.[0-9]+\"" LIMIT_COUNT 1)

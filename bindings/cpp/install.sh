@@ -24,38 +24,39 @@ prefix=${prefix%/}
 libdir=${LIBDIR:-lib}
 libdir=${libdir#"$prefix"/}
 libdir=${libdir%/}
-case /$libdir/ in //* | */../* | */./*) fail "LIBDIR must be a folder inside PREFIX: $libdir" ;; esac
+case /$libdir/ in //* | */../* | */./*) fail "LIBDIR must be a directory inside PREFIX: $libdir" ;; esac
 
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' "$root/Cargo.toml")
 # Read the SONAME from the library, so that the symlink always matches it.
 soname=$(readelf -d "$artifacts/libtenure.so" | sed -n 's/.*(SONAME).*\[\(.*\)\]/\1/p')
-[ -n "$version" ] && [ -n "$soname" ] || fail "no version or no SONAME"
+[ -n "$version" ] && [ -n "$soname" ] || fail "cannot read the version from Cargo.toml or the SONAME from libtenure.so"
 
 to=${DESTDIR:-}$prefix
 lib=$to/$libdir
-# file MODE FROM TO STRIP-OPTION: stripped before it gets its name, so that no program meets half of it.
-file() {
+# Usage: install_binary MODE FROM TO STRIP-OPTION
+# Strips a temporary copy and renames it, so that no program loads a partially written file.
+install_binary() {
   install -m "$1" "$2" "$3.new"
   [ -z "$strip" ] || $strip "$4" "$3.new"
   mv -f "$3.new" "$3"
 }
 install -d "$lib/pkgconfig" "$lib/cmake/tenure" "$to/include/tenure"
-file 755 "$artifacts/libtenure.so" "$lib/libtenure.so.$version" --strip-unneeded
-file 644 "$artifacts/libtenure.a" "$lib/libtenure.a" --strip-debug
+install_binary 755 "$artifacts/libtenure.so" "$lib/libtenure.so.$version" --strip-unneeded
+install_binary 644 "$artifacts/libtenure.a" "$lib/libtenure.a" --strip-debug
 ln -sf "libtenure.so.$version" "$lib/$soname"
 ln -sf "$soname" "$lib/libtenure.so"
 # -p: unchanged headers keep their timestamps, so that programs are not recompiled.
 install -p -m 644 "$root"/include/*.h "$root"/include/*.hpp "$to/include"
 install -p -m 644 "$root"/include/tenure/* "$to/include/tenure"
 up=$(echo "$libdir" | sed 's|[^/][^/]*|..|g')
-fill() {
+expand_template() {
   sed -e "s|@PREFIX@|$prefix|g" -e "s|@LIBDIR@|$libdir|g" -e "s|@UP@|$up|g" -e "s|@VERSION@|$version|g" -e "s|@SONAME@|$soname|g" \
     "$root/bindings/cpp/$1" >"$2"
   chmod "${3:-644}" "$2"
 }
-fill tenure.pc.in "$lib/pkgconfig/tenure.pc"
-fill tenureConfig.cmake.in "$lib/cmake/tenure/tenureConfig.cmake"
-fill tenureConfigVersion.cmake.in "$lib/cmake/tenure/tenureConfigVersion.cmake"
+expand_template tenure.pc.in "$lib/pkgconfig/tenure.pc"
+expand_template tenureConfig.cmake.in "$lib/cmake/tenure/tenureConfig.cmake"
+expand_template tenureConfigVersion.cmake.in "$lib/cmake/tenure/tenureConfigVersion.cmake"
 
 if [ -z "${COMMAND-yes}" ]; then
   :
@@ -65,23 +66,23 @@ elif [ -e "$artifacts/lib_core.so" ]; then
   install -m 644 "$root"/python/tenure/*.py "$package"
   install -m 644 "$root"/python/tenure/cli/*.py "$package/cli"
   install -m 644 "$root"/python/tenure/contrib/*.py "$package/contrib"
-  file 755 "$artifacts/lib_core.so" "$package/_core.abi3.so" --strip-unneeded
-  fill tenure.in "$to/bin/tenure" 755
+  install_binary 755 "$artifacts/lib_core.so" "$package/_core.abi3.so" --strip-unneeded
+  expand_template tenure.in "$to/bin/tenure" 755
 else
-  echo "install.sh: without the tenure command: $artifacts/lib_core.so is not built"
+  echo "install.sh: skipping the tenure command: $artifacts/lib_core.so is not built"
 fi
 
 sql=$artifacts/tenure-sql
 if [ -n "${COMMAND-yes}" ] && [ -e "$sql" ]; then
   install -d "$to/bin"
-  file 755 "$sql" "$to/bin/tenure-sql" --strip-all
+  install_binary 755 "$sql" "$to/bin/tenure-sql" --strip-all
 fi
 
 [ -z "${DESTDIR:-}" ] || exit 0
 PATH=$PATH:/usr/sbin:/sbin
 # -N -X lists the loader's search directories without changing anything.
 if ldconfig -v -N -X 2>/dev/null | grep -q "^$prefix/$libdir:"; then
-  ldconfig 2>/dev/null || echo "install.sh: run ldconfig as root, or programs do not find $soname"
+  ldconfig 2>/dev/null || echo "install.sh: run ldconfig as root, so that programs can find $soname"
 else
-  echo "install.sh: programs do not look for libraries in $prefix/$libdir: link with -Wl,-rpath,$prefix/$libdir, or set LD_LIBRARY_PATH"
+  echo "install.sh: the loader does not search $prefix/$libdir; link with -Wl,-rpath,$prefix/$libdir, or set LD_LIBRARY_PATH"
 fi

@@ -16,37 +16,37 @@ import redis
 
 import tenure
 
-_writing = threading.Lock()
+_stdout_lock = threading.Lock()
 
 
-def tell(*facts: Any) -> None:
-    with _writing:
-        print(json.dumps([*facts, time.time()]), flush=True)
+def emit(*fields: Any) -> None:
+    with _stdout_lock:
+        print(json.dumps([*fields, time.time()]), flush=True)
 
 
 def main() -> None:
-    given = json.loads(sys.argv[1])
-    name = given["name"]
+    config = json.loads(sys.argv[1])
+    name = config["name"]
     node = tenure.Node(
         node_id=name,
-        data_dir=given["directory"],
-        listen=given["listen"],
-        peers=given["peers"],
+        data_dir=config["directory"],
+        listen=config["listen"],
+        peers=config["peers"],
         session_ttl=2,
     )
     node.wait_ready(timeout=60)
-    orch = node.orchestrator(ramp_up=0, lock_only=given["lock_only"], wall_offset=given["offset"])
-    database = redis.Redis("127.0.0.1", given["database"])
+    orch = node.orchestrator(ramp_up=0, lock_only=config["lock_only"], wall_offset=config["offset"])
+    database = redis.Redis("127.0.0.1", config["database"])
 
     @orch.task("compaction")
     def compact(task: tenure.orchestrator.Task) -> None:
-        tell(name, "start", task.idempotency_key, task.attempt, task.token)
+        emit(name, "start", task.idempotency_key, task.attempt, task.token)
         database.execute_command("COMPACT")
-        tell(name, "compacted", task.idempotency_key, task.attempt, task.token)
+        emit(name, "compacted", task.idempotency_key, task.attempt, task.token)
 
     @orch.task("slow")
     def slow(task: tenure.orchestrator.Task) -> None:
-        tell(name, "start", task.idempotency_key, task.attempt, task.token)
+        emit(name, "start", task.idempotency_key, task.attempt, task.token)
         first = int(task.checkpoint or b"0")
         for piece in range(first, 8):
             database.execute_command("COMPACT")
@@ -56,9 +56,9 @@ def main() -> None:
                 task.check()
                 task.save_checkpoint(str(piece + 1).encode())
             except tenure.Error as error:
-                tell(name, "refused", task.idempotency_key, task.attempt, task.token)
+                emit(name, "rejected", task.idempotency_key, task.attempt, task.token)
                 raise error from None
-        tell(name, "done", task.idempotency_key, task.attempt, task.token)
+        emit(name, "done", task.idempotency_key, task.attempt, task.token)
 
     def put(schedule_id: str, kind: str, **fields: Any) -> None:
         while True:
@@ -68,9 +68,9 @@ def main() -> None:
             except tenure.Error:
                 time.sleep(0.1)
 
-    if given["every"]:
-        put("compaction", "compaction", every=given["every"])
-    tell(name, "ready", "", 0, 0)
+    if config["every"]:
+        put("compaction", "compaction", every=config["every"])
+    emit(name, "ready", "", 0, 0)
     for line in sys.stdin:
         if line.strip() == "slow":
             put("slow", "slow", lease=1.5, lost_retries=3)

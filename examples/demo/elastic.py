@@ -67,8 +67,8 @@ class ElasticCluster:
     def start(self, *names: str) -> None:
         """Starts servers. Returns once they are registered with the ledger."""
         for name in names:
-            member = [f"node_id={name}", f"connect={self.ledger}", *self.tenure_settings]
-            self.servers[name] = Server(self.directory / name, name, tenure=member, **self.settings)
+            options = [f"node_id={name}", f"connect={self.ledger}", *self.tenure_settings]
+            self.servers[name] = Server(self.directory / name, name, options, **self.settings)
         threads = [threading.Thread(target=self.servers[name].start) for name in names]
         for thread in threads:
             thread.start()
@@ -83,18 +83,18 @@ class ElasticCluster:
     def running(self) -> list[Server]:
         return [server for server in self.servers.values() if server.process is not None]
 
-    def add_group(self, name: str, members: Sequence[str], slots: str = "") -> None:
-        """Starts the servers of a new group. Returns once it has a leader."""
-        self.start(*members)
-        order: dict[str, Any] = {"group": name, "replicas": list(members), "min_in_sync": 1}
-        self.shards.execute(**order, **({"shards": slots} if slots else {}))
-        self.wait_leader(name)
+    def add_group(self, name: str, replicas: Sequence[str], slots: str = "") -> None:
+        """Starts the servers of a new group and waits until it has a primary."""
+        self.start(*replicas)
+        command: dict[str, Any] = {"group": name, "replicas": list(replicas), "min_in_sync": 1}
+        self.shards.execute(**command, **({"shards": slots} if slots else {}))
+        self.wait_primary(name)
 
     def group(self, name: str) -> dict[str, Any]:
         return next(group for group in self.shards.groups() if group["name"] == name)
 
-    def wait_leader(self, group: str, other_than: str = "") -> Server:
-        """Waits until a server leads a group and serves. Returns the server."""
+    def wait_primary(self, group: str, other_than: str = "") -> Server:
+        """Waits until the group has a primary that serves writes, and returns it."""
 
         def serving() -> Server | None:
             name = self.group(group)["primary"]
@@ -103,20 +103,20 @@ class ElasticCluster:
             if found is None or name == other_than:
                 return None
             with contextlib.suppress(redis.RedisError, OSError):
-                return found if found.info("shards")["leads"] else None
+                return found if found.info("shards")["is_primary"] else None
             return None
 
-        server: Server = wait_until(serving, 120, f"a leader of {group}")
+        server: Server = wait_until(serving, 120, f"a primary of {group}")
         return server
 
-    def members(self, group: str, other_than: str = "") -> list[Server]:
+    def replicas(self, group: str, other_than: str = "") -> list[Server]:
         """Returns the servers of a group."""
-        names = [member["node"] for member in self.group(group)["replicas"]]
+        names = [replica["node"] for replica in self.group(group)["replicas"]]
         return [self.servers[name] for name in names if name != other_than]
 
     def in_sync(self, group: str) -> set[str]:
-        """Returns the members of a group that have every acknowledged write."""
-        return {member["node"] for member in self.group(group)["replicas"] if member["in_sync"]}
+        """Returns the replicas that have every acknowledged write of the group."""
+        return {replica["node"] for replica in self.group(group)["replicas"] if replica["in_sync"]}
 
     def wait_in_sync(self, group: str) -> None:
         """Waits until all replicas of a group are in sync."""
@@ -132,42 +132,46 @@ class ElasticCluster:
             if node["state"] == "evacuating":
                 self.shards.restore(node["name"])
         groups = [group["name"] for group in self.shards.groups()]
-        for server in [server for group in groups for server in self.members(group)]:
+        for server in [server for group in groups for server in self.replicas(group)]:
             if server.process is None:
                 server.start()
-        wait_until(lambda: not self.shards.migrations()["open"], 120, "the ends of all moves")
+        wait_until(lambda: not self.shards.migrations()["open"], 120, "all migrations to finish")
         for group in groups:
             self.wait_in_sync(group)
-            self.wait_leader(group)
+            self.wait_primary(group)
 
-    def give(self, group: str, first: int, last: int) -> None:
-        """Moves slots to a group, as far as it does not have them."""
+    def assign(self, group: str, first: int, last: int) -> None:
+        """Migrates the slots in the range that the group does not already own."""
         others = [
             f"{max(first, r['first'])}-{min(last, r['last'])}"
             for r in self.shards.ranges()
             if r["group"] != group and r["first"] <= last and first <= r["last"]
         ]
         if others:
-            self.finish(self.move(",".join(others), group))
+            self.finish(self.migrate(",".join(others), group))
 
     def owner(self, slot: int) -> str:
         """Returns the group that owns a slot."""
         ranges = self.shards.ranges()
         return str(next(r["group"] for r in ranges if r["first"] <= slot <= r["last"]))
 
-    def move(self, slots: str, to: str, **how: Any) -> int:
-        """Orders a move of slots. Returns its number."""
-        number = int(self.shards.execute(migrate=slots, to=to, **how))
-        wait_until(lambda: self._moves(number), 120, f"move {number}")
+    def migrate(self, slots: str, to: str, **options: Any) -> int:
+        """Starts a slot migration and returns its ID."""
+        number = int(self.shards.execute(migrate=slots, to=to, **options))
+        wait_until(lambda: self._find_migration(number), 120, f"migration {number}")
         return number
 
-    def _moves(self, number: int) -> list[dict[str, Any]]:
-        moves = self.shards.migrations()
-        return [move for move in moves["open"] + moves["ended"] if move["id"] == number]
+    def _find_migration(self, number: int) -> list[dict[str, Any]]:
+        migrations = self.shards.migrations()
+        return [
+            migration
+            for migration in migrations["open"] + migrations["ended"]
+            if migration["id"] == number
+        ]
 
     def row(self, number: int) -> dict[str, Any]:
-        """Returns what the ledger has about a move. It has an ``end`` after its end."""
-        return self._moves(number)[0]
+        """Returns the migration's record, which has the key ``end`` once it has finished."""
+        return self._find_migration(number)[0]
 
     def step(self, number: int) -> str:
         """Returns the migration's current step (copy, fence or cleanup), or its outcome."""
@@ -175,8 +179,8 @@ class ElasticCluster:
         return str(row.get("end", row["step"]))
 
     def finish(self, number: int) -> dict[str, Any]:
-        """Waits for the end of a move."""
-        wait_until(lambda: "end" in self.row(number), 120, f"the end of move {number}")
+        """Waits for a migration to finish and returns its record."""
+        wait_until(lambda: "end" in self.row(number), 120, f"migration {number} to finish")
         return self.row(number)
 
     @contextlib.contextmanager
@@ -189,33 +193,35 @@ class ElasticCluster:
         """
         if step == "cleanup":
             with contextlib.ExitStack() as stalls:
-                with self.held_in("fence", slots) as move:
-                    giver = self.wait_leader(self.row(move)["from"])
-                    # The cut waits for writes that hang, if there are any. So the stall ends.
-                    stalls.enter_context(stalled(giver, 20.0))
-                wait_until(lambda: self.step(move) != "fence", 120, "the cut")
-                yield move
+                with self.held_in("fence", slots) as migration:
+                    source_primary = self.wait_primary(self.row(migration)["from"])
+                    # The cutover waits for any stalled writes, so this stall must time out.
+                    stalls.enter_context(stalled(source_primary, 20.0))
+                wait_until(lambda: self.step(migration) != "fence", 120, "the cutover")
+                yield migration
             return
         first = int(slots.partition("-")[0])
         key = next(f"{{{n}}}" for n in itertools.count() if tenure.shards.key_slot(f"{n}") == first)
         for _ in range(20):
             source = self.owner(first)
             target = next(g["name"] for g in self.shards.groups() if g["name"] != source)
-            giver, taker = self.wait_leader(source), self.wait_leader(target)
+            source_primary, target_primary = self.wait_primary(source), self.wait_primary(target)
             with contextlib.ExitStack() as stalls:
                 if step == "copy":
-                    stalls.enter_context(stalled(taker))
-                move = self.move(slots, target, pause=50.0)
+                    stalls.enter_context(stalled(target_primary))
+                migration = self.migrate(slots, target, pause=50.0)
                 if step == "fence":
-                    wait_until(lambda s=giver: has_sent_keys(s), 120, "the keys to be copied")
-                    stalls.enter_context(stalled(taker))
-                    stalls.enter_context(asked(giver, "INCR", key))
-                    wait_until(lambda m=move: self.step(m) != "copy", 120, "the fence")
-                if self.step(move) == step:
-                    yield move
+                    wait_until(
+                        lambda s=source_primary: has_sent_keys(s), 120, "the keys to be copied"
+                    )
+                    stalls.enter_context(stalled(target_primary))
+                    stalls.enter_context(send_nowait(source_primary, "INCR", key))
+                    wait_until(lambda m=migration: self.step(m) != "copy", 120, "the fence")
+                if self.step(migration) == step:
+                    yield migration
                     return
-            self.finish(move)  # it was too fast
-        raise TimeoutError(f"no move was held in the step {step}")
+            self.finish(migration)  # the step passed before the stall took effect; retry
+        raise TimeoutError(f"cannot hold a migration in step {step}")
 
     def client(self, **options: Any) -> redis.RedisCluster:
         """Returns a standard redis-py cluster client."""
@@ -224,18 +230,18 @@ class ElasticCluster:
 
 
 @contextlib.contextmanager
-def asked(server: Server, *words: object) -> Iterator[None]:
-    """Sends a request, and does not wait for the answer. The client hangs up after the block."""
+def send_nowait(server: Server, *arguments: object) -> Iterator[None]:
+    """Sends a request without reading the reply, and disconnects after the block."""
     with server.client() as client:
         client.ping()
-        client.connection.send_command(*words)
+        client.connection.send_command(*arguments)
         yield
 
 
 @contextlib.contextmanager
 def stalled(server: Server, seconds: float = 3_600.0) -> Iterator[None]:
-    """Has a server's log take no write during the block, for at most some time."""
-    with asked(server, "DEBUG", "STALL", int(1_000 * seconds)):
+    """Stalls the server's write-ahead log during the block, for at most ``seconds``."""
+    with send_nowait(server, "DEBUG", "STALL", int(1_000 * seconds)):
         wait_until(lambda: server.info("stats")["write_stalled"], 120, "the stall")
         yield
 
@@ -264,20 +270,20 @@ class Counters:
         self.errors: list[redis.RedisError] = []
         # Completion time and latency of each increment, in seconds.
         self.times: list[tuple[float, float]] = []
-        self._given: dict[str, set[int]] = {key: set() for key in self.keys}
-        self._noting = threading.Lock()
+        self._returned: dict[str, set[int]] = {key: set() for key in self.keys}
+        self._lock = threading.Lock()
         self._stop = threading.Event()
         self._threads = [
             threading.Thread(target=self._run, args=(seed,), daemon=True) for seed in range(clients)
         ]
 
     def _run(self, seed: int) -> None:
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         with self.cluster.client() as client:
             while not self._stop.is_set():
-                key = chance.choice(self.keys)
-                least = self.last[key]
-                began = time.monotonic()
+                key = rng.choice(self.keys)
+                floor = self.last[key]
+                started = time.monotonic()
                 try:
                     value = int(client.incr(key))
                 except redis.RedisError as error:
@@ -285,15 +291,15 @@ class Counters:
                     self._stop.wait(0.05)
                     continue
                 ended = time.monotonic()
-                self.times.append((ended, ended - began))
-                self._note(key, least, value)
+                self.times.append((ended, ended - started))
+                self._record(key, floor, value)
 
-    def _note(self, key: str, least: int, value: int) -> None:
-        """Notes an answer. The counter had reached ``least`` before the request was sent."""
-        with self._noting:
-            if value <= least or value in self._given[key]:
-                self.lost.append(f"{key}: {value} after {least}")
-            self._given[key].add(value)
+    def _record(self, key: str, floor: int, value: int) -> None:
+        """Records a reply. The counter had reached ``floor`` before the request was sent."""
+        with self._lock:
+            if value <= floor or value in self._returned[key]:
+                self.lost.append(f"{key}: {value} after {floor}")
+            self._returned[key].add(value)
             self.last[key] = max(self.last[key], value)
 
     def work(self, count: int = 200) -> None:

@@ -14,7 +14,7 @@ from kvgate import Server, free_port, wait_until
 from typing_extensions import Self
 
 NAMES = ("n1", "n2", "n3")
-OFFICE = "office/kv"
+LEASE_KEY = "primary/kv"
 
 
 class Trio:
@@ -47,7 +47,7 @@ class Trio:
                 tenure=member,
                 election_peers=elects,
                 master_lease_mode=mode,
-                master_lease_key=OFFICE,
+                master_lease_key=LEASE_KEY,
                 master_lease_ttl_ms=str(ttl_ms),
                 min_replicas_ack="1",
                 workers="4",
@@ -81,7 +81,7 @@ class Trio:
                 continue
         return ""
 
-    def master(self, among: Sequence[str]) -> str:
+    def primary(self, among: Sequence[str]) -> str:
         """Returns the server that acknowledges writes, or an empty name."""
         for name in among:
             try:
@@ -92,8 +92,8 @@ class Trio:
                 continue
         return ""
 
-    def wait_master(self, among: Sequence[str], seconds: float = 60.0) -> str:
-        return str(wait_until(lambda: self.master(among), seconds, "a master"))
+    def wait_primary(self, among: Sequence[str], seconds: float = 60.0) -> str:
+        return str(wait_until(lambda: self.primary(among), seconds, "a primary"))
 
     def wait_leader(self, among: Sequence[str], seconds: float = 60.0) -> str:
         return str(wait_until(lambda: self.leader(among), seconds, "a leader"))
@@ -110,7 +110,7 @@ class Client:
         self.number = number
         # Other threads read this list while the client appends to it.
         self.acknowledged: list[Write] = []
-        self.refused = 0
+        self.rejected = 0
         self.uncertain = 0
         self.unreachable = 0
         self.stopped = threading.Event()
@@ -136,7 +136,7 @@ class Client:
                 if str(error).startswith("UNCERTAIN"):
                     self.uncertain += 1
                 else:
-                    self.refused += 1
+                    self.rejected += 1
             except (TimeoutError, redis.RedisError, OSError):
                 self.unreachable += 1
             at = (at + 1) % len(names)

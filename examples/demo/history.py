@@ -21,8 +21,8 @@ class Write:
 class Verdict:
     """Violations that the checker has found in a history."""
 
-    # Writes sent after a write under a higher epoch was acknowledged, and still acknowledged.
-    by_two: list[Write] = field(default_factory=list)
+    # Acknowledged writes that were sent after a higher epoch had acknowledged a write.
+    split_brain: list[Write] = field(default_factory=list)
     lost: list[Write] = field(default_factory=list)
 
 

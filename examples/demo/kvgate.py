@@ -66,13 +66,13 @@ def wait_until(condition: Callable[[], Any], seconds: float = 60.0, what: str = 
         if value:
             return value
         if time.monotonic() > deadline:
-            raise TimeoutError(f"not within {seconds} s: {what or condition}")
+            raise TimeoutError(f"timed out after {seconds} s waiting for {what or condition}")
         time.sleep(0.005)
 
 
 @dataclass
-class Beat:
-    """Answer to a heartbeat with a nonce."""
+class HeartbeatReply:
+    """Reply to a heartbeat that carried a nonce."""
 
     accepted: bool
     epoch: int
@@ -130,7 +130,7 @@ class Server:
 
     def _ready_port(self) -> re.Match[str] | None:
         if self.process is not None and self.process.poll() not in (None, 0):
-            raise RuntimeError(f"kvgate ended with {self.process.returncode}: {self.log_text()}")
+            raise RuntimeError(f"kvgate exited with {self.process.returncode}: {self.log_text()}")
         return READY.search(self.log_text())
 
     def log_text(self) -> str:
@@ -148,14 +148,14 @@ class Server:
         with self.client() as client:
             return client.execute_command(*arguments)
 
-    def set_nodes(self, version: int, *members: tuple[Server, str]) -> None:
-        """Sends the server a topology. The first member is the master and has all slots."""
-        master = members[0][0]
+    def set_nodes(self, version: int, *nodes: tuple[Server, str]) -> None:
+        """Sends the server a topology. The first node is the primary and owns all slots."""
+        primary = nodes[0][0]
         lines = []
-        for server, role in members:
-            whose = "-" if role == "master" else master.id
+        for server, role in nodes:
+            primary_id = "-" if role == "master" else primary.id
             slots = " 0-16383" if role == "master" else ""
-            lines.append(f"{server.id} {server.host} {server.port} {role} {whose}{slots}")
+            lines.append(f"{server.id} {server.host} {server.port} {role} {primary_id}{slots}")
         self.command("CLUSTERX", "SETNODES", "\n".join(lines), version)
 
     def info(self, section: str) -> dict[str, Any]:
@@ -171,25 +171,29 @@ class Server:
     def nonce(self) -> int:
         return int(self.command("CLUSTERX", "NONCE"))
 
-    def heartbeat(self, epoch: int, ttl_ms: int, nonce: int | None = None, to: str = "") -> Beat:
-        """Grants or renews the office until ``ttl_ms`` after the nonce was issued."""
+    def heartbeat(
+        self, epoch: int, ttl_ms: int, nonce: int | None = None, to: str = ""
+    ) -> HeartbeatReply:
+        """Grants or renews the lease until ``ttl_ms`` after the nonce was issued."""
         if nonce is None:
             nonce = self.nonce()
-        answer = self.command("CLUSTERX", "HEARTBEAT", to or self.id, ttl_ms, epoch, "NONCE", nonce)
-        return read_beat(answer)
+        response = self.command(
+            "CLUSTERX", "HEARTBEAT", to or self.id, ttl_ms, epoch, "NONCE", nonce
+        )
+        return parse_heartbeat_reply(response)
 
     def replication(self) -> dict[str, Any]:
         return self.info("replication")
 
-    def take_office(self, epoch: int, ttl_ms: int = 60_000) -> None:
-        """Grants the office and waits until the epoch's record is in the database.
+    def grant_lease(self, epoch: int, ttl_ms: int = 60_000) -> None:
+        """Grants the lease and waits until the epoch record is in the database.
 
         After that, only clients write to the database.
         """
-        beat = self.heartbeat(epoch, ttl_ms)
-        if not beat.accepted:
-            raise RuntimeError(f"no office for {self.name}: {beat.reason}")
-        wait_until(lambda: self.replication()["log_epoch"] == epoch, 60, "the epoch's record")
+        reply = self.heartbeat(epoch, ttl_ms)
+        if not reply.accepted:
+            raise RuntimeError(f"cannot grant the lease to {self.name}: {reply.reason}")
+        wait_until(lambda: self.replication()["log_epoch"] == epoch, 60, "the epoch record")
 
     def stop(self) -> int:
         """Shuts the server down gracefully and returns its exit status."""
@@ -220,11 +224,11 @@ class Server:
         self.process.send_signal(signal.SIGCONT)
 
 
-def read_beat(answer: Any) -> Beat:
-    if isinstance(answer, list):
-        answer = dict(zip(answer[::2], answer[1::2], strict=True))
-    fields = {_text(key): value for key, value in answer.items()}
-    return Beat(
+def parse_heartbeat_reply(response: Any) -> HeartbeatReply:
+    if isinstance(response, list):
+        response = dict(zip(response[::2], response[1::2], strict=True))
+    fields = {_text(key): value for key, value in response.items()}
+    return HeartbeatReply(
         accepted=fields["accepted"] == 1,
         epoch=int(fields["epoch"]),
         remaining_ms=int(fields["remaining_ms"]),
@@ -244,11 +248,10 @@ class Granter:
         self.server = server
         self.epoch = epoch
         self.ttl_ms = ttl_ms
-        self.beats: list[Beat] = []
-        # Time until which the server may believe that it holds the office, by this process's
-        # clock. A lease counts from its nonce, which the server issued before the heartbeat was
-        # sent.
-        self.promised_until = 0.0
+        self.replies: list[HeartbeatReply] = []
+        # Upper bound on the lease's expiry, on this process's clock. The TTL counts from the nonce,
+        # which the server issued before the heartbeat was sent.
+        self.lease_expiry = 0.0
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
 
@@ -256,29 +259,31 @@ class Granter:
         """Starts the loop. Returns once the lease is granted."""
         with self.server.client() as client:
             nonce = int(client.execute_command("CLUSTERX", "NONCE"))
-            self._beat(client, nonce)
-        if not self.beats[-1].accepted:
-            raise RuntimeError(f"no office for {self.server.name}: {self.beats[-1].reason}")
+            self._send_heartbeat(client, nonce)
+        if not self.replies[-1].accepted:
+            raise RuntimeError(
+                f"cannot grant the lease to {self.server.name}: {self.replies[-1].reason}"
+            )
         self._thread.start()
         return self
 
-    def _beat(self, client: redis.Redis, nonce: int) -> None:
-        self.promised_until = time.monotonic() + self.ttl_ms / 1000
+    def _send_heartbeat(self, client: redis.Redis, nonce: int) -> None:
+        self.lease_expiry = time.monotonic() + self.ttl_ms / 1000
         execute: Callable[..., Any] = client.execute_command
-        answer = execute(
+        response = execute(
             "CLUSTERX", "HEARTBEAT", self.server.id, self.ttl_ms, self.epoch, "NONCE", nonce
         )
-        self.beats.append(read_beat(answer))
+        self.replies.append(parse_heartbeat_reply(response))
 
     def _run(self) -> None:
         try:
             with self.server.client(socket_timeout=self.ttl_ms / 1000) as client:
                 nonce = int(client.execute_command("CLUSTERX", "NONCE"))
                 while not self._stop.wait(self.ttl_ms / 4000):
-                    self._beat(client, nonce)
-                    nonce = self.beats[-1].next_nonce
+                    self._send_heartbeat(client, nonce)
+                    nonce = self.replies[-1].next_nonce
         except (redis.RedisError, OSError):
-            return  # the server is gone or does not answer: it gets no more heartbeats
+            return  # the server is unreachable: stop sending heartbeats
 
     def stop(self) -> None:
         self._stop.set()

@@ -51,7 +51,7 @@ class Ledger:
             found = [member.name for member in client.admin.members() if member.leader]
             return found[0] if found and found[0] in self.processes else ""
 
-        return str(wait_until(leading, 60, "a leader of the ledger"))
+        return str(wait_until(leading, 60, "a Raft leader"))
 
     def kill(self, name: str) -> None:
         process = self.processes.pop(name)

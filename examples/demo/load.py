@@ -29,7 +29,7 @@ class Load:
         self.server = server
         self.epoch = epoch
         self.acknowledged: list[Write] = []
-        self.refused = 0
+        self.rejected = 0
         self.uncertain = 0
         self.broken = 0
         self._first = first
@@ -84,7 +84,7 @@ class Load:
     def _count(self, error: str) -> None:
         with self._lock:
             if BLOCKED in error:
-                self.refused += 1
+                self.rejected += 1
             elif UNCERTAIN in error:
                 self.uncertain += 1
             else:

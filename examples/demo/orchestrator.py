@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from kvgate import BINARY, Server, free_port, wait_until
-from tell import Claims, say
+from output import Checks, conclude, echo
 from typing_extensions import Self
 
 NAMES = ("n1", "n2", "n3")
@@ -42,10 +42,10 @@ class Nodes:
         peers = ",".join(
             f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, ports, strict=True)
         )
-        self.told: list[list[Any]] = []
+        self.events: list[list[Any]] = []
         self.processes: dict[str, subprocess.Popen[str]] = {}
         for i, name in enumerate(NAMES):
-            given = {
+            config = {
                 "name": name,
                 "directory": str(directory / name),
                 "listen": f"127.0.0.1:{ports[i]}",
@@ -58,7 +58,7 @@ class Nodes:
             program = [
                 sys.executable,
                 str(Path(__file__).with_name("compactor.py")),
-                json.dumps(given),
+                json.dumps(config),
             ]
             with (directory / f"{name}.log").open("w") as log:
                 process = subprocess.Popen(
@@ -70,19 +70,19 @@ class Nodes:
     def _read(self, process: subprocess.Popen[str]) -> None:
         assert process.stdout is not None
         for line in process.stdout:
-            self.told.append(json.loads(line))
+            self.events.append(json.loads(line))
 
-    def seen(self, what: str) -> list[list[Any]]:
-        return [line for line in list(self.told) if line[1] == what]
+    def events_of(self, kind: str) -> list[list[Any]]:
+        return [line for line in list(self.events) if line[1] == kind]
 
-    def ask(self, name: str, what: str) -> None:
+    def send(self, name: str, kind: str) -> None:
         pipe = self.processes[name].stdin
         assert pipe is not None
-        pipe.write(f"{what}\n")
+        pipe.write(f"{kind}\n")
         pipe.flush()
 
     def __enter__(self) -> Self:
-        wait_until(lambda: len(self.seen("ready")) == len(NAMES), 60, "three nodes")
+        wait_until(lambda: len(self.events_of("ready")) == len(NAMES), 60, "three nodes")
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -94,121 +94,127 @@ class Nodes:
 
 
 def ticks_of(nodes: Nodes) -> Counter[str]:
-    """Returns the number of runs of each tick, without the first and the last tick."""
-    wait_until(lambda: len({line[2] for line in nodes.seen("start")}) >= TICKS + 2, 120, "ticks")
-    starts = [line[2] for line in nodes.seen("start")]
+    """Returns the number of runs of each tick, excluding the first and last ticks."""
+    wait_until(
+        lambda: len({line[2] for line in nodes.events_of("start")}) >= TICKS + 2, 120, "ticks"
+    )
+    starts = [line[2] for line in nodes.events_of("start")]
     whole = sorted(set(starts))[1:-1]
     return Counter(key for key in starts if key in whole)
 
 
-def count(directory: Path, servers: Sequence[Server], claims: Claims, lock_only: bool) -> float:
+def count(directory: Path, servers: Sequence[Server], checks: Checks, lock_only: bool) -> float:
     """Returns the average number of runs of a tick."""
     directory.mkdir()
     with Nodes(directory, servers, lock_only=lock_only, every=EVERY_S) as nodes:
         runs = ticks_of(nodes)
-        done = {line[2] for line in nodes.seen("compacted")}
-    each = sum(runs.values()) / len(runs)
-    say(
-        f"    {len(runs)} ticks, {sum(runs.values())} compactions: {each:.1f} a tick "
+        done = {line[2] for line in nodes.events_of("compacted")}
+    average = sum(runs.values()) / len(runs)
+    echo(
+        f"    {len(runs)} ticks, {sum(runs.values())} compactions: {average:.1f} per tick "
         f"({' '.join(str(n) for n in runs.values())})"
     )
-    claims.expect(set(runs) <= done | {max(runs)}, "each of them compacted a database")
+    checks.expect(set(runs) <= done | {max(runs)}, "every tick compacted a database")
     if lock_only:
-        claims.expect(
-            each > 1,
-            "the lock kept two from running at once, and did not keep a tick from running again",
+        checks.expect(
+            average > 1,
+            "a lock prevents concurrent runs, but not duplicate runs of a tick",
         )
     else:
-        claims.expect(max(runs.values()) == 1, "each tick ran once, whichever clock was first")
-    return each
+        checks.expect(max(runs.values()) == 1, "each tick ran exactly once, despite the clock skew")
+    return average
 
 
-def lose(
-    nodes: Nodes, claims: Claims, how: Callable[[subprocess.Popen[str]], None]
+def fail_node(
+    nodes: Nodes, checks: Checks, inject: Callable[[subprocess.Popen[str]], None]
 ) -> tuple[list[Any], list[Any]]:
-    """Stops or kills the node of a run in the middle. Returns the old attempt and the next one."""
-    before = len(nodes.seen("start"))
+    """Fails a node in the middle of a run. Returns the interrupted attempt and its retry."""
+    before = len(nodes.events_of("start"))
     alive = [name for name, process in nodes.processes.items() if process.poll() is None]
-    nodes.ask(alive[0], "slow")
-    old = wait_until(lambda: nodes.seen("start")[before:], 60, "the run")[0]
+    nodes.send(alive[0], "slow")
+    old = wait_until(lambda: nodes.events_of("start")[before:], 60, "the run")[0]
     time.sleep(0.8)
     lost_at = time.time()
-    how(nodes.processes[old[0]])
+    inject(nodes.processes[old[0]])
     new = wait_until(
-        lambda: [s for s in nodes.seen("start") if s[2] == old[2] and s[3] > old[3]],
+        lambda: [s for s in nodes.events_of("start") if s[2] == old[2] and s[3] > old[3]],
         60,
-        "the take-over",
+        "the takeover",
     )[0]
-    say(
-        f"    {old[0]} had the run with token {old[4]}. {new[0]} took it over "
+    echo(
+        f"    {old[0]} owned the run with token {old[4]}. {new[0]} took it over "
         f"{new[5] - lost_at:.1f} s later as attempt {new[3]} with token {new[4]}."
     )
-    claims.expect(new[0] != old[0] and new[4] > old[4], "another node, a larger token")
-    wait_until(lambda: [d for d in nodes.seen("done") if d[2] == old[2]], 60, "the end of the run")
+    checks.expect(
+        new[0] != old[0] and new[4] > old[4], "another node took over, with a higher token"
+    )
+    wait_until(
+        lambda: [d for d in nodes.events_of("done") if d[2] == old[2]], 60, "the run to finish"
+    )
     return old, new
 
 
 def main() -> int:
     if not BINARY.exists():
-        say(f"{BINARY} is missing: `make demo-orchestrator` builds it")
+        echo(f"{BINARY} is missing: `make demo-orchestrator` builds it")
         return 2
     started = time.monotonic()
     directory = Path(tempfile.mkdtemp(prefix="tenure-demo-"))
-    claims = Claims()
+    checks = Checks()
     servers = [
         Server(directory / f"db-{name}", name, cluster_enabled="no", master_lease_mode="disabled")
         for name in NAMES
     ]
-    say(
-        "Three nodes, each a member of one cluster beside a database on RocksDB. A schedule asks "
-        f"for one compaction every {EVERY_S} s. "
-        "Their clocks read 50 ms early, right, and 50 ms late."
+    echo(
+        "Three cluster members each manage a RocksDB database. One schedule requests a compaction "
+        f"every {EVERY_S} s. The nodes' clocks are skewed by -50 ms, 0 and +50 ms."
     )
     try:
         for server in servers:
             server.start()
             with server.client() as client:
                 client.mset({f"key:{i}": "x" * 100 for i in range(2_000)})
-        say()
-        say("  1. The tick is claimed in the cluster's log before any code runs")
-        ours = count(directory / "claims", servers, claims, False)
-        say()
-        say("  2. The same schedule with a lock alone (lock_only): lock, run, release")
-        theirs = count(directory / "lock", servers, claims, True)
-        say()
+        echo()
+        echo("  1. Default: each tick is claimed in the Raft log before its handler runs.")
+        with_claims = count(directory / "claims", servers, checks, False)
+        echo()
+        echo("  2. The same schedule with only a lock (lock_only): acquire, run, release.")
+        with_lock = count(directory / "lock", servers, checks, True)
+        echo()
         (directory / "loss").mkdir()
         with Nodes(directory / "loss", servers, lock_only=False, every=0) as nodes:
-            say("  3. The node of a run is killed in the middle of it (SIGKILL)")
-            old, _ = lose(nodes, claims, lambda process: process.kill())
+            echo("  3. A node is killed (SIGKILL) in the middle of a run.")
+            old, _ = fail_node(nodes, checks, lambda process: process.kill())
             nodes.processes[old[0]].wait(30)
-        say()
-        say(
-            "  4. The node of a run is frozen in the middle of it, and wakes when another has "
-            "taken over (SIGSTOP, SIGCONT)"
+        echo()
+        echo(
+            "  4. A node is paused (SIGSTOP) in the middle of a run, and resumes after another "
+            "node has taken over."
         )
         (directory / "freeze").mkdir()
         with Nodes(directory / "freeze", servers, lock_only=False, every=0) as nodes:
-            old, _ = lose(nodes, claims, lambda process: process.send_signal(signal.SIGSTOP))
+            old, _ = fail_node(nodes, checks, lambda process: process.send_signal(signal.SIGSTOP))
             nodes.processes[old[0]].send_signal(signal.SIGCONT)
-            refused = wait_until(
-                lambda: [r for r in nodes.seen("refused") if r[4] == old[4]], 60, "the refusal"
+            rejected = wait_until(
+                lambda: [r for r in nodes.events_of("rejected") if r[4] == old[4]],
+                60,
+                "the rejection",
             )[0]
-            say(f"    {old[0]} woke and went on with token {refused[4]}: refused.")
-            claims.expect(
-                not [d for d in nodes.seen("done") if d[4] == old[4]],
-                "what the frozen node still did was not called done",
+            echo(f"    {old[0]} resumed with stale token {rejected[4]} and was rejected.")
+            checks.expect(
+                not [d for d in nodes.events_of("done") if d[4] == old[4]],
+                "the stale attempt was not recorded as complete",
             )
     finally:
         for server in servers:
             server.kill()
         shutil.rmtree(directory, ignore_errors=True)
-    say()
-    say(
-        f"In {time.monotonic() - started:.0f} s: {ours:.1f} runs a tick with claims, {theirs:.1f} "
-        "with a lock alone."
+    echo()
+    echo(
+        f"Summary ({time.monotonic() - started:.0f} s): {with_claims:.1f} runs per tick with "
+        f"claims, {with_lock:.1f} with only a lock."
     )
-    say("All of it was shown." if claims.wrong == 0 else "NOT all of it was shown.")
-    return 0 if claims.wrong == 0 else 1
+    return conclude(checks.failed == 0)
 
 
 if __name__ == "__main__":

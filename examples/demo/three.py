@@ -11,7 +11,7 @@ import redis
 from elected import NAMES, Client, Trio
 from history import Write, check
 from kvgate import BLOCKED, wait_until
-from tell import Claims, say
+from output import Checks, echo
 
 TTL_MS = 2_000
 # Failover time limit: lease expiry, Raft election and log comparison, plus slack for a slow
@@ -20,11 +20,11 @@ BOUND_S = 6.0
 
 
 @dataclass
-class Result(Claims):
+class Result(Checks):
     """Result of the demo."""
 
     acknowledged: int = 0
-    by_two: int = 0
+    split_brain: int = 0
     lost: int = 0
 
 
@@ -36,33 +36,30 @@ class ThreeServers:
         self.clients = [Client(self.trio, number) for number in range(3)]
         self.result = Result()
 
-    def tell(self) -> Result:
+    def run(self) -> Result:
         with self.trio:
-            master = self.trio.wait_master(NAMES)
+            primary = self.trio.wait_primary(NAMES)
             for client in self.clients:
                 client.thread.start()
             self.work()
             leader = self.trio.wait_leader(NAMES)
-            say(
-                f"    {master} holds the lease and is master; the cluster of members is led by "
-                f"{leader}."
-            )
+            echo(f"    {primary} holds the lease and is the primary. {leader} is the Raft leader.")
             try:
-                say()
-                say(f"  1. The leader's server, {leader}, is killed (kill -9).")
-                self.leader_is_killed(leader)
-                say()
-                say(
-                    "  2. The master is stopped (SIGSTOP) with writes waiting in its sockets, "
-                    "and wakes when another serves."
+                echo()
+                echo(f"  1. Crash: the Raft leader, {leader}, is killed (SIGKILL).")
+                self.kill_leader(leader)
+                echo()
+                echo(
+                    "  2. Process pause: the primary is stopped (SIGSTOP) with writes queued, and "
+                    "resumes after the failover."
                 )
-                self.master_is_stopped()
+                self.pause_primary()
             finally:
                 for client in self.clients:
                     client.stopped.set()
             for client in self.clients:
                 client.thread.join(60)
-            self.count()
+            self.verify()
         return self.result
 
     def work(self, writes: int = 500) -> None:
@@ -78,40 +75,40 @@ class ThreeServers:
         wait_until(
             lambda: any(w.sent > moment and w.epoch > epoch for w in self.history()),
             120,
-            "a new master's writes",
+            "a new primary's writes",
         )
         return (
             min(w.acknowledged for w in self.history() if w.sent > moment and w.epoch > epoch)
             - moment
         )
 
-    def leader_is_killed(self, leader: str) -> None:
+    def kill_leader(self, leader: str) -> None:
         rest = [name for name in NAMES if name != leader]
-        was_master = self.trio.wait_master(NAMES) == leader
+        was_primary = self.trio.wait_primary(NAMES) == leader
         epoch = max(w.epoch for w in self.history())
         killed = time.monotonic()
         self.trio.servers[leader].kill()
-        gap = self.gap_after(killed, epoch if was_master else 0)
+        gap = self.gap_after(killed, epoch if was_primary else 0)
         successor = self.trio.wait_leader(rest)
-        master = self.trio.wait_master(rest)
-        say(
-            f"    {successor} leads the cluster now. {leader} was "
-            f"{'the' if was_master else 'not the'} master; {master} acknowledged a write "
-            f"{gap * 1000:.0f} ms after the kill."
+        primary = self.trio.wait_primary(rest)
+        echo(
+            f"    {successor} is the new Raft leader. {leader} was "
+            f"{'the' if was_primary else 'not the'} primary; {primary} acknowledged a write "
+            f"{gap * 1000:.0f} ms after the crash."
         )
         self.result.expect(
             gap < BOUND_S,
-            f"writes went on within {BOUND_S:.0f} s (the lease is {TTL_MS / 1000:.0f} s)",
+            f"writes resumed within {BOUND_S:.0f} s (lease TTL {TTL_MS / 1000:.0f} s)",
         )
         self.work()
         self.trio.servers[leader].start()
         wait_until(lambda: self.caught_up(leader, rest), 120, "the killed server to catch up")
         info = self.trio.servers[leader].replication()
-        say(f"    {leader} is started again, follows {master} as a replica and has caught up.")
-        self.result.expect(info["role"] == "slave", "the killed server comes back as a replica")
+        echo(f"    {leader} restarted as a replica of {primary} and caught up.")
+        self.result.expect(info["role"] == "slave", "the killed server rejoined as a replica")
 
     def caught_up(self, name: str, others: Sequence[str]) -> bool:
-        sequence = self.trio.servers[self.trio.wait_master(others)].sequence()
+        sequence = self.trio.servers[self.trio.wait_primary(others)].sequence()
         info = self.trio.servers[name].replication()
         return (
             info["role"] == "slave"
@@ -119,8 +116,8 @@ class ThreeServers:
             and info["slave_repl_offset"] >= sequence
         )
 
-    def master_is_stopped(self) -> None:
-        old = self.trio.wait_master(NAMES)
+    def pause_primary(self) -> None:
+        old = self.trio.wait_primary(NAMES)
         rest = [name for name in NAMES if name != old]
         server = self.trio.servers[old]
         waiting = [server.client() for _ in range(20)]
@@ -132,47 +129,47 @@ class ThreeServers:
         for number, client in enumerate(waiting):
             client.connection.send_command("SET", f"queued:{number}", old)
         gap = self.gap_after(stopped, epoch)
-        master = self.trio.wait_master(rest)
+        primary = self.trio.wait_primary(rest)
         self.work()
         thawed = time.monotonic()
         server.thaw()
-        taken = refused = moved = 0
+        accepted = rejected = redirected = 0
         for client in waiting:
             try:
                 client.connection.read_response()
-                taken += 1
+                accepted += 1
             except redis.ResponseError as error:
-                refused += BLOCKED in str(error)
-                moved += BLOCKED not in str(error)
+                rejected += BLOCKED in str(error)
+                redirected += BLOCKED not in str(error)
             client.close()
         wait_until(lambda: self.caught_up(old, rest), 120, "the stopped server to catch up")
         after = [w for w in self.history() if w.server == old and w.sent > thawed]
-        say(
-            f"    {master} acknowledged a write {gap * 1000:.0f} ms after {old} had been stopped. "
-            f"{old} woke with 20 writes in its sockets: {taken} acknowledged, {refused} refused "
-            f"by the gate, {moved} sent on to the new master."
+        echo(
+            f"    {primary} acknowledged a write {gap * 1000:.0f} ms after {old} was paused. {old} "
+            f"resumed with 20 writes in its sockets: {accepted} acknowledged, {rejected} rejected "
+            f"by the gate, {redirected} redirected to the new primary."
         )
         self.result.expect(
             gap < BOUND_S,
-            f"the replacement served within {BOUND_S:.0f} s (the lease is {TTL_MS / 1000:.0f} s)",
+            f"writes resumed within {BOUND_S:.0f} s (lease TTL {TTL_MS / 1000:.0f} s)",
         )
         self.result.expect(
-            taken == 0 and not after, f"{old} acknowledged nothing after it had been replaced"
+            accepted == 0 and not after, f"{old} acknowledged no writes after the failover"
         )
 
-    def count(self) -> None:
+    def verify(self) -> None:
         history = self.history()
-        master = self.trio.wait_master(NAMES)
-        with self.trio.servers[master].client() as reader:
+        primary = self.trio.wait_primary(NAMES)
+        with self.trio.servers[primary].client() as reader:
             survived = {w.key for w in history if reader.get(w.key) is not None}
         verdict = check(history, survived)
         self.result.acknowledged = len(history)
-        self.result.by_two, self.result.lost = len(verdict.by_two), len(verdict.lost)
+        self.result.split_brain, self.result.lost = len(verdict.split_brain), len(verdict.lost)
         epochs = len({w.epoch for w in history})
-        say()
-        say(
-            f"    {len(history)} writes were acknowledged under {epochs} epochs; {master} has "
+        echo()
+        echo(
+            f"    {len(history)} writes were acknowledged in {epochs} epochs; {primary} has "
             f"{len(survived)} of them."
         )
-        self.result.expect(not verdict.lost, "no acknowledged write is lost")
-        self.result.expect(not verdict.by_two, "none was acknowledged by two masters at once")
+        self.result.expect(not verdict.lost, "no acknowledged write was lost")
+        self.result.expect(not verdict.split_brain, "no deposed primary acknowledged a write")

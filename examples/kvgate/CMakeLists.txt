@@ -44,7 +44,7 @@ add_executable(kvgate
   src/server.cpp
   src/sharding.cpp
   src/slot_access.cpp
-  src/slot_mover.cpp
+  src/slot_migrator.cpp
   src/slot_receiver.cpp
   src/slot_sender.cpp
   src/slot_store.cpp

@@ -27,7 +27,7 @@ import redis
 
 import tenure
 
-OFFICE = "kvgate/master"
+LEASE_KEY = "kvgate/primary"
 ALL_SLOTS = "0-16383"
 
 
@@ -38,12 +38,12 @@ class Peer:
     name: str
     host: str
     port: int
-    heard: float = 0.0  # time of the last answered question, monotonic
+    last_seen: float = 0.0  # monotonic send time of the last successful probe
     position: tuple[int, int] = (0, 0)  # end of the log: epoch, sequence number
     version: int = 0  # version of the server's topology
     nonce: int | None = None
     accepted: int = 0
-    refused: int = 0
+    rejected: int = 0
     error: str = ""
     client: redis.Redis | None = field(default=None, repr=False)
 
@@ -66,7 +66,7 @@ class Controller:
         replicas_ack: int = 0,
         node: tenure.Node | None = None,
         reachable: Callable[[str], bool] = lambda _name: True,
-        say: Callable[[str], None] = lambda _text: None,
+        log: Callable[[str], None] = lambda _text: None,
     ) -> None:
         self.peers = [Peer(name, host, port) for name, (host, port) in servers.items()]
         self.ttl = ttl
@@ -76,8 +76,8 @@ class Controller:
             len(self.peers) - min(replicas_ack, len(self.peers) - 1) if replicas_ack else 1
         )
         self.reachable = reachable
-        self.say = say
-        self.master: Peer | None = None
+        self.log = log
+        self.primary: Peer | None = None
         self.epoch = 0
         self.promotions: list[tuple[float, str, int]] = []
         self._node = node or tenure.Node()
@@ -86,9 +86,10 @@ class Controller:
         self._lock = threading.Lock()
         self._stop = threading.Event()
         self._threads = [
-            threading.Thread(target=self._watch, args=(peer,), daemon=True) for peer in self.peers
+            threading.Thread(target=self._probe_loop, args=(peer,), daemon=True)
+            for peer in self.peers
         ]
-        self._threads.append(threading.Thread(target=self._decide, daemon=True))
+        self._threads.append(threading.Thread(target=self._failover_loop, daemon=True))
 
     def __enter__(self) -> Controller:
         return self.start()
@@ -110,14 +111,14 @@ class Controller:
 
     # -- Probes, topology and heartbeats: one thread per server
 
-    def _watch(self, peer: Peer) -> None:
+    def _probe_loop(self, peer: Peer) -> None:
         while not self._stop.wait(self.ttl / 8):
             if not self.reachable(peer.name):
                 continue
-            asked = time.monotonic()
+            sent_at = time.monotonic()
             try:
-                self._visit(peer)
-                peer.heard, peer.error = asked, ""
+                self._probe(peer)
+                peer.last_seen, peer.error = sent_at, ""
             except (redis.RedisError, OSError, ValueError) as error:
                 peer.error = str(error)
                 self._disconnect(peer)
@@ -142,135 +143,129 @@ class Controller:
             )
         return peer.client.execute_command(*words)
 
-    def _visit(self, peer: Peer) -> None:
+    def _probe(self, peer: Peer) -> None:
         with self._lock:
-            master, epoch = self.master, self.epoch
+            primary, epoch = self.primary, self.epoch
         peer.version = int(self._call(peer, "CLUSTERX", "VERSION"))
-        if master is not None:
+        if primary is not None:
             if self._call(peer, "CLUSTERX", "MYID") != peer.id.encode():
                 self._call(peer, "CLUSTERX", "SETNODEID", peer.id)
             if peer.version < epoch:
-                self._call(peer, "CLUSTERX", "SETNODES", self._topology(master), epoch)
-            if peer is master:
-                self._beat(peer, epoch)
+                self._call(peer, "CLUSTERX", "SETNODES", self._topology(primary), epoch)
+            if peer is primary:
+                self._send_heartbeat(peer, epoch)
         log_epoch, sequence = self._call(peer, "LOGPOSITION")
         peer.position = (int(log_epoch), int(sequence))
 
-    def _beat(self, peer: Peer, epoch: int) -> None:
+    def _send_heartbeat(self, peer: Peer, epoch: int) -> None:
         if peer.nonce is None:
             peer.nonce = int(self._call(peer, "CLUSTERX", "NONCE"))
-        order = self.issued_lease(peer, epoch, peer.nonce)
-        if order is None:
+        grant = self.issue_lease(peer, epoch, peer.nonce)
+        if grant is None:
             return
         peer.nonce = None
-        answer = self._call(
+        raw = self._call(
             peer,
             "CLUSTERX",
             "HEARTBEAT",
             peer.id,
-            int(order.ttl * 1000),
-            order.epoch,
+            int(grant.ttl * 1000),
+            grant.epoch,
             "NONCE",
-            order.nonce,
+            grant.nonce,
         )
-        reply = (
-            answer
-            if isinstance(answer, dict)
-            else dict(zip(answer[::2], answer[1::2], strict=True))
-        )
+        reply = raw if isinstance(raw, dict) else dict(zip(raw[::2], raw[1::2], strict=True))
         peer.nonce = int(reply[b"next_nonce"])
         if reply[b"accepted"]:
             peer.accepted += 1
         else:
-            peer.refused += 1
+            peer.rejected += 1
 
-    def promise(self, peer: Peer, epoch: int, nonce: int) -> tenure.granter.LeaseGrant | None:
-        """Records a heartbeat before it is sent.
+    def issue_lease(self, peer: Peer, epoch: int, nonce: int) -> tenure.granter.LeaseGrant | None:
+        """Records a lease before its heartbeat is sent.
 
         Returns ``None`` if ``peer`` is no longer the primary, or if another controller is the
         leader.
         """
         with self._lock, contextlib.suppress(tenure.Error):
-            if self.master is peer and self.epoch == epoch and self._granter is not None:
-                return self._granter.heartbeat(OFFICE, ttl=self.ttl, nonce=nonce)
+            if self.primary is peer and self.epoch == epoch and self._granter is not None:
+                return self._granter.heartbeat(LEASE_KEY, ttl=self.ttl, nonce=nonce)
         return None
 
-    def _topology(self, master: Peer) -> str:
+    def _topology(self, primary: Peer) -> str:
         lines = []
         for peer in self.peers:
-            role = f"master - {ALL_SLOTS}" if peer is master else f"slave {master.id}"
+            role = f"master - {ALL_SLOTS}" if peer is primary else f"slave {primary.id}"
             lines.append(f"{peer.id} {peer.host} {peer.port} {role}")
         return "\n".join(lines)
 
     # -- Failover: one thread
 
-    def _decide(self) -> None:
+    def _failover_loop(self) -> None:
         while not self._stop.wait(self.ttl / 20):
-            master = self.master
+            primary = self.primary
             if (
-                master is not None
-                and self._in_office()
-                and time.monotonic() - master.heard < self.ttl / 2
+                primary is not None
+                and self._is_leader()
+                and time.monotonic() - primary.last_seen < self.ttl / 2
             ):
                 continue
             with self._lock:
-                # From here on the controller promises nothing more. Earlier promises still have
-                # to end.
-                self.master = None
-            if master is not None:
-                self.say(
-                    f"{master.name} has not been heard for {time.monotonic() - master.heard:.2f} s"
-                )
+                # Stop renewing. The lease that was already issued must still expire.
+                self.primary = None
+            if primary is not None:
+                elapsed = time.monotonic() - primary.last_seen
+                self.log(f"{primary.name} has been unreachable for {elapsed:.2f} s")
             self._promote()
 
     def _promote(self) -> None:
-        ended: float | None = None
+        expired_at: float | None = None
         while not self._stop.wait(self.ttl / 50):
-            if not self._in_office():
-                ended = None
+            if not self._is_leader():
+                expired_at = None
                 continue
             now = time.monotonic()
-            if ended is None:
-                if not self._promises_ended():
+            if expired_at is None:
+                if not self._lease_expired():
                     continue
-                ended = now
-            # Only positions read after the end of every promise count: no write can be
-            # acknowledged any more.
-            fresh = [peer for peer in self.peers if peer.heard > ended]
+                expired_at = now
+            # Use only log positions read after the lease expired, when the old primary can no
+            # longer acknowledge writes.
+            fresh = [peer for peer in self.peers if peer.last_seen > expired_at]
             if len(fresh) < self.quorum or (
-                len(fresh) < len(self.peers) and now < ended + self.ttl / 2
+                len(fresh) < len(self.peers) and now < expired_at + self.ttl / 2
             ):
                 continue
             best = max(fresh, key=lambda peer: peer.position)
-            if self._give_office(best):
+            if self._try_promote(best):
                 return
 
-    def _promises_ended(self) -> bool:
+    def _lease_expired(self) -> bool:
         with contextlib.suppress(tenure.Error):
             assert self._granter is not None
-            promise = self._granter.issued_lease(OFFICE)
-            return promise is None or promise.acknowledged or promise.remaining <= 0
+            issued = self._granter.issued_lease(LEASE_KEY)
+            return issued is None or issued.acknowledged or issued.remaining <= 0
         return False
 
-    def _give_office(self, peer: Peer) -> bool:
+    def _try_promote(self, peer: Peer) -> bool:
         # Another controller may have used higher epochs than this one.
         seen = max(self.epoch, *(max(other.version, *other.position[:1]) for other in self.peers))
         with contextlib.suppress(tenure.Error):
             assert self._granter is not None
-            promise = self._granter.issued_lease(OFFICE)
+            issued = self._granter.issued_lease(LEASE_KEY)
             epoch = self._granter.promote(
-                OFFICE, peer.name, max(seen, promise.epoch if promise else 0) + 1
+                LEASE_KEY, peer.name, max(seen, issued.epoch if issued else 0) + 1
             )
-            peer.heard = time.monotonic()
+            peer.last_seen = time.monotonic()
             with self._lock:
-                self.epoch, self.master = epoch, peer
+                self.epoch, self.primary = epoch, peer
             self.promotions.append((time.monotonic(), peer.name, epoch))
-            self.say(f"{peer.name} is promoted under epoch {epoch}")
+            self.log(f"promoted {peer.name} in epoch {epoch}")
             return True
         return False
 
-    def _in_office(self) -> bool:
-        """Returns whether this controller is in office. Tries to take the office if not."""
+    def _is_leader(self) -> bool:
+        """Returns whether this controller is the leader, after campaigning if it was not."""
         if self._granter is not None and self._granter.is_leader:
             return True
         with contextlib.suppress(tenure.Error):
@@ -293,11 +288,9 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("servers", nargs="+", metavar="NAME=HOST:PORT")
-    parser.add_argument(
-        "--ttl", type=float, default=2.0, help="seconds for which a heartbeat grants office"
-    )
+    parser.add_argument("--ttl", type=float, default=2.0, help="lease TTL in seconds")
     parser.add_argument("--replicas-ack", type=int, default=0, help="the servers' min-replicas-ack")
-    parser.add_argument("--data-dir", help="where epochs are kept across restarts")
+    parser.add_argument("--data-dir", help="directory that persists issued leases and epochs")
     arguments = parser.parse_args()
     settings = (
         {"data_dir": arguments.data_dir, "node_id": "controller"} if arguments.data_dir else {}
@@ -308,7 +301,7 @@ def main() -> None:
             arguments.ttl,
             replicas_ack=arguments.replicas_ack,
             node=node,
-            say=lambda text: print(text, flush=True),
+            log=lambda text: print(text, flush=True),
         )
         with controller, contextlib.suppress(KeyboardInterrupt):
             threading.Event().wait()

@@ -30,15 +30,15 @@ STATES = ("delete_only", "write_only", "filling", "public")
 SLOTS = 16_384
 
 
-def take_step(node: tenure.Node, index: dict[str, Any]) -> None:
-    """Brings an index to its next state.
+def advance(node: tenure.Node, index: dict[str, Any]) -> None:
+    """Advances an index to its next state.
 
     The catalog raises ``NotConvergedError`` until every server has applied the previous change and
     all writes that use the older definition have finished.
     """
     state, field = index["payload"].split(" ", 1)
-    following = f"{STATES[STATES.index(state) + 1]} {field}"
-    name, definition = (text.replace("'", "''") for text in (index["name"], following))
+    next_definition = f"{STATES[STATES.index(state) + 1]} {field}"
+    name, definition = (text.replace("'", "''") for text in (index["name"], next_definition))
     node.admin.execute(f"ALTER index '{name}' AS '{definition}' EXPECT VERSION {index['version']}")
 
 
@@ -83,7 +83,7 @@ def build_indexes(node: tenure.Node, orchestrator: tenure.orchestrator.Orchestra
                         task.check()
                         task.progress(done)
                 task.check()
-                take_step(node, index)
+                advance(node, index)
 
     orchestrator.schedule("build-indexes", "build-indexes", every=1.0, scope="singleton")
 
@@ -93,13 +93,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--data-dir", required=True)
     parser.add_argument("--listen", required=True, metavar="HOST:PORT")
-    given = parser.parse_args()
+    config = parser.parse_args()
     with (
         tenure.Node(
             node_id="ledger",
-            data_dir=given.data_dir,
-            listen=given.listen,
-            peers={"ledger": given.listen},
+            data_dir=config.data_dir,
+            listen=config.listen,
+            peers={"ledger": config.listen},
         ) as node,
         node.orchestrator() as orchestrator,
     ):

@@ -29,7 +29,7 @@ class FencedFile:
             with self._fence.enter(epoch), self._path.open("a") as file:
                 file.write(f"{epoch}: {line}\n")
         except tenure.FencedError as fenced:
-            return f"refused, epoch {fenced.token} is in office"
+            return f"rejected, the current epoch is {fenced.token}"
         return "written"
 
     def close(self) -> None:
@@ -51,8 +51,8 @@ def main() -> None:
         second = node.acquire("journal", ttl=10)
         print("the second holder:", file.append("b", second.token))
 
-        # The first holder goes on and still believes that it holds the lock.
-        print("the first one comes back:", file.append("c", first.token))
+        # The first holder resumes, and still believes that it holds the lock.
+        print("the first holder resumes:", file.append("c", first.token))
 
         file.close()
         file = FencedFile(path)
@@ -63,7 +63,7 @@ def main() -> None:
         try:
             FencedFile(path)
         except tenure.errors.DataLostError:
-            print("without its epochs the file is not opened")
+            print("the file cannot be opened without its fence")
 
 
 if __name__ == "__main__":

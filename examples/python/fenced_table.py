@@ -17,8 +17,8 @@ def set_balance(db: sqlite3.Connection, name: str, balance: int, token: int) -> 
         )
 
 
-def book(db: sqlite3.Connection, text: str, epoch: int) -> None:
-    """Checks an epoch for the whole database and writes, in one transaction.
+def append_entry(db: sqlite3.Connection, text: str, epoch: int) -> None:
+    """Checks the database-wide epoch and writes, in one transaction.
 
     Use this with leader election or a gate.
     """
@@ -45,16 +45,16 @@ def main() -> None:
     with tenure.Node() as node:
         first = node.acquire("alice", ttl=10)
         print("first:", set_balance(db, "alice", 10, first.token))
-        book(db, "ten", first.token)
+        append_entry(db, "ten", first.token)
 
         node.force_release("alice")
         second = node.acquire("alice", ttl=10)
         print("second:", set_balance(db, "alice", 20, second.token))
-        book(db, "twenty", second.token)
+        append_entry(db, "twenty", second.token)
 
         print("first, too late:", set_balance(db, "alice", 11, first.token))
         try:
-            book(db, "eleven", first.token)
+            append_entry(db, "eleven", first.token)
         except tenure.FencedError as fenced:
             print("first, too late: fenced by", fenced.token)
     print(

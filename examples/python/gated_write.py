@@ -11,7 +11,7 @@ def write(gate: tenure.Gate, log: list[tuple[int, str]], value: str) -> str:
         with gate.write() as permit:
             log.append((permit.epoch, value))
     except tenure.DeniedError as denied:
-        return f"refused: {denied.reason}"
+        return f"rejected: {denied.reason}"
     except tenure.UncertainError:
         return "not acknowledged"
     return "acknowledged"
@@ -33,7 +33,7 @@ def main() -> None:
 
         gate.heartbeat(epoch=8, ttl=5.0, nonce=gate.next_nonce())
         gate.drain(timeout=1.0)
-        print("drained for a hand-over:", write(gate, log, "d"))
+        print("drained for a switchover:", write(gate, log, "d"))
     print("written:", log)
 
 

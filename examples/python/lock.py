@@ -29,9 +29,9 @@ def main() -> None:
 
         node.force_release("report")
         with quick.lock("report", timeout=10) as later:
-            print("quick has a larger token:", later.token > grant.token)
+            print("quick has a higher token:", later.token > grant.token)
             print("quick writes:", store.put("quick's", later.token))
-        print("slow knows:", grant.lost.wait(10), grant.lost.reason)
+        print("slow lost the lock:", grant.lost.wait(10), grant.lost.reason)
         print("slow writes:", store.put("slow's", grant.token))
         print("the store holds:", store.value)
 

@@ -22,19 +22,19 @@ async def main() -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
         print("served:", served)
 
-        busy, most = 0, 0
+        busy, peak = 0, 0
 
         async def limited() -> None:
-            nonlocal busy, most
+            nonlocal busy, peak
             async with node.lock("pool", mode="semaphore", limit=2):
                 busy += 1
-                most = max(most, busy)
+                peak = max(peak, busy)
                 await asyncio.sleep(0.01)
                 busy -= 1
 
         await asyncio.gather(*(limited() for _ in range(6)))
-        print("at most at once:", most)
-        print("left behind:", [lock async for lock in node.locks()])
+        print("peak concurrency:", peak)
+        print("remaining locks:", [lock async for lock in node.locks()])
 
 
 if __name__ == "__main__":

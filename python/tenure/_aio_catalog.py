@@ -8,7 +8,7 @@ from typing import Any
 
 from tenure._aio_orchestrator import on_loop
 from tenure._aio_threads import open_in_thread, to_thread
-from tenure._bound import Bound
+from tenure._noncopyable import NonCopyable
 from tenure._typing import Self
 from tenure.catalog import Catalog as _SyncCatalog
 from tenure.catalog import CatalogLease, ChangeSteps, CommittedChange
@@ -16,8 +16,8 @@ from tenure.errors import MisuseError
 from tenure.types import Duration
 
 
-def plain(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Returns a plain function. A coroutine function runs on the current loop."""
+def as_blocking(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Makes a coroutine function callable from other threads. Others are returned unchanged."""
     return on_loop(function) if inspect.iscoroutinefunction(function) else function
 
 
@@ -42,8 +42,8 @@ class CatalogChange(ChangeSteps):
             await self.commit()
 
 
-class Catalog(Bound):
-    """Catalog of a node. An async context manager that closes it.
+class Catalog(NonCopyable):
+    """A node's catalog. An async context manager that closes it.
 
     ``async with node.catalog(...)`` and ``await node.catalog(...)`` open it on a worker thread. See
     :class:`tenure.catalog.Catalog`.

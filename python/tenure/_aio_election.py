@@ -12,52 +12,60 @@ from tenure._aio_grant import Grant
 from tenure._aio_locks import Lock, Locks
 from tenure._aio_threads import wait_for_event
 from tenure._aio_watch import LeaderWatch
-from tenure._bound import Bound
-from tenure._election import AGAIN_S, NOT_ELECTED, OUT_OF_OFFICE, log_failed_work, still_running
-from tenure._log import say
+from tenure._election import (
+    CAMPAIGN_BACKOFF_S,
+    LEADERSHIP_LOST_ERRORS,
+    RETRYABLE_CAMPAIGN_ERRORS,
+    log_failed_work,
+    still_running,
+)
+from tenure._log import log
+from tenure._noncopyable import NonCopyable
 from tenure._sigterm import at_sigterm
 from tenure._threads import now, seconds
 from tenure._typing import Self
-from tenure._waiting import LOOK_S
+from tenure._waiting import POLL_INTERVAL_S
 from tenure.errors import ClosedError, Error
 from tenure.types import DEFAULT_TTL, Duration, Key, Leader
 
 
-class Stop(Bound):
+class Stop(NonCopyable):
     """Event that is set when the leader must stop: it lost the lock or is shutting down."""
 
-    def __init__(self, grant: Grant, ended: Callable[[], bool]) -> None:
+    def __init__(self, grant: Grant, is_stopping: Callable[[], bool]) -> None:
         self._grant = grant
-        self._ended = ended
+        self._stopping = is_stopping
 
     def is_set(self) -> bool:
-        """Returns whether the leader must stop. Never waits."""
-        return self._ended() or self._grant.lost.is_set()
+        """Returns whether the leader must stop. Never blocks."""
+        return self._stopping() or self._grant.lost.is_set()
 
     __bool__ = is_set
 
     async def wait(self, timeout: Duration | None = None) -> bool:
         """Waits up to ``timeout`` until the leader must stop. Returns whether it must stop."""
         limit = seconds(timeout)
-        end = None if limit is None else now() + limit
+        deadline = None if limit is None else now() + limit
         while not self.is_set():
-            left = LOOK_S if end is None else min(end - now(), LOOK_S)
-            if left <= 0:
+            remaining = (
+                POLL_INTERVAL_S if deadline is None else min(deadline - now(), POLL_INTERVAL_S)
+            )
+            if remaining <= 0:
                 return False
-            await self._grant.lost.wait(left)
+            await self._grant.lost.wait(remaining)
         return True
 
 
-class Leadership(Bound):
-    """Office of a leader. An async context manager that gives the office up.
+class Leadership(NonCopyable):
+    """Leadership of an election. An async context manager that resigns.
 
     See :class:`tenure.Leadership`.
     """
 
-    def __init__(self, grant: Grant, ended: Callable[[], bool] = lambda: False) -> None:
+    def __init__(self, grant: Grant, is_stopping: Callable[[], bool] = lambda: False) -> None:
         self.grant = grant
         """Grant of the election's lock."""
-        self.stop = Stop(grant, ended)
+        self.stop = Stop(grant, is_stopping)
         """Event that is set when the leader must stop."""
 
     @property
@@ -86,7 +94,7 @@ class Leadership(Bound):
         await self.grant.__aexit__(*exc_info)
 
 
-class Election(Bound):
+class Election(NonCopyable):
     """Leader election. The holder of the lock with the election's name is the leader.
 
     ``async with node.election("x") as leadership:`` runs the block as leader. See
@@ -108,9 +116,9 @@ class Election(Bound):
         Cancelling the call withdraws the candidate and leaves no lock held. See
         :meth:`tenure.Election.campaign`.
         """
-        shown = self._value if value is None else value
+        metadata = self._value if value is None else value
         return Leadership(
-            await self._owner.acquire(self._name, ttl=self._ttl, timeout=timeout, metadata=shown)
+            await self._owner.acquire(self._name, ttl=self._ttl, timeout=timeout, metadata=metadata)
         )
 
     async def run(
@@ -124,12 +132,16 @@ class Election(Bound):
         """
         loop, terminated = asyncio.get_running_loop(), asyncio.Event()
 
-        def ended() -> bool:
+        def is_stopping() -> bool:
             return terminated.is_set() or (stop is not None and stop.is_set())
 
         with at_sigterm(lambda: loop.call_soon_threadsafe(terminated.set)):
-            ends = [terminated.wait(), _poll_signals()]
-            await _unless(self._stand(work, ended), *ends, *([] if stop is None else [stop.wait()]))
+            triggers = [terminated.wait(), _poll_signals()]
+            await _run_until(
+                self._campaign_loop(work, is_stopping),
+                *triggers,
+                *([] if stop is None else [stop.wait()]),
+            )
 
     def start(self, work: Callable[[Leadership], Awaitable[object]]) -> Candidate:
         """Like :meth:`run`, but in a background task: ``async with election.start(work):``.
@@ -139,15 +151,15 @@ class Election(Bound):
         """
         return Candidate(self, work)
 
-    async def _stand(
-        self, work: Callable[[Leadership], Awaitable[object]], ended: Callable[[], bool]
+    async def _campaign_loop(
+        self, work: Callable[[Leadership], Awaitable[object]], is_stopping: Callable[[], bool]
     ) -> None:
         while True:
             try:
-                leadership = Leadership((await self.campaign()).grant, ended)
-            except NOT_ELECTED as error:
-                say(logging.WARNING, "standing for %r: %s", self._name, error)
-                await asyncio.sleep(AGAIN_S)
+                leadership = Leadership((await self.campaign()).grant, is_stopping)
+            except RETRYABLE_CAMPAIGN_ERRORS as error:
+                log(logging.WARNING, "cannot campaign for %r: %s", self._name, error)
+                await asyncio.sleep(CAMPAIGN_BACKOFF_S)
                 continue
             except ClosedError:
                 return
@@ -160,12 +172,12 @@ class Election(Bound):
         """Runs ``work`` and resigns. Returns whether it finished without losing leadership."""
         grant = leadership.grant
 
-        async def do() -> None:
+        async def run_work() -> None:
             await work(leadership)
 
         try:
-            await _unless(do(), grant.lost.wait())
-        except OUT_OF_OFFICE:
+            await _run_until(run_work(), grant.lost.wait())
+        except LEADERSHIP_LOST_ERRORS:
             if not grant.lost.is_set():
                 raise
         finally:
@@ -197,7 +209,7 @@ _campaigns: set[asyncio.Task[None]] = set()
 """Running candidates. The event loop holds only weak references to its tasks."""
 
 
-class Candidate(Bound):
+class Candidate(NonCopyable):
     """Background campaign from :meth:`Election.start`. An async context manager that stops it."""
 
     def __init__(self, election: Election, work: Callable[[Leadership], Awaitable[object]]) -> None:
@@ -213,10 +225,10 @@ class Candidate(Bound):
         stopping = self._stopping
         while not stopping.is_set():
             try:
-                await _unless(election._stand(work, stopping.is_set), stopping.wait())
+                await _run_until(election._campaign_loop(work, stopping.is_set), stopping.wait())
             except Exception as error:
                 log_failed_work(self._name, error)
-                await wait_for_event(stopping, AGAIN_S)
+                await wait_for_event(stopping, CAMPAIGN_BACKOFF_S)
             else:
                 return
 
@@ -252,21 +264,23 @@ async def _poll_signals() -> None:
     loop blocks.
     """
     while True:  # noqa: ASYNC110
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
-async def _unless(work: Coroutine[Any, Any, None], *ends: Coroutine[Any, Any, object]) -> None:
-    """Awaits ``work``, and cancels it once one of ``ends`` is done.
+async def _run_until(
+    work: Coroutine[Any, Any, None], *triggers: Coroutine[Any, Any, object]
+) -> None:
+    """Awaits ``work``, and cancels it when any of ``triggers`` completes.
 
     An exception from ``work`` propagates.
     """
-    doing = asyncio.ensure_future(work)
-    others = [asyncio.ensure_future(end) for end in ends]
+    main = asyncio.ensure_future(work)
+    others = [asyncio.ensure_future(trigger) for trigger in triggers]
     try:
-        await asyncio.wait({doing, *others}, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({main, *others}, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        for task in (doing, *others):
+        for task in (main, *others):
             task.cancel()
-        await asyncio.gather(doing, *others, return_exceptions=True)
-        if not doing.cancelled():
-            doing.result()
+        await asyncio.gather(main, *others, return_exceptions=True)
+        if not main.cancelled():
+            main.result()

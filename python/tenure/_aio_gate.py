@@ -7,7 +7,7 @@ import math
 from datetime import timedelta
 
 from tenure._aio_threads import to_thread
-from tenure._bound import Bound
+from tenure._noncopyable import NonCopyable
 from tenure._typing import Self
 from tenure.enums import GateMode, WriteClass
 from tenure.gate import Gate as _SyncGate
@@ -16,16 +16,16 @@ from tenure.status import GateStatus
 from tenure.types import Duration, HeartbeatReply, Key, Leader
 
 
-class Gate(Bound):
-    """Write gate. An async context manager that closes the gate for good.
+class Gate(NonCopyable):
+    """A write gate. An async context manager that closes the gate permanently.
 
     Methods that may block are coroutines. The body of ``with gate.write():`` may contain ``await``.
     See :class:`tenure.Gate`.
     """
 
-    def __init__(self, gate: _SyncGate, waits: bool) -> None:
+    def __init__(self, gate: _SyncGate, may_block: bool) -> None:
         self._sync = gate
-        self._waits = waits
+        self._may_block = may_block
 
     @property
     def name(self) -> str:
@@ -80,7 +80,7 @@ class Gate(Bound):
 
         See :meth:`tenure.Gate.heartbeat`.
         """
-        if self._waits:
+        if self._may_block:
             return await to_thread(self._sync.heartbeat, epoch, ttl=ttl, nonce=nonce)
         return self._sync.heartbeat(epoch, ttl=ttl, nonce=nonce)
 

@@ -10,10 +10,10 @@ from typing import Any, TypeVar
 
 from tenure import _core
 from tenure._aio_threads import to_thread, wait_for_event
-from tenure._bound import Bound
 from tenure._grant import BaseGrant, release_grant
 from tenure._grant import Lost as _Lost
 from tenure._inbox import inbox
+from tenure._noncopyable import NonCopyable
 from tenure._threads import seconds
 from tenure._typing import Self
 from tenure.enums import LossReason
@@ -26,22 +26,22 @@ T = TypeVar("T")
 def on_loop(
     loop: asyncio.AbstractEventLoop, callback: Callable[[T], object]
 ) -> Callable[[T], None]:
-    def tell(value: T) -> None:
+    def notify(value: T) -> None:
         try:
             loop.call_soon_threadsafe(callback, value)
         except RuntimeError:
             # The loop is closed, so the callback cannot run.
             return
 
-    return tell
+    return notify
 
 
-def _settle(
+def _resolve(
     future: asyncio.Future[_core.Claim | None], claim: _core.Claim | None, error: Error | None
 ) -> None:
     if future.done():
         if claim is not None:
-            claim.give_back()
+            claim.release()
     elif error is not None:
         future.set_exception(error)
     else:
@@ -56,15 +56,15 @@ class Request:
         self.future: asyncio.Future[_core.Claim | None] = loop.create_future()
         future = self.future
 
-        def answer(claim: _core.Claim | None, error: Error | None) -> None:
+        def complete(claim: _core.Claim | None, error: Error | None) -> None:
             try:
-                loop.call_soon_threadsafe(_settle, future, claim, error)
+                loop.call_soon_threadsafe(_resolve, future, claim, error)
             except RuntimeError:
                 # The loop is closed, so no task will take the grant.
                 if claim is not None:
-                    claim.give_back()
+                    claim.release()
 
-        self.tag = inbox().expect(answer)
+        self.tag = inbox().expect(complete)
 
     def submit(self, call: Callable[[], T]) -> T:
         try:
@@ -75,8 +75,8 @@ class Request:
             raise
 
 
-class Lost(Bound):
-    """Event that is set when a grant is lost. Waiting for it takes no thread.
+class Lost(NonCopyable):
+    """Event that is set when a grant is lost. Waiting for it does not occupy a thread.
 
     See :class:`tenure.Lost`.
     """
@@ -98,17 +98,17 @@ class Lost(Bound):
     async def wait(self, timeout: Duration | None = None) -> bool:
         """Waits up to ``timeout`` for the grant to be lost. Returns whether it is lost."""
         lost = asyncio.Event()
-        tell: Callable[[_Lost], None] = on_loop(asyncio.get_running_loop(), lambda _: lost.set())
-        self._lost.add_callback(tell)
+        notify: Callable[[_Lost], None] = on_loop(asyncio.get_running_loop(), lambda _: lost.set())
+        self._lost.add_callback(notify)
         try:
             return await wait_for_event(lost, seconds(timeout)) or self.is_set()
         finally:
-            self._lost._forget(tell)
+            self._lost._remove_callback(notify)
 
     def add_callback(self, callback: Callable[[Lost], object]) -> None:
         """Calls ``callback(lost)`` once, on the running loop, when the grant is lost."""
-        tell = on_loop(asyncio.get_running_loop(), callback)
-        self._lost.add_callback(lambda _: tell(self))
+        notify = on_loop(asyncio.get_running_loop(), callback)
+        self._lost.add_callback(lambda _: notify(self))
 
 
 class Grant(BaseGrant):
@@ -137,11 +137,11 @@ class Grant(BaseGrant):
         See :meth:`tenure.Grant.renew`.
         """
         core = self._owner._core
-        wanted = self._ttl if ttl is None else ttl
+        new_ttl = self._ttl if ttl is None else ttl
         with self._operation("renew"):
-            if self._owner._node._waits:
-                return await to_thread(core.renew, self._key, self._token, wanted)
-            return core.renew(self._key, self._token, wanted)
+            if self._owner._node._may_block:
+                return await to_thread(core.renew, self._key, self._token, new_ttl)
+            return core.renew(self._key, self._token, new_ttl)
 
     async def annotate(self, metadata: Key) -> None:
         """Replaces the metadata that ``holder()`` and watches report.
@@ -150,7 +150,7 @@ class Grant(BaseGrant):
         """
         core = self._owner._core
         with self._operation("annotate"):
-            if self._owner._node._waits:
+            if self._owner._node._may_block:
                 await to_thread(core.annotate, self._key, self._token, metadata)
             else:
                 core.annotate(self._key, self._token, metadata)
@@ -174,7 +174,7 @@ class Grant(BaseGrant):
         try:
             await self.release()
         except Error:
-            self._given_back()
+            self._mark_released()
             if error is None:
                 raise
 
@@ -183,7 +183,7 @@ async def release(grant: BaseGrant) -> None:
     """Releases a grant. Once started, the release takes effect even if the caller is cancelled."""
     if grant._released:
         raise grant._already_released("release")
-    if not grant._owner._node._waits:
+    if not grant._owner._node._may_block:
         release_grant(grant)
         return
     core, loss, request = grant._owner._core, grant._loss_reason(), Request()

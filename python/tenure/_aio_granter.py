@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from tenure._aio_threads import to_thread
-from tenure._bound import Bound
+from tenure._noncopyable import NonCopyable
 from tenure._typing import Self
 from tenure.granter import Granter as _SyncGranter
 from tenure.granter import IssuedLease, LeaseGrant
 from tenure.types import Duration, Key
 
 
-class Granter(Bound):
-    """Controller that gives offices to other nodes. An async context manager that resigns.
+class Granter(NonCopyable):
+    """Controller that issues leases to other nodes. An async context manager that resigns.
 
     See :class:`tenure.Granter`.
     """

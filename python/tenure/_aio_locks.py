@@ -13,8 +13,8 @@ from tenure import _locks
 from tenure._aio_grant import Grant, Grants, Request, release
 from tenure._aio_threads import to_thread
 from tenure._aio_watch import Watch
-from tenure._bound import Bound
 from tenure._help import LOCK_OPTIONS, with_options
+from tenure._noncopyable import NonCopyable
 from tenure._settings import milliseconds
 from tenure._threads import current_owner, owner_ids
 from tenure._typing import Unpack
@@ -40,19 +40,19 @@ def _owner_id(options: LockOptions) -> int:
     return _current_owner() if options.get("reentrant") else 0
 
 
-class Locks(Bound):
-    """Methods that nodes and sessions have in common."""
+class Locks(NonCopyable):
+    """Lock methods shared by nodes and sessions."""
 
     _sync: _locks.Locks
-    _waits: bool
+    _may_block: bool
 
     async def _run(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Calls a blocking function: directly for a node in memory, else on another thread."""
-        if self._waits:
+        """Calls a blocking function on a worker thread, or directly for an in-memory node."""
+        if self._may_block:
             return await to_thread(call, *args, **kwargs)
         return call(*args, **kwargs)
 
-    async def _ask(
+    async def _submit_acquire(
         self, grants: Grants, ttl: Duration, timeout: Duration | None, options: LockOptions
     ) -> None:
         """Acquires the locks for ``grants`` and sets their tokens."""
@@ -77,10 +77,10 @@ class Locks(Bound):
             if future.done() and not future.cancelled() and future.exception() is None:
                 claim = future.result()
                 if claim is not None:
-                    claim.give_back()
+                    claim.release()
             raise
         if claim is not None:
-            claim.give(grants)
+            claim.assign(grants)
 
     @with_options(LOCK_OPTIONS)
     async def try_acquire(
@@ -91,10 +91,10 @@ class Locks(Bound):
         See :meth:`tenure.Node.try_acquire`.
         """
         grant = Grant(self._sync, key, 0, ttl, _owner_id(options))
-        if not self._waits:
+        if not self._may_block:
             return grant if self._try_in_memory(grant, options) else None
         try:
-            await self._ask(Grants([grant]), ttl, 0.0, options)
+            await self._submit_acquire(Grants([grant]), ttl, 0.0, options)
         except (BusyError, LockDelayError):
             return None
         return grant
@@ -123,7 +123,7 @@ class Locks(Bound):
         if timeout is not None:
             # The fast path would accept an invalid timeout.
             milliseconds("timeout", timeout)
-        if self._waits or not self._try_in_memory(grant, options):
+        if self._may_block or not self._try_in_memory(grant, options):
             await self._acquire_all(Grants([grant]), grant._ttl, timeout, options)
 
     @with_options(LOCK_OPTIONS)
@@ -140,7 +140,7 @@ class Locks(Bound):
         Cancelling the call leaves no lock held. See :meth:`tenure.Node.acquire_all`.
         """
         if isinstance(keys, (str, bytes)):
-            raise TypeError("keys: expected several keys, not one")
+            raise TypeError("keys: expected an iterable of keys, not a single key")
         grants = Grants(Grant(self._sync, key, 0, ttl, _owner_id(options)) for key in keys)
         await self._acquire_all(grants, ttl, timeout, options)
         return grants
@@ -149,9 +149,9 @@ class Locks(Bound):
         self, grants: Grants, ttl: Duration, timeout: Duration | None, options: LockOptions
     ) -> None:
         try:
-            await self._ask(grants, ttl, timeout, options)
+            await self._submit_acquire(grants, ttl, timeout, options)
         except (BusyError, LockDelayError):
-            busy = self._sync._core.not_free([grant.key for grant in grants])
+            busy = self._sync._core.timeout_error([grant.key for grant in grants])
             raise LockTimeout._from(busy, grants[0].key) from None
         except OperationTimeout as error:
             raise LockTimeout._from(error, grants[0].key) from None
@@ -229,8 +229,8 @@ class Locks(Bound):
 
         See :meth:`tenure.Node.inherited`.
         """
-        found = await self._run(self._sync._core.inherited)
-        return Grants(Grant(self._sync, key, token, DEFAULT_TTL) for key, token in found)
+        inherited = await self._run(self._sync._core.inherited)
+        return Grants(Grant(self._sync, key, token, DEFAULT_TTL) for key, token in inherited)
 
     async def release_all(self) -> int:
         """Releases all locks of this session except gate leases. Returns the number released.

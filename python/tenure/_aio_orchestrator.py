@@ -9,8 +9,8 @@ from datetime import datetime
 from typing import Any, ParamSpec, TypeVar
 
 from tenure._aio_threads import to_thread
-from tenure._bound import Bound
 from tenure._help import SCHEDULE_FIELDS, with_options
+from tenure._noncopyable import NonCopyable
 from tenure._paging import iterate_async
 from tenure._schedule import ScheduleFields
 from tenure._typing import Self, Unpack
@@ -23,7 +23,7 @@ from tenure.types import Duration
 
 P = ParamSpec("P")
 T = TypeVar("T")
-Handled = TypeVar("Handled", bound=Callable[..., Any])
+HandlerT = TypeVar("HandlerT", bound=Callable[..., Any])
 
 
 class Task(_SyncTask):
@@ -73,31 +73,31 @@ def on_loop(function: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
-class Orchestrator(Bound):
-    """Orchestrator of a node. An async context manager that closes it.
+class Orchestrator(NonCopyable):
+    """A node's orchestrator. An async context manager that closes it.
 
     Coroutine functions passed to ``task``, ``add_precondition`` and ``set_topology`` run on the
     loop that registered them. Other functions run on dedicated threads. See
     :class:`tenure.orchestrator.Orchestrator`.
     """
 
-    def __init__(self, orchestrator: _SyncOrchestrator, waits: bool) -> None:
+    def __init__(self, orchestrator: _SyncOrchestrator, may_block: bool) -> None:
         self._sync = orchestrator
-        self._waits = waits
+        self._may_block = may_block
 
     async def _run(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        if self._waits:
+        if self._may_block:
             return await to_thread(call, *args, **kwargs)
         return call(*args, **kwargs)
 
-    def task(self, kind: str) -> Callable[[Handled], Handled]:
-        """Registers the handler of a kind of task: ``@orch.task("compaction")``.
+    def task(self, kind: str) -> Callable[[HandlerT], HandlerT]:
+        """Registers the handler for a task kind: ``@orch.task("compaction")``.
 
         A coroutine function receives a :class:`tenure.aio.Task`. See
         :meth:`tenure.orchestrator.Orchestrator.task`.
         """
 
-        def register(handler: Handled) -> Handled:
+        def register(handler: HandlerT) -> HandlerT:
             if inspect.iscoroutinefunction(handler):
                 call = on_loop(handler)
                 self._sync.task(kind)(lambda task: call(Task(task._core)))
@@ -107,7 +107,7 @@ class Orchestrator(Bound):
 
         return register
 
-    def add_precondition(self, precondition: Handled) -> Handled:
+    def add_precondition(self, precondition: HandlerT) -> HandlerT:
         """Adds a precondition for runs on this node. May be used as a decorator.
 
         See :meth:`tenure.orchestrator.Orchestrator.add_precondition`.

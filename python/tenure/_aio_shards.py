@@ -9,8 +9,8 @@ from typing import Any
 
 from tenure._aio_orchestrator import on_loop
 from tenure._aio_threads import to_thread
-from tenure._bound import Bound
 from tenure._core import Permit
+from tenure._noncopyable import NonCopyable
 from tenure._typing import Self
 from tenure.enums import WriteClass
 from tenure.shards import METHODS, SLOTS, ReadDecision, ShardLocation, ShardRead
@@ -30,8 +30,8 @@ class Host:
                 )
 
 
-class Shards(Bound):
-    """Shards of a node. An async context manager that closes them.
+class Shards(NonCopyable):
+    """A node's sharding service. An async context manager that closes it.
 
     Methods that may block are coroutines. The host's methods may be coroutine functions, which run
     on the loop that opened the service. See :class:`tenure.shards.Shards`.
@@ -98,20 +98,20 @@ class Shards(Bound):
         """
         return await to_thread(self._sync.may_read, read, shard, applied)
 
-    async def ask_reads(self, peer: str) -> bytes:
-        """Returns a question to the leader ``peer``, for its :meth:`answer_reads`.
+    async def read_index_request(self, peer: str) -> bytes:
+        """Returns a read-index request for :meth:`read_index_respond` on ``peer``.
 
         See :meth:`tenure.shards.Shards.read_index_request`.
         """
-        return await to_thread(self._sync.ask_reads, peer)
+        return await to_thread(self._sync.read_index_request, peer)
 
-    async def answer_reads(self, question: bytes) -> bytes:
-        """Returns the answer to a member's question, for its :meth:`hear_reads`."""
-        return await to_thread(self._sync.answer_reads, question)
+    async def read_index_respond(self, request: bytes) -> bytes:
+        """Returns the response to a read-index request, for :meth:`read_index_receive`."""
+        return await to_thread(self._sync.read_index_respond, request)
 
-    async def hear_reads(self, answer: bytes) -> None:
-        """Takes the answer of a leader."""
-        await to_thread(self._sync.hear_reads, answer)
+    async def read_index_receive(self, response: bytes) -> None:
+        """Records the primary's response to a read-index request."""
+        await to_thread(self._sync.read_index_receive, response)
 
     async def closed_time(self, group: str) -> datetime | None:
         """Returns the group's closed timestamp: no write at or before it is still in flight.

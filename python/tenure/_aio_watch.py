@@ -8,30 +8,30 @@ from typing import Any, Generic
 
 from tenure import _core
 from tenure._aio_threads import wait_for_event
-from tenure._bound import Bound
 from tenure._inbox import inbox
+from tenure._noncopyable import NonCopyable
 from tenure._threads import now, seconds
 from tenure._typing import Self
 from tenure.errors import ClosedError
 from tenure.types import Duration, Leader, LockState, PeerChange
-from tenure.watch import CoreWatch, State, leader_of, peer_change, watched
+from tenure.watch import CoreWatch, State, leader_of, lock_state, peer_change
 
 
-class BaseWatch(Bound, Generic[State]):
-    """Part that the watches for asyncio have in common."""
+class BaseWatch(NonCopyable, Generic[State]):
+    """Base class of the asyncio watches."""
 
     def __init__(self, node: object, core: CoreWatch[Any], convert: Callable[[Any], State]) -> None:
         self._node = node  # Keeps the node alive.
         self._core = core
         self._convert = convert
         self._loop = asyncio.get_running_loop()
-        self._rung = asyncio.Event()
-        core.ring(inbox().attach(self))
+        self._ready = asyncio.Event()
+        core.notify_inbox(inbox().attach(self))
 
-    def _ring(self) -> None:
-        """Wakes the task that waits for the next state. Called on the inbox's thread."""
+    def _on_ready(self) -> None:
+        """Wakes the task that is waiting for the next state. Called on the inbox thread."""
         try:
-            self._loop.call_soon_threadsafe(self._rung.set)
+            self._loop.call_soon_threadsafe(self._ready.set)
         except RuntimeError:
             # The loop is closed, so no task is waiting.
             return
@@ -42,19 +42,21 @@ class BaseWatch(Bound, Generic[State]):
         Raises the same exceptions as :meth:`tenure.Watch.next`.
         """
         limit = seconds(timeout)
-        end = None if limit is None else now() + limit
+        deadline = None if limit is None else now() + limit
         while True:
-            self._rung.clear()
+            self._ready.clear()
             fields = self._core.next(0)
             if fields is not None:
                 return self._convert(fields)
-            if not await wait_for_event(self._rung, None if end is None else end - now()):
+            if not await wait_for_event(
+                self._ready, None if deadline is None else deadline - now()
+            ):
                 return None
 
     def close(self) -> None:
         """Closes the watch and wakes the waiting task. Closing a closed watch does nothing."""
         self._core.close()
-        self._ring()
+        self._on_ready()
 
     def __aiter__(self) -> Self:
         return self
@@ -82,7 +84,7 @@ class Watch(BaseWatch[LockState]):
     """
 
     def __init__(self, node: object, core: _core.Watch) -> None:
-        super().__init__(node, core, watched)
+        super().__init__(node, core, lock_state)
 
 
 class PeerWatch(BaseWatch[PeerChange]):
@@ -96,8 +98,8 @@ class PeerWatch(BaseWatch[PeerChange]):
         super().__init__(node, core, peer_change)
 
 
-class LeaderWatch(Bound):
-    """Reports the leader of an election and its value each time one of them changes.
+class LeaderWatch(NonCopyable):
+    """Reports changes to an election's leader or its published value.
 
     An async iterator, and an async context manager that closes the watch. See
     :class:`tenure.watch.LeaderWatch`.

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from tenure import _waiting
-from tenure._bound import Bound
 from tenure._core import exit_method, releasing
 from tenure._grant import Grant
 from tenure._locks import Lock, Locks
-from tenure._log import say
+from tenure._log import log
+from tenure._noncopyable import NonCopyable
 from tenure._sigterm import at_sigterm
 from tenure._threads import Flag, now, seconds
 from tenure._typing import Self
@@ -30,17 +30,14 @@ from tenure.errors import (
 from tenure.types import DEFAULT_TTL, Duration, Key, Leader, LockOptions
 from tenure.watch import LeaderWatch
 
-OUT_OF_OFFICE = (ClosedError, ExpiredError, FencedError, NotHolderError)
-"""Errors that a leader's work may raise because the office was lost."""
+LEADERSHIP_LOST_ERRORS = (ClosedError, ExpiredError, FencedError, NotHolderError)
+"""Errors that a leader's work may raise because leadership was lost."""
 
-NOT_ELECTED = (ExpiredError, UnavailableError)
-"""Errors after which a candidate campaigns again.
+RETRYABLE_CAMPAIGN_ERRORS = (ExpiredError, UnavailableError)
+"""Errors after which a candidate campaigns again: its session expired or the cluster is down."""
 
-Its session has ended while it waited, or no member of the cluster could be asked.
-"""
-
-AGAIN_S = 1.0
-"""Pause of a candidate after such an error, in seconds."""
+CAMPAIGN_BACKOFF_S = 1.0
+"""Delay before a candidate campaigns again after an error, in seconds."""
 
 
 class Event(Protocol):
@@ -50,19 +47,19 @@ class Event(Protocol):
         """Returns whether shutdown was requested."""
 
 
-class Stop(Bound):
-    """Event that tells a leader to stop, because the office was lost or the program is to end.
+class Stop(NonCopyable):
+    """Event that is set when the leader must stop: it lost leadership or is shutting down.
 
     It has the read-only methods of ``threading.Event``.
     """
 
-    def __init__(self, grant: Grant, ended: Callable[[], bool]) -> None:
+    def __init__(self, grant: Grant, stopping: Callable[[], bool]) -> None:
         self._grant = grant
-        self._ended = ended
+        self._stopping = stopping
 
     def is_set(self) -> bool:
-        """Returns whether the leader has to stop. Never waits."""
-        return self._ended() or self._grant.lost.is_set()
+        """Returns whether the leader must stop. Never blocks."""
+        return self._stopping() or self._grant.lost.is_set()
 
     __bool__ = is_set
 
@@ -72,26 +69,27 @@ class Stop(Bound):
         Ctrl-C interrupts the wait.
         """
         limit = seconds(timeout)
-        end = None if limit is None else now() + limit
+        deadline = None if limit is None else now() + limit
         while not self.is_set():
-            left = _waiting.LOOK_S if end is None else min(end - now(), _waiting.LOOK_S)
-            if left <= 0:
+            remaining = (
+                _waiting.POLL_INTERVAL_S
+                if deadline is None
+                else min(deadline - now(), _waiting.POLL_INTERVAL_S)
+            )
+            if remaining <= 0:
                 return False
-            self._grant.lost.wait(left)
+            self._grant.lost.wait(remaining)
         return True
 
 
-class Leadership(Bound):
-    """Office of a leader. A context manager that gives the office up."""
+class Leadership(NonCopyable):
+    """Leadership of an election. A context manager that resigns."""
 
-    def __init__(self, grant: Grant, ended: Callable[[], bool] = lambda: False) -> None:
+    def __init__(self, grant: Grant, stopping: Callable[[], bool] = lambda: False) -> None:
         self.grant = grant
-        """Grant of the election's lock, with ``remaining``, ``lost`` and ``ensure()``."""
-        self.stop = Stop(grant, ended)
-        """Event that is set once the leader has to stop.
-
-        ``while not leadership.stop.wait(1): ...``
-        """
+        """Grant of the election's lock, with ``remaining``, ``lost`` and ``require_ttl()``."""
+        self.stop = Stop(grant, stopping)
+        """Event that is set when the leader must stop: ``while not leadership.stop.wait(1):``."""
 
     @property
     def token(self) -> int:
@@ -125,7 +123,7 @@ class Leadership(Bound):
         self.grant.__exit__(*exc_info)
 
 
-class Election(Bound):
+class Election(NonCopyable):
     """Leader election. The holder of the lock with the election's name is the leader.
 
     ``with node.election("x") as leadership:`` runs the block as leader. ``node.contenders("x")``
@@ -145,13 +143,13 @@ class Election(Bound):
         Candidates are elected in FIFO order. ``value``, up to 1024 bytes, is published to
         observers. Raises the same exceptions as ``Node.acquire``.
         """
-        shown = self._value if value is None else value
+        metadata = self._value if value is None else value
         grant = Grant(self._owner, self._name, 0, self._ttl)
         try:
-            self._owner._acquire(grant, timeout, {"metadata": shown})
+            self._owner._acquire(grant, timeout, {"metadata": metadata})
             return Leadership(grant)
         except BaseException:
-            grant._give_back_later()
+            grant._release_later()
             raise
 
     def run(self, work: Callable[[Leadership], object], stop: Event | None = None) -> None:
@@ -170,28 +168,28 @@ class Election(Bound):
         """
         terminated = Flag()
 
-        def ended() -> bool:
+        def stopping() -> bool:
             return terminated.is_set() or (stop is not None and stop.is_set())
 
         with at_sigterm(terminated.set):
-            while not ended():
+            while not stopping():
                 grant = Grant(self._owner, self._name, 0, self._ttl)
                 options: LockOptions = {"metadata": self._value}
                 try:
                     try:
                         elected = _waiting.acquire(
-                            self._owner._core, [grant], self._ttl, None, options, 0, ended
+                            self._owner._core, [grant], self._ttl, None, options, 0, stopping
                         )
-                    except NOT_ELECTED as error:
-                        say(logging.WARNING, "standing for %r: %s", self._name, error)
-                        _rest(ended)
+                    except RETRYABLE_CAMPAIGN_ERRORS as error:
+                        log(logging.WARNING, "cannot campaign for %r: %s", self._name, error)
+                        _back_off(stopping)
                         continue
                     except ClosedError:
                         return
-                    if not elected or self._lead(Leadership(grant, ended), work):
+                    if not elected or self._lead(Leadership(grant, stopping), work):
                         return
                 except BaseException:
-                    grant._give_back_later()
+                    grant._release_later()
                     raise
 
     def start(self, work: Callable[[Leadership], object]) -> Candidate:
@@ -207,7 +205,7 @@ class Election(Bound):
         grant = leadership.grant
         try:
             work(leadership)
-        except OUT_OF_OFFICE:
+        except LEADERSHIP_LOST_ERRORS:
             if not grant.lost.is_set():
                 raise
         finally:
@@ -233,7 +231,7 @@ class Election(Bound):
         try:
             return Leadership(grant)
         except BaseException:
-            self._lock._pop()._give_back_later()
+            self._lock._pop()._release_later()
             raise
 
     def _pop(self) -> Grant:
@@ -242,7 +240,7 @@ class Election(Bound):
     __exit__ = exit_method(_pop)
 
 
-class Candidate(Bound):
+class Candidate(NonCopyable):
     """A background campaign, from :meth:`Election.start`. A context manager that stops it.
 
     The thread is a daemon. If the process exits without :meth:`stop`, the node is closed and the
@@ -263,7 +261,7 @@ class Candidate(Bound):
                 election.run(work, self._stopping)
             except Exception as error:
                 log_failed_work(self._name, error)
-                self._stopping.wait(AGAIN_S)
+                self._stopping.wait(CAMPAIGN_BACKOFF_S)
             else:
                 return
 
@@ -288,7 +286,7 @@ class Candidate(Bound):
 
 def log_failed_work(name: Key, error: Exception) -> None:
     """Logs the failure of a background candidate."""
-    say(
+    log(
         logging.ERROR,
         "election %r: the candidate failed and will campaign again",
         name,
@@ -312,7 +310,7 @@ class LocksAndElections(Locks):
         return Election(self, name, ttl, value)
 
 
-def _rest(ended: Callable[[], bool]) -> None:
-    end = now() + AGAIN_S
-    while not ended() and now() < end:
-        time.sleep(_waiting.LOOK_S)
+def _back_off(stopping: Callable[[], bool]) -> None:
+    deadline = now() + CAMPAIGN_BACKOFF_S
+    while not stopping() and now() < deadline:
+        time.sleep(_waiting.POLL_INTERVAL_S)

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator
 from types import TracebackType
 
 from tenure import _core
-from tenure._bound import Bound, public_name
 from tenure._core import releasing
 from tenure._inbox import inbox
-from tenure._log import say
+from tenure._log import log
+from tenure._noncopyable import NonCopyable, public_name
 from tenure._threads import Flag, seconds
 from tenure.enums import LossReason
 from tenure.errors import (
@@ -33,15 +33,15 @@ _MAX_RECENT_LOSSES = 4096
 """Number of losses whose reasons are kept for grants that nothing watches yet."""
 
 
-class BaseNode(Bound):
+class BaseNode(NonCopyable):
     """The state of a :class:`tenure.Node` that its sessions and grants use."""
 
     _open: _core.Node
     _losses: LossTracker
     _closed: bool
-    _process: int
+    _pid: int
     """ID of the process that opened the node."""
-    _waits: bool
+    _may_block: bool
     """True if calls may block, so that asyncio code must make them on another thread."""
     _services: set[object]
     """Open gates, granters, shards and the like; see :func:`keep_open`."""
@@ -67,7 +67,7 @@ def mark_closed(node: BaseNode, service: object) -> None:
     _roots.pop(service, None)
 
 
-class GrantOwner(Bound):
+class GrantOwner(NonCopyable):
     """A node or session that holds grants. Its grants keep it alive."""
 
     _core: _core.Session
@@ -78,14 +78,14 @@ class GrantOwner(Bound):
 
     def _unreleased(self, key: Key | None = None) -> list[BaseGrant]:
         """Returns the unreleased grants, oldest first: all of them, or those of ``key``."""
-        wanted = None if key is None else _encoded(key)
+        encoded_key = None if key is None else _encoded(key)
         return [
             grant
             for ref in self._grants.copy()
             if (grant := ref()) is not None
             and grant._token
             and not grant._released
-            and (wanted is None or _encoded(grant._key) == wanted)
+            and (encoded_key is None or _encoded(grant._key) == encoded_key)
         ]
 
     def _releasable(self, key: Key, owner_id: int) -> BaseGrant:
@@ -146,8 +146,8 @@ class LossTracker:
             try:
                 lost._set(reason)
             except BaseException as error:
-                # A callback may fail, or even call sys.exit(). The others must still run.
-                say(logging.ERROR, "a callback of a loss failed", error=error)
+                # The remaining callbacks must run even if one calls sys.exit().
+                log(logging.ERROR, "a lock loss callback failed", error=error)
 
     def close(self) -> None:
         """Reports every watched grant as lost. Call it on the inbox thread."""
@@ -158,7 +158,7 @@ class LossTracker:
                 lost._set("closed")
 
 
-class Lost(Bound):
+class Lost(NonCopyable):
     """Event that is set when a grant is lost.
 
     Once it is set, the application must stop acting as the holder. The event follows the holder's
@@ -170,7 +170,7 @@ class Lost(Bound):
         self._owner = owner
         self._key = key
         self._token = token
-        self._told = Flag()
+        self._flag = Flag()
         self._callbacks: list[Callable[[Lost], object]] = []
         self._watching = False
         self._watched = False
@@ -178,8 +178,8 @@ class Lost(Bound):
         self._reason: LossReason | None = None
 
     def is_set(self) -> bool:
-        """Returns whether the grant is lost, even if the reason is not known yet. Never waits."""
-        if self._told.is_set() or self._owner._node._process != os.getpid():
+        """Returns whether the grant is lost, even if the reason is not known yet. Never blocks."""
+        if self._flag.is_set() or self._owner._node._pid != os.getpid():
             return True
         return not self._released and self._owner._core.remaining(self._key, self._token) <= 0
 
@@ -191,12 +191,12 @@ class Lost(Bound):
         Ctrl-C interrupts the wait.
         """
         self._watch()
-        return self._told.wait(seconds(timeout)) or self.is_set()
+        return self._flag.wait(seconds(timeout)) or self.is_set()
 
     @property
     def reason(self) -> LossReason | None:
         """Why the lock was lost. ``None`` before the loss, and briefly after it."""
-        if self._owner._node._process != os.getpid():
+        if self._owner._node._pid != os.getpid():
             return LossReason.FORKED
         self._watch()
         return self._reason
@@ -207,14 +207,14 @@ class Lost(Bound):
         If the loss is already known, the callback runs immediately on the calling thread.
         """
         self._callbacks.append(callback)
-        if self._told.is_set():
-            if self._forget(callback):
+        if self._flag.is_set():
+            if self._remove_callback(callback):
                 callback(self)
             return
         self._watch()
 
-    def _forget(self, callback: Callable[[Lost], object]) -> bool:
-        """Removes a callback. Returns whether it was still to be called."""
+    def _remove_callback(self, callback: Callable[[Lost], object]) -> bool:
+        """Removes a callback. Returns whether it was still pending."""
         try:
             self._callbacks.remove(callback)
         except ValueError:
@@ -248,17 +248,17 @@ class Lost(Bound):
                 )
 
     def _set(self, reason: str) -> None:
-        if self._released or self._told.is_set():
+        if self._released or self._flag.is_set():
             return
         self._reason = LossReason(reason)
-        self._told.set()
+        self._flag.set()
         self._run_callbacks()
 
     def _set_at_release(self, reason: LossReason) -> None:
         """Records a loss that a release discovered. Callbacks still run on the inbox thread."""
-        if not self._told.is_set():
+        if not self._flag.is_set():
             self._reason = reason
-            self._told.set()
+            self._flag.set()
             inbox().post(self._run_callbacks)
 
     def _run_callbacks(self) -> None:
@@ -270,16 +270,16 @@ class Lost(Bound):
                 return
             callback(self)
 
-    def _given_back(self) -> None:
+    def _mark_released(self) -> None:
         self._released = True
-        if not self._told.is_set():
+        if not self._flag.is_set():
             self._callbacks.clear()
         if self._watching:
             self._owner._node._losses.unwatch(self._token, self)
 
 
-class BaseGrant(Bound):
-    """Methods that ``tenure.Grant`` and ``tenure.aio.Grant`` have in common."""
+class BaseGrant(NonCopyable):
+    """Base class of ``tenure.Grant`` and ``tenure.aio.Grant``."""
 
     __slots__ = (
         "__weakref__",
@@ -408,31 +408,31 @@ class BaseGrant(Bound):
         if loss is not None:
             lost = self._lost_event()
             lost._set_at_release(loss)
-            self._given_back()
+            self._mark_released()
             if error is None or isinstance(error, (LeaseError, UnavailableError)):
                 raise self._not_held("release", loss) from None
         elif error is None or isinstance(error, UnavailableError):
-            self._given_back()
+            self._mark_released()
         if error is not None:
             error.key, error.reason = self._key, loss
             raise error
 
-    def _given_back(self) -> None:
+    def _mark_released(self) -> None:
         self._released = True
         if self._lost is not None:
-            self._lost._given_back()
+            self._lost._mark_released()
         self._unpin()
 
     def _unpin(self) -> None:
         self._owner._grants.pop(self._ref, None)
         _roots.pop(self._ref, None)
 
-    def _give_back_later(self) -> None:
-        """Releases the lock, if it was granted, without waiting for an answer."""
+    def _release_later(self) -> None:
+        """Releases the lock, if it was granted, without waiting for the result."""
         if self._token and not self._released:
             self._released = True
             self._owner._core.release_later(self._key, self._token)
-        self._given_back()
+        self._mark_released()
 
     def __repr__(self) -> str:
         return f"<{public_name(type(self))} {self._key!r} token={self._token}>"
@@ -521,16 +521,16 @@ class Grant(BaseGrant):
         Raises ``NotHolderError`` if the lock was lost during the block, unless the block raised an
         exception of its own.
         """
-        self._leave(error)
+        self._exit_block(error)
 
-    def _leave(self, error: BaseException | None) -> None:
-        """Ends a ``with`` block that has raised ``error``, or nothing."""
+    def _exit_block(self, error: BaseException | None) -> None:
+        """Releases at the end of a ``with`` block. The block's ``error`` takes precedence."""
         if self._released:
             return
         try:
             release_grant(self)
         except Error:
-            self._given_back()
+            self._mark_released()
             if error is None:
                 raise
 
@@ -555,18 +555,15 @@ class Grants(tuple[Grant, ...]):
 
     @releasing
     def release(self) -> None:
-        """Releases all grants.
-
-        If some releases fail, raises the first error after trying them all.
-        """
-        failed: Error | None = None
+        """Releases all grants. If any release fails, tries the rest and raises the first error."""
+        first_error: Error | None = None
         for grant in self:
             try:
                 release_grant(grant)
             except Error as error:
-                failed = failed or error
-        if failed is not None:
-            raise failed
+                first_error = first_error or error
+        if first_error is not None:
+            raise first_error
 
     @releasing
     def __enter__(self) -> Grants:
@@ -579,11 +576,11 @@ class Grants(tuple[Grant, ...]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        failed: Error | None = None
+        first_error: Error | None = None
         for grant in self:
             try:
-                grant._leave(error)
+                grant._exit_block(error)
             except Error as lost:
-                failed = failed or lost
-        if failed is not None:
-            raise failed
+                first_error = first_error or lost
+        if first_error is not None:
+            raise first_error

@@ -11,7 +11,7 @@ from tenure import _core
 T = TypeVar("T")
 
 LOCK_OPTIONS = """\
-- ``ttl``: how long the grant outlives its last renewal, 0.1 s to 24 h. Default 10 s.
+- ``ttl``: time to live after the last renewal, 0.1 s to 24 h. Default 10 s.
 - ``mode``: a :class:`tenure.LockMode`: ``exclusive`` (default), ``shared`` or
   ``semaphore``.
 - ``limit``: total units of a semaphore. All users of a key must pass the same value.
@@ -28,19 +28,19 @@ LOCK_OPTIONS = """\
 
 SHARD_OPTIONS = """\
 - ``address``: address at which the host serves clients and replication.
-- ``labels``: node labels. Replicas of a group are placed in different values of ``zone``.
-- ``weight``: relative capacity, in thousandths of an ordinary node.
-- ``room``: maximum number of groups on this node. 0 means no limit.
+- ``labels``: node labels. A group's replicas are spread across distinct values of ``zone``.
+- ``weight``: relative capacity. An ordinary node has 1000.
+- ``max_groups``: maximum number of groups on this node. 0 means no limit.
 - ``groups``: groups for which the host already has data. The data is deleted if the node is
   no longer a replica.
 - ``lease_ttl``: TTL of a primary's lease. Default 2 s.
-- ``copies``: maximum concurrent copies, as source and as target.
-- ``lag_bytes``: maximum lag of a copy when writes to its shards are paused.
-- ``pause``: maximum write pause of the first handover attempt.
-- ``pause_max``: maximum write pause of any handover attempt.
+- ``copies``: maximum concurrent shard copies out of a group, and into a group.
+- ``lag_bytes``: copy lag at or below which a cutover may start.
+- ``pause``: maximum write pause of the first cutover attempt.
+- ``pause_max``: maximum write pause of later cutover attempts.
 - ``abort_after``: time without progress after which a migration is rolled back.
-- ``unreachable``: time for which a migration's target may be unreachable.
-- ``lag``: time for which writes wait for a replica that does not acknowledge them.
+- ``unreachable``: time after which a migration to an unreachable target is aborted.
+- ``lag``: how long writes wait for a lagging replica before it leaves the in-sync set.
 - ``lead``: time limit for the host to prepare to become primary.
 - ``replace_after``: time after which an unreachable replica is replaced. Default 5 min.
 - ``balance``: interval of load measurement and rebalancing. Default 30 s.
@@ -66,7 +66,7 @@ SCHEDULE_FIELDS = """\
   Default ``auto``.
 - ``windows``, ``blackouts``: lists of times in which runs may, or may not, start:
   ``("22:00", "04:00")`` or ``("22:00", "04:00", ["sat"])``.
-- ``on_close``: ``cancel`` (default), ``finish`` or ``checkpoint`` a run whose window
+- ``on_window_close``: ``cancel`` (default), ``finish`` or ``checkpoint`` a run whose window
   closes.
 - ``misfire``: policy for missed ticks: ``run_once`` (default), ``skip`` or ``{"run_all":
   n}``.
@@ -77,7 +77,7 @@ SCHEDULE_FIELDS = """\
 - ``jitter``: maximum deterministic delay of a start. Default 0.
 - ``budgets``: units of cluster-wide budgets that a run takes, by name.
 - ``priority``: 0 to 255.
-- ``width``: maximum concurrent tasks of a run. Default 1.
+- ``max_parallel_tasks``: maximum concurrent tasks of a run. Default 1.
 - ``halt_on_failure``: stops the run when a task fails. Default ``False``.
 - ``lease``: TTL of a run's lease. Default 15 s.
 - ``grace``: time that a handler has to stop. Default 30 s.
@@ -85,7 +85,7 @@ SCHEDULE_FIELDS = """\
 - ``lost_retries``: number of retries after a run loses its worker.
 - ``requires``, ``min_version``: labels and version that a worker must have.
 - ``placement``: ``rendezvous`` (default) or ``least_loaded``.
-- ``throttle``, ``throttle_at``: limits that ``Task.pace()`` applies (``intensity`` in
+- ``throttle``, ``throttle_windows``: limits that ``Task.pace()`` applies (``intensity`` in
   thousandths, ``bytes_per_s``), and overrides by time of day.
 - ``enabled``: whether ticks start runs.
 - ``params``: JSON value passed to the tasks.

@@ -21,63 +21,63 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from tenure import _core, _exit, _log
-from tenure._log import say
+from tenure._log import log
 from tenure._threads import Flag, native, start
 from tenure.errors import ClosedError, Error
 
-Answer = Callable[["_core.Claim | None", "Error | None"], None]
-"""Function that is called with the answer to a request, on the inbox's thread.
+Completion = Callable[["_core.Claim | None", "Error | None"], None]
+"""Callback that receives the result of a request, on the inbox thread.
 
 Its arguments are the granted locks, if any, and the error. Locks that it drops are released.
 """
 
-#: Longest wait at exit for a callback that is running, and for the log, in seconds.
-_EXIT_WAIT_S = 2.0
+#: Maximum wait at exit for a running callback, and for pending log records, in seconds.
+_EXIT_TIMEOUT_S = 2.0
 
 
-class Bell(Protocol):
-    """Object that is told when its watch has a new state."""
+class WatchListener(Protocol):
+    """Receives a notification when its watch has a new state."""
 
-    def _ring(self) -> None:
-        """Called on the inbox's thread. Must not wait."""
+    def _on_ready(self) -> None:
+        """Called on the inbox thread. Must not block."""
 
 
-class Host(Protocol):
-    """Object that answers questions of an orchestrator."""
+class RequestHandler(Protocol):
+    """Handles an orchestrator's calls to a precondition or topology callback."""
 
-    def ask(self, question: _core.Question) -> None:
-        """Called on the inbox's thread. Must not wait."""
+    def handle(self, request: _core.HostRequest) -> None:
+        """Called on the inbox thread. Must not block."""
 
 
 class Inbox:
     """This process's pending requests and listeners, and the threads that serve them."""
 
     def __init__(self) -> None:
-        self._answers: dict[int, Answer] = {}
-        self._known: dict[int, weakref.ref[Any]] = {}
-        self._numbers = itertools.count(1)
-        # Functions for the two threads to run. Several threads may be started for one function;
-        # the first one takes it out of its list and runs it.
-        self._turns = {"tenure-inbox": [self._run], "tenure-log": [_log.run]}
-        self._ended = {name: Flag() for name in self._turns}
+        self._completions: dict[int, Completion] = {}
+        self._listeners: dict[int, weakref.ref[Any]] = {}
+        self._ids = itertools.count(1)
+        # Each list holds one thread's main function. If racing callers start duplicate threads,
+        # only the thread that pops the function runs it.
+        self._unstarted = {"tenure-inbox": [self._run], "tenure-log": [_log.run]}
+        self._exited = {name: Flag() for name in self._unstarted}
         self._thread = 0
-        self._worker_ends = [self._end_with_worker]
+        self._worker_setup = [self._close_at_worker_exit]
 
-    def number(self) -> int:
-        """Returns a number that no other node or request of this process has."""
-        return next(self._numbers)
+    def next_id(self) -> int:
+        """Returns an ID that is unique among the nodes and requests of this process."""
+        return next(self._ids)
 
     def start(self) -> None:
-        """Starts the threads unless they run."""
-        for name, turns in self._turns.items():
-            if turns:
+        """Starts the threads if they are not running yet."""
+        for name, pending in self._unstarted.items():
+            if pending:
                 start(self._serve, name, name)
-        if self._worker_ends and _is_forked_worker():
-            with contextlib.suppress(IndexError):  # Another thread may be first.
-                self._worker_ends.pop()()
+        if self._worker_setup and _is_forked_worker():
+            with contextlib.suppress(IndexError):  # Another thread may have popped it.
+                self._worker_setup.pop()()
 
-    def _end_with_worker(self) -> None:
-        """Prepares the end of a process that multiprocessing has forked.
+    def _close_at_worker_exit(self) -> None:
+        """Arranges cleanup in a worker process forked by :mod:`multiprocessing`.
 
         Such a process skips ``atexit`` hooks but joins its non-daemon threads. A non-daemon thread
         therefore closes the nodes once all other threads have exited.
@@ -85,88 +85,82 @@ class Inbox:
         from multiprocessing.util import Finalize  # noqa: PLC0415  # Only such processes need it.
 
         def close() -> None:
-            others = (closing, threading.main_thread())
-            # A thread that ends may have started another one.
+            others = (closer, threading.main_thread())
+            # Repeat, because a thread may have started another before it exited.
             while working := [t for t in threading.enumerate() if not t.daemon and t not in others]:
                 for thread in working:
                     thread.join()
             _exit.run_hooks()
 
-        closing = threading.Thread(target=close, name="tenure-exit", daemon=False)
-        Finalize(None, closing.start, exitpriority=-1)
+        closer = threading.Thread(target=close, name="tenure-exit", daemon=False)
+        Finalize(None, closer.start, exitpriority=-1)
 
     def _serve(self, name: str) -> None:
         try:
-            run = self._turns[name].pop()
+            run = self._unstarted[name].pop()
         except IndexError:
             # This is a duplicate thread.
             return
         try:
             run()
         finally:
-            self._ended[name].set()
+            self._exited[name].set()
 
-    def know(self, number: int, listener: object) -> None:
-        """Delivers items with ``number`` to this object from now on, as long as it lives."""
-        known = self._known
-        known[number] = weakref.ref(listener, lambda _: known.pop(number, None))
+    def register(self, number: int, listener: object) -> None:
+        """Routes items tagged ``number`` to ``listener``, which is referenced weakly."""
+        listeners = self._listeners
+        listeners[number] = weakref.ref(listener, lambda _: listeners.pop(number, None))
 
-    def expect(self, answer: Answer) -> int:
-        """Returns a tag for a request. ``answer`` is called once with the item of this tag."""
+    def expect(self, callback: Completion) -> int:
+        """Returns a tag for a request. ``callback`` is called once with the result."""
         self.start()
-        tag = self.number()
-        self._answers[tag] = answer
+        tag = self.next_id()
+        self._completions[tag] = callback
         return tag
 
-    def attach(self, listener: Bell | Host) -> int:
-        """Returns a tag for a watch or a question.
-
-        Items with it go to ``listener`` as long as it lives.
-        """
+    def attach(self, listener: WatchListener | RequestHandler) -> int:
+        """Registers ``listener`` weakly under a new tag, and returns the tag."""
         self.start()
-        tag = self.number()
-        self.know(tag, listener)
+        tag = self.next_id()
+        self.register(tag, listener)
         return tag
 
     def forget(self, tag: int) -> None:
-        """Forgets a tag whose request was refused, so that no item will arrive for it."""
-        self._answers.pop(tag, None)
+        """Discards the tag of a request that could not be submitted."""
+        self._completions.pop(tag, None)
 
     def post(self, call: Callable[[], object]) -> None:
-        """Calls ``call`` on the inbox's thread, after the items that have arrived so far."""
-        tag = self.number()
+        """Runs ``call`` on the inbox thread, after the items that are already queued."""
+        tag = self.next_id()
 
-        def answer(_claim: _core.Claim | None, _error: Error | None) -> None:
+        def callback(_claim: _core.Claim | None, _error: Error | None) -> None:
             call()
 
-        self._answers[tag] = answer
+        self._completions[tag] = callback
         _core.inbox_mark(tag)
 
     def flush(self, timeout: float) -> None:
-        """Waits until the items that have arrived so far are delivered.
-
-        Returns at once if the caller is itself a delivery.
-        """
-        if self.delivering():
+        """Waits until the queued items are delivered. Returns at once on the inbox thread."""
+        if self.on_inbox_thread():
             return
         delivered = Flag()
         self.post(delivered.set)
         delivered.wait(timeout)
 
-    def delivering(self) -> bool:
-        """Returns whether the caller runs on the inbox's thread."""
+    def on_inbox_thread(self) -> bool:
+        """Returns whether the caller is on the inbox thread."""
         return bool(self._thread == native("get_ident")())
 
     def close(self) -> None:
-        """Closes all open nodes, then ends the threads. Called at exit."""
-        for known in self._known.copy().values():
-            close = getattr(known(), "_close_at_exit", None)
+        """Closes all open nodes, then stops the threads. Called at exit."""
+        for ref in self._listeners.copy().values():
+            close = getattr(ref(), "_close_at_exit", None)
             if close is not None:
                 close()
         _core.inbox_close()
-        for name, turns in self._turns.items():
-            if not turns and not (name == "tenure-inbox" and self.delivering()):
-                self._ended[name].wait(_EXIT_WAIT_S)
+        for name, pending in self._unstarted.items():
+            if not pending and not (name == "tenure-inbox" and self.on_inbox_thread()):
+                self._exited[name].wait(_EXIT_TIMEOUT_S)
 
     def _run(self) -> None:
         self._thread = native("get_ident")()
@@ -175,37 +169,36 @@ class Inbox:
                 try:
                     self._deliver(items.pop(0))
                 except BaseException as error:
-                    # A callback may fail, or even call sys.exit(). The others must still get
-                    # their items.
-                    say(logging.ERROR, "a callback failed", error=error)
-            # Delivered objects must not be kept alive while the thread waits for more.
+                    # The remaining items must be delivered even if a callback calls sys.exit().
+                    log(logging.ERROR, "a callback failed", error=error)
+            # Do not keep delivered objects alive while waiting for the next batch.
             del items
 
     def _find(self, number: int) -> Any:
-        known = self._known.get(number)
-        return None if known is None else known()
+        ref = self._listeners.get(number)
+        return None if ref is None else ref()
 
     def _deliver(self, item: _core._InboxItem) -> None:
         if item[0] == "done":
             _, tag, claim, error = item
-            answer = self._answers.pop(tag, None)
-            if answer is not None:
-                answer(claim, error)
+            callback = self._completions.pop(tag, None)
+            if callback is not None:
+                callback(claim, error)
             return
         listener = self._find(item[1])
         if item[0] == "task":
             if listener is None:
-                item[2].finish("its orchestrator is gone")
+                item[2].finish("the orchestrator no longer exists")
             else:
                 listener._deliver(item[2])
         elif listener is None:
             return
-        elif item[0] == "question":
-            listener.ask(item[2])
+        elif item[0] == "request":
+            listener.handle(item[2])
         elif item[0] == "event":
             listener._deliver(item[2])
         else:
-            listener._ring()
+            listener._on_ready()
 
 
 def _is_forked_worker() -> bool:
@@ -231,33 +224,33 @@ def _after_fork_in_child() -> None:
     _current = Inbox()
 
 
-_last: list[Callable[[], None]] = []
+_final_hooks: list[Callable[[], None]] = []
 
 
-def at_last(close: Callable[[], None]) -> None:
+def after_nodes_close(close: Callable[[], None]) -> None:
     """Calls ``close`` at exit, after the nodes have been closed."""
-    _last.append(close)
+    _final_hooks.append(close)
 
 
-def _quietly(
-    told: Callable[[threading.ExceptHookArgs], object],
+def _ignore_closed_error(
+    hook: Callable[[threading.ExceptHookArgs], object],
 ) -> Callable[[threading.ExceptHookArgs], object]:
     """Wraps ``threading.excepthook`` so that it ignores ``ClosedError``."""
 
-    def tell(failed: threading.ExceptHookArgs) -> None:
-        if not issubclass(failed.exc_type, ClosedError):
-            told(failed)
+    def filtered(args: threading.ExceptHookArgs) -> None:
+        if not issubclass(args.exc_type, ClosedError):
+            hook(args)
 
-    return tell
+    return filtered
 
 
 def _at_exit() -> None:
-    # Daemon threads that wait for a lock or campaign get a ClosedError, because their nodes are
-    # closed now.
-    threading.excepthook = _quietly(threading.excepthook)
-    # ``_current`` is read here, at exit, because a forked child has another inbox.
+    # Closing the nodes raises ClosedError in daemon threads that are waiting for a lock or
+    # campaigning. That is expected at exit, so do not print tracebacks.
+    threading.excepthook = _ignore_closed_error(threading.excepthook)
+    # Look up `_current` only now, because a forked child replaces it.
     _current.close()
-    for close in _last:
+    for close in _final_hooks:
         close()
 
 

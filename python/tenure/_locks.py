@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable
 from typing import Generic, ParamSpec, TypeVar
 
 from tenure import _waiting
-from tenure._bound import Bound, public_name
 from tenure._core import check_lock_options, exit_method
 from tenure._grant import BaseGrant, Grant, GrantOwner, Grants, release_grant
 from tenure._help import LOCK_OPTIONS, with_options
+from tenure._noncopyable import NonCopyable, public_name
 from tenure._threads import current_owner, greenlets
 from tenure._typing import Unpack
 from tenure.errors import (
@@ -58,11 +58,11 @@ class Locks(GrantOwner):
         """
         grant = Grant(self, key, 0, ttl, _owner_id(options))
         try:
-            free = self._core.try_acquire(key, ttl, options, grant._owner_id, grant)
+            acquired = self._core.try_acquire(key, ttl, options, grant._owner_id, grant)
         except BaseException:
-            grant._give_back_later()
+            grant._release_later()
             raise
-        return grant if free else None
+        return grant if acquired else None
 
     @with_options(LOCK_OPTIONS)
     def acquire(
@@ -85,8 +85,8 @@ class Locks(GrantOwner):
         try:
             self._acquire(grant, timeout, options)
         except BaseException:
-            # The handler of a signal may have raised this just after the grant.
-            grant._give_back_later()
+            # A signal handler may have raised just after the lock was granted.
+            grant._release_later()
             raise
         return grant
 
@@ -118,7 +118,7 @@ class Locks(GrantOwner):
         Raises the same exceptions as :meth:`acquire`.
         """
         if isinstance(keys, (str, bytes)):
-            raise TypeError("keys: expected several keys, not one")
+            raise TypeError("keys: expected an iterable of keys, not a single key")
         owner_id, names = _owner_id(options), list(keys)
         grants = Grants(Grant(self, key, 0, ttl, owner_id) for key in names)
         try:
@@ -128,7 +128,7 @@ class Locks(GrantOwner):
                 self._core.acquire_all(names, ttl, timeout, options, owner_id, grants)
         except BaseException as error:
             for grant in grants:
-                grant._give_back_later()
+                grant._release_later()
             if isinstance(error, OperationTimeout):
                 raise LockTimeout._from(error, names[0]) from None
             raise
@@ -231,7 +231,7 @@ class Locks(GrantOwner):
         count = self._core.release_all()
         for grant in grants:
             if grant._loss_reason() is None:
-                grant._given_back()
+                grant._mark_released()
         return count
 
     def force_release(self, key: Key, delay: Duration = 0.0) -> bool:
@@ -252,7 +252,7 @@ def cancelled(key: Key) -> CancelledError:
     return CancelledError(f"cannot acquire lock {key!r}: the request was cancelled", key=key)
 
 
-class BaseLock(Bound, Generic[G]):
+class BaseLock(NonCopyable, Generic[G]):
     """State shared by the blocking and asyncio lock objects.
 
     There is no mutex, because signal handlers and finalizers may use a lock at any point. Each
@@ -374,7 +374,7 @@ class Lock(BaseLock[Grant]):
             self._owner._acquire(grant, timeout, self._options)
             self._held[grant] = caller
         except BaseException as error:
-            grant._give_back_later()
+            grant._release_later()
             if grant._cancelled and isinstance(error, CancelledError):
                 raise cancelled(self._key) from None
             raise

@@ -11,8 +11,8 @@ from tenure import _core
 logger = logging.getLogger("tenure")
 
 
-def say(level: int, message: str, *arguments: object, error: BaseException | None = None) -> None:
-    """Logs a message, with the traceback of ``error`` if there is one.
+def log(level: int, message: str, *arguments: object, error: BaseException | None = None) -> None:
+    """Queues a log message, with the traceback of ``error`` if given.
 
     Never blocks, so it is safe in finalizers and on the inbox thread.
     """

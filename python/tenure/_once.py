@@ -6,7 +6,7 @@ import time
 from datetime import datetime, timedelta
 
 from tenure import _core
-from tenure._schedule import EPOCH, instant
+from tenure._schedule import EPOCH, to_unix_ms
 from tenure._settings import milliseconds
 from tenure.errors import InvalidArgumentError
 from tenure.types import Duration
@@ -15,16 +15,16 @@ from tenure.types import Duration
 def tick_ms(tick: datetime | float) -> int:
     """Converts a tick to UTC milliseconds."""
     if isinstance(tick, datetime):
-        return instant("tick", tick)
+        return to_unix_ms("tick", tick)
     if isinstance(tick, bool) or not isinstance(tick, (int, float)):
         raise TypeError(f"tick: expected a datetime or seconds, not {type(tick).__name__}")
     if not abs(tick) < 1 << 53:
-        raise InvalidArgumentError(f"tick: {tick} is no time in seconds")
+        raise InvalidArgumentError(f"tick: {tick} is not a valid Unix timestamp")
     return round(tick * 1000)
 
 
-def moment(ms: int) -> datetime:
-    """Converts UTC milliseconds to an instant."""
+def to_datetime(ms: int) -> datetime:
+    """Converts Unix milliseconds to a UTC ``datetime``."""
     return EPOCH + timedelta(milliseconds=ms)
 
 
@@ -51,7 +51,7 @@ def due(
     if every is not None and period == 0:
         raise InvalidArgumentError("every: shorter than a millisecond")
     at_ms = tick_ms(time.time() if now is None else now)
-    found = _core.due_tick(cron or "", zone, period, at_ms)
-    if found is None:
-        raise InvalidArgumentError(f"cron: {cron!r} has no tick by now")
-    return moment(found)
+    due_ms = _core.due_tick(cron or "", zone, period, at_ms)
+    if due_ms is None:
+        raise InvalidArgumentError(f"cron: {cron!r} has no tick at or before the given time")
+    return to_datetime(due_ms)

@@ -7,13 +7,13 @@ import os
 import weakref
 from typing import Any, Protocol
 
-from tenure._inbox import at_last
-from tenure._log import say
+from tenure._inbox import after_nodes_close
+from tenure._log import log
 from tenure._threads import Flag, native, start
 
-_THREADS_MAX = 256
-_IDLE_S = 10.0
-_EXIT_WAIT_S = 1.0
+_MAX_THREADS = 256
+_IDLE_TIMEOUT_S = 10.0
+_EXIT_TIMEOUT_S = 1.0
 
 
 class Calls(Protocol):
@@ -44,34 +44,34 @@ class CallRunner:
         raise NotImplementedError
 
     def _start(self) -> None:
-        if len(self._running) >= _THREADS_MAX:
+        if len(self._running) >= _MAX_THREADS:
             return
         try:
             start(self._run, self._name)
         except RuntimeError as error:
-            # The system gives no more threads, or the interpreter is exiting. The existing
-            # threads go on.
-            say(logging.DEBUG, "a thread %s: %s", self._name, error)
+            # The thread limit was reached, or the interpreter is exiting. The existing threads keep
+            # serving calls.
+            log(logging.DEBUG, "cannot start thread %s: %s", self._name, error)
 
     def _run(self) -> None:
-        me = native("get_ident")()
-        ended = self._running[me] = Flag()
+        current = native("get_ident")()
+        exited = self._running[current] = Flag()
         try:
-            while (call := self._calls.take(_IDLE_S)) is not None:
+            while (call := self._calls.take(_IDLE_TIMEOUT_S)) is not None:
                 if call[-1]:
                     self._start()
                 self._serve(*call[:-1])
         finally:
-            del self._running[me]
-            ended.set()
+            del self._running[current]
+            exited.set()
 
     def close(self) -> None:
         """Fails all further calls and stops the threads, except those stuck in a callback."""
         self._calls.close()
-        me, running = native("get_ident")(), self._running.copy()
-        for thread, ended in running.items():
-            if thread != me:
-                ended.wait(_EXIT_WAIT_S / len(running))
+        current, running = native("get_ident")(), self._running.copy()
+        for thread, exited in running.items():
+            if thread != current:
+                exited.wait(_EXIT_TIMEOUT_S / len(running))
 
 
 _runners: weakref.WeakSet[CallRunner] = weakref.WeakSet()
@@ -87,5 +87,5 @@ def _after_fork_in_child() -> None:
     _runners.clear()
 
 
-at_last(_at_exit)
+after_nodes_close(_at_exit)
 os.register_at_fork(after_in_child=_after_fork_in_child)

@@ -60,8 +60,8 @@ class ScheduleFields(TypedDict, total=False):
     attributes: Mapping[str, str] | None
 
 
-def instant(argument: str, value: datetime | str) -> int:
-    """Converts an instant to UTC milliseconds."""
+def to_unix_ms(argument: str, value: datetime | str) -> int:
+    """Converts a timezone-aware ``datetime`` or ISO 8601 string to Unix milliseconds."""
     if isinstance(value, str):
         value = datetime.fromisoformat(value)
     if value.tzinfo is None:
@@ -75,26 +75,26 @@ def _minute(argument: str, text: Any) -> int:
         hour, minute = int(hours), int(minutes or 0)
         if (hour < 24 and minute < 60) or (hour, minute) == (24, 0):
             return hour % 24 * 60 + minute
-    raise InvalidArgumentError(f'{argument}: {text!r} is no time of day, "00:00" to "24:00"')
+    raise InvalidArgumentError(f'{argument}: {text!r} is not a time of day, "00:00" to "24:00"')
 
 
 def _days(argument: str, names: str | Iterable[str]) -> int:
-    found = 0
+    mask = 0
     for name in [names] if isinstance(names, str) else names:
         short = name.lower() if isinstance(name, str) else ""
         number = next((n for n, day in enumerate(_DAYS) if short in (day, day[:3])), None)
         if number is None:
             raise InvalidArgumentError(
-                f'{argument}: {name!r} is no day of the week, "sun" to "sat"'
+                f'{argument}: {name!r} is not a day of the week, "sun" to "sat"'
             )
-        if found >> number & 1:
+        if mask >> number & 1:
             raise InvalidArgumentError(f"{argument}: {name!r} is given twice")
-        found |= 1 << number
-    if not found:
+        mask |= 1 << number
+    if not mask:
         raise InvalidArgumentError(
-            f"{argument}: no day is given; leave the days out for all of them"
+            f"{argument}: no day is given; omit the list to select every day"
         )
-    return found
+    return mask
 
 
 def _window(argument: str, value: Any) -> dict[str, Any]:
@@ -114,33 +114,33 @@ def _window(argument: str, value: Any) -> dict[str, Any]:
 
 def _windows(argument: str, value: Any) -> list[dict[str, Any]]:
     if isinstance(value, tuple) and value and isinstance(value[0], str):
-        raise InvalidArgumentError(f"{argument}: is a list of windows: [{value!r}]")
+        raise InvalidArgumentError(f"{argument}: expected a list of windows: [{value!r}]")
     return [_window(argument, window) for window in value]
 
 
 def _field(name: str, value: Any) -> tuple[str, Any]:
     """Converts a keyword argument to a field of the core's schedule."""
     if name in ("cron", "zone") and isinstance(value, str) and not value.strip():
-        raise InvalidArgumentError(f"{name}: is empty; leave it out for a schedule that has none")
+        raise InvalidArgumentError(f"{name}: is empty; omit it if the schedule has none")
     if name in _SECONDS:
         duration = milliseconds(name, value)
         if name == "every" and not duration:
             raise InvalidArgumentError(
-                "every: 0 is no period; leave it out for a schedule that runs only when told to"
+                "every: must be positive; omit it for a schedule that runs only on request"
             )
         return f"{name}_ms", duration
     if name in ("windows", "blackouts"):
         return name, _windows(name, value)
     if name == "anchor":
-        return "anchor_ms", instant(name, value)
+        return "anchor_ms", to_unix_ms(name, value)
     if name == "params" and not isinstance(value, str):
         return name, json.dumps(value)
     return name, value
 
 
-def fields(schedule_id: str, tasks: Any, given: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the core's fields of a schedule. ``None`` stands for a field's default."""
-    listed = [tasks] if isinstance(tasks, (str, Mapping)) else list(tasks)
-    specs = [{"kind": task} if isinstance(task, str) else dict(task) for task in listed]
-    others = (_field(name, value) for name, value in given.items() if value is not None)
+def fields(schedule_id: str, tasks: Any, options: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the JSON fields of a schedule. ``None`` selects a field's default."""
+    entries = [tasks] if isinstance(tasks, (str, Mapping)) else list(tasks)
+    specs = [{"kind": task} if isinstance(task, str) else dict(task) for task in entries]
+    others = (_field(name, value) for name, value in options.items() if value is not None)
     return unique_fields([("id", schedule_id), ("tasks", specs), *others])

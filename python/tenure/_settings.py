@@ -24,7 +24,7 @@ def milliseconds(argument: str, value: Any) -> int:
     if isinstance(value, bool) or not isinstance(value, (int, float)):
         raise TypeError(f"{argument}: expected seconds or a timedelta, not {type(value).__name__}")
     if isinstance(value, float) and not math.isfinite(value):
-        raise InvalidArgumentError(f"{argument}: {value!r} is no duration in seconds")
+        raise InvalidArgumentError(f"{argument}: {value!r} is not a valid duration in seconds")
     if value < 0:
         raise InvalidArgumentError(f"{argument}: {value!r} is negative")
     return round(value * 1000)
@@ -52,7 +52,7 @@ def _text(name: str, value: Any) -> str:
                 text.encode()
             except UnicodeEncodeError:
                 raise InvalidArgumentError(
-                    f"{name}: holds a lone surrogate, which UTF-8 cannot express"
+                    f"{name}: cannot encode a lone surrogate as UTF-8"
                 ) from None
             return text
     if name in ("connect", "etcd", "peers", "seeds") and isinstance(value, (Mapping, Iterable)):
@@ -67,7 +67,7 @@ def _addresses(name: str, value: Mapping[Any, Any] | Iterable[Any]) -> str:
         if not isinstance(part, str):
             raise TypeError(f"{name}: expected addresses, not {type(part).__name__}")
         if "," in part:
-            raise InvalidArgumentError(f"{name}: {part!r} holds a comma")
+            raise InvalidArgumentError(f"{name}: {part!r} contains a comma")
     return ",".join(parts)
 
 
@@ -77,29 +77,26 @@ def members(addresses: str | Iterable[str] | None) -> str:
         addresses = os.environ.get("TENURE_CONNECT", "")
         if not addresses:
             raise InvalidArgumentError(
-                "addresses: none are given, and TENURE_CONNECT is not set; expected host:port,..."
+                "addresses: none given, and TENURE_CONNECT is not set; expected host:port,..."
             )
-    listed = addresses if isinstance(addresses, str) else _addresses("addresses", addresses)
-    if not listed:
-        raise InvalidArgumentError("addresses: names no address; expected host:port,...")
-    return listed
+    joined = addresses if isinstance(addresses, str) else _addresses("addresses", addresses)
+    if not joined:
+        raise InvalidArgumentError("addresses: is empty; expected host:port,...")
+    return joined
 
 
 def _unknown(argument: str, prefix: str) -> UnknownOptionError:
     known = (GateOptions if prefix else NodeOptions).__annotations__
-    near = difflib.get_close_matches(argument, known, 1)
+    matches = difflib.get_close_matches(argument, known, 1)
     return UnknownOptionError(
-        f"no setting is called {argument!r}" + (f"; did you mean {near[0]!r}?" if near else "")
+        f"unknown setting {argument!r}" + (f"; did you mean {matches[0]!r}?" if matches else "")
     )
 
 
-def settings(given: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
-    """Returns the core's settings for keyword arguments.
-
-    ``None`` stands for a setting's default.
-    """
-    found: dict[str, str] = {}
-    for argument, value in given.items():
+def settings(options: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
+    """Converts keyword arguments to the core's settings. ``None`` selects the default."""
+    result: dict[str, str] = {}
+    for argument, value in options.items():
         name = prefix + argument
         if not prefix and name.startswith("gate_"):
             name = "gate." + name.removeprefix("gate_")
@@ -112,7 +109,7 @@ def settings(given: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
             raise _unknown(argument, prefix)
         if text is None:
             continue
-        if name in found:
+        if name in result:
             raise InvalidArgumentError(f"{argument}: given twice, with and without _ms")
-        found[name] = text
-    return found
+        result[name] = text
+    return result

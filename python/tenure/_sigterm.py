@@ -8,41 +8,41 @@ import signal
 import threading
 from collections.abc import Callable, Iterator
 
-_told: list[tuple[int, Callable[[], object]]] = []
-"""Functions to call at SIGTERM, each with the id of the process that added it.
+_callbacks: list[tuple[int, Callable[[], object]]] = []
+"""SIGTERM callbacks, each with the ID of the process that registered it.
 
 Every update is a single list operation, because the signal handler can interrupt any code.
 """
 
 
-def _arrived(number: int, _frame: object) -> None:
-    mine = [tell for process, tell in _told if process == os.getpid()]
-    for tell in mine:
-        tell()
-    if not mine:
-        # This is a forked child that added no function. Its parent, for example a process pool,
-        # has sent the signal and waits for the child's end.
-        signal.signal(number, signal.SIG_DFL)
-        signal.raise_signal(number)
+def _handle(signum: int, _frame: object) -> None:
+    own = [callback for pid, callback in _callbacks if pid == os.getpid()]
+    for callback in own:
+        callback()
+    if not own:
+        # A forked child inherited this handler but has no callbacks of its own. Terminate as usual:
+        # the parent, such as a process pool, is waiting for the child to exit.
+        signal.signal(signum, signal.SIG_DFL)
+        signal.raise_signal(signum)
 
 
 @contextlib.contextmanager
-def at_sigterm(tell: Callable[[], object]) -> Iterator[None]:
-    """Calls ``tell`` at SIGTERM while the block runs.
+def at_sigterm(callback: Callable[[], object]) -> Iterator[None]:
+    """Calls ``callback`` on SIGTERM while the block runs.
 
     Does nothing outside the main thread, or if the application has its own SIGTERM handler.
     """
     if threading.current_thread() is not threading.main_thread() or signal.getsignal(
         signal.SIGTERM
-    ) not in (signal.SIG_DFL, _arrived):
+    ) not in (signal.SIG_DFL, _handle):
         yield
         return
-    told = (os.getpid(), tell)
-    _told.append(told)
-    signal.signal(signal.SIGTERM, _arrived)
+    entry = (os.getpid(), callback)
+    _callbacks.append(entry)
+    signal.signal(signal.SIGTERM, _handle)
     try:
         yield
     finally:
-        _told.remove(told)
-        if not _told and signal.getsignal(signal.SIGTERM) is _arrived:
+        _callbacks.remove(entry)
+        if not _callbacks and signal.getsignal(signal.SIGTERM) is _handle:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)

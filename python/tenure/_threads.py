@@ -17,10 +17,10 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
-_REST_MIN_S = 0.0005
-_REST_MAX_S = 0.02
-_LOOK_S = 0.2
-"""Longest wait without a look at signals. Python would not see one that arrives just before."""
+_POLL_MIN_S = 0.0005
+_POLL_MAX_S = 0.02
+_SIGNAL_CHECK_S = 0.2
+"""Maximum uninterrupted wait. Python misses a signal that arrives just before it blocks."""
 
 
 def now() -> float:
@@ -84,11 +84,11 @@ def start(run: Callable[..., object], name: str, *arguments: object) -> None:
 
     Raises ``RuntimeError`` if no thread can be started.
     """
-    begin = native("start_new_thread")
-    if begin is _thread.start_new_thread:
+    spawn = native("start_new_thread")
+    if spawn is _thread.start_new_thread:
         threading.Thread(target=run, args=arguments, name=name, daemon=True).start()
     else:
-        begin(_named, (run, name, arguments))
+        spawn(_named, (run, name, arguments))
 
 
 def _named(run: Callable[..., object], name: str, arguments: tuple[object, ...]) -> None:
@@ -102,11 +102,11 @@ class Flag:
     A waiting greenlet does not block the other greenlets.
     """
 
-    __slots__ = ("_set", "_waiting")
+    __slots__ = ("_set", "_waiters")
 
     def __init__(self) -> None:
         self._set = False
-        self._waiting: deque[Any] = deque()
+        self._waiters: deque[Any] = deque()
 
     def is_set(self) -> bool:
         """Returns whether the event is set."""
@@ -115,9 +115,9 @@ class Flag:
     def set(self) -> None:
         """Sets the event permanently and wakes all waiters."""
         self._set = True
-        while self._waiting:
+        while self._waiters:
             try:
-                self._waiting.popleft().release()
+                self._waiters.popleft().release()
             except IndexError:
                 # Another thread has woken the last waiter.
                 return
@@ -130,36 +130,36 @@ class Flag:
         if self._set:
             return True
         if greenlets():
-            self._rest(timeout)
+            self._poll(timeout)
             return self._set
-        turn = native("allocate_lock")()
-        turn.acquire()
-        self._waiting.append(turn)
+        waiter = native("allocate_lock")()
+        waiter.acquire()
+        self._waiters.append(waiter)
         try:
-            end = None if timeout is None else now() + timeout
-            look = _LOOK_S if gets_signals() else threading.TIMEOUT_MAX
-            # Checked again: the event may have been set before this thread was in the queue.
+            deadline = None if timeout is None else now() + timeout
+            max_wait = _SIGNAL_CHECK_S if gets_signals() else threading.TIMEOUT_MAX
+            # Check before blocking: the event may have been set before this waiter was queued.
             while not self._set:
-                left = look if end is None else end - now()
-                if left <= 0:
+                remaining = max_wait if deadline is None else deadline - now()
+                if remaining <= 0:
                     break
-                turn.acquire(True, min(left, look))
+                waiter.acquire(True, min(remaining, max_wait))
         finally:
             if not self._set:
-                self._leave(turn)
+                self._remove_waiter(waiter)
         return self._set
 
-    def _leave(self, turn: object) -> None:
+    def _remove_waiter(self, waiter: object) -> None:
         try:
-            self._waiting.remove(turn)
+            self._waiters.remove(waiter)
         except (ValueError, IndexError):
             # The waiter was woken in the meantime, or the queue changed during the search. A stale
             # lock left in the queue is harmless.
             return
 
-    def _rest(self, timeout: float | None) -> None:
-        end = None if timeout is None else now() + timeout
-        pause = _REST_MIN_S
-        while not self._set and (end is None or now() < end):
+    def _poll(self, timeout: float | None) -> None:
+        deadline = None if timeout is None else now() + timeout
+        pause = _POLL_MIN_S
+        while not self._set and (deadline is None or now() < deadline):
             time.sleep(pause)
-            pause = min(pause * 2, _REST_MAX_S)
+            pause = min(pause * 2, _POLL_MAX_S)

@@ -15,33 +15,33 @@ if TYPE_CHECKING:
     from tenure._grant import BaseGrant
     from tenure.types import LockOptions
 
-LOOK_S = 0.2
-"""Interval between two checks whether to stop waiting, in seconds."""
+POLL_INTERVAL_S = 0.2
+"""Interval at which a waiter checks whether to stop, in seconds."""
 
 
-class _Answer:
-    """Answer to a request for locks. If nobody takes it, the granted locks are given back."""
+class _Result:
+    """Result of a lock request. If it is abandoned, any granted locks are released."""
 
     def __init__(self) -> None:
         self._claim: _core.Claim | None = None
-        self._given_up = False
+        self._abandoned = False
         self.error: Error | None = None
         self.arrived = Flag()
 
     def receive(self, claim: _core.Claim | None, error: Error | None) -> None:
         self._claim, self.error = claim, error
-        if self._given_up:
-            self.give_up()
+        if self._abandoned:
+            self.abandon()
         self.arrived.set()
 
-    def give(self, grants: Sequence[BaseGrant]) -> None:
+    def assign(self, grants: Sequence[BaseGrant]) -> None:
         if self._claim is not None:
-            self._claim.give(grants)
+            self._claim.assign(grants)
 
-    def give_up(self) -> None:
-        self._given_up = True
+    def abandon(self) -> None:
+        self._abandoned = True
         if self._claim is not None:
-            self._claim.give_back()
+            self._claim.release()
 
 
 def acquire(
@@ -60,26 +60,26 @@ def acquire(
     """
     core.ready()
     keys = [grant.key for grant in grants]
-    answer = _Answer()
-    tag = inbox().expect(answer.receive)
+    result = _Result()
+    tag = inbox().expect(result.receive)
     try:
         op = core.submit_acquire(tag, keys, ttl, timeout, options, owner_id)
     except BaseException:
         inbox().forget(tag)
         raise
     try:
-        while not answer.arrived.wait(LOOK_S):
+        while not result.arrived.wait(POLL_INTERVAL_S):
             if stopped():
                 core.cancel(op)
-                answer.give_up()
+                result.abandon()
                 return False
-        if isinstance(answer.error, (BusyError, LockDelayError)):
-            raise core.not_free(keys) from None
-        if answer.error is not None:
-            raise answer.error
-        answer.give(grants)
+        if isinstance(result.error, (BusyError, LockDelayError)):
+            raise core.timeout_error(keys) from None
+        if result.error is not None:
+            raise result.error
+        result.assign(grants)
     except BaseException:
         core.cancel(op)
-        answer.give_up()
+        result.abandon()
         raise
     return True

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-from tenure._bound import Bound
 from tenure._grant import BaseNode
+from tenure._noncopyable import NonCopyable
 from tenure.errors import MisuseError
 from tenure.statements import StatementResult, Statements
 from tenure.types import ClientUsage, Duration, GateLease, GossipKeyAction, Key, Member, Switchover
@@ -13,7 +13,7 @@ from tenure.types import ClientUsage, Duration, GateLease, GossipKeyAction, Key,
 __all__ = ["Admin"]
 
 
-class Admin(Bound):
+class Admin(NonCopyable):
     """Administrative operations of a node: membership, ACL, switchover and SQL statements.
 
     They work on any member, and on any client that has the required permission.
@@ -46,7 +46,7 @@ class Admin(Bound):
         rows = json.loads(self._node._open.gate_leases())
         return [
             GateLease(
-                key=row.pop("office"),
+                key=row.pop("lease_key"),
                 remaining=row.pop("remaining_ms") / 1000,
                 candidates=tuple(row.pop("candidates")),
                 **row,
@@ -142,7 +142,7 @@ class Admin(Bound):
         """
         result = self.statements().execute(statement)
         if result.tag == "BEGIN":
-            raise MisuseError("a block needs node.admin.statements(), which keeps it until COMMIT")
+            raise MisuseError("cannot execute BEGIN here: use node.admin.statements() for a block")
         return result
 
     def statements(self) -> Statements:

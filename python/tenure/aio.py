@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, overload
 
 from tenure import node as _sync
-from tenure._aio_catalog import Catalog, CatalogChange, plain
+from tenure._aio_catalog import Catalog, CatalogChange, as_blocking
 from tenure._aio_election import Candidate, Election, Leadership, LocksAndElections
 from tenure._aio_gate import Gate
 from tenure._aio_grant import Grant, Grants, Lost, on_loop
@@ -26,8 +26,8 @@ from tenure._aio_orchestrator import Orchestrator, Task
 from tenure._aio_shards import Host, Shards
 from tenure._aio_threads import open_in_thread, to_thread
 from tenure._aio_watch import LeaderWatch, PeerWatch, Watch
-from tenure._bound import Bound
 from tenure._help import GATE_SETTINGS, NODE_SETTINGS, SHARD_OPTIONS, with_options
+from tenure._noncopyable import NonCopyable
 from tenure._options import GateOptions, NodeOptions
 from tenure._paging import iterate_async
 from tenure._settings import members
@@ -59,8 +59,8 @@ from tenure.types import (
     Switchover,
 )
 
-_CANCELLED_MAX = 64
-"""Most cancelled calls of ``Node.once`` whose answers are kept."""
+_MAX_CANCELLED_CLAIMS = 64
+"""Maximum number of cancelled ``Node.once`` calls whose results are kept."""
 
 __all__ = [
     "Admin",
@@ -98,7 +98,7 @@ class Session(LocksAndElections):
 
     def __init__(self, session: _sync.Session) -> None:
         self._sync: _sync.Session = session
-        self._waits = session._node._waits
+        self._may_block = session._node._may_block
 
     @property
     def name(self) -> str:
@@ -144,8 +144,8 @@ class Node(LocksAndElections):
         return self._opened
 
     @property
-    def _waits(self) -> bool:  # type: ignore[override]
-        return self._sync._waits
+    def _may_block(self) -> bool:  # type: ignore[override]
+        return self._sync._may_block
 
     async def _open(self) -> Self:
         if self._opened is None:
@@ -246,8 +246,8 @@ class Node(LocksAndElections):
         If the call is cancelled, the next call on this loop for the same tick receives its result.
         See :meth:`tenure.Node.once`.
         """
-        asked = (asyncio.get_running_loop(), job, tick)
-        call = self._cancelled.pop(asked, None) or asyncio.ensure_future(
+        cache_key = (asyncio.get_running_loop(), job, tick)
+        call = self._cancelled.pop(cache_key, None) or asyncio.ensure_future(
             self._run(self._sync.once, job, tick)
         )
         try:
@@ -255,8 +255,8 @@ class Node(LocksAndElections):
         except asyncio.CancelledError:
             # Retrieve the exception, so that asyncio does not log it if there is no retry.
             call.add_done_callback(lambda done: done.cancelled() or done.exception())
-            self._cancelled[asked] = call
-            if len(self._cancelled) > _CANCELLED_MAX:
+            self._cancelled[cache_key] = call
+            if len(self._cancelled) > _MAX_CANCELLED_CLAIMS:
                 del self._cancelled[next(iter(self._cancelled))]
             raise
 
@@ -293,7 +293,7 @@ class Node(LocksAndElections):
     ) -> Gate:
         """Creates a write gate. See :meth:`tenure.Node.gate`."""
         open_ = partial(self._sync.gate, name, mode, **options)
-        return Gate(await open_in_thread(open_, lambda gate: gate.close()), self._waits)
+        return Gate(await open_in_thread(open_, lambda gate: gate.close()), self._may_block)
 
     async def orchestrator(
         self,
@@ -306,7 +306,7 @@ class Node(LocksAndElections):
         wall_offset: Duration = 0.0,
     ) -> Orchestrator:
         """Creates the node's orchestrator. See :meth:`tenure.Node.orchestrator`."""
-        made = await self._run(
+        orchestrator = await self._run(
             self._sync.orchestrator,
             labels,
             version,
@@ -316,7 +316,7 @@ class Node(LocksAndElections):
             lock_only,
             wall_offset,
         )
-        return Orchestrator(made, self._waits)
+        return Orchestrator(orchestrator, self._may_block)
 
     @with_options(SHARD_OPTIONS)
     async def shards(self, host: object | None = None, **options: Unpack[ShardOptions]) -> Shards:
@@ -324,8 +324,8 @@ class Node(LocksAndElections):
 
         The host's methods may be coroutine functions.
         """
-        called: Any = None if host is None else Host(host)
-        open_ = partial(self._sync.shards, called, **options)
+        adapter: Any = None if host is None else Host(host)
+        open_ = partial(self._sync.shards, adapter, **options)
         return Shards(await open_in_thread(open_, lambda shards: shards.close()))
 
     def catalog(
@@ -344,9 +344,9 @@ class Node(LocksAndElections):
             partial(
                 self._sync.catalog,
                 kinds=kinds,
-                apply=plain(apply),
+                apply=as_blocking(apply),
                 position=position,
-                check=None if check is None else plain(check),
+                check=None if check is None else as_blocking(check),
             )
         )
 
@@ -379,7 +379,7 @@ class Node(LocksAndElections):
             await to_thread(self._opened.close, timeout=timeout)
 
 
-class Admin(Bound):
+class Admin(NonCopyable):
     """Administrative operations of a node. See :class:`tenure.admin.Admin`."""
 
     def __init__(self, node: Node) -> None:

@@ -19,10 +19,10 @@ from collections.abc import Callable, Iterable
 from typing import Any, Literal
 
 from tenure import _core
-from tenure._bound import Bound
 from tenure._core import CatalogLease, CatalogObject
 from tenure._grant import BaseNode, keep_open, mark_closed
-from tenure._log import say
+from tenure._log import log
+from tenure._noncopyable import NonCopyable
 from tenure._runner import CallRunner
 from tenure._typing import Self
 from tenure.errors import Error, InvalidArgumentError
@@ -99,8 +99,8 @@ class CommittedChange:
     """Names of the hosts on which the change has not converged."""
 
 
-class ChangeSteps(Bound):
-    """Steps of a change, for programs with threads and for asyncio."""
+class ChangeSteps(NonCopyable):
+    """Base class of the blocking and asyncio ``CatalogChange``."""
 
     result: CommittedChange | None = None
     """Result of the commit, or ``None`` until the change is committed."""
@@ -134,8 +134,8 @@ class ChangeSteps(Bound):
         data = _bytes(payload)
         parent = ("", on) if isinstance(on, str) else on
         self._core.create(kind, name, data, parent, if_not_exists)
-        named = None if parent is None else parent[1]
-        self._steps.append(CatalogStep("create", kind, name, data, parent=named))
+        parent_name = None if parent is None else parent[1]
+        self._steps.append(CatalogStep("create", kind, name, data, parent=parent_name))
 
     def alter(
         self,
@@ -179,7 +179,7 @@ class ChangeSteps(Bound):
         # Skip validation on a retry: the first attempt may have committed, and the host would then
         # reject the change as conflicting with itself.
         check = self._check
-        if check is not None and not self._core.may_have_happened():
+        if check is not None and not self._core.may_have_committed():
             check(tuple(self._steps))
         position, converged, pending_hosts = self._core.commit(self._wait, check is not None)
         self.result = CommittedChange(position, converged, tuple(pending_hosts))
@@ -234,8 +234,8 @@ class ApplyRunner(CallRunner):
             batch = CatalogBatch(position, reset, tuple(CatalogEffect(*e) for e in effects))
             self._apply(batch)
         except BaseException as error:
-            # Even a sys.exit() in the host must not end this thread: the batch comes again.
-            say(logging.ERROR, "the host of the catalog has not applied a batch", error=error)
+            # The batch is retried, so this thread must survive even sys.exit().
+            log(logging.ERROR, "the catalog host failed to apply a batch", error=error)
             self.plug.failed(number, repr(error))
         else:
             self.plug.done(number)
@@ -261,8 +261,8 @@ class CheckRunner(CallRunner):
             self.plug.done(number)
 
 
-class Catalog(Bound):
-    """Catalog of a node, made by ``node.catalog()``. A context manager that closes it.
+class Catalog(NonCopyable):
+    """A node's catalog, from ``node.catalog()``. A context manager that closes it.
 
     It is thread-safe.
     """
@@ -317,7 +317,7 @@ class Catalog(Bound):
         self.close()
 
 
-def make(
+def open_catalog(
     node: BaseNode,
     position: bytes | None,
     kinds: Iterable[str],
@@ -326,7 +326,7 @@ def make(
 ) -> Catalog:
     """Implements ``Node.catalog``."""
     if isinstance(kinds, str):
-        raise TypeError("kinds: expected several kinds, not one")
+        raise TypeError("kinds: expected an iterable of kinds, not a single string")
     batches = ApplyRunner(apply)
     checks = None if check is None else CheckRunner(check)
     runners: list[CallRunner] = [batches] if checks is None else [batches, checks]

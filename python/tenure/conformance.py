@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 
 __all__ = ["BEHAVIOURS", "Behaviour", "Failure", "Parties", "applicable", "main", "run"]
 
-PATIENCE = 60.0
-"""Limit for an expected event, in seconds. It is long, so that a slow machine causes no failure."""
+TIMEOUT_S = 60.0
+"""Timeout for an expected event, in seconds. It is generous, to tolerate slow machines."""
 
 
 class Failure(AssertionError):
@@ -93,28 +93,28 @@ def _expect(condition: object, what: str) -> None:
         raise Failure(what)
 
 
-def _until(condition: Callable[[], object], what: str) -> None:
-    end = time.monotonic() + PATIENCE
+def _wait_until(condition: Callable[[], object], what: str) -> None:
+    end = time.monotonic() + TIMEOUT_S
     while not condition():
-        _expect(time.monotonic() < end, f"{what}: not within {PATIENCE} s")
+        _expect(time.monotonic() < end, f"timed out after {TIMEOUT_S} s waiting for {what}")
         time.sleep(0.01)
 
 
 @contextlib.contextmanager
-def _refused(kind: type[Error], what: str) -> Iterator[None]:
+def _expect_error(kind: type[Error], what: str) -> Iterator[None]:
     try:
         yield
     except kind:
         return
-    raise Failure(f"{what}: no {kind.__name__}")
+    raise Failure(f"{what} did not raise {kind.__name__}")
 
 
 @_behaviour()
-def a_free_lock_is_acquired_and_released(p: Parties, key: str) -> None:
+def free_lock_is_acquired_and_released(p: Parties, key: str) -> None:
     """The first caller gets a free lock. A release frees it for the next caller."""
     for party in (p.a, p.b, p.a):
         grant = party.try_acquire(key)
-        _expect(grant is not None, "a free lock was refused")
+        _expect(grant is not None, "a free lock could not be acquired")
         if grant is not None:
             _expect(grant.held and grant.remaining > 0, "a fresh grant is not held")
             grant.release()
@@ -122,12 +122,12 @@ def a_free_lock_is_acquired_and_released(p: Parties, key: str) -> None:
 
 
 @_behaviour()
-def a_held_lock_is_refused(p: Parties, key: str) -> None:
-    """A held lock is refused to other sessions and to its holder."""
+def held_lock_is_exclusive(p: Parties, key: str) -> None:
+    """A held lock cannot be acquired, by another session or by its holder."""
     with p.a.lock(key):
-        _expect(p.b.try_acquire(key) is None, "another got a lock that is held")
-        _expect(p.a.try_acquire(key) is None, "its holder got it once more")
-    _expect((again := p.b.try_acquire(key)) is not None, "it was not free after its release")
+        _expect(p.b.try_acquire(key) is None, "another session acquired a held lock")
+        _expect(p.a.try_acquire(key) is None, "the holder acquired its lock twice")
+    _expect((again := p.b.try_acquire(key)) is not None, "a released lock is not free")
     if again is not None:
         again.release()
 
@@ -136,7 +136,7 @@ def a_held_lock_is_refused(p: Parties, key: str) -> None:
 def keys_are_independent(p: Parties, key: str) -> None:
     """Keys are independent, including long and binary keys."""
     names: list[Key] = [key, f"{key}/2", (key.encode() + b"\x00\xff\xfe").ljust(1024, b"\x80")]
-    grants = [p.a.acquire(name, timeout=PATIENCE) for name in names]
+    grants = [p.a.acquire(name, timeout=TIMEOUT_S) for name in names]
     for name in names:
         _expect(p.b.try_acquire(name) is None, f"{name!r} is not held")
     for grant in grants:
@@ -144,59 +144,58 @@ def keys_are_independent(p: Parties, key: str) -> None:
 
 
 @_behaviour()
-def a_second_release_has_no_effect(p: Parties, key: str) -> None:
-    """A second release is refused, and the next holder keeps the lock."""
-    grant = p.a.acquire(key, timeout=PATIENCE)
+def second_release_has_no_effect(p: Parties, key: str) -> None:
+    """A second release is rejected, and the next holder keeps the lock."""
+    grant = p.a.acquire(key, timeout=TIMEOUT_S)
     grant.release()
-    with p.b.lock(key, timeout=PATIENCE) as theirs:
-        with _refused(NotHolderError, "a second release"):
+    with p.b.lock(key, timeout=TIMEOUT_S) as next_grant:
+        with _expect_error(NotHolderError, "a second release"):
             grant.release()
         _expect(
-            theirs.held and p.c.try_acquire(key) is None, "a second release freed another's lock"
+            next_grant.held and p.c.try_acquire(key) is None,
+            "a second release freed the next grant",
         )
 
 
 @_behaviour()
-def holder_tells_who_holds_it(p: Parties, key: str) -> None:
-    """``holder`` returns the name of the holder's node on all nodes, and ``None`` after the
-    release.
-    """
-    _until(lambda: p.b.holder(key) is None, "nobody holds an unused lock")
-    with p.a.lock(key, timeout=PATIENCE):
+def holder_reports_the_node(p: Parties, key: str) -> None:
+    """On every node, ``holder`` returns the holder's name, and ``None`` after the release."""
+    _wait_until(lambda: p.b.holder(key) is None, "an unused lock to be reported as free")
+    with p.a.lock(key, timeout=TIMEOUT_S):
         for party in p.all:
-            _until(
+            _wait_until(
                 lambda party=party: (  # type: ignore[misc]
                     (h := party.holder(key)) is not None and h.node == p.name(p.a)
                 ),
-                "holder names the holder",
+                "holder() to report the holder",
             )
-    _until(lambda: p.b.holder(key) is None, "nobody holds a released lock")
+    _wait_until(lambda: p.b.holder(key) is None, "a released lock to be reported as free")
 
 
 @_behaviour("fencing")
-def holder_tells_the_token(p: Parties, key: str) -> None:
+def holder_reports_the_token(p: Parties, key: str) -> None:
     """``holder`` returns the token of the holder's grant."""
-    with p.a.lock(key, timeout=PATIENCE) as grant:
+    with p.a.lock(key, timeout=TIMEOUT_S) as grant:
         for party in p.all:
-            _until(
+            _wait_until(
                 lambda party=party: (  # type: ignore[misc]
                     (h := party.holder(key)) is not None and h.token == grant.token
                 ),
-                "holder tells the token",
+                "holder() to report the token",
             )
 
 
 @_behaviour("linearizable_reads")
-def holder_is_never_old(p: Parties, key: str) -> None:
-    """``holder`` never returns an older state than an earlier answer."""
+def holder_is_linearizable(p: Parties, key: str) -> None:
+    """``holder`` reflects every completed acquisition and release."""
     for _ in range(10):
         for party, other in ((p.a, p.b), (p.b, p.c), (p.c, p.a)):
-            with party.lock(key, timeout=PATIENCE):
+            with party.lock(key, timeout=TIMEOUT_S):
                 holder = other.holder(key)
                 _expect(
-                    holder is not None and holder.node == p.name(party), f"an old answer: {holder}"
+                    holder is not None and holder.node == p.name(party), f"stale read: {holder}"
                 )
-            _expect(other.holder(key) is None, "an old answer after a release")
+            _expect(other.holder(key) is None, "stale read after a release")
 
 
 @_behaviour("fencing")
@@ -204,131 +203,134 @@ def tokens_increase(p: Parties, key: str) -> None:
     """Tokens strictly increase across holders, releases and expirations."""
     last = 0
     for party in p.all * 5:
-        with party.lock(key, timeout=PATIENCE) as grant:
+        with party.lock(key, timeout=TIMEOUT_S) as grant:
             _expect(grant.token > last, f"token {grant.token} after {last}")
             last = grant.token
-    left = p.a.acquire(key, ttl=p.ttl, timeout=PATIENCE, renew="manual")
-    with p.b.lock(key, timeout=PATIENCE) as grant:
+    expired = p.a.acquire(key, ttl=p.ttl, timeout=TIMEOUT_S, renew="manual")
+    with p.b.lock(key, timeout=TIMEOUT_S) as grant:
         _expect(
-            grant.token > left.token > last,
-            f"token {grant.token} after {last}, and one that ran out",
+            grant.token > expired.token > last,
+            f"tokens did not increase across an expiry: {last}, {expired.token}, {grant.token}",
         )
 
 
 @_behaviour()
-def a_grant_runs_out(p: Parties, key: str) -> None:
-    """A grant expires, but not before its ttl.
+def grant_expires(p: Parties, key: str) -> None:
+    """A grant expires, but not before its TTL.
 
     The old holder sees the loss before another session acquires the lock, and its late release has
     no effect.
     """
     before = time.monotonic()
-    grant = p.a.acquire(key, ttl=p.ttl, timeout=PATIENCE, renew="manual")
-    theirs = p.b.acquire(key, timeout=PATIENCE)
+    grant = p.a.acquire(key, ttl=p.ttl, timeout=TIMEOUT_S, renew="manual")
+    next_grant = p.b.acquire(key, timeout=TIMEOUT_S)
     _expect(not grant.held, "two holders at once")
-    _expect(time.monotonic() - before >= p.ttl * 0.9, "it ran out before its time")
-    with _refused(NotHolderError, "the release of a grant that has run out"):
+    _expect(time.monotonic() - before >= p.ttl * 0.9, "the grant expired early")
+    with _expect_error(NotHolderError, "releasing an expired grant"):
         grant.release()
-    _expect(theirs.held and p.c.try_acquire(key) is None, "a late release freed another's lock")
-    theirs.release()
+    _expect(next_grant.held and p.c.try_acquire(key) is None, "a late release freed the next grant")
+    next_grant.release()
 
 
 @_behaviour("renew")
-def a_grant_is_renewed(p: Parties, key: str) -> None:
-    """A grant outlives its ttl while its node lives."""
-    # The ttl is longer than a pause of a busy machine between two renewals.
+def grant_is_renewed_automatically(p: Parties, key: str) -> None:
+    """Automatic renewal keeps a grant alive beyond its TTL."""
+    # The TTL must outlast a scheduling stall on a busy machine.
     ttl = max(5.0, p.ttl)
-    with p.a.lock(key, ttl=ttl, timeout=PATIENCE) as grant:
+    with p.a.lock(key, ttl=ttl, timeout=TIMEOUT_S) as grant:
         end = time.monotonic() + 1.2 * ttl
         while time.monotonic() < end:
-            _expect(grant.held, "a grant that its node renews was lost")
-            _expect(p.b.try_acquire(key) is None, "another got a lock that is renewed")
+            _expect(grant.held, "an automatically renewed grant was lost")
+            _expect(p.b.try_acquire(key) is None, "another session acquired a renewed lock")
             time.sleep(0.05)
 
 
 @_behaviour("renew")
-def a_holder_renews_by_itself(p: Parties, key: str) -> None:
-    """A ``renew="manual"`` grant is extended from now by ``renew``, but not after its end."""
+def grant_is_renewed_manually(p: Parties, key: str) -> None:
+    """``renew`` extends a ``renew="manual"`` grant, but fails after the release."""
     ttl = max(4.0, p.ttl)
-    grant = p.a.acquire(key, ttl=ttl, timeout=PATIENCE, renew="manual")
+    grant = p.a.acquire(key, ttl=ttl, timeout=TIMEOUT_S, renew="manual")
     _expect(grant.renew(ttl=3 * ttl) > ttl, "a renewal did not extend the grant")
     _expect(grant.remaining > ttl, "the holder does not see its renewal")
     grant.release()
-    with _refused(NotHolderError, "a renewal after the release"):
+    with _expect_error(NotHolderError, "a renewal after the release"):
         grant.renew()
 
 
 @_behaviour()
-def a_wait_ends_with_the_lock(p: Parties, key: str) -> None:
+def waiter_acquires_after_release(p: Parties, key: str) -> None:
     """A waiter gets the lock when it is released, and not before."""
-    grant = p.a.acquire(key, timeout=PATIENCE)
+    grant = p.a.acquire(key, timeout=TIMEOUT_S)
     got: list[float] = []
 
     def wait() -> None:
-        with p.b.lock(key, timeout=PATIENCE) as theirs:
-            got.append(theirs.remaining)
+        with p.b.lock(key, timeout=TIMEOUT_S) as next_grant:
+            got.append(next_grant.remaining)
 
     waiter = threading.Thread(target=wait)
     waiter.start()
     waiter.join(0.2)
     _expect(waiter.is_alive() and not got, "a waiter got a lock that is held")
     grant.release()
-    waiter.join(PATIENCE)
+    waiter.join(TIMEOUT_S)
     _expect(
         not waiter.is_alive() and got and got[0] > 0, "a released lock did not reach its waiter"
     )
 
 
 @_behaviour()
-def a_wait_ends_in_time(p: Parties, key: str) -> None:
-    """A wait ends at its timeout without the lock and leaves no trace."""
-    with p.a.lock(key, timeout=PATIENCE):
-        with _refused(LockTimeout, "waiting for a held lock"):
+def waiter_times_out(p: Parties, key: str) -> None:
+    """An acquisition that times out neither holds the lock nor stays queued."""
+    with p.a.lock(key, timeout=TIMEOUT_S):
+        with _expect_error(LockTimeout, "waiting for a held lock"):
             p.b.acquire(key, timeout=0.3)
-        with _refused(LockTimeout, "not waiting for a held lock"):
+        with _expect_error(LockTimeout, "not waiting for a held lock"):
             p.b.acquire(key, timeout=0)
-    p.c.acquire(key, timeout=PATIENCE).release()
-    _until(lambda: p.a.holder(key) is None, "nothing is left of a wait that ended")
+    p.c.acquire(key, timeout=TIMEOUT_S).release()
+    _wait_until(lambda: p.a.holder(key) is None, "the lock to be free after a timeout")
 
 
 @_behaviour()
-def a_loss_is_told_once(p: Parties, key: str) -> None:
-    """The holder is told of a loss once, with the token and the reason. A release is no loss."""
-    told: list[Event] = []
+def loss_is_reported_once(p: Parties, key: str) -> None:
+    """A loss is reported once, with the token and reason. A release is not reported as a loss."""
+    events: list[Event] = []
     stop = p.a._node.on_event(
-        lambda e: told.append(e) if e.kind == "lost" and e.key == key.encode() else None
+        lambda e: events.append(e) if e.kind == "lost" and e.key == key.encode() else None
     )
-    p.a.acquire(key, timeout=PATIENCE).release()
-    grant = p.a.acquire(key, ttl=p.ttl, timeout=PATIENCE, renew="manual")
-    _expect(grant.lost.wait(PATIENCE), "a loss was not told")
-    p.b.acquire(key, timeout=PATIENCE).release()
-    _until(lambda: told, "the event of a loss")
+    p.a.acquire(key, timeout=TIMEOUT_S).release()
+    grant = p.a.acquire(key, ttl=p.ttl, timeout=TIMEOUT_S, renew="manual")
+    _expect(grant.lost.wait(TIMEOUT_S), "the loss was not reported")
+    p.b.acquire(key, timeout=TIMEOUT_S).release()
+    _wait_until(lambda: events, "the loss event")
     stop()
-    _expect([(e.token, e.reason) for e in told] == [(grant.token, "expired")], f"told: {told}")
+    _expect(
+        [(e.token, e.reason) for e in events] == [(grant.token, "expired")],
+        f"unexpected events: {events}",
+    )
 
 
 @_behaviour()
-def the_end_of_a_holder_frees_its_locks(p: Parties, key: str) -> None:
-    """A session that closes releases its locks at once."""
+def closing_a_session_releases_its_locks(p: Parties, key: str) -> None:
+    """Closing a session releases its locks immediately."""
     session = p.a._node.session(f"ends-{secrets.token_hex(4)}")
-    grant = session.acquire(key, ttl=600.0, timeout=PATIENCE)
-    _expect(p.b.try_acquire(key) is None, "another got a lock that a session holds")
+    grant = session.acquire(key, ttl=600.0, timeout=TIMEOUT_S)
+    _expect(p.b.try_acquire(key) is None, "another session acquired a held lock")
     session.close()
     _expect(not grant.held, "a closed session holds a lock")
-    p.b.acquire(key, timeout=PATIENCE).release()
+    p.b.acquire(key, timeout=TIMEOUT_S).release()
 
 
 @_behaviour()
-def one_holder_at_a_time(p: Parties, key: str) -> None:
+def mutual_exclusion_under_contention(p: Parties, key: str) -> None:
     """Under contention there is one holder at a time, and every waiter gets its turn."""
-    inside, entered, wrong = [0], [0], [0]
+    inside, entered, violations = [0], [0], [0]
     tokens: list[int] = []
 
     def work(party: Node | Session) -> None:
         for _ in range(8):
-            with party.lock(key, timeout=PATIENCE) as grant:
+            with party.lock(key, timeout=TIMEOUT_S) as grant:
                 inside[0] += 1
-                wrong[0] += inside[0] != 1
+                violations[0] += inside[0] != 1
                 tokens.append(grant.token)
                 seen = entered[0]
                 time.sleep(0.001)
@@ -339,15 +341,15 @@ def one_holder_at_a_time(p: Parties, key: str) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(2 * PATIENCE)
-    _expect(wrong[0] == 0, f"{wrong[0]} times two were inside")
-    _expect(entered[0] == 48, f"{entered[0]} of 48 updates are left")
+        thread.join(2 * TIMEOUT_S)
+    _expect(violations[0] == 0, f"mutual exclusion was violated {violations[0]} times")
+    _expect(entered[0] == 48, f"only {entered[0]} of 48 updates were applied")
     if p.capabilities.fencing:
         _expect(tokens == sorted(set(tokens)), f"tokens out of order: {tokens}")
 
 
 @_behaviour()
-def one_of_many_attempts_succeeds(p: Parties, key: str) -> None:
+def one_concurrent_attempt_succeeds(p: Parties, key: str) -> None:
     """Exactly one of several simultaneous attempts gets a free lock."""
     for turn in range(10):
         name, start, won = f"{key}/{turn}", threading.Barrier(6), list[object]()
@@ -358,7 +360,7 @@ def one_of_many_attempts_succeeds(p: Parties, key: str) -> None:
             start: threading.Barrier = start,
             won: list[object] = won,
         ) -> None:
-            start.wait(PATIENCE)
+            start.wait(TIMEOUT_S)
             grant = party.try_acquire(name)
             if grant is not None:
                 won.append(grant)
@@ -367,42 +369,39 @@ def one_of_many_attempts_succeeds(p: Parties, key: str) -> None:
         for thread in threads:
             thread.start()
         for thread in threads:
-            thread.join(PATIENCE)
+            thread.join(TIMEOUT_S)
         _expect(len(won) == 1, f"{len(won)} of 6 attempts on a free lock succeeded")
         for grant in won:
             grant.release()  # type: ignore[attr-defined]
 
 
 @_behaviour()
-def a_ttl_out_of_range_is_refused(p: Parties, key: str) -> None:
-    """A ttl out of range is refused, and nothing is held."""
+def invalid_ttl_is_rejected(p: Parties, key: str) -> None:
+    """An out-of-range TTL is rejected, and the lock stays free."""
     for ttl in (0.01, 25 * 3600.0):
-        with _refused(InvalidArgumentError, f"a ttl of {ttl} s"):
+        with _expect_error(InvalidArgumentError, f"a TTL of {ttl} s"):
             p.a.try_acquire(key, ttl=ttl)
-    p.b.acquire(key, timeout=PATIENCE).release()
+    p.b.acquire(key, timeout=TIMEOUT_S).release()
 
 
 @_behaviour("fencing")
-def a_gate_holds_office(p: Parties, key: str) -> None:
-    """A gate holds its office under the lock's token as epoch.
-
-    The lock is free after it resigns.
-    """
-    # The longest leash keeps the gate open while a busy machine runs no thread of this process.
+def gate_epoch_is_the_lock_token(p: Parties, key: str) -> None:
+    """A gate uses its lock's token as its epoch, and resigning frees the lock."""
+    # The maximum refresh window keeps the gate open if a busy machine stalls this process.
     gate = p.a._node.gate(f"conformance-{secrets.token_hex(4)}", refresh_window=10.0)
     try:
-        _expect(not gate.check(), "a gate without an office is open")
+        _expect(not gate.check(), "a gate without a lease is open")
         gate.hold(key)
-        _until(gate.check, "a gate that holds office opens")
+        _wait_until(gate.check, "the gate to open")
         holder = p.b.holder(key)
         _expect(
             holder is not None and holder.token == gate.require(),
             "the epoch is not the lock's token",
         )
-        _expect(p.b.try_acquire(key) is None, "the office is free")
-        gate.resign(timeout=PATIENCE)
+        _expect(p.b.try_acquire(key) is None, "another session acquired the gate's lock")
+        gate.resign(timeout=TIMEOUT_S)
         _expect(not gate.check(), "a gate that has resigned is open")
-        with p.b.lock(key, timeout=PATIENCE) as grant:
+        with p.b.lock(key, timeout=TIMEOUT_S) as grant:
             _expect(
                 holder is not None and grant.token > holder.token,
                 "the successor's epoch is not higher",
@@ -448,15 +447,15 @@ def plugged(
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command and returns its exit status."""
     parser = argparse.ArgumentParser(
-        prog="python -m tenure.conformance", description="Tries out a lock service."
+        prog="python -m tenure.conformance", description="Tests a lock service for conformance."
     )
     parser.add_argument(
         "factory",
         metavar="module:factory",
-        help="a function of a node id that gives a tenure.plug.LockService",
+        help="function that takes a node ID and returns a tenure.plug.LockService",
     )
     parser.add_argument(
-        "--only", default="", help="run only the behaviours whose names contain this"
+        "--only", default="", help="run only the checks whose names contain this string"
     )
     options = parser.parse_args(arguments)
     module, _, name = options.factory.partition(":")
@@ -475,7 +474,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                     line = f"FAIL  {behaviour.name}: {type(error).__name__}: {error}"
             sys.stdout.write(line + "\n")
             sys.stdout.flush()
-    sys.stdout.write(f"{failed} failed\n" if failed else "everything holds that was claimed\n")
+    sys.stdout.write(f"{failed} failed\n" if failed else "all checks passed\n")
     return 1 if failed else 0
 
 

@@ -6,8 +6,8 @@ import os
 from typing import NamedTuple
 
 from tenure import _core
-from tenure._bound import Bound
 from tenure._core import EpochPass
+from tenure._noncopyable import NonCopyable
 from tenure._typing import Self
 from tenure.types import Duration
 
@@ -38,8 +38,8 @@ def read_epoch(stored: bytes | None) -> int:
     return _core.read_epoch(stored or b"")
 
 
-class EpochFence(Bound):
-    """File with the highest epochs of resources that have no transactions.
+class EpochFence(NonCopyable):
+    """File that records the highest epoch of each non-transactional resource.
 
     It is a thread-safe context manager that closes the file. Only one process at a time can open
     the file.

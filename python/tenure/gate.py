@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 
 from tenure import _core
-from tenure._bound import Bound
 from tenure._core import Permit, Verdict
 from tenure._grant import BaseNode, keep_open, mark_closed
+from tenure._noncopyable import NonCopyable
 from tenure._typing import Self
 from tenure.enums import GateMode, WriteClass
 from tenure.status import GateStatus, _gate_status
@@ -16,8 +16,8 @@ from tenure.types import Duration, HeartbeatReply, Key, Leader
 __all__ = ["Gate", "Permit", "Verdict"]
 
 
-class Gate(Bound):
-    """Write gate. A context manager that closes the gate for good.
+class Gate(NonCopyable):
+    """A write gate. A context manager that closes the gate permanently.
 
     The gate rejects writes until it obtains a lease through :meth:`heartbeat` or :meth:`hold`. It
     is thread-safe. :meth:`write` and :meth:`check` never block.

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from tenure import _core
-from tenure._bound import Bound
 from tenure._grant import BaseNode, keep_open, mark_closed
+from tenure._noncopyable import NonCopyable
 from tenure._typing import Self
 from tenure.types import Duration, Key
 
@@ -48,8 +48,8 @@ class IssuedLease(NamedTuple):
     """Term of the granter that issued the lease."""
 
 
-class Granter(Bound):
-    """Controller that gives offices to other nodes. A context manager that resigns.
+class Granter(NonCopyable):
+    """Controller that issues leases to other nodes. A context manager that resigns.
 
     Once it no longer holds its lock, its methods raise ``FencedError``. Issued leases are recorded
     in the ledger, and the next granter honors them. A granter is thread-safe.

@@ -18,8 +18,8 @@ from tenure._election import LocksAndElections
 from tenure._grant import BaseNode, LossTracker, keep_open, mark_closed
 from tenure._help import GATE_SETTINGS, NODE_SETTINGS, SHARD_OPTIONS, with_options
 from tenure._inbox import inbox
-from tenure._log import say
-from tenure._once import moment, tick_ms
+from tenure._log import log
+from tenure._once import tick_ms, to_datetime
 from tenure._options import GateOptions, NodeOptions
 from tenure._paging import PAGE_SIZE, Listing
 from tenure._settings import members, milliseconds, settings
@@ -56,22 +56,22 @@ else:
 __all__ = ["Node", "Session", "connect"]
 
 
-class PeerCalls:
-    """Calls a function of the host for each change of a peer, on the inbox's thread."""
+class PeerSubscription:
+    """Calls a callback for each peer state change, on the inbox thread."""
 
     def __init__(self, core: _core.PeerWatch, call: Callable[[PeerChange], object]) -> None:
         self._core = core
         self._call = call
-        core.ring(inbox().attach(self))
+        core.notify_inbox(inbox().attach(self))
 
-    def _ring(self) -> None:
-        """Calls the function for all changes that have arrived."""
+    def _on_ready(self) -> None:
+        """Delivers all pending changes."""
         with contextlib.suppress(ClosedError):
             while (fields := self._core.next(0)) is not None:
                 try:
                     self._call(peer_change(fields))
                 except BaseException as error:
-                    say(logging.ERROR, "a callback of a peer failed", error=error)
+                    log(logging.ERROR, "a peer callback failed", error=error)
 
 
 class Session(LocksAndElections):
@@ -119,11 +119,7 @@ class Session(LocksAndElections):
         self.close()
 
     def __del__(self) -> None:
-        if (
-            getattr(self, "_closed", True)
-            or self._node.closed
-            or self._node._process != os.getpid()
-        ):
+        if getattr(self, "_closed", True) or self._node.closed or self._node._pid != os.getpid():
             return
         self._core.close_later()
 
@@ -169,10 +165,10 @@ class Node(LocksAndElections, BaseNode):
         self, *, lock_service: tenure.plug.LockService | None = None, **options: Unpack[NodeOptions]
     ) -> None:
         self._closed = True
-        self._process = os.getpid()
-        wanted = settings(options)
+        self._pid = os.getpid()
+        config = settings(options)
         is_private = lock_service is None and not any(
-            map(wanted.get, ("connect", "data_dir", "etcd"))
+            map(config.get, ("connect", "data_dir", "etcd"))
         )
         if is_private and os.environ.get("TENURE_CONNECT"):
             warnings.warn(
@@ -183,26 +179,26 @@ class Node(LocksAndElections, BaseNode):
             )
         self._runner = None if lock_service is None else tenure.plug.Runner(lock_service)
         _core.set_log_level(logging.getLogger("tenure").getEffectiveLevel())
-        number = inbox().number()
+        inbox_id = inbox().next_id()
         try:
             self._open = _core.Node(
-                wanted, number, None if self._runner is None else self._runner.plug
+                config, inbox_id, None if self._runner is None else self._runner.plug
             )
         except BaseException:
             if self._runner is not None:
                 self._runner.close()
             raise
-        self._waits = self._open.waits
+        self._may_block = self._open.may_block
         self._core = self._open.session()
         self._node = self
         self._losses = LossTracker()
         self._grants = {}
         self._services = set()
         self._listeners: list[Callable[[Event], object]] = []
-        self._peer_calls: list[PeerCalls] = []
+        self._peer_subscriptions: list[PeerSubscription] = []
         self._closed = False
         inbox().start()
-        inbox().know(number, self)
+        inbox().register(inbox_id, self)
         self._open.watch()
 
     @property
@@ -261,13 +257,13 @@ class Node(LocksAndElections, BaseNode):
         core = self._open.watch_peers()
         if on_change is None:
             return PeerWatch(self, core)
-        calls = PeerCalls(core, on_change)
-        self._peer_calls.append(calls)
+        subscription = PeerSubscription(core, on_change)
+        self._peer_subscriptions.append(subscription)
 
         def stop() -> None:
             core.close()
             with contextlib.suppress(ValueError):
-                self._peer_calls.remove(calls)
+                self._peer_subscriptions.remove(subscription)
 
         return stop
 
@@ -324,10 +320,10 @@ class Node(LocksAndElections, BaseNode):
         than a day ahead of this node's clock, and ``LimitError`` if the ledger already has 16384
         jobs.
         """
-        at = tick_ms(tick)
-        token = self._open.once(job, at)
+        due_ms = tick_ms(tick)
+        token = self._open.once(job, due_ms)
         name = job.encode() if isinstance(job, str) else job
-        return JobTick(name, moment(at), token, self.node_id) if token else None
+        return JobTick(name, to_datetime(due_ms), token, self.node_id) if token else None
 
     def job_ticks(self, prefix: Key = b"") -> list[JobTick]:
         """Returns the last claimed tick of each job whose name starts with ``prefix``.
@@ -335,8 +331,8 @@ class Node(LocksAndElections, BaseNode):
         The result is sorted by job name.
         """
         return [
-            JobTick(job, moment(at), token, node, age_ms / 1000)
-            for job, at, token, node, age_ms in self._open.job_ticks(prefix)
+            JobTick(job, to_datetime(due_ms), token, node, age_ms / 1000)
+            for job, due_ms, token, node, age_ms in self._open.job_ticks(prefix)
         ]
 
     def watch_prefix(self, prefix: Key = b"") -> Watch:
@@ -411,7 +407,7 @@ class Node(LocksAndElections, BaseNode):
             "lock_only": lock_only,
             "wall_offset_ms": offset_ms,
         }
-        return tenure.orchestrator.make(
+        return tenure.orchestrator.create_orchestrator(
             self, labels, ramp_up_ms=milliseconds("ramp_up", ramp_up), **options
         )
 
@@ -428,7 +424,7 @@ class Node(LocksAndElections, BaseNode):
 
         Raises ``MisuseError`` if the node already has a shard host or uses a lock service.
         """
-        return tenure.shards.make(self, host, **options)
+        return tenure.shards.open_shards(self, host, **options)
 
     def catalog(
         self,
@@ -455,7 +451,7 @@ class Node(LocksAndElections, BaseNode):
         if the catalog contains objects of unsupported kinds, and ``MisuseError`` if the node
         already has a catalog.
         """
-        return tenure.catalog.make(self, position, kinds, apply, check)
+        return tenure.catalog.open_catalog(self, position, kinds, apply, check)
 
     def status(self) -> NodeStatus:
         """Returns the node's engine, state, counters, gates and unsafe options.
@@ -475,8 +471,8 @@ class Node(LocksAndElections, BaseNode):
         ``ops_token_file``. A drain is the only request that blocks.
         """
         lines = "\n".join(f"{name}: {value}" for name, value in (headers or {}).items())
-        status, answered, body = self._open.ops(method, target, lines)
-        return OpsResponse(status, dict(answered), body)
+        status, response_headers, body = self._open.ops(method, target, lines)
+        return OpsResponse(status, dict(response_headers), body)
 
     def on_event(self, callback: Callable[[Event], object]) -> Callable[[], None]:
         """Calls ``callback(event)`` for each future event. Returns a function that unsubscribes.
@@ -516,13 +512,13 @@ class Node(LocksAndElections, BaseNode):
                 mark_closed(self, service)
         if self._runner is not None:
             self._runner.close()
-        if inbox().delivering():
+        if inbox().on_inbox_thread():
             self._losses.close()
         else:
             inbox().post(self._losses.close)
             inbox().flush(1.0)
         self._listeners.clear()
-        self._peer_calls.clear()
+        self._peer_subscriptions.clear()
 
     def __enter__(self) -> Self:
         return self
@@ -534,10 +530,10 @@ class Node(LocksAndElections, BaseNode):
         try:
             self.close(timeout=1.0)
         except Error as error:
-            say(logging.WARNING, "closing node %s at exit: %s", self.node_id, error)
+            log(logging.WARNING, "cannot close node %s at exit: %s", self.node_id, error)
 
     def __del__(self) -> None:
-        if getattr(self, "_closed", True) or self._process != os.getpid():
+        if getattr(self, "_closed", True) or self._pid != os.getpid():
             return
         self._closed = True
         self._open.close_dropped()
@@ -557,7 +553,7 @@ class Node(LocksAndElections, BaseNode):
             try:
                 listener(event)
             except BaseException as error:
-                say(logging.ERROR, "an event callback failed", error=error)
+                log(logging.ERROR, "an event callback failed", error=error)
 
 
 @with_options(NODE_SETTINGS)

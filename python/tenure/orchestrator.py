@@ -1,6 +1,6 @@
-"""Maintenance schedules for a cluster.
+"""Cluster-wide scheduling of maintenance tasks.
 
-Each tick of a schedule is started once in the whole cluster.
+Each tick (scheduled time) of a schedule starts once in the whole cluster.
 
 >>> import tenure
 >>> with tenure.orchestrator.Simulation(start="2026-01-01T00:00:00+00:00") as sim:
@@ -15,7 +15,7 @@ Each tick of a schedule is started once in the whole cluster.
 2026-01-01T03:00:00+00:00
 2026-01-02T03:00:00+00:00
 
-``docs/orchestrator.md`` says what is promised, and lists the fields of a schedule.
+``docs/orchestrator.md`` describes the guarantees and the fields of a schedule.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from datetime import datetime, timedelta
 from typing import Any, TypeVar, Union, cast
 
 from tenure import _core
-from tenure._bound import Bound
 from tenure._grant import BaseNode, keep_open, mark_closed
 from tenure._help import SCHEDULE_FIELDS, with_options
 from tenure._inbox import inbox
-from tenure._log import say
+from tenure._log import log
+from tenure._noncopyable import NonCopyable
 from tenure._paging import PAGE_SIZE, Listing
-from tenure._schedule import EPOCH, ScheduleFields, instant
+from tenure._schedule import EPOCH, ScheduleFields, to_unix_ms
 from tenure._schedule import fields as schedule_fields
 from tenure._threads import start
 from tenure._typing import Self, Unpack
@@ -58,61 +58,58 @@ __all__ = [
 ]
 
 TaskHandler = Callable[["Task"], Any]
-"""Handler of a task. It may be a coroutine function.
+"""A task handler. It may be a coroutine function.
 
 The task fails if the handler raises an exception. The return value is ignored.
 """
 
 Precondition = Callable[[str, str], Union[str, None]]
-"""Gate for runs. It is called with the id of a schedule and the target of the run.
+"""A precondition for runs, called with the schedule ID and the run's target.
 
-It returns ``None`` if the run may begin on this node now, else the reason why not.
+It returns ``None`` if the run may start on this node now, or the reason for postponing it.
 """
 
 Topology = Callable[[str], Mapping[str, "list[str]"]]
-"""Function that is called with the id of a schedule and returns its shards.
+"""A function that takes a schedule ID and maps each shard to the nodes that store it."""
 
-Each shard comes with the names of the nodes that have it.
-"""
-
-Gated = TypeVar("Gated", bound=Precondition)
-Handled = TypeVar("Handled", bound=TaskHandler)
+PreconditionT = TypeVar("PreconditionT", bound=Precondition)
+HandlerT = TypeVar("HandlerT", bound=TaskHandler)
 
 
-class _Try:
-    """A running handler and the orchestrator that runs it."""
+class _HandlerScope:
+    """The orchestrator of a running handler. It is cleared when the handler returns."""
 
     def __init__(self, orchestrator: Orchestrator | None) -> None:
         self.orchestrator = orchestrator
 
 
-_INSIDE: ContextVar[_Try | None] = ContextVar("tenure_handler", default=None)
+_CURRENT_HANDLER: ContextVar[_HandlerScope | None] = ContextVar("tenure_handler", default=None)
 """Set while a handler runs, also in the coroutines that it awaits."""
 
 
-def _moment(ms: int) -> datetime:
+def _to_datetime(ms: int) -> datetime:
     return EPOCH + timedelta(milliseconds=ms)
 
 
-class Task(Bound):
-    """One try of one task, as its handler sees it. Any thread may use it."""
+class Task(NonCopyable):
+    """One execution of a task, as passed to its handler. It is thread-safe."""
 
     def __init__(self, core: _core.Task) -> None:
         self._core = core
 
     @property
     def run(self) -> int:
-        """Number of the run."""
+        """ID of the run."""
         return self._core.run
 
     @property
     def schedule(self) -> str:
-        """Id of the schedule."""
+        """ID of the schedule."""
         return self._core.schedule
 
     @property
     def target(self) -> str:
-        """Target of the run: empty for a singleton, else the name of the node or shard."""
+        """Name of the node or shard that the run targets. Empty for a singleton."""
         return self._core.target
 
     @property
@@ -127,49 +124,46 @@ class Task(Bound):
 
     @property
     def tick(self) -> datetime:
-        """Nominal instant of the tick that the run belongs to."""
-        return _moment(self._core.tick_ms)
+        """Scheduled time of the run."""
+        return _to_datetime(self._core.tick_ms)
 
     @property
     def attempt(self) -> int:
-        """Number of the attempt at this run, from 1. It grows when an attempt is lost."""
+        """Attempt number of the run, starting at 1. It increases when an attempt is lost."""
         return self._core.attempt
 
     @property
     def try_number(self) -> int:
-        """Number of this try within the attempt, from 1."""
+        """Try number within the current attempt, starting at 1."""
         return self._core.try_number
 
     @property
     def token(self) -> int:
-        """Fencing token, larger than that of every earlier attempt.
-
-        Give it to the resource that the task writes to.
-        """
+        """Fencing token, greater than that of every earlier attempt. Send it with each write."""
         return self._core.token
 
     @property
     def idempotency_key(self) -> str:
-        """Text ``schedule/target/tick``, the same for all attempts."""
+        """The string ``schedule/target/tick``, which is the same for all attempts."""
         return self._core.idempotency_key
 
     @property
     def params(self) -> Any:
-        """Parameters given to ``run_now``, else those of the task, else those of the schedule.
+        """Parameters from ``run_now``, the task or the schedule, in that order of precedence.
 
-        ``None`` if there are none.
+        It is ``None`` if there are none.
         """
         return json.loads(self._core.params) if self._core.params else None
 
     @property
     def checkpoint(self) -> bytes:
-        """Data that this or an earlier attempt of this task has saved. Empty if there is none."""
+        """Checkpoint saved by this or an earlier attempt of the task. Empty if there is none."""
         return self._core.checkpoint
 
     def save_checkpoint(self, data: bytes) -> None:
-        """Saves up to 64 KiB for the next attempt.
+        """Saves a checkpoint of up to 64 KiB for the next attempt.
 
-        Raises ``FencedError`` if this attempt is no longer the current one.
+        Raises ``FencedError`` if this attempt has been superseded.
         """
         self._core.save_checkpoint(data)
 
@@ -179,7 +173,7 @@ class Task(Bound):
 
     @property
     def cancelled(self) -> bool:
-        """``True`` once the handler has to stop."""
+        """``True`` once the handler must stop."""
         return self._core.stop() != ""
 
     @property
@@ -189,28 +183,25 @@ class Task(Bound):
         return StopReason(reason) if reason else None
 
     def wait_cancelled(self, timeout: Duration) -> bool:
-        """Waits until the handler has to stop, at most ``timeout``.
-
-        Returns whether it has to stop.
-        """
+        """Waits up to ``timeout`` until the handler must stop. Returns whether it must stop."""
         return self._core.wait_stop(timeout)
 
     @property
     def remaining(self) -> float:
-        """Seconds left of the run's lease, by this node's own clocks."""
+        """Seconds until the run's lease expires, according to this node's clocks."""
         return self._core.remaining
 
     def check(self) -> None:
-        """Raises ``ExpiredError`` if the lease may be over or the run has ended.
+        """Raises ``ExpiredError`` if the lease may have expired or the run has finished.
 
         Call it before and after each write.
         """
         self._core.check()
 
     def pace(self, byte_count: int = 0) -> bool:
-        """Pauses as the schedule's throttle demands, after a piece of work of ``byte_count`` bytes.
+        """Sleeps as required by the schedule's throttle, after processing ``byte_count`` bytes.
 
-        Returns ``False`` if the handler has to stop.
+        Returns ``False`` if the handler must stop.
         """
         return self._core.pace(byte_count)
 
@@ -219,11 +210,11 @@ class Task(Bound):
         return f"<tenure.orchestrator.Task {details}>"
 
 
-def _do(orchestrator: Orchestrator, handler: TaskHandler, core: _core.Task) -> None:
+def _run_handler(orchestrator: Orchestrator, handler: TaskHandler, core: _core.Task) -> None:
     """Runs a handler and reports its result, even if the handler fails."""
     failure: str | None = None
-    attempt = _Try(orchestrator)
-    token = _INSIDE.set(attempt)
+    scope = _HandlerScope(orchestrator)
+    token = _CURRENT_HANDLER.set(scope)
     try:
         result = handler(Task(core))
         if inspect.iscoroutine(result):
@@ -232,75 +223,72 @@ def _do(orchestrator: Orchestrator, handler: TaskHandler, core: _core.Task) -> N
             asyncio.run(result)
     except BaseException as error:
         # Even a sys.exit() in the handler fails only this task.
-        say(logging.WARNING, "task %s of %s failed", core.kind, core.idempotency_key, error=error)
+        log(logging.WARNING, "task %s of %s failed", core.kind, core.idempotency_key, error=error)
         failure = f"{type(error).__name__}: {error}"
     finally:
-        attempt.orchestrator = None
-        _INSIDE.reset(token)
+        scope.orchestrator = None
+        _CURRENT_HANDLER.reset(token)
     core.finish(failure)
 
 
-def _readable(value: Any) -> Any:
-    """Converts instants in the core's answer to ``datetime``: ``tick_ms`` becomes ``tick``."""
+def _with_datetimes(value: Any) -> Any:
+    """Converts timestamps in a result to ``datetime``: ``tick_ms`` becomes ``tick``."""
     if isinstance(value, list):
-        return [_readable(item) for item in value]
+        return [_with_datetimes(item) for item in value]
     if not isinstance(value, dict):
         return value
-    found: dict[str, Any] = {}
+    converted: dict[str, Any] = {}
     for name, item in value.items():
         if name in ("tick_ms", "started_ms", "ended_ms", "created_ms", "updated_ms"):
-            found[name.removesuffix("_ms")] = _moment(item) if item else None
+            converted[name.removesuffix("_ms")] = _to_datetime(item) if item else None
         elif name == "watermarks":
-            found[name] = {target: _moment(mark) for target, mark in item.items()}
+            converted[name] = {target: _to_datetime(mark) for target, mark in item.items()}
         elif name == "until_ms":
-            found["until"] = _moment(item) if item < 1 << 60 else None
+            converted["until"] = _to_datetime(item) if item < 1 << 60 else None
         else:
-            found[name] = item if name == "definition" else _readable(item)
-    return found
+            converted[name] = item if name == "definition" else _with_datetimes(item)
+    return converted
 
 
-class _Host:
-    """Function of the host that the core calls.
+class _Callback:
+    """Runs an application callback on a new thread per call, so the inbox thread never blocks."""
 
-    Each call runs on a thread of its own, because the inbox's thread must not wait.
-    """
-
-    def __init__(self, call: Callable[[_core.Question], None], name: str) -> None:
+    def __init__(self, call: Callable[[_core.HostRequest], None], name: str) -> None:
         self._call = call
         self._name = name
 
-    def ask(self, question: _core.Question) -> None:
-        start(self._call, self._name, question)
+    def handle(self, request: _core.HostRequest) -> None:
+        start(self._call, self._name, request)
 
 
-def _ask_gate(gate: Precondition, question: _core.Question) -> None:
+def _check_precondition(precondition: Precondition, request: _core.HostRequest) -> None:
     try:
-        said = gate(question.schedule, question.target)
-        if said is not None and not isinstance(said, str):
-            raise TypeError(f"a gate says None or why not, and this one said {said!r}")
+        result = precondition(request.schedule, request.target)
+        if result is not None and not isinstance(result, str):
+            raise TypeError(f"a precondition must return None or a str, not {result!r}")
     except BaseException as error:
-        # A gate that fails holds the run back.
-        say(logging.WARNING, "a gate of %s failed", question.schedule, error=error)
-        said = f"{type(error).__name__}: {error}"
-    question.gate(said)
+        # A precondition that raises postpones the run.
+        log(logging.WARNING, "a precondition of %s failed", request.schedule, error=error)
+        result = f"{type(error).__name__}: {error}"
+    request.precondition(result)
 
 
-def _ask_topology(topology: Topology, question: _core.Question) -> None:
+def _query_topology(topology: Topology, request: _core.HostRequest) -> None:
     try:
-        said = [
+        result = [
             (str(shard), [nodes] if isinstance(nodes, str) else list(nodes))
-            for shard, nodes in topology(question.schedule).items()
+            for shard, nodes in topology(request.schedule).items()
         ]
-        question.shards(said)
+        request.targets(result)
     except BaseException as error:
-        say(logging.WARNING, "the topology of %s failed", question.schedule, error=error)
-        question.failed(f"{type(error).__name__}: {error}")
+        log(logging.WARNING, "cannot get the topology of %s", request.schedule, error=error)
+        request.failed(f"{type(error).__name__}: {error}")
 
 
-class Orchestrator(Bound):
-    """Orchestrator of a node, made by ``node.orchestrator()``. A context manager that closes it.
+class Orchestrator(NonCopyable):
+    """A node's orchestrator, from ``node.orchestrator()``. A context manager that closes it.
 
-    Any thread may use it.
+    It is thread-safe.
     """
 
     def __init__(
@@ -311,19 +299,18 @@ class Orchestrator(Bound):
         self._core = core
         self._sim = sim
         self._handlers: dict[str, TaskHandler] = {}
-        self._gates: list[_Host] = []
-        self._topology: _Host | None = None
+        self._preconditions: list[_Callback] = []
+        self._topology: _Callback | None = None
         self._runner: Runner | None = None
 
-    def task(self, kind: str) -> Callable[[Handled], Handled]:
-        """Registers the handler of a kind of task: ``@orch.task("compaction")``.
+    def task(self, kind: str) -> Callable[[HandlerT], HandlerT]:
+        """Registers the handler for a task kind: ``@orch.task("compaction")``.
 
-        The handler is called with a :class:`Task` on a thread of its own. A coroutine function
-        runs there in an event loop of its own. The task fails if the handler raises an
-        exception.
+        The handler is called with a :class:`Task` on a dedicated thread. A coroutine function runs
+        on that thread in a new event loop. The task fails if the handler raises an exception.
         """
 
-        def register(handler: Handled) -> Handled:
+        def register(handler: HandlerT) -> HandlerT:
             self._handlers[kind] = handler
             if self._sim is None:
                 self._core.register(kind)
@@ -335,7 +322,7 @@ class Orchestrator(Bound):
 
         return register
 
-    def add_precondition(self, precondition: Gated) -> Gated:
+    def add_precondition(self, precondition: PreconditionT) -> PreconditionT:
         """Adds a precondition for runs on this node. May be used as a decorator.
 
         ``precondition(schedule_id, target)`` is called on its own thread before each attempt on
@@ -343,29 +330,29 @@ class Orchestrator(Bound):
         then called again after 5 s, and ``run()`` and ``runs()`` report the ``reason``. Raising an
         exception or taking longer than 5 s also postpones the run.
         """
-        host = _Host(functools.partial(_ask_gate, precondition), "tenure-check")
-        self._core.add_precondition(inbox().attach(host))
-        self._gates.append(host)
+        callback = _Callback(functools.partial(_check_precondition, precondition), "tenure-check")
+        self._core.add_precondition(inbox().attach(callback))
+        self._preconditions.append(callback)
         return precondition
 
     def set_topology(self, topology: Topology | None) -> None:
-        """Sets the function that names the shards, for schedules of scope ``each_shard``.
+        """Sets the callback that lists the shards, for schedules with the scope ``each_shard``.
 
-        ``topology(schedule_id)`` returns ``{"shard": ["node", ...]}``: each shard with the nodes
-        that have it. It is called before each tick, on a thread of its own, on the node that
-        assigns the runs. So every node that may do this needs the function.
+        ``topology(schedule_id)`` returns ``{"shard": ["node", ...]}``, mapping each shard to the
+        nodes that store it. It is called before each tick, on a dedicated thread, on the node that
+        assigns runs. Set it on every node that is eligible to assign runs.
 
-        If the function raises an exception or takes longer than 5 s, the last known shards are
-        used, and ``status()["shards"]`` and ``health()`` report it. Before its first answer
-        there are no shards.
+        If the callback raises or takes longer than 5 s, the last known shards are used, and
+        ``status()["shards"]`` and ``health()`` report the failure. There are no shards until it
+        first succeeds.
         """
-        host = (
+        callback = (
             None
             if topology is None
-            else _Host(functools.partial(_ask_topology, topology), "tenure-topology")
+            else _Callback(functools.partial(_query_topology, topology), "tenure-topology")
         )
-        self._core.set_topology(None if host is None else inbox().attach(host))
-        self._topology = host
+        self._core.set_topology(None if callback is None else inbox().attach(callback))
+        self._topology = callback
 
     @with_options(SCHEDULE_FIELDS)
     def schedule(
@@ -376,43 +363,40 @@ class Orchestrator(Bound):
         expected: int | None = None,
         **fields: Unpack[ScheduleFields],
     ) -> int:
-        """Writes a schedule and returns its revision.
+        """Creates or replaces a schedule, and returns its revision.
 
-        A definition equal to the stored one keeps its revision, so a program can write its
-        schedules at each start.
+        An unchanged definition keeps its revision, so an application can declare its schedules on
+        every startup.
 
-        - ``tasks``: a kind of task, or a list of kinds and of dicts such as
+        - ``tasks``: a task kind, or a list of kinds and dicts such as
           ``{"kind": "b", "after": [{"task": "a"}]}``.
-        - ``expected``: the revision to replace. 0 if there must be no such schedule yet.
-        - ``fields``: the options below; ``docs/orchestrator.md`` has the details.
+        - ``expected``: the revision to replace, or 0 if the schedule must not exist yet.
+        - ``fields``: the options below; see ``docs/orchestrator.md`` for details.
 
-        Raises ``InvalidArgumentError`` naming the field, ``FencedError`` if ``expected`` is not
-        the current revision.
+        Raises ``InvalidArgumentError`` naming an invalid field, and ``FencedError`` if ``expected``
+        is not the current revision.
         """
         return self._core.put(json.dumps(schedule_fields(schedule_id, tasks, fields)), expected)
 
     def put_themis(self, entry: Mapping[str, Any], expected: int | None = None) -> int:
-        """Writes a schedule in ThemisDB's JSON form and returns its revision.
+        """Stores a schedule given in ThemisDB's JSON format, and returns its revision.
 
-        The field names and rules are those of ThemisDB.
+        ThemisDB's field names and validation rules apply.
         """
         return self._core.put_themis(json.dumps(dict(entry)), expected)
 
     def get_themis(self, schedule_id: str) -> dict[str, Any]:
-        """Returns a schedule in ThemisDB's JSON form."""
-        return cast("dict[str, Any]", self._ask("themis", schedule_id, 0))
+        """Returns a schedule in ThemisDB's JSON format."""
+        return cast("dict[str, Any]", self._query("themis", schedule_id, 0))
 
     def patch_themis(self, schedule_id: str, **fields: Any) -> int:
-        """Changes some fields of a schedule, by their names in ThemisDB.
-
-        Returns the new revision.
-        """
+        """Updates fields of a schedule by their ThemisDB names, and returns the new revision."""
         return self._core.patch_themis(schedule_id, json.dumps(fields))
 
     def get(self, schedule_id: str) -> dict[str, Any] | None:
         """Returns a schedule with its definition, revision, watermarks and runs.
 
-        ``None`` if there is no such schedule.
+        Returns ``None`` if the schedule does not exist.
         """
         return cast("dict[str, Any] | None", self._read("schedule", schedule_id, 0))
 
@@ -446,58 +430,62 @@ class Orchestrator(Bound):
         tick: datetime | None = None,
         params: Any = None,
     ) -> int:
-        """Requests a run and returns its number. Works on any node.
+        """Requests a run and returns its ID. It can be called on any node.
 
-        Requests with the same ``key`` give one run while that is in the schedule's history.
-        ``force`` ignores the schedule's windows, but not blackouts, pauses, overlap, budgets and
-        locks.
+        ``key`` is an idempotency key: repeated requests return the same run as long as it is in the
+        schedule's history. ``force`` ignores the schedule's windows, but not blackouts, pauses, the
+        overlap policy, budgets or locks.
         """
         text = params if params is None or isinstance(params, str) else json.dumps(params)
         return self._core.run_now(
-            schedule_id, target, key, force, None if tick is None else instant("tick", tick), text
+            schedule_id,
+            target,
+            key,
+            force,
+            None if tick is None else to_unix_ms("tick", tick),
+            text,
         )
 
     def backfill(
         self, schedule_id: str, start: datetime, end: datetime, target: str = ""
     ) -> list[int]:
-        """Requests a run for each tick from ``start`` to ``end``, both included.
-
-        Returns their numbers.
-        """
+        """Requests a run for each tick from ``start`` to ``end`` inclusive. Returns the run IDs."""
         return self._core.backfill(
-            schedule_id, target, instant("start", start), instant("end", end)
+            schedule_id, target, to_unix_ms("start", start), to_unix_ms("end", end)
         )
 
     def cancel(self, run: int, reason: str = "") -> None:
-        """Asks a run to stop. Works on any node."""
+        """Requests cancellation of a run. It can be called on any node."""
         self._core.cancel(run, reason)
 
     def pause(
         self, schedule_id: str | None = None, note: str = "", until: datetime | None = None
     ) -> None:
-        """Pauses a schedule, or all schedules, until an instant. Current runs go on."""
-        self._core.pause(schedule_id, note, None if until is None else instant("until", until))
+        """Pauses one schedule or all schedules, optionally until a given time.
+
+        Active runs continue.
+        """
+        self._core.pause(schedule_id, note, None if until is None else to_unix_ms("until", until))
 
     def unpause(self, schedule_id: str | None = None) -> None:
-        """Ends a pause. The schedule's misfire policy decides about the ticks missed meanwhile."""
+        """Resumes a paused schedule. Its misfire policy applies to the ticks that it missed."""
         self._core.unpause(schedule_id)
 
     def reset(self, schedule_id: str | None = None) -> None:
-        """Starts ticks of a schedule again that were decided while the cluster's time was ahead.
+        """Makes ticks eligible again that were processed while cluster time was in the future.
 
-        Use it after that time was corrected. Without ``schedule_id`` it applies to all
-        schedules. Ticks that were started during that time are started a second time.
-        ``health()`` names the schedules that wait for this reason.
+        Call it after correcting the clocks. Ticks that started during that period start a second
+        time. Without ``schedule_id`` it applies to all schedules. ``health()`` lists the schedules
+        that are blocked for this reason.
         """
         self._core.reset(schedule_id)
 
     def set_distributed_lock(self, lock: LockService | BaseNode | None) -> None:
-        """Sets the lock that is taken around each run on this node.
+        """Sets the lock that is held during each run on this node.
 
-        ``lock`` is a :class:`tenure.plug.LockService`, a node whose own locks are used, or
-        ``None``. A run that does not get the lock is skipped, and its history names the holder.
-        Each tick is still started once in the cluster, except by an orchestrator made with
-        ``lock_only``.
+        ``lock`` is a :class:`tenure.plug.LockService`, a node whose locks are used, or ``None``. A
+        run that cannot acquire the lock is skipped, and its history entry names the holder. Each
+        tick still starts once in the cluster, unless the orchestrator uses ``lock_only``.
         """
         runner, self._runner = self._runner, None
         self._lock_source = lock  # Keeps a node alive.
@@ -512,14 +500,14 @@ class Orchestrator(Bound):
     def history(self, schedule_id: str, limit: int = 100) -> list[dict[str, Any]] | None:
         """Returns the latest entries of a schedule's history, oldest first.
 
-        ``None`` if there is no such schedule.
+        Returns ``None`` if the schedule does not exist.
         """
         return cast("list[dict[str, Any]] | None", self._read("history", schedule_id, limit))
 
     def run(self, run: int) -> dict[str, Any] | None:
-        """Returns a run. ``None`` if it is not known.
+        """Returns a run by its ID, or ``None`` if it is unknown.
 
-        A run that has ended is known as long as a schedule's history remembers it.
+        A finished run is available as long as it remains in its schedule's history.
         """
         return cast("dict[str, Any] | None", self._read("run", "", run))
 
@@ -532,9 +520,9 @@ class Orchestrator(Bound):
     ) -> list[datetime]:
         """Returns the next ticks of a schedule."""
         return [
-            _moment(ms)
+            _to_datetime(ms)
             for ms in self._core.next_fires(
-                schedule_id, None if after is None else instant("after", after), count
+                schedule_id, None if after is None else to_unix_ms("after", after), count
             )
         ]
 
@@ -543,41 +531,41 @@ class Orchestrator(Bound):
         self._core.set_budget(name, limit)
 
     def health(self) -> dict[str, Any]:
-        """Returns the health of maintenance.
+        """Returns the health of scheduled maintenance.
 
-        ``status`` is ``healthy``, ``degraded`` or ``unhealthy``. ``reasons`` says why.
+        ``status`` is ``healthy``, ``degraded`` or ``unhealthy``, and ``reasons`` lists the causes.
         """
-        return cast("dict[str, Any]", self._ask("health", "", 0))
+        return cast("dict[str, Any]", self._query("health", "", 0))
 
     def themis_job(self, run: int) -> dict[str, Any] | None:
-        """Returns a run in the form of a ThemisDB job. ``None`` if it is not known."""
-        return cast("dict[str, Any] | None", self._ask("themis_job", "", run))
+        """Returns a run in ThemisDB's job format, or ``None`` if it is unknown."""
+        return cast("dict[str, Any] | None", self._query("themis_job", "", run))
 
     def status(self) -> OrchestratorStatus:
-        """Returns workers, budgets, counts, start lags, and the node that assigns the runs."""
-        return cast("OrchestratorStatus", self._ask("status", "", 0))
+        """Returns workers, budgets, counters, start lags, and the node that assigns runs."""
+        return cast("OrchestratorStatus", self._query("status", "", 0))
 
     @property
     def handlers(self) -> list[str]:
-        """Kinds of tasks that this orchestrator has handlers for."""
+        """Task kinds for which this orchestrator has handlers."""
         return sorted(self._handlers)
 
     @property
     def journal(self) -> str:
-        """Digest of all starts and ends of runs, in order."""
+        """Digest of the sequence of all run starts and completions."""
         return self._core.journal()
 
     def close(self, *, timeout: Duration = 5.0) -> None:
-        """Stops taking runs, tells the handlers to stop, and waits for them at most ``timeout``.
+        """Stops accepting runs, signals the handlers to stop, and waits up to ``timeout``.
 
-        Raises ``OperationTimeout`` if some handlers did not stop in time. In a handler it raises
-        ``WouldDeadlockError`` at once and closes nothing, because it would wait for itself.
+        Raises ``OperationTimeout`` if a handler does not stop in time. Called from a handler, it
+        raises ``WouldDeadlockError`` immediately and closes nothing.
         """
-        inside = _INSIDE.get()
-        if inside is not None and inside.orchestrator is self:
+        scope = _CURRENT_HANDLER.get()
+        if scope is not None and scope.orchestrator is self:
             raise WouldDeadlockError(
-                "a handler that closes its orchestrator would wait for itself: return, and close "
-                "it from another thread"
+                "cannot close the orchestrator from one of its handlers: it would wait for "
+                "itself; close it from another thread"
             )
         self._core.close(timeout)
         if self._node is not None:
@@ -591,31 +579,31 @@ class Orchestrator(Bound):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _ask(self, what: str, name: str, number: int) -> Any:
-        return json.loads(self._core.ask(what, name, number))
+    def _query(self, kind: str, name: str, number: int) -> Any:
+        return json.loads(self._core.query(kind, name, number))
 
-    def _read(self, what: str, name: str, number: int) -> Any:
-        """As :meth:`_ask`, with instants converted to datetimes."""
-        return _readable(self._ask(what, name, number))
+    def _read(self, kind: str, name: str, number: int) -> Any:
+        """Like :meth:`_query`, with timestamps converted to ``datetime``."""
+        return _with_datetimes(self._query(kind, name, number))
 
     def _deliver(self, core: _core.Task) -> None:
         handler = self._handlers.get(core.kind)
         if handler is None:
             core.finish(f"no handler for {core.kind}")
             return
-        start(_do, f"tenure-{core.kind}"[:15], self, handler, core)
+        start(_run_handler, f"tenure-{core.kind}"[:15], self, handler, core)
 
 
-class Simulation(Bound):
-    """Simulation of a node and its orchestrator in virtual time.
+class Simulation(NonCopyable):
+    """Deterministic simulation of a node and its orchestrator, in virtual time.
 
-    Time passes only in ``run()``. The same seed gives the same result. Handlers run on the
-    calling thread, one after the other. They take no virtual time except in ``wait_cancelled``
-    and ``pace``.
+    Time advances only in :meth:`run`, and the same seed gives the same result. Handlers run
+    sequentially on the calling thread. They take no virtual time except in ``wait_cancelled`` and
+    ``pace``.
     """
 
     def __init__(self, start: datetime | str, seed: int = 0) -> None:
-        self._core = _core.Simulation(instant("start", start), seed)
+        self._core = _core.Simulation(to_unix_ms("start", start), seed)
         self._orchestrator = Orchestrator(None, self._core.orchestrator(), self._core)
 
     def orchestrator(self) -> Orchestrator:
@@ -624,22 +612,22 @@ class Simulation(Bound):
 
     @property
     def now(self) -> datetime:
-        """Present instant of the virtual time."""
-        return _moment(self._core.now_ms)
+        """Current virtual time."""
+        return _to_datetime(self._core.now_ms)
 
     def run(self, until: datetime | None = None, **duration: float) -> None:
-        """Lets time pass until an instant, or for a duration: ``sim.run(days=365)``.
+        """Advances virtual time to ``until``, or by a duration: ``sim.run(days=365)``.
 
-        The duration has the keyword arguments of ``timedelta``.
+        The duration takes the keyword arguments of ``timedelta``.
         """
         end = (
             self._core.now_ms + timedelta(**duration) // timedelta(milliseconds=1)
             if until is None
-            else instant("until", until)
+            else to_unix_ms("until", until)
         )
         handlers = self._orchestrator._handlers
         while (task := self._core.next_task(end)) is not None:
-            _do(self._orchestrator, handlers[task.kind], task)
+            _run_handler(self._orchestrator, handlers[task.kind], task)
 
     def __enter__(self) -> Self:
         return self
@@ -648,10 +636,12 @@ class Simulation(Bound):
         self._orchestrator.close()
 
 
-def make(node: BaseNode, labels: Mapping[str, str] | None, **options: Any) -> Orchestrator:
+def create_orchestrator(
+    node: BaseNode, labels: Mapping[str, str] | None, **options: Any
+) -> Orchestrator:
     """Creates the orchestrator of a node, for ``Node.orchestrator``."""
-    number = inbox().number()
+    number = inbox().next_id()
     text = json.dumps({"labels": dict(labels or {}), **options})
     orchestrator = Orchestrator(node, node._open.orchestrator(text, number))
-    inbox().know(number, orchestrator)
+    inbox().register(number, orchestrator)
     return orchestrator

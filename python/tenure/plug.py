@@ -12,7 +12,7 @@ import logging
 from typing import Any, Protocol, Union, runtime_checkable
 
 from tenure import _core
-from tenure._log import say
+from tenure._log import log
 from tenure._runner import CallRunner
 from tenure.errors import Error, LockServiceError, UnavailableError, UnsupportedError
 from tenure.types import Duration
@@ -97,7 +97,7 @@ class LockService(Protocol):
         """Returns the holder as a :class:`LockHolder` or node ID. ``None`` if the lock is free."""
 
 
-Holding = Union[LockHolder, str, None]
+HolderResult = Union[LockHolder, str, None]
 
 
 class Runner(CallRunner):
@@ -114,12 +114,12 @@ class Runner(CallRunner):
         caps = getattr(service, "capabilities", None) or Capabilities()
         if not isinstance(caps, Capabilities):
             raise TypeError(
-                f"lock_service: capabilities are {type(caps).__name__}, not Capabilities"
+                f"lock_service: capabilities must be Capabilities, not {type(caps).__name__}"
             )
-        for verb, claimed in (("renew", caps.renew), ("acquire", caps.wait)):
-            if claimed and not callable(getattr(service, verb, None)):
+        for method, claimed in (("renew", caps.renew), ("acquire", caps.wait)):
+            if claimed and not callable(getattr(service, method, None)):
                 raise TypeError(
-                    f"lock_service: {type(service).__name__} claims {verb} and has no such method"
+                    f"lock_service: {type(service).__name__} claims {method} but has no such method"
                 )
         self._service: Any = service
         self.plug = _core.Plug(
@@ -136,50 +136,49 @@ class Runner(CallRunner):
         super().__init__(self.plug, "tenure-plug")
 
     def _serve(
-        self, number: int, verb: str, key: bytes, token: int, ttl: float, timeout: float
+        self, number: int, method: str, key: bytes, token: int, ttl: float, timeout: float
     ) -> None:
         plug, service = self.plug, self._service
         try:
-            if verb == "try_acquire":
-                self._attempt(number, service.try_acquire(key, ttl, timeout))
-            elif verb == "acquire":
-                self._attempt(number, service.acquire(key, ttl, timeout))
-            elif verb == "release":
+            if method == "try_acquire":
+                self._report_acquire(number, service.try_acquire(key, ttl, timeout))
+            elif method == "acquire":
+                self._report_acquire(number, service.acquire(key, ttl, timeout))
+            elif method == "release":
                 plug.done(number, bool(service.release(key, token, timeout)))
-            elif verb == "renew":
+            elif method == "renew":
                 plug.done(number, bool(service.renew(key, token, ttl, timeout)))
             else:
-                self._holding(number, service.holder(key, timeout))
+                self._report_holder(number, service.holder(key, timeout))
         except Error as error:
             plug.failed(number, error.code, str(error))
         except OSError as error:
-            plug.failed(number, UnavailableError.code, f"{verb}: {error!r}")
+            plug.failed(number, UnavailableError.code, f"{method}: {error!r}")
         except NotImplementedError:
-            plug.failed(number, UnsupportedError.code, f"{verb}: not supported by the lock service")
+            plug.failed(number, UnsupportedError.code, f"{method}: not supported by the lock service")
         except BaseException as error:
-            # Even a sys.exit() in the service must not end this thread, which serves other calls
-            # too.
-            say(logging.ERROR, "the lock service failed in %s", verb, error=error)
-            plug.failed(number, LockServiceError.code, f"{verb}: {error!r}")
+            # This thread serves other calls too, so it must survive even sys.exit().
+            log(logging.ERROR, "the lock service failed in %s", method, error=error)
+            plug.failed(number, LockServiceError.code, f"{method}: {error!r}")
 
-    def _attempt(self, number: int, answer: object) -> None:
-        if answer is None:
+    def _report_acquire(self, number: int, result: object) -> None:
+        if result is None:
             self.plug.held(number, 0)
-        elif isinstance(answer, int) and not isinstance(answer, bool) and 0 <= answer < 1 << 63:
-            self.plug.acquired(number, answer)
+        elif isinstance(result, int) and not isinstance(result, bool) and 0 <= result < 1 << 63:
+            self.plug.acquired(number, result)
         else:
             raise LockServiceError(
-                f"the lock service answered {answer!r}, neither a token nor None"
+                f"the lock service returned {result!r}, neither a token nor None"
             )
 
-    def _holding(self, number: int, answer: Holding) -> None:
-        if isinstance(answer, str):
-            answer = LockHolder(answer)
-        if answer is None or (isinstance(answer, LockHolder) and not answer.node):
+    def _report_holder(self, number: int, result: HolderResult) -> None:
+        if isinstance(result, str):
+            result = LockHolder(result)
+        if result is None or (isinstance(result, LockHolder) and not result.node):
             self.plug.holding(number, None, 0, None)
-        elif isinstance(answer, LockHolder):
-            self.plug.holding(number, answer.node, answer.token, answer.remaining)
+        elif isinstance(result, LockHolder):
+            self.plug.holding(number, result.node, result.token, result.remaining)
         else:
             raise LockServiceError(
-                f"the lock service answered {answer!r}, neither a holder nor None"
+                f"the lock service returned {result!r}, neither a holder nor None"
             )

@@ -52,8 +52,8 @@ def inspect(data_dir: str | os.PathLike[str]) -> Survivor:
 
     Raises ``DataLockedError`` if the member is running.
     """
-    found: Survivor = json.loads(_core.inspect_member(os.fspath(data_dir)))
-    return found
+    survivor: Survivor = json.loads(_core.inspect_member(os.fspath(data_dir)))
+    return survivor
 
 
 def recover(
@@ -71,7 +71,7 @@ def recover(
     responds at its recorded address. ``others_may_run`` skips that last check, for addresses that
     have been reassigned.
     """
-    found: Survivor = json.loads(
+    survivor: Survivor = json.loads(
         _core.recover_member(os.fspath(data_dir), tokens_above, others_may_run)
     )
-    return found
+    return survivor

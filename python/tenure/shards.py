@@ -22,10 +22,10 @@ from datetime import datetime, timedelta
 from typing import Any, Literal, NamedTuple, Protocol, TypedDict
 
 from tenure import _core
-from tenure._bound import Bound
 from tenure._core import Permit
 from tenure._grant import BaseNode, keep_open, mark_closed
-from tenure._log import say
+from tenure._log import log
+from tenure._noncopyable import NonCopyable
 from tenure._runner import CallRunner
 from tenure._schedule import EPOCH
 from tenure._settings import milliseconds, unique_fields
@@ -173,15 +173,15 @@ class ShardLocation(NamedTuple):
 class ShardRead(NamedTuple):
     """A replica read in progress, from :meth:`Shards.begin_read`."""
 
-    began_us: int
+    started_us: int
     level: str
 
 
 class ReadDecision(NamedTuple):
     """How a replica must handle a read, from :meth:`Shards.may_read`."""
 
-    action: Literal["serve", "wait", "ask", "forward"]
-    """What the member has to do.
+    action: Literal["serve", "wait", "request", "forward"]
+    """The action to take.
 
     - ``serve``: serve the read now.
     - ``wait``: serve it once the replica has applied ``position``.
@@ -207,8 +207,8 @@ class ShardHost(Protocol):
     is called every 30 s by default, concurrently with other calls.
     """
 
-    def follow(self, group: str, leader: str, address: str, epoch: int) -> None:
-        """Begins to replicate a group from its leader, and returns at once.
+    def follow(self, group: str, primary: str, address: str, epoch: int) -> None:
+        """Starts replicating ``group`` from ``primary`` and returns immediately.
 
         Discard any entries that are not in the primary's log. Reject an epoch lower than the
         highest seen.
@@ -302,7 +302,7 @@ class HostRunner(CallRunner):
     def __init__(self, host: object) -> None:
         missing = [name for name in METHODS if not callable(getattr(host, name, None))]
         if missing:
-            raise TypeError(f"host: it has no {', '.join(missing)}")
+            raise TypeError(f"host: missing {', '.join(missing)}")
         self._host = host
         self.plug = _core.ShardPlug()
         super().__init__(self.plug, "tenure-host")
@@ -312,11 +312,11 @@ class HostRunner(CallRunner):
         try:
             if method == "load":
                 return self._load(number)
-            answer = getattr(self._host, method)(*map(_argument, json.loads(arguments)))
+            response = getattr(self._host, method)(*map(_argument, json.loads(arguments)))
             if method in ("position", "acked"):
-                plug.position(number, answer)
+                plug.position(number, response)
             elif method == "copy_poll":
-                plug.progress(number, *answer)
+                plug.progress(number, *response)
             else:
                 plug.done(number)
         except Error as error:
@@ -326,8 +326,8 @@ class HostRunner(CallRunner):
         except OSError as error:
             plug.failed(number, UnavailableError.code, f"{method}: {error!r}")
         except BaseException as error:
-            # Even a sys.exit() in the host must not end this thread, which serves other calls too.
-            say(logging.ERROR, "the host of the shards failed in %s", method, error=error)
+            # This thread serves other calls too, so it must survive even sys.exit().
+            log(logging.ERROR, "the shard host failed in %s", method, error=error)
             plug.failed(number, LockServiceError.code, f"{method}: {error!r}")
 
     def _load(self, number: int) -> None:
@@ -340,8 +340,8 @@ class HostRunner(CallRunner):
         self.plug.load(number, load.cpu, p95_us, load.bytes, list(load.shards))
 
 
-def _plain(fields: Mapping[str, Any], durations: frozenset[str]) -> str:
-    """Returns the JSON of an order or of options, with the durations in milliseconds."""
+def _to_json(fields: Mapping[str, Any], durations: frozenset[str]) -> str:
+    """Encodes a command or options as JSON, with durations in milliseconds."""
     pairs = (
         (f"{name}_ms", milliseconds(name, value)) if name in durations else (name, value)
         for name, value in fields.items()
@@ -349,8 +349,8 @@ def _plain(fields: Mapping[str, Any], durations: frozenset[str]) -> str:
     return json.dumps(unique_fields(pairs))
 
 
-class Shards(Bound):
-    """Shards of a node, made by ``node.shards()``. A context manager that closes them.
+class Shards(NonCopyable):
+    """A node's sharding service, from ``node.shards()``. A context manager that closes it.
 
     It is thread-safe. :meth:`enter` and :meth:`check` never block.
     """
@@ -421,7 +421,7 @@ class Shards(Bound):
         the shard or the group has no reachable primary.
         """
         number = shard if isinstance(shard, int) else key_slot(shard)
-        return ShardLocation(*self._core.location(number))
+        return ShardLocation(*self._core.locate(number))
 
     def begin_read(self, level: str) -> ShardRead:
         """Starts a read on any replica of a shard's group.
@@ -440,24 +440,24 @@ class Shards(Bound):
 
         ``applied`` is the position up to which the replica has applied the primary's log.
         """
-        return ReadDecision(*self._core.may_read(read.began_us, read.level, shard, applied))
+        return ReadDecision(*self._core.may_read(read.started_us, read.level, shard, applied))
 
-    def ask_reads(self, peer: str) -> bytes:
-        """Returns a question to the leader ``peer``, for its :meth:`answer_reads`.
+    def read_index_request(self, peer: str) -> bytes:
+        """Returns a read-index request for :meth:`read_index_respond` on ``peer``.
 
         Send one every 200 ms over the application's own connection, and another when
-        :meth:`may_read` returns ``request``. The result is empty if this node replicates no group from
-        ``peer``.
+        :meth:`may_read` returns ``request``. The result is empty if this node replicates no group
+        from ``peer``.
         """
-        return self._core.ask_reads(peer)
+        return self._core.read_index_request(peer)
 
-    def answer_reads(self, question: bytes) -> bytes:
-        """Returns the answer to a member's question, for its :meth:`hear_reads`."""
-        return self._core.answer_reads(question)
+    def read_index_respond(self, request: bytes) -> bytes:
+        """Returns the response to a read-index request, for :meth:`read_index_receive`."""
+        return self._core.read_index_respond(request)
 
-    def hear_reads(self, answer: bytes) -> None:
-        """Takes the answer of a leader."""
-        self._core.hear_reads(answer)
+    def read_index_receive(self, response: bytes) -> None:
+        """Records the primary's response to a read-index request."""
+        self._core.read_index_receive(response)
 
     def closed_time(self, group: str) -> datetime | None:
         """Returns the group's closed timestamp: no write at or before it is still in flight.
@@ -478,7 +478,7 @@ class Shards(Bound):
         naming a conflicting migration, ``ConflictError`` if a row has changed since the command's
         ``rev``, and ``InvalidArgumentError``.
         """
-        return self._core.order(_plain(command, frozenset(("pause",))))
+        return self._core.execute(_to_json(command, frozenset(("pause",))))
 
     def plan(self, **command: Any) -> dict[str, list[Any]]:
         """Performs a dry run of a command: ``shards.plan(decommission=["n1"])["rejections"]``.
@@ -487,9 +487,9 @@ class Shards(Bound):
         commands that the rebalancer would issue afterwards (``commands``), and explanations
         (``notes``). Without a command, it shows what the rebalancer would do now.
         """
-        text = _plain(command, frozenset(("pause",))) if command else ""
-        found: dict[str, list[Any]] = json.loads(self._core.ask("plan", text, 0))
-        return found
+        text = _to_json(command, frozenset(("pause",))) if command else ""
+        result: dict[str, list[Any]] = json.loads(self._core.query("plan", text, 0))
+        return result
 
     def define(self, shards: int = SLOTS) -> None:
         """Sets the number of shards. It cannot be changed later."""
@@ -537,21 +537,21 @@ class Shards(Bound):
         self._core.wait_node(node, timeout)
 
     def ranges(self) -> list[dict[str, Any]]:
-        """Returns the shards in runs, each with its group, its leader and the leader's address."""
-        return self._ask("ranges")
+        """Returns the shard ranges, each with its group, primary and the primary's address."""
+        return self._query("ranges")
 
     def groups(self) -> list[dict[str, Any]]:
-        """Returns the groups with their leaders and members."""
-        return self._ask("groups")
+        """Returns the groups with their primaries and replicas."""
+        return self._query("groups")
 
     def nodes(self) -> list[dict[str, Any]]:
         """Returns the nodes with their states and groups."""
-        return self._ask("nodes")
+        return self._query("nodes")
 
     def migrations(self) -> dict[str, list[dict[str, Any]]]:
-        """Returns the moves that are ``open``, and the latest ones that have ``ended``."""
-        found: dict[str, list[dict[str, Any]]] = json.loads(self._core.ask("migrations", "", 0))
-        return found
+        """Returns the active migrations (``open``) and the recently finished ones (``ended``)."""
+        result: dict[str, list[dict[str, Any]]] = json.loads(self._core.query("migrations", "", 0))
+        return result
 
     def explain(self, name: str = "", migration: int = 0) -> list[dict[str, Any]]:
         """Explains why operations are blocked. Each reason has a ``subject``.
@@ -559,7 +559,7 @@ class Shards(Bound):
         ``name`` selects a group or node, and ``migration`` a migration. Without arguments, all
         reasons are returned.
         """
-        return self._ask("explain", name, migration)
+        return self._query("explain", name, migration)
 
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Closes the gates of all groups, and releases their leases after the last write.
@@ -577,17 +577,17 @@ class Shards(Bound):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _ask(self, what: str, name: str = "", number: int = 0) -> list[dict[str, Any]]:
-        found: list[dict[str, Any]] = json.loads(self._core.ask(what, name, number))
-        return found
+    def _query(self, kind: str, name: str = "", number: int = 0) -> list[dict[str, Any]]:
+        result: list[dict[str, Any]] = json.loads(self._core.query(kind, name, number))
+        return result
 
 
-def make(node: BaseNode, host: object | None, **options: Unpack[ShardOptions]) -> Shards:
-    """Opens the shards of a node, for ``Node.shards``."""
+def open_shards(node: BaseNode, host: object | None, **options: Unpack[ShardOptions]) -> Shards:
+    """Implements ``Node.shards``."""
     runner = None if host is None else HostRunner(host)
     try:
         core = node._open.shards(
-            None if runner is None else runner.plug, _plain(options, _DURATIONS)
+            None if runner is None else runner.plug, _to_json(options, _DURATIONS)
         )
     except BaseException:
         if runner is not None:

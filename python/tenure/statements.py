@@ -50,14 +50,14 @@ class Statements:
         Raises ``InvalidArgumentError`` with the position of a syntax error, or an error from the
         cluster. Messages end with the SQL error code, such as ``(SQLSTATE 42601)``.
         """
-        answer = json.loads(self._open.execute(statement))
-        types = tuple(column["type"] for column in answer["columns"])
+        response = json.loads(self._open.execute(statement))
+        types = tuple(column["type"] for column in response["columns"])
         return StatementResult(
-            tag=answer["tag"],
-            columns=tuple(column["name"] for column in answer["columns"]),
+            tag=response["tag"],
+            columns=tuple(column["name"] for column in response["columns"]),
             types=types,
-            rows=tuple(tuple(map(_value, row, types)) for row in answer["rows"]),
-            notice=answer["notice"],
+            rows=tuple(tuple(map(_value, row, types)) for row in response["rows"]),
+            notice=response["notice"],
         )
 
 

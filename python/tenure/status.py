@@ -39,26 +39,26 @@ class GateStatus(TypedDict):
     trust_receipt: bool
     grants: int
     renewals: int
-    refused_grants: int
+    rejected_grants: int
     trusted_receipts: int
     losses: int
     drains: int
     clock_fallbacks: int
-    distrusts: int
+    forced_closes: int
     permits: int
     in_flight: int
-    refused: list[tuple[DenialReason, int]]
+    rejected: list[tuple[DenialReason, int]]
     """Rejected writes by reason."""
-    refused_lately: int
-    refused_1h: int
+    rejected_recent: int
+    rejected_1h: int
     passed: int
     """Writes admitted only because the gate is in log-only mode."""
-    passed_lately: int
+    passed_recent: int
     uncertain: int
     round_trip_us: int | None
-    least_remaining_us: int | None
-    lately_remaining_us: int | None
-    least_margin_us: int | None
+    min_remaining_us: int | None
+    recent_min_remaining_us: int | None
+    min_margin_us: int | None
     longest_gap_us: int
 
 
@@ -115,8 +115,8 @@ class ClusterStatus(TypedDict):
     members: list[MemberStatus]
     log: LogStatus
     pending: dict[str, int]
-    refused: dict[str, str]
-    marked: dict[str, int]
+    rejected_by: dict[str, str]
+    persisted_log_ends: dict[str, int]
     connected_to: str | None
     net: dict[str, Any] | None
 
@@ -124,7 +124,7 @@ class ClusterStatus(TypedDict):
 class _OptionalNodeStatus(TypedDict, total=False):
     ledger_level: list[int | str]
     """Feature level and release required to read the ledger. Only on members and durable nodes."""
-    rights: str
+    acl: str
     """ACL mode: ``all`` or ``by name``. Only on members."""
     lock_service: LockServiceStatus
     gossip: dict[str, Any]
@@ -137,11 +137,11 @@ class NodeStatus(_OptionalNodeStatus):
     level: int
     """Feature level of this release."""
     node_id: str
-    form: Literal["memory", "durable", "raft", "client", "lock_service"]
+    engine: Literal["memory", "durable", "raft", "client", "lock_service"]
     state: NodeState
     poisoned: str
     """The failure that disabled the node, or an empty string."""
-    weaker_modes: list[str]
+    unsafe_options: list[str]
     """Unsafe options in effect."""
     sessions: int
     keys: int
@@ -166,14 +166,14 @@ class OrchestratorStatus(TypedDict):
     budgets: dict[str, dict[str, int]]
     paused: dict[str, Any] | None
     counts: dict[str, int]
-    unable: dict[str, str]
+    unschedulable: dict[str, str]
     """Enabled schedules that no worker can execute, with the reason."""
     nominal_ms: int
     clocks: dict[str, int]
-    judged_ahead: dict[str, int]
+    future_watermarks: dict[str, int]
     journal: str
     node: str
-    drives: bool
+    is_driver: bool
     """Whether this node assigns runs to workers."""
     waiting: dict[str, Any]
     running: int
@@ -183,10 +183,10 @@ class OrchestratorStatus(TypedDict):
     claim_latency_p99_ms: int
     run_duration_p50_ms: int
     run_duration_p99_ms: int
-    figures: dict[str, Any]
+    metrics: dict[str, Any]
     zone_data: str
     shards: dict[str, Any]
-    weaker_modes: list[str]
+    unsafe_options: list[str]
     warnings: list[str]
     closed: bool
 
@@ -197,7 +197,7 @@ def _gate_status(status: GateStatus) -> GateStatus:
     status["phase"] = GatePhase(status["phase"])
     if status["reason"] is not None:
         status["reason"] = DenialReason(status["reason"])
-    status["refused"] = [(DenialReason(reason), count) for reason, count in status["refused"]]
+    status["rejected"] = [(DenialReason(reason), count) for reason, count in status["rejected"]]
     return status
 
 

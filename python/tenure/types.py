@@ -270,10 +270,10 @@ class Event:
     epoch: int | None = None
     in_flight: int | None = None
     """Number of writes that were in flight when their lease ended."""
-    took: float | None = None
+    duration: float | None = None
     """Duration of a drain in seconds."""
-    refused: dict[str, int] | None = None
-    """Numbers of refused writes since the last ``gate_rejected`` event, by reason.
+    rejected: dict[str, int] | None = None
+    """Counts of writes rejected since the last ``gate_rejected`` event, by reason.
 
     The keys ``passed`` and ``uncertain`` count writes that were admitted in log-only mode and
     writes whose outcome was uncertain.

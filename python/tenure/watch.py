@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Generic, Protocol, TypeVar
 
 from tenure import _core
-from tenure._bound import Bound
+from tenure._noncopyable import NonCopyable
 from tenure._typing import Self
 from tenure.enums import PeerState
 from tenure.errors import ClosedError
@@ -24,15 +24,15 @@ class CoreWatch(Protocol[Fields_co]):
     def next(self, timeout: Duration | None) -> Fields_co | None:
         """Waits up to ``timeout`` for the next state."""
 
-    def ring(self, tag: int) -> None:
-        """Puts an item with this tag into the inbox when there is a state."""
+    def notify_inbox(self, tag: int) -> None:
+        """Posts an item with this tag to the inbox whenever a state is available."""
 
     def close(self) -> None:
         """Closes the watch."""
 
 
-def watched(fields: tuple[bytes, tuple[str, int, int, bytes, int] | None]) -> LockState:
-    """Converts the core's state of a lock."""
+def lock_state(fields: tuple[bytes, tuple[str, int, int, bytes, int] | None]) -> LockState:
+    """Converts the core's tuple to a :class:`LockState`."""
     key, holder = fields
     return LockState(key, False) if holder is None else LockState(key, True, *holder)
 
@@ -47,8 +47,8 @@ def leader_of(state: LockState) -> Leader | None:
     return Leader(state.node, state.token, state.metadata) if state.held else None
 
 
-class BaseWatch(Bound, Generic[State]):
-    """Part that the blocking watches have in common."""
+class BaseWatch(NonCopyable, Generic[State]):
+    """Base class of the blocking watches."""
 
     def __init__(self, node: object, core: CoreWatch[Any], convert: Callable[[Any], State]) -> None:
         self._node = node  # Keeps the node alive.
@@ -97,7 +97,7 @@ class Watch(BaseWatch[LockState]):
     """
 
     def __init__(self, node: object, core: _core.Watch) -> None:
-        super().__init__(node, core, watched)
+        super().__init__(node, core, lock_state)
 
 
 class PeerWatch(BaseWatch[PeerChange]):
@@ -110,8 +110,8 @@ class PeerWatch(BaseWatch[PeerChange]):
         super().__init__(node, core, peer_change)
 
 
-class LeaderWatch(Bound):
-    """Reports the leader of an election and its value each time one of them changes.
+class LeaderWatch(NonCopyable):
+    """Reports changes to an election's leader or its published value.
 
     It yields the current leader first, and ``None`` while there is no leader. It otherwise behaves
     like :class:`Watch`.

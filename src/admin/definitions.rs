@@ -201,7 +201,7 @@ pub(super) fn commit(
         return Err(error.into());
     }
     let committed = change.commit(wait);
-    let CommittedChange { converged: settled, waits_for, .. } =
+    let CommittedChange { converged: settled, pending_hosts, .. } =
         committed.map_err(|error| match change.may_have_committed() {
             true => StatementError { sqlstate: SqlState::StatementCompletionUnknown, error },
             false => error.into(),
@@ -211,9 +211,9 @@ pub(super) fn commit(
         let text = "committed, but no host is running to validate this object kind";
         return Ok(unvalidated.then(|| text.to_owned()));
     }
-    let lagging = match waits_for.is_empty() {
+    let lagging = match pending_hosts.is_empty() {
         true => "some hosts".to_owned(),
-        false => node.describe_lagging_hosts(&waits_for),
+        false => node.describe_lagging_hosts(&pending_hosts),
     };
     Ok(Some(format!(
         "committed, but older definitions are still in use by {lagging}; see SHOW HOSTS"

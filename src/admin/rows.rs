@@ -137,7 +137,7 @@ fn changes(node: &Node) -> Result<Vec<Row>> {
             SqlValue::integer(change.age_ms),
             SqlValue::integer(change.steps),
             SqlValue::Boolean(change.converged),
-            SqlValue::text(change.waits_for.join(" ")),
+            SqlValue::text(change.pending_hosts.join(" ")),
         ]
     });
     Ok(changes.collect())

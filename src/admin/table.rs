@@ -329,7 +329,7 @@ const CHANGES: &[Column] = &[
     integer("age_ms", "time since the commit"),
     integer("steps", "number of steps in the change"),
     boolean("converged", "whether all hosts have stopped using older definitions"),
-    text("waits_for", "hosts that have not converged"),
+    text("pending_hosts", "hosts that have not converged"),
 ];
 
 const HOSTS: &[Column] = &[

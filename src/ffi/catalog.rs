@@ -315,7 +315,7 @@ pub unsafe extern "C" fn tenure_catalog_change_commit(
         check_may_block()?;
         let mut state = lock(&c.0);
         let done = state.change.commit(Duration::from_millis(wait_ms))?;
-        state.pending_hosts = done.waits_for.join("\n");
+        state.pending_hosts = done.pending_hosts.join("\n");
         let committed = tenure_catalog_committed {
             struct_size: 0,
             converged: i32::from(done.converged),

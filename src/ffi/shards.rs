@@ -457,7 +457,7 @@ pub unsafe extern "C" fn tenure_shards_migrations(
     err: *mut tenure_error,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
-    unsafe { report_json(shards, ("moves", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
+    unsafe { report_json(shards, ("migrations", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
 }
 
 /// Reports why groups, nodes or migrations are not making progress, as a JSON array.
@@ -480,7 +480,7 @@ pub unsafe extern "C" fn tenure_shards_explain(
     err: *mut tenure_error,
 ) -> i32 {
     // SAFETY: guaranteed by the caller.
-    unsafe { report_json(shards, ("why", name, migration), out_text, out_len, err) }
+    unsafe { report_json(shards, ("explain", name, migration), out_text, out_len, err) }
 }
 
 /// Runs a core query that yields JSON, and returns the result to the caller.

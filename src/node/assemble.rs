@@ -99,7 +99,7 @@ fn open_durable_or_cluster(
 }
 
 #[cfg(not(feature = "cluster"))]
-fn external(
+fn open_durable_or_cluster(
     config: &Config,
     named: Option<&NodeId>,
     env: &mut Env,
@@ -159,7 +159,7 @@ fn connect_etcd(config: &Config, id: &str) -> Result<Arc<dyn LockService>> {
 }
 
 #[cfg(not(feature = "etcd"))]
-fn etcd(_config: &Config, _id: &str) -> Result<Arc<dyn LockService>> {
+fn connect_etcd(_config: &Config, _id: &str) -> Result<Arc<dyn LockService>> {
     Err(Error::new(
         crate::base::Status::Unsupported,
         "cannot connect to etcd: this build has no etcd adapter; enable the cargo feature `etcd`",

@@ -60,7 +60,7 @@ pub struct NodeReport {
     pub ops_listen_error: Option<String>,
     /// Catalog objects for which the host's change validation is taking longer than half of
     /// `request_timeout_ms`.
-    pub hanging_checks: Vec<String>,
+    pub hung_checks: Vec<String>,
     /// Recent events, oldest first.
     pub events: Vec<RecentEvent>,
 }
@@ -213,7 +213,7 @@ fn build_report(core: &NodeCore) -> NodeReport {
         fsync_p99_us: storage.as_ref().and_then(|s| s.sync_times.recent_p99_us()),
         disk_full: storage.is_some_and(|s| s.is_full),
         ops_listen_error: context.ops_listen_error.get().and_then(|failure| lock(failure).clone()),
-        hanging_checks: super::catalog::hanging_checks(context),
+        hung_checks: super::catalog::hung_checks(context),
         events: context.history.recent(),
     }
 }

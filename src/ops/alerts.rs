@@ -440,7 +440,7 @@ fn migration_stalled(status: &StatusView) -> Vec<Finding> {
             "The migration from {} to {} has made no progress for a minute. {}",
             migration.from, migration.to, migration.text
         ),
-        fix: "tenure shards why".to_owned(),
+        fix: "tenure shards explain".to_owned(),
     };
     stuck.map(finding).collect()
 }
@@ -460,14 +460,14 @@ fn host_stalled(status: &StatusView) -> Vec<Finding> {
 }
 
 fn catalog_check_hung(status: &StatusView) -> Vec<Finding> {
-    let hanging = status.members.iter().filter(|member| !member.hanging_checks.is_empty());
+    let hanging = status.members.iter().filter(|member| !member.hung_checks.is_empty());
     let finding = |member: &MemberRow| Finding {
         subject: member.name.clone(),
         title: format!("A catalog check is hung on {}", member.name),
         text: format!(
             "The change is rejected in the meantime, and each hung check occupies a thread until \
              the process exits. Affected objects: {}.",
-            list(member.hanging_checks.iter().map(String::as_str)),
+            list(member.hung_checks.iter().map(String::as_str)),
         ),
         fix: "gdb -batch -ex 'thread apply all bt' -p PID".to_owned(),
     };

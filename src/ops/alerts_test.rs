@@ -102,7 +102,7 @@ const CASES: &[Case] = &[
     (|s| s.schedules[0].blocked_reason = "no handler".to_owned(), &["schedule_missed"]),
     (|s| s.migrations[0].stuck = true, &["migration_stalled"]),
     (|s| s.hosts[0].stalled = "no such type".to_owned(), &["host_stalled"]),
-    (|s| s.members[1].hanging_checks.push("index \"i\"".to_owned()), &["catalog_check_hung"]),
+    (|s| s.members[1].hung_checks.push("index \"i\"".to_owned()), &["catalog_check_hung"]),
     (|s| s.members[1].ops_listen_error = Some("taken".to_owned()), &["ops_listen_failed"]),
     (|s| s.members[2].version = Some("0.2.0".to_owned()), &["version_skew"]),
     (|s| s.members[0].unsafe_options.push("insecure=true: plain".to_owned()), &["unsafe_option"]),

@@ -13,7 +13,7 @@ pub(super) struct ReportedNode {
     pub fsync_p99_us: Option<u64>,
     pub disk_full: bool,
     pub ops_listen_error: Option<String>,
-    pub hanging_checks: Vec<String>,
+    pub hung_checks: Vec<String>,
     pub events: Vec<ReportedEvent>,
 }
 

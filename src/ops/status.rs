@@ -274,7 +274,7 @@ fn members(
         row.fsync_p99_us = report.fsync_p99_us;
         row.disk_full = report.disk_full;
         row.ops_listen_error = report.ops_listen_error.clone();
-        row.hanging_checks = report.hanging_checks.clone();
+        row.hung_checks = report.hung_checks.clone();
         row.certificate_expires_s = net.and_then(|net| net.certificate_expires_s);
         row.reload_error = net.and_then(|net| net.reload_error.clone());
         row.version = Some(status.version.clone()).filter(|version| !version.is_empty());

@@ -110,7 +110,7 @@ pub struct MemberRow {
     pub ops_listen_error: Option<String>,
     /// See [`crate::node::NodeReport::hung_checks`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub hanging_checks: Vec<String>,
+    pub hung_checks: Vec<String>,
     /// Seconds until the member's certificate expires. Negative if it has expired.
     pub certificate_expires_s: Option<i64>,
     /// Why the member could not reload its changed certificate files.

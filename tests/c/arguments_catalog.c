@@ -11,10 +11,10 @@ static struct {
   bool replaced;
 } o, canary;
 
-#define REFUSED(want, call)                              \
-  do {                                                   \
-    CHECK_STATUS(want, call);                            \
-    CHECK(memcmp(&o, &canary, sizeof o) == 0);           \
+#define REJECTED(want, call)                   \
+  do {                                         \
+    CHECK_STATUS(want, call);                  \
+    CHECK(memcmp(&o, &canary, sizeof o) == 0); \
   } while (0)
 
 static int32_t apply(void *user, const tenure_catalog_batch *batch, tenure_error *err) {
@@ -24,9 +24,9 @@ static int32_t apply(void *user, const tenure_catalog_batch *batch, tenure_error
   return TENURE_OK;
 }
 
-static void never(void *user) {
+static void never_freed(void *user) {
   (void)user;
-  CHECK(!"a host that was refused was freed");
+  CHECK(!"a host was freed although it was rejected");
 }
 
 static void freed(void *user) { __atomic_fetch_add((int *)user, 1000, __ATOMIC_SEQ_CST); }
@@ -46,27 +46,27 @@ int main(void) {
 
   tenure_node node = open_node("request_timeout_ms", "60000", NULL);
   tenure_catalog_opts opts = TENURE_CATALOG_OPTS_INIT;
-  opts.kinds = kind, opts.user = &calls, opts.free = never;
+  opts.kinds = kind, opts.user = &calls, opts.free = never_freed;
 #define OPEN(n) tenure_catalog_open(n, &opts, &o.catalog, err)
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node));
   opts.apply_batch = apply;
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     opts.kinds = bad[i];
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node));
   }
   opts.kinds = text("Collection");
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node));
   opts.kinds = kind, opts.position = text("short");
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node));
   opts.position = (tenure_bytes){long_text, 24};
-  REFUSED(TENURE_ERR_DATA_FOREIGN, OPEN(node));
+  REJECTED(TENURE_ERR_DATA_FOREIGN, OPEN(node));
   opts.position.len = 0, opts.reserved[0] = 1;
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node));
   opts.reserved[0] = 0, opts.struct_size = 8;
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node));
   opts.struct_size = sizeof opts;
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_open(node, NULL, &o.catalog, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_open(node, &opts, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_open(node, NULL, &o.catalog, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_open(node, &opts, NULL, err));
 
   tenure_catalog catalog;
   tenure_catalog_change change;
@@ -75,8 +75,8 @@ int main(void) {
   tenure_catalog_step step = TENURE_CATALOG_STEP_INIT;
   opts.free = freed;
   OK(tenure_catalog_open(node, &opts, &catalog, err));
-  opts.free = never;
-  REFUSED(TENURE_ERR_MISUSE, OPEN(node));
+  opts.free = never_freed;
+  REJECTED(TENURE_ERR_MISUSE, OPEN(node));
   OK(tenure_catalog_change_begin(catalog, &change, err));
   OK(tenure_catalog_lease_open(catalog, &lease, err));
 
@@ -86,25 +86,25 @@ int main(void) {
     const tenure_catalog_change g = {ids[i]};
     const tenure_catalog_lease l = {ids[i]};
     const tenure_node n = {ids[i] == node.id ? catalog.id : ids[i]};
-    REFUSED(TENURE_ERR_BAD_HANDLE, OPEN(n));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_catalog_close(c, 0, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_catalog_change_begin(c, &o.change, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_catalog_change_add(g, &step, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_catalog_change_commit(g, 0, &o.committed, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_open(c, &o.lease, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_get(l, kind, name, &o.object, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_child(l, kind, name, 0, &o.object, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_replaced(l, &o.replaced, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_finish(l, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, OPEN(n));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_catalog_close(c, 0, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_catalog_change_begin(c, &o.change, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_catalog_change_add(g, &step, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_catalog_change_commit(g, 0, &o.committed, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_open(c, &o.lease, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_get(l, kind, name, &o.object, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_child(l, kind, name, 0, &o.object, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_replaced(l, &o.replaced, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_finish(l, err));
     tenure_catalog_free(c);
     tenure_catalog_change_free(g);
     tenure_catalog_lease_free(l);
   }
 
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_begin(catalog, NULL, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_add(change, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_begin(catalog, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_add(change, NULL, err));
   const tenure_catalog_step *misaligned = (const tenure_catalog_step *)((const char *)&step + 1);
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_add(change, misaligned, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_add(change, misaligned, err));
   for (int i = 0; i <= 10; i++) {
     tenure_catalog_step wrong = TENURE_CATALOG_STEP_INIT;
     wrong.action = TENURE_CATALOG_ACTION_CREATE, wrong.kind = kind, wrong.name = name;
@@ -121,43 +121,44 @@ int main(void) {
       case 9: wrong.new_name = not_utf8; break;
       case 10: wrong.reserved[2] = 1; break;
     }
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_add(change, &wrong, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_add(change, &wrong, err));
   }
   step.action = TENURE_CATALOG_ACTION_CREATE, step.kind = kind, step.name = name;
   OK(tenure_catalog_change_add(change, &step, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_commit(change, 0, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_commit(change, 0, NULL, err));
   committed.struct_size = 4;
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_commit(change, 0, &committed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_change_commit(change, 0, &committed, err));
   committed.struct_size = sizeof committed;
   OK(tenure_catalog_change_commit(change, 60000, &committed, err));
   CHECK(committed.converged == 1 && committed.pending_hosts.len == 0);
-  REFUSED(TENURE_ERR_MISUSE, tenure_catalog_change_add(change, &step, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_catalog_change_add(change, &step, err));
   tenure_catalog_change_free(change);
   OK(tenure_catalog_change_begin(catalog, &change, err));
   OK(tenure_catalog_change_add(change, &step, err));
-  REFUSED(TENURE_ERR_EXISTS, tenure_catalog_change_commit(change, 0, &o.committed, err));
+  REJECTED(TENURE_ERR_EXISTS, tenure_catalog_change_commit(change, 0, &o.committed, err));
   tenure_catalog_change_free(change);
 
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_lease_open(catalog, NULL, err));
-  REFUSED(TENURE_ERR_REPLACED, tenure_catalog_lease_get(lease, kind, name, &o.object, err));
-  REFUSED(TENURE_ERR_NOT_FOUND, tenure_catalog_lease_get(lease, kind, kind, &o.object, err));
-  REFUSED(TENURE_ERR_NOT_FOUND, tenure_catalog_lease_child(lease, kind, kind, 0, &o.object, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_lease_get(lease, kind, name, NULL, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_lease_child(lease, kind, name, 0, NULL, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_lease_replaced(lease, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_lease_open(catalog, NULL, err));
+  REJECTED(TENURE_ERR_REPLACED, tenure_catalog_lease_get(lease, kind, name, &o.object, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_catalog_lease_get(lease, kind, kind, &o.object, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_catalog_lease_child(lease, kind, kind, 0, &o.object, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_lease_get(lease, kind, name, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+           tenure_catalog_lease_child(lease, kind, name, 0, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_catalog_lease_replaced(lease, NULL, err));
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT,
             tenure_catalog_lease_get(lease, bad[i], name, &o.object, err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT,
             tenure_catalog_lease_child(lease, kind, bad[i], 0, &o.object, err));
   }
   OK(tenure_catalog_lease_finish(lease, err));
-  REFUSED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_finish(lease, err));
+  REJECTED(TENURE_ERR_BAD_HANDLE, tenure_catalog_lease_finish(lease, err));
 
   OK(tenure_catalog_lease_open(catalog, &lease, err));
   OK(tenure_catalog_close(catalog, 60000, err));
   OK(tenure_catalog_close(catalog, 60000, err));
-  REFUSED(TENURE_ERR_CLOSED, tenure_catalog_lease_finish(lease, err));
+  REJECTED(TENURE_ERR_CLOSED, tenure_catalog_lease_finish(lease, err));
   tenure_catalog_free(catalog);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);

@@ -13,10 +13,10 @@ static struct {
 
 static uint64_t live_task;
 
-#define REFUSED(want, call)                              \
-  do {                                                   \
-    CHECK_STATUS(want, call);                            \
-    CHECK(memcmp(&o, &canary, sizeof o) == 0);           \
+#define REJECTED(want, call)                   \
+  do {                                         \
+    CHECK_STATUS(want, call);                  \
+    CHECK(memcmp(&o, &canary, sizeof o) == 0); \
   } while (0)
 
 #define PUT(x, s) tenure_orchestrator_put(x, s, TENURE_ANY_REVISION, &o.number, err)
@@ -26,45 +26,47 @@ static uint64_t live_task;
 #define REMOVE(x, id) tenure_orchestrator_remove(x, id, TENURE_ANY_REVISION, err)
 #define RUN_NOW(x, id, opts) tenure_orchestrator_run_now(x, id, opts, &o.number, err)
 #define BACKFILL(x, id, target) tenure_orchestrator_backfill(x, id, target, 0, 1, &o.number, err)
-#define REGISTER(x, kind) tenure_orchestrator_register(x, kind, work, NULL, never, 0, err)
+#define REGISTER(x, kind) tenure_orchestrator_register(x, kind, work, NULL, never_freed, 0, err)
 
-static void never(void *user) {
+static void never_freed(void *user) {
   (void)user;
-  CHECK(!"a handler that was refused was freed");
+  CHECK(!"a handler was freed although it was rejected");
 }
 
-static int32_t gate(void *user, tenure_bytes schedule, tenure_bytes target, tenure_error *e) {
+static int32_t precondition(void *user, tenure_bytes schedule, tenure_bytes target,
+                            tenure_error *e) {
   (void)user, (void)schedule, (void)target, (void)e;
   return TENURE_OK;
 }
 
-static int32_t topology(void *user, tenure_bytes schedule, tenure_target_fn add, void *shards,
+static int32_t topology(void *user, tenure_bytes schedule, tenure_target_fn add, void *targets,
                         tenure_error *e) {
-  (void)user, (void)schedule, (void)add, (void)shards, (void)e;
+  (void)user, (void)schedule, (void)add, (void)targets, (void)e;
   return TENURE_OK;
 }
 
 static int32_t work(void *user, tenure_task task, tenure_error *e) {
   (void)e;
   char long_text[5000];
-  int32_t why = 0;
+  int32_t reason = 0;
   memset(long_text, 'x', sizeof long_text);
   const tenure_bytes huge = {long_text, SIZE_MAX}, null_with_length = {NULL, 5};
   memcpy(user, &task.id, sizeof task.id);
   o.info.struct_size = canary.info.struct_size = 8;
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_get_info(task, &o.info, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_get_info(task, NULL, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_stop_reason(task, 0, NULL, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_task_stop_reason(task, 0, (int32_t*)((char*)&why + 1), err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_get_info(task, &o.info, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_get_info(task, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_stop_reason(task, 0, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_task_stop_reason(task, 0, (int32_t*)((char*)&reason + 1), err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_task_check(task, (uint64_t *)((char *)&o.number + 1), err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_progress(task, 1001, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_checkpoint(task, NULL, &o.needed, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_save_checkpoint(task, huge, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_save_checkpoint(task, null_with_length, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_pace(task, 0, (int32_t*)((char*)&why + 1), err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_finish(task, TENURE_OK, huge, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_progress(task, 1001, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_checkpoint(task, NULL, &o.needed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_save_checkpoint(task, huge, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_save_checkpoint(task, null_with_length, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+           tenure_task_pace(task, 0, (int32_t*)((char*)&reason + 1), err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_finish(task, TENURE_OK, huge, err));
   return TENURE_OK;
 }
 
@@ -90,75 +92,77 @@ int main(void) {
     const tenure_orchestrator g = {ids[i]};
     const tenure_task t = {ids[i]};
     const tenure_node n = {ids[i] == node.id ? x.id : ids[i]};
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_open(n, NULL, &o.orchestrator, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_close(g, 0, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, REGISTER(g, text("k")));
-    REFUSED(TENURE_ERR_BAD_HANDLE, PUT(g, schedule));
-    REFUSED(TENURE_ERR_BAD_HANDLE, PUT_THEMIS(g, empty));
-    REFUSED(TENURE_ERR_BAD_HANDLE, PATCH_THEMIS(g, text("s"), text("{}")));
-    REFUSED(TENURE_ERR_BAD_HANDLE, REPLACE_THEMIS(g, text("s"), text("{}")));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_set_lock(g, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_add_precondition(g, gate, NULL, never, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_set_topology(g, topology, NULL, never, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, REMOVE(g, text("s")));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_enable(g, text("s"), true, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_pause(g, text("s"), empty, 0, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_unpause(g, text("s"), err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_reset(g, text("s"), err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_set_budget(g, text("b"), 1, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, RUN_NOW(g, text("s"), NULL));
-    REFUSED(TENURE_ERR_BAD_HANDLE, BACKFILL(g, text("s"), empty));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_cancel(g, 1, empty, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_schedule(g, text("s"), &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_schedules(g, empty, 1, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE,
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_open(n, NULL, &o.orchestrator, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_close(g, 0, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, REGISTER(g, text("k")));
+    REJECTED(TENURE_ERR_BAD_HANDLE, PUT(g, schedule));
+    REJECTED(TENURE_ERR_BAD_HANDLE, PUT_THEMIS(g, empty));
+    REJECTED(TENURE_ERR_BAD_HANDLE, PATCH_THEMIS(g, text("s"), text("{}")));
+    REJECTED(TENURE_ERR_BAD_HANDLE, REPLACE_THEMIS(g, text("s"), text("{}")));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_set_lock(g, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE,
+             tenure_orchestrator_add_precondition(g, precondition, NULL, never_freed, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE,
+             tenure_orchestrator_set_topology(g, topology, NULL, never_freed, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, REMOVE(g, text("s")));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_enable(g, text("s"), true, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_pause(g, text("s"), empty, 0, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_unpause(g, text("s"), err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_reset(g, text("s"), err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_set_budget(g, text("b"), 1, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, RUN_NOW(g, text("s"), NULL));
+    REJECTED(TENURE_ERR_BAD_HANDLE, BACKFILL(g, text("s"), empty));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_cancel(g, 1, empty, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_schedule(g, text("s"), &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_schedules(g, empty, 1, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE,
             tenure_orchestrator_history(g, text("s"), 1, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_run(g, 1, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_runs(g, 1, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_status(g, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_health(g, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_handlers(g, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_themis_schedule(g, text("s"), &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_themis_schedules(g, empty, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_themis_job(g, 1, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_themis_jobs(g, true, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE,
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_run(g, 1, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_runs(g, 1, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_status(g, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_health(g, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_handlers(g, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_themis_schedule(g, text("s"), &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_themis_schedules(g, empty, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_themis_job(g, 1, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_themis_jobs(g, true, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE,
             tenure_orchestrator_next_fires(g, text("s"), 1, NULL, NULL, err));
     tenure_orchestrator_free(g);
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_get_info(t, &o.info, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_stop_reason(t, 1000, &o.stop, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_check(t, &o.number, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_progress(t, 1, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_checkpoint(t, &o.text, &o.needed, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_save_checkpoint(t, empty, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_pace(t, 1, &o.stop, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_task_finish(t, TENURE_OK, empty, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_get_info(t, &o.info, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_stop_reason(t, 1000, &o.stop, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_check(t, &o.number, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_progress(t, 1, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_checkpoint(t, &o.text, &o.needed, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_save_checkpoint(t, empty, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_pace(t, 1, &o.stop, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_finish(t, TENURE_OK, empty, err));
     tenure_task_free(t);
   }
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     tenure_schedule bad_schedule = definition;
     tenure_run_opts bad_run = TENURE_RUN_OPTS_INIT;
     bad_schedule.cron = bad_run.key = bad[i];
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, REGISTER(x, bad[i]));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, &bad_schedule));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, PUT_THEMIS(x, bad[i]));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, PATCH_THEMIS(x, bad[i], text("{}")));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, PATCH_THEMIS(x, text("s"), bad[i]));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, REPLACE_THEMIS(x, bad[i], text("{}")));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, REPLACE_THEMIS(x, text("s"), bad[i]));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, REMOVE(x, bad[i]));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_enable(x, bad[i], true, err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_pause(x, bad[i], empty, 0, err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_pause(x, text("s"), bad[i], 0, err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_unpause(x, bad[i], err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_reset(x, bad[i], err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_budget(x, bad[i], 1, err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, RUN_NOW(x, bad[i], NULL));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, RUN_NOW(x, text("s"), &bad_run));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, BACKFILL(x, bad[i], empty));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, BACKFILL(x, text("s"), bad[i]));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_cancel(x, 1, bad[i], err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, REGISTER(x, bad[i]));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, &bad_schedule));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, PUT_THEMIS(x, bad[i]));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, PATCH_THEMIS(x, bad[i], text("{}")));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, PATCH_THEMIS(x, text("s"), bad[i]));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, REPLACE_THEMIS(x, bad[i], text("{}")));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, REPLACE_THEMIS(x, text("s"), bad[i]));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, REMOVE(x, bad[i]));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_enable(x, bad[i], true, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_pause(x, bad[i], empty, 0, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_pause(x, text("s"), bad[i], 0, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_unpause(x, bad[i], err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_reset(x, bad[i], err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_budget(x, bad[i], 1, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, RUN_NOW(x, bad[i], NULL));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, RUN_NOW(x, text("s"), &bad_run));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, BACKFILL(x, bad[i], empty));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, BACKFILL(x, text("s"), bad[i]));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_cancel(x, 1, bad[i], err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT,
             tenure_orchestrator_history(x, bad[i], 1, &o.text, NULL, err));
   }
   for (int i = 0; i < 4; i++) {
@@ -167,7 +171,7 @@ int main(void) {
     if (i == 1) opts.ramp_up_ms = 99999999999;
     if (i == 2) opts.wall_offset_ms = 99999999999;
     if (i == 3) opts.label_count = 1;
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT,
             tenure_orchestrator_open(node, &opts, &o.orchestrator, err));
   }
   /* Invalid fields, and fields that the schedule would ignore. */
@@ -184,34 +188,34 @@ int main(void) {
     if (i == 6) s.attributes = twice, s.attribute_count = 2;
     if (i == 7) s.task_count = SIZE_MAX;
     if (i == 8) spec.struct_size = 0;
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, &s));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, &s));
   }
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_open(node, NULL, NULL, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_orchestrator_register(x, text("k"), NULL, NULL, never, 0, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_orchestrator_register(x, text("k"), work, NULL, never, 2, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_orchestrator_add_precondition(x, NULL, NULL, never, err));
-  OK(tenure_orchestrator_set_topology(x, NULL, NULL, never, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, REGISTER(x, empty));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, REGISTER(x, text("a b")));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, NULL));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_open(node, NULL, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_orchestrator_register(x, text("k"), NULL, NULL, never_freed, 0, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_orchestrator_register(x, text("k"), work, NULL, never_freed, 2, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_orchestrator_add_precondition(x, NULL, NULL, never_freed, err));
+  OK(tenure_orchestrator_set_topology(x, NULL, NULL, never_freed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, REGISTER(x, empty));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, REGISTER(x, text("a b")));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, NULL));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           PUT_THEMIS(x, text("{\"id\": \"t\", \"name\": \"\", \"tasks\": [\"work\"]}")));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_orchestrator_put(x, schedule, 0, (uint64_t *)((char *)&o.number + 1), err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           REPLACE_THEMIS(x, text("nobody"), text("{\"name\": \"n\", \"tasks\": [\"work\"]}")));
   tenure_lock_service service = TENURE_LOCK_SERVICE_INIT;
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_lock(x, &service, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_lock(x, &service, err));
   service.struct_size = 8;
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_lock(x, &service, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_lock(x, &service, err));
   OK(tenure_orchestrator_set_lock(x, NULL, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, REMOVE(x, text("nobody")));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_run_now(x, text("s"), NULL, NULL, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_cancel(x, 99, empty, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, REMOVE(x, text("nobody")));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_run_now(x, text("s"), NULL, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_cancel(x, 99, empty, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_orchestrator_status(x, NULL, &o.needed, err));
 
   /* The handler exercises the task functions. The task handle is invalid after the run. */
@@ -221,8 +225,8 @@ int main(void) {
   OK(tenure_orchestrator_run_now(x, text("s"), NULL, &run, err));
   WAIT_UNTIL((tenure_orchestrator_run(x, run, fresh(&json), &needed, NULL),
               strstr(json, "\"succeeded\"")));
-  const tenure_task ended = {live_task};
-  CHECK_STATUS(TENURE_ERR_BAD_HANDLE, tenure_task_check(ended, NULL, err));
+  const tenure_task finished = {live_task};
+  CHECK_STATUS(TENURE_ERR_BAD_HANDLE, tenure_task_check(finished, NULL, err));
   OK(tenure_orchestrator_close(x, 60000, err));
   OK(tenure_orchestrator_close(x, 60000, err));
   tenure_orchestrator_free(x);

@@ -14,23 +14,23 @@ static struct {
   tenure_bytes *replicas;
 } o, canary;
 
-#define REFUSED(want, call)                              \
-  do {                                                   \
-    CHECK_STATUS(want, call);                            \
-    CHECK(memcmp(&o, &canary, sizeof o) == 0);           \
+#define REJECTED(want, call)                   \
+  do {                                         \
+    CHECK_STATUS(want, call);                  \
+    CHECK(memcmp(&o, &canary, sizeof o) == 0); \
   } while (0)
 
 #define OPEN(n, host, options) tenure_shards_open(n, host, options, &o.shards, err)
-#define ORDER(s, command) tenure_shards_execute(s, command, &o.id, err)
+#define EXECUTE(s, command) tenure_shards_execute(s, command, &o.id, err)
 #define PLAN(s, command) tenure_shards_plan(s, command, &o.text, &o.needed, err)
-#define WHERE(s, shard) tenure_shards_locate(s, shard, &o.text, &o.needed, err)
-#define ASK_READS(s, peer) tenure_shards_read_index_request(s, peer, &o.text, &o.needed, err)
-#define ANSWER_READS(s, q) tenure_shards_read_index_respond(s, q, &o.text, &o.needed, err)
+#define LOCATE(s, shard) tenure_shards_locate(s, shard, &o.text, &o.needed, err)
+#define READ_REQUEST(s, peer) tenure_shards_read_index_request(s, peer, &o.text, &o.needed, err)
+#define READ_RESPOND(s, q) tenure_shards_read_index_respond(s, q, &o.text, &o.needed, err)
 #define ACKS(s, group) tenure_shards_acks(s, group, &o.replicas, &o.needed, err)
 
-static void never(void *user) {
+static void never_freed(void *user) {
   (void)user;
-  CHECK(!"a host that was refused was freed");
+  CHECK(!"a host was freed although it was rejected");
 }
 
 int main(void) {
@@ -55,29 +55,29 @@ int main(void) {
   for (size_t i = 0; i < sizeof ids / sizeof ids[0]; i++) {
     const tenure_shards g = {ids[i]};
     const tenure_node n = {ids[i] == node.id ? s.id : ids[i]};
-    REFUSED(TENURE_ERR_BAD_HANDLE, OPEN(n, NULL, NULL));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_close(g, 0, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_routes(g, &o.routes, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_gate(g, text("g1"), &o.cell, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, ORDER(g, &define));
-    REFUSED(TENURE_ERR_BAD_HANDLE, PLAN(g, NULL));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait(g, 1, 0, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait_node(g, text("a"), 0, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_ranges(g, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_route(g, 0, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_groups(g, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_nodes(g, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_migrations(g, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_explain(g, empty, 0, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, WHERE(g, 0));
-    REFUSED(TENURE_ERR_BAD_HANDLE, ACKS(g, text("g1")));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_may_copy(g, 1, 1, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_begin_read(g, text("strong"), &o.read, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_may_read(g, read, 0, 0, &o.decision, &o.id, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, ASK_READS(g, text("a")));
-    REFUSED(TENURE_ERR_BAD_HANDLE, ANSWER_READS(g, empty));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_read_index_receive(g, empty, err));
-    REFUSED(TENURE_ERR_BAD_HANDLE, tenure_shards_closed_time(g, text("g1"), &o.id, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, OPEN(n, NULL, NULL));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_close(g, 0, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_routes(g, &o.routes, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_gate(g, text("g1"), &o.cell, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, EXECUTE(g, &define));
+    REJECTED(TENURE_ERR_BAD_HANDLE, PLAN(g, NULL));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait(g, 1, 0, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait_node(g, text("a"), 0, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_ranges(g, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_route(g, 0, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_groups(g, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_nodes(g, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_migrations(g, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_explain(g, empty, 0, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, LOCATE(g, 0));
+    REJECTED(TENURE_ERR_BAD_HANDLE, ACKS(g, text("g1")));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_may_copy(g, 1, 1, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_begin_read(g, text("strong"), &o.read, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_may_read(g, read, 0, 0, &o.decision, &o.id, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, READ_REQUEST(g, text("a")));
+    REJECTED(TENURE_ERR_BAD_HANDLE, READ_RESPOND(g, empty));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_read_index_receive(g, empty, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_closed_time(g, text("g1"), &o.id, err));
     tenure_shards_free(g);
   }
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
@@ -85,25 +85,25 @@ int main(void) {
     tenure_shard_command command = TENURE_SHARD_COMMAND_INIT;
     command.action = TENURE_SHARD_ACTION_EVACUATE;
     opts.address = command.node = bad[i];
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, bad[i], &o.cell, err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, ORDER(s, &command));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, PLAN(s, &command));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_wait_node(s, bad[i], 0, err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_explain(s, bad[i], 0, &o.text, NULL, err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, ACKS(s, bad[i]));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, bad[i], &o.read, err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, ASK_READS(s, bad[i]));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, ANSWER_READS(s, bad[i]));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_read_index_receive(s, bad[i], err));
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, bad[i], &o.id, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, bad[i], &o.cell, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, EXECUTE(s, &command));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, PLAN(s, &command));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_wait_node(s, bad[i], 0, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_explain(s, bad[i], 0, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, ACKS(s, bad[i]));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, bad[i], &o.read, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, READ_REQUEST(s, bad[i]));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, READ_RESPOND(s, bad[i]));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_read_index_receive(s, bad[i], err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, bad[i], &o.id, err));
   }
   for (int i = 0; i < 3; i++) {
     tenure_shards_opts opts = TENURE_SHARDS_OPTS_INIT;
     if (i == 0) opts.struct_size = 8;
     if (i == 1) opts.lease_ttl_ms = 0;
     if (i == 2) opts.copies = 0;
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));
   }
   /* Invalid fields, and fields that the action would ignore. */
   for (int i = 0; i < 5; i++) {
@@ -112,48 +112,48 @@ int main(void) {
     if (i == 2) c.action = TENURE_SHARD_ACTION_MIGRATE, c.shards = text("4-3");
     if (i == 3) c = define, c.node = text("a");
     if (i == 4) c.action = TENURE_SHARD_ACTION_BALANCE_NOW, c.revision = 1;
-    REFUSED(TENURE_ERR_INVALID_ARGUMENT, ORDER(s, &c));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, EXECUTE(s, &c));
   }
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, ORDER(s, NULL));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, EXECUTE(s, NULL));
   tenure_shard_command redefine = define;
   redefine.count = 17;
-  REFUSED(TENURE_ERR_MISUSE, ORDER(s, &redefine));
-  REFUSED(TENURE_ERR_ABI_MISMATCH, tenure_shards_routes_abi(0, s, &o.routes, err));
-  REFUSED(TENURE_ERR_ABI_MISMATCH, tenure_shards_gate_abi(0, s, text("g1"), &o.cell, err));
+  REJECTED(TENURE_ERR_MISUSE, EXECUTE(s, &redefine));
+  REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_shards_routes_abi(0, s, &o.routes, err));
+  REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_shards_gate_abi(0, s, text("g1"), &o.cell, err));
   tenure_shard_host host = TENURE_SHARD_HOST_INIT;
-  host.free = never;
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, &host, NULL));
+  host.free = never_freed;
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, &host, NULL));
   host.reserved[0] = 1;
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, &host, NULL));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, &host, NULL));
   host.struct_size = 8;
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, &host, NULL));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_open(node, NULL, NULL, NULL, err));
-  REFUSED(TENURE_ERR_MISUSE, tenure_shards_routes(s, &o.routes, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_routes(s, NULL, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), &o.cell, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), NULL, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, &host, NULL));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_open(node, NULL, NULL, NULL, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_shards_routes(s, &o.routes, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_routes(s, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), &o.cell, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_shards_execute(s, &define, (uint64_t *)((char *)&o.id + 1), err));
-  REFUSED(TENURE_ERR_TIMEOUT, tenure_shards_wait(s, 99, 0, err));
+  REJECTED(TENURE_ERR_TIMEOUT, tenure_shards_wait(s, 99, 0, err));
   OK(tenure_shards_wait(s, 0, 0, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_route(s, 99, &o.text, NULL, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT,
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_route(s, 99, &o.text, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_shards_groups(s, NULL, &o.needed, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, WHERE(s, 16));
-  REFUSED(TENURE_ERR_UNAVAILABLE, WHERE(s, 0));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_locate(s, 0, NULL, NULL, err));
-  REFUSED(TENURE_ERR_UNAVAILABLE, ACKS(s, text("g1")));
-  REFUSED(TENURE_ERR_TIMEOUT, tenure_shards_may_copy(s, 99, 1, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, text("session"), &o.read, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, text("strong"), NULL, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_may_read(s, read, 0, 0, NULL, &o.id, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, text("g1"), &o.id, err));
-  REFUSED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, text("g1"), NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, LOCATE(s, 16));
+  REJECTED(TENURE_ERR_UNAVAILABLE, LOCATE(s, 0));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_locate(s, 0, NULL, NULL, err));
+  REJECTED(TENURE_ERR_UNAVAILABLE, ACKS(s, text("g1")));
+  REJECTED(TENURE_ERR_TIMEOUT, tenure_shards_may_copy(s, 99, 1, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, text("session"), &o.read, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, text("strong"), NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_may_read(s, read, 0, 0, NULL, &o.id, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, text("g1"), &o.id, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, text("g1"), NULL, err));
 
   OK(tenure_shards_close(s, 60000, err));
   OK(tenure_shards_close(s, 60000, err));
   tenure_shards_free(s);
-  REFUSED(TENURE_ERR_BAD_HANDLE, ORDER(s, &define));
+  REJECTED(TENURE_ERR_BAD_HANDLE, EXECUTE(s, &define));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);
   return 0;

@@ -31,11 +31,11 @@ cc -std=c11 $flags -I"$root/tests/c" "$out/freed.c" $library -o "$out/freed" $sy
 # Require the report for the first field, which Rust code stores. Without instrumentation, only the
 # later memcpy of the message would be detected.
 if "$out/freed" 2> "$out/freed.log" || ! grep -q "^WRITE of size 4 " "$out/freed.log" || ! grep -q "src/ffi/error.rs" "$out/freed.log"; then
-  echo "a use after free that was planted is not found in the library" >&2
+  echo "the sanitizer missed a deliberate use after free in the library" >&2
   exit 1
 fi
-with_folder="fence arguments_fence panics_fence"
-for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator orchestrator_host arguments_orchestrator panics_orchestrator process fuzz $with_folder; do
+with_directory="fence arguments_fence panics_fence"
+for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator orchestrator_host arguments_orchestrator panics_orchestrator process fuzz $with_directory; do
   cc -std=c11 $flags "$root/tests/c/$name.c" $library -o "$out/$name" $system
 done
 for name in wrapper lock maintenance orchestrator; do
@@ -43,7 +43,7 @@ for name in wrapper lock maintenance orchestrator; do
   c++ -std=c++17 $flags "$root/tests/cpp/$name.cpp" $library -o "$out/$as" $system
 done
 for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator orchestrator_host arguments_orchestrator panics_orchestrator orchestrator_cpp maintenance lock; do check $name; done
-for name in $with_folder wrapper; do
+for name in $with_directory wrapper; do
   mkdir "$out/$name.d"
   check $name "$out/$name.d"
 done

@@ -14,16 +14,16 @@
 #include "check.h"
 #include "tenure.h"
 
-#define CHECK_STATUS(want, call)                                                           \
-  do {                                                                                     \
-    tenure_error check_err;                                                                \
-    tenure_error *const err = &check_err;                                                  \
-    const int32_t check_got = (call);                                                      \
-    if (check_got != (want)) {                                                             \
-      fprintf(stderr, "%s:%d: %s\n  gave %s (%s), not %s\n", __FILE__, __LINE__, #call,    \
-              tenure_status_name(check_got), check_err.message, tenure_status_name(want)); \
-      exit(1);                                                                             \
-    }                                                                                      \
+#define CHECK_STATUS(want, call)                                                            \
+  do {                                                                                      \
+    tenure_error check_err;                                                                 \
+    tenure_error *const err = &check_err;                                                   \
+    const int32_t check_got = (call);                                                       \
+    if (check_got != (want)) {                                                              \
+      fprintf(stderr, "%s:%d: %s\n  returned %s (%s), not %s\n", __FILE__, __LINE__, #call, \
+              tenure_status_name(check_got), check_err.message, tenure_status_name(want));  \
+      exit(1);                                                                              \
+    }                                                                                       \
   } while (0)
 
 /* Checks that a call succeeds. The call must use `err` as its error argument. */
@@ -87,9 +87,9 @@ static inline tenure_orchestrator open_orchestrator(tenure_node node) {
   return x;
 }
 
-/* Folder in which open_node() gives each node a data directory of its own. NULL: nodes are in
- * memory. */
-static const char *data_base;
+/* If set, open_node() creates a data directory for each node here. Otherwise nodes are
+ * in-memory. */
+static const char *data_root;
 
 /* Opens a node with these settings: name, value, ..., NULL. */
 static inline tenure_node open_node(const char *name, ...) {
@@ -104,9 +104,9 @@ static inline tenure_node open_node(const char *name, ...) {
     settings[opts.setting_count++].value = text(va_arg(rest, const char *));
   }
   va_end(rest);
-  if (data_base) {
+  if (data_root) {
     static int count;
-    snprintf(path, sizeof path, "%s/node%d", data_base, count++);
+    snprintf(path, sizeof path, "%s/node%d", data_root, count++);
     settings[opts.setting_count].name = text("data_dir");
     settings[opts.setting_count++].value = text(path);
   }

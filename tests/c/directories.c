@@ -4,8 +4,8 @@
 
 #include "common.h"
 
-/* A member's directory is free as soon as close has returned, even while handles still exist. */
-static void member_again(const char *base) {
+/* A member's directory is unlocked as soon as close returns, even if handles still exist. */
+static void reopen_member(const char *base) {
   char path[1024], listen[64], peers[80];
   snprintf(path, sizeof path, "%s/member", base);
   /* No other process uses this loopback address, so its ports are free. */
@@ -64,6 +64,6 @@ int main(int argc, char **argv) {
   c = configured("data_dir = %s\nnode_id = somebody-else", path);
   CHECK_STATUS(TENURE_ERR_DATA_FOREIGN, tenure_node_open(c, &n, err));
   CHECK(n.id == 77);
-  member_again(base);
+  reopen_member(base);
   return 0;
 }

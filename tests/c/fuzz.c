@@ -101,17 +101,17 @@ static void call(source *s) {
     case 3: status = tenure_session_holder_local(ses, key, &holder, NULL, NULL, &e); break;
     case 4: status = tenure_gate_ping_watchdog(g, &e); break;
     case 5: {
-      tenure_node made;
-      status = tenure_node_open(next(s) % 2 ? &node_opts : NULL, &made, &e);
-      if (status == TENURE_OK) keep(s, made.id);
+      tenure_node opened;
+      status = tenure_node_open(next(s) % 2 ? &node_opts : NULL, &opened, &e);
+      if (status == TENURE_OK) keep(s, opened.id);
       break;
     }
     case 6: if (next(s) % 8 == 0) status = tenure_node_close(n, next(s) % 20, &e); break;
     case 7: if (next(s) % 4 == 0) tenure_node_free(n); break;
     case 8: {
-      tenure_session made;
-      status = tenure_node_session(n, &made, &e);
-      if (status == TENURE_OK) keep(s, made.id);
+      tenure_session opened;
+      status = tenure_node_session(n, &opened, &e);
+      if (status == TENURE_OK) keep(s, opened.id);
       break;
     }
     case 9: status = tenure_node_id(n, &text_out, &needed, &e); break;
@@ -123,9 +123,9 @@ static void call(source *s) {
     case 15: status = tenure_node_dispatch(n, 3, &needed, &e); break;
     case 16:
     case 17: {
-      tenure_session made;
-      status = tenure_session_open(n, key, 200 + next(s) % 400, &made, &e);
-      if (status == TENURE_OK) keep(s, made.id);
+      tenure_session opened;
+      status = tenure_session_open(n, key, 200 + next(s) % 400, &opened, &e);
+      if (status == TENURE_OK) keep(s, opened.id);
       break;
     }
     case 18: status = tenure_session_close(ses, &e); break;
@@ -160,9 +160,9 @@ static void call(source *s) {
       break;
     case 35: status = tenure_session_remaining(ses, key, next(s) % 5000, &number, &e); break;
     case 36: {
-      tenure_gate made;
-      status = tenure_gate_open(n, key, &gate_opts, &made, &e);
-      if (status == TENURE_OK) keep(s, made.id);
+      tenure_gate opened;
+      status = tenure_gate_open(n, key, &gate_opts, &opened, &e);
+      if (status == TENURE_OK) keep(s, opened.id);
       break;
     }
     case 37: {

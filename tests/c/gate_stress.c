@@ -11,10 +11,10 @@ typedef struct {
   uint32_t stop;
   uint32_t mailbox_full;
   tenure_gate_permit mailbox;
-  uint64_t held, uncertain, refused, remote;
+  uint64_t held, uncertain, rejected, remote;
   /* Number of writes or verdicts under an epoch that had already been drained. */
   uint64_t violations;
-} world;
+} shared_state;
 
 #ifdef __cplusplus
 extern "C" {
@@ -22,7 +22,7 @@ extern "C" {
 
 static void count(uint64_t *counter) { __atomic_fetch_add(counter, 1, __ATOMIC_RELAXED); }
 
-static void finish(world *w, tenure_gate_permit *permit) {
+static void finish(shared_state *w, tenure_gate_permit *permit) {
   const uint64_t epoch = permit->epoch;
   int held;
   if (epoch <= __atomic_load_n(&w->released, __ATOMIC_ACQUIRE)) count(&w->violations);
@@ -32,7 +32,7 @@ static void finish(world *w, tenure_gate_permit *permit) {
 }
 
 /* Leaves a permit in the mailbox, so that another thread can finish the write. */
-static int hand_over(world *w, tenure_gate_permit *permit) {
+static int hand_over(shared_state *w, tenure_gate_permit *permit) {
   uint32_t empty = 0;
   if (!__atomic_compare_exchange_n(&w->mailbox_full, &empty, 1, 0, __ATOMIC_ACQUIRE,
                                    __ATOMIC_RELAXED))
@@ -42,7 +42,7 @@ static int hand_over(world *w, tenure_gate_permit *permit) {
   return 1;
 }
 
-static void take_over(world *w) {
+static void take_over(shared_state *w) {
   uint32_t full = 2;
   tenure_gate_permit permit;
   if (!__atomic_compare_exchange_n(&w->mailbox_full, &full, 3, 0, __ATOMIC_ACQUIRE,
@@ -54,13 +54,13 @@ static void take_over(world *w) {
   finish(w, &permit);
 }
 
-void stress_write(const tenure_gate_cell *cell, world *w) {
+void stress_write(const tenure_gate_cell *cell, shared_state *w) {
   uint64_t n = 0, i;
   while (!__atomic_load_n(&w->stop, __ATOMIC_RELAXED)) {
     tenure_gate_permit permit;
     take_over(w);
     if (tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE) {
-      count(&w->refused);
+      count(&w->rejected);
       sched_yield();
       continue;
     }

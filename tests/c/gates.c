@@ -5,7 +5,7 @@
 #include "common.h"
 #include "tenure/permit.h"
 
-static tenure_heartbeat_reply beat(tenure_gate gate, uint64_t epoch, uint64_t ttl_ms,
+static tenure_heartbeat_reply send_heartbeat(tenure_gate gate, uint64_t epoch, uint64_t ttl_ms,
                                    uint64_t nonce) {
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
@@ -26,11 +26,11 @@ static void heartbeats(tenure_node node) {
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NEVER_GRANTED);
   CHECK(tenure_gate_check(cell, &epoch) == TENURE_REASON_NEVER_GRANTED);
 
-  tenure_heartbeat_reply r = beat(gate, 7, 60000, 0);
+  tenure_heartbeat_reply r = send_heartbeat(gate, 7, 60000, 0);
   CHECK(!r.accepted && r.rejection == TENURE_HEARTBEAT_REJECTION_NO_NONCE);
   CHECK(tenure_gate_enter(cell, &p) != TENURE_REASON_NONE);
   OK(tenure_gate_next_nonce(gate, &nonce, err));
-  r = beat(gate, 7, 60000, nonce);
+  r = send_heartbeat(gate, 7, 60000, nonce);
   CHECK(r.accepted && r.epoch == 7 && r.remaining_ms > 0 && r.remaining_ms <= 60000 &&
         r.rejection == TENURE_HEARTBEAT_REJECTION_NONE);
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_NONE && p.epoch == 7);
@@ -83,7 +83,7 @@ static void heartbeats(tenure_node node) {
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_CLOSED);
 }
 
-static void office(tenure_node node) {
+static void held_lease(tenure_node node) {
   tenure_gate gate;
   const tenure_gate_cell *cell;
   tenure_gate_permit p;
@@ -92,11 +92,11 @@ static void office(tenure_node node) {
   OK(tenure_gate_cell_of(gate, &cell, err));
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_resign(gate, 10, err));
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_cancel_drain(gate, err));
-  OK(tenure_gate_hold(gate, text("office"), 10000, NO_BYTES, err));
-  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_hold(gate, text("office"), 10000, NO_BYTES, err));
+  OK(tenure_gate_hold(gate, text("lease"), 10000, NO_BYTES, err));
+  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_hold(gate, text("lease"), 10000, NO_BYTES, err));
   OK(tenure_gate_wait(gate, wait_limit_ms(), &epoch, err));
   tenure_holder *holder = NULL;
-  OK(tenure_session_holder(session_of(node), text("office"), &holder, err));
+  OK(tenure_session_holder(session_of(node), text("lease"), &holder, err));
   CHECK(holder->token == epoch && equals(holder->node, "gates"));
 
   /* A drain waits for writes in flight, and can be cancelled. */
@@ -111,14 +111,14 @@ static void office(tenure_node node) {
   CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
   OK(tenure_gate_resign(gate, 10000, err));
   CHECK(tenure_gate_enter(cell, &p) == TENURE_REASON_DRAINING);
-  OK(tenure_session_holder(session_of(node), text("office"), fresh(&holder), err));
+  OK(tenure_session_holder(session_of(node), text("lease"), fresh(&holder), err));
   CHECK(holder == NULL);
   tenure_gate_free(gate);
 }
 
-/* Returns whether the office is held or not, as `held` says, and its leader's address, for
- * redirects, is `address`. */
-static int leads(tenure_gate gate, const char *address, int held) {
+/* If `held`, returns whether the lease holder advertises `address`. Otherwise returns whether the
+ * lease has no holder. */
+static int holder_is(tenure_gate gate, const char *address, int held) {
   static tenure_leader *leader;
   OK(tenure_gate_leader(gate, fresh(&leader), err));
   return leader == NULL ? !held : held && equals(leader->value, address);
@@ -134,15 +134,15 @@ static void standby(tenure_node node) {
   OK(tenure_session_open(node, text("incumbent"), 10000, &other, err));
   OK(tenure_session_try_acquire(other, text("shard"), &options, &token, err));
   OK(tenure_gate_open(node, text("standby"), NULL, &gate, err));
-  CHECK(leads(gate, "", 0));
+  CHECK(holder_is(gate, "", 0));
   OK(tenure_gate_hold(gate, text("shard"), 10000, text("10.0.0.2:6379"), err));
-  WAIT_UNTIL(leads(gate, "10.0.0.1:6379", 1));
+  WAIT_UNTIL(holder_is(gate, "10.0.0.1:6379", 1));
   OK(tenure_gate_status(gate, fresh(&json), NULL, err));
   CHECK(strstr(json, "\"holder_hint\":\"incumbent\""));
   OK(tenure_session_release(other, text("shard"), token, err));
-  WAIT_UNTIL(leads(gate, "10.0.0.2:6379", 1));
+  WAIT_UNTIL(holder_is(gate, "10.0.0.2:6379", 1));
   OK(tenure_gate_resign(gate, 10000, err));
-  WAIT_UNTIL(leads(gate, "", 0));
+  WAIT_UNTIL(holder_is(gate, "", 0));
   tenure_session_free(other);
   tenure_gate_free(gate);
 }
@@ -170,10 +170,10 @@ static void closed_while_campaigning(void) {
 }
 
 int main(int argc, char **argv) {
-  if (argc > 1) data_base = argv[1];
+  if (argc > 1) data_root = argv[1];
   tenure_node node = open_node("node_id", "gates", NULL);
   heartbeats(node);
-  office(node);
+  held_lease(node);
   standby(node);
   closed_while_campaigning();
   OK(tenure_node_close(node, TENURE_FOREVER, err));

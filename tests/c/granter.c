@@ -12,7 +12,7 @@ int main(void) {
   tenure_heartbeat_reply r = TENURE_HEARTBEAT_REPLY_INIT;
   tenure_error e;
   uint64_t epoch = 0, nonce = 0, term = 0, later = 0;
-  bool in_office = false;
+  bool is_leader = false;
   size_t needed;
   const tenure_bytes shard = text("shard");
 
@@ -21,13 +21,13 @@ int main(void) {
   OK(tenure_granter_open(controller, text("controller"), 60000, 0, &first, err));
   CHECK_STATUS(TENURE_ERR_BUSY,
                tenure_granter_open(controller, text("controller"), 60000, 0, &second, err));
-  OK(tenure_granter_term(first, &term, &in_office, err));
-  CHECK(term != 0 && in_office);
+  OK(tenure_granter_term(first, &term, &is_leader, err));
+  CHECK(term != 0 && is_leader);
 
   OK(tenure_granter_promote(first, shard, text("a"), 5, &epoch, err));
   CHECK(epoch == 5);
   OK(tenure_gate_next_nonce(gate, &nonce, err));
-  const uint64_t promised = now_ms();
+  const uint64_t issued_at = now_ms();
   OK(tenure_granter_heartbeat(first, shard, 60000, &nonce, &grant, err));
   const tenure_heartbeat h = grant->heartbeat;
   CHECK(equals(grant->holder, "a") && h.epoch == 5 && h.nonce == nonce &&
@@ -39,17 +39,17 @@ int main(void) {
   /* No other holder can be promoted while the current one may still write. The error gives the
    * remaining time. */
   CHECK(tenure_granter_promote(first, shard, text("b"), 0, &epoch, &e) == TENURE_ERR_TOO_EARLY);
-  const uint64_t passed = now_ms() - promised;
-  CHECK(e.token == 5 && e.retry_after_ms + passed > 55000 && e.retry_after_ms < 62000 &&
+  const uint64_t elapsed = now_ms() - issued_at;
+  CHECK(e.token == 5 && e.retry_after_ms + elapsed > 55000 && e.retry_after_ms < 62000 &&
         epoch == 5);
   /* A heartbeat without a nonce requires the unsafe option granter_trust_receipt. */
   CHECK_STATUS(
       TENURE_ERR_INVALID_ARGUMENT,
       tenure_granter_heartbeat(first, shard, 60000, NULL, &grant, err));
 
-  /* A replaced granter cannot extend a lease, and its promises bind its successor. */
-  bool had = false;
-  OK(tenure_session_force_release(session_of(controller), text("controller"), 0, &had, err));
+  /* A deposed granter cannot extend a lease, and its successor honors the leases it issued. */
+  bool was_held = false;
+  OK(tenure_session_force_release(session_of(controller), text("controller"), 0, &was_held, err));
   OK(tenure_granter_open(controller, text("controller"), 60000, TENURE_FOREVER, &second, err));
   OK(tenure_granter_term(second, &later, NULL, err));
   CHECK(later > term);

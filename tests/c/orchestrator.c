@@ -6,19 +6,19 @@
 
 static tenure_orchestrator orchestrator;
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
-static tenure_task kept;
-static int done, freed, begun, stopped;
+static tenure_task deferred_task;
+static int done, freed, started, stopped;
 
-static int value(int *what) {
+static int value(int *counter) {
   pthread_mutex_lock(&mutex);
-  const int v = *what;
+  const int v = *counter;
   pthread_mutex_unlock(&mutex);
   return v;
 }
 
-static void add(int *what, int n) {
+static void add(int *counter, int n) {
   pthread_mutex_lock(&mutex);
-  *what += n;
+  *counter += n;
   pthread_mutex_unlock(&mutex);
 }
 
@@ -28,8 +28,8 @@ static int is(tenure_bytes b, const char *s) {
 
 static int32_t work(void *user, tenure_task task, tenure_error *e) {
   tenure_task_info info = TENURE_TASK_INFO_INIT;
-  uint64_t left = 0;
-  int32_t why = -1;
+  uint64_t remaining = 0;
+  int32_t reason = -1;
   static char *saved;
   size_t needed = 0;
   OK(tenure_task_get_info(task, &info, err));
@@ -37,12 +37,13 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
         is(info.name, "work") && is(info.params, "{\"n\":1}"));
   CHECK(info.run != 0 && info.token != 0 && info.attempt == 1 &&
         memcmp(info.idempotency_key.ptr, "s//", 3) == 0);
-  OK(tenure_task_check(task, &left, err));
-  OK(tenure_task_stop_reason(task, 0, &why, err));
-  CHECK(left > 0 && left <= 15000 && why == TENURE_STOP_REASON_NONE && e->message[0] == 0);
+  OK(tenure_task_check(task, &remaining, err));
+  OK(tenure_task_stop_reason(task, 0, &reason, err));
+  CHECK(remaining > 0 && remaining <= 15000 && reason == TENURE_STOP_REASON_NONE &&
+        e->message[0] == 0);
   OK(tenure_task_progress(task, 500, err));
-  OK(tenure_task_pace(task, 100, &why, err));
-  CHECK(why == TENURE_STOP_REASON_NONE);
+  OK(tenure_task_pace(task, 100, &reason, err));
+  CHECK(reason == TENURE_STOP_REASON_NONE);
   OK(tenure_task_checkpoint(task, fresh(&saved), &needed, err));
   if (info.try_number == 1) {
     CHECK(needed == 0);
@@ -63,32 +64,32 @@ static int32_t fail(void *user, tenure_task task, tenure_error *e) {
   return -1;
 }
 
-static int32_t longer(void *user, tenure_task task, tenure_error *e) {
+static int32_t wait_for_cancel(void *user, tenure_task task, tenure_error *e) {
   (void)e;
-  int32_t why = TENURE_STOP_REASON_NONE;
-  add(&begun, 1);
-  OK(tenure_task_stop_reason(task, 60000, &why, err));
-  CHECK(why == TENURE_STOP_REASON_CANCELLED);
+  int32_t reason = TENURE_STOP_REASON_NONE;
+  add(&started, 1);
+  OK(tenure_task_stop_reason(task, 60000, &reason, err));
+  CHECK(reason == TENURE_STOP_REASON_CANCELLED);
   add(user, 1);
   return TENURE_ERR_CANCELLED;
 }
 
-static int32_t later(void *user, tenure_task task, tenure_error *e) {
+static int32_t defer(void *user, tenure_task task, tenure_error *e) {
   (void)user, (void)e;
   pthread_mutex_lock(&mutex);
-  kept = task;
+  deferred_task = task;
   pthread_mutex_unlock(&mutex);
   return TENURE_OK;
 }
 
-static void gone(void *user) { add(user, 1); }
+static void on_free(void *user) { add(user, 1); }
 
-static int run_is(uint64_t run, const char *words) {
+static int run_contains(uint64_t run, const char *expected) {
   static char *json;
   size_t needed;
   OK(tenure_orchestrator_run(orchestrator, run, fresh(&json), &needed,
                              err));
-  return strstr(json, words) != NULL;
+  return strstr(json, expected) != NULL;
 }
 
 int main(int argc, char **argv) {
@@ -96,16 +97,17 @@ int main(int argc, char **argv) {
   static char *json;
   size_t needed;
   uint64_t revision = 0, other = 0, run = 0, again = 0, count = 0;
-  data_base = argc > 1 ? argv[1] : NULL;
+  data_root = argc > 1 ? argv[1] : NULL;
   tenure_node node = open_node(NULL);
   const tenure_pair ssd = {text("disk"), text("ssd")};
   tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
   opts.ramp_up_ms = 0, opts.labels = &ssd, opts.label_count = 1;
   OK(tenure_orchestrator_open(node, &opts, &orchestrator, err));
-  OK(tenure_orchestrator_register(orchestrator, text("work"), work, &done, gone, 0, err));
+  OK(tenure_orchestrator_register(orchestrator, text("work"), work, &done, on_free, 0, err));
   OK(tenure_orchestrator_register(orchestrator, text("fail"), fail, NULL, NULL, 0, err));
-  OK(tenure_orchestrator_register(orchestrator, text("longer"), longer, &stopped, NULL, 0, err));
-  OK(tenure_orchestrator_register(orchestrator, text("later"), later, NULL, NULL,
+  OK(tenure_orchestrator_register(orchestrator, text("longer"), wait_for_cancel, &stopped, NULL, 0,
+                                  err));
+  OK(tenure_orchestrator_register(orchestrator, text("later"), defer, NULL, NULL,
                                   TENURE_TASK_DEFERRED, err));
 
   /* Changing a schedule requires its current revision. A failed task is retried and sees its
@@ -122,20 +124,20 @@ int main(int argc, char **argv) {
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), &keyed, &run, err));
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), &keyed, &again, err));
   CHECK(run == again);
-  WAIT_UNTIL(run_is(run, "\"state\":\"succeeded\""));
+  WAIT_UNTIL(run_contains(run, "\"state\":\"succeeded\""));
   CHECK(value(&done) == 1);
 
   put_singleton(orchestrator, "f", "fail");
   OK(tenure_orchestrator_run_now(orchestrator, text("f"), NULL, &run, err));
-  WAIT_UNTIL(run_is(run, "\"state\":\"failed\""));
-  CHECK(run_is(run, "fail: disk full"));
+  WAIT_UNTIL(run_contains(run, "\"state\":\"failed\""));
+  CHECK(run_contains(run, "fail: disk full"));
 
   put_singleton(orchestrator, "l", "longer");
   OK(tenure_orchestrator_run_now(orchestrator, text("l"), NULL, &run, err));
-  /* The test waits for the handler: a run that is cancelled before that would not call it. */
-  WAIT_UNTIL(value(&begun) == 1);
+  /* Wait for the handler to start. A run cancelled earlier would never call it. */
+  WAIT_UNTIL(value(&started) == 1);
   OK(tenure_orchestrator_cancel(orchestrator, run, text("by hand"), err));
-  WAIT_UNTIL(run_is(run, "\"state\":\"cancelled\""));
+  WAIT_UNTIL(run_contains(run, "\"state\":\"cancelled\""));
   WAIT_UNTIL(value(&stopped) == 1);
 
   put_singleton(orchestrator, "d", "later");
@@ -143,12 +145,14 @@ int main(int argc, char **argv) {
     OK(tenure_orchestrator_run_now(orchestrator, text("d"), NULL, &run, err));
     tenure_task task = {0};
     WAIT_UNTIL(
-        (pthread_mutex_lock(&mutex), task = kept, pthread_mutex_unlock(&mutex), task.id != 0));
-    kept.id = 0;
-    CHECK(run_is(run, "\"state\":\"running\""));
+        (pthread_mutex_lock(&mutex), task = deferred_task, pthread_mutex_unlock(&mutex),
+         task.id != 0));
+    deferred_task.id = 0;
+    CHECK(run_contains(run, "\"state\":\"running\""));
     if (!freed_unfinished) OK(tenure_task_finish(task, TENURE_OK, text(""), err));
     tenure_task_free(task);
-    WAIT_UNTIL(run_is(run, freed_unfinished ? "\"state\":\"failed\"" : "\"state\":\"succeeded\""));
+    WAIT_UNTIL(run_contains(run, freed_unfinished
+                            ? "\"state\":\"failed\"" : "\"state\":\"succeeded\""));
     CHECK_STATUS(TENURE_ERR_BAD_HANDLE, tenure_task_check(task, NULL, err));
   }
 
@@ -194,7 +198,7 @@ int main(int argc, char **argv) {
         strstr(json, "\"enabled\":false") != NULL);
 
   /* A replaced handler is freed. All others are freed with the orchestrator. */
-  OK(tenure_orchestrator_register(orchestrator, text("work"), work, &freed, gone, 0, err));
+  OK(tenure_orchestrator_register(orchestrator, text("work"), work, &freed, on_free, 0, err));
   WAIT_UNTIL(value(&done) == 2);
   OK(tenure_orchestrator_close(orchestrator, 60000, err));
   CHECK_STATUS(TENURE_ERR_CLOSED, tenure_orchestrator_enable(orchestrator, text("s"), true, err));

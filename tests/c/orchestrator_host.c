@@ -6,24 +6,24 @@
 
 static tenure_orchestrator orchestrator;
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
-static int full, asked, ran[3], topology, freed;
+static int full, checks, ran[3], topology, freed;
 
-static int value(int *what) {
+static int value(int *counter) {
   pthread_mutex_lock(&mutex);
-  const int v = *what;
+  const int v = *counter;
   pthread_mutex_unlock(&mutex);
   return v;
 }
 
-static void set(int *what, int v) {
+static void set(int *counter, int v) {
   pthread_mutex_lock(&mutex);
-  *what = v;
+  *counter = v;
   pthread_mutex_unlock(&mutex);
 }
 
-static void add(int *what) { set(what, value(what) + 1); }
+static void add(int *counter) { set(counter, value(counter) + 1); }
 
-static void gone(void *user) { (void)user, add(&freed); }
+static void on_free(void *user) { (void)user, add(&freed); }
 
 static int is(tenure_bytes b, const char *s) {
   return b.len == strlen(s) && memcmp(b.ptr, s, b.len) == 0;
@@ -38,53 +38,53 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
   return TENURE_OK;
 }
 
-static int32_t disk(void *user, tenure_bytes schedule, tenure_bytes target, tenure_error *e) {
+static int32_t check_disk(void *user, tenure_bytes schedule, tenure_bytes target, tenure_error *e) {
   CHECK(is(schedule, "s") || is(schedule, "shards"));
   CHECK(is(schedule, "shards") ? target.len == 1 : target.len == 0);
   CHECK(e->message[0] == 0);
   if (!is(schedule, "s") || !value(user)) return TENURE_OK;
-  add(&asked);
+  add(&checks);
   strcpy(e->message, "disk 12 % free");
   return TENURE_ERR_UNAVAILABLE;
 }
 
-enum { OWNERS, FAILS, TWICE, NO_UTF8, NOT_ALIGNED, TOO_MANY };
+enum { OWNERS, FAILS, TWICE, INVALID_UTF8, MISALIGNED, TOO_MANY };
 
-static int32_t shards(void *user, tenure_bytes schedule, tenure_target_fn give, void *place,
+static int32_t shards(void *user, tenure_bytes schedule, tenure_target_fn add_target, void *targets,
                       tenure_error *e) {
   const tenure_bytes here[] = {text("elsewhere"), text("n1")}, other[] = {text("elsewhere")},
                      not_utf8[] = {{"\xff", 1}};
   CHECK(is(schedule, "shards"));
   switch (value(user)) {
     case OWNERS:
-      CHECK(give(NULL, text("a"), here, 2) == TENURE_ERR_INVALID_ARGUMENT);
-      CHECK(give(place, text("a"), here, 2) == TENURE_OK &&
-            give(place, text("b"), here, 2) == TENURE_OK);
-      CHECK(give(place, text("c"), other, 1) == TENURE_OK &&
-            give(place, text("d"), NULL, 0) == TENURE_OK);
+      CHECK(add_target(NULL, text("a"), here, 2) == TENURE_ERR_INVALID_ARGUMENT);
+      CHECK(add_target(targets, text("a"), here, 2) == TENURE_OK &&
+            add_target(targets, text("b"), here, 2) == TENURE_OK);
+      CHECK(add_target(targets, text("c"), other, 1) == TENURE_OK &&
+            add_target(targets, text("d"), NULL, 0) == TENURE_OK);
       return TENURE_OK;
     case FAILS:
-      strcpy(e->message, "the catalogue is gone");
+      strcpy(e->message, "catalog unavailable");
       return -1;
     case TWICE:
-      CHECK(give(place, text("a"), here, 2) == TENURE_OK &&
-            give(place, text("a"), here, 2) == TENURE_OK);
+      CHECK(add_target(targets, text("a"), here, 2) == TENURE_OK &&
+            add_target(targets, text("a"), here, 2) == TENURE_OK);
       return TENURE_OK;
-    case NO_UTF8:
-      CHECK(give(place, text("a"), not_utf8, 1) == TENURE_ERR_INVALID_ARGUMENT);
+    case INVALID_UTF8:
+      CHECK(add_target(targets, text("a"), not_utf8, 1) == TENURE_ERR_INVALID_ARGUMENT);
       return TENURE_OK;
-    case NOT_ALIGNED:
-      CHECK(give(place, text("a"), NULL, 1) == TENURE_ERR_INVALID_ARGUMENT);
-      CHECK(give(place, text("a"), (const tenure_bytes *)((const char *)here + 1), 1) ==
+    case MISALIGNED:
+      CHECK(add_target(targets, text("a"), NULL, 1) == TENURE_ERR_INVALID_ARGUMENT);
+      CHECK(add_target(targets, text("a"), (const tenure_bytes *)((const char *)here + 1), 1) ==
             TENURE_ERR_INVALID_ARGUMENT);
       return TENURE_OK;
     default:
-      CHECK(give(place, text("a"), here, SIZE_MAX) == TENURE_ERR_INVALID_ARGUMENT);
+      CHECK(add_target(targets, text("a"), here, SIZE_MAX) == TENURE_ERR_INVALID_ARGUMENT);
       return TENURE_OK;
   }
 }
 
-static int says(const char *report, uint64_t run, const char *words) {
+static int report_contains(const char *report, uint64_t run, const char *expected) {
   static char *json;
   if (strcmp(report, "run") == 0)
     OK(tenure_orchestrator_run(orchestrator, run, fresh(&json), NULL, err));
@@ -92,7 +92,7 @@ static int says(const char *report, uint64_t run, const char *words) {
     OK(tenure_orchestrator_health(orchestrator, fresh(&json), NULL, err));
   else
     OK(tenure_orchestrator_status(orchestrator, fresh(&json), NULL, err));
-  return strstr(json, words) != NULL;
+  return strstr(json, expected) != NULL;
 }
 
 int main(void) {
@@ -101,13 +101,14 @@ int main(void) {
   orchestrator = open_orchestrator(node);
   OK(tenure_orchestrator_register(orchestrator, text("work"), work, NULL, NULL, 0, err));
   set(&full, 1);
-  OK(tenure_orchestrator_add_precondition(orchestrator, disk, &full, NULL, err));
+  OK(tenure_orchestrator_add_precondition(orchestrator, check_disk, &full, NULL, err));
 
   /* The run waits while the precondition fails, and reports the reason. Then it runs once. */
   put_singleton(orchestrator, "s", "work");
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), NULL, &run, err));
-  WAIT_UNTIL(says("run", run, "disk 12 % free"));
-  CHECK(says("run", run, "\"state\":\"due\"") && value(&ran[0]) == 0 && value(&asked) >= 1);
+  WAIT_UNTIL(report_contains("run", run, "disk 12 % free"));
+  CHECK(report_contains("run", run, "\"state\":\"due\"") && value(&ran[0]) == 0 &&
+        value(&checks) >= 1);
   set(&full, 0);
 
   /* Each target on this node gets a run. Targets on other nodes, or on no node, do not. */
@@ -115,41 +116,41 @@ int main(void) {
   tenure_schedule each = singleton("shards", "work", &task);
   each.scope = TENURE_RUN_SCOPE_EACH_TARGET, each.every_ms = 1000, each.max_parallel = 1;
   OK(tenure_orchestrator_put(orchestrator, &each, 0, NULL, err));
-  WAIT_UNTIL(says("status", 0, "no topology callback is set") &&
-             says("health", 0, "degraded"));
-  OK(tenure_orchestrator_set_topology(orchestrator, shards, &topology, gone, err));
+  WAIT_UNTIL(report_contains("status", 0, "no topology callback is set") &&
+             report_contains("health", 0, "degraded"));
+  OK(tenure_orchestrator_set_topology(orchestrator, shards, &topology, on_free, err));
   WAIT_UNTIL(value(&ran[1]) >= 2 && value(&ran[2]) >= 2);
-  WAIT_UNTIL(says("run", run, "\"state\":\"succeeded\""));
-  CHECK(value(&ran[0]) == 1 && says("health", 0, "\"status\":\"healthy\"") &&
-        says("status", 0, "{\"count\":4,\"failure\":null}"));
+  WAIT_UNTIL(report_contains("run", run, "\"state\":\"succeeded\""));
+  CHECK(value(&ran[0]) == 1 && report_contains("health", 0, "\"status\":\"healthy\"") &&
+        report_contains("status", 0, "{\"count\":4,\"failure\":null}"));
 
   /* After a failure the orchestrator keeps the last known targets and reports the error. */
   const struct {
-    int how;
-    const char *words;
-  } wrong[] = {{FAILS, "the catalogue is gone"},
+    int scenario;
+    const char *expected;
+  } wrong[] = {{FAILS, "catalog unavailable"},
                {TWICE, "twice"},
-               {NO_UTF8, "node"},
-               {NOT_ALIGNED, "aligned"},
+               {INVALID_UTF8, "node"},
+               {MISALIGNED, "aligned"},
                {TOO_MANY, "limit of 1024"}};
   for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
-    set(&topology, wrong[i].how);
-    WAIT_UNTIL(says("status", 0, wrong[i].words));
+    set(&topology, wrong[i].scenario);
+    WAIT_UNTIL(report_contains("status", 0, wrong[i].expected));
     const int before = value(&ran[1]);
     WAIT_UNTIL(value(&ran[1]) > before + 1);
-    CHECK(says("health", 0, "degraded") && says("status", 0, "\"count\":4"));
+    CHECK(report_contains("health", 0, "degraded") && report_contains("status", 0, "\"count\":4"));
   }
 
   /* Clearing the topology callback frees its user data. */
   CHECK(value(&freed) == 0);
   OK(tenure_orchestrator_set_topology(orchestrator, NULL, NULL, NULL, err));
   WAIT_UNTIL(value(&freed) == 1);
-  OK(tenure_orchestrator_add_precondition(orchestrator, disk, &full, NULL, err));
+  OK(tenure_orchestrator_add_precondition(orchestrator, check_disk, &full, NULL, err));
   OK(tenure_orchestrator_close(orchestrator, 60000, err));
   CHECK_STATUS(TENURE_ERR_CLOSED,
-               tenure_orchestrator_add_precondition(orchestrator, disk, &full, gone, err));
+               tenure_orchestrator_add_precondition(orchestrator, check_disk, &full, on_free, err));
   CHECK_STATUS(TENURE_ERR_CLOSED,
-               tenure_orchestrator_set_topology(orchestrator, shards, &topology, gone, err));
+               tenure_orchestrator_set_topology(orchestrator, shards, &topology, on_free, err));
   tenure_orchestrator_free(orchestrator);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);

@@ -54,31 +54,31 @@ static void tear_down(void) {
   tenure_node_free(node);
 }
 
-#define PANICS(call)                                                                              \
-  do {                                                                                            \
-    tenure_error panic_err;                                                                       \
-    tenure_error* const err = &panic_err;                                                         \
-    tenure_test_inject(1, 0);                                                                     \
-    const int32_t got = (call);                                                                   \
-    tenure_test_inject(0, 0);                                                                     \
-    if (got != TENURE_ERR_PANIC) fprintf(stderr, "%s gave %s\n", #call, tenure_status_name(got)); \
-    CHECK(got == TENURE_ERR_PANIC && err->status == got && err->message[0] != 0);                 \
-    CHECK(err->flags == (TENURE_IS_FATAL | TENURE_IS_MAYBE_APPLIED));                             \
-    panics++;                                                                                     \
+#define PANICS(call)                                                                          \
+  do {                                                                                        \
+    tenure_error panic_err;                                                                   \
+    tenure_error* const err = &panic_err;                                                     \
+    tenure_test_inject(1, 0);                                                                 \
+    const int32_t got = (call);                                                               \
+    tenure_test_inject(0, 0);                                                                 \
+    if (got != TENURE_ERR_PANIC) fprintf(stderr, "%s: %s\n", #call, tenure_status_name(got)); \
+    CHECK(got == TENURE_ERR_PANIC && err->status == got && err->message[0] != 0);             \
+    CHECK(err->flags == (TENURE_IS_FATAL | TENURE_IS_MAYBE_APPLIED));                         \
+    panics++;                                                                                 \
   } while (0)
 
 /* Checks that a panic in the call poisons the node. Each call has its own node. */
 #define POISONS(call)                                                                         \
   do {                                                                                        \
     uint64_t poisoned_token;                                                                  \
-    static char *poisoned_json;                                                                 \
+    static char *poisoned_json;                                                               \
     size_t poisoned_needed;                                                                   \
     set_up();                                                                                 \
     PANICS(call);                                                                             \
-    CHECK_STATUS(TENURE_ERR_POISONED,                                                             \
+    CHECK_STATUS(TENURE_ERR_POISONED,                                                         \
                  tenure_session_try_acquire(session, text("x"), NULL, &poisoned_token, err)); \
-    CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_POISONED);                             \
-    OK(tenure_node_status(node, fresh(&poisoned_json), &poisoned_needed, err)); \
+    CHECK(tenure_gate_check(cell, NULL) == TENURE_REASON_POISONED);                           \
+    OK(tenure_node_status(node, fresh(&poisoned_json), &poisoned_needed, err));               \
     CHECK(strstr(poisoned_json, "\"state\":\"poisoned\"") != NULL);                           \
     tear_down();                                                                              \
   } while (0)

@@ -6,21 +6,21 @@ static int32_t apply(void *user, const tenure_catalog_batch *batch, tenure_error
   return TENURE_OK;
 }
 
-#define POISONS(call)                                                                   \
-  do {                                                                                  \
-    node = open_node("request_timeout_ms", "60000", NULL);                              \
-    OK(tenure_catalog_open(node, &opts, &catalog, err));                                \
-    OK(tenure_catalog_change_begin(catalog, &change, err));                             \
-    OK(tenure_catalog_lease_open(catalog, &lease, err));                                \
-    tenure_test_inject(1, 0);                                                           \
+#define POISONS(call)                                                                       \
+  do {                                                                                      \
+    node = open_node("request_timeout_ms", "60000", NULL);                                  \
+    OK(tenure_catalog_open(node, &opts, &catalog, err));                                    \
+    OK(tenure_catalog_change_begin(catalog, &change, err));                                 \
+    OK(tenure_catalog_lease_open(catalog, &lease, err));                                    \
+    tenure_test_inject(1, 0);                                                               \
     CHECK_STATUS(TENURE_ERR_PANIC, call);                                                   \
-    tenure_test_inject(0, 0);                                                           \
+    tenure_test_inject(0, 0);                                                               \
     CHECK_STATUS(TENURE_ERR_POISONED, tenure_catalog_change_commit(change, 0, &done, err)); \
-    tenure_catalog_lease_free(lease);                                                   \
-    tenure_catalog_change_free(change);                                                 \
-    tenure_catalog_free(catalog);                                                       \
-    OK(tenure_node_close(node, TENURE_FOREVER, err));                                   \
-    tenure_node_free(node);                                                             \
+    tenure_catalog_lease_free(lease);                                                       \
+    tenure_catalog_change_free(change);                                                     \
+    tenure_catalog_free(catalog);                                                           \
+    OK(tenure_node_close(node, TENURE_FOREVER, err));                                       \
+    tenure_node_free(node);                                                                 \
   } while (0)
 
 int main(void) {

@@ -1,11 +1,11 @@
 /* Like panics.c, for the epoch fence functions. Requires the `inject` feature. */
 #include "common.h"
 
-#define PANICS(call)                           \
-  do {                                         \
-    tenure_test_inject(1, 0);                  \
-    CHECK_STATUS(TENURE_ERR_PANIC, call);          \
-    tenure_test_inject(0, 0);                  \
+#define PANICS(call)                      \
+  do {                                    \
+    tenure_test_inject(1, 0);             \
+    CHECK_STATUS(TENURE_ERR_PANIC, call); \
+    tenure_test_inject(0, 0);             \
   } while (0)
 
 int main(int argc, char **argv) {

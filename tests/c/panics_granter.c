@@ -6,9 +6,9 @@
     node = open_node(NULL);                                                               \
     OK(tenure_granter_open(node, text("lock"), 60000, 0, &granter, err));                 \
     tenure_test_inject(1, 0);                                                             \
-    CHECK_STATUS(TENURE_ERR_PANIC, call);                                                     \
+    CHECK_STATUS(TENURE_ERR_PANIC, call);                                                 \
     tenure_test_inject(0, 0);                                                             \
-    CHECK_STATUS(TENURE_ERR_POISONED,                                                         \
+    CHECK_STATUS(TENURE_ERR_POISONED,                                                     \
                  tenure_granter_promote(granter, text("x"), text("a"), 0, &number, err)); \
     tenure_granter_free(granter);                                                         \
     OK(tenure_node_close(node, TENURE_FOREVER, err));                                     \

@@ -4,24 +4,24 @@
 
 #include "common.h"
 
-#define POISONS(call)                                                                    \
-  do {                                                                                   \
-    node = open_node(NULL);                                                              \
-    OK(tenure_orchestrator_open(node, NULL, &x, err));                                  \
-    tenure_test_inject(1, 0);                                                            \
+#define POISONS(call)                                                                        \
+  do {                                                                                       \
+    node = open_node(NULL);                                                                  \
+    OK(tenure_orchestrator_open(node, NULL, &x, err));                                       \
+    tenure_test_inject(1, 0);                                                                \
     CHECK_STATUS(TENURE_ERR_PANIC, call);                                                    \
-    tenure_test_inject(0, 0);                                                            \
+    tenure_test_inject(0, 0);                                                                \
     CHECK_STATUS(TENURE_ERR_POISONED, tenure_orchestrator_set_budget(x, text("b"), 1, err)); \
-    tenure_orchestrator_free(x);                                                         \
-    OK(tenure_node_close(node, TENURE_FOREVER, err));                                    \
-    tenure_node_free(node);                                                              \
+    tenure_orchestrator_free(x);                                                             \
+    OK(tenure_node_close(node, TENURE_FOREVER, err));                                        \
+    tenure_node_free(node);                                                                  \
   } while (0)
 
-#define FAILS(call)                          \
-  do {                                       \
-    tenure_test_inject(1, 0);                \
-    CHECK_STATUS(TENURE_ERR_PANIC, call);        \
-    tenure_test_inject(0, 0);                \
+#define FAILS(call)                       \
+  do {                                    \
+    tenure_test_inject(1, 0);             \
+    CHECK_STATUS(TENURE_ERR_PANIC, call); \
+    tenure_test_inject(0, 0);             \
   } while (0)
 
 static volatile int panicking;
@@ -32,49 +32,50 @@ static atomic_int working;
 static int32_t work(void *user, tenure_task task, tenure_error *e) {
   (void)user, (void)e;
   tenure_task_info info = TENURE_TASK_INFO_INIT;
-  int32_t why;
+  int32_t reason;
   size_t needed;
   static char *buf;
   atomic_fetch_add(&working, 1);
   FAILS(tenure_task_get_info(task, &info, err));
-  FAILS(tenure_task_stop_reason(task, 0, &why, err));
+  FAILS(tenure_task_stop_reason(task, 0, &reason, err));
   FAILS(tenure_task_check(task, NULL, err));
   FAILS(tenure_task_progress(task, 1, err));
   FAILS(tenure_task_checkpoint(task, fresh(&buf), &needed, err));
   FAILS(tenure_task_save_checkpoint(task, text("x"), err));
-  FAILS(tenure_task_pace(task, 1, &why, err));
+  FAILS(tenure_task_pace(task, 1, &reason, err));
   FAILS(tenure_task_finish(task, TENURE_OK, text(""), err));
   tenure_test_inject(1, 0);
   tenure_task_free(task);
   tenure_test_inject(0, 0);
   /* The handle is still valid. The first of these panics has failed the run, and the task expires
    * when that is recorded. */
-  const int32_t left = tenure_task_check(task, NULL, NULL);
-  CHECK(left == TENURE_OK || left == TENURE_ERR_EXPIRED);
+  const int32_t check_status = tenure_task_check(task, NULL, NULL);
+  CHECK(check_status == TENURE_OK || check_status == TENURE_ERR_EXPIRED);
   atomic_fetch_sub(&working, 1);
   return TENURE_OK;
 }
 
-/* Refuses every run, so that none begins before it is cancelled. */
-static int32_t gate(void *user, tenure_bytes id, tenure_bytes target, tenure_error *e) {
+/* Postpones every run, so that none starts before it is cancelled. */
+static int32_t precondition(void *user, tenure_bytes id, tenure_bytes target, tenure_error *e) {
   (void)user, (void)id, (void)target;
   strcpy(e->message, "never");
   return TENURE_ERR_UNAVAILABLE;
 }
 
-/* Reports a shard, which the orchestrator takes over only after the panics are over. */
-static int32_t topology(void *user, tenure_bytes id, tenure_target_fn add, void *shards,
+/* Reports one target. The orchestrator accepts it only after panic injection stops. */
+static int32_t topology(void *user, tenure_bytes id, tenure_target_fn add, void *targets,
                         tenure_error *e) {
   (void)user, (void)id, (void)e;
   const int panics = panicking;
   if (panics) tenure_test_inject(1, 0);
-  const int32_t answer = add(shards, text("a"), NULL, 0);
+  const int32_t status = add(targets, text("a"), NULL, 0);
   if (panics) tenure_test_inject(0, 0);
-  CHECK(answer == (panics ? TENURE_ERR_PANIC : TENURE_OK));
+  CHECK(status == (panics ? TENURE_ERR_PANIC : TENURE_OK));
   return TENURE_OK;
 }
 
-static int says(tenure_orchestrator x, const char *report, uint64_t run, const char *words) {
+static int report_contains(tenure_orchestrator x, const char *report, uint64_t run,
+                           const char *expected) {
   static char *json;
   if (strcmp(report, "run") == 0)
     OK(tenure_orchestrator_run(x, run, fresh(&json), NULL, err));
@@ -82,18 +83,18 @@ static int says(tenure_orchestrator x, const char *report, uint64_t run, const c
     OK(tenure_orchestrator_health(x, fresh(&json), NULL, err));
   else
     OK(tenure_orchestrator_status(x, fresh(&json), NULL, err));
-  return strstr(json, words) != NULL;
+  return strstr(json, expected) != NULL;
 }
 
-/* A panic around a gate's callback holds the run back until the next try. A panic around a
- * topology's callback leaves the known shards as they were. */
-static void asks(tenure_orchestrator x) {
+/* A panic while calling a precondition postpones the run until the next check. A panic while
+ * calling the topology callback leaves the known targets unchanged. */
+static void callback_panics(tenure_orchestrator x) {
   uint64_t run = 0;
-  OK(tenure_orchestrator_add_precondition(x, gate, NULL, NULL, err));
+  OK(tenure_orchestrator_add_precondition(x, precondition, NULL, NULL, err));
   tenure_test_inject(0, 1);
   OK(tenure_orchestrator_run_now(x, text("s"), NULL, &run, err));
-  /* Each try replaces the message of the one before, so each poll injects a panic again. */
-  WAIT_UNTIL((tenure_test_inject(0, 1), says(x, "run", run, "a precondition panicked")));
+  /* Each check overwrites the previous message, so every poll injects another panic. */
+  WAIT_UNTIL((tenure_test_inject(0, 1), report_contains(x, "run", run, "a precondition panicked")));
   tenure_test_inject(0, 0);
   OK(tenure_orchestrator_cancel(x, run, text(""), err));
   panicking = 1;
@@ -104,15 +105,16 @@ static void asks(tenure_orchestrator x) {
   tenure_schedule each = singleton("e", "nobody's", &task);
   each.scope = TENURE_RUN_SCOPE_EACH_TARGET, each.every_ms = 1000;
   OK(tenure_orchestrator_put(x, &each, 0, NULL, err));
-  WAIT_UNTIL(says(x, "status", 0, "panic while adding a target"));
+  WAIT_UNTIL(report_contains(x, "status", 0, "panic while adding a target"));
   panicking = 0;
-  WAIT_UNTIL(says(x, "status", 0, "{\"count\":1,\"failure\":null}"));
-  WAIT_UNTIL((tenure_test_inject(0, 1), says(x, "status", 0, "the topology callback panicked")));
+  WAIT_UNTIL(report_contains(x, "status", 0, "{\"count\":1,\"failure\":null}"));
+  WAIT_UNTIL((tenure_test_inject(0, 1),
+              report_contains(x, "status", 0, "the topology callback panicked")));
   tenure_test_inject(0, 0);
   OK(tenure_orchestrator_remove(x, text("e"), TENURE_ANY_REVISION, err));
 }
 
-static void fails(tenure_orchestrator x, uint32_t callbacks) {
+static void run_until_failed(tenure_orchestrator x, uint32_t callbacks) {
   uint64_t run = 0;
   static char *json;
   size_t needed;
@@ -142,7 +144,7 @@ int main(void) {
   POISONS(tenure_themis_patch(x, s, text("{}"), &number, err));
   POISONS(tenure_themis_replace(x, s, text("{}"), &number, err));
   POISONS(tenure_orchestrator_set_lock(x, NULL, err));
-  POISONS(tenure_orchestrator_add_precondition(x, gate, NULL, NULL, err));
+  POISONS(tenure_orchestrator_add_precondition(x, precondition, NULL, NULL, err));
   POISONS(tenure_orchestrator_set_topology(x, topology, NULL, NULL, err));
   POISONS(tenure_orchestrator_remove(x, s, 0, err));
   POISONS(tenure_orchestrator_enable(x, s, true, err));
@@ -171,11 +173,11 @@ int main(void) {
   x = open_orchestrator(node);
   OK(tenure_orchestrator_register(x, text("work"), work, NULL, NULL, 0, err));
   OK(tenure_orchestrator_put(x, schedule, 0, NULL, err));
-  fails(x, 1);
-  /* The panic around the handler did no lasting harm: the next run reaches its handler, and fails
-   * by the panics in there. */
-  fails(x, 0);
-  asks(x);
+  run_until_failed(x, 1);
+  /* The orchestrator survives a panic while calling a handler: the next run reaches its handler,
+   * and fails because of the panics injected there. */
+  run_until_failed(x, 0);
+  callback_panics(x);
   tenure_test_inject(1, 0);
   tenure_orchestrator_free(x);
   tenure_test_inject(0, 0);

@@ -1,17 +1,17 @@
 /* Like panics.c, for the shard functions. Requires the `inject` feature. */
 #include "common.h"
 
-#define POISONS(call)                                                                        \
-  do {                                                                                       \
-    node = open_node(NULL);                                                                  \
-    OK(tenure_shards_open(node, NULL, NULL, &s, err));                                      \
-    tenure_test_inject(1, 0);                                                                \
-    CHECK_STATUS(TENURE_ERR_PANIC, call);                                                        \
-    tenure_test_inject(0, 0);                                                                \
+#define POISONS(call)                                                                         \
+  do {                                                                                        \
+    node = open_node(NULL);                                                                   \
+    OK(tenure_shards_open(node, NULL, NULL, &s, err));                                        \
+    tenure_test_inject(1, 0);                                                                 \
+    CHECK_STATUS(TENURE_ERR_PANIC, call);                                                     \
+    tenure_test_inject(0, 0);                                                                 \
     CHECK_STATUS(TENURE_ERR_POISONED, tenure_shards_locate(s, 0, fresh(&buf), &needed, err)); \
-    tenure_shards_free(s);                                                                   \
-    OK(tenure_node_close(node, TENURE_FOREVER, err));                                        \
-    tenure_node_free(node);                                                                  \
+    tenure_shards_free(s);                                                                    \
+    OK(tenure_node_close(node, TENURE_FOREVER, err));                                         \
+    tenure_node_free(node);                                                                   \
   } while (0)
 
 int main(void) {

@@ -38,7 +38,7 @@ static tenure_node busy_node(const char *data_dir, const char *delivery) {
   OK(tenure_log_set(TENURE_LOG_LEVEL_TRACE, on_line, NULL, err));
   OK(tenure_node_subscribe(node, on_event, NULL, NULL, err));
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
-  OK(tenure_gate_hold(gate, text("office"), 10000, NO_BYTES, err));
+  OK(tenure_gate_hold(gate, text("lease"), 10000, NO_BYTES, err));
   OK(tenure_gate_cell_of(gate, &cell, err));
   OK(tenure_session_acquire(session_of(node), text("k"), NULL, TENURE_FOREVER, &token, err));
   WAIT_UNTIL(tenure_gate_check(cell, NULL) == TENURE_REASON_NONE);
@@ -56,8 +56,8 @@ static uint64_t field(const char *path, const char *name) {
   return value;
 }
 
-/* Reads the name of the thread whose directory under /proc is `task`. */
-static bool named(const char *task, char name[64]) {
+/* Reads the name of thread `task` from /proc, and returns whether it is a library thread. */
+static bool is_library_thread(const char *task, char name[64]) {
   char path[512];
   snprintf(path, sizeof path, "/proc/self/task/%s/comm", task);
   FILE *f = fopen(path, "r");
@@ -78,9 +78,9 @@ static int threads(void) {
   for (struct dirent *d; (d = readdir(dir));) {
     if (d->d_name[0] == '.' || atoi(d->d_name) == getpid()) continue;
     char path[512], name[64] = "";
-    /* A thread names itself, so one that has not run yet still has the name of its creator. */
-    WAIT_UNTIL(named(d->d_name, name));
-    /* The kernel keeps 15 characters of a name. A longer name would have been cut. */
+    /* A thread sets its own name, and has its creator's name until it first runs. */
+    WAIT_UNTIL(is_library_thread(d->d_name, name));
+    /* The kernel truncates names to 15 characters. The name read here ends with a newline. */
     CHECK(strlen(name) <= 16);
     snprintf(path, sizeof path, "/proc/self/task/%s/status", d->d_name);
     const uint64_t blocked = field(path, "SigBlk:");
@@ -108,7 +108,7 @@ static int fds(const char *directory) {
   for (int fd = 0; fd < 1024; fd++) before[fd] = fcntl(fd, F_GETFD) >= 0;
   snprintf(path, sizeof path, "%s/data", directory);
   tenure_node node = busy_node(path, "fd");
-  int of_the_library = 0;
+  int library_fds = 0;
   DIR *dir = opendir("/proc/self/fd");
   CHECK(dir != NULL);
   for (struct dirent *d; (d = readdir(dir));) {
@@ -121,11 +121,11 @@ static int fds(const char *directory) {
       dprintf(out, "descriptor %d has flags %d\n", fd, flags);
       return 1;
     }
-    of_the_library++;
+    library_fds++;
   }
   closedir(dir);
-  if (of_the_library < 2) {
-    dprintf(out, "only %d descriptors of the library's were seen\n", of_the_library);
+  if (library_fds < 2) {
+    dprintf(out, "only %d library descriptors were found\n", library_fds);
     return 1;
   }
   snprintf(path, sizeof path, "%s/victim", directory);
@@ -192,20 +192,20 @@ static int closed(const char *directory) {
 
 /* Simulates a kernel that does not wipe memory on fork(). madvise() then either fails (Linux before
  * 4.14) or wrongly reports success (some emulated kernels). */
-static void do_not_wipe(int answer) {
+static void do_not_wipe(int error_code) {
   const struct sock_filter rules[] = {
       BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
       BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_madvise, 0, 3),
       BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, args[2])),
       BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, 18 /* MADV_WIPEONFORK */, 0, 1),
-      BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | (unsigned)answer),
+      BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | (unsigned)error_code),
       BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
   };
   const struct sock_fprog program = {sizeof rules / sizeof rules[0], (struct sock_filter *)rules};
   CHECK(prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 &&
         prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program) == 0);
   void *const page = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-  CHECK(page != MAP_FAILED && madvise(page, 4096, 18) == (answer ? -1 : 0));
+  CHECK(page != MAP_FAILED && madvise(page, 4096, 18) == (error_code ? -1 : 0));
 }
 
 static int in_child(tenure_node node, tenure_session session, tenure_gate gate,
@@ -258,7 +258,7 @@ static void *hammer(void *user) {
 }
 
 static int forks(const char *wipe) {
-  if (wipe) do_not_wipe(strcmp(wipe, "refused") == 0 ? EINVAL : 0);
+  if (wipe) do_not_wipe(strcmp(wipe, "rejected") == 0 ? EINVAL : 0);
   tenure_node node = busy_node(NULL, "thread"), other = open_node(NULL);
   tenure_session session = session_of(node);
   tenure_gate gate;
@@ -279,7 +279,7 @@ static int forks(const char *wipe) {
   size_t needed;
   OK(tenure_node_status(node, fresh(&json), &needed, err));
   CHECK((strstr(json, "fork: gates stay open") != NULL) ==
-        (wipe != NULL && strcmp(wipe, "refused") == 0));
+        (wipe != NULL && strcmp(wipe, "rejected") == 0));
 
   pthread_t t;
   CHECK(pthread_create(&t, NULL, hammer, &other) == 0);
@@ -290,10 +290,10 @@ static int forks(const char *wipe) {
       alarm(100);
       _exit(in_child(node, session, gate, cell));
     }
-    int how;
-    CHECK(waitpid(child, &how, 0) == child);
-    if (!WIFEXITED(how) || WEXITSTATUS(how) != 0) {
-      fprintf(stderr, "child %d ended with %#x\n", i, (unsigned)how);
+    int wait_status;
+    CHECK(waitpid(child, &wait_status, 0) == child);
+    if (!WIFEXITED(wait_status) || WEXITSTATUS(wait_status) != 0) {
+      fprintf(stderr, "child %d exited with status %#x\n", i, (unsigned)wait_status);
       return 1;
     }
   }
@@ -326,10 +326,10 @@ static int exits(void) {
       else
         quick_exit(7);
     }
-    int how;
-    CHECK(waitpid(child, &how, 0) == child);
-    if (!WIFEXITED(how) || WEXITSTATUS(how) != 7) {
-      fprintf(stderr, "child %d ended with %#x\n", i, (unsigned)how);
+    int wait_status;
+    CHECK(waitpid(child, &wait_status, 0) == child);
+    if (!WIFEXITED(wait_status) || WEXITSTATUS(wait_status) != 7) {
+      fprintf(stderr, "child %d exited with status %#x\n", i, (unsigned)wait_status);
       return 1;
     }
   }

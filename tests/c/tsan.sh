@@ -45,7 +45,7 @@ int main(void) {
 EOF
 build race "$out/race.c"
 if TSAN_OPTIONS=halt_on_error=1 "$out/race" > "$out/race.log" 2>&1 || ! grep -q "data race" "$out/race.log"; then
-  echo "a race that was planted is not found" >&2
+  echo "the sanitizer missed a deliberate data race" >&2
   exit 1
 fi
 for name in verbs gates granter orchestrator orchestrator_host panics panics_orchestrator fuzz; do build $name "$root/tests/c/$name.c"; done

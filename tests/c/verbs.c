@@ -6,7 +6,7 @@
 
 #include "common.h"
 
-static tenure_session second(tenure_node node, const char *name) {
+static tenure_session open_session(tenure_node node, const char *name) {
   tenure_session s;
   OK(tenure_session_open(node, text(name), 10000, &s, err));
   return s;
@@ -14,9 +14,9 @@ static tenure_session second(tenure_node node, const char *name) {
 
 static void one_thread(void) {
   tenure_node node = open_node("node_id", "one", NULL);
-  tenure_session a = session_of(node), b = second(node, "two");
+  tenure_session a = session_of(node), b = open_session(node, "two");
   CHECK(session_of(node).id == a.id);
-  uint64_t t1, t2, left, count;
+  uint64_t t1, t2, remaining, count;
   OK(tenure_session_try_acquire(a, text("k"), NULL, &t1, err));
   CHECK(t1 != 0);
   tenure_error e;
@@ -34,12 +34,12 @@ static void one_thread(void) {
         holder->remaining_ms <= 10000);
   OK(tenure_session_holder(b, text("free"), fresh(&holder), err));
   CHECK(holder == NULL);
-  OK(tenure_session_remaining(a, text("k"), t1, &left, err));
-  CHECK(left > 0 && left <= 10000);
+  OK(tenure_session_remaining(a, text("k"), t1, &remaining, err));
+  CHECK(remaining > 0 && remaining <= 10000);
   OK(tenure_node_locks(node, text("k"), 10, fresh(&locks), &needed, err));
   CHECK(needed == 1 && equals(locks->key, "k") && equals(locks->holders->node, "one"));
-  OK(tenure_session_renew(a, text("k"), t1, 20000, &left, err));
-  CHECK(left > 0);
+  OK(tenure_session_renew(a, text("k"), t1, 20000, &remaining, err));
+  CHECK(remaining > 0);
 
   /* Exactly one caller claims each tick of a job, regardless of locks on the same key. */
   uint64_t first, later = 0;
@@ -60,7 +60,7 @@ static void one_thread(void) {
   bool released = false;
   OK(tenure_session_force_release(a, text("k"), 0, &released, err));
   CHECK(released);
-  OK(tenure_session_remaining(b, text("k"), t2, &left, err));
+  OK(tenure_session_remaining(b, text("k"), t2, &remaining, err));
 
   /* Shared locks, semaphores, re-entrant locks and metadata. */
   tenure_lock_opts opts = TENURE_LOCK_OPTS_INIT;
@@ -106,7 +106,7 @@ static void one_thread(void) {
   CHECK(t2 > t1);
 
   /* Closing a session releases its locks. So does freeing a session that is still open. */
-  tenure_session c = second(node, "three");
+  tenure_session c = open_session(node, "three");
   OK(tenure_session_try_acquire(c, text("c"), NULL, &t1, err));
   OK(tenure_session_close(c, err));
   OK(tenure_session_close(c, err));
@@ -114,7 +114,7 @@ static void one_thread(void) {
   OK(tenure_session_try_acquire(a, text("c"), NULL, &t1, err));
   OK(tenure_session_release(a, text("c"), t1, err));
   tenure_session_free(c);
-  c = second(node, "four");
+  c = open_session(node, "four");
   OK(tenure_session_try_acquire(c, text("c"), NULL, &t1, err));
   tenure_session_free(c);
   OK(tenure_session_acquire(a, text("c"), NULL, 60000, &t1, err));
@@ -127,7 +127,7 @@ static void one_thread(void) {
   CHECK_STATUS(TENURE_ERR_BAD_HANDLE, tenure_session_release_all(a, NULL, err));
 }
 
-struct ended {
+struct completion {
   atomic_int calls;
   int32_t status;
   uint64_t token;
@@ -138,7 +138,7 @@ struct ended {
 };
 
 static void on_done(void *user, int32_t status, uint64_t token, const tenure_error *e) {
-  struct ended *x = user;
+  struct completion *x = user;
   x->status = status;
   x->token = token;
   x->thread = pthread_self();
@@ -146,11 +146,11 @@ static void on_done(void *user, int32_t status, uint64_t token, const tenure_err
   atomic_fetch_add(&x->calls, 1);
 }
 
-/* Calls that wait or close are refused inside a callback. Other calls are allowed. */
-static void on_done_that_misbehaves(void *user, int32_t status, uint64_t token,
+/* Inside a callback, calls that block or close are rejected. Other calls are allowed. */
+static void on_done_try_blocking(void *user, int32_t status, uint64_t token,
                                     const tenure_error *e) {
-  struct ended *x = user;
-  uint64_t t, left;
+  struct completion *x = user;
+  uint64_t t, remaining;
   tenure_session s;
   tenure_node n;
   const tenure_bytes key = text("other");
@@ -163,19 +163,20 @@ static void on_done_that_misbehaves(void *user, int32_t status, uint64_t token,
   x->in_callback[5] = tenure_session_open(x->node, text("z"), 10000, &s, NULL);
   x->in_callback[6] = tenure_node_dispatch(x->node, 1, NULL, NULL);
   CHECK(tenure_session_try_acquire(x->session, key, NULL, &t, NULL) == TENURE_OK);
-  CHECK(tenure_session_remaining(x->session, key, t, &left, NULL) == TENURE_OK && left > 0);
+  CHECK(tenure_session_remaining(x->session, key, t, &remaining, NULL) == TENURE_OK &&
+        remaining > 0);
   CHECK(tenure_session_release(x->session, key, t, NULL) == TENURE_OK);
   on_done(user, status, token, e);
 }
 
 static void callbacks(void) {
   tenure_node node = open_node("node_id", "cb", NULL);
-  tenure_session a = session_of(node), b = second(node, "b");
-  struct ended x = {0};
+  tenure_session a = session_of(node), b = open_session(node, "b");
+  struct completion x = {0};
   uint64_t op, t;
   bool cancelled = true;
   x.session = a, x.node = node;
-  OK(tenure_session_acquire_async(a, text("k"), NULL, 0, on_done_that_misbehaves, &x, &op, err));
+  OK(tenure_session_acquire_async(a, text("k"), NULL, 0, on_done_try_blocking, &x, &op, err));
   WAIT_UNTIL(atomic_load(&x.calls) == 1);
   CHECK(x.status == TENURE_OK && !pthread_equal(x.thread, pthread_self()));
   for (int i = 0; i < 7; i++) CHECK(x.in_callback[i] == TENURE_ERR_WOULD_DEADLOCK);
@@ -183,7 +184,7 @@ static void callbacks(void) {
   CHECK(!cancelled);
 
   /* One request waits and is granted by a release, one is cancelled, one times out. */
-  struct ended y = {0};
+  struct completion y = {0};
   OK(tenure_session_acquire_async(b, text("k"), NULL, TENURE_FOREVER, on_done, &y, &op, err));
   OK(tenure_session_release_async(a, text("k"), x.token, on_done, &x, err));
   WAIT_UNTIL(atomic_load(&y.calls) == 1 && atomic_load(&x.calls) == 2);
@@ -218,7 +219,7 @@ static int readable(int fd) {
 static void eventfd(void) {
   tenure_node node = open_node("delivery", "fd", NULL);
   tenure_session a = session_of(node);
-  struct ended x = {0};
+  struct completion x = {0};
   int fd = -1;
   size_t done = 99;
   OK(tenure_node_event_fd(node, &fd, err));
@@ -243,7 +244,7 @@ static void eventfd(void) {
   CHECK(done == 1 && atomic_load(&x.calls) == 3 && !readable(fd));
   /* Blocking calls are also rejected in a callback that tenure_node_dispatch() runs. */
   x.session = a, x.node = node;
-  OK(tenure_session_acquire_async(a, text("d"), NULL, 0, on_done_that_misbehaves, &x, NULL, err));
+  OK(tenure_session_acquire_async(a, text("d"), NULL, 0, on_done_try_blocking, &x, NULL, err));
   WAIT_UNTIL(readable(fd));
   OK(tenure_node_dispatch(node, 10, &done, err));
   CHECK(done == 1 && atomic_load(&x.calls) == 4 && x.status == TENURE_OK);
@@ -255,7 +256,7 @@ static void eventfd(void) {
   tenure_node_free(node);
 }
 
-struct told {
+struct event_counts {
   atomic_int at_risk, lost, poisoned;
   atomic_ulong token;
   uint64_t number;
@@ -263,7 +264,7 @@ struct told {
 };
 
 static void on_event(void *user, const tenure_event *e) {
-  struct told *x = user;
+  struct event_counts *x = user;
   CHECK(e->struct_size == sizeof *e);
   switch (e->kind) {
     case TENURE_EVENT_KIND_AT_RISK: atomic_fetch_add(&x->at_risk, 1); break;
@@ -273,12 +274,12 @@ static void on_event(void *user, const tenure_event *e) {
       atomic_fetch_add(&x->lost, 1);
       break;
     case TENURE_EVENT_KIND_POISONED: atomic_fetch_add(&x->poisoned, 1); break;
-    default: CHECK(!"an event of no known kind");
+    default: CHECK(!"unknown event kind");
   }
 }
 
 static void on_event_once(void *user, const tenure_event *e) {
-  struct told *x = user;
+  struct event_counts *x = user;
   on_event(user, e);
   CHECK(tenure_node_unsubscribe(x->node, x->number, NULL) == TENURE_OK);
 }
@@ -286,7 +287,7 @@ static void on_event_once(void *user, const tenure_event *e) {
 static void events(void) {
   tenure_node node = open_node(NULL);
   tenure_session a = session_of(node);
-  struct told x = {0}, y = {0};
+  struct event_counts x = {0}, y = {0};
   uint64_t t;
   bool released;
   y.node = node;
@@ -308,28 +309,28 @@ static void events(void) {
   tenure_node_free(node);
 }
 
-struct seen {
-  atomic_int held, freed, asked;
+struct watch_state {
+  atomic_int held, freed, revoke_requests;
   _Atomic uint64_t token;
   char name[16], text[16];
 };
 
 static void on_watch(void *user, const tenure_event *e) {
-  struct seen *x = user;
+  struct watch_state *x = user;
   CHECK(e->name.len < sizeof x->name && e->text.len < sizeof x->text);
   if (e->kind == TENURE_EVENT_KIND_FREED) atomic_fetch_add(&x->freed, 1);
   if (e->kind != TENURE_EVENT_KIND_HELD && e->kind != TENURE_EVENT_KIND_REVOKE_REQUESTED) return;
   memcpy(x->name, e->name.ptr, e->name.len), x->name[e->name.len] = 0;
   memcpy(x->text, e->text.ptr, e->text.len), x->text[e->text.len] = 0;
   atomic_store(&x->token, e->token);
-  atomic_fetch_add(e->kind == TENURE_EVENT_KIND_HELD ? &x->held : &x->asked, 1);
+  atomic_fetch_add(e->kind == TENURE_EVENT_KIND_HELD ? &x->held : &x->revoke_requests, 1);
 }
 
 static void watches(void) {
   tenure_node node = open_node("node_id", "one", NULL);
-  tenure_session a = session_of(node), b = second(node, "two");
-  struct seen one = {0}, all = {0}, holder = {0};
-  uint64_t w1, w2, sub, t, number, left;
+  tenure_session a = session_of(node), b = open_session(node, "two");
+  struct watch_state one = {0}, all = {0}, holder = {0};
+  uint64_t w1, w2, sub, t, number, remaining;
   static tenure_holder *found;
   static tenure_contenders *contenders;
   tenure_grant *grants;
@@ -351,15 +352,16 @@ static void watches(void) {
   CHECK(strcmp(one.text, "v2") == 0);
   OK(tenure_election_leader(b, text("e"), fresh(&found), err));
   CHECK(equals(found->metadata, "v2") && found->token == t);
-  OK(tenure_session_holder_local(b, text("e"), fresh(&found), &left, NULL, err));
+  OK(tenure_session_holder_local(b, text("e"), fresh(&found), &remaining, NULL, err));
   CHECK(equals(found->node, "one") && found->token == t);
-  OK(tenure_session_require_ttl(a, text("e"), t, 1, &left, err));
-  CHECK(left > 0);
-  CHECK_STATUS(TENURE_ERR_EXPIRED, tenure_session_require_ttl(a, text("e"), t, 60000, &left, err));
+  OK(tenure_session_require_ttl(a, text("e"), t, 1, &remaining, err));
+  CHECK(remaining > 0);
+  CHECK_STATUS(TENURE_ERR_EXPIRED,
+               tenure_session_require_ttl(a, text("e"), t, 60000, &remaining, err));
   OK(tenure_session_loss_reason(a, t, &loss, err));
   CHECK(loss == TENURE_LOSS_REASON_NONE);
   uint64_t op;
-  struct ended call = {0};
+  struct completion call = {0};
   OK(tenure_session_acquire_async(b, text("e"), NULL, TENURE_FOREVER, on_done, &call, &op, err));
   do OK(tenure_session_contenders(a, text("e"), fresh(&contenders), err));
   while (contenders->waiter_count == 0);
@@ -368,7 +370,7 @@ static void watches(void) {
   /* The holder ignores a revocation request and loses the lock. */
   OK(tenure_session_revoke(b, text("e"), 0, text("please"), 50, &number, err));
   CHECK(number == 1);
-  WAIT_UNTIL(atomic_load(&holder.asked) == 1);
+  WAIT_UNTIL(atomic_load(&holder.revoke_requests) == 1);
   CHECK(strcmp(holder.name, "two") == 0 && strcmp(holder.text, "please") == 0 &&
         atomic_load(&holder.token) == t);
   WAIT_UNTIL(atomic_load(&call.calls) == 1);
@@ -381,11 +383,11 @@ static void watches(void) {
   OK(tenure_node_unwatch(node, w1, err));
   CHECK_STATUS(TENURE_ERR_INVALID_ARGUMENT, tenure_node_unwatch(node, w1, err));
 
-  /* The owner returns in another session, and its lock moves there with a new token. */
-  uint8_t proof[TENURE_SECRET_SIZE];
+  /* A new session takes over the old one and inherits its lock with a new token. */
+  uint8_t secret[TENURE_SECRET_SIZE];
   tenure_session c;
-  OK(tenure_session_secret(b, proof, err));
-  OK(tenure_node_take_over(node, text("three"), 10000, (tenure_bytes){proof, sizeof proof}, true,
+  OK(tenure_session_secret(b, secret, err));
+  OK(tenure_node_take_over(node, text("three"), 10000, (tenure_bytes){secret, sizeof secret}, true,
                            &c, err));
   OK(tenure_session_inherited(c, &grants, &needed, err));
   CHECK(needed == 1 && equals(grants->key, "e"));
@@ -396,8 +398,8 @@ static void watches(void) {
   OK(tenure_session_release(c, text("e"), number, err));
   WAIT_UNTIL(atomic_load(&all.freed) >= 1);
   CHECK_STATUS(TENURE_ERR_EXPIRED,
-               tenure_node_take_over(node, text("four"), 10000, (tenure_bytes){proof, sizeof proof},
-                                     true, &c, err));
+               tenure_node_take_over(node, text("four"), 10000,
+                                     (tenure_bytes){secret, sizeof secret}, true, &c, err));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   CHECK(atomic_load(&one.held) == 3);
   tenure_node_free(node);
@@ -417,7 +419,7 @@ static void logging(void) {
   tenure_node node = open_node(NULL);
   tenure_gate gate;
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
-  OK(tenure_gate_hold(gate, text("office"), 10000, NO_BYTES, err));
+  OK(tenure_gate_hold(gate, text("lease"), 10000, NO_BYTES, err));
   WAIT_UNTIL(atomic_load(&lines) > 0);
   OK(tenure_log_set(TENURE_LOG_LEVEL_OFF, NULL, NULL, err));
   const int before = atomic_load(&lines);
@@ -429,7 +431,7 @@ static void logging(void) {
 }
 
 int main(int argc, char **argv) {
-  if (argc > 1) data_base = argv[1];
+  if (argc > 1) data_root = argv[1];
   one_thread();
   callbacks();
   eventfd();

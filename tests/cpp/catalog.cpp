@@ -14,7 +14,7 @@ using namespace std::chrono_literals;
 class MemoryStore final : public tenure::CatalogHost {
  public:
   tenure::Result<void> apply(const tenure::CatalogBatch& batch) override {
-    if (asked_++ == 0) return failed();
+    if (apply_calls_++ == 0) return failed();
     const std::lock_guard<std::mutex> lock(mutex_);
     if (batch.is_reset) objects_.clear();
     for (const tenure::CatalogEffect& effect : batch.effects) {
@@ -60,7 +60,7 @@ class MemoryStore final : public tenure::CatalogHost {
   std::mutex mutex_;
   std::map<uint64_t, std::pair<std::string, std::string>> objects_;
   std::string position_;
-  std::atomic<int> asked_{0};
+  std::atomic<int> apply_calls_{0};
 };
 
 int main() {
@@ -105,8 +105,8 @@ int main() {
     auto bad = catalog.change().value();
     bad.create("collection", "x", "bad").value();
     CHECK(bad.commit(60s).error().message() == "a bad definition");
-    const auto refused = tenure::Admin(node).execute("CREATE COLLECTION x AS 'bad'");
-    CHECK(refused.error().message() == "a bad definition (SQLSTATE 22023)");
+    const auto rejected = tenure::Admin(node).execute("CREATE COLLECTION x AS 'bad'");
+    CHECK(rejected.error().message() == "a bad definition (SQLSTATE 22023)");
     auto unknown = catalog.change().value();
     unknown.create("trigger", "x", "").value();
     CHECK(unknown.commit(60s).error().status() == tenure::Status::Unsupported);

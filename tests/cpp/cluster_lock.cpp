@@ -18,7 +18,7 @@ static int serve(const tenure::Node& node, const std::string& name) {
     int64_t ttl_ms = 0;
     if (verb == "try")
       std::cin >> ttl_ms,
-          std::cout << (lock->tryAcquire(key, ttl_ms) ? "held" : "refused") << std::endl;
+          std::cout << (lock->tryAcquire(key, ttl_ms) ? "held" : "busy") << std::endl;
     if (verb == "release") lock->release(key), std::cout << "released" << std::endl;
     if (verb == "holder") std::cout << "holder " << lock->getHolderNodeId(key) << std::endl;
   }

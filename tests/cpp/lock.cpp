@@ -10,7 +10,7 @@
 using namespace std::chrono_literals;
 
 // A host's own implementation of the interface.
-class Nobody : public tenure::DistributedLock {
+class NeverGranted : public tenure::DistributedLock {
  public:
   bool tryAcquire(const std::string&, int64_t) override { return false; }
   void release(const std::string&) override {}
@@ -60,7 +60,7 @@ int main() {
   auto third = tenure::InProcessLock::open(*elsewhere, "node-a");
   CHECK(third && (*third)->tryAcquire("ttl", 1'000));
 
-  Nobody nobody;
-  tenure::DistributedLock& plugged = nobody;
-  CHECK(!plugged.tryAcquire("job", 1));
+  NeverGranted never_granted;
+  tenure::DistributedLock& custom = never_granted;
+  CHECK(!custom.tryAcquire("job", 1));
 }

@@ -19,8 +19,8 @@ static tenure::OrchestratorOptions no_ramp_up() {
   return options;
 }
 
-static bool says(const tenure::Result<std::string>& json, const char* words) {
-  return json && json->find(words) != std::string::npos;
+static bool contains(const tenure::Result<std::string>& json, const char* expected) {
+  return json && json->find(expected) != std::string::npos;
 }
 
 // A lock that is always granted and records the calls.
@@ -53,7 +53,7 @@ class Recording final : public tenure::DistributedLock {
 };
 
 // A lock that a peer always holds.
-class Refusing final : public tenure::DistributedLock {
+class HeldByPeer final : public tenure::DistributedLock {
  public:
   bool tryAcquire(const std::string&, int64_t) override { return false; }
   void release(const std::string&) override {}
@@ -69,13 +69,13 @@ static std::string run(DatabaseMaintenanceOrchestrator& o, const char* id, const
   const auto job = o.triggerNow(id, true);
   CHECK(job);
   WAIT_UNTIL([&] {
-    auto told = o.getJob(*job);
-    return !says(told, "\"pending\"") && !says(told, "\"running\"");
+    auto report = o.getJob(*job);
+    return !contains(report, "\"pending\"") && !contains(report, "\"running\"");
   }());
-  auto told = o.getJob(*job);
-  if (!says(told, state)) std::fprintf(stderr, "%s\n", told ? told->c_str() : "nothing");
-  CHECK(says(told, state));
-  return *told;
+  auto report = o.getJob(*job);
+  if (!contains(report, state)) std::fprintf(stderr, "%s\n", report ? report->c_str() : "nothing");
+  CHECK(contains(report, state));
+  return *report;
 }
 
 // Several threads set locks and handlers, read the status, and stop and start the orchestrator
@@ -90,38 +90,38 @@ static void from_many_threads(const tenure::Node& node) {
   CHECK(o.registerTaskHandler("storage_compaction", handler) && o.start());
   CHECK(
       o.createSchedule("many", R"({"id": "many", "name": "M", "tasks": ["storage_compaction"]})"));
-  std::atomic<bool> over{false};
+  std::atomic<bool> stop_threads{false};
   std::atomic<int> rounds{0};
-  const auto meanwhile = [&](auto&& call) {
+  const auto repeat = [&](auto&& call) {
     return std::thread([&, call] {
-      for (; !over; rounds++) call();
+      for (; !stop_threads; rounds++) call();
     });
   };
   std::thread threads[] = {
-      meanwhile([&] { CHECK(o.setDistributedLock(std::make_shared<Recording>())); }),
-      meanwhile([&] { CHECK(o.setDistributedLock(nullptr)); }),
-      meanwhile([&] { CHECK(o.registerTaskHandler("storage_compaction", handler)); }),
-      meanwhile([&] { CHECK(o.isRunning() && o.listJobs() && o.getStatus()); }),
+      repeat([&] { CHECK(o.setDistributedLock(std::make_shared<Recording>())); }),
+      repeat([&] { CHECK(o.setDistributedLock(nullptr)); }),
+      repeat([&] { CHECK(o.registerTaskHandler("storage_compaction", handler)); }),
+      repeat([&] { CHECK(o.isRunning() && o.listJobs() && o.getStatus()); }),
   };
   for (int i = 1; i <= 5; i++) {
     run(o, "many", "\"succeeded\"");
     CHECK(ran == i);
   }
   WAIT_UNTIL(rounds > 0);
-  over = true;
+  stop_threads = true;
   for (auto& thread : threads) thread.join();
 
-  over = false;
+  stop_threads = false;
   std::thread others[] = {
       // The main thread may have stopped the orchestrator.
-      meanwhile([&] { static_cast<void>(o.setDistributedLock(nullptr).has_value()); }),
-      meanwhile([&] { static_cast<void>(o.getStatus().has_value()); }),
+      repeat([&] { static_cast<void>(o.setDistributedLock(nullptr).has_value()); }),
+      repeat([&] { static_cast<void>(o.getStatus().has_value()); }),
   };
   for (int i = 0; i < 5; i++) {
     o.stop();
     CHECK(!o.isRunning() && o.start() && o.isRunning());
   }
-  over = true;
+  stop_threads = true;
   for (auto& thread : others) thread.join();
   CHECK(o.deleteSchedule("many"));
 }
@@ -129,18 +129,18 @@ static void from_many_threads(const tenure::Node& node) {
 // A handler may stop the orchestrator. The stop then does not wait for that handler.
 static void stopped_by_a_job(const tenure::Node& node) {
   DatabaseMaintenanceOrchestrator o(node, no_ramp_up());
-  std::atomic<bool> ended{false};
+  std::atomic<bool> finished{false};
   const auto handler = [&](const tenure::Task& task) -> tenure::Result<void> {
     o.stop(1h);
     WAIT_UNTIL(task.stop_reason() == tenure::StopReason::Closing);
-    ended = true;
+    finished = true;
     return {};
   };
   CHECK(o.registerTaskHandler("storage_compaction", handler) && o.start());
   const char* const last = R"({"id": "last", "name": "L", "tasks": ["storage_compaction"]})";
   CHECK(o.createSchedule("last", last));
   CHECK(o.triggerNow("last", true));
-  WAIT_UNTIL(ended.load());
+  WAIT_UNTIL(finished.load());
   CHECK(!o.isRunning());
 }
 
@@ -171,15 +171,15 @@ int main() {
   auto a = o.createSchedule(
       "a",
       R"({"id": "a", "name": "A", "frequency": "weekly", "tasks": ["storage_compaction"], "created_by": "ann", "tenant_id": "t"})");
-  CHECK(says(a, "\"cron_expression\":\"0 2 * * 0\"") && says(a, "\"enforce_window\":true"));
+  CHECK(contains(a, "\"cron_expression\":\"0 2 * * 0\"") && contains(a, "\"enforce_window\":true"));
   auto again =
       o.createSchedule("a", R"({"id": "a", "name": "A", "tasks": ["storage_compaction"]})");
   CHECK(!again && again.error().status() == tenure::Status::Fenced);
   auto replaced = o.updateSchedule(
       "a",
       R"({"id": "ignored", "name": "B", "tasks": ["storage_compaction"], "enforce_window": false, "tenant_id": "t"})");
-  CHECK(says(replaced, "\"name\":\"B\"") && says(replaced, "\"created_by\":\"ann\"") &&
-        says(replaced, "\"id\":\"a\""));
+  CHECK(contains(replaced, "\"name\":\"B\"") && contains(replaced, "\"created_by\":\"ann\"") &&
+        contains(replaced, "\"id\":\"a\""));
   auto cycle = o.patchSchedule(
       "a",
       R"({"task_dependencies": [{"task_type": "storage_compaction", "depends_on": ["storage_compaction"]}]})");
@@ -193,7 +193,7 @@ int main() {
       R"({"id": "x", "name": "X", "tasks": ["a", "b"], "task_dependencies": [{"task_type": "a", "depends_on": ["b"]}, {"task_type": "b", "depends_on": ["a"]}]})"));
   CHECK(!o.patchSchedule("nobody", "{}") && !o.getSchedule("nobody") &&
         !o.deleteSchedule("nobody"));
-  CHECK(says(o.listSchedules(), "\"a\"") && says(o.listSchedules("t"), "\"a\""));
+  CHECK(contains(o.listSchedules(), "\"a\"") && contains(o.listSchedules("t"), "\"a\""));
   auto none = o.listSchedules("another");
   CHECK(none && *none == "[]");
   CHECK(o.createSchedule(
@@ -202,7 +202,7 @@ int main() {
   CHECK(o.patchSchedule("busy", R"({"name": "C"})"));
   auto churn = o.patchSchedule("busy", R"({"name": "D"})");
   CHECK(!churn && churn.error().status() == tenure::Status::Limit);
-  CHECK(o.enableSchedule("busy", false) && says(o.getSchedule("busy"), "\"enabled\":false") &&
+  CHECK(o.enableSchedule("busy", false) && contains(o.getSchedule("busy"), "\"enabled\":false") &&
         o.deleteSchedule("busy"));
 
   // DL-1: the job runs without a lock.
@@ -220,14 +220,14 @@ int main() {
   // DL-4: the lock TTL is derived from the window. DL-5: a TTL in the schedule overrides it. DL-6,
   // DL-7: the TTL survives a round trip and can be patched.
   CHECK(recording->acquired()[0].second == 4 * 3'600'000 + 30'000);
-  CHECK(says(o.patchSchedule("a", R"({"lock_ttl_ms": 120000})"), "\"lock_ttl_ms\":120000"));
+  CHECK(contains(o.patchSchedule("a", R"({"lock_ttl_ms": 120000})"), "\"lock_ttl_ms\":120000"));
   run(o, "a", "\"succeeded\"");
   CHECK(recording->acquired()[2].second == 120'000);
   // DL-3: a peer holds the lock. The job names the peer, and one log line reports it.
-  auto refusing = std::make_shared<Refusing>();
-  CHECK(o.setDistributedLock(refusing));
+  auto held_by_peer = std::make_shared<HeldByPeer>();
+  CHECK(o.setDistributedLock(held_by_peer));
   CHECK(run(o, "a", "\"skipped\"").find("peer-node-b") != std::string::npos && ran == 3);
-  refusing->holder.clear();
+  held_by_peer->holder.clear();
   CHECK(run(o, "a", "\"skipped\"").find("<unknown>") != std::string::npos);
   WAIT_UNTIL([] {
     const std::lock_guard<std::mutex> lock(mutex);
@@ -239,16 +239,18 @@ int main() {
   run(o, "a", "\"succeeded\"");
   CHECK(ran == 4 && recording->acquired().size() == 3);
 
-  CHECK(says(o.listJobs(), "\"schedule_id\":\"f\"") && says(o.getHealthReport(), "\"healthy\"") &&
-        says(o.getStatus(), "\"counts\""));
+  CHECK(contains(o.listJobs(), "\"schedule_id\":\"f\"") &&
+        contains(o.getHealthReport(), "\"healthy\"") &&
+        contains(o.getStatus(), "\"counts\""));
   auto active = o.listJobs(true);
   CHECK(active && *active == "[]");
-  CHECK(says(o.listTaskHandlers(), "\"consistency_check\"") && !o.cancelJob("no number"));
+  CHECK(contains(o.listTaskHandlers(), "\"consistency_check\"") && !o.cancelJob("no number"));
   // A job without a handler waits, and can be cancelled like a running one.
   CHECK(o.createSchedule("n", R"({"id": "n", "name": "N", "tasks": ["nobody_does_this"]})"));
-  const auto waits = o.triggerNow("n", true);
-  CHECK(waits && says(o.getJob(*waits), "\"pending\"") && says(o.listJobs(true), waits->c_str()));
-  CHECK(o.cancelJob(*waits) && says(o.getJob(*waits), "\"cancelled\""));
+  const auto waiting = o.triggerNow("n", true);
+  CHECK(waiting && contains(o.getJob(*waiting), "\"pending\"") &&
+        contains(o.listJobs(true), waiting->c_str()));
+  CHECK(o.cancelJob(*waiting) && contains(o.getJob(*waiting), "\"cancelled\""));
   auto job = o.getJob("no number");
   CHECK(job && *job == "null");
   o.stop();

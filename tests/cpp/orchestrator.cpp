@@ -11,8 +11,8 @@
 
 using namespace std::chrono_literals;
 
-static bool says(const tenure::Result<std::string>& json, const char* words) {
-  return json && json->find(words) != std::string::npos;
+static bool contains(const tenure::Result<std::string>& json, const char* expected) {
+  return json && json->find(expected) != std::string::npos;
 }
 
 static tenure::Result<void> fail(const tenure::Task&) {
@@ -23,11 +23,11 @@ static tenure::Result<void> fail(const tenure::Task&) {
 #endif
 }
 
-static tenure::Result<void> no_answer() {
+static tenure::Result<void> fail_precondition() {
 #if defined(__cpp_exceptions)
-  throw std::runtime_error("no answer");
+  throw std::runtime_error("check failed");
 #else
-  return tenure::Error(tenure::Status::Io, "no answer");
+  return tenure::Error(tenure::Status::Io, "check failed");
 #endif
 }
 
@@ -57,8 +57,8 @@ int main() {
                           CHECK(task.params() == R"({"level":2})" &&
                                 task.idempotency_key().substr(0, 9) == "nightly//");
                           CHECK(task.tick() > std::chrono::system_clock::time_point());
-                          auto left = task.check();
-                          CHECK(left && *left > 0ms);
+                          auto remaining = task.check();
+                          CHECK(remaining && *remaining > 0ms);
                           CHECK(task.progress(0.5) && !task.progress(1.5));
                           auto before = task.checkpoint();
                           CHECK(before && before->empty() &&
@@ -76,15 +76,15 @@ int main() {
   CHECK(!stale && stale.error().status() == tenure::Status::Fenced);
   auto run = orchestrator.run_now("nightly", {false, "", "by-hand", R"({"level":2})"});
   CHECK(run);
-  WAIT_UNTIL(says(orchestrator.run(*run), "\"succeeded\""));
-  CHECK(*owned == 1 && token != 0 && says(orchestrator.history("nightly"), "\"by-hand\""));
+  WAIT_UNTIL(contains(orchestrator.run(*run), "\"succeeded\""));
+  CHECK(*owned == 1 && token != 0 && contains(orchestrator.history("nightly"), "\"by-hand\""));
 
   // Two kinds of failure: a message, and an exception if exceptions are enabled.
   CHECK(orchestrator.on("bad", fail));
   CHECK(orchestrator.put(singleton("b", "bad")));
   run = orchestrator.run_now("b");
   CHECK(run);
-  WAIT_UNTIL(says(orchestrator.run(*run), "bad: disk full"));
+  WAIT_UNTIL(contains(orchestrator.run(*run), "bad: disk full"));
 
   // One task is cancelled, and another is completed later by another thread.
   CHECK(orchestrator.on("long", [](const tenure::Task& task) -> tenure::Result<void> {
@@ -94,15 +94,15 @@ int main() {
   CHECK(orchestrator.put(singleton("l", "long")));
   run = orchestrator.run_now("l");
   CHECK(run);
-  WAIT_UNTIL(says(orchestrator.run(*run), "\"running\""));
+  WAIT_UNTIL(contains(orchestrator.run(*run), "\"running\""));
   CHECK(orchestrator.cancel(*run, "by hand"));
-  WAIT_UNTIL(says(orchestrator.run(*run), "\"cancelled\""));
+  WAIT_UNTIL(contains(orchestrator.run(*run), "\"cancelled\""));
 
   std::mutex mutex;
-  std::vector<tenure::Task> begun;
+  std::vector<tenure::Task> started;
   CHECK(orchestrator.on_deferred("later", [&](const tenure::Task& task) -> tenure::Result<void> {
     const std::lock_guard<std::mutex> lock(mutex);
-    begun.push_back(task);
+    started.push_back(task);
     return {};
   }));
   CHECK(orchestrator.put(singleton("d", "later")));
@@ -110,22 +110,23 @@ int main() {
   CHECK(run);
   WAIT_UNTIL([&] {
     const std::lock_guard<std::mutex> lock(mutex);
-    return begun.size() == 1;
+    return started.size() == 1;
   }());
-  CHECK(says(orchestrator.run(*run), "\"running\""));
-  std::thread([&] { begun[0].finish(); }).join();
-  WAIT_UNTIL(says(orchestrator.run(*run), "\"succeeded\""));
+  CHECK(contains(orchestrator.run(*run), "\"running\""));
+  std::thread([&] { started[0].finish(); }).join();
+  WAIT_UNTIL(contains(orchestrator.run(*run), "\"succeeded\""));
 
-  // Callbacks to the host: a gate that refuses with a reason and then throws (if exceptions are
-  // enabled), and a topology of shards that fails.
-  std::atomic<int> answer{0};
-  auto asked = std::make_shared<int>(0);
+  // Host callbacks: a precondition that first fails with a reason and then throws (if exceptions
+  // are enabled), and a topology callback that fails.
+  std::atomic<int> stage{0};
+  auto captured = std::make_shared<int>(0);
   CHECK(orchestrator.add_precondition(
-      [&answer, asked](std::string_view schedule, std::string_view target) -> tenure::Result<void> {
+      [&stage, captured](std::string_view schedule, std::string_view target)
+      -> tenure::Result<void> {
         if (schedule != "g") return {};
         CHECK(target.empty());
-        if (answer == 0) return tenure::Error(tenure::Status::Io, "disk 12 % free");
-        return answer == 1 ? no_answer() : tenure::Result<void>();
+        if (stage == 0) return tenure::Error(tenure::Status::Io, "disk 12 % free");
+        return stage == 1 ? fail_precondition() : tenure::Result<void>();
       }));
   CHECK(orchestrator.put(singleton("g", "work")));
   std::atomic<int> worked{0}, shard_a{0}, other{0};
@@ -135,17 +136,17 @@ int main() {
   }));
   run = orchestrator.run_now("g");
   CHECK(run);
-  for (const char* why : {"disk 12 % free", "no answer"}) {
-    WAIT_UNTIL(says(orchestrator.run(*run), why));
+  for (const char* reason : {"disk 12 % free", "check failed"}) {
+    WAIT_UNTIL(contains(orchestrator.run(*run), reason));
     CHECK(worked == 0);
-    ++answer;
+    ++stage;
   }
-  std::atomic<bool> gone{false};
+  std::atomic<bool> unavailable{false};
   const std::string name = "c++";
-  CHECK(orchestrator.set_topology([&gone, asked, name](std::string_view schedule)
+  CHECK(orchestrator.set_topology([&unavailable, captured, name](std::string_view schedule)
                                       -> tenure::Result<std::vector<tenure::Target>> {
     CHECK(schedule == "e");
-    if (gone) return tenure::Error(tenure::Status::Io, "the catalogue is gone");
+    if (unavailable) return tenure::Error(tenure::Status::Io, "catalog unavailable");
     return std::vector<tenure::Target>{{"a", {name, "elsewhere"}}, {"b", {"elsewhere"}}};
   }));
   auto each = singleton("e", "work");
@@ -153,19 +154,19 @@ int main() {
   each.every_ms = 1000;
   CHECK(orchestrator.put(each));
   WAIT_UNTIL(shard_a >= 2);
-  gone = true;
-  WAIT_UNTIL(says(orchestrator.status(), "the catalogue is gone"));
+  unavailable = true;
+  WAIT_UNTIL(contains(orchestrator.status(), "catalog unavailable"));
   const int before = shard_a;
   WAIT_UNTIL(shard_a > before);
   CHECK(other == 0 && orchestrator.remove("e") && orchestrator.set_topology({}));
-  WAIT_UNTIL(asked.use_count() == 2);
+  WAIT_UNTIL(captured.use_count() == 2);
   WAIT_UNTIL(worked == 1);
 
   // The remaining methods.
   CHECK(orchestrator.pause("nightly", "repair") &&
-        says(orchestrator.schedule("nightly"), "repair") && orchestrator.unpause("nightly"));
+        contains(orchestrator.schedule("nightly"), "repair") && orchestrator.unpause("nightly"));
   CHECK(orchestrator.reset("nightly") && !orchestrator.reset("none"));
-  CHECK(orchestrator.set_budget("io", 2) && says(orchestrator.status(), "\"io\"") &&
+  CHECK(orchestrator.set_budget("io", 2) && contains(orchestrator.status(), "\"io\"") &&
         orchestrator.enable("nightly", false));
   auto fires = orchestrator.next_fires("nightly", 2);
   CHECK(fires && fires->size() == 2);
@@ -174,7 +175,7 @@ int main() {
   CHECK(orchestrator.remove("nightly"));
   CHECK(orchestrator.close(60s));
   {
-    const tenure::Orchestrator gone = std::move(orchestrator);
+    const tenure::Orchestrator dropped = std::move(orchestrator);
   }
   WAIT_UNTIL(owned.use_count() == 1);
 }

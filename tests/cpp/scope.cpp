@@ -12,7 +12,7 @@
 
 using namespace std::chrono_literals;
 
-enum class Outcome { kDone, kRefused, kUncertain };
+enum class Outcome { kDone, kRejected, kUncertain };
 
 // The storage layer. Every write goes through it, and it is independent of commands.
 struct Storage {
@@ -20,12 +20,12 @@ struct Storage {
   // Epoch of each write.
   std::vector<uint64_t> log{};
   // Called in the middle of each write.
-  std::function<void()> meanwhile{};
+  std::function<void()> during_write{};
 
   Outcome write() {
     tenure::Scope scope(gate);
-    if (!scope.precommit()) return Outcome::kRefused;
-    if (meanwhile) meanwhile();
+    if (!scope.precommit()) return Outcome::kRejected;
+    if (during_write) during_write();
     log.push_back(scope.epoch());
     return scope.finish() == tenure::Verdict::Held ? Outcome::kDone : Outcome::kUncertain;
   }
@@ -34,10 +34,10 @@ struct Storage {
 // Runs a write command: one permit and one verdict cover any number of writes.
 static Outcome execute(Storage& storage, int writes) {
   tenure::Scope scope(storage.gate);
-  if (!scope) return Outcome::kRefused;
+  if (!scope) return Outcome::kRejected;
   for (int i = 0; i < writes; i++) {
     const Outcome outcome = storage.write();
-    if (outcome == Outcome::kRefused) return outcome;
+    if (outcome == Outcome::kRejected) return outcome;
   }
   return scope.finish() == tenure::Verdict::Held ? Outcome::kDone : Outcome::kUncertain;
 }
@@ -47,7 +47,7 @@ struct Server {
   tenure::Gate gate = node.gate("writes").value();
   Storage storage{gate};
 
-  void take_office(uint64_t epoch) {
+  void grant_lease(uint64_t epoch) {
     CHECK(gate.heartbeat({epoch, 60s, gate.next_nonce().value()}).value().accepted);
   }
   tenure::GateState state() const { return gate.state().value(); }
@@ -55,21 +55,21 @@ struct Server {
 
 // Commands such as PUBLISH and SCRIPT LOAD are not flagged as writes, so the storage takes the
 // permit.
-static void commands_that_nobody_thought_of_as_writes() {
+static void storage_gates_unflagged_commands() {
   Server server;
-  CHECK(server.storage.write() == Outcome::kRefused && server.storage.log.empty());
-  server.take_office(3);
+  CHECK(server.storage.write() == Outcome::kRejected && server.storage.log.empty());
+  server.grant_lease(3);
   CHECK(server.storage.write() == Outcome::kDone && server.storage.log.back() == 3);
-  server.storage.meanwhile = [&] { CHECK(server.gate.observe(4, "other")); };
+  server.storage.during_write = [&] { CHECK(server.gate.observe(4, "other")); };
   CHECK(server.storage.write() == Outcome::kUncertain);
-  server.storage.meanwhile = nullptr;
-  CHECK(server.storage.write() == Outcome::kRefused && server.state().in_flight == 0);
+  server.storage.during_write = nullptr;
+  CHECK(server.storage.write() == Outcome::kRejected && server.state().in_flight == 0);
 }
 
-static void a_command_has_one_permit() {
+static void command_uses_one_permit() {
   Server server;
-  CHECK(execute(server.storage, 1) == Outcome::kRefused);
-  server.take_office(3);
+  CHECK(execute(server.storage, 1) == Outcome::kRejected);
+  server.grant_lease(3);
   const uint64_t before = server.state().permits;
   CHECK(execute(server.storage, 5) == Outcome::kDone);
   CHECK(server.state().permits == before + 1 && server.storage.log == std::vector<uint64_t>(5, 3));
@@ -87,32 +87,32 @@ static void a_command_has_one_permit() {
   CHECK(server.state().permits == before + 3 && server.state().in_flight == 0);
 }
 
-// The lease of a script ends between two of its writes: all its writes are made, and the outcome is
-// uncertain.
-static void a_script_is_not_halved() {
+// If the lease is lost between two writes of a script, all its writes are still applied, and the
+// outcome is uncertain.
+static void script_completes_after_lease_loss() {
   Server server;
-  server.take_office(3);
+  server.grant_lease(3);
   int writes = 0;
-  server.storage.meanwhile = [&] {
+  server.storage.during_write = [&] {
     if (++writes == 2) CHECK(server.gate.observe(4, "other"));
   };
   CHECK(execute(server.storage, 4) == Outcome::kUncertain);
   CHECK(server.storage.log == std::vector<uint64_t>(4, 3));
-  server.storage.meanwhile = nullptr;
-  // A refused scope stays refused, even if the lease is granted while it lasts.
-  tenure::Scope refused(server.gate);
-  CHECK(!refused && refused.epoch() == 0);
-  server.take_office(5);
-  CHECK(server.storage.write() == Outcome::kRefused && server.storage.log.size() == 4 &&
-        refused.finish() != tenure::Verdict::Held);
+  server.storage.during_write = nullptr;
+  // A rejected scope stays rejected, even if the lease is granted during its lifetime.
+  tenure::Scope rejected(server.gate);
+  CHECK(!rejected && rejected.epoch() == 0);
+  server.grant_lease(5);
+  CHECK(server.storage.write() == Outcome::kRejected && server.storage.log.size() == 4 &&
+        rejected.finish() != tenure::Verdict::Held);
   CHECK(server.storage.write() == Outcome::kDone && server.storage.log.back() == 5);
 }
 
 // BLPOP blocks without writing. Later, another client's thread unblocks the client and writes on
 // its behalf.
-static void a_woken_client_has_a_permit_of_its_own() {
+static void unblocked_client_takes_a_new_permit() {
   Server server;
-  server.take_office(3);
+  server.grant_lease(3);
   CHECK(execute(server.storage, 0) == Outcome::kDone && server.state().in_flight == 0);
   tenure::Scope waker(server.gate);
   std::thread([&] {
@@ -122,12 +122,12 @@ static void a_woken_client_has_a_permit_of_its_own() {
   CHECK(waker.finish() == tenure::Verdict::Held);
   // A blocked client holds no permit, so it does not delay a drain.
   CHECK(server.gate.drain(20s));
-  std::thread([&] { CHECK(server.storage.write() == Outcome::kRefused); }).join();
+  std::thread([&] { CHECK(server.storage.write() == Outcome::kRejected); }).join();
 }
 
-// Expiry of keys and compaction are deferrable: a refusal is not counted. A replica's thread
-// applies its master's writes without a lease of its own.
-static void work_that_no_client_asked_for() {
+// Key expiry and compaction are deferrable, so their rejections are not counted. A replica applies
+// its primary's writes without holding a lease.
+static void background_writes() {
   Server server;
   const auto work = [&](tenure::WriteClass write_class) {
     tenure::Scope scope(server.gate, write_class);
@@ -136,33 +136,33 @@ static void work_that_no_client_asked_for() {
                ? Outcome::kUncertain
                : outcome;
   };
-  CHECK(work(tenure::WriteClass::Deferrable) == Outcome::kRefused && server.state().rejected == 0);
+  CHECK(work(tenure::WriteClass::Deferrable) == Outcome::kRejected && server.state().rejected == 0);
   CHECK(work(tenure::WriteClass::Replication) == Outcome::kDone && server.storage.log.back() == 0);
-  server.take_office(3);
+  server.grant_lease(3);
   CHECK(work(tenure::WriteClass::Deferrable) == Outcome::kDone && server.storage.log.back() == 3);
-  CHECK(work(tenure::WriteClass::Replication) == Outcome::kRefused);
+  CHECK(work(tenure::WriteClass::Replication) == Outcome::kRejected);
 }
 
-// The lease ends after the command was admitted and before its first write: the write is refused,
-// with a reason.
-static void nothing_begins_that_could_not_be_acknowledged() {
+// If the lease is lost after a command is admitted but before its first write, the write is
+// rejected with a reason.
+static void precommit_rejects_after_lease_loss() {
   Server server;
-  server.take_office(3);
+  server.grant_lease(3);
   tenure::Scope scope(server.gate);
   CHECK(scope && server.gate.observe(4, "other"));
-  CHECK(server.storage.write() == Outcome::kRefused && server.storage.log.empty() &&
+  CHECK(server.storage.write() == Outcome::kRejected && server.storage.log.empty() &&
         server.state().in_flight == 0);
   CHECK(scope.reason() == tenure::DenialReason::Superseded &&
         scope.finish() != tenure::Verdict::Held);
 }
 
-static void gates_do_not_share() {
+static void scopes_are_per_gate() {
   Server one, other;
-  one.take_office(3);
+  one.grant_lease(3);
   auto outer = std::make_optional<tenure::Scope>(one.gate);
-  CHECK(*outer && other.storage.write() == Outcome::kRefused &&
+  CHECK(*outer && other.storage.write() == Outcome::kRejected &&
         one.storage.write() == Outcome::kDone);
-  other.take_office(8);
+  other.grant_lease(8);
   tenure::Scope second(other.gate);
   CHECK(!second.nested() && other.storage.write() == Outcome::kDone &&
         other.storage.log.back() == 8);
@@ -174,11 +174,11 @@ static void gates_do_not_share() {
 }
 
 int main() {
-  commands_that_nobody_thought_of_as_writes();
-  a_command_has_one_permit();
-  a_script_is_not_halved();
-  nothing_begins_that_could_not_be_acknowledged();
-  a_woken_client_has_a_permit_of_its_own();
-  work_that_no_client_asked_for();
-  gates_do_not_share();
+  storage_gates_unflagged_commands();
+  command_uses_one_permit();
+  script_completes_after_lease_loss();
+  precommit_rejects_after_lease_loss();
+  unblocked_client_takes_a_new_permit();
+  background_writes();
+  scopes_are_per_gate();
 }

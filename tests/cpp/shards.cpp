@@ -12,8 +12,8 @@
 
 using namespace std::chrono_literals;
 
-static bool says(const tenure::Result<std::string>& json, const char* words) {
-  return json && json->find(words) != std::string::npos;
+static bool contains(const tenure::Result<std::string>& json, const char* expected) {
+  return json && json->find(expected) != std::string::npos;
 }
 
 // Stores one counter per shard, with the ID of the migration that copied it here.
@@ -21,7 +21,7 @@ class MemoryHost final : public tenure::ShardHost {
  public:
   struct Value {
     uint64_t number = 0;
-    uint64_t move = 0;
+    uint64_t migration = 0;
   };
   struct Log {
     std::map<uint32_t, Value> values;
@@ -53,8 +53,8 @@ class MemoryHost final : public tenure::ShardHost {
                             tenure::milliseconds timeout) override {
     CHECK(epoch > 0 && timeout > 0ms);
     const std::lock_guard<std::mutex> lock(mutex_);
-    // The library asks again, whether the answer is "not yet" or a failure of the call.
-    if (asked_++ == 0) return tenure::Error(tenure::Status::Timeout, "not yet");
+    // The library retries the call after any error, including "not yet".
+    if (lead_calls_++ == 0) return tenure::Error(tenure::Status::Timeout, "not yet");
     return {};
   }
   tenure::Result<void> position(std::string_view group, uint64_t& out) override {
@@ -63,7 +63,7 @@ class MemoryHost final : public tenure::ShardHost {
     return {};
   }
   tenure::Result<void> acked(std::string_view, std::string_view, uint64_t&) override {
-    CHECK(!"a group of one has nobody to ask");
+    CHECK(!"acked() was called for a single-replica group");
     return {};
   }
   tenure::Result<void> copy_begin(const tenure::ShardCopy& copy) override {
@@ -85,19 +85,20 @@ class MemoryHost final : public tenure::ShardHost {
     return send(copy);
   }
   tenure::Result<void> copy_cancel(const tenure::ShardCopy&) override { return {}; }
-  tenure::Result<void> unpark(const std::vector<tenure::ShardRange>& runs) override {
+  tenure::Result<void> unpark(const std::vector<tenure::ShardRange>& ranges) override {
     const std::lock_guard<std::mutex> lock(mutex_);
-    unparked_ += runs.size();
+    unparked_ += ranges.size();
     return {};
   }
   tenure::Result<void> drop_shards(std::string_view group,
-                                   const std::vector<tenure::ShardRange>& runs,
+                                   const std::vector<tenure::ShardRange>& ranges,
                                    uint64_t upto) override {
     const std::lock_guard<std::mutex> lock(mutex_);
     auto& values = logs_[std::string(group)].values;
-    for (const auto run : runs) {
-      for (auto at = values.lower_bound(run.first); at != values.end() && at->first <= run.last;) {
-        at = at->second.move <= upto ? values.erase(at) : std::next(at);
+    for (const auto range : ranges) {
+      for (auto at = values.lower_bound(range.first);
+           at != values.end() && at->first <= range.last;) {
+        at = at->second.migration <= upto ? values.erase(at) : std::next(at);
       }
     }
     return {};
@@ -125,32 +126,32 @@ class MemoryHost final : public tenure::ShardHost {
   }
   // Copies the shards to the target, which is in this process too.
   tenure::Result<void> send(const tenure::ShardCopy& copy) {
-    if (auto may = shards->may_copy(copy.id, copy.epoch); !may) {
-      return may;
+    if (auto allowed = shards->may_copy(copy.id, copy.epoch); !allowed) {
+      return allowed;
     }
     auto gate = shards->gate(copy.to);
-    if (!gate) return tenure::Error(tenure::Status::Timeout, "the gate is not there yet");
+    if (!gate) return tenure::Error(tenure::Status::Timeout, "the gate does not exist yet");
     tenure::Permit permit = gate->enter(tenure::WriteClass::Deferrable);
     if (!permit) return tenure::Error(tenure::Status::Timeout, permit.reason_name());
     const std::lock_guard<std::mutex> lock(mutex_);
     Log& from = logs_[std::string(copy.from)];
     Log& to = logs_[std::string(copy.to)];
-    for (const auto run : copy.ranges) {
-      for (uint32_t shard = run.first; shard <= run.last; shard++) {
+    for (const auto range : copy.ranges) {
+      for (uint32_t shard = range.first; shard <= range.last; shard++) {
         const auto found = from.values.find(shard);
         if (found != from.values.end()) to.values[shard] = {found->second.number, copy.id};
       }
     }
     ++to.position;
     if (permit.finish() != tenure::Verdict::Held)
-      return tenure::Error(tenure::Status::Uncertain, "the office was lost");
+      return tenure::Error(tenure::Status::Uncertain, "the lease was lost");
     return {};
   }
 
   std::mutex mutex_;
   std::map<std::string, Log> logs_;
   size_t unparked_ = 0;
-  int asked_ = 0;
+  int lead_calls_ = 0;
   std::atomic<int> fail_{0};
 };
 
@@ -171,25 +172,25 @@ int main() {
   const auto second = tenure::Shards::open(*node, &host);
   CHECK(!second && second.error().status() == tenure::Status::Misuse);
 
-  // Another user of the same node gives the orders. It has no host, and lets nobody write.
-  auto operating = tenure::Shards::open(*node, nullptr);
-  CHECK(operating && operating->routes() == nullptr);
-  CHECK(operating->enter(0).reason() == tenure::DenialReason::UnknownShard);
+  // A second handle on the same node issues the commands. It has no host and admits no writes.
+  auto admin = tenure::Shards::open(*node, nullptr);
+  CHECK(admin && admin->routes() == nullptr);
+  CHECK(admin->enter(0).reason() == tenure::DenialReason::UnknownShard);
   CHECK(shards.enter(3).reason() == tenure::DenialReason::UnknownShard);
   tenure::ShardCommand define(tenure::ShardAction::Define);
   define.count = 16;
-  auto defined = operating->execute(define);
+  auto defined = admin->execute(define);
   CHECK(defined && *defined == 0);
-  WAIT_UNTIL(says(operating->nodes(), "\"here:1\""));
+  WAIT_UNTIL(contains(admin->nodes(), "\"here:1\""));
   tenure::ShardCommand group(tenure::ShardAction::CreateGroup);
   group.nodes = {"c++"};
   group.count = group.min_in_sync = 1;
   group.group = "g1";
   group.shards = "0-15";
-  CHECK(operating->execute(group));
+  CHECK(admin->execute(group));
   group.group = "g2";
   group.shards = "";
-  CHECK(operating->execute(group));
+  CHECK(admin->execute(group));
 
   // Write as soon as the group has a primary.
   WAIT_UNTIL(bool(shards.enter(3)));
@@ -197,7 +198,7 @@ int main() {
     tenure::RoutePermit permit = shards.enter(shard);
     if (!permit) return permit.reason();
     CHECK(permit.epoch() > 0);
-    host.add(says(shards.route(shard), "\"g1\"") ? "g1" : "g2", shard);
+    host.add(contains(shards.route(shard), "\"g1\"") ? "g1" : "g2", shard);
     return permit.finish() == tenure::Verdict::Held ? tenure::DenialReason::None
                                                     : tenure::DenialReason::Expired;
   };
@@ -214,20 +215,20 @@ int main() {
 
   // Migrate shards during writes. Every write must end up in the destination group.
   WAIT_UNTIL([&] {
-    auto state = operating->groups();
+    auto state = admin->groups();
     return state && state->find("null") == std::string::npos;
   }());
   tenure::ShardCommand migrate(tenure::ShardAction::Migrate);
   migrate.shards = "0-3";
   migrate.group = "g2";
-  auto move = operating->execute(migrate);
-  CHECK(move && *move != 0);
+  auto migration = admin->execute(migrate);
+  CHECK(migration && *migration != 0);
   uint64_t written = 1;
   WAIT_UNTIL([&] {
     written += write(3) == tenure::DenialReason::None ? 1 : 0;
-    return shards.wait(*move, 0ms).has_value();
+    return shards.wait(*migration, 0ms).has_value();
   }());
-  CHECK(says(shards.route(3), "\"g2\"") && says(shards.route(4), "\"g1\""));
+  CHECK(contains(shards.route(3), "\"g2\"") && contains(shards.route(4), "\"g1\""));
   CHECK(host.read("g2", 3) == written && host.read("g1", 3) == 0 && host.read("g1", 4) == 1);
   CHECK(host.unparked() > 0);
   {
@@ -235,17 +236,17 @@ int main() {
     CHECK(permit && permit.extend(4) == tenure::DenialReason::Away);
   }
   CHECK(std::string_view(tenure_reason_name(TENURE_REASON_AWAY)) == "away");
-  const auto late = shards.may_copy(*move, 1);
+  const auto late = shards.may_copy(*migration, 1);
   CHECK(!late && late.error().status() == tenure::Status::Fenced);
 
   // A replica read. The primary responds to its own read-index request as to any other.
   CHECK(!shards.begin_read("session"));
   auto read = shards.begin_read("bounded_staleness:60");
   CHECK(read && shards.may_read(*read, 3, 0)->decision == tenure::ReadDecision::Request);
-  auto question = shards.read_index_request("c++");
-  CHECK(question && !question->empty() && shards.read_index_request("other")->empty());
-  auto answer = shards.read_index_respond(*question);
-  CHECK(answer && shards.read_index_receive(*answer) && !shards.read_index_receive("nonsense"));
+  auto request = shards.read_index_request("c++");
+  CHECK(request && !request->empty() && shards.read_index_request("other")->empty());
+  auto response = shards.read_index_respond(*request);
+  CHECK(response && shards.read_index_receive(*response) && !shards.read_index_receive("nonsense"));
   const auto wait = shards.may_read(*read, 3, 0);
   CHECK(wait && wait->decision == tenure::ReadDecision::Wait && wait->position > 0);
   CHECK(shards.may_read(*read, 3, wait->position)->decision == tenure::ReadDecision::Serve);
@@ -253,11 +254,11 @@ int main() {
 
   tenure::ShardCommand decommission(tenure::ShardAction::Decommission);
   decommission.nodes = {"c++"};
-  CHECK(says(operating->plan(decommission), "g1"));
-  const auto refused = operating->execute(decommission);
-  CHECK(!refused && refused.error().status() == tenure::Status::Unsafe);
-  const auto leads = operating->wait_node("c++", 0ms);
-  CHECK(!leads && leads.error().status() == tenure::Status::Timeout);
+  CHECK(contains(admin->plan(decommission), "g1"));
+  const auto rejected = admin->execute(decommission);
+  CHECK(!rejected && rejected.error().status() == tenure::Status::Unsafe);
+  const auto evacuated = admin->wait_node("c++", 0ms);
+  CHECK(!evacuated && evacuated.error().status() == tenure::Status::Timeout);
   CHECK(shards.close(60s) && !shards.enter(5));
   CHECK(node->close(60s));
 }

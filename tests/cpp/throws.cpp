@@ -19,7 +19,7 @@
 #define CHECK(condition) \
   if (!(condition)) std::_Exit(__LINE__ % 251 + 1)
 
-static std::atomic<int> thrown{0}, alive{0}, told{0};
+static std::atomic<int> thrown{0}, alive{0}, logged{0};
 
 // Counts the live objects, to show that an exception destroys the callback's locals.
 struct Local {
@@ -30,19 +30,19 @@ struct Local {
 [[noreturn]] static void fail() {
   const Local local;
   thrown++;
-  throw std::runtime_error("of the host");
+  throw std::runtime_error("host failure");
 }
 
 static void on_line(void*, int32_t level, tenure_bytes, tenure_bytes message) {
   const std::string text(static_cast<const char*>(message.ptr), message.len);
   if (level == TENURE_LOG_LEVEL_ERROR && text.find("exception thrown") != std::string::npos)
-    told++;
+    logged++;
   fail();
 }
 static void on_event(void*, const tenure_event*) { fail(); }
 static void on_done(void*, int32_t, uint64_t, const tenure_error*) { fail(); }
 static int32_t on_task(void*, tenure_task, tenure_error*) { fail(); }
-static int32_t on_gate(void*, tenure_bytes, tenure_bytes, tenure_error*) { fail(); }
+static int32_t on_precondition(void*, tenure_bytes, tenure_bytes, tenure_error*) { fail(); }
 static void on_free(void*) { fail(); }
 
 static tenure_bytes text(const char* s) { return {s, std::strlen(s)}; }
@@ -68,7 +68,7 @@ int main(int, char** argv) {
   CHECK(!tenure_session_acquire_async(session, text("k"), nullptr, 0, on_done, nullptr, nullptr,
                                       &err));
   // Five callbacks throw: the watch's first report and its two changes, a loss, and a completion.
-  WAIT_UNTIL(thrown >= 5 && told >= 5);
+  WAIT_UNTIL(thrown >= 5 && logged >= 5);
 
   tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
   opts.ramp_up_ms = 0;
@@ -84,17 +84,18 @@ int main(int, char** argv) {
   schedule.task_count = 1;
   CHECK(!tenure_orchestrator_put(orchestrator, &schedule, TENURE_ANY_REVISION, nullptr, &err));
   CHECK(!tenure_orchestrator_run_now(orchestrator, text("s"), NULL, &run, &err));
-  const auto says = [&](const char* words) {
+  const auto contains = [&](const char* expected) {
     char* json = nullptr;
     const bool found = !tenure_orchestrator_run(orchestrator, run, &json, nullptr, &err) &&
-                       std::strstr(json, words);
+                       std::strstr(json, expected);
     tenure_free(json);
     return found;
   };
-  WAIT_UNTIL(says("the handler threw an exception"));
-  CHECK(!tenure_orchestrator_add_precondition(orchestrator, on_gate, nullptr, nullptr, &err));
+  WAIT_UNTIL(contains("the handler threw an exception"));
+  CHECK(!tenure_orchestrator_add_precondition(orchestrator, on_precondition, nullptr, nullptr,
+                                              &err));
   CHECK(!tenure_orchestrator_run_now(orchestrator, text("s"), NULL, &run, &err));
-  WAIT_UNTIL(says("the precondition threw an exception"));
+  WAIT_UNTIL(contains("the precondition threw an exception"));
   CHECK(!tenure_orchestrator_close(orchestrator, 60000, &err));
   tenure_orchestrator_free(orchestrator);
 

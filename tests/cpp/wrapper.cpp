@@ -60,10 +60,10 @@ static void settings() {
   CHECK(must(must(tenure::Node::open({}, "node_id = a")).id()) == "a");
   CHECK(must(must(tenure::Node::open({{"node_id", "b"}}, "node_id = a")).id()) == "b");
   CHECK(!tenure::Node::open({}, "gate.mode = nonsense"));
-  std::ostringstream said;
-  said << tenure::Node::open({{"nonsense", "x"}}).error();
-  CHECK(said.str().rfind("TENURE_ERR_UNKNOWN_OPTION: ", 0) == 0 &&
-        said.str().find("nonsense") != std::string::npos);
+  std::ostringstream output;
+  output << tenure::Node::open({{"nonsense", "x"}}).error();
+  CHECK(output.str().rfind("TENURE_ERR_UNKNOWN_OPTION: ", 0) == 0 &&
+        output.str().find("nonsense") != std::string::npos);
 }
 
 static void locks() {
@@ -111,8 +111,8 @@ static void locks() {
   CHECK(s1 && s2);
   tenure::LockOptions bad;
   bad.ttl = 0ms;
-  auto refused = session.try_acquire("b", bad);
-  CHECK(!refused && refused.error().status() == tenure::Status::InvalidArgument);
+  auto rejected = session.try_acquire("b", bad);
+  CHECK(!rejected && rejected.error().status() == tenure::Status::InvalidArgument);
   CHECK(must(session.force_release("s", 0ms)));
   CHECK(must(tenure::Admin(node).gate_leases()).front() == '[');
   CHECK(tenure::Admin(node).switchover("no gate", "", 1s).error().status() ==
@@ -129,7 +129,7 @@ static void locks() {
 }
 
 // A result is true only if it has a value.
-static void answers() {
+static void results() {
   auto node = must(tenure::Node::open({{"node_id", "cpp"}}));
   auto session = must(node.session()), other = must(node.open_session("other", 10s));
   CHECK(!must(session.holder("k")));
@@ -158,9 +158,9 @@ static void asynchronous() {
   auto held = must(session.acquire("k", 1s));
   std::atomic<int> calls{0};
   uint64_t token = 0;
-  must(other.acquire_async("k", tenure::forever, {}, [&](tenure::Result<tenure::Grant> ended) {
-    CHECK(ended.has_value());
-    token = ended->token();
+  must(other.acquire_async("k", tenure::forever, {}, [&](tenure::Result<tenure::Grant> outcome) {
+    CHECK(outcome.has_value());
+    token = outcome->token();
     calls++;
     // The grant is destroyed here, which releases the lock.
   }));
@@ -171,15 +171,16 @@ static void asynchronous() {
   auto grant = must(future.get());
   CHECK(grant.token() > token);
   auto waiting =
-      must(other.acquire_async("k", tenure::forever, {}, [&](tenure::Result<tenure::Grant> ended) {
-        CHECK(!ended && ended.error().status() == tenure::Status::Cancelled);
+      must(other.acquire_async("k", tenure::forever, {},
+                               [&](tenure::Result<tenure::Grant> outcome) {
+        CHECK(!outcome && outcome.error().status() == tenure::Status::Cancelled);
         calls++;
       }));
   CHECK(other.cancel(waiting));
   WAIT_UNTIL(calls == 2);
   CHECK(!other.cancel(waiting));
-  auto refused = tenure::acquire_future(session, "", 10s).get();
-  CHECK(!refused && refused.error().status() == tenure::Status::InvalidArgument);
+  auto rejected = tenure::acquire_future(session, "", 10s).get();
+  CHECK(!rejected && rejected.error().status() == tenure::Status::InvalidArgument);
 #if defined(__cpp_exceptions)
   must(session.acquire_async("thrown", 0ms, {}, [&](tenure::Result<tenure::Grant>) {
     calls++;
@@ -236,20 +237,20 @@ static void watches() {
   auto session = must(node.session());
   auto other = must(node.open_session("other", 10s));
   std::mutex mutex;
-  std::vector<std::string> told;
-  const auto note = [&](const tenure::Event& e) {
+  std::vector<std::string> states;
+  const auto record = [&](const tenure::Event& e) {
     const std::lock_guard<std::mutex> lock(mutex);
-    told.push_back(e.kind == tenure::EventKind::Freed
+    states.push_back(e.kind == tenure::EventKind::Freed
                        ? std::string("free")
                        : std::string(e.name) + ":" + std::string(e.text));
   };
   const auto last = [&](const std::string& wanted) {
     WAIT_UNTIL([&] {
       const std::lock_guard<std::mutex> lock(mutex);
-      return !told.empty() && told.back() == wanted;
+      return !states.empty() && states.back() == wanted;
     }());
   };
-  std::optional<tenure::Subscription> watch = must(node.watch("e", note));
+  std::optional<tenure::Subscription> watch = must(node.watch("e", record));
   last("free");
   tenure::Election mine(session, "e"), theirs(other, "e");
   CHECK(!must(theirs.leader()));
@@ -266,21 +267,22 @@ static void watches() {
   must(leadership.resign());
   last("free");
 
-  std::atomic<int> asked{0};
-  auto events = must(node.subscribe(
-      [&](const tenure::Event& e) { asked += e.kind == tenure::EventKind::RevokeRequested; }));
+  std::atomic<int> revoke_requests{0};
+  auto events = must(node.subscribe([&](const tenure::Event& e) {
+    revoke_requests += e.kind == tenure::EventKind::RevokeRequested;
+  }));
   auto grant = must(session.acquire("r", 1s));
   CHECK(must(other.revoke("r", "please")) == 1);
-  WAIT_UNTIL(asked == 1);
+  WAIT_UNTIL(revoke_requests == 1);
   CHECK(!grant.lost());
   CHECK(must(other.revoke("r", "now", 1ms)) == 1);
   WAIT_UNTIL(must(grant.loss_reason()) == tenure::LossReason::Revoked);
 
   auto kept = must(other.acquire("t", 1s));
-  auto heir = must(node.take_over("heir", 10s, must(other.secret()), true));
-  const auto inherited = must(heir.inherited());
+  auto successor = must(node.take_over("successor", 10s, must(other.secret()), true));
+  const auto inherited = must(successor.inherited());
   CHECK(inherited.size() == 1 && inherited[0].key() == "t" &&
-        must(heir.holder("t"))->node == "heir");
+        must(successor.holder("t"))->node == "successor");
   CHECK(!kept.release().has_value());
   watch.reset();
   must(node.close(10s));
@@ -346,9 +348,9 @@ static void gates() {
         gate.enter(tenure::WriteClass::Replication) &&
         gate.enter().finish() == tenure::Verdict::Held);
   CHECK(must(gate.status()).find("\"epoch\":6") != std::string::npos);
-  for (const auto weaker : {tenure::GateMode::Disabled, tenure::GateMode::LogOnly}) {
-    // Writes that pass in a weaker mode have no epoch.
-    must(gate.set_mode(weaker));
+  for (const auto unsafe_mode : {tenure::GateMode::Disabled, tenure::GateMode::LogOnly}) {
+    // Writes admitted only because of an unsafe mode have epoch 0.
+    must(gate.set_mode(unsafe_mode));
     CHECK(gate.enter() && gate.enter().epoch() == 0 && gate.check(&epoch) && epoch == 0);
     CHECK(gate.grace(20s).error().status() == tenure::Status::Unsafe);
   }
@@ -410,7 +412,7 @@ static void log() {
   auto node = must(tenure::Node::open());
   auto gate = must(node.gate("logged"));
   CHECK(!must(gate.leader()));
-  must(gate.hold("office", 10s, "10.0.0.1:6379"));
+  must(gate.hold("lease", 10s, "10.0.0.1:6379"));
   WAIT_UNTIL([&] {
     const std::lock_guard<std::mutex> lock(mutex);
     return lines > 0;
@@ -427,8 +429,8 @@ static void log() {
   CHECK(lines == before);
 }
 
-static void fences(const std::string& folder) {
-  const std::string path = folder + "/epochs";
+static void fences(const std::string& directory) {
+  const std::string path = directory + "/epochs";
   CHECK(tenure::EpochFence::open(path).error().status() == tenure::Status::DataLost);
   must(tenure::EpochFence::create(path));
   auto fence = must(tenure::EpochFence::open(path));
@@ -436,9 +438,9 @@ static void fences(const std::string& folder) {
     const auto pass = must(fence.enter("wal", 5, 1s));
     CHECK(fence.enter("wal", 6, 1ms).error().status() == tenure::Status::Timeout);
   }
-  const auto refused = fence.enter("wal", 5, 1s);
-  CHECK(!refused && refused.error().status() == tenure::Status::Fenced &&
-        refused.error().token() == 6);
+  const auto rejected = fence.enter("wal", 5, 1s);
+  CHECK(!rejected && rejected.error().status() == tenure::Status::Fenced &&
+        rejected.error().token() == 6);
   CHECK(must(fence.highest("wal")) == 6 && must(fence.highest("other")) == 0);
   const auto first = must(tenure::admit_epoch({}, 3));
   CHECK(first.raised && must(tenure::read_epoch(first.bytes())) == 3);
@@ -454,13 +456,13 @@ static void granters() {
     auto granter = must(tenure::Granter::open(controller, "controller", 10s, 0ms));
     CHECK(granter.is_leader() && granter.term() != 0);
     CHECK(must(granter.promote("shard", "a")) == 1);
-    const auto promised = std::chrono::steady_clock::now();
-    const auto order = must(granter.heartbeat("shard", 60s, must(gate.next_nonce())));
-    CHECK(order.holder == "a" && must(gate.heartbeat(order.heartbeat)).accepted && gate.check());
+    const auto issued_at = std::chrono::steady_clock::now();
+    const auto issued = must(granter.heartbeat("shard", 60s, must(gate.next_nonce())));
+    CHECK(issued.holder == "a" && must(gate.heartbeat(issued.heartbeat)).accepted && gate.check());
     const auto early = granter.promote("shard", "b");
     CHECK(!early && early.error().status() == tenure::Status::TooEarly &&
           early.error().retriable() &&
-          early.error().retry_after() + (std::chrono::steady_clock::now() - promised) > 55s);
+          early.error().retry_after() + (std::chrono::steady_clock::now() - issued_at) > 55s);
     must(gate.drain(20s));
     must(granter.acknowledge("shard", 1));
     CHECK(must(granter.promote("shard", "b")) == 2);
@@ -486,7 +488,7 @@ int main(int argc, char** argv) {
   durations();
   settings();
   locks();
-  answers();
+  results();
   asynchronous();
   events();
   watches();

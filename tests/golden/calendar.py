@@ -1,7 +1,7 @@
-"""Makes calendar.jsonl: ticks of cron expressions in time zones, found by looking at every minute with zoneinfo.
+"""Generates calendar.jsonl: the ticks of cron expressions in several time zones.
 
-Nothing here is shared with the library: the expression is read by a few lines of its own, and civil times come from Python's time zone
-data (package ``tzdata`` or the system's). Run it to make the vectors anew: ``python tests/golden/calendar.py``.
+This is an independent reference implementation. It parses expressions itself and tests every
+minute with ``zoneinfo``. Regenerate the file with ``python tests/golden/calendar.py``.
 """
 
 import itertools

@@ -119,12 +119,14 @@ def program() -> Callable[..., subprocess.CompletedProcess[str]]:
         code: str, *arguments: str, seconds: float = 2 * LIMIT, cwd: Path | None = None
     ) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-X", "dev", "-c", code, *arguments]
-        ended = subprocess.run(
+        result = subprocess.run(
             command, capture_output=True, text=True, timeout=seconds, check=False, cwd=cwd
         )
-        # asyncio reports each turn of more than 0.1 s. On a busy machine any turn may be one.
-        ended.stderr = re.sub(r"^Executing <.* took [\d.]+ seconds\n", "", ended.stderr, flags=re.M)
-        return ended
+        # asyncio logs every callback that takes over 0.1 s, which is normal on a busy machine.
+        result.stderr = re.sub(
+            r"^Executing <.* took [\d.]+ seconds\n", "", result.stderr, flags=re.M
+        )
+        return result
 
     return run
 

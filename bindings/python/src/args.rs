@@ -33,7 +33,7 @@ pub fn bytes<'a>(argument: &str, value: &'a Bound<'_, PyAny>) -> PyResult<&'a [u
 pub fn utf8<'a>(argument: &str, value: &'a Bound<'_, PyAny>) -> PyResult<&'a str> {
     match value.cast::<PyString>() {
         Ok(text) => text.to_str().map_err(|_| {
-            invalid(value.py(), argument, "holds a lone surrogate, which UTF-8 cannot express")
+            invalid(value.py(), argument, "cannot encode a lone surrogate as UTF-8")
         }),
         Err(_) => Err(wrong_type(argument, "str", value)),
     }
@@ -80,11 +80,11 @@ pub fn duration(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> 
         // An int that overflows a float is also out of range for a duration.
         let seconds = value.extract::<f64>().unwrap_or(f64::INFINITY);
         return Duration::try_from_secs_f64(seconds).map_err(|_| {
-            invalid(py, argument, format_args!("{} is no duration in seconds", shown()))
+            invalid(py, argument, format_args!("{} is not a valid duration in seconds", shown()))
         });
     }
     if value.is_instance_of::<PyDelta>() {
-        return value.extract().map_err(|_| invalid(py, argument, "a negative timedelta"));
+        return value.extract().map_err(|_| invalid(py, argument, "must not be negative"));
     }
     Err(wrong_type(argument, "seconds or a timedelta", value))
 }
@@ -98,7 +98,7 @@ fn count(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<u32> {
     if value.is_instance_of::<PyBool>() || !value.is_instance_of::<PyInt>() {
         return Err(wrong_type(argument, "int", value));
     }
-    value.extract().map_err(|_| invalid(value.py(), argument, "is not in 0..=4294967295"))
+    value.extract().map_err(|_| invalid(value.py(), argument, "must be 0 to 4294967295"))
 }
 
 /// Parses lock options. `more` holds the keyword arguments other than the TTL. `owner` identifies
@@ -128,7 +128,7 @@ pub fn lock_options(
                         return Err(invalid(
                             py,
                             "renew",
-                            format_args!("{other:?} is none of auto, manual"),
+                            format_args!("expected auto or manual, not {other:?}"),
                         ));
                     }
                 };
@@ -156,7 +156,7 @@ pub fn lock_options(
             return Err(invalid(
                 py,
                 "mode",
-                format_args!("{other:?} is none of exclusive, shared, semaphore"),
+                format_args!("expected exclusive, shared or semaphore, not {other:?}"),
             ));
         }
     };

@@ -39,7 +39,7 @@ impl Drop for PythonSchemaHost {
 }
 
 fn gone() -> Result<()> {
-    Err(Error::new(Status::Unavailable, "the threads of the host have ended"))
+    Err(Error::new(Status::Unavailable, "the catalog host's worker threads have exited"))
 }
 
 impl SchemaHost for PythonSchemaHost {
@@ -326,8 +326,8 @@ impl CatalogChange {
         self.call(py, |c| c.add(CatalogStep::Drop { name, cascade, if_exists }))
     }
 
-    /// Returns whether a commit may have happened.
-    fn may_have_happened(&self, py: Python<'_>) -> PyResult<bool> {
+    /// Returns whether an earlier commit attempt may have succeeded.
+    fn may_have_committed(&self, py: Python<'_>) -> PyResult<bool> {
         self.call(py, |c| Ok(c.may_have_committed()))
     }
 
@@ -347,7 +347,7 @@ impl CatalogChange {
             change.commit(wait)
         };
         let done = self.call(py, commit)?;
-        Ok((PyBytes::new(py, &done.position.to_bytes()), done.converged, done.waits_for))
+        Ok((PyBytes::new(py, &done.position.to_bytes()), done.converged, done.pending_hosts))
     }
 }
 
@@ -367,7 +367,7 @@ impl CatalogLease {
         f: impl FnOnce(&mut catalog::CatalogLease) -> Result<T>,
     ) -> PyResult<T> {
         let lease = self.0.get(py)?;
-        let ended = || Err(Error::new(Status::Misuse, "the lease has ended"));
+        let ended = || Err(Error::new(Status::Misuse, "the catalog lease is already finished"));
         let poison = |why: &str| {
             if let Some(lease) = &*lock(lease) {
                 lease.poison_node(why);
@@ -401,7 +401,7 @@ impl CatalogLease {
 
     /// Releases the lease. Call it after the transaction takes effect and before acknowledging it.
     fn finish(&self, py: Python<'_>) -> PyResult<()> {
-        let ended = || Err(Error::new(Status::Misuse, "the lease has ended"));
+        let ended = || Err(Error::new(Status::Misuse, "the catalog lease is already finished"));
         let finished = self.take(py)?.map_or_else(ended, catalog::CatalogLease::finish);
         finished.map_err(|e| raise(py, &e))
     }

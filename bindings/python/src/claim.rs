@@ -62,8 +62,8 @@ impl Claim {
 
 #[pymethods]
 impl Claim {
-    /// Gives the locks to these grants. Does nothing if they were given or released before.
-    fn give(&self, grants: &Bound<'_, PyAny>) -> PyResult<()> {
+    /// Assigns the locks to `grants`. Does nothing if they were already assigned or released.
+    fn assign(&self, grants: &Bound<'_, PyAny>) -> PyResult<()> {
         self.0.get(grants.py())?;
         let Some(unclaimed) = self.take() else { return Ok(()) };
         give(grants, unclaimed.first.0)?;
@@ -71,8 +71,8 @@ impl Claim {
         Ok(())
     }
 
-    /// Releases the locks unless they were given.
-    fn give_back(&self, py: Python<'_>) -> PyResult<()> {
+    /// Releases the locks unless they were assigned.
+    fn release(&self, py: Python<'_>) -> PyResult<()> {
         self.0.get(py)?;
         drop(self.take());
         Ok(())
@@ -183,5 +183,5 @@ fn release(holder: &Bound<'_, PyAny>) -> PyResult<()> {
         holder.setattr("_released", true)?;
         owner.getattr("_core")?.call_method1("release_later", (holder.getattr("_key")?, token))?;
     }
-    holder.call_method0("_given_back").map(drop)
+    holder.call_method0("_mark_released").map(drop)
 }

@@ -85,13 +85,13 @@ pub fn guard<T>(
                 .downcast_ref::<String>()
                 .map(String::as_str)
                 .or_else(|| panic.downcast_ref::<&str>().copied());
-            let text = text.unwrap_or("a panic without a text");
+            let text = text.unwrap_or("no panic message");
             poison(text);
             Err(raise(
                 py,
                 &Error::new(
                     Status::Panic,
-                    format!("a panic was caught inside the library: {text}"),
+                    format!("the library panicked: {text}"),
                 ),
             ))
         }

@@ -43,7 +43,7 @@ impl EpochFence {
     ) -> PyResult<T> {
         let fence = {
             let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-            let closed = || raise(py, &Error::new(Status::Closed, "the fence has been closed"));
+            let closed = || raise(py, &Error::new(Status::Closed, "the epoch fence is closed"));
             inner.as_ref().ok_or_else(closed)?.get(py)?.clone()
         };
         guard(py, |_| (), || py.detach(|| f(&fence)))

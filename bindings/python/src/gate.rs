@@ -44,7 +44,7 @@ pub fn write_class(py: Python<'_>, name: &str) -> PyResult<WriteClass> {
         other => Err(invalid(
             py,
             "write_class",
-            format_args!("{other:?} is none of client, replication, bootstrap, deferrable"),
+            format_args!("expected client, replication, bootstrap or deferrable, not {other:?}"),
         )),
     }
 }
@@ -278,7 +278,7 @@ impl Permit {
             Some(permit) => Ok(permit.finish().into()),
             None => Err(raise(
                 py,
-                &Error::new(Status::Misuse, "the permit was finished or left already"),
+                &Error::new(Status::Misuse, "the permit is already finished or released"),
             )),
         }
     }
@@ -307,7 +307,7 @@ impl Permit {
             gate::Verdict::Held => Ok(()),
             gate::Verdict::Uncertain => {
                 let message =
-                    "the write ran past its lease or its epoch and must not be acknowledged";
+                    "the write outlived its lease or epoch; do not acknowledge it";
                 Err(raise(py, &Error::new(Status::Uncertain, message).with_token(self.epoch)))
             }
         }
@@ -335,7 +335,7 @@ pub fn event_fields(fields: &Bound<'_, PyDict>, name: &str, event: &GateEvent) -
         }
         GateEvent::Drained { took_ns, .. } => {
             fields.set_item("kind", "gate_drained")?;
-            fields.set_item("took", seconds(*took_ns))
+            fields.set_item("duration", seconds(*took_ns))
         }
         GateEvent::ClockFallback => fields.set_item("kind", "gate_clock_fallback"),
         GateEvent::Rejected(counts) => {
@@ -346,7 +346,7 @@ pub fn event_fields(fields: &Bound<'_, PyDict>, name: &str, event: &GateEvent) -
             }
             refused.set_item("passed", counts.passed)?;
             refused.set_item("uncertain", counts.uncertain)?;
-            fields.set_item("refused", refused)
+            fields.set_item("rejected", refused)
         }
     }
 }

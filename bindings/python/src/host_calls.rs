@@ -65,7 +65,7 @@ impl<C: Send, A: Send> HostCalls<C, A> {
     /// no call arrived for `idle` seconds and another worker is also idle.
     pub fn take(&self, py: Python<'_>, idle: f64) -> PyResult<Option<(u64, C, bool)>> {
         let idle =
-            Duration::try_from_secs_f64(idle).map_err(|_| invalid(py, "idle", "is no duration"))?;
+            Duration::try_from_secs_f64(idle).map_err(|_| invalid(py, "idle", "invalid duration"))?;
         Ok(py.detach(|| {
             let mut queue = lock(&self.queue);
             queue.idle += 1;

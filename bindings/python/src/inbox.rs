@@ -22,7 +22,7 @@ use tenure::node::Event;
 use tenure::node::orchestrator::TaskContext;
 
 use crate::claim::UnclaimedGrants;
-use crate::question::Question;
+use crate::question::HostRequest;
 
 /// Capacity of the log queue. Further records are dropped and counted.
 const LOGS_MAX: usize = 10_000;
@@ -54,7 +54,7 @@ pub enum InboxItem {
     /// A call to a precondition or topology callback. The orchestrator waits for the response.
     Question {
         tag: u64,
-        question: Question,
+        question: HostRequest,
     },
 }
 
@@ -149,7 +149,7 @@ pub fn claim(py: Python<'_>) -> PyResult<()> {
         Err(owner) if owner == id => {}
         Err(_) => {
             return Err(PyImportError::new_err(
-                "tenure serves one interpreter of a process, and another has imported it",
+                "cannot import tenure: another interpreter in this process has already imported it",
             ));
         }
     }
@@ -197,7 +197,7 @@ impl Inbox {
         let dropped = self.dropped.swap(0, SeqCst);
         if dropped > 0 {
             let text = format!(
-                "{dropped} log records were dropped: they came faster than they were written"
+                "{dropped} log records were dropped because the log queue was full"
             );
             records.push_back(LogRecord { level: 30, target: "tenure".to_owned(), text });
         }

@@ -59,7 +59,7 @@ mod _core {
     #[pymodule_export]
     use super::plug::Plug;
     #[pymodule_export]
-    use super::question::Question;
+    use super::question::HostRequest;
     #[pymodule_export]
     use super::recovery::{inspect_member, recover_member};
     #[pymodule_export]
@@ -136,7 +136,7 @@ fn convert(py: Python<'_>, item: InboxItem) -> PyResult<Bound<'_, PyTuple>> {
         InboxItem::Task { orchestrator, context } => {
             ("task", orchestrator, orchestrator::Task::new(context)).into_pyobject(py)
         }
-        InboxItem::Question { tag, question } => ("question", tag, question).into_pyobject(py),
+        InboxItem::Question { tag, question } => ("request", tag, question).into_pyobject(py),
     }
 }
 

@@ -78,7 +78,7 @@ impl Node {
             return Err(invalid(
                 py,
                 "delivery",
-                "Python takes completions and events from the library's thread",
+                "Python supports only \"thread\" delivery",
             ));
         }
         let service = plug.map(Plug::service);
@@ -107,14 +107,14 @@ impl Node {
     /// Whether calls may block and must therefore release the GIL. Only an in-memory node never
     /// blocks.
     #[getter]
-    fn waits(&self) -> bool {
+    fn may_block(&self) -> bool {
         self.form != "memory"
     }
 
     /// Returns the node's default session.
     fn session(&self, py: Python<'_>) -> PyResult<Session> {
         let node = self.inner.get(py)?;
-        Ok(Session::new(node.session(), node.clone(), self.waits()))
+        Ok(Session::new(node.session(), node.clone(), self.may_block()))
     }
 
     /// Waits until the node is ready.
@@ -211,7 +211,7 @@ impl Node {
     ) -> PyResult<Session> {
         let (name, ttl) = (args::utf8("name", name)?, args::duration("ttl", ttl)?);
         let session = self.call(py, |n| n.open_session(name, ttl))?;
-        Ok(Session::new(session, self.inner.get(py)?.clone(), self.waits()))
+        Ok(Session::new(session, self.inner.get(py)?.clone(), self.may_block()))
     }
 
     /// Creates an orchestrator. `options` is JSON.
@@ -367,11 +367,11 @@ impl Node {
         let (name, ttl) = (args::utf8("name", name)?, args::duration("ttl", ttl)?);
         let secret = args::bytes("secret", secret)?;
         let secret = secret.try_into().map_err(|_| {
-            invalid(py, "secret", format_args!("{} bytes are not 16", secret.len()))
+            invalid(py, "secret", format_args!("expected 16 bytes, not {}", secret.len()))
         })?;
         let secret = u128::from_le_bytes(secret);
         let session = self.call(py, |n| n.take_over(name, ttl, secret, keep))?;
-        Ok(Session::new(session, self.inner.get(py)?.clone(), self.waits()))
+        Ok(Session::new(session, self.inner.get(py)?.clone(), self.may_block()))
     }
 
     /// Returns the node's status as JSON.
@@ -423,7 +423,7 @@ impl Node {
         let Ok(node) = self.inner.get(py) else { return };
         let close = |node: &node::Node| {
             if let Err(error) = node.close(DROPPED_LIMIT) {
-                tracing::warn!(node = %node.id(), %error, "closing a dropped node");
+                tracing::warn!(node = %node.id(), %error, "cannot close a garbage-collected node");
             }
         };
         if matches!(self.form, "memory" | "durable") {
@@ -432,7 +432,11 @@ impl Node {
         }
         let other = node.clone();
         if let Err(error) = node.workers().submit(Box::new(move || close(&other))) {
-            tracing::warn!(node = %node.id(), %error, "a dropped node was not closed: its locks run out");
+            tracing::warn!(
+                node = %node.id(),
+                %error,
+                "cannot close a garbage-collected node; its locks will expire"
+            );
         }
     }
 }

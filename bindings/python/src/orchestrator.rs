@@ -17,7 +17,7 @@ use crate::errors::{guard, raise};
 use crate::fork_safe::ForkSafe;
 use crate::inbox::{self, InboxItem};
 use crate::plug::Plug;
-use crate::question::{HostAnswer, Question};
+use crate::question::{HostAnswer, HostRequest};
 use crate::session::Session;
 
 /// Returns the tick that is due at `at_ms`, if any. Times are UTC ms. The schedule is `cron`, or
@@ -118,7 +118,7 @@ impl Orchestrator {
         let ask = move |schedule: &Schedule, target: &str| match ask_host(tag, &schedule.id, target)
         {
             Some(HostAnswer::Gate(said)) => said,
-            _ => Some("a gate went away without an answer".to_owned()),
+            _ => Some("the precondition returned no result".to_owned()),
         };
         self.call(py, |o| o.add_precondition(Arc::new(ask)))
     }
@@ -128,7 +128,7 @@ impl Orchestrator {
         let topology = tag.map(|tag| {
             let ask = move |schedule: &Schedule| match ask_host(tag, &schedule.id, "") {
                 Some(HostAnswer::Shards(said)) => said,
-                _ => Err("the topology went away without an answer".to_owned()),
+                _ => Err("the topology callback returned no result".to_owned()),
             };
             Arc::new(ask) as Arc<HostTopology>
         });
@@ -145,9 +145,9 @@ impl Orchestrator {
         self.call(py, |o| o.enable(schedule, enabled))
     }
 
-    /// Answers a query with JSON.
-    fn ask(&self, py: Python<'_>, what: &str, name: &str, number: u64) -> PyResult<String> {
-        self.call(py, |o| o.query_json(what, name, number)).map(|v| v.to_string())
+    /// Runs a query and returns the result as JSON.
+    fn query(&self, py: Python<'_>, kind: &str, name: &str, number: u64) -> PyResult<String> {
+        self.call(py, |o| o.query_json(kind, name, number)).map(|v| v.to_string())
     }
 
     /// Requests a run and returns its ID.
@@ -350,7 +350,7 @@ impl Task {
 
 /// Sends a request to Python through the inbox and waits for the response.
 fn ask_host(tag: u64, schedule: &str, target: &str) -> Option<HostAnswer> {
-    let (question, answer) = Question::new(schedule, target);
+    let (question, answer) = HostRequest::new(schedule, target);
     inbox::push(InboxItem::Question { tag, question });
     // This wait needs no timeout: the orchestrator continues without the response after 5 s.
     answer.recv().ok()

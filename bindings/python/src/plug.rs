@@ -35,11 +35,11 @@ struct ServiceBridge {
 }
 
 fn gone() -> Error {
-    Error::new(Status::Unavailable, "the lock service's threads have ended")
+    Error::new(Status::Unavailable, "the lock service's worker threads have exited")
 }
 
 fn confused() -> Error {
-    Error::new(Status::ServiceFailed, "the lock service answered another question")
+    Error::new(Status::ServiceFailed, "the lock service returned the wrong type of response")
 }
 
 impl ServiceBridge {
@@ -203,7 +203,7 @@ impl Plug {
         let remaining = match remaining.map(Duration::try_from_secs_f64) {
             None => None,
             Some(Ok(left)) => Some(left),
-            Some(Err(_)) => return Err(invalid(py, "remaining", "is no duration in seconds")),
+            Some(Err(_)) => return Err(invalid(py, "remaining", "not a valid duration in seconds")),
         };
         self.answer(
             number,

@@ -16,7 +16,7 @@ pub enum HostAnswer {
 /// A request to a host callback. A core thread blocks until the request is completed or dropped.
 /// Only the first response is used.
 #[pyclass(frozen, module = "tenure._core")]
-pub struct Question {
+pub struct HostRequest {
     #[pyo3(get)]
     schedule: String,
     #[pyo3(get)]
@@ -24,29 +24,28 @@ pub struct Question {
     answer: mpsc::SyncSender<HostAnswer>,
 }
 
-impl Question {
-    /// Returns a question and the channel on which its answer arrives.
-    pub fn new(schedule: &str, target: &str) -> (Question, mpsc::Receiver<HostAnswer>) {
+impl HostRequest {
+    /// Returns a request and the channel that receives its response.
+    pub fn new(schedule: &str, target: &str) -> (HostRequest, mpsc::Receiver<HostAnswer>) {
         let (answer, receiver) = mpsc::sync_channel(1);
-        (Question { schedule: schedule.to_owned(), target: target.to_owned(), answer }, receiver)
+        (HostRequest { schedule: schedule.to_owned(), target: target.to_owned(), answer }, receiver)
     }
 }
 
 #[pymethods]
-impl Question {
-    /// Answers a gate's question: `None` when the run may begin, else the reason why not. Only
-    /// the first answer counts.
-    fn gate(&self, why: Option<HostText>) {
-        let _ = self.answer.try_send(HostAnswer::Gate(why.map(|why| why.0)));
+impl HostRequest {
+    /// Completes a precondition request with the reason to postpone the run, or `None` to allow it.
+    fn precondition(&self, reason: Option<HostText>) {
+        let _ = self.answer.try_send(HostAnswer::Gate(reason.map(|reason| reason.0)));
     }
 
-    /// Answers a topology's question.
-    fn shards(&self, shards: ShardList) {
-        let _ = self.answer.try_send(HostAnswer::Shards(Ok(shards)));
+    /// Completes a topology request with each target and its nodes.
+    fn targets(&self, targets: ShardList) {
+        let _ = self.answer.try_send(HostAnswer::Shards(Ok(targets)));
     }
 
-    /// Answers a topology's question: the shards are not known.
-    fn failed(&self, why: HostText) {
-        let _ = self.answer.try_send(HostAnswer::Shards(Err(why.0)));
+    /// Completes a topology request with an error.
+    fn failed(&self, reason: HostText) {
+        let _ = self.answer.try_send(HostAnswer::Shards(Err(reason.0)));
     }
 }

@@ -263,8 +263,8 @@ impl Session {
         give(grants, self.wait(py, keys, &options, timeout, None)?)
     }
 
-    /// The exception for locks that were not free in time. Asks nobody.
-    fn not_free<'py>(
+    /// Builds the timeout exception for `keys`, without querying their holders.
+    fn timeout_error<'py>(
         &self,
         py: Python<'py>,
         keys: &Bound<'py, PyAny>,

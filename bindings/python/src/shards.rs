@@ -33,7 +33,7 @@ type HostQuestion = (&'static str, Value);
 type HostQuestions = HostCalls<HostQuestion, HostReply>;
 
 fn confused() -> Error {
-    Error::new(Status::ServiceFailed, "the host of the shards answered another question")
+    Error::new(Status::ServiceFailed, "the shard host returned the wrong type of response")
 }
 
 /// Forwards the core's shard host callbacks to Python. The core drops it once the shard service is
@@ -48,7 +48,8 @@ impl Drop for PythonShardHost {
 
 impl PythonShardHost {
     fn ask(&self, method: &'static str, arguments: Value) -> Result<HostReply> {
-        let gone = || Error::new(Status::Unavailable, "the threads of the host have ended");
+        let gone =
+            || Error::new(Status::Unavailable, "the shard host's worker threads have exited");
         match self.0.call((method, arguments)).ok_or_else(gone)? {
             HostReply::Failed(error) => Err(error),
             reply => Ok(reply),
@@ -221,9 +222,9 @@ pub struct Shards {
 fn refused(py: Python<'_>, shard: u32, why: RouteDenial) -> PyErr {
     let text = match why {
         RouteDenial::Gate(reason) => return denied(py, reason),
-        RouteDenial::Away => "another group has it: ask where() for its leader",
-        RouteDenial::Frozen => "it is being handed over: try again after the host's unpark",
-        RouteDenial::Unknown => "there is none of this number, or the table is not known yet",
+        RouteDenial::Away => "owned by another group; call locate() to find its primary",
+        RouteDenial::Frozen => "frozen for a handover; retry after the host's unpark callback",
+        RouteDenial::Unknown => "no such shard, or the routing table is not loaded yet",
     };
     raise_because(py, &Error::new(Status::Denied, format!("shard {shard}: {text}")), why.name())
 }
@@ -245,7 +246,7 @@ impl Shards {
 
     fn routes(&self, py: Python<'_>) -> PyResult<RouteRef> {
         self.inner.object.get(py)?;
-        let none = || Error::new(Status::Misuse, "these shards were opened without a host");
+        let none = || Error::new(Status::Misuse, "the shard service was opened without a host");
         self.routes.ok_or_else(|| raise(py, &none()))
     }
 
@@ -262,9 +263,9 @@ impl Shards {
 
 #[pymethods]
 impl Shards {
-    /// Carries out an order given as JSON; returns the number of the move that has begun, or 0.
-    fn order(&self, py: Python<'_>, order: &str) -> PyResult<u64> {
-        self.inner.call(py, |s| s.execute(ShardCommand::from_json(order)?))
+    /// Executes a JSON command. Returns the ID of the migration that it started, or 0.
+    fn execute(&self, py: Python<'_>, command: &str) -> PyResult<u64> {
+        self.inner.call(py, |s| s.execute(ShardCommand::from_json(command)?))
     }
 
     /// Waits for a migration to finish.
@@ -277,13 +278,13 @@ impl Shards {
         self.wait_for(py, timeout, |s, timeout| s.wait_node(node, timeout))
     }
 
-    /// Answers a question with JSON.
-    fn ask(&self, py: Python<'_>, what: &str, name: &str, number: u64) -> PyResult<String> {
-        self.inner.call(py, |s| s.query(what, name, number))
+    /// Runs a query and returns the result as JSON.
+    fn query(&self, py: Python<'_>, kind: &str, name: &str, number: u64) -> PyResult<String> {
+        self.inner.call(py, |s| s.query(kind, name, number))
     }
 
-    /// Place to which requests for a shard go: the fields of `ShardLocation`.
-    fn location(&self, py: Python<'_>, shard: u32) -> PyResult<(String, String, String, u64)> {
+    /// Returns where to send requests for a shard, as the fields of `ShardLocation`.
+    fn locate(&self, py: Python<'_>, shard: u32) -> PyResult<(String, String, String, u64)> {
         let found = self.inner.call(py, |s| s.locate(shard))?;
         Ok((found.group, found.node, found.address, found.epoch))
     }
@@ -333,38 +334,38 @@ impl Shards {
     fn may_read(
         &self,
         py: Python<'_>,
-        began_us: u64,
+        started_us: u64,
         level: &str,
         shard: u32,
         applied: u64,
     ) -> PyResult<(&'static str, u64)> {
         let decided = self.inner.call(py, |s| {
-            let read = ReadTicket { started_us: began_us, level: ReadLevel::parse(level)? };
+            let read = ReadTicket { started_us, level: ReadLevel::parse(level)? };
             s.may_read(&read, shard, applied)
         })?;
         Ok(match decided {
             ReadDecision::Serve => ("serve", 0),
             ReadDecision::Wait(position) => ("wait", position),
-            ReadDecision::Request => ("ask", 0),
+            ReadDecision::Request => ("request", 0),
             ReadDecision::Forward => ("forward", 0),
         })
     }
 
-    /// Question to a leader.
-    fn ask_reads(&self, py: Python<'_>, peer: &str) -> PyResult<Py<PyBytes>> {
+    /// Builds a read-index request for the primary `peer`.
+    fn read_index_request(&self, py: Python<'_>, peer: &str) -> PyResult<Py<PyBytes>> {
         let question = self.inner.call(py, |s| s.read_index_request(peer))?;
         Ok(PyBytes::new(py, &question).unbind())
     }
 
-    /// Answer of a leader.
-    fn answer_reads(&self, py: Python<'_>, question: &[u8]) -> PyResult<Py<PyBytes>> {
-        let answer = self.inner.call(py, |s| s.read_index_respond(question))?;
+    /// Builds a primary's response to a read-index request.
+    fn read_index_respond(&self, py: Python<'_>, request: &[u8]) -> PyResult<Py<PyBytes>> {
+        let answer = self.inner.call(py, |s| s.read_index_respond(request))?;
         Ok(PyBytes::new(py, &answer).unbind())
     }
 
-    /// Takes the answer of a leader.
-    fn hear_reads(&self, py: Python<'_>, answer: &[u8]) -> PyResult<()> {
-        self.inner.call(py, |s| s.read_index_receive(answer))
+    /// Records a primary's read-index response.
+    fn read_index_receive(&self, py: Python<'_>, response: &[u8]) -> PyResult<()> {
+        self.inner.call(py, |s| s.read_index_receive(response))
     }
 
     /// Returns the time, in UTC ms, up to which a group has no write in flight.

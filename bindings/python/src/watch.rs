@@ -38,8 +38,8 @@ impl<E: Send + 'static> BaseWatch<E> {
         }
     }
 
-    /// Puts `("ready", tag)` into the inbox whenever an event arrives and none was waiting.
-    fn ring(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
+    /// Posts `("ready", tag)` to the inbox whenever the watch's queue becomes non-empty.
+    fn notify_inbox(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
         self.0.object.get(py)?.on_ready(Arc::new(move || inbox::push(InboxItem::Ready { tag })));
         Ok(())
     }
@@ -84,9 +84,9 @@ impl Watch {
         Ok(self.0.next(py, timeout)?.map(|told| fields(py, told)))
     }
 
-    /// As `BaseWatch::ring`.
-    fn ring(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
-        self.0.ring(py, tag)
+    /// See `BaseWatch::notify_inbox`.
+    fn notify_inbox(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
+        self.0.notify_inbox(py, tag)
     }
 
     /// See `BaseWatch::close`.
@@ -123,9 +123,9 @@ impl PeerWatch {
         Ok(self.0.next(py, timeout)?.map(fields))
     }
 
-    /// As `BaseWatch::ring`.
-    fn ring(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
-        self.0.ring(py, tag)
+    /// See `BaseWatch::notify_inbox`.
+    fn notify_inbox(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
+        self.0.notify_inbox(py, tag)
     }
 
     /// See `BaseWatch::close`.

@@ -55,46 +55,47 @@ class EpochGuard {
   // overridden.
   rocksdb::Status adopt(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch,
                         uint64_t epoch) {
-    Facts facts(family_->GetID());
-    if (rocksdb::Status read = batch->Iterate(&facts); !read.ok()) return read;
-    return write_as(options, batch, epoch, facts.touched);
+    BatchInfo info(family_->GetID());
+    if (rocksdb::Status read = batch->Iterate(&info); !read.ok()) return read;
+    return write_as(options, batch, epoch, info.touched);
   }
 
   // Applies a batch from the primary on a replica, under the epoch in its stamp. Appends nothing,
   // so that sequence numbers match the primary's. Returns Aborted if the epoch is stale, which
   // means that the sender is no longer the primary.
   rocksdb::Status replicate(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch) {
-    Facts facts(family_->GetID());
-    if (rocksdb::Status read = batch->Iterate(&facts); !read.ok()) return read;
-    const uint64_t epoch = facts.epoch.value_or(0);
-    if (facts.touched && (epoch == 0 || facts.record != epoch)) {
-      return rocksdb::Status::Corruption("the batch writes another epoch's record than its own");
+    BatchInfo info(family_->GetID());
+    if (rocksdb::Status read = batch->Iterate(&info); !read.ok()) return read;
+    const uint64_t epoch = info.epoch.value_or(0);
+    if (info.touched && (epoch == 0 || info.record != epoch)) {
+      return rocksdb::Status::Corruption("the batch's epoch record does not match its stamp");
     }
     {
-      std::shared_lock<std::shared_mutex> together(mutex_);
-      if (epoch == 0 || known_ == epoch) return db_->Write(options, batch);
+      std::shared_lock<std::shared_mutex> shared(mutex_);
+      if (epoch == 0 || current_epoch_ == epoch) return db_->Write(options, batch);
     }
-    std::unique_lock<std::shared_mutex> alone(mutex_);
+    std::unique_lock<std::shared_mutex> exclusive(mutex_);
     std::string stored;
     if (rocksdb::Status found = read(db_, family_, &stored); !found.ok()) return found;
     const auto admission = tenure::admit_epoch(stored, epoch);
-    if (!admission) return refused(admission.error());
-    // The master's first batch of an epoch contains the record. Without the record, the fence would
-    // be gone after a restart.
-    if (admission->raised && !facts.touched)
-      return rocksdb::Status::Corruption("the first batch of its epoch, and without its record");
-    return write_alone(options, batch, epoch, *admission);
+    if (!admission) return rejected(admission.error());
+    // The primary's first batch of an epoch contains the record. Without the record, the fence
+    // would be gone after a restart.
+    if (admission->raised && !info.touched)
+      return rocksdb::Status::Corruption("the first batch of an epoch has no epoch record");
+    return write_exclusive(options, batch, epoch, *admission);
   }
 
   // Checks whether a full sync may replace this replica's database with one at `epoch`, which the
   // sender obtains from highest(). Returns Aborted if that epoch is stale. Call it both before and
   // after the transfer.
   rocksdb::Status admits(uint64_t epoch) const {
-    uint64_t ours = 0;
-    if (rocksdb::Status known = highest(db_, family_, &ours); !known.ok()) return known;
-    if (epoch >= ours) return rocksdb::Status::OK();
-    return rocksdb::Status::Aborted("epoch fenced", "a database of epoch " + std::to_string(epoch) +
-                                                        " is behind " + std::to_string(ours));
+    uint64_t local = 0;
+    if (rocksdb::Status known = highest(db_, family_, &local); !known.ok()) return known;
+    if (epoch >= local) return rocksdb::Status::OK();
+    return rocksdb::Status::Aborted("epoch fenced", "snapshot epoch " + std::to_string(epoch) +
+                                                        " is below local epoch " +
+                                                        std::to_string(local));
   }
 
   // Reads the highest epoch that has written to a database; 0 when there is none.
@@ -111,14 +112,14 @@ class EpochGuard {
   // Returns the epoch in a batch's stamp, for readers of the log: 0 for a write without a lease,
   // nothing when there is no stamp.
   static std::optional<uint64_t> epoch_of(const rocksdb::WriteBatch& batch) {
-    Facts facts(UINT32_MAX);
-    return batch.Iterate(&facts).ok() ? facts.epoch : std::nullopt;
+    BatchInfo info(UINT32_MAX);
+    return batch.Iterate(&info).ok() ? info.epoch : std::nullopt;
   }
 
  private:
   // Epochs found in a batch.
-  struct Facts : rocksdb::WriteBatch::Handler {
-    explicit Facts(uint32_t family) : family_(family) {}
+  struct BatchInfo : rocksdb::WriteBatch::Handler {
+    explicit BatchInfo(uint32_t family) : family_(family) {}
 
     // Epoch of the last stamp.
     std::optional<uint64_t> epoch;
@@ -162,10 +163,10 @@ class EpochGuard {
     }
 
    private:
-    rocksdb::Status touch(uint32_t family, const rocksdb::Slice& key, uint64_t left) {
+    rocksdb::Status touch(uint32_t family, const rocksdb::Slice& key, uint64_t value_epoch) {
       if (family == family_ && key == EpochGuard::key()) {
         touched = true;
-        record = left;
+        record = value_epoch;
       }
       return rocksdb::Status::OK();
     }
@@ -180,40 +181,40 @@ class EpochGuard {
     return found.IsNotFound() ? rocksdb::Status::OK() : found;
   }
 
-  static rocksdb::Status refused(const tenure::Error& error) {
-    const std::string why(error.message());
+  static rocksdb::Status rejected(const tenure::Error& error) {
+    const std::string message(error.message());
     const bool fenced = error.status() == tenure::Status::Fenced;
-    return fenced ? rocksdb::Status::Aborted("epoch fenced", why)
-                  : rocksdb::Status::Corruption(why);
+    return fenced ? rocksdb::Status::Aborted("epoch fenced", message)
+                  : rocksdb::Status::Corruption(message);
   }
 
   // `override_record` is set if the batch itself modifies the epoch record. The correct record is
   // then appended, so that it wins.
   rocksdb::Status write_as(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch,
-                           uint64_t epoch, bool restate) {
-    if (restate && epoch == 0)
+                           uint64_t epoch, bool override_record) {
+    if (override_record && epoch == 0)
       return rocksdb::Status::InvalidArgument(
-          "the batch writes an epoch's record, and no lease is held to overrule it");
-    if (!restate) {
+          "cannot adopt the batch: overriding its epoch record requires a lease");
+    if (!override_record) {
       // Writers of the same epoch do not wait for each other, so RocksDB can group their commits.
-      std::shared_lock<std::shared_mutex> together(mutex_);
-      if (epoch == 0 || known_ == epoch) {
+      std::shared_lock<std::shared_mutex> shared(mutex_);
+      if (epoch == 0 || current_epoch_ == epoch) {
         const rocksdb::Status put = stamp(batch, epoch == 0 ? std::string_view() : record_);
         return put.ok() ? db_->Write(options, batch) : put;
       }
     }
-    // For a new epoch the lock is exclusive: no other write comes between the check and the write.
-    std::unique_lock<std::shared_mutex> alone(mutex_);
+    // A new epoch takes the lock exclusively, so that no write can slip between check and write.
+    std::unique_lock<std::shared_mutex> exclusive(mutex_);
     std::string stored;
     if (rocksdb::Status found = read(db_, family_, &stored); !found.ok()) return found;
     const auto admission = tenure::admit_epoch(stored, epoch);
-    if (!admission) return refused(admission.error());
+    if (!admission) return rejected(admission.error());
     batch->SetSavePoint();
     const rocksdb::Slice record = slice(admission->bytes());
     rocksdb::Status status;
-    if (admission->raised || restate) status = batch->Put(family_, key(), record);
+    if (admission->raised || override_record) status = batch->Put(family_, key(), record);
     if (status.ok()) status = stamp(batch, admission->bytes());
-    if (status.ok()) status = write_alone(options, batch, epoch, *admission);
+    if (status.ok()) status = write_exclusive(options, batch, epoch, *admission);
     // The caller may retry the batch in a later epoch, and then it must not contain the record of
     // this one.
     const rocksdb::Status end = status.ok() ? batch->PopSavePoint() : batch->RollbackToSavePoint();
@@ -221,13 +222,13 @@ class EpochGuard {
   }
 
   // Writes a batch whose epoch may be new. The caller holds the lock exclusively.
-  rocksdb::Status write_alone(rocksdb::WriteOptions options, rocksdb::WriteBatch* batch,
+  rocksdb::Status write_exclusive(rocksdb::WriteOptions options, rocksdb::WriteBatch* batch,
                               uint64_t epoch, const tenure::EpochAdmission& admission) {
     // Sync a new epoch record regardless of `options`: a power failure must not remove the fence.
     if (admission.raised) options.sync = true;
     const rocksdb::Status status = db_->Write(options, batch);
     if (status.ok()) {
-      known_ = epoch;
+      current_epoch_ = epoch;
       record_ = admission.bytes();
     }
     return status;
@@ -243,7 +244,7 @@ class EpochGuard {
   rocksdb::ColumnFamilyHandle* family_;
   std::shared_mutex mutex_;
   // Epoch of the last exclusive write, and its record.
-  std::optional<uint64_t> known_;
+  std::optional<uint64_t> current_epoch_;
   std::string record_;
 };
 

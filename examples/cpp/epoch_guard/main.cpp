@@ -13,7 +13,7 @@
 #include <thread>
 #include <vector>
 
-static void must(const rocksdb::Status& status, const char* what) {
+static void check_ok(const rocksdb::Status& status, const char* what) {
   if (status.ok()) return;
   std::fprintf(stderr, "%s: %s\n", what, status.ToString().c_str());
   std::exit(1);
@@ -21,7 +21,7 @@ static void must(const rocksdb::Status& status, const char* what) {
 
 static void check(bool holds, const char* what) {
   if (holds) return;
-  std::fprintf(stderr, "not so: %s\n", what);
+  std::fprintf(stderr, "check failed: %s\n", what);
   std::exit(1);
 }
 
@@ -51,7 +51,7 @@ struct Database {
     filtered.compaction_filter = &filter;
     std::vector<rocksdb::ColumnFamilyHandle*> families;
     rocksdb::DB* opened = nullptr;
-    must(rocksdb::DB::Open(options, path,
+    check_ok(rocksdb::DB::Open(options, path,
                            {{rocksdb::kDefaultColumnFamilyName, filtered}, {"tenure", {}}},
                            &families, &opened),
          "open");
@@ -62,28 +62,28 @@ struct Database {
   }
   ~Database() {
     for (rocksdb::ColumnFamilyHandle* family : {data, epochs})
-      must(db->DestroyColumnFamilyHandle(family), "close");
+      check_ok(db->DestroyColumnFamilyHandle(family), "close");
   }
 
   rocksdb::Status put(const std::string& key, const std::string& value, uint64_t epoch) {
     rocksdb::WriteBatch batch;
-    must(batch.Put(key, value), "batch");
+    check_ok(batch.Put(key, value), "batch");
     return guard->write(rocksdb::WriteOptions(), &batch, epoch);
   }
   std::string get(const std::string& key) const {
     std::string value;
-    must(db->Get(rocksdb::ReadOptions(), key, &value), "read");
+    check_ok(db->Get(rocksdb::ReadOptions(), key, &value), "read");
     return value;
   }
   uint64_t highest() const {
     uint64_t epoch = 0;
-    must(EpochGuard::highest(db.get(), epochs, &epoch), "highest");
+    check_ok(EpochGuard::highest(db.get(), epochs, &epoch), "highest");
     return epoch;
   }
   uint64_t sequence() const { return db->GetLatestSequenceNumber(); }
   std::vector<std::string> log(uint64_t from) const {
     std::unique_ptr<rocksdb::TransactionLogIterator> entries;
-    must(db->GetUpdatesSince(from, &entries), "log");
+    check_ok(db->GetUpdatesSince(from, &entries), "log");
     std::vector<std::string> batches;
     for (; entries->Valid(); entries->Next()) {
       rocksdb::BatchResult entry = entries->GetBatch();
@@ -93,182 +93,183 @@ struct Database {
   }
 };
 
-// Applies a master's log, like a replica. Returns the number of batches that were applied and
-// refused.
-static std::pair<int, int> tail(const Database& master, Database& replica, uint64_t from) {
-  int applied = 0, refused = 0;
-  for (const std::string& bytes : master.log(from)) {
+// Applies a primary's log, like a replica. Returns the number of batches that were applied and
+// rejected.
+static std::pair<int, int> tail(const Database& primary, Database& replica, uint64_t from) {
+  int applied = 0, rejected = 0;
+  for (const std::string& bytes : primary.log(from)) {
     rocksdb::WriteBatch batch(bytes);
     check(EpochGuard::epoch_of(batch).has_value(), "each batch in the log carries its epoch");
     const rocksdb::Status status = replica.guard->replicate(rocksdb::WriteOptions(), &batch);
-    if (status.IsAborted()) ++refused;
-    else must(status, "apply"), ++applied;
+    if (status.IsAborted()) ++rejected;
+    else check_ok(status, "apply"), ++applied;
   }
-  return {applied, refused};
+  return {applied, rejected};
 }
 
-static void old_writers_are_refused(Database& master) {
-  must(master.put("k", "first", 7), "write of epoch 7");
-  must(master.put("k", "second", 7), "another one");
-  // Several writers of epoch 7 go on while epoch 8 begins. After the first write of epoch 8, none
-  // of their writes succeeds.
+static void old_writers_are_rejected(Database& primary) {
+  check_ok(primary.put("k", "first", 7), "write of epoch 7");
+  check_ok(primary.put("k", "second", 7), "second write of epoch 7");
+  // Writers of epoch 7 keep running while epoch 8 starts. None of them may succeed after the first
+  // write of epoch 8.
   std::atomic<bool> stop{false};
   std::atomic<int> landed{0}, late{0};
   std::vector<std::thread> writers;
   for (int i = 0; i < 3; ++i) {
     writers.emplace_back([&] {
       while (!stop) {
-        const rocksdb::Status status = master.put("k", "old", 7);
+        const rocksdb::Status status = primary.put("k", "old", 7);
         if (status.ok()) ++landed;
-        else check(status.IsAborted(), "an old write is refused as such"), ++late;
+        else check(status.IsAborted(), "a stale write fails with Aborted"), ++late;
       }
     });
   }
   while (landed == 0) std::this_thread::yield();
-  must(master.put("k", "new", 8), "write of epoch 8");
+  check_ok(primary.put("k", "new", 8), "write of epoch 8");
   while (late == 0) std::this_thread::yield();
   stop = true;
   for (std::thread& writer : writers) writer.join();
-  check(master.get("k") == "new", "the old master wrote over the new one");
+  check(primary.get("k") == "new", "the old primary does not overwrite the new one");
 }
 
 // A replica checks batches and adds nothing to them, so it can follow the log by sequence number.
-static void replicas_follow_and_refuse(Database& master, const std::string& folder) {
+static void replicas_follow_and_reject(Database& primary, const std::string& folder) {
   Database replica(folder + "/replica");
-  const auto [applied, refused] = tail(master, replica, 1);
-  check(applied > 3 && refused == 0, "a replica takes a log in order");
-  check(replica.highest() == 8, "the replica knows the epoch");
+  const auto [applied, rejected] = tail(primary, replica, 1);
+  check(applied > 3 && rejected == 0, "the replica applies the whole log");
+  check(replica.highest() == 8, "the replica records the epoch");
   for (uint64_t epoch = 9; epoch < 12; ++epoch) {
     const uint64_t from = replica.sequence() + 1;
-    check(replica.sequence() == master.sequence(), "sequence numbers are those of the master");
-    must(master.put("k" + std::to_string(epoch), "x", epoch), "write of a new epoch");
-    check(tail(master, replica, from) == std::make_pair(1, 0),
-          "a replica goes on by sequence number");
+    check(replica.sequence() == primary.sequence(), "sequence numbers match the primary's");
+    check_ok(primary.put("k" + std::to_string(epoch), "x", epoch), "write of a new epoch");
+    check(tail(primary, replica, from) == std::make_pair(1, 0),
+          "the replica resumes by sequence number");
   }
-  check(replica.sequence() == master.sequence() && replica.log(1) == master.log(1),
-        "the logs are the same, byte by byte");
-  // The same log once more, from the beginning: every batch but the one of epoch 11 is too old.
-  const auto [again, too_late] = tail(master, replica, 1);
-  check(again == 1 && too_late == applied + 2, "a replica refuses what is older than what it has");
-  check(replica.get("k") == "new", "the replica went back");
+  check(replica.sequence() == primary.sequence() && replica.log(1) == primary.log(1),
+        "the logs are byte-identical");
+  // Replay the log from the start: every batch except that of epoch 11 is stale.
+  const auto [again, too_late] = tail(primary, replica, 1);
+  check(again == 1 && too_late == applied + 2, "the replica rejects stale batches");
+  check(replica.get("k") == "new", "the replica does not roll back");
   check(replica.guard->admits(10).IsAborted() && replica.guard->admits(11).ok(),
-        "a whole database of an older epoch is refused");
+        "a full sync from a stale epoch is rejected");
   rocksdb::WriteBatch bare;
-  must(bare.PutLogData(std::string(EpochGuard::kStamp) +
+  check_ok(bare.PutLogData(std::string(EpochGuard::kStamp) +
                        std::string(tenure::admit_epoch({}, 12)->bytes())),
        "stamp");
   check(replica.guard->replicate(rocksdb::WriteOptions(), &bare).IsCorruption(),
-        "a new epoch brings its record");
+        "a new epoch requires its record");
 }
 
-// A former master returns as a replica, with writes that no other server has. Its successor has
-// written nothing yet, so the successor's database looks older than the former master's.
-static void a_new_master_writes_at_once(const std::string& folder) {
-  Database former(folder + "/former"), successor(folder + "/successor");
-  must(former.put("k", "shared", 7), "write of epoch 7");
-  check(tail(former, successor, 1) == std::make_pair(1, 0), "the successor was a replica");
-  must(former.put("k", "lost", 8), "write of epoch 8");
-  check(former.guard->admits(successor.highest()).IsAborted(), "its log ends in epoch 7");
+// A former primary returns as a replica, with writes that no other server has. Its successor has
+// written nothing yet, so the successor's database looks older than the former primary's.
+static void new_primary_must_write_immediately(const std::string& folder) {
+  Database previous(folder + "/previous"), successor(folder + "/successor");
+  check_ok(previous.put("k", "shared", 7), "write of epoch 7");
+  check(tail(previous, successor, 1) == std::make_pair(1, 0), "the successor was a replica");
+  check_ok(previous.put("k", "lost", 8), "write of epoch 8");
+  check(previous.guard->admits(successor.highest()).IsAborted(),
+        "the successor's epoch 7 is stale");
   rocksdb::WriteBatch nothing;
-  must(successor.guard->write(rocksdb::WriteOptions(), &nothing, 9), "an empty batch");
-  check(successor.highest() == 9, "the database knows the epoch");
-  check(former.guard->admits(successor.highest()).ok(), "it is taken from then on");
+  check_ok(successor.guard->write(rocksdb::WriteOptions(), &nothing, 9), "an empty batch");
+  check(successor.highest() == 9, "an empty batch records the epoch");
+  check(previous.guard->admits(successor.highest()).ok(), "a full sync is now accepted");
 }
 
 // Batches of a shard in epoch 9 go to a shard in epoch 3, and from there to its replica.
-static void data_moves_between_shards(const std::string& folder) {
+static void migrated_batches_are_restamped(const std::string& folder) {
   Database source(folder + "/source"), target(folder + "/target"),
       replica(folder + "/target_replica");
-  must(source.put("k1", "moved", 9), "write at the source");
-  must(target.put("k2", "here", 3), "write at the target");
+  check_ok(source.put("k1", "moved", 9), "write at the source");
+  check_ok(target.put("k2", "here", 3), "write at the target");
   for (const std::string& bytes : source.log(1)) {
     rocksdb::WriteBatch batch(bytes);
-    must(target.guard->adopt(rocksdb::WriteOptions(), &batch, 3), "adopt");
-    check(EpochGuard::epoch_of(batch) == 3, "it is stamped anew");
+    check_ok(target.guard->adopt(rocksdb::WriteOptions(), &batch, 3), "adopt");
+    check(EpochGuard::epoch_of(batch) == 3, "the batch is restamped");
     rocksdb::WriteBatch passed(bytes);
     check(target.guard->adopt(rocksdb::WriteOptions(), &passed, 0).IsInvalidArgument(),
-          "no lease overrules no record");
+          "overriding an epoch record requires a lease");
   }
-  must(target.put("k3", "after", 3), "the target's master goes on");
-  check(target.highest() == 3 && target.get("k1") == "moved", "the epoch is the target's own");
+  check_ok(target.put("k3", "after", 3), "write after the migration");
+  check(target.highest() == 3 && target.get("k1") == "moved", "the target keeps its own epoch");
   check(tail(target, replica, 1) == std::make_pair(3, 0) && replica.highest() == 3,
-        "its replica follows its own master");
-  check(replica.sequence() == target.sequence(), "at the same sequence number");
+        "its replica follows its own primary");
+  check(replica.sequence() == target.sequence(), "sequence numbers match");
 }
 
-// Writes that gate.mode log-only let pass have no epoch, and are never refused.
-static void writes_under_no_lease_pass(const std::string& folder) {
-  Database master(folder + "/log_only"), replica(folder + "/log_only_replica");
-  must(master.put("k", "held", 5), "write of epoch 5");
-  must(master.put("k", "passed", 0), "write under no lease");
-  check(tail(master, replica, 1) == std::make_pair(2, 0) && replica.get("k") == "passed" &&
+// Writes admitted by gate.mode log-only have no epoch and are never rejected.
+static void writes_without_a_lease_pass(const std::string& folder) {
+  Database primary(folder + "/log_only"), replica(folder + "/log_only_replica");
+  check_ok(primary.put("k", "held", 5), "write of epoch 5");
+  check_ok(primary.put("k", "passed", 0), "write without a lease");
+  check(tail(primary, replica, 1) == std::make_pair(2, 0) && replica.get("k") == "passed" &&
             replica.highest() == 5,
-        "a replica takes it too");
+        "the replica applies it too");
 }
 
-// A master's log also holds wide columns and deletions.
-static void replicas_take_every_kind_of_write(const std::string& folder) {
-  Database master(folder + "/kinds"), replica(folder + "/kinds_replica");
+// A primary's log also holds wide columns and deletions.
+static void replicas_apply_every_write_type(const std::string& folder) {
+  Database primary(folder + "/kinds"), replica(folder + "/kinds_replica");
   rocksdb::WriteBatch batch;
 #if ROCKSDB_MAJOR > 7 || (ROCKSDB_MAJOR == 7 && ROCKSDB_MINOR >= 8)
-  must(batch.PutEntity(master.data, "k1", {{"column", "wide"}}), "wide columns");
+  check_ok(batch.PutEntity(primary.data, "k1", {{"column", "wide"}}), "wide columns");
 #endif
-  must(batch.Put("k2", "x"), "put");
-  must(batch.SingleDelete("k2"), "single delete");
-  must(batch.DeleteRange("k3", "k4"), "delete range");
-  must(master.guard->write(rocksdb::WriteOptions(), &batch, 5), "write");
-  check(tail(master, replica, 1) == std::make_pair(1, 0), "a replica takes them");
+  check_ok(batch.Put("k2", "x"), "put");
+  check_ok(batch.SingleDelete("k2"), "single delete");
+  check_ok(batch.DeleteRange("k3", "k4"), "delete range");
+  check_ok(primary.guard->write(rocksdb::WriteOptions(), &batch, 5), "write");
+  check(tail(primary, replica, 1) == std::make_pair(1, 0), "the replica applies all write types");
 }
 
 // A batch whose write has failed is written again in a later epoch.
-static void failed_writes_can_be_repeated(const std::string& folder) {
-  Database master(folder + "/repeated"), replica(folder + "/repeated_replica");
-  rocksdb::WriteOptions refused;
-  refused.disableWAL = true;
+static void failed_writes_can_be_retried(const std::string& folder) {
+  Database primary(folder + "/repeated"), replica(folder + "/repeated_replica");
+  rocksdb::WriteOptions rejected;
+  rejected.disableWAL = true;
   rocksdb::WriteBatch batch;
-  must(batch.Put("k", "again"), "batch");
+  check_ok(batch.Put("k", "again"), "batch");
   const std::string before = batch.Data();
-  check(master.guard->write(refused, &batch, 5).IsInvalidArgument(), "a write without a log");
-  check(batch.Data() == before, "the batch is as it was");
-  must(master.put("k", "between", 6), "write of epoch 6");
-  must(master.guard->write(rocksdb::WriteOptions(), &batch, 6), "the same batch");
-  check(tail(master, replica, 1) == std::make_pair(2, 0), "a replica takes it");
+  check(primary.guard->write(rejected, &batch, 5).IsInvalidArgument(), "disableWAL fails");
+  check(batch.Data() == before, "the batch is unchanged");
+  check_ok(primary.put("k", "between", 6), "write of epoch 6");
+  check_ok(primary.guard->write(rocksdb::WriteOptions(), &batch, 6), "the same batch");
+  check(tail(primary, replica, 1) == std::make_pair(2, 0), "the replica applies the retry");
   check(replica.get("k") == "again" && replica.highest() == 6, "under the later epoch");
 }
 
 // The record survives a restart, and a compaction filter that drops unknown keys.
-static void nothing_is_forgotten(const std::string& folder) {
+static void epoch_record_is_durable(const std::string& folder) {
   {
-    Database master(folder + "/master");
-    must(master.db->Put(rocksdb::WriteOptions(), "unknown", "x"), "a key without a format");
+    Database primary(folder + "/primary");
+    check_ok(primary.db->Put(rocksdb::WriteOptions(), "unknown", "x"), "key of unknown format");
     rocksdb::CompactRangeOptions all;
     all.bottommost_level_compaction = rocksdb::BottommostLevelCompaction::kForce;
-    for (rocksdb::ColumnFamilyHandle* family : {master.data, master.epochs})
-      must(master.db->CompactRange(all, family, nullptr, nullptr), "compact");
+    for (rocksdb::ColumnFamilyHandle* family : {primary.data, primary.epochs})
+      check_ok(primary.db->CompactRange(all, family, nullptr, nullptr), "compact");
     std::string value;
-    check(master.db->Get(rocksdb::ReadOptions(), "unknown", &value).IsNotFound(),
-          "the filter drops what it does not know");
+    check(primary.db->Get(rocksdb::ReadOptions(), "unknown", &value).IsNotFound(),
+          "the filter drops unknown keys");
   }
-  Database master(folder + "/master");
-  check(master.put("k", "older", 10).IsAborted(), "epoch 10 after a compaction and a restart");
-  must(master.put("k", "newer", 12), "epoch 12");
-  check(master.highest() == 12, "the highest epoch");
+  Database primary(folder + "/primary");
+  check(primary.put("k", "older", 10).IsAborted(), "epoch 10 after a compaction and a restart");
+  check_ok(primary.put("k", "newer", 12), "epoch 12");
+  check(primary.highest() == 12, "the highest epoch");
 }
 
 int main(int argc, char** argv) {
   if (argc != 2) return std::fprintf(stderr, "usage: epoch_guard FOLDER\n"), 2;
   const std::string folder = argv[1];
   {
-    Database master(folder + "/master");
-    old_writers_are_refused(master);
-    replicas_follow_and_refuse(master, folder);
+    Database primary(folder + "/primary");
+    old_writers_are_rejected(primary);
+    replicas_follow_and_reject(primary, folder);
   }
-  nothing_is_forgotten(folder);
-  a_new_master_writes_at_once(folder);
-  data_moves_between_shards(folder);
-  writes_under_no_lease_pass(folder);
-  replicas_take_every_kind_of_write(folder);
-  failed_writes_can_be_repeated(folder);
-  std::printf("the old master's writes were refused, on the master and on the replica\n");
+  epoch_record_is_durable(folder);
+  new_primary_must_write_immediately(folder);
+  migrated_batches_are_restamped(folder);
+  writes_without_a_lease_pass(folder);
+  replicas_apply_every_write_type(folder);
+  failed_writes_can_be_retried(folder);
+  std::printf("the old primary's writes were rejected, on the primary and on the replica\n");
   return 0;
 }

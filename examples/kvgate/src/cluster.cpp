@@ -23,9 +23,9 @@ bool parse_node(const std::string& line, ClusterNode& node, std::string& error) 
   std::istringstream words(line);
   std::string port;
   std::string role;
-  words >> node.id >> node.host >> port >> role >> node.master_id;
+  words >> node.id >> node.host >> port >> role >> node.primary_id;
   int64_t number = 0;
-  if (node.master_id.empty() || node.id.size() != kIdLength) {
+  if (node.primary_id.empty() || node.id.size() != kIdLength) {
     error = "Invalid cluster nodes info";
     return false;
   }
@@ -38,11 +38,11 @@ bool parse_node(const std::string& line, ClusterNode& node, std::string& error) 
     error = "Invalid cluster node role";
     return false;
   }
-  node.master = role == "master";
-  if (node.master) node.master_id.clear();
+  node.primary = role == "master";
+  if (node.primary) node.primary_id.clear();
   for (std::string word; words >> word;) {
     SlotRange range;
-    if (!node.master || !parse_slots(word, range)) {
+    if (!node.primary || !parse_slots(word, range)) {
       error = "Invalid cluster slot range";
       return false;
     }
@@ -65,7 +65,7 @@ bool Cluster::open(const std::string& file, std::string& error) {
   for (std::string line; std::getline(in, line);) text += line + "\n";
   int64_t version = 0;
   if (!parse_int(version_text, version)) {
-    error = file + ": damaged, expected a version in the second line";
+    error = file + ": corrupt file: expected a version on line 2";
     return false;
   }
   if (version < 0) return true;
@@ -80,20 +80,20 @@ bool Cluster::save(std::string& error) const {
   const std::string temporary = file_ + ".new";
   const std::string content = my_id_ + "\n" + std::to_string(version_) + "\n" + text_;
   const int fd = ::open(temporary.c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
-  bool good = fd >= 0;
-  if (good) {
-    good = ::write(fd, content.data(), content.size()) == static_cast<ssize_t>(content.size()) &&
+  bool ok = fd >= 0;
+  if (ok) {
+    ok = ::write(fd, content.data(), content.size()) == static_cast<ssize_t>(content.size()) &&
            ::fsync(fd) == 0;
     ::close(fd);
   }
-  good = good && std::rename(temporary.c_str(), file_.c_str()) == 0;
-  if (!good) error = "cannot write " + file_ + ": " + strerror(errno);
-  return good;
+  ok = ok && std::rename(temporary.c_str(), file_.c_str()) == 0;
+  if (!ok) error = "cannot write " + file_ + ": " + strerror(errno);
+  return ok;
 }
 
 bool Cluster::set_my_id(const std::string& id, std::string& error) {
   if (id.size() != kIdLength || id.find_first_of(" \r\n") != std::string::npos) {
-    error = "Invalid cluster node id, it has 40 characters";
+    error = "Invalid cluster node id: expected 40 characters";
     return false;
   }
   std::lock_guard<std::mutex> guard(mutex_);
@@ -117,7 +117,7 @@ bool Cluster::adopt(const std::string& text, int64_t version, std::string& error
     for (const auto& [first, last] : node.slots) {
       for (int slot = first; slot <= last; ++slot) {
         if (owners[static_cast<size_t>(slot)] >= 0) {
-          error = "Slot " + std::to_string(slot) + " has two masters";
+          error = "Slot " + std::to_string(slot) + " has two primaries";
           return false;
         }
         owners[static_cast<size_t>(slot)] = static_cast<int16_t>(nodes.size());
@@ -190,7 +190,7 @@ std::string Topology::describe_nodes() const {
     text += node.id + " " + node.host + ":" + std::to_string(node.port) + "@" +
             std::to_string(node.port + 10000) + " ";
     if (node.id == my_id) text += "myself,";
-    text += node.master ? "master - " : "slave " + node.master_id + " ";
+    text += node.primary ? "master - " : "slave " + node.primary_id + " ";
     text += "0 0 " + std::to_string(version) + " connected";
     for (const auto& [first, last] : node.slots) {
       text += " " + std::to_string(first);
@@ -203,16 +203,16 @@ std::string Topology::describe_nodes() const {
 
 std::string Topology::describe_info() const {
   int served = 0;
-  size_t masters = 0;
+  size_t primaries = 0;
   for (const ClusterNode& node : nodes) {
     for (const auto& [first, last] : node.slots) served += last - first + 1;
-    masters += node.slots.empty() ? 0 : 1;
+    primaries += node.slots.empty() ? 0 : 1;
   }
   const std::string slots = std::to_string(served);
   return std::string("cluster_state:") + (served == kSlots ? "ok" : "fail") +
          "\r\ncluster_slots_assigned:" + slots + "\r\ncluster_slots_ok:" + slots +
          "\r\ncluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:" +
-         std::to_string(nodes.size()) + "\r\ncluster_size:" + std::to_string(masters) +
+         std::to_string(nodes.size()) + "\r\ncluster_size:" + std::to_string(primaries) +
          "\r\ncluster_current_epoch:" + std::to_string(version) +
          "\r\ncluster_my_epoch:" + std::to_string(version) + "\r\n";
 }

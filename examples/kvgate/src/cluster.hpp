@@ -18,14 +18,14 @@ struct ClusterNode {
   std::string id;
   std::string host;
   uint16_t port = 0;
-  bool master = false;
-  std::string master_id;  // the master of a replica; empty for a master
+  bool primary = false;
+  std::string primary_id;  // the primary of a replica; empty for a primary
   std::vector<SlotRange> slots;
 };
 
 // The nodes of a cluster as clients see them.
 struct Topology {
-  int64_t version = -1;  // -1 before the first one was set
+  int64_t version = -1;  // -1 until a topology is set
   std::string my_id;
   std::vector<ClusterNode> nodes;
 

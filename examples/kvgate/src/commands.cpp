@@ -31,7 +31,7 @@ void collect_keys(const CommandSpec& spec, const Args& args, std::vector<std::st
   }
 }
 
-bool arity_fits(const CommandSpec& spec, const Args& args) {
+bool arity_matches(const CommandSpec& spec, const Args& args) {
   const int count = static_cast<int>(args.size());
   return spec.arity >= 0 ? count == spec.arity : count >= -spec.arity;
 }
@@ -71,17 +71,17 @@ bool serves(Server& server, const Connection& connection, int slot, bool writes,
   const std::string my_id = server.cluster().my_id();
   if (owner.id == my_id) return true;
   ClusterNode me;
-  const bool is_replica_of_owner = server.cluster().me(me) && me.master_id == owner.id;
+  const bool is_replica_of_owner = server.cluster().me(me) && me.primary_id == owner.id;
   if (!writes && connection.reads_from_replica && is_replica_of_owner) return true;
   reply_error(out, "MOVED " + std::to_string(slot) + " " + owner.host + ":" +
                        std::to_string(owner.port));
   return false;
 }
 
-// Returns whether a write to a slot of a cluster of shards would be refused now. Parked writes ask
-// again and again, so they ask before they lock their keys.
-bool held_back(Server& server, int slot) {
-  return server.sharded() && slot != kNoSlot && !server.sharding().leads(slot);
+// Returns whether a write to a sharded slot would be rejected now. Parked writes retry often, so
+// they check this before locking their keys.
+bool writes_blocked(Server& server, int slot) {
+  return server.sharded() && slot != kNoSlot && !server.sharding().is_primary_for(slot);
 }
 
 // Returns this thread's unit, cleared and bound to the current database. Hold a Storage::Use while
@@ -97,7 +97,7 @@ Unit& thread_unit(Server& server) {
   return *unit;
 }
 
-bool refused_on_replica(Server& server, std::string& out) {
+bool rejected_on_replica(Server& server, std::string& out) {
   if (server.sharded() || server.gate().role() != Role::kReplica) return false;
   reply_error(out, "READONLY You can't write against a read only replica.");
   return true;
@@ -106,10 +106,10 @@ bool refused_on_replica(Server& server, std::string& out) {
 // Checks the optional read gate. Appends an error and returns false if reads are blocked.
 bool reads_allowed(Server& server, std::string& out) {
   if (!server.gates_reads() || server.gate().may_read()) return true;
-  const tenure::Permit why = server.gate().probe();
-  reply_error(out, server.config().text("master-lease-error-prefix") +
-                       " master lease expired (read; " +
-                       server.gate().refusal_detail(why ? "expired" : why.reason_name()) + ")");
+  const tenure::Permit probe = server.gate().probe();
+  reply_error(out,
+              server.config().text("master-lease-error-prefix") + " master lease expired (read; " +
+                  server.gate().rejection_detail(probe ? "expired" : probe.reason_name()) + ")");
   return false;
 }
 
@@ -142,7 +142,7 @@ struct Step {
 bool parse_script(const Args& args, std::vector<Args>& commands, std::string& error) {
   uint64_t count = 0;
   size_t at = 2;
-  error = "ERR EVALWRITES takes a count, and so many times a number of words and the words";
+  error = "ERR syntax error: EVALWRITES count argc command [arg ...] [argc command [arg ...] ...]";
   if (!parse_uint(args[1], count) || count == 0) return false;
   for (; count > 0; --count) {
     uint64_t words = 0;
@@ -172,7 +172,7 @@ bool run_unit(Server& server, Connection& connection, const std::vector<Step>& s
   int slot = kNoSlot;
   if (!find_slot(server, keys, slot, connection.out) ||
       !serves(server, connection, slot, writes, connection.out) ||
-      (writes && refused_on_replica(server, connection.out)))
+      (writes && rejected_on_replica(server, connection.out)))
     return true;
   // A command that touches no data does not wait for a database that is being replaced.
   std::string reply;
@@ -183,7 +183,7 @@ bool run_unit(Server& server, Connection& connection, const std::vector<Step>& s
     return true;
   }
   if (reads && !reads_allowed(server, connection.out)) return true;
-  if (writes && held_back(server, slot)) return redirect(server, connection, slot);
+  if (writes && writes_blocked(server, slot)) return redirect(server, connection, slot);
   std::optional<IndexLease> indexes;
   if (writes && !lease_indexes(server, indexes, connection.out)) return true;
   const Storage::Use in_use = server.storage().use();
@@ -202,17 +202,17 @@ bool run_unit(Server& server, Connection& connection, const std::vector<Step>& s
   }
   update_indexes(server, indexes, unit, keys);
   if (!unit.read_error().ok()) {
-    reply_error(connection.out, "ERR the read failed: " + unit.read_error().ToString());
+    reply_error(connection.out, "ERR read failed: " + unit.read_error().ToString());
     return true;
   }
   WriteOutcome outcome = access ? access->commit(unit.batch())
                                       : server.storage().commit(unit.batch(), WriteClass::kClient);
-  if (access && outcome.kind == WriteOutcome::Kind::kRefused)
+  if (access && outcome.kind == WriteOutcome::Kind::kRejected)
     return redirect(server, connection, slot);
   if (indexes) indexes->finish(outcome);
   // The data may be sent only if the lease was still valid after the read.
-  if (reads && outcome.good() && !reads_allowed(server, connection.out)) return true;
-  if (writes && outcome.good()) connection.last_epoch = outcome.epoch;
+  if (reads && outcome.ok() && !reads_allowed(server, connection.out)) return true;
+  if (writes && outcome.ok()) connection.last_epoch = outcome.epoch;
   reply_write(server, outcome, reply, connection.out);
   return true;
 }
@@ -280,9 +280,10 @@ bool run_script(Server& server, Connection& connection, const Args& args) {
   }
   for (const Args& command : commands) {
     const CommandSpec* spec = find_command(command[0]);
-    if (spec == nullptr || !arity_fits(*spec, command) || (spec->flags & (kReads | kWrites)) == 0) {
+    if (spec == nullptr || !arity_matches(*spec, command) ||
+        (spec->flags & (kReads | kWrites)) == 0) {
       reply_error(connection.out, "ERR '" + command[0].substr(0, 128) +
-                                      "' cannot be called by EVALWRITES, or not so");
+                                      "' cannot be called by EVALWRITES with these arguments");
       return true;
     }
     steps.push_back({spec, &command});
@@ -291,9 +292,9 @@ bool run_script(Server& server, Connection& connection, const Args& args) {
   int slot = kNoSlot;
   if (!find_slot(server, keys, slot, connection.out) ||
       !serves(server, connection, slot, true, connection.out) ||
-      refused_on_replica(server, connection.out))
+      rejected_on_replica(server, connection.out))
     return true;
-  if (held_back(server, slot)) return redirect(server, connection, slot);
+  if (writes_blocked(server, slot)) return redirect(server, connection, slot);
   std::optional<IndexLease> indexes;
   if (!lease_indexes(server, indexes, connection.out)) return true;
 
@@ -307,7 +308,7 @@ bool run_script(Server& server, Connection& connection, const Args& args) {
   PermittedWrites writes =
       access ? access->writes() : PermittedWrites(server.storage(), WriteClass::kClient);
   std::string reply;
-  bool wrote = access.has_value();  // also what was only read needs the verdict
+  bool wrote = access.has_value();  // with shards, reads also need a verdict
   reply_array(reply, steps.size());
   for (const Step& step : steps) {
     Unit& unit = thread_unit(server);
@@ -322,7 +323,7 @@ bool run_script(Server& server, Connection& connection, const Args& args) {
       outcome = writes.write(unit.batch());
       wrote = true;
     }
-    if (!outcome.good()) {
+    if (!outcome.ok()) {
       reply_write(server, outcome, "", connection.out);
       return true;
     }
@@ -350,9 +351,9 @@ Lane lane_of(const Connection& connection, const Args& args) {
   if (connection.in_multi) return Lane::kWorker;
   const CommandSpec* spec = find_command(args[0]);
   if (spec == nullptr) return Lane::kAny;
-  const auto is = [&](std::string_view name, std::string_view what) {
+  const auto is = [&](std::string_view name, std::string_view subcommand) {
     return equals_ignoring_case(spec->name, name) && args.size() > 1 &&
-           equals_ignoring_case(args[1], what);
+           equals_ignoring_case(args[1], subcommand);
   };
   // These commands can block for a long time, and must not delay other clients.
   if (is("clusterx", "drain") || (spec->flags & kAdminLane) != 0) return Lane::kAdmin;
@@ -367,7 +368,7 @@ void reply_write(Server& server, const WriteOutcome& outcome, std::string_view r
     case WriteOutcome::Kind::kAcknowledged:
       out += reply;
       return;
-    case WriteOutcome::Kind::kRefused:
+    case WriteOutcome::Kind::kRejected:
       reply_error(out, server.config().text("master-lease-error-prefix") +
                            " master lease expired (" + outcome.detail + ")");
       return;
@@ -376,14 +377,14 @@ void reply_write(Server& server, const WriteOutcome& outcome, std::string_view r
                            outcome.detail + " (epoch " + std::to_string(outcome.epoch) + ")");
       return;
     case WriteOutcome::Kind::kFailed:
-      reply_error(out, "ERR the write failed: " + outcome.detail);
+      reply_error(out, "ERR write failed: " + outcome.detail);
       return;
   }
 }
 
 bool run_command(Server& server, Connection& connection, const Args& args) {
   const CommandSpec* spec = find_command(args[0]);
-  if (spec == nullptr || !arity_fits(*spec, args)) {
+  if (spec == nullptr || !arity_matches(*spec, args)) {
     connection.multi_failed = connection.in_multi;
     reply_error(connection.out, spec == nullptr
                                     ? "ERR unknown command '" + args[0].substr(0, 128) + "'"

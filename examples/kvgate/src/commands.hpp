@@ -31,12 +31,12 @@ enum CommandFlag : uint32_t {
   kControlLane = 4,  // served by the control loop
   kWorkerLane = 8,
   kNotInMulti = 16,
-  kAdminLane = 32,  // may wait for long
+  kAdminLane = 32,  // may block for a long time
 };
 
 struct CommandSpec {
   const char* name;
-  int arity;  // counts the name; negative: at least that many
+  int arity;  // includes the name; -N means at least N
   uint32_t flags;
   int first_key;  // 0: none
   int last_key;   // negative: counted from the last argument

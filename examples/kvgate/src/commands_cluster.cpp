@@ -12,9 +12,9 @@ namespace kvgate {
 
 namespace {
 
-constexpr uint64_t kLongestDrainMs = 3'600'000;
+constexpr uint64_t kMaxDrainMs = 3'600'000;
 
-bool cluster_on(Call& call) {
+bool require_cluster_mode(Call& call) {
   if (call.server.cluster_enabled()) return true;
   reply_error(call.out, "ERR Cluster mode is not enabled");
   return false;
@@ -30,14 +30,14 @@ void node_address(std::string& out, const ClusterNode& node) {
 void cluster_slots(Call& call, const std::vector<ClusterNode>& nodes) {
   std::string ranges;
   size_t count = 0;
-  for (const ClusterNode& master : nodes) {
-    for (const auto& [first, last] : master.slots) {
-      const auto replica_of_this = [&](const ClusterNode& n) { return n.master_id == master.id; };
+  for (const ClusterNode& primary : nodes) {
+    for (const auto& [first, last] : primary.slots) {
+      const auto replica_of_this = [&](const ClusterNode& n) { return n.primary_id == primary.id; };
       const auto replicas = std::count_if(nodes.begin(), nodes.end(), replica_of_this);
       reply_array(ranges, 3 + static_cast<size_t>(replicas));
       reply_integer(ranges, first);
       reply_integer(ranges, last);
-      node_address(ranges, master);
+      node_address(ranges, primary);
       for (const ClusterNode& node : nodes) {
         if (replica_of_this(node)) node_address(ranges, node);
       }
@@ -57,7 +57,7 @@ void describe_shard_node(Call& call, std::string& out, const ClusterNode& node, 
   reply_bulk(out, "ip");
   reply_bulk(out, node.host);
   reply_bulk(out, "role");
-  reply_bulk(out, node.master ? "master" : "replica");
+  reply_bulk(out, node.primary ? "master" : "replica");
   reply_bulk(out, "replication-offset");
   reply_integer(out, me ? static_cast<int64_t>(call.server.storage().sequence()) : 0);
   reply_bulk(out, "health");
@@ -67,12 +67,12 @@ void describe_shard_node(Call& call, std::string& out, const ClusterNode& node, 
 void cluster_shards(Call& call, const Topology& topology) {
   std::string shards;
   size_t count = 0;
-  for (const ClusterNode& master : topology.nodes) {
-    if (!master.master) continue;
+  for (const ClusterNode& primary : topology.nodes) {
+    if (!primary.primary) continue;
     reply_map(shards, 2, call.connection.protocol);
     reply_bulk(shards, "slots");
-    reply_array(shards, 2 * master.slots.size());
-    for (const auto& [first, last] : master.slots) {
+    reply_array(shards, 2 * primary.slots.size());
+    for (const auto& [first, last] : primary.slots) {
       reply_integer(shards, first);
       reply_integer(shards, last);
     }
@@ -80,7 +80,7 @@ void cluster_shards(Call& call, const Topology& topology) {
     std::string members;
     size_t size = 0;
     for (const ClusterNode& node : topology.nodes) {
-      if (node.id != master.id && node.master_id != master.id) continue;
+      if (node.id != primary.id && node.primary_id != primary.id) continue;
       describe_shard_node(call, members, node, node.id == topology.my_id);
       ++size;
     }
@@ -95,9 +95,9 @@ void cluster_shards(Call& call, const Topology& topology) {
 // Runs "COUNTKEYSINSLOT slot" and "GETKEYSINSLOT slot count".
 void keys_in_slot(Call& call, bool names) {
   int64_t slot = 0;
-  int64_t most = 0;
+  int64_t limit = 0;
   if (!parse_int(call.args[2], slot) || slot < 0 || slot >= kSlots ||
-      (names && (!parse_int(call.args[3], most) || most < 0))) {
+      (names && (!parse_int(call.args[3], limit) || limit < 0))) {
     reply_error(call.out, "ERR Invalid slot or number of keys");
     return;
   }
@@ -110,7 +110,7 @@ void keys_in_slot(Call& call, bool names) {
   const std::unique_ptr<rocksdb::Iterator> at = call.unit.iterator();
   if (seen) {
     visit_keys(*at, static_cast<int>(slot), [&](std::string_view key) {
-      if (names && count == most) return false;
+      if (names && count == limit) return false;
       if (names) reply_bulk(keys, key);
       ++count;
       return true;
@@ -123,24 +123,24 @@ void keys_in_slot(Call& call, bool names) {
 }
 
 void cluster(Call& call) {
-  if (!cluster_on(call)) return;
-  const std::string what = lowered(call.args[1]);
+  if (!require_cluster_mode(call)) return;
+  const std::string subcommand = lowered(call.args[1]);
   const size_t count = call.args.size();
-  if (what == "nodes") {
+  if (subcommand == "nodes") {
     reply_bulk(call.out, call.server.topology().describe_nodes());
-  } else if (what == "slots") {
+  } else if (subcommand == "slots") {
     cluster_slots(call, call.server.topology().nodes);
-  } else if (what == "shards") {
+  } else if (subcommand == "shards") {
     cluster_shards(call, call.server.topology());
-  } else if (what == "info") {
+  } else if (subcommand == "info") {
     reply_bulk(call.out, call.server.topology().describe_info());
-  } else if (what == "myid") {
+  } else if (subcommand == "myid") {
     reply_bulk(call.out, call.server.topology().my_id);
-  } else if (what == "keyslot" && count == 3) {
+  } else if (subcommand == "keyslot" && count == 3) {
     reply_integer(call.out, slot_of(call.args[2]));
-  } else if (what == "countkeysinslot" && count == 3) {
+  } else if (subcommand == "countkeysinslot" && count == 3) {
     keys_in_slot(call, false);
-  } else if (what == "getkeysinslot" && count == 4) {
+  } else if (subcommand == "getkeysinslot" && count == 4) {
     keys_in_slot(call, true);
   } else {
     reply_error(call.out,
@@ -172,7 +172,7 @@ void set_nodes(Call& call) {
 
 // Arguments of a heartbeat, in either of the two forms that controllers send.
 struct HeartbeatRequest {
-  tenure::Heartbeat beat{};
+  tenure::Heartbeat heartbeat{};
   std::string node_id;  // empty in the form that names no node
 };
 
@@ -193,7 +193,7 @@ bool parse_heartbeat(Call& call, HeartbeatRequest& request) {
   if (count >= 4 && equals_ignoring_case(args[args.size() - 2], "nonce")) {
     uint64_t nonce = 0;
     if (!parse_number(call, "nonce", args.back(), nonce)) return false;
-    request.beat.nonce = nonce;
+    request.heartbeat.nonce = nonce;
     count -= 2;
   }
   if (count != 2 && count != 3) {
@@ -206,7 +206,7 @@ bool parse_heartbeat(Call& call, HeartbeatRequest& request) {
   const std::string& epoch = names_node ? args[4] : args[2];
   uint64_t ttl_ms = 0;
   if (!parse_number(call, names_node ? "lease_ms" : "ttl_ms", ttl, ttl_ms) ||
-      !parse_number(call, "election_version", epoch, request.beat.epoch)) {
+      !parse_number(call, "election_version", epoch, request.heartbeat.epoch)) {
     return false;
   }
   if (ttl_ms == 0) {
@@ -214,8 +214,8 @@ bool parse_heartbeat(Call& call, HeartbeatRequest& request) {
     return false;
   }
   // This cap keeps std::chrono from overflowing. The gate's own limit is far lower.
-  constexpr uint64_t kMost = std::numeric_limits<int32_t>::max();
-  request.beat.ttl = std::chrono::milliseconds(std::min(ttl_ms, kMost));
+  constexpr uint64_t kMaxTtlMs = std::numeric_limits<int32_t>::max();
+  request.heartbeat.ttl = std::chrono::milliseconds(std::min(ttl_ms, kMaxTtlMs));
   return true;
 }
 
@@ -252,14 +252,15 @@ void heartbeat(Call& call) {
   Gatekeeper& gate = call.server.gate();
   const bool for_us =
       request.node_id.empty() || request.node_id == call.server.cluster().my_id();
-  const HeartbeatReply reply = for_us ? gate.heartbeat(request.beat)
-                                      : gate.heartbeat_for(request.node_id, request.beat.epoch);
+  const HeartbeatReply reply = for_us
+                                   ? gate.heartbeat(request.heartbeat)
+                                   : gate.heartbeat_for(request.node_id, request.heartbeat.epoch);
   if (reply.stale) {
     reply_error(call.out, "ERR election version mismatch: local=" + std::to_string(reply.epoch) +
-                              ", received=" + std::to_string(request.beat.epoch));
+                              ", received=" + std::to_string(request.heartbeat.epoch));
   } else if (!reply.error.empty()) {
     reply_error(call.out, "ERR " + reply.error);
-  } else if (request.beat.nonce) {
+  } else if (request.heartbeat.nonce) {
     reply_nonce_form(call.out, call.connection.protocol, reply);
   } else {
     reply_plain_form(call, reply);
@@ -278,39 +279,40 @@ void drain(Call& call) {
   }
   if (equals_ignoring_case(call.args[2], "cancel")) {
     if (!call.server.gate().cancel_drain(error))
-      return reply_error(call.out, "ERR not cancelled: " + error);
+      return reply_error(call.out, "ERR cannot cancel the drain: " + error);
     return reply_simple(call.out, "OK");
   }
   if (!parse_number(call, "timeout_ms", call.args[2], timeout_ms)) return;
-  timeout_ms = std::min<uint64_t>(timeout_ms, kLongestDrainMs);
+  timeout_ms = std::min<uint64_t>(timeout_ms, kMaxDrainMs);
   if (call.server.gate().drain(std::chrono::milliseconds(timeout_ms), error)) {
     reply_simple(call.out, "OK");
   } else {
-    reply_error(call.out, "ERR not drained: " + error);
+    reply_error(call.out, "ERR cannot drain: " + error);
   }
 }
 
 void clusterx(Call& call) {
-  const std::string what = lowered(call.args[1]);
+  const std::string subcommand = lowered(call.args[1]);
   const size_t count = call.args.size();
-  if (!cluster_on(call)) return;
+  if (!require_cluster_mode(call)) return;
   if (call.server.sharded()) {
-    reply_error(call.out, "ERR the library leads a cluster of shards: there is no controller");
-  } else if (what == "heartbeat") {
+    reply_error(call.out, "ERR CLUSTERX is not available with --shards yes");
+  } else if (subcommand == "heartbeat") {
     heartbeat(call);
-  } else if (what == "nonce" && count == 2) {
+  } else if (subcommand == "nonce" && count == 2) {
     reply_bulk(call.out, std::to_string(call.server.gate().issue_nonce()));
-  } else if (what == "drain") {
+  } else if (subcommand == "drain") {
     drain(call);
-  } else if (what == "version" && count == 2) {
+  } else if (subcommand == "version" && count == 2) {
     reply_bulk(call.out, std::to_string(call.server.cluster().version()));
-  } else if (what == "myid" && count == 2) {
+  } else if (subcommand == "myid" && count == 2) {
     reply_bulk(call.out, call.server.cluster().my_id());
-  } else if (call.server.elected_by() != nullptr && (what == "setnodes" || what == "setnodeid")) {
-    reply_error(call.out, "ERR the servers elect their master themselves: see election-peers");
-  } else if (what == "setnodes") {
+  } else if (call.server.election_setting() != nullptr &&
+             (subcommand == "setnodes" || subcommand == "setnodeid")) {
+    reply_error(call.out, "ERR cannot set the topology: it is managed by --election-peers");
+  } else if (subcommand == "setnodes") {
     set_nodes(call);
-  } else if (what == "setnodeid" && count == 3) {
+  } else if (subcommand == "setnodeid" && count == 3) {
     std::string error;
     if (call.server.cluster().set_my_id(call.args[2], error)) {
       call.server.follow_topology();

@@ -15,11 +15,11 @@ bool load_as(Call& call, ValueType type, Value& value) {
   return false;
 }
 
-// Returns whether the hash has the field. Sets `good` to false when the read failed.
-bool has_field(Call& call, const std::string& field, bool& good) {
+// Returns whether the hash has the field. Sets `ok` to false if the read failed.
+bool has_field(Call& call, const std::string& field, bool& ok) {
   std::string text;
   const rocksdb::Status status = call.unit.get(field_key(call.args[1], field), &text);
-  good = status.IsNotFound() || call.unit.read_ok(status);
+  ok = status.IsNotFound() || call.unit.read_ok(status);
   return status.ok();
 }
 
@@ -32,9 +32,9 @@ void hset(Call& call) {
   if (!load_as(call, ValueType::kHash, hash)) return;
   int64_t added = 0;
   for (size_t i = 2; i < call.args.size(); i += 2) {
-    bool good = true;
-    if (!has_field(call, call.args[i], good)) ++added;
-    if (!good) return;
+    bool ok = true;
+    if (!has_field(call, call.args[i], ok)) ++added;
+    if (!ok) return;
     call.unit.put(field_key(call.args[1], call.args[i]), call.args[i + 1]);
   }
   hash.type = ValueType::kHash;
@@ -60,9 +60,9 @@ void hdel(Call& call) {
   if (!load_as(call, ValueType::kHash, hash)) return;
   int64_t removed = 0;
   for (size_t i = 2; i < call.args.size(); ++i) {
-    bool good = true;
-    const bool found = has_field(call, call.args[i], good);
-    if (!good) return;
+    bool ok = true;
+    const bool found = has_field(call, call.args[i], ok);
+    if (!ok) return;
     if (!found) continue;
     call.unit.erase(field_key(call.args[1], call.args[i]));
     ++removed;

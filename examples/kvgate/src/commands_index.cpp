@@ -7,15 +7,15 @@ namespace kvgate {
 
 namespace {
 
-bool has_indexes(Call& call) {
+bool require_indexes(Call& call) {
   if (call.server.indexed()) return true;
-  reply_error(call.out, "ERR the server was started without --indexes yes");
+  reply_error(call.out, "ERR indexes are disabled; start the server with --indexes yes");
   return false;
 }
 
 // Runs "INDEX.CREATE name ON field". The index can be read once it has been built.
 void index_create(Call& call) {
-  if (!has_indexes(call)) return;
+  if (!require_indexes(call)) return;
   std::string error = "syntax error: INDEX.CREATE name ON field";
   if (equals_ignoring_case(call.args[2], "on") &&
       call.server.indexes().create(call.args[1], call.args[3], error)) {
@@ -28,7 +28,7 @@ void index_create(Call& call) {
 // Runs "INDEX.FILL name slot". Replies with the slot at which to continue: the first one that this
 // call did not backfill.
 void index_fill(Call& call) {
-  if (!has_indexes(call)) return;
+  if (!require_indexes(call)) return;
   int64_t slot = 0;
   std::string error = "the slot is not an integer or out of range";
   std::optional<int> next;
@@ -44,7 +44,7 @@ void index_fill(Call& call) {
 // Runs "INDEX.GET name value". Replies with the keys, in this server's slots, of the hashes whose
 // field has that value.
 void index_get(Call& call) {
-  if (!has_indexes(call)) return;
+  if (!require_indexes(call)) return;
   std::string error;
   std::optional<IndexLease> lease = call.server.indexes().lease(error);
   if (!lease) {
@@ -53,7 +53,7 @@ void index_get(Call& call) {
   }
   const Index* const index = lease->find(call.args[1]);
   if (index == nullptr || !index->readable) {
-    reply_error(call.out, index == nullptr ? "ERR there is no such index"
+    reply_error(call.out, index == nullptr ? "ERR no such index"
                                            : "ERR the index is being built");
     return;
   }
@@ -69,7 +69,7 @@ void index_get(Call& call) {
   }
   if (!call.unit.read_ok(at->status())) return;
   if (!lease->finish()) {
-    reply_error(call.out, "TRYAGAIN the definitions may have changed meanwhile");
+    reply_error(call.out, "TRYAGAIN the catalog lease expired during the read");
     return;
   }
   reply_array(call.out, count);

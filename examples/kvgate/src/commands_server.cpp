@@ -49,7 +49,7 @@ void hello(Call& call) {
   }
   for (size_t i = 2; i + 1 < call.args.size(); i += 2) {
     if (!equals_ignoring_case(call.args[i], "setname")) {
-      reply_error(call.out, "ERR HELLO takes SETNAME only: this server has no passwords");
+      reply_error(call.out, "ERR HELLO supports only SETNAME: this server has no authentication");
       return;
     }
     call.connection.name = call.args[i + 1];
@@ -66,21 +66,21 @@ void hello(Call& call) {
   reply_bulk(call.out, "mode");
   reply_bulk(call.out, call.server.cluster_enabled() ? "cluster" : "standalone");
   reply_bulk(call.out, "role");
-  reply_bulk(call.out, call.server.gate().role() == Role::kMaster ? "master" : "replica");
+  reply_bulk(call.out, call.server.gate().role() == Role::kPrimary ? "master" : "replica");
   reply_bulk(call.out, "modules");
   reply_array(call.out, 0);
 }
 
 void client(Call& call) {
-  const std::string what = lowered(call.args[1]);
-  if (what == "setname" && call.args.size() == 3) {
+  const std::string subcommand = lowered(call.args[1]);
+  if (subcommand == "setname" && call.args.size() == 3) {
     call.connection.name = call.args[2];
     reply_simple(call.out, "OK");
-  } else if (what == "getname") {
+  } else if (subcommand == "getname") {
     reply_bulk(call.out, call.connection.name);
-  } else if (what == "id") {
+  } else if (subcommand == "id") {
     reply_integer(call.out, static_cast<int64_t>(call.connection.id));
-  } else if (what == "setinfo") {
+  } else if (subcommand == "setinfo") {
     reply_simple(call.out, "OK");
   } else {
     reply_error(call.out, "ERR unknown subcommand or wrong number of arguments for CLIENT");
@@ -101,13 +101,13 @@ void describe_command(const CommandSpec& spec, std::string& out) {
 }
 
 void command(Call& call) {
-  const std::string what = call.args.size() > 1 ? lowered(call.args[1]) : "";
+  const std::string subcommand = call.args.size() > 1 ? lowered(call.args[1]) : "";
   const std::vector<const CommandSpec*> all = all_commands();
-  if (what == "count") {
+  if (subcommand == "count") {
     reply_integer(call.out, static_cast<int64_t>(all.size()));
-  } else if (what == "docs") {
+  } else if (subcommand == "docs") {
     reply_map(call.out, 0, call.connection.protocol);
-  } else if (what.empty()) {
+  } else if (subcommand.empty()) {
     reply_array(call.out, all.size());
     for (const CommandSpec* spec : all) describe_command(*spec, call.out);
   } else {
@@ -141,10 +141,10 @@ void config_set(Call& call) {
 }
 
 void config(Call& call) {
-  const std::string what = lowered(call.args[1]);
-  if (what == "set") {
+  const std::string subcommand = lowered(call.args[1]);
+  if (subcommand == "set") {
     config_set(call);
-  } else if (what == "get" && call.args.size() >= 3) {
+  } else if (subcommand == "get" && call.args.size() >= 3) {
     std::string values;
     size_t count = 0;
     for (size_t i = 2; i < call.args.size(); ++i) {
@@ -175,7 +175,7 @@ void select(Call& call) {
 
 void role(Call& call) {
   Server& server = call.server;
-  if (server.gate().role() == Role::kMaster) {
+  if (server.gate().role() == Role::kPrimary) {
     reply_array(call.out, 3);
     reply_bulk(call.out, "master");
     reply_integer(call.out, static_cast<int64_t>(server.storage().sequence()));
@@ -191,8 +191,8 @@ void role(Call& call) {
 }
 
 void replica_of(Call& call) {
-  if (const char* by = call.server.elected_by()) {
-    reply_error(call.out, std::string("ERR the servers elect their master themselves: see ") + by);
+  if (const char* setting = call.server.election_setting()) {
+    reply_error(call.out, std::string("ERR cannot change the role: it is managed by --") + setting);
     return;
   }
   if (equals_ignoring_case(call.args[1], "no") && equals_ignoring_case(call.args[2], "one")) {
@@ -202,7 +202,7 @@ void replica_of(Call& call) {
   }
   int64_t port = 0;
   if (!parse_int(call.args[2], port) || port < 1 || port > 65535) {
-    reply_error(call.out, "ERR the master's port is not an integer or out of range");
+    reply_error(call.out, "ERR the primary's port is not an integer or out of range");
     return;
   }
   call.server.set_replica_of(call.args[1], static_cast<uint16_t>(port));
@@ -227,13 +227,13 @@ void psync(Call& call) {
     reply_error(call.out, "ERR value is not an integer or out of range");
     return;
   }
-  if (call.server.gate().role() != Role::kMaster) {
-    reply_error(call.out, "ERR not a master");
+  if (call.server.gate().role() != Role::kPrimary) {
+    reply_error(call.out, "ERR not a primary");
     return;
   }
   const std::string group = call.server.sharding().group();
   if ((call.args.size() > 5 ? call.args[5] : "") != group) {
-    reply_error(call.out, "ERR this server leads the group '" + group + "'");
+    reply_error(call.out, "ERR this server is the primary of group '" + group + "'");
     return;
   }
   request.proof = call.args[2];
@@ -248,15 +248,15 @@ void psync(Call& call) {
 // start a copy. The connection then belongs to the receiver.
 void import_slots(Call& call) {
   ImportRequest request;
-  if (!call.server.sharded() || !parse_uint(call.args[1], request.move) ||
+  if (!call.server.sharded() || !parse_uint(call.args[1], request.migration) ||
       !parse_uint(call.args[2], request.epoch) ||
       !parse_slot_list(call.args[3], request.slots)) {
-    reply_error(call.out, "ERR IMPORTSLOTS is for the leaders of groups of shards");
+    reply_error(call.out, "ERR IMPORTSLOTS is an internal command for slot migration");
     return;
   }
-  request.anew = call.args[4] == "anew";
+  request.restart = call.args[4] == "restart";
   const int socket = take_socket(call.connection);
-  if (socket >= 0) call.server.sharding().mover().attach(socket, std::move(request));
+  if (socket >= 0) call.server.sharding().migrator().attach(socket, std::move(request));
 }
 
 // Replies with the epoch and the sequence number at which the log ends. Never waits.
@@ -277,7 +277,7 @@ void debug_sleep(Call& call, const std::string& text) {
   char* end = nullptr;
   const double seconds = std::strtod(text.c_str(), &end);
   if (end == text.c_str() || *end != '\0' || !(seconds >= 0 && seconds <= 3600)) {
-    reply_error(call.out, "ERR the time is not a number of seconds or out of range");
+    reply_error(call.out, "ERR seconds must be a number from 0 to 3600");
     return;
   }
   std::this_thread::sleep_for(std::chrono::duration<double>(seconds));
@@ -296,7 +296,7 @@ void debug_wal_epochs(Call& call) {
   }
   const rocksdb::Status status = call.server.storage().read_log(from, limit, batches);
   if (!status.ok()) {
-    reply_error(call.out, "ERR the log cannot be read: " + status.ToString());
+    reply_error(call.out, "ERR cannot read the WAL: " + status.ToString());
     return;
   }
   reply_array(call.out, batches.size());
@@ -312,7 +312,7 @@ void debug_wal_epochs(Call& call) {
   }
 }
 
-constexpr uint64_t kLongestStallMs = 3'600'000;
+constexpr uint64_t kMaxStallMs = 3'600'000;
 
 // Runs "DEBUG STALL milliseconds". The stall stops early if the client disconnects.
 void debug_stall(Call& call, uint64_t milliseconds) {
@@ -328,14 +328,14 @@ void debug_stall(Call& call, uint64_t milliseconds) {
 }
 
 void debug(Call& call) {
-  const std::string what = lowered(call.args[1]);
+  const std::string subcommand = lowered(call.args[1]);
   uint64_t milliseconds = 0;
-  if (what == "sleep" && call.args.size() == 3) {
+  if (subcommand == "sleep" && call.args.size() == 3) {
     debug_sleep(call, call.args[2]);
-  } else if (what == "wal-epochs" && call.args.size() == 4) {
+  } else if (subcommand == "wal-epochs" && call.args.size() == 4) {
     debug_wal_epochs(call);
-  } else if (what == "stall" && call.args.size() == 3 && parse_uint(call.args[2], milliseconds) &&
-             milliseconds <= kLongestStallMs) {
+  } else if (subcommand == "stall" && call.args.size() == 3 &&
+             parse_uint(call.args[2], milliseconds) && milliseconds <= kMaxStallMs) {
     debug_stall(call, milliseconds);
   } else {
     reply_error(call.out,

@@ -162,14 +162,14 @@ void type(Call& call) {
 // replica a batch from the primary.
 void apply_batch(Call& call) {
   if (call.server.sharded()) {
-    reply_error(call.out, "ERR a batch names no slot, so a cluster of shards cannot place it");
+    reply_error(call.out, "ERR APPLYBATCH is not available with --shards yes: a batch has no slot");
     return;
   }
   const bool replica = call.server.gate().role() == Role::kReplica;
   Storage& storage = call.server.storage();
   const WriteOutcome outcome =
       storage.apply(call.args[1], replica ? WriteClass::kReplication : WriteClass::kClient);
-  if (replica && outcome.good()) {
+  if (replica && outcome.ok()) {
     const rocksdb::Status synced = storage.sync_log();
     if (!synced.ok()) return reply_error(call.out, "ERR " + synced.ToString());
   }

@@ -21,44 +21,45 @@ struct Setting {
 
 constexpr Setting kSettings[] = {
     {"bind", "127.0.0.1", "", false, "address to listen on"},
-    {"port", "6666", "0..65535", false, "port to listen on; 0 lets the system choose"},
+    {"port", "6666", "0..65535", false, "port to listen on; 0 picks a free port"},
     {"dir", "kvgate-data", "", false, "directory for the database, its lease and its topology"},
-    {"workers", "2", "1..64", false, "threads that serve data commands"},
-    {"daemonize", "no", "yes|no", false, "go to the background"},
+    {"workers", "2", "1..64", false, "number of threads that serve data commands"},
+    {"daemonize", "no", "yes|no", false, "run in the background"},
     {"pidfile", "", "", false, "file to write the process id to"},
     {"logfile", "", "", false, "file to log to; empty for stderr"},
     {"cluster-enabled", "no", "yes|no", false,
-     "answer CLUSTER and CLUSTERX, redirect foreign slots"},
+     "enable CLUSTER and CLUSTERX, and redirect requests for other nodes' slots"},
     {"sync-writes", "", "yes|no", false,
-     "fsync the write-ahead log before acknowledging; by default as `shards`"},
+     "fsync the write-ahead log before acknowledging; defaults to the value of --shards"},
     {"master-lease-mode", "disabled", "disabled|log-only|block-write", true,
-     "what a write without a lease meets"},
+     "how to treat writes without a lease: allow, allow and log, or reject"},
     {"master-lease-error-prefix", "ERR", "", true, "first word of the error for a blocked write"},
     {"master-lease-trust-receipt", "no", "yes|no", false,
-     "weaker: accept heartbeats without a nonce, counted from their receipt"},
+     "unsafe: accept heartbeats without a nonce, and count their TTL from receipt"},
     {"master-lease-key", "", "", false,
-     "hold office by the library's own lease on this lock, not by heartbeats"},
-    {"master-lease-ttl-ms", "10000", "100..86400000", false, "length of that lease"},
+     "acquire and renew the lease on this lock key, instead of using heartbeats"},
+    {"master-lease-ttl-ms", "10000", "100..86400000", false,
+     "TTL of the lease on master-lease-key"},
     {"master-lease-gate-reads", "no", "yes|no", true,
-     "a master answers reads only while it holds the lease"},
+     "serve reads on the primary only while it holds the lease"},
     {"min-replicas-ack", "0", "0..16", true,
      "acknowledge a write only when this many replicas have confirmed it"},
-    {"replica-ack-timeout-ms", "1000", "1..600000", true, "for at most so long"},
+    {"replica-ack-timeout-ms", "1000", "1..600000", true, "timeout for replica acknowledgements"},
     {"election-peers", "", "", false,
-     "NAME=HOST:PORT of all servers, this one too, with commas between: who holds master-lease-key is master, and the others "
-     "follow it; a name is the node_id of the server's member"},
+     "comma-separated NAME=HOST:PORT of all servers, including this one, where NAME is the "
+     "node_id; the holder of master-lease-key becomes the primary"},
     {"shards", "no", "yes|no", false,
-     "be a member of a group of shards: the library decides who leads, and moves slots"},
+     "join a sharded cluster, in which Tenure elects primaries and migrates slots"},
     {"shards-address", "", "", false,
-     "HOST:PORT at which clients and other servers reach this one; empty for bind and port"},
-    {"shards-options", "{}", "", false, "further options of the library's shards, a JSON object"},
+     "HOST:PORT advertised to clients and other servers; defaults to bind and port"},
+    {"shards-options", "{}", "", false, "additional Tenure shard options, as a JSON object"},
     {"shards-wait-ms", "3000", "0..600000", true,
-     "a request waits at most so long for a slot that is handed over or has no leader"},
+     "maximum time a request waits for a slot that is migrating or has no primary"},
     {"indexes", "no", "yes|no", false,
-     "keep the indexes on fields of hashes that the cluster's catalog defines"},
+     "maintain the secondary indexes on hash fields that the catalog defines"},
     {"copy-mb-s", "0", "0..100000", false,
-     "MiB a second that one move of slots sends at most; 0 for any number"},
-    // Settings that Redis clients and tools ask for. They have no effect here.
+     "copy rate limit per migration, in MiB/s; 0 for no limit"},
+    // Settings that Redis clients and tools query. They have no effect.
     {"save", "", "", false, "not used"},
     {"appendonly", "no", "yes|no", false, "not used"},
     {"databases", "1", "1..1", false, "one database"},
@@ -95,16 +96,16 @@ bool Config::check(const std::string& name, const std::string& value, bool at_st
                    std::string& error) const {
   const Setting* setting = find(name);
   if (setting == nullptr) {
-    error = "no setting has the name '" + name + "'";
+    error = "unknown setting '" + name + "'";
     return false;
   }
   if (!at_start && !setting->at_run_time) {
-    error = "'" + name + "' can be set at the start only";
+    error = "'" + name + "' can only be set at startup";
     return false;
   }
   if (!acceptable(*setting, value)) {
-    error = "'" + value + "' is not acceptable for '" + name + "'";
-    if (*setting->accepts != '\0') error += std::string(", which takes ") + setting->accepts;
+    error = "invalid value '" + value + "' for '" + name + "'";
+    if (*setting->accepts != '\0') error += std::string(": expected ") + setting->accepts;
     return false;
   }
   return true;
@@ -170,7 +171,8 @@ std::string Config::usage() {
     text += '\n';
   }
   text +=
-      "  --tenure NAME=VALUE\n      a setting of the library's node (node_id, listen, peers, ...); as often as needed\n";
+      "  --tenure NAME=VALUE\n      a Tenure node setting (node_id, listen, peers, ...); "
+      "repeatable\n";
   return text;
 }
 

@@ -27,24 +27,24 @@ struct Connection {
   std::string in;
   RequestParser parser;
   // Request that was read and has not run yet: it belongs on another event loop, or is parked.
-  std::optional<Args> carried;
-  // True while the request is parked, and the time since which it waits.
+  std::optional<Args> pending_request;
+  // Whether the request is parked, and when it was first parked.
   bool parked = false;
   std::optional<std::chrono::steady_clock::time_point> parked_since;
 
   std::string out;
   size_t out_sent = 0;
-  uint32_t watched = 0;   // epoll events asked for
+  uint32_t watched = 0;   // registered epoll events
   bool closing = false;   // close as soon as `out` has been sent
   bool broken = false;    // close now
 
   bool in_multi = false;
-  bool multi_failed = false;  // a queued command was wrong: EXEC will refuse
+  bool multi_failed = false;  // a queued command was invalid, so EXEC will abort
   std::vector<Args> queued;
 
   uint64_t last_epoch = 0;  // epoch of this connection's last acknowledged write
-  bool reads_from_replica = false;  // READONLY: a replica may answer reads of its master's slots
-  int sent_away = -1;               // slot of the last request that was redirected
+  bool reads_from_replica = false;  // READONLY: a replica may serve reads of its primary's slots
+  int redirected_slot = -1;               // slot of the last request that was redirected
 
   void end_multi() {
     in_multi = multi_failed = false;

@@ -10,7 +10,7 @@ constexpr char kRecord = 'm';
 constexpr char kPart = 'e';
 
 rocksdb::Status damaged(const std::string& key) {
-  return rocksdb::Status::Corruption("the record of this key is damaged", key);
+  return rocksdb::Status::Corruption("corrupt record for key", key);
 }
 
 }  // namespace

@@ -14,18 +14,18 @@ namespace kvgate {
 
 namespace {
 
-constexpr std::chrono::milliseconds kLook{25};
-constexpr std::chrono::milliseconds kAside{300};
-constexpr int kAnswerMs = 250;
+constexpr std::chrono::milliseconds kPollInterval{25};
+constexpr std::chrono::milliseconds kCampaignBackoff{300};
+constexpr int kReplyTimeoutMs = 250;
 
 }  // namespace
 
-bool ask_position(const std::string& host, uint16_t port, LogPosition& position) {
-  Link link = Link::connect(host, port, kAnswerMs);
-  Args answer;
+bool query_position(const std::string& host, uint16_t port, LogPosition& position) {
+  Link link = Link::connect(host, port, kReplyTimeoutMs);
+  Args reply;
   return link.open() && link.send({"LOGPOSITION"}) &&
-         link.receive(answer, kAnswerMs) == Link::Received::kFrame && answer.size() == 2 &&
-         parse_uint(answer[0], position.epoch) && parse_uint(answer[1], position.sequence);
+         link.receive(reply, kReplyTimeoutMs) == Link::Received::kFrame && reply.size() == 2 &&
+         parse_uint(reply[0], position.epoch) && parse_uint(reply[1], position.sequence);
 }
 
 bool Election::set_peers(const std::string& text, std::string& error) {
@@ -50,7 +50,7 @@ bool Election::start(std::string& error) {
   bool named = false;
   for (const Peer& peer : peers_) named = named || peer.name == me;
   if (!named) {
-    error = "election-peers does not name this server's node_id, '" + me + "'";
+    error = "election-peers does not include this server's node_id, '" + me + "'";
     return false;
   }
   if (server_.cluster_enabled() && !server_.cluster().set_my_id(cluster_id(me), error))
@@ -67,41 +67,41 @@ void Election::stop() {
 
 void Election::run() {
   while (!stopping_.load()) {
-    look();
-    std::this_thread::sleep_for(aside_ ? kAside : kLook);
-    if (aside_) {
+    poll_lease();
+    std::this_thread::sleep_for(resigned_ ? kCampaignBackoff : kPollInterval);
+    if (resigned_) {
       std::string error;
-      if (!server_.gate().stand(error))
-        log_line(LogLevel::kWarning, "cannot stand for the office: " + error);
-      aside_ = false;
+      if (!server_.gate().campaign(error))
+        log_line(LogLevel::kWarning, "cannot campaign for the lease: " + error);
+      resigned_ = false;
     }
   }
 }
 
-void Election::look() {
+void Election::poll_lease() {
   std::string holder;
   std::string error;
   uint64_t epoch = 0;
-  // Nothing changes while the holder is unknown or already settled. The gate alone decides whether
-  // this server may write.
-  if (!server_.gate().office_holder(holder, epoch, error) || epoch == seen_) return;
+  // Do nothing if the holder is unknown or this epoch was already handled. That is safe, because
+  // only the gate decides whether this server may write.
+  if (!server_.gate().lease_holder(holder, epoch, error) || epoch == handled_epoch_) return;
   if (holder != server_.gate().node_id()) {
     follow(holder, epoch);
   } else if (server_.gate().open_epoch() == epoch) {
-    take_office(epoch);
+    try_promote(epoch);
   }
 }
 
 void Election::follow(const std::string& name, uint64_t epoch) {
   for (const Peer& peer : peers_) {
     if (peer.name != name) continue;
-    if (!tell_topology(name, epoch)) return;
+    if (!publish_topology(name, epoch)) return;
     server_.set_replica_of(peer.host, peer.port);
-    seen_ = epoch;
+    handled_epoch_ = epoch;
     return;
   }
   log_line(LogLevel::kWarning,
-           "the office is held by '" + name + "', whom election-peers does not name");
+           "cannot follow lease holder '" + name + "': it is not in election-peers");
 }
 
 Election::Verdict Election::compare_logs() const {
@@ -111,55 +111,56 @@ Election::Verdict Election::compare_logs() const {
   const size_t replicas = static_cast<size_t>(server_.config().number("min-replicas-ack"));
   const size_t needed =
       replicas == 0 ? peers_.size() : peers_.size() - std::min(peers_.size() - 1, replicas);
-  const LogPosition ours = server_.storage().position();
+  const LogPosition local = server_.storage().position();
   size_t known = 1;
   for (const Peer& peer : peers_) {
-    LogPosition theirs;
-    if (peer.name == server_.gate().node_id() || !ask_position(peer.host, peer.port, theirs))
+    LogPosition remote;
+    if (peer.name == server_.gate().node_id() || !query_position(peer.host, peer.port, remote))
       continue;
-    if (ours.behind(theirs)) return Verdict::kBehind;
-    // Enough logs are known. Asking a server that is down would only cost time.
+    if (local.behind(remote)) return Verdict::kBehind;
+    // Stop early: querying a server that is down would only delay the failover.
     if (++known >= needed) return Verdict::kUpToDate;
   }
   return replicas == 0 || known >= needed ? Verdict::kUpToDate : Verdict::kUnknown;
 }
 
-// Becomes master, unless another server's log is ahead. The lock was granted after the previous
-// lease had ended. So no write can be acknowledged any more that the compared logs do not contain.
-void Election::take_office(uint64_t epoch) {
+// Promotes this server unless another server's log is ahead. The lock was granted after the
+// previous lease expired or was released, so the compared logs contain every write that can still
+// be acknowledged.
+void Election::try_promote(uint64_t epoch) {
   if (server_.gate().role() == Role::kReplica) {
     if (!server_.replica().host().empty()) server_.replica().follow("", 0);
-    if (!server_.replica().idle()) return;  // a batch is still being applied: look() tries again
+    if (!server_.replica().idle()) return;  // still applying a batch; the next poll retries
   }
   const Verdict verdict = compare_logs();
   if (verdict == Verdict::kUnknown) return;
   if (verdict == Verdict::kBehind) {
-    log_line(LogLevel::kInfo, "another server's log is ahead: giving up the office of epoch " +
+    log_line(LogLevel::kInfo, "another server's log is ahead: resigning epoch " +
                                   std::to_string(epoch));
-    stepped_aside_.fetch_add(1);
-    server_.gate().step_aside();
-    aside_ = true;
+    resignations_.fetch_add(1);
+    server_.gate().resign();
+    resigned_ = true;
     return;
   }
-  if (!tell_topology(server_.gate().node_id(), epoch)) return;
+  if (!publish_topology(server_.gate().node_id(), epoch)) return;
   server_.set_replica_of("", 0);
   server_.gate().confirm(epoch);
-  seen_ = epoch;
-  log_line(LogLevel::kInfo, "took up the office of epoch " + std::to_string(epoch));
+  handled_epoch_ = epoch;
+  log_line(LogLevel::kInfo, "promoted to primary in epoch " + std::to_string(epoch));
 }
 
-bool Election::tell_topology(const std::string& master, uint64_t epoch) {
+bool Election::publish_topology(const std::string& primary, uint64_t epoch) {
   if (!server_.cluster_enabled()) return true;
   std::string text;
   for (const Peer& peer : peers_) {
-    const bool is_master = peer.name == master;
+    const bool is_primary = peer.name == primary;
     text += cluster_id(peer.name) + " " + peer.host + " " + std::to_string(peer.port);
-    text += is_master ? " master - 0-16383\n" : " slave " + cluster_id(master) + "\n";
+    text += is_primary ? " master - 0-16383\n" : " slave " + cluster_id(primary) + "\n";
   }
   std::string error;
   if (server_.cluster().set_nodes(text, static_cast<int64_t>(epoch), false, error)) return true;
   log_line(LogLevel::kWarning,
-           "the topology of epoch " + std::to_string(epoch) + " was not taken: " + error);
+           "cannot apply the topology of epoch " + std::to_string(epoch) + ": " + error);
   return false;
 }
 

@@ -15,8 +15,8 @@ namespace kvgate {
 
 class Server;
 
-// Asks a server for the end of its log. Returns false when it does not answer at once.
-bool ask_position(const std::string& host, uint16_t port, LogPosition& position);
+// Queries a server's log position. Returns false if it does not reply within a short timeout.
+bool query_position(const std::string& host, uint16_t port, LogPosition& position);
 
 class Election {
  public:
@@ -28,8 +28,8 @@ class Election {
   bool start(std::string& error);
   void stop();
 
-  // Number of offices that were won and given up, because another server's log was ahead.
-  uint64_t stepped_aside() const { return stepped_aside_.load(); }
+  // Number of leases that this server won and then resigned because another log was ahead.
+  uint64_t resignations() const { return resignations_.load(); }
 
  private:
   struct Peer {
@@ -39,20 +39,20 @@ class Election {
   };
 
   void run();
-  void look();
-  void take_office(uint64_t epoch);
+  void poll_lease();
+  void try_promote(uint64_t epoch);
   void follow(const std::string& name, uint64_t epoch);
   // Result of comparing this server's log with the logs of the others.
   enum class Verdict { kUpToDate, kBehind, kUnknown };
   Verdict compare_logs() const;
-  bool tell_topology(const std::string& master, uint64_t epoch);
+  bool publish_topology(const std::string& primary, uint64_t epoch);
 
   Server& server_;
   std::vector<Peer> peers_;
   std::atomic<bool> stopping_{false};
-  std::atomic<uint64_t> stepped_aside_{0};
-  uint64_t seen_ = 0;       // latest epoch whose master is settled: followed, or this server
-  bool aside_ = false;      // has given up an office; competes again after kAside
+  std::atomic<uint64_t> resignations_{0};
+  uint64_t handled_epoch_ = 0;       // latest epoch for which this server has assumed its role
+  bool resigned_ = false;      // campaigns again after kCampaignBackoff
   std::thread thread_;
 };
 

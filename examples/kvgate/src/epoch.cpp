@@ -13,16 +13,16 @@ namespace {
 
 class Inspector : public rocksdb::WriteBatch::Handler {
  public:
-  explicit Inspector(BatchFacts& facts) : facts_(facts) {}
+  explicit Inspector(BatchInfo& info) : info_(info) {}
 
   void LogData(const rocksdb::Slice& blob) override {
     const std::optional<uint64_t> epoch = decode_epoch_stamp({blob.data(), blob.size()});
-    if (epoch) facts_.epoch = epoch;
+    if (epoch) info_.epoch = epoch;
   }
   rocksdb::Status PutCF(uint32_t, const rocksdb::Slice& key, const rocksdb::Slice& value) override {
     if (key == rocksdb::Slice(kEpochKey.data(), kEpochKey.size())) {
       const tenure::Result<uint64_t> read = tenure::read_epoch({value.data(), value.size()});
-      if (read) facts_.record = *read;
+      if (read) info_.record = *read;
     }
     return touch(key);
   }
@@ -40,11 +40,11 @@ class Inspector : public rocksdb::WriteBatch::Handler {
 
  private:
   rocksdb::Status touch(const rocksdb::Slice& key) {
-    facts_.reserved = facts_.reserved || slot_of_stored(key.ToStringView()) < 0;
+    info_.reserved = info_.reserved || slot_of_stored(key.ToStringView()) < 0;
     return rocksdb::Status::OK();
   }
 
-  BatchFacts& facts_;
+  BatchInfo& info_;
 };
 
 }  // namespace
@@ -66,19 +66,19 @@ std::optional<uint64_t> decode_epoch_stamp(std::string_view text) {
   return le64toh(little);
 }
 
-BatchFacts inspect(const rocksdb::WriteBatch& batch) {
-  BatchFacts facts;
-  Inspector inspector(facts);
-  facts.readable = batch.Iterate(&inspector);
-  return facts;
+BatchInfo inspect(const rocksdb::WriteBatch& batch) {
+  BatchInfo info;
+  Inspector inspector(info);
+  info.readable = batch.Iterate(&inspector);
+  return info;
 }
 
-BatchFacts parse_batch(const std::string& bytes, rocksdb::WriteBatch& batch) {
+BatchInfo parse_batch(const std::string& bytes, rocksdb::WriteBatch& batch) {
   // A batch begins with a 12-byte header. RocksDB would read past the end of a shorter one.
   if (bytes.size() < 12) {
-    BatchFacts facts;
-    facts.readable = rocksdb::Status::InvalidArgument("not a write batch");
-    return facts;
+    BatchInfo info;
+    info.readable = rocksdb::Status::InvalidArgument("not a write batch");
+    return info;
   }
   batch = rocksdb::WriteBatch(bytes);
   return inspect(batch);

@@ -28,15 +28,15 @@ EpochStamp encode_epoch_stamp(uint64_t epoch);
 std::optional<uint64_t> decode_epoch_stamp(std::string_view text);
 
 // Epochs and keys found in a batch.
-struct BatchFacts {
+struct BatchInfo {
   rocksdb::Status readable;
   std::optional<uint64_t> epoch;   // epoch of the last stamp, which overrides earlier ones
   std::optional<uint64_t> record;  // epoch that the batch writes to the record
-  bool reserved = false;           // the batch writes keys that are no slot's: the server's own
+  bool reserved = false;           // the batch writes internal keys, which belong to no slot
 };
-BatchFacts inspect(const rocksdb::WriteBatch& batch);
-// Reads a serialised batch into `batch`. It is one only if the facts are `readable`.
-BatchFacts parse_batch(const std::string& bytes, rocksdb::WriteBatch& batch);
+BatchInfo inspect(const rocksdb::WriteBatch& batch);
+// Deserialises a batch into `batch`, which is valid only if the result's `readable` is OK.
+BatchInfo parse_batch(const std::string& bytes, rocksdb::WriteBatch& batch);
 
 // Hashes a batch. Two logs with the same hash at a sequence number are assumed to be identical up
 // to that point.

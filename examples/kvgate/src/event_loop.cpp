@@ -20,9 +20,9 @@ namespace kvgate {
 
 namespace {
 
-// Interval at which parked requests run again. A slot that is handed over opens without a call of
-// the library where it goes to, and so does one whose group has elected a leader.
-constexpr int kParkedRunMs = 5;
+// Retry interval for parked requests. Polling is needed because Tenure makes no callback when a
+// slot opens on a migration's target, or when its group elects a primary.
+constexpr int kParkedRetryMs = 5;
 
 }  // namespace
 
@@ -94,13 +94,13 @@ void EventLoop::run_parked() {
     connection->parked = false;
     serve(connection, 0);
   }
-  parked_run_ = std::chrono::steady_clock::now() + std::chrono::milliseconds(kParkedRunMs);
+  parked_retry_at_ = std::chrono::steady_clock::now() + std::chrono::milliseconds(kParkedRetryMs);
 }
 
 void EventLoop::run() {
   epoll_event events[128];
   while (!stopping_.load()) {
-    const int count = epoll_wait(epoll_, events, 128, parked_.empty() ? -1 : kParkedRunMs);
+    const int count = epoll_wait(epoll_, events, 128, parked_.empty() ? -1 : kParkedRetryMs);
     for (int i = 0; i < count; ++i) {
       const int fd = events[i].data.fd;
       if (fd == wakeup_) {
@@ -116,7 +116,7 @@ void EventLoop::run() {
       }
     }
     if (!parked_.empty() &&
-        (unparked_.exchange(false) || std::chrono::steady_clock::now() >= parked_run_))
+        (unparked_.exchange(false) || std::chrono::steady_clock::now() >= parked_retry_at_))
       run_parked();
   }
   connections_.clear();
@@ -136,7 +136,7 @@ void EventLoop::accept_all() {
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     std::unique_ptr<Connection> connection = std::make_unique<Connection>(fd, server_.next_id());
     server_.count_connection(+1);
-    settle(*connection);
+    update_epoll(*connection);
     if (!connection->broken) connections_[fd] = std::move(connection);
   }
 }
@@ -156,16 +156,16 @@ void EventLoop::take_adopted() {
 
 void EventLoop::serve(Connection* connection, uint32_t events) {
   if ((events & (EPOLLIN | EPOLLRDHUP | EPOLLHUP | EPOLLERR)) != 0) read_input(*connection);
-  // process() pauses while too many replies are unsent. It goes on as soon as they have been sent.
-  bool left_over = true;
-  while (left_over && !connection->broken) {
+  // process() pauses while too much output is unsent, so call it again after flushing.
+  bool more_input = true;
+  while (more_input && !connection->broken) {
     if (process(*connection)) return;
     if (connection->broken) break;
-    left_over = connection->unsent() >= kPauseReadingAt;
+    more_input = connection->unsent() >= kPauseReadingAt;
     flush(*connection);
-    left_over = left_over && connection->unsent() < kPauseReadingAt;
+    more_input = more_input && connection->unsent() < kPauseReadingAt;
   }
-  if (!connection->broken) settle(*connection);
+  if (!connection->broken) update_epoll(*connection);
   if (connection->broken) drop(*connection);
 }
 
@@ -178,9 +178,9 @@ void EventLoop::read_input(Connection& connection) {
 bool EventLoop::process(Connection& connection) {
   Args args;
   while (!connection.closing && !connection.parked && connection.unsent() < kPauseReadingAt) {
-    if (connection.carried) {
-      args.swap(*connection.carried);
-      connection.carried.reset();
+    if (connection.pending_request) {
+      args.swap(*connection.pending_request);
+      connection.pending_request.reset();
     } else {
       const RequestParser::Result result = connection.parser.next(connection.in, args);
       if (result == RequestParser::Result::kIncomplete) break;
@@ -193,13 +193,13 @@ bool EventLoop::process(Connection& connection) {
     if (args.empty()) continue;
     const Lane wanted = lane_of(connection, args);
     if (wanted != Lane::kAny && wanted != lane_) {
-      connection.carried.emplace(std::move(args));
+      connection.pending_request.emplace(std::move(args));
       connection.parser.discard_consumed(connection.in);
       hand_over(connection, wanted);
       return true;
     }
     if (!run_command(server_, connection, args)) {
-      connection.carried.emplace(std::move(args));
+      connection.pending_request.emplace(std::move(args));
       park(connection);
       break;
     }
@@ -226,12 +226,12 @@ void EventLoop::flush(Connection& connection) {
   if (connection.closing) connection.broken = true;
 }
 
-// Tells epoll which events the connection now waits for.
-void EventLoop::settle(Connection& connection) {
+// Registers the events that the connection now waits for.
+void EventLoop::update_epoll(Connection& connection) {
   uint32_t wanted = 0;
   if (connection.unsent() > 0) wanted |= EPOLLOUT;
   if (connection.parked) {
-    wanted |= EPOLLRDHUP;  // a client that has gone waits for nothing
+    wanted |= EPOLLRDHUP;  // detect a client that disconnects while parked
   } else if (!connection.closing && connection.unsent() < kPauseReadingAt) {
     wanted |= EPOLLIN;
   }

@@ -21,9 +21,9 @@ class Server;
 // Kind of event loop that serves a command.
 enum class Lane {
   kAny,      // the loop that has the connection already
-  kControl,  // never behind a database write, and never waits itself
-  kAdmin,    // never behind a database write, but may wait for one
-  kStall,    // holds up database writes, for tests
+  kControl,  // never queues behind a database write, and never blocks
+  kAdmin,    // never queues behind a database write, but may wait for one
+  kStall,    // stalls database writes, for tests
   kWorker,
 };
 
@@ -57,7 +57,7 @@ class EventLoop {
   void flush(Connection& connection);
   // Runs all complete requests. Returns true when the connection has been handed to another loop.
   bool process(Connection& connection);
-  void settle(Connection& connection);
+  void update_epoll(Connection& connection);
   void park(Connection& connection);
   // Runs the parked requests again, in the order in which they were parked.
   void run_parked();
@@ -77,7 +77,7 @@ class EventLoop {
   std::unordered_map<int, std::unique_ptr<Connection>> connections_;
   std::vector<Connection*> parked_;
   std::atomic<bool> unparked_{false};
-  std::chrono::steady_clock::time_point parked_run_;  // time at which they run again
+  std::chrono::steady_clock::time_point parked_retry_at_;
 };
 
 }  // namespace kvgate

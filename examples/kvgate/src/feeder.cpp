@@ -18,13 +18,13 @@ namespace kvgate {
 
 namespace {
 
-constexpr int kSendMs = 10'000;
+constexpr int kSendTimeoutMs = 10'000;
 constexpr int kPingMs = 200;
-constexpr std::chrono::milliseconds kSilence{3 * kPingMs};
-constexpr size_t kBatchesAtATime = 256;
+constexpr std::chrono::milliseconds kAckTimeout{3 * kPingMs};
+constexpr size_t kMaxBatchesPerRound = 256;
 constexpr size_t kChunk = 1 << 20;
-// Interval at which a waiting write asks again whose confirmations it needs.
-constexpr std::chrono::milliseconds kMembersAgain{10};
+// How often a waiting write rereads the set of replicas that must acknowledge it.
+constexpr std::chrono::milliseconds kReplicaSetPollInterval{10};
 
 }  // namespace
 
@@ -35,16 +35,16 @@ Feeders::~Feeders() {
 
 void Feeders::attach(int socket, const FeedRequest& request) {
   std::lock_guard<std::mutex> guard(mutex_);
-  remove_ended();
+  remove_finished();
   // The server changes its role before it retires the feeds, so no feed starts after that.
-  if (server_.gate().role() != Role::kMaster) {
+  if (server_.gate().role() != Role::kPrimary) {
     ::close(socket);
     return;
   }
   // Stop a reconnecting replica's old feed, so that the replica is not counted twice.
   for (const std::unique_ptr<Feeder>& feeder : feeders_) {
-    const FeedRequest& former = feeder->request();
-    if (former.peer == request.peer || (!request.node.empty() && former.node == request.node))
+    const FeedRequest& previous = feeder->request();
+    if (previous.peer == request.peer || (!request.node.empty() && previous.node == request.node))
       feeder->stop();
   }
   feeders_.push_back(std::make_unique<Feeder>(server_, *this, socket, request));
@@ -52,9 +52,9 @@ void Feeders::attach(int socket, const FeedRequest& request) {
   count_.store(static_cast<int64_t>(feeders_.size()));
 }
 
-void Feeders::remove_ended() {
-  const auto ended = [](const std::unique_ptr<Feeder>& feeder) { return feeder->ended(); };
-  feeders_.erase(std::remove_if(feeders_.begin(), feeders_.end(), ended), feeders_.end());
+void Feeders::remove_finished() {
+  const auto finished = [](const std::unique_ptr<Feeder>& feeder) { return feeder->finished(); };
+  feeders_.erase(std::remove_if(feeders_.begin(), feeders_.end(), finished), feeders_.end());
   count_.store(static_cast<int64_t>(feeders_.size()));
 }
 
@@ -72,10 +72,10 @@ void Feeders::retire() {
 }
 
 void Feeders::join() {
-  std::vector<std::unique_ptr<Feeder>> ending;
+  std::vector<std::unique_ptr<Feeder>> stopped;
   {
     std::lock_guard<std::mutex> guard(mutex_);
-    ending.swap(retired_);
+    stopped.swap(retired_);
   }
 }
 
@@ -96,35 +96,35 @@ bool Feeders::wait(uint64_t sequence, long needed, long timeout_ms) {
   return enough;
 }
 
-bool Feeders::wait_for(const Members& members, uint64_t sequence,
+bool Feeders::wait_for(const Replicas& replicas, uint64_t sequence,
                        std::chrono::milliseconds timeout) {
   const auto end = std::chrono::steady_clock::now() + timeout;
   std::unique_lock<std::mutex> lock(mutex_);
   for (const std::unique_ptr<Feeder>& feeder : feeders_) feeder->wake();
   const uint64_t term = term_;
   while (term_ == term) {
-    const std::optional<std::vector<std::string>> needed = members();
-    // What a replica has confirmed stays on its disk, so it does not matter when it was heard last.
+    const std::optional<std::vector<std::string>> needed = replicas();
+    // An acknowledgement stays valid even if the replica has since become unresponsive.
     const auto holds = [&](const std::string& node) {
-      return acked_by(node, Silence::kIgnored) >= sequence;
+      return acked_by(node, Unresponsive::kIncluded) >= sequence;
     };
     if (needed && std::all_of(needed->begin(), needed->end(), holds)) return true;
     const auto now = std::chrono::steady_clock::now();
     if (now >= end) return false;
-    acked_.wait_until(lock, std::min(end, now + kMembersAgain));
+    acked_.wait_until(lock, std::min(end, now + kReplicaSetPollInterval));
   }
   return false;
 }
 
 uint64_t Feeders::acked(std::string_view node) {
   std::lock_guard<std::mutex> guard(mutex_);
-  return acked_by(node, Silence::kCounts);
+  return acked_by(node, Unresponsive::kExcluded);
 }
 
-uint64_t Feeders::acked_by(std::string_view node, Silence silence) const {
+uint64_t Feeders::acked_by(std::string_view node, Unresponsive policy) const {
   uint64_t sequence = 0;
   for (const std::unique_ptr<Feeder>& feeder : feeders_) {
-    const bool counts = silence == Silence::kIgnored || !feeder->silent();
+    const bool counts = policy == Unresponsive::kIncluded || !feeder->unresponsive();
     if (feeder->live() && counts && feeder->request().node == node)
       sequence = std::max(sequence, feeder->acked());
   }
@@ -133,7 +133,7 @@ uint64_t Feeders::acked_by(std::string_view node, Silence silence) const {
 
 std::string Feeders::describe() {
   std::lock_guard<std::mutex> guard(mutex_);
-  remove_ended();
+  remove_finished();
   const uint64_t latest = server_.storage().sequence();
   std::string text = "connected_slaves:" + std::to_string(feeders_.size()) + "\r\n";
   for (size_t i = 0; i < feeders_.size(); ++i) {
@@ -155,26 +155,29 @@ std::string Feeders::name_snapshot() {
   return name;
 }
 
-bool Feeders::gave_snapshot(const std::string& name) {
+bool Feeders::issued_snapshot(const std::string& name) {
   std::lock_guard<std::mutex> guard(mutex_);
   return snapshots_.count(name) != 0;
 }
 
-void Feeders::note_ack() {
+void Feeders::notify_ack() {
   // Notifies under the lock, so that no waiter misses it between its check and its sleep.
   std::lock_guard<std::mutex> guard(mutex_);
   acked_.notify_all();
 }
 
 Feeder::Feeder(Server& server, Feeders& feeders, int socket, FeedRequest request)
-    : server_(server), feeders_(feeders), link_(socket, kSendMs), request_(std::move(request)) {
-  woken_ = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    : server_(server),
+      feeders_(feeders),
+      link_(socket, kSendTimeoutMs),
+      request_(std::move(request)) {
+  wakeup_ = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
 }
 
 Feeder::~Feeder() {
   stop();
   if (thread_.joinable()) thread_.join();
-  if (woken_ >= 0) ::close(woken_);
+  if (wakeup_ >= 0) ::close(wakeup_);
 }
 
 void Feeder::start() {
@@ -192,18 +195,20 @@ void Feeder::stop() {
 void Feeder::wake() {
   if (!sleeping_.exchange(false)) return;
   const uint64_t one = 1;
-  const ssize_t written = ::write(woken_, &one, sizeof one);
+  const ssize_t written = ::write(wakeup_, &one, sizeof one);
   static_cast<void>(written);
 }
 
-bool Feeder::silent() const { return std::chrono::steady_clock::now() - heard_.load() > kSilence; }
+bool Feeder::unresponsive() const {
+  return std::chrono::steady_clock::now() - last_ack_at_.load() > kAckTimeout;
+}
 
 void Feeder::run() {
-  const bool good = continues() ? link_.send({"continue"}) && feed() : send_snapshot();
-  if (!good && !stopping_.load())
-    log_line(LogLevel::kInfo, "the feed of " + request_.peer + " has ended");
+  const bool ok = continues() ? link_.send({"continue"}) && feed() : send_snapshot();
+  if (!ok && !stopping_.load())
+    log_line(LogLevel::kInfo, "replication to " + request_.peer + " stopped");
   online_.store(false);
-  ended_.store(true);
+  finished_.store(true);
 }
 
 bool Feeder::continues() {
@@ -211,18 +216,18 @@ bool Feeder::continues() {
   const std::string& proof = request_.proof;
   if (request_.next == 0 || request_.next > storage.sequence() + 1) return false;
   if (proof.rfind(kSnapshotProof, 0) == 0)
-    return feeders_.gave_snapshot(proof.substr(std::string(kSnapshotProof).size())) &&
+    return feeders_.issued_snapshot(proof.substr(std::string(kSnapshotProof).size())) &&
            storage.has_log_from(request_.next);
-  const std::optional<uint64_t> ours = storage.fingerprint_at(request_.next - 1);
-  return ours && proof == kFingerprintProof + std::to_string(*ours);
+  const std::optional<uint64_t> local = storage.fingerprint_at(request_.next - 1);
+  return local && proof == kFingerprintProof + std::to_string(*local);
 }
 
 bool Feeder::feed() {
   LogTail tail(server_.storage(), request_.next);
   acked_.store(request_.next - 1);
-  heard_.store(std::chrono::steady_clock::now());
+  last_ack_at_.store(std::chrono::steady_clock::now());
   online_.store(true);
-  feeders_.note_ack();
+  feeders_.notify_ack();
   while (!stopping_.load()) {
     bool idle = false;
     if (!send_batches(tail, idle)) return false;
@@ -233,34 +238,34 @@ bool Feeder::feed() {
     }
     if (idle) {
       Args frame;
-      const Link::Received received = link_.receive(frame, kPingMs, woken_);
+      const Link::Received received = link_.receive(frame, kPingMs, wakeup_);
       sleeping_.store(false);
       uint64_t counter = 0;
-      const bool was_woken = ::read(woken_, &counter, sizeof counter) > 0;
+      const bool was_woken = ::read(wakeup_, &counter, sizeof counter) > 0;
       if (received == Link::Received::kBroken) return false;
       if (received == Link::Received::kFrame) {
         uint64_t sequence = 0;
         if (frame.size() != 2 || !parse_uint(frame[1], sequence)) return false;
         acked_.store(sequence);
-        heard_.store(std::chrono::steady_clock::now());
-        feeders_.note_ack();
+        last_ack_at_.store(std::chrono::steady_clock::now());
+        feeders_.notify_ack();
       } else if (!was_woken) {
         if (!link_.send({"ping", std::to_string(server_.storage().sequence())})) return false;
       }
     }
-    if (!take_acks()) return false;
+    if (!read_acks()) return false;
   }
   return true;
 }
 
 bool Feeder::send_batches(LogTail& tail, bool& idle) {
   LoggedBatch batch;
-  for (size_t i = 0; i < kBatchesAtATime; ++i) {
+  for (size_t i = 0; i < kMaxBatchesPerRound; ++i) {
     std::string error;
     if (!tail.read(batch, error)) {
       idle = true;
       if (error.empty()) return true;
-      log_line(LogLevel::kWarning, "the feed of " + request_.peer + " ends: " + error);
+      log_line(LogLevel::kWarning, "cannot replicate to " + request_.peer + ": " + error);
       return false;
     }
     const std::string latest = std::to_string(server_.storage().sequence());
@@ -270,7 +275,7 @@ bool Feeder::send_batches(LogTail& tail, bool& idle) {
   return true;
 }
 
-bool Feeder::take_acks() {
+bool Feeder::read_acks() {
   uint64_t sequence = 0;
   for (;;) {
     Args frame;
@@ -278,11 +283,11 @@ bool Feeder::take_acks() {
     if (received == Link::Received::kBroken) return false;
     if (received == Link::Received::kNothing) break;
     if (frame.size() != 2 || !parse_uint(frame[1], sequence)) return false;
-    heard_.store(std::chrono::steady_clock::now());
+    last_ack_at_.store(std::chrono::steady_clock::now());
   }
   if (sequence > acked_.load()) {
     acked_.store(sequence);
-    feeders_.note_ack();
+    feeders_.notify_ack();
   }
   return true;
 }
@@ -291,20 +296,20 @@ bool Feeder::send_snapshot() {
   Storage& storage = server_.storage();
   const LogPosition position = storage.position();
   const std::string name = feeders_.name_snapshot();
-  log_line(LogLevel::kInfo, "sending the whole database to " + request_.peer);
+  log_line(LogLevel::kInfo, "starting a full sync to " + request_.peer);
   if (!link_.send(
           {"snapshot", std::to_string(position.epoch), std::to_string(position.sequence), name}))
     return false;
   const std::string directory = server_.directory() + "/snapshot-" + name;
-  rocksdb::Checkpoint* made = nullptr;
-  rocksdb::Status status = rocksdb::Checkpoint::Create(storage.db(), &made);
-  const std::unique_ptr<rocksdb::Checkpoint> checkpoint(made);
+  rocksdb::Checkpoint* created = nullptr;
+  rocksdb::Status status = rocksdb::Checkpoint::Create(storage.db(), &created);
+  const std::unique_ptr<rocksdb::Checkpoint> checkpoint(created);
   if (status.ok()) status = checkpoint->CreateCheckpoint(directory);
-  const bool good = status.ok() && send_files(directory);
-  if (!status.ok()) log_line(LogLevel::kError, "cannot make a snapshot: " + status.ToString());
+  const bool ok = status.ok() && send_files(directory);
+  if (!status.ok()) log_line(LogLevel::kError, "cannot create a snapshot: " + status.ToString());
   std::error_code ignored;
   std::filesystem::remove_all(directory, ignored);
-  return good;
+  return ok;
 }
 
 bool Feeder::send_files(const std::string& directory) {

@@ -30,7 +30,7 @@ struct FeedRequest {
   uint64_t next = 0;
   std::string proof;
   std::string peer;  // address of the replica, which identifies it
-  std::string node;  // node id of the replica; empty when it does not say
+  std::string node;  // the replica's node ID; empty if it sent none
 };
 
 constexpr const char* kNoProof = "-";
@@ -52,12 +52,12 @@ class Feeders {
   // Wakes the feeders and waits until `needed` replicas have acknowledged `sequence`. Returns false
   // after `timeout_ms`, or if this server stops being the primary.
   bool wait(uint64_t sequence, long needed, long timeout_ms);
-  // As wait(), for the replicas on the nodes that `members` returns. It is called again and again,
-  // because a replica that does not answer stops being a member.
-  using Members = std::function<std::optional<std::vector<std::string>>()>;
-  bool wait_for(const Members& members, uint64_t sequence, std::chrono::milliseconds timeout);
-  // Returns the sequence number up to which the replica on a node has confirmed the log; 0 when it
-  // is not connected, or silent.
+  // Like wait(), for the nodes that `replicas` returns. That callback is polled, because an
+  // unresponsive replica is removed from the in-sync set.
+  using Replicas = std::function<std::optional<std::vector<std::string>>()>;
+  bool wait_for(const Replicas& replicas, uint64_t sequence, std::chrono::milliseconds timeout);
+  // Returns the highest sequence number that a node has acknowledged, or 0 if it is disconnected or
+  // unresponsive.
   uint64_t acked(std::string_view node);
   // Lines for INFO.
   std::string describe();
@@ -66,15 +66,15 @@ class Feeders {
   // Names a new snapshot. The name is valid until this server stops being the primary; a replica
   // that has just received the snapshot may continue from it.
   std::string name_snapshot();
-  bool gave_snapshot(const std::string& name);
-  void note_ack();
+  bool issued_snapshot(const std::string& name);
+  void notify_ack();
 
  private:
-  void remove_ended();
-  // Whether a replica that is silent counts as one without confirmations.
-  enum class Silence { kCounts, kIgnored };
-  // Returns the same as acked(), under the lock.
-  uint64_t acked_by(std::string_view node, Silence silence) const;
+  void remove_finished();
+  // Whether the acknowledgements of an unresponsive replica count.
+  enum class Unresponsive { kExcluded, kIncluded };
+  // Like acked(). The caller holds the lock.
+  uint64_t acked_by(std::string_view node, Unresponsive policy) const;
 
   Server& server_;
   std::mutex mutex_;
@@ -96,11 +96,11 @@ class Feeder {
   void start();
   void stop();
   void wake();
-  bool ended() const { return ended_.load(); }
-  bool live() const { return !stopping_.load() && !ended_.load(); }
+  bool finished() const { return finished_.load(); }
+  bool live() const { return !stopping_.load() && !finished_.load(); }
   uint64_t acked() const { return acked_.load(); }
-  // Returns whether the replica has been silent for longer than its answer to a ping takes.
-  bool silent() const;
+  // Returns whether the replica has sent nothing for three ping intervals.
+  bool unresponsive() const;
   const FeedRequest& request() const { return request_; }
   bool online() const { return online_.load(); }
 
@@ -109,7 +109,7 @@ class Feeder {
   bool continues();
   bool feed();
   bool send_batches(class LogTail& tail, bool& idle);
-  bool take_acks();
+  bool read_acks();
   bool send_snapshot();
   bool send_files(const std::string& directory);
   bool send_file(const std::string& path, const std::string& name);
@@ -118,13 +118,13 @@ class Feeder {
   Feeders& feeders_;
   Link link_;
   const FeedRequest request_;
-  int woken_ = -1;
+  int wakeup_ = -1;
   std::atomic<bool> sleeping_{false};
   std::atomic<bool> stopping_{false};
   std::atomic<bool> online_{false};
-  std::atomic<bool> ended_{false};
+  std::atomic<bool> finished_{false};
   std::atomic<uint64_t> acked_{0};
-  std::atomic<std::chrono::steady_clock::time_point> heard_{};  // time of the last confirmation
+  std::atomic<std::chrono::steady_clock::time_point> last_ack_at_{};
   std::thread thread_;
 };
 

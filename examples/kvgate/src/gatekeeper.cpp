@@ -9,9 +9,8 @@ namespace kvgate {
 
 namespace {
 
-// Time limit for giving up an unconfirmed office. No writes are in flight then, so one request
-// suffices.
-constexpr std::chrono::milliseconds kStepAside{2'000};
+// Timeout for resigning an unconfirmed lease. No writes are in flight, so it takes one request.
+constexpr std::chrono::milliseconds kResignTimeout{2'000};
 constexpr std::chrono::milliseconds kDefaultSessionTtl{10'000};
 
 const char* rejection_name(tenure::HeartbeatRejection rejection) {
@@ -70,7 +69,7 @@ bool Gatekeeper::open(const GateSettings& settings, std::string& error) {
   session_.emplace(std::move(*session));
   const char* const trust = settings.trust_receipt ? "true" : "false";
   tenure::Result<tenure::Gate> gate = node_->gate(
-      "master", {{"gate.mode", settings.mode}, {"gate.trust_receipt", trust}});
+      "primary", {{"gate.mode", settings.mode}, {"gate.trust_receipt", trust}});
   if (!succeeded(gate, error)) return false;
   gate_.emplace(std::move(*gate));
   blocks_.store(settings.mode == "block-write");
@@ -81,20 +80,21 @@ void Gatekeeper::close() {
   gate_.reset();
   session_.reset();
   node_.reset();
-  const tenure::Result<void> silent = tenure::clear_log();
-  static_cast<void>(silent);
+  const tenure::Result<void> cleared = tenure::clear_log();
+  static_cast<void>(cleared);
 }
 
-Admission Gatekeeper::enter_office(tenure::WriteClass write_class) {
+Admission Gatekeeper::enter_with_lease(tenure::WriteClass write_class) {
   const bool blocks = blocks_.load(std::memory_order_relaxed);
   tenure::Permit permit = gate_->enter(write_class);
-  if (permit && blocks && !confirmed(permit.epoch())) return Admission("not_taken_up");
+  if (permit && blocks && !confirmed(permit.epoch())) return Admission("epoch_unconfirmed");
   return Admission(std::move(permit), blocks, nullptr);
 }
 
 Admission Gatekeeper::enter(WriteClass write_class) {
-  if (write_class == WriteClass::kClient) return enter_office(tenure::WriteClass::Client);
-  if (write_class == WriteClass::kDeferrable) return enter_office(tenure::WriteClass::Deferrable);
+  if (write_class == WriteClass::kClient) return enter_with_lease(tenure::WriteClass::Client);
+  if (write_class == WriteClass::kDeferrable)
+    return enter_with_lease(tenure::WriteClass::Deferrable);
   if (write_class == WriteClass::kBootstrap) {
     if (serving_.load()) return Admission("serving");
     return Admission(gate_->enter(tenure::WriteClass::Bootstrap), false, nullptr);
@@ -117,9 +117,9 @@ bool Gatekeeper::may_read() const {
 
 std::optional<uint64_t> Gatekeeper::open_epoch() const {
   if (!blocks_.load()) return std::nullopt;
-  // Deferrable, so that a refusal is not counted among the refused writes.
-  const tenure::Permit look = gate_->enter(tenure::WriteClass::Deferrable);
-  return look ? std::optional<uint64_t>(look.epoch()) : std::nullopt;
+  // Use the deferrable class, so that the probe is not counted as a rejected write.
+  const tenure::Permit probe = gate_->enter(tenure::WriteClass::Deferrable);
+  return probe ? std::optional<uint64_t>(probe.epoch()) : std::nullopt;
 }
 
 HeartbeatReply Gatekeeper::unrenewed(const char* reason) {
@@ -130,30 +130,30 @@ HeartbeatReply Gatekeeper::unrenewed(const char* reason) {
   return reply;
 }
 
-HeartbeatReply Gatekeeper::heartbeat(const tenure::Heartbeat& beat) {
+HeartbeatReply Gatekeeper::heartbeat(const tenure::Heartbeat& request) {
   if (!settings_.own_lease_key.empty()) return unrenewed("own_lease");
-  if (role() == Role::kReplica) return unrenewed("not_master");
+  if (role() == Role::kReplica) return unrenewed("not_primary");
   if (replicating_.load() != 0) return unrenewed("replicating");
-  const tenure::Result<tenure::HeartbeatReply> taken = gate_->heartbeat(beat);
+  const tenure::Result<tenure::HeartbeatReply> result = gate_->heartbeat(request);
   HeartbeatReply reply;
-  if (!taken) {
-    reply.stale = taken.error().status() == tenure::Status::Fenced;
-    reply.epoch = taken.error().token();
-    reply.error = taken.error().message();
+  if (!result) {
+    reply.stale = result.error().status() == tenure::Status::Fenced;
+    reply.epoch = result.error().token();
+    reply.error = result.error().message();
     return reply;
   }
-  reply.accepted = taken->accepted;
-  reply.epoch = taken->epoch;
-  reply.remaining_ms = static_cast<uint64_t>(taken->remaining.count());
-  reply.next_nonce = taken->next_nonce;
-  reply.reason = rejection_name(taken->rejection);
+  reply.accepted = result->accepted;
+  reply.epoch = result->epoch;
+  reply.remaining_ms = static_cast<uint64_t>(result->remaining.count());
+  reply.next_nonce = result->next_nonce;
+  reply.reason = rejection_name(result->rejection);
   return reply;
 }
 
 HeartbeatReply Gatekeeper::heartbeat_for(const std::string& node_id, uint64_t epoch) {
-  const bool news = epoch > epoch_seen();
+  const bool is_newer = epoch > epoch_seen();
   const tenure::Result<void> observed = gate_->observe(epoch, node_id);
-  if (observed && news) {
+  if (observed && is_newer) {
     std::lock_guard<std::mutex> guard(holder_mutex_);
     holder_ = node_id;
   }
@@ -172,16 +172,16 @@ uint64_t Gatekeeper::issue_nonce() {
 void Gatekeeper::set_role(Role role) {
   role_.store(role);
   // In an election the role follows the lease, so a change of role must not touch the lease.
-  if (settings_.stands_as_replica) return;
+  if (settings_.replicas_campaign) return;
   std::string error;
   if (role == Role::kReplica) {
     if (!succeeded(gate_->reset(), error)) log_line(LogLevel::kError, "lease: " + error);
   } else if (serving_.load() && !hold_own_lease(error)) {
-    log_line(LogLevel::kError, "cannot ask for the office: " + error);
+    log_line(LogLevel::kError, "cannot campaign for the lease: " + error);
   }
 }
 
-bool Gatekeeper::office_holder(std::string& node_id, uint64_t& epoch, std::string& error) {
+bool Gatekeeper::lease_holder(std::string& node_id, uint64_t& epoch, std::string& error) {
   tenure::Result<std::optional<tenure::Holder>> holder = session_->holder(settings_.own_lease_key);
   if (!succeeded(holder, error) || !*holder) return false;
   node_id = (*holder)->node;
@@ -189,10 +189,10 @@ bool Gatekeeper::office_holder(std::string& node_id, uint64_t& epoch, std::strin
   return true;
 }
 
-void Gatekeeper::step_aside() {
+void Gatekeeper::resign() {
   std::string error;
-  if (!succeeded(gate_->resign(kStepAside), error))
-    log_line(LogLevel::kWarning, "cannot give the office up: " + error);
+  if (!succeeded(gate_->resign(kResignTimeout), error))
+    log_line(LogLevel::kWarning, "cannot resign the lease: " + error);
 }
 
 bool Gatekeeper::hold_own_lease(std::string& error) {
@@ -202,7 +202,7 @@ bool Gatekeeper::hold_own_lease(std::string& error) {
 
 bool Gatekeeper::serve(std::string& error) {
   serving_.store(true);
-  return (role() == Role::kReplica && !settings_.stands_as_replica) || hold_own_lease(error);
+  return (role() == Role::kReplica && !settings_.replicas_campaign) || hold_own_lease(error);
 }
 
 bool Gatekeeper::drain(std::chrono::milliseconds timeout, std::string& error) {
@@ -224,7 +224,7 @@ bool Gatekeeper::set_mode(const std::string& mode, std::string& error) {
   return true;
 }
 
-std::string Gatekeeper::refusal_detail(const char* reason) {
+std::string Gatekeeper::rejection_detail(const char* reason) {
   std::string detail = std::string("reason=") + reason;
   detail += ", epoch=" + std::to_string(epoch_seen());
   std::lock_guard<std::mutex> guard(holder_mutex_);

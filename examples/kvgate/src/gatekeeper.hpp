@@ -20,27 +20,27 @@ namespace kvgate {
 // Origin of a write, which determines the admission rule.
 enum class WriteClass {
   kClient,       // on behalf of a client: needs the lease
-  kDeferrable,   // the server's own, can wait: needs the lease; a refusal is not counted
-  kReplication,  // a batch from the master: needs the replica role
+  kDeferrable,   // internal and retryable: needs the lease; a rejection is not counted
+  kReplication,  // a batch from the primary: needs the replica role
   kBootstrap,    // before the server accepts clients: needs no lease
 };
 
-enum class Role { kMaster, kReplica };
+enum class Role { kPrimary, kReplica };
 
 // Settings of the gate and of the library's node.
 struct GateSettings {
   std::string mode;            // block-write, log-only or disabled
   std::string data_dir;        // where the highest epoch is kept across restarts
-  bool trust_receipt = false;  // weaker: accept heartbeats without a nonce, counted from receipt
+  bool trust_receipt = false;  // unsafe: accept heartbeats without a nonce, timed from receipt
   // Settings of the library's node, by name. With node_id, listen, peers and so on the node becomes
   // a member of a Tenure cluster.
   std::vector<std::pair<std::string, std::string>> node;
   // Lock key of the lease, which Tenure renews. Empty if a controller's heartbeats grant the lease.
   std::string own_lease_key;
   std::chrono::milliseconds own_lease_ttl{0};
-  // True when the servers elect their master. Then replicas compete for the lock too, and its
-  // holder becomes master by set_role().
-  bool stands_as_replica = false;
+  // Set when the servers elect the primary themselves. Replicas then campaign for the lease too,
+  // and the winner is promoted with set_role().
+  bool replicas_campaign = false;
 };
 
 // Reply to a heartbeat.
@@ -49,7 +49,7 @@ struct HeartbeatReply {
   uint64_t epoch = 0;  // epoch of the lease, or the highest known one
   uint64_t remaining_ms = 0;
   uint64_t next_nonce = 0;
-  std::string reason;  // why the heartbeat was not accepted, in one word
+  std::string reason;  // one-word rejection reason
   bool stale = false;  // the heartbeat's epoch is below `epoch`
   std::string error;   // message when the library reported an error; otherwise empty
 };
@@ -58,7 +58,7 @@ struct HeartbeatReply {
 // permit without a verdict.
 class Admission {
  public:
-  explicit Admission(const char* refusal) : permit_(refusal) {}
+  explicit Admission(const char* rejection) : permit_(rejection) {}
   Admission(tenure::Permit permit, bool stamped, std::atomic<int64_t>* counted)
       : permit_(std::move(permit)), stamped_(stamped), counted_(counted) {}
   // A permit from the gate of the slot's group.
@@ -87,8 +87,8 @@ class Admission {
   // Reason for the rejection, in one word.
   const char* reason() const {
     if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return permit->reason_name();
-    const auto* refusal = std::get_if<const char*>(&permit_);
-    return refusal != nullptr ? *refusal : "";
+    const auto* rejection = std::get_if<const char*>(&permit_);
+    return rejection != nullptr ? *rejection : "";
   }
   // Epoch to store with the write. 0 when the gate never had a lease, when its mode does not block
   // writes, and for bootstrap and replication writes.
@@ -134,8 +134,8 @@ class Gatekeeper {
 
   // Renews the lease by a controller's heartbeat. Never waits for a write. Call it on the thread
   // that calls set_role(), so that no lease is granted in the middle of a change of role.
-  HeartbeatReply heartbeat(const tenure::Heartbeat& beat);
-  // Handles a heartbeat that names another node as master. It renews nothing, and a higher epoch
+  HeartbeatReply heartbeat(const tenure::Heartbeat& request);
+  // Handles a heartbeat that names another node as primary. It renews nothing, and a higher epoch
   // closes the gate.
   HeartbeatReply heartbeat_for(const std::string& node_id, uint64_t epoch);
   uint64_t issue_nonce();
@@ -154,28 +154,28 @@ class Gatekeeper {
   bool cancel_drain(std::string& error);
   bool set_mode(const std::string& mode, std::string& error);
 
-  // Describes a refused write to an operator: the reason, the epoch and, if known, the holder.
-  std::string refusal_detail(const char* reason);
+  // Describes a rejected write to an operator: the reason, the epoch and, if known, the holder.
+  std::string rejection_detail(const char* reason);
   // State of the gate, and of the library's node, as lines for INFO.
   std::string describe();
   std::string describe_node();
-  // Finds the node that holds the lock `own_lease_key`, and the epoch of its office. Returns false
-  // when no node holds the lock, or when the holder cannot be determined now.
-  bool office_holder(std::string& node_id, uint64_t& epoch, std::string& error);
-  // Gives up an office that was won but not confirmed, and stops competing for it until stand().
-  void step_aside();
-  bool stand(std::string& error) { return hold_own_lease(error); }
-  // Confirms the office of this epoch, so that its writes are admitted. When the servers elect
-  // their master, writes of an unconfirmed epoch are refused.
+  // Looks up the holder of `own_lease_key` and its epoch. Returns false if there is no holder or
+  // the lookup fails.
+  bool lease_holder(std::string& node_id, uint64_t& epoch, std::string& error);
+  // Releases a lease that was won but not confirmed, and stops campaigning until campaign().
+  void resign();
+  bool campaign(std::string& error) { return hold_own_lease(error); }
+  // Admits writes in this epoch. With `replicas_campaign`, they are rejected until the winner has
+  // compared logs and called this.
   void confirm(uint64_t epoch) { confirmed_.store(epoch); }
   bool confirmed(uint64_t epoch) const {
-    return !settings_.stands_as_replica || confirmed_.load() == epoch;
+    return !settings_.replicas_campaign || confirmed_.load() == epoch;
   }
   const std::string& node_id() const { return node_id_; }
   tenure::Node& node() { return *node_; }
 
  private:
-  Admission enter_office(tenure::WriteClass write_class);
+  Admission enter_with_lease(tenure::WriteClass write_class);
   HeartbeatReply unrenewed(const char* reason);
   // Highest epoch seen from any node. Epoch 0 is always stale, so check_epoch() returns the highest
   // one.
@@ -189,7 +189,7 @@ class Gatekeeper {
   std::string node_id_;
   std::atomic<bool> blocks_{true};
   std::atomic<uint64_t> confirmed_{0};
-  std::atomic<Role> role_{Role::kMaster};
+  std::atomic<Role> role_{Role::kPrimary};
   std::atomic<bool> serving_{false};
   std::atomic<int64_t> replicating_{0};
   std::mutex holder_mutex_;

@@ -14,11 +14,11 @@ constexpr const char* kParentKind = "collection";
 constexpr const char* kParent = "hashes";
 constexpr const char* kIndex = "index";
 
-// Longest wait for the ledger when the server starts.
-constexpr std::chrono::seconds kLedger{60};
+// Startup timeout for reaching the Tenure cluster.
+constexpr std::chrono::seconds kReadyTimeout{60};
 
-// Most hashes to which one call of fill() adds entries, so that the caller sees progress.
-constexpr size_t kFilledAtOnce = 64;
+// Bounds one call of fill(), so that the caller can report progress.
+constexpr size_t kMaxHashesPerFill = 64;
 
 // Reads a definition, such as "write_only city": the state, and the field.
 Index parse(const tenure::CatalogObject& object) {
@@ -108,7 +108,7 @@ void IndexLease::update(Storage& storage, Unit& unit, const std::string& key) co
 bool IndexLease::finish() { return bool(lease_.finish()); }
 
 void IndexLease::finish(WriteOutcome& outcome) {
-  if (!outcome.good()) return;
+  if (!outcome.ok()) return;
   const tenure::Result<void> finished = lease_.finish();
   if (finished) return;
   outcome.kind = WriteOutcome::Kind::kUncertain;
@@ -119,7 +119,7 @@ void IndexLease::finish(WriteOutcome& outcome) {
 
 bool Indexes::open(std::string& error) {
   tenure::Node& node = server_.gate().node();
-  const tenure::Result<void> ready = node.wait_ready(kLedger);
+  const tenure::Result<void> ready = node.wait_ready(kReadyTimeout);
   if (!ready) {
     error = "indexes: " + std::string(ready.error().message());
     return false;
@@ -139,9 +139,9 @@ bool Indexes::open(std::string& error) {
 int32_t Indexes::define(const std::string& kind, const std::string& name,
                         const std::string& definition, const std::string& parent,
                         std::string& error) {
-  const auto failed = [&error](const tenure::Error& why) {
-    error = why.message();
-    return static_cast<int32_t>(why.status());
+  const auto failed = [&error](const tenure::Error& cause) {
+    error = cause.message();
+    return static_cast<int32_t>(cause.status());
   };
   tenure::Result<tenure::Catalog::Change> change = catalog_->change();
   if (!change) return failed(change.error());
@@ -175,16 +175,17 @@ std::optional<int> Indexes::fill(const std::string& name, int slot, std::string&
   if (!lease) return std::nullopt;
   const Index* const index = lease->find(name);
   if (index == nullptr || !index->adds_entries) {
-    error = "index '" + name + "' takes no entries now";
+    error = "cannot fill index '" + name + "': it does not exist or is still delete-only";
     return std::nullopt;
   }
   const Storage::Use in_use = server_.storage().use();
   size_t hashes = 0;
-  for (; slot < kSlots && hashes < kFilledAtOnce && server_.sharding().leads(slot); ++slot) {
+  for (; slot < kSlots && hashes < kMaxHashesPerFill && server_.sharding().is_primary_for(slot);
+       ++slot) {
     if (!fill_slot(*index, slot, hashes, error)) return std::nullopt;
   }
   if (lease->finish()) return slot;
-  error = "the lease of the definitions has ended";
+  error = "the catalog lease expired";
   return std::nullopt;
 }
 
@@ -192,7 +193,7 @@ bool Indexes::fill_slot(const Index& index, int slot, size_t& hashes, std::strin
   // The permit keeps the slot from migrating away.
   tenure::RoutePermit permit = server_.sharding().enter(slot);
   if (!permit) {
-    error = "this server does not lead slot " + std::to_string(slot);
+    error = "this server is not the primary for slot " + std::to_string(slot);
     return false;
   }
   rocksdb::DB* const db = server_.storage().db();
@@ -215,15 +216,15 @@ bool Indexes::fill_slot(const Index& index, int slot, size_t& hashes, std::strin
     if (!found.ok() && !found.IsNotFound()) status = found;
   }
   if (!status.ok()) {
-    error = "the read failed: " + status.ToString();
+    error = "read failed: " + status.ToString();
     return false;
   }
   hashes += keys.size();
   PermittedWrites writes(server_.storage(), WriteClass::kClient, Admission(std::move(permit)));
   WriteOutcome outcome = writes.write(&batch);
-  if (outcome.good()) outcome = writes.finish();
-  if (!outcome.good()) error = "the entries of slot " + std::to_string(slot) + " are not written";
-  return outcome.good();
+  if (outcome.ok()) outcome = writes.finish();
+  if (!outcome.ok()) error = "cannot write the index entries of slot " + std::to_string(slot);
+  return outcome.ok();
 }
 
 std::string Indexes::describe() const {

@@ -22,8 +22,8 @@ struct Index {
   uint64_t id = 0;
   std::string name;
   std::string field;
-  bool adds_entries = false;  // false in the first state, in which writes only remove entries
-  bool readable = false;      // true in the last state
+  bool adds_entries = false;  // false in the delete_only state
+  bool readable = false;      // true in the public state
 };
 
 // A catalog lease on the definitions, for one request. While it is held, no server uses definitions

@@ -31,7 +31,7 @@ std::string stats_section(Server& server) {
 }
 
 std::string replication_section(Server& server) {
-  if (server.gate().role() == Role::kMaster) {
+  if (server.gate().role() == Role::kPrimary) {
     return line("role", "master") + server.feeders().describe() +
            line("master_repl_offset", server.storage().sequence()) +
            line("log_epoch", server.storage().position().epoch);
@@ -42,7 +42,7 @@ std::string replication_section(Server& server) {
          line("slave_repl_offset", server.storage().sequence()) +
          line("slave_lag", server.replica().lag()) +
          line("full_syncs", server.replica().full_syncs()) +
-         line("refused_for_epoch", server.replica().refused()) +
+         line("rejected_for_epoch", server.replica().rejected()) +
          line("log_epoch", server.storage().position().epoch);
 }
 
@@ -58,7 +58,7 @@ std::string lease_section(Server& server) {
 
 std::string member_section(Server& server) {
   return line("node_id", server.gate().node_id()) +
-         line("elections_stepped_aside", server.election().stepped_aside()) +
+         line("election_resignations", server.election().resignations()) +
          server.gate().describe_node();
 }
 

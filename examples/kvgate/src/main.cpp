@@ -23,7 +23,7 @@ using kvgate::log_line;
 // Forks into the background. Only the background process returns: with the write end of a pipe, on
 // which it reports that the server is ready. The foreground process waits for that report, then
 // exits. Returns -1 on an error.
-int go_to_background() {
+int daemonize() {
   int report[2];
   if (pipe2(report, O_CLOEXEC) != 0) return -1;
   const pid_t child = fork();
@@ -31,8 +31,8 @@ int go_to_background() {
   if (child > 0) {
     close(report[1]);
     char ready = 0;
-    const bool good = read(report[0], &ready, 1) == 1 && ready == 'r';
-    _exit(good ? 0 : 1);
+    const bool ok = read(report[0], &ready, 1) == 1 && ready == 'r';
+    _exit(ok ? 0 : 1);
   }
   close(report[0]);
   setsid();
@@ -94,8 +94,8 @@ int main(int argc, char** argv) {
   const sigset_t signals = block_signals();
   int report = -1;
   if (config.flag("daemonize")) {
-    report = go_to_background();
-    if (report < 0) return fail(std::string("cannot go to the background: ") + strerror(errno));
+    report = daemonize();
+    if (report < 0) return fail(std::string("cannot daemonize: ") + strerror(errno));
   }
   kvgate::Server server(config);
   if (!server.start(error)) {
@@ -110,8 +110,8 @@ int main(int argc, char** argv) {
   log_line(LogLevel::kInfo, "ready on port " + std::to_string(server.port()));
   if (report >= 0) {
     detach_from_terminal();
-    const ssize_t told = write(report, "r", 1);
-    static_cast<void>(told);
+    const ssize_t written = write(report, "r", 1);
+    static_cast<void>(written);
     close(report);
   }
 

@@ -17,7 +17,7 @@ class Parking {
 
   // Returns whether a request may be parked, or stay parked, given a total wait of `limit`.
   bool admits(const Connection& connection, std::chrono::milliseconds limit) const {
-    if (!connection.parked_since) return limit.count() > 0 && parked_.load() < kMost;
+    if (!connection.parked_since) return limit.count() > 0 && parked_.load() < kMaxParked;
     return Clock::now() - *connection.parked_since < limit;
   }
   // Record the start and the end of a wait.
@@ -27,7 +27,7 @@ class Parking {
   std::string describe() const;
 
  private:
-  static constexpr int64_t kMost = 1'024;
+  static constexpr int64_t kMaxParked = 1'024;
 
   std::atomic<int64_t> parked_{0};
   std::atomic<uint64_t> total_{0};

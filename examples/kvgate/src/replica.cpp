@@ -22,16 +22,16 @@ namespace {
 bool sync_directory(const std::string& directory) {
   const int fd = ::open(directory.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
   if (fd < 0) return false;
-  const bool good = ::syncfs(fd) == 0;
+  const bool ok = ::syncfs(fd) == 0;
   ::close(fd);
-  return good;
+  return ok;
 }
 
 }  // namespace
 
 bool Replica::start(std::string& error) {
-  poked_ = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-  if (poked_ < 0) {
+  wakeup_ = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+  if (wakeup_ < 0) {
     error = std::string("cannot start replication: ") + strerror(errno);
     return false;
   }
@@ -46,8 +46,8 @@ void Replica::stop() {
     follow("", 0);
     thread_.join();
   }
-  if (poked_ >= 0) ::close(poked_);
-  poked_ = -1;
+  if (wakeup_ >= 0) ::close(wakeup_);
+  wakeup_ = -1;
 }
 
 void Replica::follow(const std::string& host, uint16_t port) {
@@ -57,7 +57,7 @@ void Replica::follow(const std::string& host, uint16_t port) {
   idle_.store(false);
   target_.fetch_add(1);
   const uint64_t one = 1;
-  const ssize_t written = ::write(poked_, &one, sizeof one);
+  const ssize_t written = ::write(wakeup_, &one, sizeof one);
   static_cast<void>(written);
 }
 
@@ -81,20 +81,20 @@ uint16_t Replica::port() const {
 }
 
 uint64_t Replica::lag() const {
-  const uint64_t theirs = master_sequence_.load();
-  const uint64_t ours = server_.storage().sequence();
-  return theirs > ours ? theirs - ours : 0;
+  const uint64_t remote = primary_sequence_.load();
+  const uint64_t local = server_.storage().sequence();
+  return remote > local ? remote - local : 0;
 }
 
-void Replica::take_poke() {
+void Replica::clear_wakeup() {
   uint64_t counter = 0;
-  const ssize_t got = ::read(poked_, &counter, sizeof counter);
+  const ssize_t got = ::read(wakeup_, &counter, sizeof counter);
   static_cast<void>(got);
 }
 
 void Replica::pause(int milliseconds) {
-  pollfd waiting{poked_, POLLIN, 0};
-  if (poll(&waiting, 1, milliseconds) > 0) take_poke();
+  pollfd waiting{wakeup_, POLLIN, 0};
+  if (poll(&waiting, 1, milliseconds) > 0) clear_wakeup();
 }
 
 void Replica::run() {
@@ -102,7 +102,7 @@ void Replica::run() {
     std::string host;
     uint16_t port = 0;
     uint64_t target = 0;
-    take_poke();
+    clear_wakeup();
     {
       std::lock_guard<std::mutex> guard(mutex_);
       host = host_;
@@ -117,32 +117,32 @@ void Replica::run() {
     // Wait for feeds and writes left over from when this server was the primary.
     server_.feeders().join();
     server_.storage().settle();
-    Link link = Link::connect(host, port, kAnswerMs);
-    if (link.open() && ask(link)) tail(link, target);
+    Link link = Link::connect(host, port, kReplyTimeoutMs);
+    if (link.open() && request_sync(link)) tail(link, target);
     link_up_.store(false);
     if (current(target)) pause(kReconnectMs);
   }
 }
 
-bool Replica::confirm(Link& link) {
+bool Replica::send_ack(Link& link) {
   const uint64_t sequence = server_.storage().sequence();
   const rocksdb::Status synced = server_.storage().sync_log();
   if (!synced.ok()) {
-    log_line(LogLevel::kWarning, "the log was not synced: " + synced.ToString());
+    log_line(LogLevel::kWarning, "cannot sync the WAL: " + synced.ToString());
     return false;
   }
-  confirmed_at_ = std::chrono::steady_clock::now();
-  unacknowledged_ = false;
+  acked_at_ = std::chrono::steady_clock::now();
+  ack_pending_ = false;
   return link.send({"ACK", std::to_string(sequence)});
 }
 
-bool Replica::ask(Link& link) {
+bool Replica::request_sync(Link& link) {
   Storage& storage = server_.storage();
   // Sync first: the primary treats everything before the requested position as acknowledged.
   const uint64_t sequence = storage.sequence();
   const rocksdb::Status synced = storage.sync_log();
   if (!synced.ok()) {
-    log_line(LogLevel::kWarning, "the log was not synced: " + synced.ToString());
+    log_line(LogLevel::kWarning, "cannot sync the WAL: " + synced.ToString());
     return false;
   }
   std::string proof = kNoProof;
@@ -158,38 +158,38 @@ bool Replica::ask(Link& link) {
 void Replica::tail(Link& link, uint64_t target) {
   Args frame;
   while (current(target)) {
-    const Link::Received received = link.receive(frame, kAnswerMs, poked_);
-    if (received == Link::Received::kNothing && !current(target)) return take_poke();
-    if (received != Link::Received::kFrame || frame.empty() || !take(link, frame)) return;
-    // Batches that arrived together share one sync and one acknowledgement. A replica that syncs
-    // each of them never catches up with a master whose clients share its syncs.
-    const bool is_due = !link.more() || std::chrono::steady_clock::now() - confirmed_at_ > kConfirm;
-    if (unacknowledged_ && is_due && !confirm(link)) return;
+    const Link::Received received = link.receive(frame, kReplyTimeoutMs, wakeup_);
+    if (received == Link::Received::kNothing && !current(target)) return clear_wakeup();
+    if (received != Link::Received::kFrame || frame.empty() || !handle_frame(link, frame)) return;
+    // Batches that arrive together share one sync and one acknowledgement. A replica that synced
+    // each batch could never keep up with a primary that uses group commit.
+    const bool is_due = !link.more() || std::chrono::steady_clock::now() - acked_at_ > kMaxAckDelay;
+    if (ack_pending_ && is_due && !send_ack(link)) return;
   }
 }
 
-bool Replica::take(Link& link, const Args& frame) {
-  const std::string& what = frame[0];
-  if (what == "continue") {
+bool Replica::handle_frame(Link& link, const Args& frame) {
+  const std::string& kind = frame[0];
+  if (kind == "continue") {
     log_line(LogLevel::kInfo, "replicating from " + host() + ":" + std::to_string(port()));
-    refusal_.clear();
+    rejection_.clear();
     link_up_.store(true);
     return true;
   }
-  if (what == "ping" && frame.size() == 2) {
+  if (kind == "ping" && frame.size() == 2) {
     uint64_t latest = 0;
     if (!parse_uint(frame[1], latest)) return false;
-    master_sequence_.store(latest);
-    unacknowledged_ = true;  // the master wants to know that this replica is there
+    primary_sequence_.store(latest);
+    ack_pending_ = true;  // reply, so that the primary sees this replica as responsive
     return true;
   }
-  if (what == "batch" && frame.size() == 4) return apply(frame);
-  if (what == "snapshot" && frame.size() == 4) return take_snapshot(link, frame);
-  std::string said;
-  for (const std::string& word : frame) said += " " + word.substr(0, 100);
-  said = "the master does not let us replicate:" + said.substr(0, 200);
-  if (said != refusal_) log_line(LogLevel::kWarning, said);
-  refusal_ = said;
+  if (kind == "batch" && frame.size() == 4) return apply(frame);
+  if (kind == "snapshot" && frame.size() == 4) return install_snapshot(link, frame);
+  std::string message;
+  for (const std::string& word : frame) message += " " + word.substr(0, 100);
+  message = "the primary rejected replication:" + message.substr(0, 200);
+  if (message != rejection_) log_line(LogLevel::kWarning, message);
+  rejection_ = message;
   return false;
 }
 
@@ -197,53 +197,54 @@ bool Replica::apply(const Args& frame) {
   Storage& storage = server_.storage();
   uint64_t latest = 0;
   if (frame[1] != std::to_string(storage.sequence() + 1) || !parse_uint(frame[2], latest)) {
-    log_line(LogLevel::kWarning, "the master's log does not continue ours at " + frame[1]);
+    log_line(LogLevel::kWarning, "cannot apply the primary's log: unexpected sequence " + frame[1]);
     return false;
   }
-  master_sequence_.store(latest);
+  primary_sequence_.store(latest);
   const WriteOutcome outcome = storage.apply(frame[3], WriteClass::kReplication);
-  if (!outcome.good()) {
-    refused_.fetch_add(1);
-    log_line(LogLevel::kWarning, "a batch from the master was not applied: " + outcome.detail);
+  if (!outcome.ok()) {
+    rejected_.fetch_add(1);
+    log_line(LogLevel::kWarning, "cannot apply a batch from the primary: " + outcome.detail);
     return false;
   }
   snapshot_.clear();
-  unacknowledged_ = true;
+  ack_pending_ = true;
   return true;
 }
 
-// Handles "snapshot epoch sequence name". The master sends it when its log does not continue ours.
-bool Replica::take_snapshot(Link& link, const Args& frame) {
-  LogPosition theirs;
-  if (!parse_uint(frame[1], theirs.epoch) || !parse_uint(frame[2], theirs.sequence)) return false;
-  const LogPosition ours = server_.storage().position();
-  // Only one server writes in an epoch. So if our log is ahead, it has writes that the master
-  // lacks, and must not be replaced. Without epochs nobody can tell.
-  if (ours.epoch != 0 && theirs.behind(ours)) {
-    refused_.fetch_add(1);
-    log_line(LogLevel::kWarning, "the master's database (epoch " + frame[1] + ", sequence " +
-                                     frame[2] + ") is behind ours (epoch " +
-                                     std::to_string(ours.epoch) + ", sequence " +
-                                     std::to_string(ours.sequence) + "), and is refused");
+// Handles "snapshot epoch sequence name", which the primary sends when the logs have diverged.
+bool Replica::install_snapshot(Link& link, const Args& frame) {
+  LogPosition remote;
+  if (!parse_uint(frame[1], remote.epoch) || !parse_uint(frame[2], remote.sequence)) return false;
+  const LogPosition local = server_.storage().position();
+  // Only one server writes in each epoch. If the local log is ahead, it has writes that the primary
+  // lacks and must not be replaced. Without epochs, this cannot be detected.
+  if (local.epoch != 0 && remote.behind(local)) {
+    rejected_.fetch_add(1);
+    log_line(LogLevel::kWarning, "rejected a full sync: the snapshot (epoch " + frame[1] +
+                                     ", sequence " + frame[2] +
+                                     ") is behind the local log (epoch " +
+                                     std::to_string(local.epoch) + ", sequence " +
+                                     std::to_string(local.sequence) + ")");
     return false;
   }
   const std::string incoming = server_.directory() + "/incoming";
   std::error_code error;
   std::filesystem::remove_all(incoming, error);
   std::filesystem::create_directory(incoming, error);
-  log_line(LogLevel::kInfo, "taking the master's whole database");
-  std::string why = "it broke off";
-  const bool good =
-      !error && receive_files(link, incoming) && server_.storage().replace(incoming, why);
+  log_line(LogLevel::kInfo, "starting a full sync from the primary");
+  std::string reason = "the transfer was interrupted";
+  const bool ok =
+      !error && receive_files(link, incoming) && server_.storage().replace(incoming, reason);
   std::filesystem::remove_all(incoming, error);
-  if (!good) {
-    log_line(LogLevel::kWarning, "the master's database was not taken: " + why);
+  if (!ok) {
+    log_line(LogLevel::kWarning, "cannot complete the full sync: " + reason);
     return false;
   }
   full_syncs_.fetch_add(1);
   snapshot_ = frame[3];
   snapshot_end_ = server_.storage().sequence();
-  return false;  // the caller reconnects and asks for the log from here on
+  return false;  // the caller reconnects and resumes from the snapshot
 }
 
 bool Replica::receive_files(Link& link, const std::string& directory) {
@@ -251,7 +252,8 @@ bool Replica::receive_files(Link& link, const std::string& directory) {
   uint64_t files = 0;
   for (;;) {
     Args frame;
-    const bool arrived = link.receive(frame, 10 * kAnswerMs, poked_) == Link::Received::kFrame;
+    const bool arrived =
+        link.receive(frame, 10 * kReplyTimeoutMs, wakeup_) == Link::Received::kFrame;
     if (!arrived || frame.size() != 2) return false;
     if (frame[0] == "data") {
       if (!out.write(frame[1].data(), static_cast<std::streamsize>(frame[1].size()))) return false;

@@ -21,8 +21,8 @@ bool RequestParser::take_line(const std::string& buffer, std::string_view& line)
   return true;
 }
 
-RequestParser::Result RequestParser::fail(const char* why) {
-  error_ = std::string("ERR Protocol error: ") + why;
+RequestParser::Result RequestParser::fail(const char* reason) {
+  error_ = std::string("ERR Protocol error: ") + reason;
   return Result::kProtocolError;
 }
 

@@ -35,7 +35,7 @@ class RequestParser {
 
  private:
   bool take_line(const std::string& buffer, std::string_view& line);
-  Result fail(const char* why);
+  Result fail(const char* reason);
   Result next_inline(std::string_view line, Args& out);
 
   size_t cursor_ = 0;

@@ -18,7 +18,7 @@ namespace kvgate {
 namespace {
 
 // Interval at which the server checks for a new epoch and records it.
-constexpr std::chrono::milliseconds kUpkeep{50};
+constexpr std::chrono::milliseconds kMaintenanceInterval{50};
 
 // Deletes incomplete full-sync transfers, in either direction, from an earlier run.
 void remove_leftovers(const std::string& directory) {
@@ -54,7 +54,7 @@ bool Server::start(std::string& error) {
   gate_settings.own_lease_key = config_.text("master-lease-key");
   gate_settings.own_lease_ttl = std::chrono::milliseconds(config_.number("master-lease-ttl-ms"));
   gate_settings.node = config_.tenure();
-  gate_settings.stands_as_replica = elects_;
+  gate_settings.replicas_campaign = elects_;
   if (!gate_.open(gate_settings, error)) return false;
 
   Storage::Settings storage_settings;
@@ -69,14 +69,14 @@ bool Server::start(std::string& error) {
   if (cluster_enabled_ && !sharded_ && !cluster_.open(dir + "/nodes.conf", error)) return false;
   if (!replica_.start(error) || !listen(error)) return false;
 
-  if (elected_by() != nullptr) {
+  if (election_setting() != nullptr) {
     gate_.set_role(Role::kReplica);
   } else if (cluster_enabled_) {
     follow_topology();
   }
   if (!gate_.serve(error)) return false;
-  upkeep_ = std::thread([this] { upkeep(); });
-  pthread_setname_np(upkeep_.native_handle(), "kv-upkeep");
+  maintenance_ = std::thread([this] { maintenance(); });
+  pthread_setname_np(maintenance_.native_handle(), "kv-maintenance");
   admin_ = std::make_unique<EventLoop>(*this, Lane::kAdmin);
   if (!admin_->start(-1, "kv-admin", error)) return false;
   stall_ = std::make_unique<EventLoop>(*this, Lane::kStall);
@@ -98,19 +98,19 @@ bool Server::check_settings(std::string& error) {
   const bool has_key = !config_.text("master-lease-key").empty();
   elects_ = !peers.empty();
   if (elects_ && !has_key) {
-    error = "election-peers needs master-lease-key: the office that they stand for";
+    error = "--election-peers requires --master-lease-key";
     return false;
   }
   if (sharded_ && (has_key || config_.text("master-lease-mode") != "disabled")) {
-    error = "shards goes with master-lease-mode disabled and without master-lease-key";
+    error = "--shards requires --master-lease-mode disabled and no --master-lease-key";
     return false;
   }
   if (indexed_ && !sharded_) {
-    error = "indexes needs shards";
+    error = "--indexes requires --shards yes";
     return false;
   }
   if (sharded_ && config_.text("bind") == "0.0.0.0" && config_.text("shards-address").empty()) {
-    error = "shards with bind 0.0.0.0 needs shards-address: where others reach this server";
+    error = "--shards with --bind 0.0.0.0 requires --shards-address";
     return false;
   }
   return !elects_ || election_.set_peers(peers, error);
@@ -123,10 +123,10 @@ void Server::read_settings() {
   shards_wait_ms_.store(config_.number("shards-wait-ms"));
 }
 
-void Server::upkeep() {
-  std::unique_lock<std::mutex> lock(upkeep_mutex_);
+void Server::maintenance() {
+  std::unique_lock<std::mutex> lock(maintenance_mutex_);
   while (!stopping_) {
-    upkeep_ends_.wait_for(lock, kUpkeep);
+    stop_requested_.wait_for(lock, kMaintenanceInterval);
     lock.unlock();
     storage_.announce_epoch();
     lock.lock();
@@ -172,11 +172,11 @@ void Server::stop() {
   feeders_.retire();
   feeders_.join();
   {
-    std::lock_guard<std::mutex> guard(upkeep_mutex_);
+    std::lock_guard<std::mutex> guard(maintenance_mutex_);
     stopping_ = true;
   }
-  upkeep_ends_.notify_all();
-  if (upkeep_.joinable()) upkeep_.join();
+  stop_requested_.notify_all();
+  if (maintenance_.joinable()) maintenance_.join();
   if (listener_ >= 0) ::close(listener_);
   listener_ = -1;
   // The gate closes before the database, so that nothing can be acknowledged in between.
@@ -198,7 +198,7 @@ void Server::unpark() {
 }
 
 void Server::set_replica_of(const std::string& host, uint16_t port) {
-  change_role(host.empty() ? Role::kMaster : Role::kReplica, host, port);
+  change_role(host.empty() ? Role::kPrimary : Role::kReplica, host, port);
 }
 
 bool Server::stand_by(std::chrono::milliseconds timeout) {
@@ -217,25 +217,25 @@ void Server::change_role(Role role, const std::string& host, uint16_t port) {
   gate_.set_role(role);
   if (role == Role::kReplica) {
     feeders_.retire();
-    sharding_.mover().stop();
+    sharding_.migrator().stop();
   }
   replica_.follow(host, port);
-  log_line(LogLevel::kInfo, role == Role::kMaster ? "role: master"
-                            : host.empty()        ? "role: replica of nobody"
+  log_line(LogLevel::kInfo, role == Role::kPrimary ? "role: primary"
+                            : host.empty()        ? "role: replica, no primary"
                                                   : "role: replica of " + host + ":" +
                                                         std::to_string(port));
 }
 
 void Server::follow_topology() {
-  if (elected_by() != nullptr) return;
+  if (election_setting() != nullptr) return;
   ClusterNode me;
   if (!cluster_.me(me)) return;
-  if (me.master) {
+  if (me.primary) {
     set_replica_of("", 0);
     return;
   }
-  ClusterNode master;
-  if (cluster_.find(me.master_id, master)) set_replica_of(master.host, master.port);
+  ClusterNode primary;
+  if (cluster_.find(me.primary_id, primary)) set_replica_of(primary.host, primary.port);
 }
 
 }  // namespace kvgate

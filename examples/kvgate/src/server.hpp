@@ -71,9 +71,9 @@ class Server {
   Parking& parking() { return parking_; }
   // Retries the parked requests. Thread-safe.
   void unpark();
-  // Returns the name of the setting by which the servers choose their master themselves; nullptr
-  // when they do not.
-  const char* elected_by() const {
+  // Returns the name of the setting that makes the servers elect their primary, or nullptr if roles
+  // are assigned externally.
+  const char* election_setting() const {
     return sharded_ ? "shards" : elects_ ? "election-peers" : nullptr;
   }
   // Returns the nodes of the cluster, and the slots whose data clients may see here.
@@ -103,7 +103,7 @@ class Server {
   bool check_settings(std::string& error);
   bool listen(std::string& error);
   void change_role(Role role, const std::string& host, uint16_t port);
-  void upkeep();
+  void maintenance();
 
   Config& config_;
   Storage storage_;
@@ -124,10 +124,10 @@ class Server {
   std::atomic<int64_t> connections_{0};
   std::atomic<uint64_t> commands_{0};
   std::mutex role_mutex_;
-  std::mutex upkeep_mutex_;
-  std::condition_variable upkeep_ends_;
+  std::mutex maintenance_mutex_;
+  std::condition_variable stop_requested_;
   bool stopping_ = false;
-  std::thread upkeep_;
+  std::thread maintenance_;
   std::string directory_;
   bool elects_ = false;
   bool sharded_ = false;

@@ -13,22 +13,22 @@
 #include <vector>
 
 #include "cluster.hpp"
-#include "slot_mover.hpp"
+#include "slot_migrator.hpp"
 #include "storage.hpp"
 
 namespace kvgate {
 
 class Server;
 
-// Place to which a client of a slot is sent.
-struct SlotLeader {
-  std::string address;       // empty when the leader is this server, or nobody
-  bool moving_here = false;  // a move may have brought the slot here before this server knows
+// Redirect target for a slot.
+struct SlotPrimary {
+  std::string address;       // empty if this server is the primary, or there is none
+  bool migrating_here = false;  // the slot may have arrived before the local routing table shows it
 };
 
 class Sharding final : public tenure::ShardHost {
  public:
-  explicit Sharding(Server& server) : server_(server), mover_(server) {}
+  explicit Sharding(Server& server) : server_(server), migrator_(server) {}
 
   // Registers this server. follow() or lead() may be called immediately.
   bool open(std::string& error);
@@ -42,12 +42,12 @@ class Sharding final : public tenure::ShardHost {
   // slots; the caller must then hold a Storage::Use.
   bool may_read(int slot, bool from_replica, uint64_t& word) const;
   // Returns whether a write to a slot would be admitted now. Takes no lock and no permit.
-  bool leads(int slot) const {
+  bool is_primary_for(int slot) const {
     uint64_t word = 0;
     return may_read(slot, false, word);
   }
-  SlotLeader leader_of(int slot);
-  // Returns the group of which this server is a member; empty for none.
+  SlotPrimary primary_of(int slot);
+  // Returns this server's group, or an empty string.
   std::string group() const;
   // Returns the slots of this server's group.
   std::vector<SlotRange> slots() const;
@@ -55,16 +55,17 @@ class Sharding final : public tenure::ShardHost {
   // Lines for INFO.
   std::string describe();
 
-  // Begins writes of the server's own, under the gate of its group.
-  PermittedWrites own_writes() const;
-  // Waits until all members of the group that count have confirmed the log up to a position.
+  // Starts internal writes under the group's gate.
+  PermittedWrites internal_writes() const;
+  // Waits until all required replicas have acknowledged the log up to `position`.
   bool confirmed(uint64_t position, std::chrono::milliseconds timeout);
-  // Returns why data of a move may not be written here now; empty when they may. `epoch` is that of
-  // the source's office.
-  std::string objection(uint64_t move, uint64_t epoch, const std::vector<SlotRange>& slots) const;
-  SlotMover& mover() { return mover_; }
+  // Checks that a migration may write here now. Returns an error message, or an empty string if it
+  // may. `epoch` is the source primary's epoch.
+  std::string validate(uint64_t migration, uint64_t epoch,
+                       const std::vector<SlotRange>& slots) const;
+  SlotMigrator& migrator() { return migrator_; }
 
-  tenure::Result<void> follow(std::string_view group, std::string_view leader,
+  tenure::Result<void> follow(std::string_view group, std::string_view primary,
                               std::string_view address, uint64_t epoch) override;
   tenure::Result<void> lead(std::string_view group, uint64_t epoch,
                       std::chrono::milliseconds timeout) override;
@@ -75,9 +76,9 @@ class Sharding final : public tenure::ShardHost {
   tenure::Result<void> copy_finish(const tenure::ShardCopy& copy, uint64_t position,
                              std::chrono::milliseconds timeout) override;
   tenure::Result<void> copy_cancel(const tenure::ShardCopy& copy) override;
-  tenure::Result<void> unpark(const std::vector<tenure::ShardRange>& runs) override;
+  tenure::Result<void> unpark(const std::vector<tenure::ShardRange>& ranges) override;
   tenure::Result<void> drop_shards(std::string_view group,
-                                   const std::vector<tenure::ShardRange>& runs,
+                                   const std::vector<tenure::ShardRange>& ranges,
                                    uint64_t upto) override;
   tenure::Result<void> drop_group(std::string_view group) override;
 
@@ -85,28 +86,27 @@ class Sharding final : public tenure::ShardHost {
   // Returns whether this server has every acknowledged write of its group. The result is cached
   // briefly.
   bool in_sync() const;
-  // Makes sure that no other member of a group has data which this server, that has none, would
-  // replace. The status is TENURE_ERR_UNAVAILABLE when one has, and TENURE_ERR_TIMEOUT until all
-  // have answered.
-  tenure::Result<void> look_for_data(std::string_view group) const;
-  // Takes note of an office of a group. Refuses an office that is behind, and a group other than
-  // the one that the data belong to.
+  // Keeps an empty server from becoming primary and wiping the data of other replicas. Fails with
+  // Unavailable if one of them has data, and with Timeout until all live ones have replied.
+  tenure::Result<void> check_replicas_empty(std::string_view group) const;
+  // Records a group's epoch. Rejects a stale epoch, and any group other than the one whose data is
+  // stored here.
   tenure::Result<void> observe(std::string_view group, uint64_t epoch);
-  // Returns whether the table of shards is known here, so that questions are answered at once.
-  bool knows_table() const;
+  // Returns whether the routing table has been loaded, so that queries do not block.
+  bool has_routing_table() const;
 
   Server& server_;
-  SlotMover mover_;
+  SlotMigrator migrator_;
   std::optional<tenure::Shards> shards_;
   const tenure_routes* routes_ = nullptr;
-  std::mutex role_mutex_;  // held while the part in the group changes
+  std::mutex role_mutex_;  // held during role changes
   mutable std::mutex mutex_;
   std::string group_;
-  uint64_t epoch_ = 0;  // latest office of the group
-  uint64_t led_ = 0;    // latest office of this server
+  uint64_t epoch_ = 0;  // the group's latest epoch
+  uint64_t primary_epoch_ = 0;    // latest epoch in which this server was the primary
   mutable std::mutex in_sync_mutex_;
   mutable bool in_sync_ = false;
-  mutable std::chrono::steady_clock::time_point ask_again_;  // end of the validity of `in_sync_`
+  mutable std::chrono::steady_clock::time_point in_sync_expiry_;
 };
 
 }  // namespace kvgate

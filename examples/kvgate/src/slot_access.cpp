@@ -9,11 +9,11 @@ namespace kvgate {
 
 namespace {
 
-// Time for which a request waits for a slot that may have come here already. Without it two
-// servers, one of which is behind, would send a client back and forth.
-constexpr std::chrono::milliseconds kArrival{50};
-// The same for a client that was sent away, and was sent back here.
-constexpr std::chrono::milliseconds kReturn{1'000};
+// How long a request waits for a slot that may already have migrated here. Otherwise two servers
+// with different routing table versions would bounce the client back and forth.
+constexpr std::chrono::milliseconds kArrivalWait{50};
+// The same wait, for a client that was redirected and has come back.
+constexpr std::chrono::milliseconds kBounceWait{1'000};
 
 }  // namespace
 
@@ -36,28 +36,29 @@ WriteOutcome SlotAccess::commit(rocksdb::WriteBatch* batch) {
   if (permit_ && batch->Count() != 0) {
     PermittedWrites permitted = writes();
     const WriteOutcome written = permitted.write(batch);
-    return written.good() ? permitted.finish() : written;
+    return written.ok() ? permitted.finish() : written;
   }
   uint64_t word = 0;
   const bool held = permit_ ? permit_->finish()
                             : server_.sharding().may_read(slot_, from_replica_, word) &&
                                   word == word_;
   WriteOutcome outcome;
-  if (!held) outcome.kind = WriteOutcome::Kind::kRefused;
+  if (!held) outcome.kind = WriteOutcome::Kind::kRejected;
   return outcome;
 }
 
 bool redirect(Server& server, Connection& connection, int slot) {
-  const SlotLeader leader = server.sharding().leader_of(slot);
-  const std::chrono::milliseconds arrival = connection.sent_away == slot ? kReturn : kArrival;
-  const std::chrono::milliseconds limit = leader.address.empty() ? server.shards_wait()
-                                          : leader.moving_here   ? arrival
+  const SlotPrimary primary = server.sharding().primary_of(slot);
+  const std::chrono::milliseconds arrival =
+      connection.redirected_slot == slot ? kBounceWait : kArrivalWait;
+  const std::chrono::milliseconds limit = primary.address.empty() ? server.shards_wait()
+                                          : primary.migrating_here   ? arrival
                                                                  : arrival.zero();
   if (server.parking().admits(connection, limit)) return false;
-  connection.sent_away = leader.address.empty() ? -1 : slot;
-  reply_error(connection.out, leader.address.empty()
-                                  ? "CLUSTERDOWN The slot has no leader now"
-                                  : "MOVED " + std::to_string(slot) + " " + leader.address);
+  connection.redirected_slot = primary.address.empty() ? -1 : slot;
+  reply_error(connection.out, primary.address.empty()
+                                  ? "CLUSTERDOWN The slot has no primary"
+                                  : "MOVED " + std::to_string(slot) + " " + primary.address);
   return true;
 }
 

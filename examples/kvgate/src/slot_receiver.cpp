@@ -9,25 +9,25 @@ namespace kvgate {
 
 namespace {
 
-constexpr int kSendMs = 10'000;
+constexpr int kSendTimeoutMs = 10'000;
 constexpr int kIdleMs = 200;
-// Most batches under one permit. A hand-over by this server's own group waits for the permit.
-constexpr int kBatchesAtATime = 16;
-// Time for the next batch of keys to arrive, so that it shares the sync to disk.
-constexpr int kTogetherMs = 4;
+// Bounds the time for which one permit is held, because a switchover of this group waits for it.
+constexpr int kMaxBatchesPerRound = 16;
+// How long to wait for the next batch of keys, so that both share one disk sync.
+constexpr int kGroupCommitWaitMs = 4;
 
 }  // namespace
 
 SlotReceiver::SlotReceiver(Server& server, SlotStore& store, int socket, ImportRequest request,
-                           std::unique_ptr<SlotReceiver> former)
+                           std::unique_ptr<SlotReceiver> previous)
     : server_(server),
       store_(store),
       request_(std::move(request)),
-      objection_([this] {
-        return server_.sharding().objection(request_.move, request_.epoch, request_.slots);
+      validate_([this] {
+        return server_.sharding().validate(request_.migration, request_.epoch, request_.slots);
       }),
-      former_(std::move(former)),
-      link_(socket, kSendMs) {
+      former_(std::move(previous)),
+      link_(socket, kSendTimeoutMs) {
   thread_ = std::thread([this] { run(); });
   pthread_setname_np(thread_.native_handle(), "kv-slots-in");
 }
@@ -40,53 +40,54 @@ SlotReceiver::~SlotReceiver() {
 
 void SlotReceiver::run() {
   former_.reset();
-  std::string why = begin();
+  std::string reason = begin();
   Args frame;
-  while (why.empty() && !stopping_.load()) {
+  while (reason.empty() && !stopping_.load()) {
     const Link::Received received = link_.receive(frame, kIdleMs);
     if (received == Link::Received::kBroken) break;
-    if (received == Link::Received::kFrame) why = take(frame);
+    if (received == Link::Received::kFrame) reason = write_batches(frame);
   }
-  if (!why.empty() && !stopping_.load()) {
-    log_line(LogLevel::kInfo, "the data of move " + std::to_string(request_.move) +
-                                  " are not taken: " + why);
-    link_.send({"refused", why});
+  if (!reason.empty() && !stopping_.load()) {
+    log_line(LogLevel::kInfo,
+             "cannot import migration " + std::to_string(request_.migration) + ": " + reason);
+    link_.send({"rejected", reason});
   }
   link_.shut();
-  ended_.store(true);
+  finished_.store(true);
 }
 
 std::string SlotReceiver::begin() {
   CopyMark mark;
   {
     const Storage::Use in_use = server_.storage().use();
-    PermittedWrites writes = server_.sharding().own_writes();
+    PermittedWrites writes = server_.sharding().internal_writes();
     WriteOutcome outcome =
-        store_.begin(writes, objection_, request_.move, request_.slots, request_.anew, mark);
-    if (outcome.good()) outcome = writes.finish();
-    if (!outcome.good()) return outcome.detail;
+        store_.begin(writes, validate_, request_.migration, request_.slots, request_.restart, mark);
+    if (outcome.ok()) outcome = writes.finish();
+    if (!outcome.ok()) return outcome.detail;
   }
   const bool sent = link_.send(
       {"from", std::to_string(mark.position), std::to_string(mark.fingerprint), mark.key});
-  return sent ? "" : "the source is gone";
+  return sent ? "" : "the source disconnected";
 }
 
 // Writes all batches that have arrived, under one permit.
-std::string SlotReceiver::take(Args& frame) {
+std::string SlotReceiver::write_batches(Args& frame) {
   const Storage::Use in_use = server_.storage().use();
-  PermittedWrites writes = server_.sharding().own_writes();
+  PermittedWrites writes = server_.sharding().internal_writes();
   std::string sent;
   int count = 0;
   int wait_ms = 0;
   do {
-    if (std::string why = write(writes, frame); !why.empty()) return why;
+    if (std::string reason = write(writes, frame); !reason.empty()) return reason;
     sent = frame[4];
-    // Later writes are sent one by one, and writers may wait for them.
-    wait_ms = frame[3].empty() ? 0 : kTogetherMs;
-  } while (++count < kBatchesAtATime && link_.receive(frame, wait_ms) == Link::Received::kFrame);
+    // Do not delay log changes: paused writers may be waiting for them.
+    wait_ms = frame[3].empty() ? 0 : kGroupCommitWaitMs;
+  } while (++count < kMaxBatchesPerRound &&
+           link_.receive(frame, wait_ms) == Link::Received::kFrame);
   const WriteOutcome outcome = writes.finish();
-  if (!outcome.good()) return outcome.detail;
-  return link_.send({"ack", sent}) ? "" : "the source is gone";
+  if (!outcome.ok()) return outcome.detail;
+  return link_.send({"ack", sent}) ? "" : "the source disconnected";
 }
 
 // Writes the batch of a frame "slots position fingerprint key sent batch".
@@ -94,10 +95,10 @@ std::string SlotReceiver::write(PermittedWrites& writes, const Args& frame) {
   CopyMark mark;
   if (frame.size() != 6 || frame[0] != "slots" || !parse_uint(frame[1], mark.position) ||
       !parse_uint(frame[2], mark.fingerprint))
-    return "not a batch of slots";
+    return "malformed slots frame";
   mark.key = frame[3];
   const int first = request_.slots.front().first;
-  return store_.write(writes, objection_, request_.move, first, mark, frame[5]).detail;
+  return store_.write(writes, validate_, request_.migration, first, mark, frame[5]).detail;
 }
 
 }  // namespace kvgate

@@ -16,22 +16,22 @@ namespace {
 
 using Clock = std::chrono::steady_clock;
 
-constexpr int kConnectMs = 1'000;
-constexpr int kAnswerMs = 10'000;
+constexpr int kConnectTimeoutMs = 1'000;
+constexpr int kReplyTimeoutMs = 10'000;
 constexpr int kIdleMs = 10;
-constexpr std::chrono::milliseconds kReconnect{100};
-// Time without a confirmation after which the target does not answer.
-constexpr std::chrono::seconds kSilence{3};
-// Longest time for which keys are sent from one snapshot. The log has to reach back to it.
-constexpr std::chrono::seconds kSnapshotAge{5};
+constexpr std::chrono::milliseconds kReconnectDelay{100};
+// The target counts as unreachable if sent data stays unacknowledged for this long.
+constexpr std::chrono::seconds kAckTimeout{3};
+// Limits the lifetime of one snapshot, because the WAL must reach back to it.
+constexpr std::chrono::seconds kMaxSnapshotAge{5};
 constexpr size_t kBatchBytes = 64 << 10;
-constexpr uint64_t kUnconfirmedBytes = 4 << 20;
-// Writes to other slots after which the target is told how far the log was read.
-constexpr uint64_t kTellEvery = 100'000;
+constexpr uint64_t kMaxUnackedBytes = 4 << 20;
+// Report the log position to the target after this many writes to other slots.
+constexpr uint64_t kProgressInterval = 100'000;
 constexpr uint64_t kNoPosition = std::numeric_limits<uint64_t>::max();
-// Lag when the first keys are sent: more than can be sent during a pause. It shrinks as they
-// arrive, because a copy that does not come closer is given up.
-constexpr uint64_t kKeysMissing = uint64_t{1} << 50;
+// Lag reported while keys are being copied: too large to send during a write pause. It shrinks as
+// data is acknowledged, because Tenure aborts a migration that makes no progress.
+constexpr uint64_t kInitialLag = uint64_t{1} << 50;
 
 // Copies the writes to the selected slots from one batch to another. Range deletions are skipped,
 // because they only affect slots that this group does not own.
@@ -41,17 +41,17 @@ class SlotFilter : public rocksdb::WriteBatch::Handler {
       : slots_(slots), out_(out) {}
 
   rocksdb::Status PutCF(uint32_t, const rocksdb::Slice& key, const rocksdb::Slice& value) override {
-    return moves(key) ? out_.Put(key, value) : rocksdb::Status::OK();
+    return selected(key) ? out_.Put(key, value) : rocksdb::Status::OK();
   }
   rocksdb::Status DeleteCF(uint32_t, const rocksdb::Slice& key) override {
-    return moves(key) ? out_.Delete(key) : rocksdb::Status::OK();
+    return selected(key) ? out_.Delete(key) : rocksdb::Status::OK();
   }
   rocksdb::Status DeleteRangeCF(uint32_t, const rocksdb::Slice&, const rocksdb::Slice&) override {
     return rocksdb::Status::OK();
   }
 
  private:
-  bool moves(const rocksdb::Slice& key) const {
+  bool selected(const rocksdb::Slice& key) const {
     const int slot = slot_of_stored(key.ToStringView());
     return std::any_of(slots_.begin(), slots_.end(), [slot](const SlotRange& range) {
       return range.first <= slot && slot <= range.second;
@@ -87,14 +87,14 @@ SlotSender::SlotSender(Server& server, const tenure::ShardCopy& copy, std::strin
     if (db->GetApproximateSizes(sizes, db->DefaultColumnFamily(), &range, 1, &size).ok())
       total_ += size;
   }
-  woken_ = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+  wakeup_ = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
   thread_ = std::thread([this] { run(); });
   pthread_setname_np(thread_.native_handle(), "kv-slots-out");
 }
 
 SlotSender::~SlotSender() {
   stop();
-  if (woken_ >= 0) ::close(woken_);
+  if (wakeup_ >= 0) ::close(wakeup_);
 }
 
 void SlotSender::stop() {
@@ -109,59 +109,59 @@ void SlotSender::stop() {
 
 void SlotSender::wake() {
   const uint64_t one = 1;
-  const ssize_t written = ::write(woken_, &one, sizeof one);
+  const ssize_t written = ::write(wakeup_, &one, sizeof one);
   static_cast<void>(written);
 }
 
-void SlotSender::complain(const std::string& what) {
-  if (what == complaint_) return;
-  complaint_ = what;
-  log_line(LogLevel::kWarning, "move " + std::to_string(id_) + ": " + what);
+void SlotSender::warn_once(const std::string& text) {
+  if (text == last_warning_) return;
+  last_warning_ = text;
+  log_line(LogLevel::kWarning, "migration " + std::to_string(id_) + ": " + text);
 }
 
 void SlotSender::run() {
   while (!stopping_.load()) {
-    Link link = Link::connect(host_, port_, kConnectMs);
-    bool goes_on = link.open() && greet(link);
-    while (goes_on)
-      goes_on = (mark_.has_all_keys() ? send(link) : send_keys(link)) && send_changes(link);
+    Link link = Link::connect(host_, port_, kConnectTimeoutMs);
+    bool connected = link.open() && handshake(link);
+    while (connected)
+      connected = (mark_.has_all_keys() ? send(link) : send_keys(link)) && send_changes(link);
     std::unique_lock<std::mutex> lock(mutex_);
     connected_ = false;
     changed_.notify_all();
-    changed_.wait_for(lock, kReconnect, [this] { return stopping_.load(); });
+    changed_.wait_for(lock, kReconnectDelay, [this] { return stopping_.load(); });
     changed_.wait(lock, [this] { return stopping_.load() || !finished_; });
   }
 }
 
-bool SlotSender::greet(Link& link) {
+bool SlotSender::handshake(Link& link) {
   if (!link.send({"IMPORTSLOTS", std::to_string(id_), std::to_string(epoch_), slot_list(slots_),
-                  anew_ ? "anew" : "resume"}))
+                  restart_ ? "restart" : "resume"}))
     return false;
-  const Clock::time_point end = Clock::now() + std::chrono::milliseconds(kAnswerMs);
-  Args answer;
+  const Clock::time_point end = Clock::now() + std::chrono::milliseconds(kReplyTimeoutMs);
+  Args reply;
   Link::Received received = Link::Received::kNothing;
   while (received == Link::Received::kNothing && !stopping_.load() && Clock::now() < end)
-    received = receive(link, answer, kIdleMs);
+    received = receive(link, reply, kIdleMs);
   if (received != Link::Received::kFrame) return false;
-  if (answer.size() != 4 || answer[0] != "from" || !parse_uint(answer[1], mark_.position) ||
-      !parse_uint(answer[2], mark_.fingerprint)) {
-    std::string said;
-    for (const std::string& word : answer) said += " " + word.substr(0, 200);
-    complain("the target takes no data:" + said);
+  if (reply.size() != 4 || reply[0] != "from" || !parse_uint(reply[1], mark_.position) ||
+      !parse_uint(reply[2], mark_.fingerprint)) {
+    std::string message;
+    for (const std::string& word : reply) message += " " + word.substr(0, 200);
+    warn_once("the target rejected the copy:" + message);
     return false;
   }
-  mark_.key = answer[3];
-  anew_ = mark_.position != 0 &&
+  mark_.key = reply[3];
+  restart_ = mark_.position != 0 &&
           server_.storage().fingerprint_at(mark_.position) != mark_.fingerprint;
-  if (anew_) {
-    complain("begins again, as this log is not the one from which the target has data");
+  if (restart_) {
+    warn_once("restarting the copy: the target's data came from a diverged log");
     return false;
   }
   batch_.Clear();
   std::lock_guard<std::mutex> guard(mutex_);
   connected_ = true;
   sent_ = acked_ = copied_ = 0;
-  since_ = heard_ = Clock::now();
+  since_ = last_ack_at_ = Clock::now();
   return true;
 }
 
@@ -169,13 +169,13 @@ bool SlotSender::send_keys(Link& link) {
   rocksdb::DB* const db = server_.storage().db();
   rocksdb::ManagedSnapshot snapshot(db);
   const uint64_t position = snapshot.snapshot()->GetSequenceNumber();
-  if (!await_members(link, position)) return false;
-  // A copy that goes on keeps the earlier position: the keys that it has sent are that old.
+  if (!await_replicas(link, position)) return false;
+  // A resumed copy keeps its earlier position, because the keys already sent date from then.
   if (mark_.position == 0) {
     mark_.position = position;
     mark_.fingerprint = server_.storage().fingerprint_at(position).value_or(0);
   }
-  const Clock::time_point end_of_snapshot = Clock::now() + kSnapshotAge;
+  const Clock::time_point end_of_snapshot = Clock::now() + kMaxSnapshotAge;
   for (const auto& [first, last] : slots_) {
     const std::string begin = slot_prefix(first);
     const std::string end = slot_prefix(last + 1);
@@ -194,7 +194,7 @@ bool SlotSender::send_keys(Link& link) {
       if (Clock::now() >= end_of_snapshot) return true;
     }
     if (!at->status().ok()) {
-      complain("the slots cannot be read: " + at->status().ToString());
+      warn_once("cannot read the slots: " + at->status().ToString());
       return false;
     }
   }
@@ -212,20 +212,20 @@ bool SlotSender::send_changes(Link& link) {
     std::string error;
     const bool more = tail.read(logged, error);
     if (more) {
-      if (!await_members(link, logged.last())) return false;
+      if (!await_replicas(link, logged.last())) return false;
       const rocksdb::Status status = rocksdb::WriteBatch(logged.bytes).Iterate(&filter);
       if (!status.ok()) error = status.ToString();
       mark_.position = logged.last();
       mark_.fingerprint = fingerprint(logged.bytes);
     }
     if (!error.empty()) {
-      complain("begins again, as the log cannot be read: " + error);
-      anew_ = true;
+      warn_once("restarting the copy: cannot read the WAL: " + error);
+      restart_ = true;
       return false;
     }
     const bool urgent = !more || mark_.position >= std::min(end, wanted_.load());
     if ((urgent && batch_.Count() > 0) || batch_.GetDataSize() >= kBatchBytes ||
-        mark_.position - told_ >= kTellEvery) {
+        mark_.position - last_sent_position_ >= kProgressInterval) {
       if (!send(link)) return false;
     }
     if (mark_.position >= end) return true;
@@ -236,7 +236,7 @@ bool SlotSender::send_changes(Link& link) {
       if (has_all_keys && batch_.Count() == 0) copied_ = mark_.position;
     }
     changed_.notify_all();
-    if (!take_acks(link, more ? 0 : kIdleMs)) return false;
+    if (!read_acks(link, more ? 0 : kIdleMs)) return false;
   }
 }
 
@@ -253,31 +253,31 @@ bool SlotSender::send(Link& link) {
                   mark_.key, std::to_string(sent), bytes}))
     return false;
   batch_.Clear();
-  told_ = mark_.position;
-  for (bool ahead = true; ahead;) {
-    ahead = is_ahead();
-    if (!take_acks(link, ahead ? kIdleMs : 0)) return false;
+  last_sent_position_ = mark_.position;
+  for (bool throttled = true; throttled;) {
+    throttled = must_throttle();
+    if (!read_acks(link, throttled ? kIdleMs : 0)) return false;
   }
   return true;
 }
 
-bool SlotSender::is_ahead() {
+bool SlotSender::must_throttle() {
   std::lock_guard<std::mutex> guard(mutex_);
-  if (sent_ - acked_ > kUnconfirmedBytes) return true;
+  if (sent_ - acked_ > kMaxUnackedBytes) return true;
   const std::chrono::duration<double> passed = Clock::now() - since_;
   return bytes_per_second_ != 0 &&
          static_cast<double>(sent_) > passed.count() * static_cast<double>(bytes_per_second_);
 }
 
 Link::Received SlotSender::receive(Link& link, Args& frame, int wait_ms) {
-  const Link::Received received = link.receive(frame, wait_ms, woken_);
+  const Link::Received received = link.receive(frame, wait_ms, wakeup_);
   uint64_t counter = 0;
-  const ssize_t got = ::read(woken_, &counter, sizeof counter);
+  const ssize_t got = ::read(wakeup_, &counter, sizeof counter);
   static_cast<void>(got);
   return received;
 }
 
-bool SlotSender::take_acks(Link& link, int wait_ms) {
+bool SlotSender::read_acks(Link& link, int wait_ms) {
   Args frame;
   for (;; wait_ms = 0) {
     const Link::Received received = receive(link, frame, wait_ms);
@@ -285,25 +285,25 @@ bool SlotSender::take_acks(Link& link, int wait_ms) {
     if (received == Link::Received::kNothing) return !stopping_.load();
     uint64_t acked = 0;
     if (frame.size() != 2 || frame[0] != "ack" || !parse_uint(frame[1], acked)) {
-      complain("the target has stopped the copy: " + (frame.empty() ? "" : frame.back()));
+      warn_once("the target has stopped the copy: " + (frame.empty() ? "" : frame.back()));
       return false;
     }
     {
       std::lock_guard<std::mutex> guard(mutex_);
       done_ += acked - acked_;
       acked_ = acked;
-      heard_ = Clock::now();
+      last_ack_at_ = Clock::now();
     }
     changed_.notify_all();
   }
 }
 
-bool SlotSender::await_members(Link& link, uint64_t position) {
+bool SlotSender::await_replicas(Link& link, uint64_t position) {
   if (position <= confirmed_) return true;
   // Wait for a fixed position: under load, the moving end of the log may never be acknowledged.
   const uint64_t latest = server_.storage().sequence();
   while (!server_.sharding().confirmed(latest, std::chrono::milliseconds(kIdleMs)))
-    if (!take_acks(link, 0)) return false;
+    if (!read_acks(link, 0)) return false;
   confirmed_ = latest;
   return true;
 }
@@ -314,12 +314,12 @@ tenure::CopyProgress SlotSender::progress() {
   std::lock_guard<std::mutex> guard(mutex_);
   progress.done = done_;
   progress.total = std::max(total_, done_);
-  progress.lag = kKeysMissing - std::min(kKeysMissing, done_);
+  progress.lag = kInitialLag - std::min(kInitialLag, done_);
   if (copied_ != 0) {
     const uint64_t writes = latest - std::min(latest, copied_);
     progress.lag = sent_ - acked_ + writes * log_bytes_ / log_writes_;
   }
-  progress.reachable = connected_ && (sent_ == acked_ || Clock::now() - heard_ < kSilence);
+  progress.reachable = connected_ && (sent_ == acked_ || Clock::now() - last_ack_at_ < kAckTimeout);
   return progress;
 }
 

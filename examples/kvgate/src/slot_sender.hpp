@@ -46,22 +46,22 @@ class SlotSender {
 
  private:
   void run();
-  bool greet(Link& link);
-  // Sends keys that the target lacks, for a limited time. Returns false when the copy breaks off.
+  bool handshake(Link& link);
+  // Sends keys that the target lacks, for a limited time. Returns false if the copy is interrupted.
   bool send_keys(Link& link);
   // Sends changes from the log. Returns true when it is time to send more keys, and false if the
   // copy is interrupted.
   bool send_changes(Link& link);
   // Sends `batch_` with the current progress mark, and clears it.
   bool send(Link& link);
-  // Returns whether the target has to confirm something, or time has to pass, before more is sent.
-  bool is_ahead();
-  // Takes confirmations of the target. Waits for the first one for at most `wait_ms`.
-  bool take_acks(Link& link, int wait_ms);
+  // Returns whether the send window is full or the rate limit is exceeded.
+  bool must_throttle();
+  // Reads the target's acknowledgements, waiting at most `wait_ms` for the first.
+  bool read_acks(Link& link, int wait_ms);
   Link::Received receive(Link& link, Args& frame, int wait_ms);
-  // Waits until this server's group has confirmed its log up to a position.
-  bool await_members(Link& link, uint64_t position);
-  void complain(const std::string& what);
+  // Waits until this group's replicas have acknowledged the log up to `position`.
+  bool await_replicas(Link& link, uint64_t position);
+  void warn_once(const std::string& text);
   void wake();
 
   Server& server_;
@@ -76,10 +76,10 @@ class SlotSender {
   // Used only by the sender thread.
   CopyMark mark_;
   rocksdb::WriteBatch batch_;
-  bool anew_ = false;
-  uint64_t told_ = 0;       // position of the last batch that was sent
+  bool restart_ = false;
+  uint64_t last_sent_position_ = 0;
   uint64_t confirmed_ = 0;  // position that this server's group has confirmed
-  std::string complaint_;
+  std::string last_warning_;
 
   std::mutex mutex_;
   std::condition_variable changed_;
@@ -94,11 +94,11 @@ class SlotSender {
   uint64_t log_bytes_ = 100;
   uint64_t log_writes_ = 1;
   std::chrono::steady_clock::time_point since_;  // start of the connection
-  std::chrono::steady_clock::time_point heard_;
+  std::chrono::steady_clock::time_point last_ack_at_;
 
   std::atomic<uint64_t> wanted_;  // position for which finish() waits
   std::atomic<bool> stopping_{false};
-  int woken_ = -1;
+  int wakeup_ = -1;
   std::thread thread_;
 };
 

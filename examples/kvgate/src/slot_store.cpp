@@ -17,9 +17,9 @@ constexpr uint64_t kDropped = 0;
 // migration's first slot, its progress.
 std::string origin_key(int slot) { return "!slot" + slot_prefix(slot); }
 
-std::string encode_origin(uint64_t move, const CopyMark& mark) {
+std::string encode_origin(uint64_t migration, const CopyMark& mark) {
   std::string record;
-  append_u64(record, move);
+  append_u64(record, migration);
   append_u64(record, mark.position);
   append_u64(record, mark.fingerprint);
   return record + mark.key;
@@ -48,16 +48,17 @@ void drop_slots(rocksdb::Iterator& at, rocksdb::WriteBatch& batch, int first, in
 
 }  // namespace
 
-WriteOutcome SlotStore::begin(PermittedWrites& writes, const Objection& objection, uint64_t move,
-                              const std::vector<SlotRange>& slots, bool anew, CopyMark& mark) {
+WriteOutcome SlotStore::begin(PermittedWrites& writes, const Validator& validate,
+                              uint64_t migration, const std::vector<SlotRange>& slots, bool restart,
+                              CopyMark& mark) {
   std::lock_guard<std::mutex> guard(mutex_);
-  if (std::string why = objection(); !why.empty()) return failure(std::move(why));
+  if (std::string reason = validate(); !reason.empty()) return failure(std::move(reason));
   const rocksdb::ReadOptions options;
   std::string record;
   const rocksdb::Status status =
       storage_.db()->Get(options, origin_key(slots.front().first), &record);
   if (!status.ok() && !status.IsNotFound()) return failure(status.ToString());
-  if (!anew && record.size() >= 3 * kNumberSize && read_u64(record) == move) {
+  if (!restart && record.size() >= 3 * kNumberSize && read_u64(record) == migration) {
     mark.position = read_u64(std::string_view(record).substr(kNumberSize));
     mark.fingerprint = read_u64(std::string_view(record).substr(2 * kNumberSize));
     mark.key = record.substr(3 * kNumberSize);
@@ -69,26 +70,27 @@ WriteOutcome SlotStore::begin(PermittedWrites& writes, const Objection& objectio
   for (const auto& [first, last] : slots) {
     drop_slots(*at, batch, first, last);
     for (int slot = first; slot <= last; ++slot)
-      batch.Put(origin_key(slot), encode_origin(move, mark));
+      batch.Put(origin_key(slot), encode_origin(migration, mark));
   }
   return at->status().ok() ? writes.write(&batch) : failure(at->status().ToString());
 }
 
-WriteOutcome SlotStore::write(PermittedWrites& writes, const Objection& objection, uint64_t move,
-                              int slot, const CopyMark& mark, const std::string& bytes) {
+WriteOutcome SlotStore::write(PermittedWrites& writes, const Validator& validate,
+                              uint64_t migration, int slot, const CopyMark& mark,
+                              const std::string& bytes) {
   rocksdb::WriteBatch batch;
-  const BatchFacts facts = parse_batch(bytes, batch);
-  if (!facts.readable.ok()) return failure(facts.readable.ToString());
-  if (facts.reserved) return failure("the batch writes keys of no slot");
+  const BatchInfo info = parse_batch(bytes, batch);
+  if (!info.readable.ok()) return failure(info.readable.ToString());
+  if (info.reserved) return failure("the batch writes internal keys");
   std::lock_guard<std::mutex> guard(mutex_);
-  if (std::string why = objection(); !why.empty()) return failure(std::move(why));
+  if (std::string reason = validate(); !reason.empty()) return failure(std::move(reason));
   std::string record;
   const rocksdb::Status status =
       storage_.db()->Get(rocksdb::ReadOptions(), origin_key(slot), &record);
-  if (!status.ok() || read_u64(record) != move)
-    return failure("slot " + std::to_string(slot) + " is not that of move " + std::to_string(move) +
-                   " any more");
-  batch.Put(origin_key(slot), encode_origin(move, mark));
+  if (!status.ok() || read_u64(record) != migration)
+    return failure("slot " + std::to_string(slot) + " no longer belongs to migration " +
+                   std::to_string(migration));
+  batch.Put(origin_key(slot), encode_origin(migration, mark));
   return writes.write(&batch);
 }
 
@@ -104,9 +106,9 @@ WriteOutcome SlotStore::drop(PermittedWrites& writes, const std::vector<SlotRang
     int next = first;
     for (origins->Seek(origin_key(first)); origins->Valid() && origins->key().compare(end) < 0;
          origins->Next()) {
-      const uint64_t move = read_u64(origins->value().ToStringView());
-      if (move <= upto) {
-        if (move != kDropped)
+      const uint64_t migration = read_u64(origins->value().ToStringView());
+      if (migration <= upto) {
+        if (migration != kDropped)
           batch.Put(origins->key(), encode_origin(kDropped, CopyMark()));
         continue;
       }

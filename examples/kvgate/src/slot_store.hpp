@@ -26,20 +26,20 @@ struct CopyMark {
 
 class SlotStore {
  public:
-  // Returns why data of a move may not be written now; empty when they may.
-  using Objection = std::function<std::string()>;
+  // Returns an error message if the migration may not write now, or else an empty string.
+  using Validator = std::function<std::string()>;
 
   explicit SlotStore(Storage& storage) : storage_(storage) {}
 
-  // Reads the progress of a move into `mark`. A move that has none yet begins: what is left in its
-  // slots from an earlier time is deleted. With `anew` the move begins again.
-  WriteOutcome begin(PermittedWrites& writes, const Objection& objection, uint64_t move,
-                     const std::vector<SlotRange>& slots, bool anew, CopyMark& mark);
-  // Writes a batch of a move together with the move's progress. `slot` is the first one of the
-  // move. Fails if the slots were dropped since begin().
-  WriteOutcome write(PermittedWrites& writes, const Objection& objection, uint64_t move, int slot,
-                     const CopyMark& mark, const std::string& bytes);
-  // Deletes slots, except for those that a move with a number above `upto` has brought.
+  // Loads a migration's progress into `mark`. If it has none, or `restart` is set, deletes any
+  // leftover data in its slots and starts from scratch.
+  WriteOutcome begin(PermittedWrites& writes, const Validator& validate, uint64_t migration,
+                     const std::vector<SlotRange>& slots, bool restart, CopyMark& mark);
+  // Atomically writes a batch and the migration's progress. `slot` is the migration's first slot.
+  // Fails if the slots were dropped since begin().
+  WriteOutcome write(PermittedWrites& writes, const Validator& validate, uint64_t migration,
+                     int slot, const CopyMark& mark, const std::string& bytes);
+  // Deletes slots, except those imported by a migration with an ID above `upto`.
   WriteOutcome drop(PermittedWrites& writes, const std::vector<SlotRange>& slots, uint64_t upto);
   // Returns whether a slot had data that drop() has deleted. Hold a Storage::Use.
   bool dropped(int slot) const;

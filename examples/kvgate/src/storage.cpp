@@ -76,7 +76,7 @@ bool Storage::open_database(std::string& error) {
   std::string record;
   if (!read_record(db, record, error)) return false;
   if (order_.recovered(record)) return true;
-  error = "the record of the database's epoch is damaged";
+  error = "the database's epoch record is corrupt";
   return false;
 }
 
@@ -121,7 +121,7 @@ bool Storage::write_format_marker(Admission admission, std::string& error) {
   batch.Put(slice(kFormatKey), slice(kFormat));
   PermittedWrites writes(*this, WriteClass::kBootstrap, std::move(admission));
   const WriteOutcome outcome = writes.write(&batch);
-  if (outcome.good()) return true;
+  if (outcome.ok()) return true;
   error = "cannot write to the database: " + outcome.detail;
   return false;
 }
@@ -134,23 +134,23 @@ uint64_t Storage::sequence() const {
   return last_sequence_.load();
 }
 
-WriteOutcome PermittedWrites::refused(const char* reason) const {
+WriteOutcome PermittedWrites::rejected(const char* reason) const {
   WriteOutcome outcome;
-  outcome.kind = WriteOutcome::Kind::kRefused;
-  outcome.detail = storage_.gate_->refusal_detail(reason);
+  outcome.kind = WriteOutcome::Kind::kRejected;
+  outcome.detail = storage_.gate_->rejection_detail(reason);
   return outcome;
 }
 
 WriteOutcome PermittedWrites::write(rocksdb::WriteBatch* batch) {
-  if (!admission_.admitted()) return refused(admission_.reason());
+  if (!admission_.admitted()) return rejected(admission_.reason());
   WriteOutcome outcome;
   outcome.epoch = admission_.epoch();
   const EpochOrder::Turn turn = storage_.order_.enter(outcome.epoch);
-  if (!turn.admitted()) return refused("superseded");
-  // The role is checked within the turn, so that after settle() no write of a former master is in
-  // progress.
-  if (class_ != WriteClass::kBootstrap && storage_.gate_->role() != Role::kMaster)
-    return refused("not_master");
+  if (!turn.admitted()) return rejected("superseded");
+  // Check the role while holding the turn, so that no write from this server's time as primary is
+  // in progress after settle().
+  if (class_ != WriteClass::kBootstrap && storage_.gate_->role() != Role::kPrimary)
+    return rejected("not_primary");
   if (outcome.epoch != 0) {
     const EpochStamp stamp = encode_epoch_stamp(outcome.epoch);
     batch->PutLogData(rocksdb::Slice(stamp.data(), stamp.size()));
@@ -161,10 +161,10 @@ WriteOutcome PermittedWrites::write(rocksdb::WriteBatch* batch) {
 }
 
 WriteOutcome PermittedWrites::write_replicated(rocksdb::WriteBatch* batch,
-                                               const BatchFacts& facts) {
-  if (!admission_.admitted()) return refused(admission_.reason());
+                                               const BatchInfo& info) {
+  if (!admission_.admitted()) return rejected(admission_.reason());
   WriteOutcome outcome;
-  outcome.epoch = facts.epoch.value_or(0);
+  outcome.epoch = info.epoch.value_or(0);
   const EpochOrder::Turn turn = storage_.order_.enter(outcome.epoch);
   const std::string epoch = std::to_string(outcome.epoch);
   if (!turn.admitted()) {
@@ -172,9 +172,9 @@ WriteOutcome PermittedWrites::write_replicated(rocksdb::WriteBatch* batch,
         "epoch " + epoch + " of the batch is behind epoch " +
         std::to_string(storage_.order_.highest()) + " of the log"));
   }
-  if (turn.raises() && facts.record != facts.epoch) {
+  if (turn.raises() && info.record != info.epoch) {
     return failed(rocksdb::Status::InvalidArgument("the batch is the first of epoch " + epoch +
-                                                   " and has no record of it"));
+                                                   " and has no epoch record"));
   }
   const rocksdb::Status status = storage_.write(batch, turn, outcome.epoch, class_);
   return status.ok() ? outcome : failed(status);
@@ -187,14 +187,14 @@ WriteOutcome PermittedWrites::finish() {
   }
   WriteOutcome outcome;
   outcome.epoch = admission_.epoch();
-  const bool masters = class_ == WriteClass::kClient || class_ == WriteClass::kDeferrable;
+  const bool on_primary = class_ == WriteClass::kClient || class_ == WriteClass::kDeferrable;
   const bool complete =
-      !masters || storage_.settings_.replicated(storage_.db_->GetLatestSequenceNumber());
+      !on_primary || storage_.settings_.replicated(storage_.db_->GetLatestSequenceNumber());
   const bool held = admission_.finish();
   if (complete && held) return outcome;
   outcome.kind = WriteOutcome::Kind::kUncertain;
-  outcome.detail = held ? "too few replicas confirmed it in time"
-                        : "the master lease ended before it was complete";
+  outcome.detail = held ? "too few replicas acknowledged it in time"
+                        : "the lease was lost before it completed";
   return outcome;
 }
 
@@ -202,35 +202,34 @@ WriteOutcome Storage::commit(rocksdb::WriteBatch* batch, WriteClass write_class)
   if (batch->Count() == 0) return WriteOutcome();
   PermittedWrites writes(*this, write_class);
   const WriteOutcome written = writes.write(batch);
-  return written.good() ? writes.finish() : written;
+  return written.ok() ? writes.finish() : written;
 }
 
 WriteOutcome Storage::apply(const std::string& bytes, WriteClass write_class) {
   rocksdb::WriteBatch batch;
-  const BatchFacts facts = parse_batch(bytes, batch);
-  if (!facts.readable.ok()) return failed(facts.readable);
+  const BatchInfo info = parse_batch(bytes, batch);
+  if (!info.readable.ok()) return failed(info.readable);
   if (batch.Count() == 0) return WriteOutcome();
   if (write_class != WriteClass::kReplication) {
-    if (facts.reserved)
+    if (info.reserved)
       return failed(rocksdb::Status::InvalidArgument(
-          "the batch writes what is the server's own: a key of no slot"));
-    if (facts.epoch) {
-      // The batch comes from another shard, as when a slot is moved, and that shard's epoch means
-      // nothing to our replicas. A stamp of epoch 0 overrides it. If this write has an epoch,
-      // commit() adds a further stamp.
+          "the batch writes internal keys"));
+    if (info.epoch) {
+      // The batch comes from another shard, whose epochs mean nothing to our replicas. Override its
+      // stamp with epoch 0. If this write has an epoch, commit() appends a further stamp.
       const EpochStamp none = encode_epoch_stamp(0);
       batch.PutLogData(rocksdb::Slice(none.data(), none.size()));
     }
     return commit(&batch, write_class);
   }
   PermittedWrites writes(*this, write_class);
-  const WriteOutcome written = writes.write_replicated(&batch, facts);
-  return written.good() ? writes.finish() : written;
+  const WriteOutcome written = writes.write_replicated(&batch, info);
+  return written.ok() ? writes.finish() : written;
 }
 
 void Storage::announce_epoch() {
   const std::optional<uint64_t> epoch = gate_->open_epoch();
-  if (!epoch || *epoch <= order_.highest() || gate_->role() != Role::kMaster) return;
+  if (!epoch || *epoch <= order_.highest() || gate_->role() != Role::kPrimary) return;
   const Use in_use = use();
   rocksdb::WriteBatch batch;
   PermittedWrites writes(*this, WriteClass::kDeferrable);
@@ -239,7 +238,7 @@ void Storage::announce_epoch() {
   static_cast<void>(writes.write(&batch));
 }
 
-WriteOutcome Storage::take_over(uint64_t epoch, const std::string& group) {
+WriteOutcome Storage::begin_epoch(uint64_t epoch, const std::string& group) {
   const Use in_use = use();
   rocksdb::WriteBatch batch;
   batch.Put(slice(kGroupKey), group);
@@ -261,13 +260,13 @@ bool Storage::clear(std::string& error) {
   std::error_code ignored;
   std::filesystem::remove_all(dropped, ignored);
   {
-    std::unique_lock<std::shared_mutex> alone(use_mutex_);
+    std::unique_lock<std::shared_mutex> exclusive(use_mutex_);
     db_.reset();
     std::error_code failed;
     std::filesystem::rename(settings_.path, dropped, failed);
     reopen_database();
     if (failed) {
-      error = "cannot put the database away: " + failed.message();
+      error = "cannot rename the database directory: " + failed.message();
       return false;
     }
     if (!write_format_marker(Admission::without_gate(0), error)) return false;
@@ -280,7 +279,7 @@ void Storage::reopen_database() {
   generation_.fetch_add(1);
   std::string error;
   if (open_database(error)) return;
-  log_line(LogLevel::kError, error + "; without a database there is nothing to serve");
+  log_line(LogLevel::kError, error + "; exiting");
   std::_Exit(1);
 }
 
@@ -312,13 +311,13 @@ bool Storage::replace(const std::string& path, std::string& error) {
   {
     rocksdb::DB* raw = nullptr;
     const rocksdb::Status status = rocksdb::DB::OpenForReadOnly(rocksdb::Options(), path, &raw);
-    const std::unique_ptr<rocksdb::DB> arrived(raw);
+    const std::unique_ptr<rocksdb::DB> received(raw);
     if (!status.ok()) {
-      error = "the database that arrived cannot be opened: " + status.ToString();
+      error = "cannot open the received snapshot: " + status.ToString();
       return false;
     }
     std::string record;
-    if (!read_record(arrived.get(), record, error)) return false;
+    if (!read_record(received.get(), record, error)) return false;
     const tenure::Result<uint64_t> read = tenure::read_epoch(record);
     if (!read) {
       error = read.error().message();
@@ -327,14 +326,14 @@ bool Storage::replace(const std::string& path, std::string& error) {
     epoch = *read;
   }
   if (epoch < order_.highest()) {
-    error = "epoch " + std::to_string(epoch) + " of the database that arrived is behind epoch " +
+    error = "snapshot epoch " + std::to_string(epoch) + " is behind local epoch " +
             std::to_string(order_.highest());
     return false;
   }
-  std::unique_lock<std::shared_mutex> alone(use_mutex_);
+  std::unique_lock<std::shared_mutex> exclusive(use_mutex_);
   db_.reset();
   if (renameat2(AT_FDCWD, path.c_str(), AT_FDCWD, settings_.path.c_str(), RENAME_EXCHANGE) != 0) {
-    error = "cannot put the database that arrived into its place";
+    error = "cannot move the received snapshot into place";
   }
   reopen_database();
   return error.empty();
@@ -386,7 +385,7 @@ bool LogTail::read(LoggedBatch& batch, std::string& error) {
   }
   batch = logged(iterator_->GetBatch());
   if (batch.sequence != next_) {
-    error = "the log does not reach back to " + std::to_string(next_);
+    error = "the WAL no longer contains sequence " + std::to_string(next_);
     return false;
   }
   next_ = batch.last() + 1;

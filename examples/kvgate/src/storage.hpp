@@ -27,14 +27,14 @@ namespace kvgate {
 struct WriteOutcome {
   enum class Kind {
     kAcknowledged,
-    kRefused,    // the gate was closed: nothing was written
-    kUncertain,  // written, but the lease ended too early, or too few replicas have it
+    kRejected,    // the gate was closed: nothing was written
+    kUncertain,  // written, but the lease was lost or too few replicas acknowledged it
     kFailed,     // RocksDB reported an error
   };
   Kind kind = Kind::kAcknowledged;
   uint64_t epoch = 0;
   std::string detail;  // the gate's reason, or RocksDB's message
-  bool good() const { return kind == Kind::kAcknowledged; }
+  bool ok() const { return kind == Kind::kAcknowledged; }
 };
 
 // The writes of one command, or of all commands between MULTI and EXEC. Reads through the unit see
@@ -112,10 +112,10 @@ class Storage {
   // epochs even before the first client write.
   void announce_epoch();
 
-  // Writes the first batch of an office whose gate is still closed: the record of its epoch, and
-  // the name of the group of shards that the data belong to.
-  WriteOutcome take_over(uint64_t epoch, const std::string& group);
-  // Returns the group of shards that the data belong to; empty for none.
+  // Writes a new primary's first batch, before its gate opens: the epoch record and the name of its
+  // group.
+  WriteOutcome begin_epoch(uint64_t epoch, const std::string& group);
+  // Returns the group that the stored data belongs to, or an empty string.
   std::string group() const;
   // Deletes all data, including the epoch record. The database must not be in use.
   bool clear(std::string& error);
@@ -207,13 +207,13 @@ class PermittedWrites {
   // Stamps the batch with the permit's epoch and writes it. On success the batch is written, but
   // must not be acknowledged until finish() succeeds.
   WriteOutcome write(rocksdb::WriteBatch* batch);
-  // Writes a batch from the master unchanged.
-  WriteOutcome write_replicated(rocksdb::WriteBatch* batch, const BatchFacts& facts);
-  // Waits for the replicas, asks the gate for the verdict, and acknowledges all writes or none.
+  // Writes a batch from the primary unchanged.
+  WriteOutcome write_replicated(rocksdb::WriteBatch* batch, const BatchInfo& info);
+  // Waits for the replicas, gets the gate's verdict, and acknowledges all writes or none.
   WriteOutcome finish();
 
  private:
-  WriteOutcome refused(const char* reason) const;
+  WriteOutcome rejected(const char* reason) const;
 
   Storage& storage_;
   const WriteClass class_;

@@ -42,9 +42,9 @@ from tenure.cli import (
     statements,
     top,
 )
-from tenure.cli.common import EX_UNAVAILABLE, EX_USAGE, Usage
+from tenure.cli.common import EX_UNAVAILABLE, EX_USAGE, CommandLineError
 from tenure.cli.output import Output
-from tenure.cli.signals import Ended, end_by
+from tenure.cli.signals import Terminated, exit_by_signal
 
 Run = Callable[[argparse.Namespace, Output], int]
 
@@ -52,11 +52,11 @@ Run = Callable[[argparse.Namespace, Output], int]
 class _Parser(argparse.ArgumentParser):
     """Exits with ``EX_USAGE`` on errors, which scripts can distinguish from a busy lock."""
 
-    def error(self, message: str) -> None:  # type: ignore[override]  # It does not return.
+    def error(self, message: str) -> None:  # type: ignore[override]  # Never returns.
         self.print_usage(sys.stderr)
-        if wrong := re.search(r"invalid choice: '(.*?)' \(choose from (.*)\)", message):
-            near = difflib.get_close_matches(wrong[1], re.findall(r"[\w-]+", wrong[2]), 1)
-            message += f"; did you mean {near[0]!r}?" if near else ""
+        if invalid := re.search(r"invalid choice: '(.*?)' \(choose from (.*)\)", message):
+            similar = difflib.get_close_matches(invalid[1], re.findall(r"[\w-]+", invalid[2]), 1)
+            message += f"; did you mean {similar[0]!r}?" if similar else ""
         self.exit(EX_USAGE, f"{self.prog}: error: {message}\n")
 
 
@@ -69,7 +69,7 @@ class _Collect(argparse.Action):
     def __call__(
         self,
         _parser: argparse.ArgumentParser,
-        _given: argparse.Namespace,
+        _args: argparse.Namespace,
         values: Any,
         _option: str | None = None,
     ) -> None:
@@ -77,47 +77,48 @@ class _Collect(argparse.Action):
 
 
 def _parser() -> argparse.ArgumentParser:
-    everywhere = _Parser(add_help=False)
-    # No default here: the default of a subcommand would overwrite a value given before it.
-    everywhere.add_argument(
+    common = _Parser(add_help=False)
+    # Suppress the default: a subcommand's default would overwrite a value given before it.
+    common.add_argument(
         "--json",
         action="store_true",
         default=argparse.SUPPRESS,
-        help="print JSON, one value a line",
+        help="print JSON, one value per line",
     )
     remote = _Parser(add_help=False)
     remote.add_argument(
         "--connect",
         metavar="HOST:PORT,...",
         default=argparse.SUPPRESS,
-        help="addresses of members, any of them will do (default: $TENURE_CONNECT)",
+        help="addresses of one or more cluster members (default: $TENURE_CONNECT)",
     )
     settings = _Parser(add_help=False)
     settings.add_argument(
         "--config",
         metavar="FILE",
         default=argparse.SUPPRESS,
-        help="read settings from FILE: key = value lines",
+        help="read settings from FILE, one `key = value` per line",
     )
     settings.add_argument(
         "--set",
         metavar="KEY=VALUE",
         action=_Collect,
         default=[],
-        help="a setting of docs/configuration.md",
+        help="override a setting; see docs/configuration.md",
     )
     parser = _Parser(
         prog="tenure",
-        description="Leases, fencing locks and a write gate inside a process.",
-        epilog="Each command has a --help of its own.",
-        parents=[remote, settings, everywhere],
+        description="Run, inspect and administer a Tenure cluster, and run programs under its "
+        "locks.",
+        epilog="Run `tenure COMMAND --help` for help on a command.",
+        parents=[remote, settings, common],
     )
     parser.add_argument(
         "--version",
         action="store_const",
         const=doctor.version,
         dest="run",
-        help="print the versions of this installation",
+        help="print version information",
     )
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", parser_class=_Parser)
 
@@ -126,25 +127,25 @@ def _parser() -> argparse.ArgumentParser:
             name,
             help=text,
             description=text[0].upper() + text[1:] + ".",
-            parents=[*parents, everywhere],
+            parents=[*parents, common],
         )
         command.set_defaults(run=run)
         return command
 
-    add("version", doctor.version, "print the versions of this installation")
+    add("version", doctor.version, "print version information")
     doctor.arguments(
-        add("doctor", doctor.doctor, "try what Tenure needs on this machine", remote, settings)
+        add("doctor", doctor.doctor, "check that Tenure works on this machine", remote, settings)
     )
     node.arguments(
-        add("node", node.run, "run a member of a cluster until SIGTERM, SIGINT or SIGHUP", settings)
+        add("node", node.run, "run a cluster member until SIGTERM, SIGINT or SIGHUP", settings)
     )
     recover.arguments(
-        add("recover", recover.run, "go on with one member after a majority was lost for good")
+        add(
+            "recover", recover.run, "recover from permanent quorum loss, using one surviving member"
+        )
     )
     lock.arguments(add("lock", lock.run, "run a program while holding a lock", remote, settings))
-    once.arguments(
-        add("once", once.run, "run a program on one host for each tick", remote, settings)
-    )
+    once.arguments(add("once", once.run, "run a program on one host per tick", remote, settings))
     once.jobs_arguments(
         add("jobs", once.jobs, "show when and where `once` last ran each job", remote, settings)
     )
@@ -152,12 +153,12 @@ def _parser() -> argparse.ArgumentParser:
         add(
             "status",
             cluster.status,
-            "show who leads, the members, whether a majority works",
+            "show the leader, members, quorum and alerts",
             remote,
             settings,
         )
     )
-    top.arguments(add("top", top.run, "show a cluster while it works", remote, settings))
+    top.arguments(add("top", top.run, "show a live view of the cluster", remote, settings))
     cluster.locks_arguments(
         add("locks", cluster.locks, "list locks, their holders and waiters", remote, settings)
     )
@@ -170,62 +171,68 @@ def _parser() -> argparse.ArgumentParser:
             settings,
         )
     )
-    shared = [remote, settings, everywhere]
-    looked_at = add(
-        "schedules", schedules.run, "look at schedules, pause them, run them", remote, settings
+    shared = [remote, settings, common]
+    schedules_parser = add(
+        "schedules", schedules.run, "inspect, pause and run schedules", remote, settings
     )
-    schedules.arguments(looked_at, shared)
+    schedules.arguments(schedules_parser, shared)
     shards.arguments(
         add(
             "shards",
             shards.run,
-            "show which group of nodes has which shards, and change groups",
+            "show and change shard placement and replica groups",
             remote,
             settings,
         ),
         shared,
     )
-    for name, does, text, arguments in (
-        ("move", shards.move, "move shards to another group", shards.move_arguments),
+    for name, handler, text, arguments in (
+        ("migrate", shards.migrate, "migrate shards to another group", shards.migrate_arguments),
         (
-            "drain",
-            shards.drain,
-            "hand over what a node leads, so that it can be restarted",
-            shards.drain_arguments,
+            "evacuate",
+            shards.evacuate,
+            "move all primaries off a node, for example before a restart",
+            shards.evacuate_arguments,
         ),
         (
-            "undrain",
-            shards.undrain,
-            "take a node back into service after `drain`",
-            shards.undrain_arguments,
+            "restore",
+            shards.restore,
+            "return an evacuated node to service",
+            shards.restore_arguments,
         ),
         (
-            "leave",
-            shards.leave,
-            "move everything away from nodes, so that they can be switched off",
-            shards.leave_arguments,
+            "decommission",
+            shards.decommission,
+            "move all replicas off nodes, so that they can be shut down permanently",
+            shards.decommission_arguments,
         ),
         (
             "roll",
             shards.roll,
-            "restart or upgrade all nodes, one after the other",
+            "perform a rolling restart or upgrade of all nodes",
             shards.roll_arguments,
         ),
     ):
         command = add(name, shards.run, text, remote, settings)
-        command.set_defaults(does=does)
+        command.set_defaults(handler=handler)
         arguments(command)
     cluster.transfer_arguments(
-        add("transfer", cluster.transfer, "hand the leadership to another member", remote, settings)
+        add(
+            "transfer",
+            cluster.transfer,
+            "transfer Raft leadership to another member",
+            remote,
+            settings,
+        )
     )
     peers.peers_arguments(
-        add("peers", peers.peers, "show which processes of a cluster answer", remote, settings)
+        add("peers", peers.peers, "show the state of the gossip peers", remote, settings)
     )
     peers.key_arguments(
         add(
             "gossip-key",
             peers.gossip_key,
-            "change the keys that seal the datagrams of gossip",
+            "manage the gossip encryption keys",
             remote,
             settings,
         )
@@ -233,31 +240,27 @@ def _parser() -> argparse.ArgumentParser:
     statements.arguments(
         add("exec", statements.run, "execute statements such as SHOW LOCKS", remote, settings)
     )
-    sql.arguments(add("sql", sql.run, "query a cluster as tables in PostgreSQL", remote, settings))
+    sql.arguments(add("sql", sql.run, "query the cluster through PostgreSQL", remote, settings))
     certs.arguments(
-        add("certs", certs.run, "create the certificates of a cluster, or show when they expire"),
-        [everywhere],
+        add("certs", certs.run, "create TLS certificates, or show when they expire"),
+        [common],
     )
-    add(
-        "gates", gates.gates, "list gates, who holds their offices, and who waits", remote, settings
-    )
+    add("gates", gates.gates, "list gate leases, their holders and candidates", remote, settings)
     gates.switchover_arguments(
         add(
             "switchover",
             gates.switchover,
-            "have the holder of a gate's office hand it to another node",
+            "hand a gate's lease over to another node",
             remote,
             settings,
         )
     )
-    events.arguments(
-        add("events", events.events, "show what has happened in a cluster", remote, settings)
-    )
+    events.arguments(add("events", events.events, "show recent cluster events", remote, settings))
     cluster.acl_arguments(
         add(
             "acl",
             cluster.acl,
-            "print what each client may do and its share, or replace that",
+            "show or replace the ACL (client permissions and quotas)",
             remote,
             settings,
         )
@@ -267,13 +270,11 @@ def _parser() -> argparse.ArgumentParser:
 
 def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = _parser()
-    given = argparse.Namespace(
-        json=False, config=None, connect=os.environ.get("TENURE_CONNECT", "")
-    )
-    parser.parse_args(arguments, given)
-    if given.run is None:
+    args = argparse.Namespace(json=False, config=None, connect=os.environ.get("TENURE_CONNECT", ""))
+    parser.parse_args(arguments, args)
+    if args.run is None:
         parser.error("the following arguments are required: COMMAND")
-    return given
+    return args
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -281,25 +282,25 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Names may contain characters that the terminal cannot encode.
         sys.stdout.reconfigure(errors="backslashreplace")
-    given = _parse(arguments)
-    out = Output(as_json=given.json)
-    run: Run = given.run
+    args = _parse(arguments)
+    out = Output(as_json=args.json)
+    run: Run = args.run
     try:
-        return run(given, out)
+        return run(args, out)
     except KeyboardInterrupt:
-        return end_by(signal.SIGINT)
-    except Ended as ended:
-        return end_by(ended.number)
+        return exit_by_signal(signal.SIGINT)
+    except Terminated as terminated:
+        return exit_by_signal(terminated.number)
     except BrokenPipeError:
         # The reader closed the pipe. Redirect stdout, or the flush at interpreter exit fails too.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 141
-    except (Usage, tenure.Error, OSError, UnicodeError) as error:
-        out.error(getattr(error, "status", type(error).__name__), _text(error))
+    except (CommandLineError, tenure.Error, OSError, UnicodeError) as error:
+        out.error(getattr(error, "status", type(error).__name__), _error_message(error))
         return _exit_status(error)
 
 
-def _text(error: Exception) -> str:
+def _error_message(error: Exception) -> str:
     if isinstance(error, OSError) and error.filename is not None:
         return f"{error.filename}: {error.strerror}"
     return str(error)
@@ -307,7 +308,13 @@ def _text(error: Exception) -> str:
 
 def _exit_status(error: Exception) -> int:
     if isinstance(
-        error, (Usage, tenure.errors.UnknownOptionError, tenure.InvalidArgumentError, UnicodeError)
+        error,
+        (
+            CommandLineError,
+            tenure.errors.UnknownOptionError,
+            tenure.InvalidArgumentError,
+            UnicodeError,
+        ),
     ):
         return EX_USAGE
     return EX_UNAVAILABLE if isinstance(error, tenure.UnavailableError) else 1

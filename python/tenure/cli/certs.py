@@ -11,34 +11,34 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tenure.cli.common import Usage
+from tenure.cli.common import CommandLineError
 from tenure.cli.output import Output
 
 _NEW_KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
-_AUTHORITY_DAYS = 3650
-_DAYS = 90
-_SOON_DAYS = 14
-_DAY = 86_400
+_CA_DAYS = 3650
+_DEFAULT_DAYS = 90
+_WARNING_DAYS = 14
+_SECONDS_PER_DAY = 86_400
 
 
 def arguments(parser: argparse.ArgumentParser, shared: Sequence[argparse.ArgumentParser]) -> None:
     """Adds the command's arguments."""
     parser.epilog = (
-        "Needs the program openssl. The authority's key, ca.key, lets anybody into the cluster: "
-        "keep it away from the servers."
+        "Requires openssl. Anyone who has the CA key, ca.key, can gain access to the cluster: do "
+        "not store it on the servers."
     )
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    for name, does, text in (
-        ("init", _init, "create the cluster's authority, and certificates for its first members"),
+    for name, handler, text in (
+        ("init", _init, "create the cluster's CA, and certificates for its initial members"),
         ("issue", _issue, "create or renew certificates"),
         ("check", _check, "show when certificates expire"),
     ):
         action = actions.add_parser(
             name, help=text, description=text[0].upper() + text[1:] + ".", parents=list(shared)
         )
-        action.set_defaults(does=does)
+        action.set_defaults(handler=handler)
         action.add_argument(
-            "--dir", metavar="DIR", default="certs", help="where the files are (default: certs)"
+            "--dir", metavar="DIR", default="certs", help="certificate directory (default: certs)"
         )
         if name == "check":
             action.epilog = "Exit status 1: a certificate has expired or expires soon."
@@ -46,153 +46,182 @@ def arguments(parser: argparse.ArgumentParser, shared: Sequence[argparse.Argumen
                 "--within",
                 metavar="DAYS",
                 type=int,
-                default=_SOON_DAYS,
-                help=f"what counts as soon (default: {_SOON_DAYS})",
+                default=_WARNING_DAYS,
+                help=f"fail if a certificate expires within DAYS (default: {_WARNING_DAYS})",
             )
             continue
         action.add_argument(
-            "names", metavar="NAME", nargs="*" if name == "init" else "+", help="id of a node"
+            "names", metavar="NAME", nargs="*" if name == "init" else "+", help="node ID"
         )
         action.add_argument(
-            "--cluster-id", metavar="NAME", default="tenure", help="as the setting cluster_id"
+            "--cluster-id",
+            metavar="NAME",
+            default="tenure",
+            help="the cluster_id setting (default: tenure)",
         )
         action.add_argument(
             "--days",
             metavar="DAYS",
             type=_days,
-            default=_DAYS,
-            help=f"how long they are good for (default: {_DAYS})",
+            default=_DEFAULT_DAYS,
+            help=f"validity period (default: {_DEFAULT_DAYS})",
         )
         if name == "issue":
             action.add_argument(
-                "--client", action="store_true", help="for clients, which are no members"
+                "--client",
+                action="store_true",
+                help="issue client certificates instead of member ones",
             )
 
 
 def _days(text: str) -> int:
     if not text.isdecimal() or int(text) == 0:
-        raise argparse.ArgumentTypeError(f"{text!r} is no number of days")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive number of days")
     return int(text)
 
 
-def run(given: argparse.Namespace, out: Output) -> int:
+def run(args: argparse.Namespace, out: Output) -> int:
     """Runs the action."""
-    return int(given.does(given, out))
+    return int(args.handler(args, out))
 
 
-def _init(given: argparse.Namespace, out: Output) -> int:
-    folder = Path(given.dir)
-    folder.mkdir(parents=True, exist_ok=True)
-    key, certificate = folder / "ca.key", folder / "ca.pem"
+def _init(args: argparse.Namespace, out: Output) -> int:
+    directory = Path(args.dir)
+    directory.mkdir(parents=True, exist_ok=True)
+    key, certificate = directory / "ca.key", directory / "ca.pem"
     for path in (key, certificate):
         if path.exists():
-            raise Usage(f"{path} exists: a cluster has one authority; `issue` uses it")
-    subject = f"/CN={given.cluster_id} authority"
-    days = ("-days", str(_AUTHORITY_DAYS))
-    with _scratch(folder) as name:
-        new_key, new = Path(name, "key"), Path(name, "pem")
+            raise CommandLineError(
+                f"cannot create a CA: {path} already exists; use `tenure certs issue` to add "
+                "certificates"
+            )
+    subject = f"/CN={args.cluster_id} CA"
+    days = ("-days", str(_CA_DAYS))
+    with _scratch(directory) as name:
+        new_key, new_certificate = Path(name, "key"), Path(name, "pem")
         _openssl(
-            "req", "-x509", *_NEW_KEY, *days, "-subj", subject, "-keyout", new_key, "-out", new
+            "req",
+            "-x509",
+            *_NEW_KEY,
+            *days,
+            "-subj",
+            subject,
+            "-keyout",
+            new_key,
+            "-out",
+            new_certificate,
         )
-        _publish(new, certificate, new_key, key)
-    out.value({"authority": str(certificate)}, f"{certificate}: the authority; its key is {key}")
-    given.client = False
-    return _issue(given, out)
+        _publish(new_certificate, certificate, new_key, key)
+    out.value({"ca": str(certificate)}, f"{certificate}: CA certificate; private key in {key}")
+    args.client = False
+    return _issue(args, out)
 
 
-def _issue(given: argparse.Namespace, out: Output) -> int:
-    folder = Path(given.dir)
-    for path in (folder / "ca.pem", folder / "ca.key"):
+def _issue(args: argparse.Namespace, out: Output) -> int:
+    directory = Path(args.dir)
+    for path in (directory / "ca.pem", directory / "ca.key"):
         if not path.exists():
-            raise Usage(f"{path} is missing: `tenure certs init` creates an authority")
-    for name in given.names:
+            raise CommandLineError(
+                f"cannot issue certificates: {path} is missing; run `tenure certs init` to create "
+                "a CA"
+            )
+    for name in args.names:
         if not name or name.startswith(".") or "/" in name or name == "ca":
-            raise Usage(f"{name!r} cannot be the name of a file here")
-    kind = "client/" if given.client else ""
-    uris = {name: f"tenure://{given.cluster_id}/{kind}{name}" for name in given.names}
+            raise CommandLineError(
+                f"cannot issue a certificate for {name!r}: invalid or reserved file name"
+            )
+    kind = "client/" if args.client else ""
+    uris = {name: f"tenure://{args.cluster_id}/{kind}{name}" for name in args.names}
     for name, uri in uris.items():
-        certificate = folder / f"{name}.pem"
+        certificate = directory / f"{name}.pem"
         if certificate.exists() and (old := _uri(certificate)) != uri:
-            raise Usage(f"{certificate} is that of {old}: choose another name or another --dir")
+            raise CommandLineError(
+                f"cannot overwrite {certificate}: it belongs to {old}; choose another name or "
+                "another --dir"
+            )
     for name, uri in uris.items():
-        settings = _sign(folder, name, uri, given.days)
-        settings |= {"cluster_id": given.cluster_id, "node_id": name}
-        config = folder / f"{name}.conf"
+        settings = _sign(directory, name, uri, args.days)
+        settings |= {"cluster_id": args.cluster_id, "node_id": name}
+        config = directory / f"{name}.conf"
         config.write_text("".join(f"{key} = {value}\n" for key, value in settings.items()))
         out.value(
-            {"node_id": name, "uri": uri, "config": str(config), "days": given.days},
-            f"{config}: settings of {uri}, good for {given.days} days",
+            {"node_id": name, "uri": uri, "config": str(config), "days": args.days},
+            f"{config}: settings for {uri}, valid for {args.days} days",
         )
     return 0
 
 
 def _uri(certificate: Path) -> str | None:
-    """Returns the name in a certificate."""
-    said = _openssl("x509", "-in", certificate, "-noout", "-ext", "subjectAltName")
-    return said.partition("URI:")[2].partition("\n")[0] or None
+    """Returns the URI in a certificate's subject alternative name."""
+    output = _openssl("x509", "-in", certificate, "-noout", "-ext", "subjectAltName")
+    return output.partition("URI:")[2].partition("\n")[0] or None
 
 
-def _sign(folder: Path, name: str, uri: str, days: int) -> dict[str, str]:
-    """Creates a key and its certificate. Returns the settings with their files."""
-    key, certificate = folder / f"{name}.key", folder / f"{name}.pem"
-    authority = ("-CA", folder / "ca.pem", "-CAkey", folder / "ca.key", "-CAcreateserial")
-    with _scratch(folder) as scratch:
-        new_key, new, request, extensions = (
-            Path(scratch, end) for end in ("key", "pem", "csr", "ext")
+def _sign(directory: Path, name: str, uri: str, days: int) -> dict[str, str]:
+    """Creates a key and a signed certificate. Returns the TLS settings that refer to them."""
+    key, certificate = directory / f"{name}.key", directory / f"{name}.pem"
+    ca_options = ("-CA", directory / "ca.pem", "-CAkey", directory / "ca.key", "-CAcreateserial")
+    with _scratch(directory) as scratch:
+        new_key, new_certificate, request, extensions = (
+            Path(scratch, part) for part in ("key", "pem", "csr", "ext")
         )
         extensions.write_text(
             f"subjectAltName = URI:{uri}\nextendedKeyUsage = serverAuth, clientAuth\n"
         )
         _openssl("req", "-new", *_NEW_KEY, "-subj", "/CN=node", "-keyout", new_key, "-out", request)
-        signed = ("-days", str(days), "-extfile", extensions, "-out", new)
-        _openssl("x509", "-req", "-in", request, *authority, *signed)
-        _publish(new, certificate, new_key, key)
-    files = {"tls_ca": folder / "ca.pem", "tls_cert": certificate, "tls_key": key}
+        output_options = ("-days", str(days), "-extfile", extensions, "-out", new_certificate)
+        _openssl("x509", "-req", "-in", request, *ca_options, *output_options)
+        _publish(new_certificate, certificate, new_key, key)
+    files = {"tls_ca": directory / "ca.pem", "tls_cert": certificate, "tls_key": key}
     return {setting: str(path.resolve()) for setting, path in files.items()}
 
 
-def _check(given: argparse.Namespace, out: Output) -> int:
+def _check(args: argparse.Namespace, out: Output) -> int:
     rows = []
-    for path in sorted(Path(given.dir).glob("*.pem")):
+    for path in sorted(Path(args.dir).glob("*.pem")):
         end = _openssl("x509", "-in", path, "-noout", "-enddate").partition("=")[2].strip()
-        left = ssl.cert_time_to_seconds(end) - time.time()
-        rows.append({"file": str(path), "uri": _uri(path), "days_left": int(left // _DAY)})
+        remaining = ssl.cert_time_to_seconds(end) - time.time()
+        rows.append(
+            {"file": str(path), "uri": _uri(path), "days_left": int(remaining // _SECONDS_PER_DAY)}
+        )
     if not rows:
-        raise Usage(f"{given.dir} has no certificates (*.pem)")
+        raise CommandLineError(f"no certificates (*.pem) in {args.dir}")
     out.table(rows, ("file", "uri", "days_left"), "")
-    return int(any(row["days_left"] < given.within for row in rows))
+    return int(any(row["days_left"] < args.within for row in rows))
 
 
-def _publish(new: Path, certificate: Path, new_key: Path, key: Path) -> None:
-    """Replaces a certificate and its key. A running node keeps its old pair until both files fit
-    each other.
+def _publish(new_certificate: Path, certificate: Path, new_key: Path, key: Path) -> None:
+    """Replaces a certificate and its key.
+
+    The two renames need not be atomic: a running node keeps its old pair until the files match.
     """
-    new.chmod(0o644)
+    new_certificate.chmod(0o644)
     new_key.replace(key)
-    new.replace(certificate)
+    new_certificate.replace(certificate)
 
 
-def _scratch(folder: Path) -> tempfile.TemporaryDirectory[str]:
-    """Returns a folder that only this user can read. Files are renamed from there, so that none is
-    seen half written.
+def _scratch(directory: Path) -> tempfile.TemporaryDirectory[str]:
+    """Returns a private temporary directory inside ``directory``.
+
+    Files are written there and then renamed, so a partially written file is never visible.
     """
-    return tempfile.TemporaryDirectory(prefix=".new-", dir=folder)
+    return tempfile.TemporaryDirectory(prefix=".new-", dir=directory)
 
 
-def _openssl(*words: str | Path) -> str:
-    """Runs openssl, and returns what it prints. Its new files are readable for this user only."""
-    before = os.umask(0o077)
+def _openssl(*argv: str | Path) -> str:
+    """Runs openssl and returns its output. The files that it creates are private to this user."""
+    previous_umask = os.umask(0o077)
     try:
-        done = subprocess.run(  # noqa: S603  # No shell, and no word is a command.
-            ["openssl", *words],  # noqa: S607  # The user's own, wherever it is installed.
+        result = subprocess.run(  # noqa: S603  # No shell, and the program is fixed.
+            ["openssl", *argv],  # noqa: S607  # Resolved through PATH.
             capture_output=True,
             text=True,
             check=False,
         )
     except FileNotFoundError:
-        raise Usage("the program openssl is not installed") from None
+        raise CommandLineError("cannot run openssl: it is not installed") from None
     finally:
-        os.umask(before)
-    if done.returncode != 0:
-        raise OSError(f"openssl {words[0]} has failed: {done.stderr.strip()}")
-    return done.stdout
+        os.umask(previous_umask)
+    if result.returncode != 0:
+        raise OSError(f"openssl {argv[0]} failed: {result.stderr.strip()}")
+    return result.stdout

@@ -14,31 +14,31 @@ from typing import Any, TypeVar
 import tenure
 from tenure.cli.common import (
     EX_UNAVAILABLE,
-    Usage,
+    CommandLineError,
     connect,
     did_you_mean,
-    name_of,
+    name_bytes,
+    read_text,
     seconds,
-    text_of,
 )
 from tenure.cli.output import Output, printable
 
 T = TypeVar("T")
 
 _SUGGESTION_CANDIDATES = 1000
-"""Number of keys that are searched for a similar spelling."""
-_ANSWER = 1.0
-"""Default time for a member to answer, in seconds."""
-_ALL_ALLOWED = (
-    "no rights are set: every client may do everything, unless the setting `acl_file` of its member "
-    "says otherwise"
+"""Maximum number of keys searched for a spelling suggestion."""
+_MEMBER_TIMEOUT = 1.0
+"""Default timeout for a member's response, in seconds."""
+_NO_ACL = (
+    "no ACL is set: every client has all permissions, unless the member that it connects to has "
+    "an `acl_file`"
 )
-_EXIT = (
-    "Exit status 0: all members answer; 1: some do not; 69: there is no majority, or nobody "
-    "answers."
+_EXIT_HELP = (
+    "Exit status 0: all members are healthy; 1: a member is unreachable; 69: the cluster has no "
+    "quorum or is unreachable."
 )
-_SURVEYED = ("no_quorum", "member_unreachable")
-"""Items of attention that the survey of the members tells with more detail."""
+_SURVEY_ALERTS = ("no_quorum", "member_unreachable")
+"""Alerts that ``status`` omits, because the member survey reports them in more detail."""
 
 _MEMBER_COLUMNS = ("name", "address", "role", "state", "behind")
 _CLIENT_COLUMNS = ("client", "sessions", "locks")
@@ -47,66 +47,65 @@ _LOCK_COLUMNS = ("key", "holder", "token", "mode", "remaining", "held_for", "wai
 
 def status_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
-    parser.epilog = (
-        f"{_EXIT} Status 1 also says that something else is bad, such as refused writes."
-    )
-    _patience(parser)
+    parser.epilog = f"{_EXIT_HELP} Any other critical alert also gives status 1."
+    _add_timeout(parser)
     parser.add_argument(
         "--clients",
         action="store_true",
-        help="also the sessions and locks of each client; members' own are under their names",
+        help="also show session and lock counts per client, including the members themselves",
     )
 
 
 def locks_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.add_argument(
-        "prefix", nargs="?", type=name_of, default=b"", help="only names that start with it"
+        "prefix", nargs="?", type=name_bytes, default=b"", help="list only keys with this prefix"
     )
     parser.add_argument("--limit", type=int, help="list at most this many locks (default: all)")
     parser.add_argument(
         "--waiters",
         action="store_true",
-        help="also those who wait, in the order in which they are served",
+        help="also list waiters, in queue order",
     )
     parser.add_argument(
         "--force-release",
         metavar="KEY",
-        type=name_of,
-        help="take KEY away from whoever holds it, instead of listing; exit status 1: nobody does",
+        type=name_bytes,
+        help="force-release KEY instead of listing locks; exit status 1 if it is not held",
     )
 
 
 def members_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
-    parser.epilog = f"Of the list: {_EXIT[0].lower()}{_EXIT[1:]}"
-    _patience(parser)
+    parser.epilog = f"{_EXIT_HELP} These statuses apply when listing members."
+    _add_timeout(parser)
     change = parser.add_mutually_exclusive_group()
     change.add_argument(
         "--remove",
         metavar="NAME",
         help=(
-            "remove this member for good; its name can be used again only by a new, empty one. A "
-            "majority of the others has to answer, or the cluster stops"
+            "remove this member permanently; only a node with an empty data directory can "
+            "reuse its name. A quorum of the remaining members must be healthy, or the cluster "
+            "becomes unavailable"
         ),
     )
     change.add_argument(
         "--join-token",
         metavar="NAME",
-        help="print a token that lets one new node of this name join, once",
+        help="print a single-use token that allows a new node with this name to join",
     )
     parser.add_argument(
         "--ttl",
         metavar="SECONDS",
         type=float,
         default=3600.0,
-        help="how long the token is good for (default: 3600)",
+        help="lifetime of the join token (default: 3600)",
     )
 
 
 def transfer_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
-    parser.add_argument("to", metavar="NAME", help="the member that is to lead")
+    parser.add_argument("to", metavar="NAME", help="the new leader")
 
 
 def acl_arguments(parser: argparse.ArgumentParser) -> None:
@@ -115,93 +114,95 @@ def acl_arguments(parser: argparse.ArgumentParser) -> None:
     change.add_argument(
         "--replace",
         metavar="FILE",
-        help="replace all rights and shares by those in FILE (-: standard input)",
+        help="replace the ACL with the contents of FILE (- for standard input)",
     )
-    change.add_argument("--remove", action="store_true", help="remove all rights and shares")
+    change.add_argument(
+        "--remove", action="store_true", help="remove the ACL, including all quotas"
+    )
 
 
-def _patience(parser: argparse.ArgumentParser) -> None:
+def _add_timeout(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",
         type=seconds,
-        default=_ANSWER,
-        help=f"a member that has not answered by then is called silent (default: {_ANSWER})",
+        default=_MEMBER_TIMEOUT,
+        help=f"report a member as unreachable after this time (default: {_MEMBER_TIMEOUT})",
     )
 
 
-def status(given: argparse.Namespace, out: Output) -> int:
-    """Shows the leader, the members that answer, whether a majority works, and what needs
-    attention.
-    """
-    with connect(given) as client:
-        seen = _survey(client, given.timeout)
-        told = json.loads(client.ops("/status?cluster").body)
-        attention = [
-            item
-            for item in told["alerts"]
-            if item["id"] not in _SURVEYED
-            and (item["level"] != "info" or item["id"] == "version_skew")
+def status(args: argparse.Namespace, out: Output) -> int:
+    """Shows the leader, the state of each member, the quorum and the active alerts."""
+    with connect(args) as client:
+        survey = _survey(client, args.timeout)
+        document = json.loads(client.ops("/status?cluster").body)
+        alerts = [
+            alert
+            for alert in document["alerts"]
+            if alert["id"] not in _SURVEY_ALERTS
+            and (alert["level"] != "info" or alert["id"] == "version_skew")
         ]
-        modes = client.status()["unsafe_options"]
-        # Without a majority nobody can tell, and the rest is shown all the same.
-        usage = client.admin.client_usage() if given.clients and seen.majority else []
-    releases = {m["name"]: m["version"] for m in told["members"] if m["version"]}
-    oldest = told["oldest_release"]
+        unsafe_options = client.status()["unsafe_options"]
+        # Reading client usage requires a quorum. Without one, show the rest of the status.
+        usage = client.admin.client_usage() if args.clients and survey.quorum else []
+    releases = {m["name"]: m["version"] for m in document["members"] if m["version"]}
+    oldest = document["oldest_release"]
     clients = [{"client": u.name, "sessions": u.sessions, "locks": u.locks} for u in usage]
     value = {
-        "leader": seen.leader,
-        "term": seen.term,
-        "majority": seen.majority,
-        "members": seen.rows,
+        "leader": survey.leader,
+        "term": survey.term,
+        "quorum": survey.quorum,
+        "members": survey.rows,
         "releases": releases,
         "oldest_release": oldest,
-        "unsafe_options": modes,
-        "alerts": attention,
-        **({"clients": clients if seen.majority else None} if given.clients else {}),
+        "unsafe_options": unsafe_options,
+        "alerts": alerts,
+        **({"clients": clients if survey.quorum else None} if args.clients else {}),
     }
-    text = f"leader {seen.leader or 'not known'}, term {seen.term}, {seen.answers}"
-    needed = any(item["level"] == "critical" for item in attention)
+    text = f"leader {survey.leader or 'unknown'}, term {survey.term}, {survey.summary}"
+    has_critical = any(alert["level"] == "critical" for alert in alerts)
     if out.as_json:
         out.value(value, "")
-        return seen.judge(out) or int(needed)
+        return survey.report_problems(out) or int(has_critical)
     out.value(value, text)
-    out.table(seen.rows, _MEMBER_COLUMNS, "no members")
-    if given.clients and seen.majority:
+    out.table(survey.rows, _MEMBER_COLUMNS, "no members")
+    if args.clients and survey.quorum:
         out.value(None, "")
         out.table(clients, _CLIENT_COLUMNS, "no clients")
     if oldest and any(release != oldest for release in releases.values()):
-        out.value(oldest, f"the members can go back to release {printable(oldest)}")
-    for mode in modes:
-        out.value(mode, f"weaker mode: {mode}")
-    for item in attention:
-        out.value(item, printable(f"{item['level']}: {item['title']}. {item['text']}"))
-        out.value(item["fix"], printable(f"  {item['fix']}"))
-    return seen.judge(out) or int(needed)
+        out.value(oldest, f"the members can be rolled back to release {printable(oldest)}")
+    for option in unsafe_options:
+        out.value(option, f"unsafe option: {option}")
+    for alert in alerts:
+        out.value(alert, printable(f"{alert['level']}: {alert['title']}. {alert['text']}"))
+        out.value(alert["fix"], printable(f"  {alert['fix']}"))
+    return survey.report_problems(out) or int(has_critical)
 
 
-def locks(given: argparse.Namespace, out: Output) -> int:
-    """Lists locks, or takes one away from its holder."""
-    if given.limit is not None and given.limit < 0:
-        raise Usage(f"--limit: expected at least 0, not {given.limit}")
-    with connect(given) as client:
-        if given.force_release is not None:
-            key = given.force_release
+def locks(args: argparse.Namespace, out: Output) -> int:
+    """Lists locks, or force-releases one."""
+    if args.limit is not None and args.limit < 0:
+        raise CommandLineError(f"--limit: expected at least 0, not {args.limit}")
+    with connect(args) as client:
+        if args.force_release is not None:
+            key = args.force_release
             if not client.force_release(key):
                 held = [
                     printable(lock.key) for lock in islice(client.locks(), _SUGGESTION_CANDIDATES)
                 ]
                 hint = did_you_mean(printable(key), held)
-                raise tenure.errors.NotFoundError(f"nobody holds the lock {printable(key)}{hint}")
-            text = f"{printable(key)}: taken away from its holder"
+                raise tenure.errors.NotFoundError(
+                    f"cannot force-release {printable(key)}: the lock is not held{hint}"
+                )
+            text = f"{printable(key)}: force-released"
             out.value({"key": key, "released": True}, text)
             return 0
         rows = []
-        for lock in islice(client.locks(given.prefix), given.limit):
+        for lock in islice(client.locks(args.prefix), args.limit):
             rows += [_holder(lock.key, holder) for holder in lock.holders] or [
                 {"key": lock.key, "holder": None}
             ]
-            if given.waiters:
+            if args.waiters:
                 waiting = client.contenders(lock.key).waiters
                 rows += [
                     {
@@ -213,70 +214,71 @@ def locks(given: argparse.Namespace, out: Output) -> int:
                     }
                     for w in waiting
                 ]
-    columns = (*_LOCK_COLUMNS, "waiter", "waited") if given.waiters else _LOCK_COLUMNS
+    columns = (*_LOCK_COLUMNS, "waiter", "waited") if args.waiters else _LOCK_COLUMNS
     out.table(
         rows,
         columns,
-        "no locks" if not given.prefix else f"no locks that start with {printable(given.prefix)}",
+        "no locks" if not args.prefix else f"no locks with prefix {printable(args.prefix)}",
     )
     return 0
 
 
-def members(given: argparse.Namespace, out: Output) -> int:
+def members(args: argparse.Namespace, out: Output) -> int:
     """Lists the members, removes one, or issues a join token."""
-    with connect(given) as client:
-        if given.join_token is not None:
-            token = client.admin.join_token_create(given.join_token, ttl=given.ttl)
-            out.value({"node": given.join_token, "token": token, "ttl": given.ttl}, token)
-        elif given.remove is not None:
+    with connect(args) as client:
+        if args.join_token is not None:
+            token = client.admin.join_token_create(args.join_token, ttl=args.ttl)
+            out.value({"node": args.join_token, "token": token, "ttl": args.ttl}, token)
+        elif args.remove is not None:
             _with_progress(
                 out,
-                f"removing {printable(given.remove)}",
-                lambda: client.admin.remove_member(given.remove),
+                f"removing {printable(args.remove)}",
+                lambda: client.admin.remove_member(args.remove),
             )
-            out.value({"removed": given.remove}, f"{printable(given.remove)} is no member any more")
+            out.value({"removed": args.remove}, f"removed member {printable(args.remove)}")
         else:
-            seen = _survey(client, given.timeout)
-            out.table(seen.rows, _MEMBER_COLUMNS, "no members")
-            return seen.judge(out)
+            survey = _survey(client, args.timeout)
+            out.table(survey.rows, _MEMBER_COLUMNS, "no members")
+            return survey.report_problems(out)
     return 0
 
 
-def transfer(given: argparse.Namespace, out: Output) -> int:
-    """Hands the leadership to another member."""
-    with connect(given) as client:
+def transfer(args: argparse.Namespace, out: Output) -> int:
+    """Transfers Raft leadership to another member."""
+    with connect(args) as client:
         _with_progress(
             out,
-            f"handing over to {printable(given.to)}",
-            lambda: client.admin.transfer_leader(given.to),
+            f"transferring leadership to {printable(args.to)}",
+            lambda: client.admin.transfer_leader(args.to),
         )
-        out.value({"leader": given.to}, f"{printable(given.to)} leads")
+        out.value({"leader": args.to}, f"{printable(args.to)} is the leader")
     return 0
 
 
-def acl(given: argparse.Namespace, out: Output) -> int:
-    """Prints the rights and shares of clients, or replaces them."""
-    if given.replace is not None:
-        text = sys.stdin.read() if given.replace == "-" else text_of(given.replace)
+def acl(args: argparse.Namespace, out: Output) -> int:
+    """Prints, replaces or removes the ACL."""
+    if args.replace is not None:
+        text = sys.stdin.read() if args.replace == "-" else read_text(args.replace)
         if not text.strip():
             raise tenure.InvalidArgumentError(
-                f"{given.replace}: is empty; --remove lets every client do everything"
+                f"cannot replace the ACL: {args.replace} is empty; use --remove to give every "
+                "client all permissions"
             )
-        with connect(given) as client:
+        with connect(args) as client:
             client.admin.set_acl(text)
-        out.value(text, "the rights are replaced")
+        out.value(text, "ACL replaced")
         return 0
-    if given.remove:
-        with connect(given) as client:
+    if args.remove:
+        with connect(args) as client:
             client.admin.set_acl("")
-        out.value(None, _ALL_ALLOWED)
+        out.value(None, _NO_ACL)
         return 0
-    with connect(given) as client:
+    with connect(args) as client:
         text = client.admin.acl()
     if text or out.as_json:
         out.value(text or None, text.rstrip("\n"))
     else:
-        print(_ALL_ALLOWED, file=sys.stderr)
+        print(_NO_ACL, file=sys.stderr)
     return 0
 
 
@@ -286,54 +288,61 @@ class _Survey:
 
     leader: str | None
     term: int
-    majority: bool
+    quorum: bool
     rows: list[dict[str, Any]]
 
     @property
-    def answers(self) -> str:
-        """Text that says how many members answer."""
-        return f"{sum(row['answers'] for row in self.rows)} of {len(self.rows)} answer"
+    def summary(self) -> str:
+        """The number of healthy members, as text."""
+        return f"{self._healthy} of {len(self.rows)} members healthy"
 
     @property
-    def _most_answer(self) -> bool:
-        answering = [row for row in self.rows if row["answers"]]
-        return 2 * len(answering) > len(self.rows)
+    def _healthy(self) -> int:
+        return sum(row["state"] == "healthy" for row in self.rows)
 
-    def judge(self, out: Output) -> int:
+    @property
+    def _majority_reachable(self) -> bool:
+        return 2 * self._healthy > len(self.rows)
+
+    def report_problems(self, out: Output) -> int:
         """Returns the exit status and prints problems to standard error."""
-        silent = [row for row in self.rows if not row["answers"]]
+        unreachable = [row for row in self.rows if row["state"] == "unreachable"]
         if not out.as_json:
-            for row in silent:
+            for row in unreachable:
                 out.error(
                     "unreachable",
                     (
-                        f"{row['name'] or row['address']} is silent: "
-                        f"{row['error'] or 'it was not reached'}"
+                        f"{row['name'] or row['address']} is unreachable: "
+                        f"{row['error'] or 'no response'}"
                     ),
                 )
-        if not self.majority:
-            lacks = "no member leads" if self._most_answer else "no majority"
-            out.error("UNAVAILABLE", f"{lacks}: {self.answers}{self._remedy(silent)}")
+        if not self.quorum:
+            problem = "no leader" if self._majority_reachable else "no quorum"
+            out.error("UNAVAILABLE", f"{problem}: {self.summary}{self._remedy(unreachable)}")
             return EX_UNAVAILABLE
-        return 1 if silent else 0
+        return 1 if unreachable else 0
 
-    def _remedy(self, silent: list[dict[str, Any]]) -> str:
+    def _remedy(self, unreachable: list[dict[str, Any]]) -> str:
         if not self.rows:
-            return "; a cluster is founded when all founders run"
+            return "; the cluster bootstraps once all initial members are running"
         if all("Connection refused" in row["error"] for row in self.rows):
             return "; start the members, or correct the addresses"
-        if len(silent) == len(self.rows):
-            return "; if they run, look at the settings of TLS (--config)"
-        if self._most_answer:
+        if len(unreachable) == len(self.rows):
+            return "; if the members are running, check the TLS settings (--config)"
+        if self._majority_reachable:
             return "; an election takes a second or two, and longer if disks are slow"
-        return "; start the silent members with the directories that they had" if silent else ""
+        return (
+            "; start the unreachable members with their existing data directories"
+            if unreachable
+            else ""
+        )
 
 
 def _survey(client: tenure.Node, timeout: float) -> _Survey:
-    told = json.loads(client._open.survey(timeout))
-    answers = {one["name"]: one for one in told if one["name"] is not None}
-    errors = {one["address"]: one["error"] for one in told}
-    if not answers:
+    responses = json.loads(client._open.survey(timeout))
+    reports = {report["name"]: report for report in responses if report["name"] is not None}
+    errors = {report["address"]: report["error"] for report in responses}
+    if not reports:
         unknown = [{"name": None, "address": address, "role": None} for address in errors]
         return _Survey(
             None,
@@ -341,38 +350,35 @@ def _survey(client: tenure.Node, timeout: float) -> _Survey:
             False,
             [{**row, **_state(False, None, errors[row["address"]])} for row in unknown],
         )
-    # The leader's view is the best one. Without a leader it is that of the member with the
-    # latest term.
-    best = max(answers.values(), key=lambda one: (one["term"], _leads(one)))
-    majority = any(one["quorum"] for one in answers.values())
-    leader = next((m["name"] for m in best["members"] if m["leader"] and majority), None)
+    # Use the view with the highest term, preferring the leader's within that term.
+    best = max(reports.values(), key=lambda report: (report["term"], _is_leader(report)))
+    quorum = any(report["quorum"] for report in reports.values())
+    leader = next((m["name"] for m in best["members"] if m["leader"] and quorum), None)
     newest = max((m["log_end"] for m in best["members"] if m["log_end"] is not None), default=None)
     rows = []
     for m in sorted(best["members"], key=lambda m: m["name"]):
         role = "leader" if m["name"] == leader else "voter" if m["voter"] else "learner"
-        # A leader's figure for a silent member may be old, and so may any figure without a
-        # majority.
-        known = leader and m["name"] in answers and m["log_end"] is not None
+        # Replication progress may be stale for an unreachable member, or without a quorum.
+        has_progress = leader and m["name"] in reports and m["log_end"] is not None
         state = _state(
-            m["name"] in answers,
-            newest - m["log_end"] if known else None,
+            m["name"] in reports,
+            newest - m["log_end"] if has_progress else None,
             errors.get(m["address"], ""),
         )
         rows.append({**m, "leader": m["name"] == leader, "role": role, **state})
-    return _Survey(leader, best["term"], majority, rows)
+    return _Survey(leader, best["term"], quorum, rows)
 
 
-def _state(answers: bool, behind: int | None, error: str) -> dict[str, Any]:
+def _state(healthy: bool, behind: int | None, error: str) -> dict[str, Any]:
     return {
-        "answers": answers,
-        "state": "healthy" if answers else "unreachable",
+        "state": "healthy" if healthy else "unreachable",
         "behind": behind,
         "error": error,
     }
 
 
-def _leads(one: dict[str, Any]) -> bool:
-    return any(m["leader"] and m["name"] == one["name"] for m in one["members"])
+def _is_leader(report: dict[str, Any]) -> bool:
+    return any(m["leader"] and m["name"] == report["name"] for m in report["members"])
 
 
 def _holder(key: bytes, holder: tenure.Holder) -> dict[str, Any]:
@@ -387,17 +393,17 @@ def _with_progress(out: Output, text: str, work: Callable[[], T]) -> T:
     """Runs ``work``, and reports the elapsed time if it takes more than a second."""
     done = threading.Event()
 
-    def tell() -> None:
+    def report_progress() -> None:
         waited = 0
         while not done.wait(1.0):
             waited += 1
             out.progress(f"tenure: {text}: {waited} s")
 
-    teller = threading.Thread(target=tell, name="tenure-progress")
-    teller.start()
+    reporter = threading.Thread(target=report_progress, name="tenure-progress")
+    reporter.start()
     try:
         return work()
     finally:
         done.set()
-        teller.join()
+        reporter.join()
         out.progress_done()

@@ -21,45 +21,47 @@ EX_TEMPFAIL = 75
 """Exit status if the lock was lost while the program was running."""
 
 
-class Usage(Exception):
-    """Raised if the command line is wrong."""
+class CommandLineError(Exception):
+    """Raised for an invalid command line."""
 
     status = "usage"
 
 
-def settings(given: argparse.Namespace) -> dict[str, Any]:
-    """Returns the settings of ``--config`` and ``--set``. ``--set`` takes precedence."""
-    found: dict[str, Any] = {}
-    if given.config is not None:
-        for number, line in enumerate(text_of(given.config).splitlines(), 1):
+def settings(args: argparse.Namespace) -> dict[str, Any]:
+    """Returns the settings from ``--config`` and ``--set``. ``--set`` takes precedence."""
+    values: dict[str, Any] = {}
+    if args.config is not None:
+        for number, line in enumerate(read_text(args.config).splitlines(), 1):
             text = line.strip()
             if not text or text.startswith("#"):
                 continue
             name, equals, value = text.partition("=")
             if not equals:
-                raise Usage(f"{given.config}, line {number}: expected key = value")
-            found[name.strip()] = value.strip()
-    for pair in given.set:
+                raise CommandLineError(f"{args.config}, line {number}: expected key = value")
+            values[name.strip()] = value.strip()
+    for pair in args.set:
         name, equals, value = pair.partition("=")
         if not equals:
-            raise Usage(f"--set {pair}: expected KEY=VALUE")
-        found[name.strip()] = value.strip()
-    for name in found:
+            raise CommandLineError(f"--set {pair}: expected KEY=VALUE")
+        values[name.strip()] = value.strip()
+    for name in values:
         if name not in NAMES:
-            hint = f" ({name}_ms, in milliseconds, is)" if f"{name}_ms" in NAMES else ""
-            raise Usage(f"{name}: no setting is called so{hint}")
-    return found
+            hint = f"; did you mean {name}_ms (in milliseconds)?" if f"{name}_ms" in NAMES else ""
+            raise CommandLineError(f"unknown setting {name}{hint}")
+    return values
 
 
 @contextlib.contextmanager
-def connect(given: argparse.Namespace, **defaults: Any) -> Iterator[tenure.Node]:
-    """Opens a client of the cluster that ``--connect`` names, for the duration of a block.
+def connect(args: argparse.Namespace, **defaults: Any) -> Iterator[tenure.Node]:
+    """Yields a client connected to the ``--connect`` addresses, and closes it afterwards.
 
     ``defaults`` are settings that the command line may override.
     """
-    if not given.connect:
-        raise Usage("no cluster: give --connect HOST:PORT,... or set TENURE_CONNECT")
-    client = tenure.connect(given.connect, **{**defaults, **settings(given)})
+    if not args.connect:
+        raise CommandLineError(
+            "no cluster address; pass --connect HOST:PORT,... or set TENURE_CONNECT"
+        )
+    client = tenure.connect(args.connect, **{**defaults, **settings(args)})
     try:
         yield client
     finally:
@@ -68,22 +70,22 @@ def connect(given: argparse.Namespace, **defaults: Any) -> Iterator[tenure.Node]
             client.close()
 
 
-def did_you_mean(written: str, names: Iterable[str]) -> str:
-    """Returns a hint at the name that is most similar to ``written``, empty if none is."""
-    similar = difflib.get_close_matches(written, list(names), 1, 0.75)
+def did_you_mean(typed: str, names: Iterable[str]) -> str:
+    """Returns a suggestion for the name most similar to ``typed``, or an empty string."""
+    similar = difflib.get_close_matches(typed, list(names), 1, 0.75)
     return f'; did you mean "{printable(similar[0])}"?' if similar else ""
 
 
-def text_of(path: str) -> str:
-    """Reads a file that the command line names."""
+def read_text(path: str) -> str:
+    """Reads a UTF-8 file named on the command line."""
     try:
         return Path(path).read_text(encoding="utf-8")
     except UnicodeDecodeError as error:
-        raise Usage(f"{path}: byte {error.start} is not UTF-8") from None
+        raise CommandLineError(f"{path}: byte {error.start} is not UTF-8") from None
 
 
-def name_of(text: str) -> bytes:
-    """Returns the bytes of a name on the command line, which need not be UTF-8."""
+def name_bytes(text: str) -> bytes:
+    """Returns the original bytes of a command-line argument, which need not be UTF-8."""
     return text.encode("utf-8", "surrogateescape")
 
 

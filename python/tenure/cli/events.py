@@ -11,71 +11,71 @@ from typing import Any
 from tenure.cli.common import EX_UNAVAILABLE, connect, seconds
 from tenure.cli.output import Output, printable
 
-_CHANGES = "tenure/history"
-"""Name whose watches see every new event of the ledger."""
-_LOOK = 1.0
-"""Longest time between two looks at the members, in seconds."""
-_SAME_MS = 60_000
-"""Time within which a second report of a change of the cluster is the same one."""
-_TOLD_MAX = 10_000
-"""Most events of members that are remembered, so that none is printed twice."""
+_HISTORY_KEY = "tenure/history"
+"""A watch on this key is notified of every new ledger event."""
+_POLL_INTERVAL = 1.0
+"""Maximum interval between polls of the members, and the default timeout of each, in seconds."""
+_DEDUP_WINDOW_MS = 60_000
+"""Identical cluster-wide events within this window are treated as duplicates."""
+_SEEN_MAX = 10_000
+"""Maximum number of member events remembered for deduplication."""
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.epilog = (
-        "Shown are locks that their holders have lost, with the reason, runs that did not succeed, "
-        "leaders and members of the cluster, and gates. Exit status 69: no majority answers, and "
-        "only what the members themselves report is shown."
+        "Shows lost locks and why they were lost, failed runs, leader and membership changes, and "
+        "gate events. Exit status 69: the cluster has no quorum, so only the events kept in "
+        "memory by the members are shown."
     )
     parser.add_argument(
-        "-f", "--follow", action="store_true", help="go on, and print each event as it happens"
+        "-f", "--follow", action="store_true", help="keep running and print new events"
     )
     parser.add_argument(
-        "--limit", metavar="N", type=int, default=50, help="begin with the last N (default: 50)"
+        "--limit", metavar="N", type=int, default=50, help="show the last N events (default: 50)"
     )
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",
         type=seconds,
-        default=_LOOK,
-        help=f"time for each member to answer (default: {_LOOK})",
+        default=_POLL_INTERVAL,
+        help=f"timeout for each member's response (default: {_POLL_INTERVAL})",
     )
 
 
-def events(given: argparse.Namespace, out: Output) -> int:
-    """Prints the latest events, and with ``--follow`` those to come."""
-    with connect(given) as client, contextlib.ExitStack() as until_end:
-        # Opened first, so that no event comes between the first look and the wait.
-        news = until_end.enter_context(client.watch(_CHANGES)) if given.follow else None
-        told: dict[tuple[str | None, str], int] = {}
-        last, trouble = 0, None
-        limit: int | None = max(given.limit, 0)
+def events(args: argparse.Namespace, out: Output) -> int:
+    """Prints recent events and, with ``--follow``, new ones as they occur."""
+    with connect(args) as client, contextlib.ExitStack() as stack:
+        # Open the watch before the first poll, so that no notification is missed.
+        watch = stack.enter_context(client.watch(_HISTORY_KEY)) if args.follow else None
+        seen: dict[tuple[str | None, str], int] = {}
+        last, last_error = 0, None
+        limit: int | None = max(args.limit, 0)
         while True:
-            found = json.loads(client._open.events(last, given.timeout))
-            rows = [row for row in found["events"] if _is_new(row, told)]
+            response = json.loads(client._open.events(last, args.timeout))
+            rows = [row for row in response["events"] if _is_new(row, seen)]
             for row in rows if limit is None else rows[len(rows) - min(limit, len(rows)) :]:
                 out.value(row, _line(row))
-            if found["error"] not in (None, trouble):
-                out.error("UNAVAILABLE", f"locks and runs are missing: {found['error']}")
-            last, trouble, limit = found["last"], found["error"], None
-            if news is None:
-                return 0 if trouble is None else EX_UNAVAILABLE
-            news.next(timeout=_LOOK)
+            if response["error"] not in (None, last_error):
+                out.error("UNAVAILABLE", f"cannot read lock and run events: {response['error']}")
+            last, last_error, limit = response["last"], response["error"], None
+            if watch is None:
+                return 0 if last_error is None else EX_UNAVAILABLE
+            watch.next(timeout=_POLL_INTERVAL)
 
 
-def _is_new(row: dict[str, Any], told: dict[tuple[str | None, str], int]) -> bool:
-    """Returns whether an event was not printed before, and remembers it."""
+def _is_new(row: dict[str, Any], seen: dict[tuple[str | None, str], int]) -> bool:
+    """Records an event in ``seen``, and returns whether it is new."""
     if "number" in row:
         return True
     # Every member reports a cluster-wide change, each with its own timestamp.
     event = (row["member"], row["text"])
-    before = told.pop(event, None)
-    told[event] = max(row["at_ms"], before or 0)
-    if len(told) > _TOLD_MAX:
-        del told[next(iter(told))]
-    margin = _SAME_MS if row["member"] is None else 0
-    return before is None or bool(row["at_ms"] > before + margin)
+    previous_ms = seen.pop(event, None)
+    seen[event] = max(row["at_ms"], previous_ms or 0)
+    if len(seen) > _SEEN_MAX:
+        del seen[next(iter(seen))]
+    margin = _DEDUP_WINDOW_MS if row["member"] is None else 0
+    return previous_ms is None or bool(row["at_ms"] > previous_ms + margin)
 
 
 def _line(row: dict[str, Any]) -> str:

@@ -13,15 +13,15 @@ import sys
 import time
 
 import tenure
-from tenure.cli.common import EX_TEMPFAIL, Usage, connect, name_of, seconds
+from tenure.cli.common import EX_TEMPFAIL, CommandLineError, connect, name_bytes, seconds
 from tenure.cli.output import Output, printable
 from tenure.cli.signals import Signals
 from tenure.types import DEFAULT_TTL
 
-_LOOK = 0.05
-"""Interval between two checks of the program and the lock, in seconds."""
+_POLL_INTERVAL = 0.05
+"""Interval between checks of the program and the lock, in seconds."""
 
-_BECOME = """
+_LAUNCHER = """
 import ctypes, os, signal, sys
 for changed in (signal.SIGPIPE, signal.SIGXFSZ):
     signal.signal(changed, signal.SIG_DFL)
@@ -50,16 +50,16 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.usage = "%(prog)s [options] KEY [--] COMMAND [ARGUMENT ...]"
     parser.epilog = (
-        "Exit status: that of COMMAND (128 + N when signal N killed it, 127 when it is not "
-        "found); 1, or that of -E, when the lock was not had; 69 when the cluster does not "
-        "answer; 75 when the lock was lost while COMMAND ran. COMMAND finds the lock's name in "
-        "TENURE_LOCK_KEY and the fencing token, to be given to whatever it writes to, in "
-        "TENURE_LOCK_TOKEN."
+        "Exit status: that of COMMAND (128 + N if signal N killed it, 127 if it was not found); "
+        "1, or the value of -E, if the lock was not acquired; 69 if the cluster is unavailable; "
+        "75 if the lock was lost while COMMAND was running. COMMAND receives the lock key in "
+        "TENURE_LOCK_KEY and the fencing token in TENURE_LOCK_TOKEN. It should pass the token to "
+        "every resource that it writes to."
     )
-    how = parser.add_mutually_exclusive_group()
-    how.add_argument("-s", "--shared", action="store_true", help="a shared lock")
-    how.add_argument(
-        "-x", "--exclusive", action="store_true", help="an exclusive lock (the default)"
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("-s", "--shared", action="store_true", help="acquire a shared lock")
+    mode.add_argument(
+        "-x", "--exclusive", action="store_true", help="acquire an exclusive lock (default)"
     )
     wait = parser.add_mutually_exclusive_group()
     wait.add_argument("-n", "--nonblock", action="store_true", help="fail rather than wait")
@@ -68,7 +68,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         "--timeout",
         metavar="SECONDS",
         type=seconds,
-        help="wait at most so long (default: as long as it takes)",
+        help="maximum time to wait for the lock (default: no limit)",
     )
     parser.add_argument(
         "-E",
@@ -76,27 +76,28 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         metavar="N",
         type=int,
         default=1,
-        help="exit status when the lock was not had",
+        help="exit status if the lock is not acquired (default: 1)",
     )
     parser.add_argument(
         "--ttl",
         metavar="SECONDS",
         type=seconds,
         default=DEFAULT_TTL,
-        help="how long it outlives this process",
+        help="lock TTL: how long the lock stays held if this process dies (default: "
+        f"{DEFAULT_TTL:g})",
     )
     parser.add_argument(
         "--metadata",
         metavar="TEXT",
-        help="shown to others as the holder's note (default: host, process id, command)",
+        help="holder metadata, visible to other clients (default: host, process ID and command)",
     )
     parser.add_argument(
         "--on-loss",
         choices=["term", "kill", "continue"],
         default="term",
         help=(
-            "what COMMAND gets when the lock, or this process, is gone: SIGTERM and after "
-            "--grace SIGKILL (default), SIGKILL, nothing"
+            "what to do if the lock is lost or this process dies: term sends COMMAND SIGTERM "
+            "(default), kill sends SIGKILL, continue sends nothing"
         ),
     )
     parser.add_argument(
@@ -104,129 +105,129 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SECONDS",
         type=seconds,
         default=10.0,
-        help="between SIGTERM and SIGKILL (default: 10)",
+        help="time between SIGTERM and SIGKILL after the lock is lost (default: 10)",
     )
     parser.add_argument(
-        "-v", "--verbose", action="store_true", help="report the wait for the lock and its token"
+        "-v",
+        "--verbose",
+        action="store_true",
+        help="report waiting for the lock, and print its token",
     )
-    parser.add_argument("key", metavar="KEY", help="name of the lock")
+    parser.add_argument("key", metavar="KEY", help="lock key")
     parser.add_argument(
         "program", metavar="COMMAND", nargs=argparse.REMAINDER, help="the program and its arguments"
     )
 
 
-def run(given: argparse.Namespace, out: Output) -> int:
+def run(args: argparse.Namespace, out: Output) -> int:
     """Runs the program under the lock and returns the exit status."""
-    program = given.program[1:] if given.program[:1] == ["--"] else given.program
+    program = args.program[1:] if args.program[:1] == ["--"] else args.program
     if not program:
-        raise Usage("no command to run under the lock")
+        raise CommandLineError("no command to run under the lock")
     if program[0].startswith("-"):
-        raise Usage(f"{program[0]}: options come before KEY")
-    if not 0 <= given.conflict_exit_code <= 255:
-        raise Usage(f"-E {given.conflict_exit_code}: an exit status is 0 to 255")
-    with Signals() as signals, connect(given) as node:
+        raise CommandLineError(f"{program[0]}: options must precede KEY")
+    if not 0 <= args.conflict_exit_code <= 255:
+        raise CommandLineError(f"-E {args.conflict_exit_code}: expected 0 to 255")
+    with Signals() as signals, connect(args) as node:
         try:
-            return _run(node, program, given, out, signals)
+            return _run(node, program, args, out, signals)
         finally:
-            signals.hold()
+            signals.defer()
 
 
 def _run(
-    node: tenure.Node, program: list[str], given: argparse.Namespace, out: Output, signals: Signals
+    node: tenure.Node, program: list[str], args: argparse.Namespace, out: Output, signals: Signals
 ) -> int:
-    grant = _acquire(node, given, program, out)
+    grant = _acquire(node, args, program, out)
     if grant is None:
-        out.error("held", f"{given.key} is held{_by(node, given.key)}")
-        return int(given.conflict_exit_code)
-    if given.verbose:
+        out.error("busy", f"{args.key} is held{_describe_holder(node, args.key)}")
+        return int(args.conflict_exit_code)
+    if args.verbose:
         out.progress_done()
-        print(f"tenure: got {printable(given.key)}, token {grant.token}", file=sys.stderr)
-    status, lost = _supervise(program, grant, given, signals)
+        print(f"tenure: acquired {printable(args.key)}, token {grant.token}", file=sys.stderr)
+    status, lost = _supervise(program, grant, args, signals)
     if lost:
         out.error(
-            "lost", f"{given.key} was lost while the command ran ({grant.lost.reason or 'expired'})"
+            "lost",
+            f"{args.key} was lost while the command was running ({grant.lost.reason or 'expired'})",
         )
         return EX_TEMPFAIL
     try:
         grant.release()
     except tenure.NotHolderError:
-        out.error("lost", f"{given.key} was lost before the command ended")
+        out.error("lost", f"{args.key} was lost before the command exited")
         return EX_TEMPFAIL
     return status
 
 
 def _acquire(
-    node: tenure.Node, given: argparse.Namespace, program: list[str], out: Output
+    node: tenure.Node, args: argparse.Namespace, program: list[str], out: Output
 ) -> tenure.Grant | None:
-    note = (
-        given.metadata
-        if given.metadata is not None
+    metadata = (
+        args.metadata
+        if args.metadata is not None
         else f"{os.uname().nodename} pid {os.getpid()}: {program[0]}"
     )
     options: tenure.types.LockOptions = {
-        "mode": "shared" if given.shared else "exclusive",
-        "metadata": name_of(note)[:1024],
+        "mode": "shared" if args.shared else "exclusive",
+        "metadata": name_bytes(metadata)[:1024],
     }
-    grant = node.try_acquire(name_of(given.key), ttl=given.ttl, **options)
-    if grant is not None or given.nonblock or given.timeout == 0:
+    grant = node.try_acquire(name_bytes(args.key), ttl=args.ttl, **options)
+    if grant is not None or args.nonblock or args.timeout == 0:
         return grant
-    if given.verbose:
-        out.progress(f"tenure: waiting for {printable(given.key)}{_by(node, given.key)}")
+    if args.verbose:
+        out.progress(f"tenure: waiting for {printable(args.key)}{_describe_holder(node, args.key)}")
     try:
-        return node.acquire(name_of(given.key), ttl=given.ttl, timeout=given.timeout, **options)
+        return node.acquire(name_bytes(args.key), ttl=args.ttl, timeout=args.timeout, **options)
     except tenure.LockTimeout:
         return None
 
 
-def _by(node: tenure.Node, key: str) -> str:
-    """Returns the holder of the lock for a message.
-
-    Empty if the lock is free or the cluster does not answer.
-    """
+def _describe_holder(node: tenure.Node, key: str) -> str:
+    """Returns " by HOLDER" for a message, or "" if the lock is free or the lookup fails."""
     try:
-        holder = node.holder(name_of(key))
+        holder = node.holder(name_bytes(key))
     except tenure.Error:
         return ""
     if holder is None:
         return ""
-    note = f" ({printable(holder.metadata)})" if holder.metadata else ""
-    return f" by {printable(holder.node)}{note}"
+    metadata = f" ({printable(holder.metadata)})" if holder.metadata else ""
+    return f" by {printable(holder.node)}{metadata}"
 
 
 def _supervise(
-    program: list[str], grant: tenure.Grant, given: argparse.Namespace, signals: Signals
+    program: list[str], grant: tenure.Grant, args: argparse.Namespace, signals: Signals
 ) -> tuple[int, bool]:
-    """Runs the program to its end.
-
-    Returns its exit status, and whether the lock was lost meanwhile.
-    """
-    deadly = {"term": signal.SIGTERM, "kill": signal.SIGKILL, "continue": 0}[given.on_loss]
+    """Runs the program until it exits. Returns its exit status and whether the lock was lost."""
+    loss_signal = {"term": signal.SIGTERM, "kill": signal.SIGKILL, "continue": 0}[args.on_loss]
     environment = {
         **os.environ,
-        "TENURE_LOCK_KEY": given.key,
+        "TENURE_LOCK_KEY": args.key,
         "TENURE_LOCK_TOKEN": str(grant.token),
     }
-    become = [
+    argv = [
         sys.executable,
         "-I",
         "-S",
         "-c",
-        _BECOME,
+        _LAUNCHER,
         str(os.getpid()),
-        str(int(deadly)),
+        str(int(loss_signal)),
         *program,
     ]
-    child = signals.start(become, environment)
-    lost = _wait(child, grant, deadly, given.grace)
+    child = signals.start(argv, environment)
+    lost = _wait(child, grant, loss_signal, args.grace)
     status = child.returncode
     return (128 - status if status < 0 else status), lost
 
 
-def _wait(child: subprocess.Popen[bytes], grant: tenure.Grant, deadly: int, grace: float) -> bool:
+def _wait(
+    child: subprocess.Popen[bytes], grant: tenure.Grant, loss_signal: int, grace: float
+) -> bool:
     lost_at: float | None = None
     while True:
         try:
-            child.wait(_LOOK)
+            child.wait(_POLL_INTERVAL)
         except subprocess.TimeoutExpired:
             pass
         else:
@@ -234,7 +235,7 @@ def _wait(child: subprocess.Popen[bytes], grant: tenure.Grant, deadly: int, grac
         now = time.monotonic()
         if lost_at is None and grant.lost.is_set():
             lost_at = now
-            if deadly:
-                child.send_signal(deadly)
-        elif lost_at is not None and deadly == signal.SIGTERM and now - lost_at >= grace:
+            if loss_signal:
+                child.send_signal(loss_signal)
+        elif lost_at is not None and loss_signal == signal.SIGTERM and now - lost_at >= grace:
             child.kill()

@@ -17,7 +17,14 @@ from datetime import datetime
 from typing import Any
 
 import tenure
-from tenure.cli.common import EX_UNAVAILABLE, Usage, connect, name_of, seconds, settings
+from tenure.cli.common import (
+    EX_UNAVAILABLE,
+    CommandLineError,
+    connect,
+    name_bytes,
+    seconds,
+    settings,
+)
 from tenure.cli.output import Output, printable
 
 _UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
@@ -30,27 +37,29 @@ class _Program(argparse.Action):
     def __call__(
         self,
         parser: argparse.ArgumentParser,
-        given: argparse.Namespace,
+        args: argparse.Namespace,
         values: str | Sequence[Any] | None,
         _option: str | None = None,
     ) -> None:
         words = list(values or ())
         if not words or not words[0].startswith("-"):
-            given.program = words
+            args.program = words
         elif words[0] == "--":
-            given.program = words[1:]
+            args.program = words[1:]
         elif "--" in words:
-            cut = words.index("--")
-            parser.parse_args([*words[:cut], *given.job, *words[cut:]], given)
+            separator = words.index("--")
+            parser.parse_args([*words[:separator], *args.job, *words[separator:]], args)
         else:
             parser.error("expected -- before the command")
 
 
 def _period(text: str) -> float:
-    found = re.fullmatch(r"(\d*\.?\d+)([smhdw]?)", text, re.ASCII)
-    if found is None:
-        raise argparse.ArgumentTypeError(f"{text!r} is no period such as 30s, 15m, 1h or 1d")
-    return seconds(found[1]) * _UNITS[found[2]]
+    match = re.fullmatch(r"(\d*\.?\d+)([smhdw]?)", text, re.ASCII)
+    if match is None:
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a period; expected a value such as 30s, 15m, 1h or 1d"
+        )
+    return seconds(match[1]) * _UNITS[match[2]]
 
 
 def _time(text: str) -> datetime:
@@ -58,7 +67,7 @@ def _time(text: str) -> datetime:
         return datetime.fromisoformat(text)
     except ValueError:
         raise argparse.ArgumentTypeError(
-            f"{text!r} is no time such as 2026-03-01T03:00+00:00"
+            f"{text!r} is not a timestamp; expected a value such as 2026-03-01T03:00+00:00"
         ) from None
 
 
@@ -69,30 +78,31 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         "COMMAND [ARGUMENT ...]"
     )
     parser.epilog = (
-        "Exit status: that of COMMAND; 0, or that of -E, when another host has the tick; 69 when "
-        "no majority of the cluster answers: COMMAND does not run; 126 or 127 when it cannot be "
-        "started. COMMAND finds the job's name in TENURE_JOB, the tick in TENURE_TICK, and the "
-        "fencing token, to be given to whatever it writes to, in TENURE_TOKEN."
+        "Exit status: that of COMMAND; 0, or the value of -E, if another host claimed the tick; "
+        "69 if the cluster has no quorum, in which case COMMAND does not run; 126 or 127 if "
+        "COMMAND cannot be started. COMMAND receives the job name in TENURE_JOB, the tick in "
+        "TENURE_TICK and the fencing token in TENURE_TOKEN. It should pass the token to every "
+        "resource that it writes to."
     )
     parser.add_argument(
         "--every",
         metavar="PERIOD",
         type=_period,
-        help="a tick each PERIOD, such as 30s, 15m, 1h or 1d, counted from 1970 in UTC",
+        help="tick interval, such as 30s, 15m, 1h or 1d, aligned to the Unix epoch",
     )
     parser.add_argument(
         "--cron",
         metavar="EXPRESSION",
-        help="ticks of a cron expression, such as that of the crontab: '0 3 * * *'",
+        help="cron expression that defines the ticks, such as '0 3 * * *'",
     )
     parser.add_argument(
-        "--zone", help="time zone of --cron, such as Europe/Berlin (default: that of this host)"
+        "--zone", help="time zone for --cron, such as Europe/Berlin (default: the host's)"
     )
     parser.add_argument(
         "--tick",
         metavar="TIME",
         type=_time,
-        help="this tick, for callers that know it: 2026-03-01T03:00+00:00",
+        help="an explicit tick, such as 2026-03-01T03:00+00:00",
     )
     parser.add_argument(
         "-w",
@@ -100,7 +110,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SECONDS",
         type=seconds,
         default=30.0,
-        help="how long to try to reach a majority (default: 30)",
+        help="how long to wait for a quorum (default: 30)",
     )
     parser.add_argument(
         "-E",
@@ -108,10 +118,12 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         metavar="N",
         type=int,
         default=0,
-        help="exit status when another host has the tick (default: 0)",
+        help="exit status if another host claimed the tick (default: 0)",
     )
-    parser.add_argument("-v", "--verbose", action="store_true", help="report who has the tick")
-    parser.add_argument("job", metavar="JOB", nargs=1, help="name that all hosts share")
+    parser.add_argument(
+        "-v", "--verbose", action="store_true", help="report whether this host claimed the tick"
+    )
+    parser.add_argument("job", metavar="JOB", nargs=1, help="job name, the same on all hosts")
     parser.add_argument(
         "program",
         metavar="COMMAND",
@@ -124,86 +136,92 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 def jobs_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.add_argument(
-        "prefix", nargs="?", type=name_of, default=b"", help="only jobs whose names start so"
+        "prefix",
+        nargs="?",
+        type=name_bytes,
+        default=b"",
+        help="list only jobs with this name prefix",
     )
 
 
-def run(given: argparse.Namespace, out: Output) -> int:
-    """Runs the program if this host gets the tick. Returns the exit status if it does not."""
-    # Read before anything that may take long.
-    tick = _tick(given)
-    (job,) = given.job
-    if not given.program:
-        raise Usage("no command to run")
-    if not 0 <= given.conflict_exit_code <= 255:
-        raise Usage(f"-E {given.conflict_exit_code}: an exit status is 0 to 255")
-    name = given.program[0]
-    # A host that cannot start the program leaves the tick to the others.
+def run(args: argparse.Namespace, out: Output) -> int:
+    """Execs the program if this host claims the tick. Otherwise returns an exit status."""
+    # Determine the tick first, so that a slow connection cannot shift it to the next one.
+    tick = _tick(args)
+    (job,) = args.job
+    if not args.program:
+        raise CommandLineError("no command to run")
+    if not 0 <= args.conflict_exit_code <= 255:
+        raise CommandLineError(f"-E {args.conflict_exit_code}: expected 0 to 255")
+    name = args.program[0]
+    # Check before claiming, so that a host that lacks the program leaves the tick to the others.
     if shutil.which(name) is None:
         exists = os.path.exists(name)
         out.error("program", f"{name}: {'not executable' if exists else 'not found'}")
         return 126 if exists else 127
-    # A certificate has a name of its own.
-    named = {} if "tls_cert" in settings(given) else {"node_id": os.uname().nodename[:64]}
+    # With TLS, the node ID must match the certificate. Otherwise use the host name.
+    identity = {} if "tls_cert" in settings(args) else {"node_id": os.uname().nodename[:64]}
     try:
-        with connect(given, request_timeout_ms=round(given.timeout * 1000), **named) as node:
-            claimed = node.once(name_of(job), tick)
+        with connect(args, request_timeout_ms=round(args.timeout * 1000), **identity) as node:
+            claimed = node.once(name_bytes(job), tick)
     except tenure.UnavailableError as error:
-        out.error(error.status, f"{job} is not started here for {tick.isoformat()}: {error}")
+        out.error(error.status, f"cannot start {job} for tick {tick.isoformat()}: {error}")
         return EX_UNAVAILABLE
-    if given.verbose:
-        owner = f"this host has it, token {claimed.token}" if claimed else "another host had it"
-        print(f"tenure: {printable(job)}, {tick.isoformat()}: {owner}", file=sys.stderr)
+    if args.verbose:
+        outcome = (
+            f"claimed by this host, token {claimed.token}" if claimed else "claimed by another host"
+        )
+        print(f"tenure: {printable(job)}, {tick.isoformat()}: {outcome}", file=sys.stderr)
     if claimed is None:
-        return int(given.conflict_exit_code)
-    return _become(given.program, job, claimed)
+        return int(args.conflict_exit_code)
+    return _exec(args.program, job, claimed)
 
 
-def _tick(given: argparse.Namespace) -> datetime:
-    if sum(value is not None for value in (given.every, given.cron, given.tick)) != 1:
-        raise Usage("expected one of --every, --cron and --tick")
-    if given.tick is not None:
-        tick: datetime = given.tick
+def _tick(args: argparse.Namespace) -> datetime:
+    if sum(value is not None for value in (args.every, args.cron, args.tick)) != 1:
+        raise CommandLineError("expected one of --every, --cron and --tick")
+    if args.tick is not None:
+        tick: datetime = args.tick
         return tick
-    if given.every is not None:
-        return tenure.due(given.every)
-    return tenure.due(cron=given.cron, zone=given.zone or _zone_of_host())
+    if args.every is not None:
+        return tenure.due(args.every)
+    return tenure.due(cron=args.cron, zone=args.zone or _host_zone())
 
 
-def _zone_of_host() -> str:
-    """Returns the name of the time zone in which cron works here."""
-    named = os.environ.get("TZ", "").removeprefix(":") or "/etc/localtime"
-    if not named.startswith("/"):
-        return named
-    if zone := os.path.realpath(named).partition("/zoneinfo/")[2]:
+def _host_zone() -> str:
+    """Returns the name of the host's time zone, which cron uses."""
+    zone_setting = os.environ.get("TZ", "").removeprefix(":") or "/etc/localtime"
+    if not zone_setting.startswith("/"):
+        return zone_setting
+    if zone := os.path.realpath(zone_setting).partition("/zoneinfo/")[2]:
         return zone
-    if not os.path.exists(named):
+    if not os.path.exists(zone_setting):
         return "UTC"
-    # Hosts that took different zones would run a job twice.
-    raise Usage(f"{named} does not tell the name of the time zone: say it by --zone")
+    # Do not guess: hosts that use different zones would run the job twice.
+    raise CommandLineError(f"cannot determine the time zone name from {zone_setting}; pass --zone")
 
 
-def _become(program: list[str], job: str, claimed: tenure.types.JobTick) -> int:
-    """Runs the program in the place of this process. Returns only if that fails."""
+def _exec(program: list[str], job: str, claimed: tenure.types.JobTick) -> int:
+    """Replaces this process with the program. Returns only on failure."""
     environment = {
         **os.environ,
         "TENURE_JOB": job,
         "TENURE_TICK": claimed.tick.isoformat(),
         "TENURE_TOKEN": str(claimed.token),
     }
-    # Python ignores these signals, and the program would inherit that.
-    for changed in (signal.SIGPIPE, signal.SIGXFSZ):
-        signal.signal(changed, signal.SIG_DFL)
+    # Python ignores these signals, and exec would preserve that.
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(number, signal.SIG_DFL)
     try:
-        os.execvpe(program[0], program, environment)  # noqa: S606  # The program is the user's.
+        os.execvpe(program[0], program, environment)  # noqa: S606  # Runs the user's program.
     except OSError as error:
         print(f"tenure: {printable(program[0])}: {error.strerror}", file=sys.stderr)
         return 126
 
 
-def jobs(given: argparse.Namespace, out: Output) -> int:
+def jobs(args: argparse.Namespace, out: Output) -> int:
     """Lists the last tick of each job."""
-    with connect(given) as node:
-        rows = [dataclasses.asdict(tick) for tick in node.job_ticks(given.prefix)]
-    out.table(rows, _COLUMNS, "no job was started by `tenure once` or node.once()")
+    with connect(args) as node:
+        rows = [dataclasses.asdict(tick) for tick in node.job_ticks(args.prefix)]
+    out.table(rows, _COLUMNS, "no jobs have been started by `tenure once` or node.once()")
     return 0

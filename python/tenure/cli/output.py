@@ -15,7 +15,7 @@ def _json(value: object) -> object:
         return printable(value)
     if isinstance(value, datetime):
         return value.isoformat()
-    raise TypeError(f"{type(value).__name__} has no JSON form")
+    raise TypeError(f"cannot serialize {type(value).__name__} as JSON")
 
 
 def printable(text: bytes | str) -> str:
@@ -30,7 +30,8 @@ class Output:
 
     def __init__(self, *, as_json: bool) -> None:
         self.as_json = as_json
-        self._progress = 0
+        self._progress_width = 0
+        self._next_progress = 0.0
 
     def value(self, value: Any, text: str | Iterable[str]) -> None:
         """Prints one result: ``value`` as JSON, or ``text``."""
@@ -70,17 +71,17 @@ class Output:
         On a terminal, rewrites a single line. Otherwise prints at most one line every five seconds.
         """
         if sys.stderr.isatty():
-            self._progress = max(self._progress, len(text))
-            print(f"\r{text.ljust(self._progress)}", end="", file=sys.stderr, flush=True)
-        elif time.monotonic() >= getattr(self, "_again", 0.0):
-            self._again = time.monotonic() + 5.0
+            self._progress_width = max(self._progress_width, len(text))
+            print(f"\r{text.ljust(self._progress_width)}", end="", file=sys.stderr, flush=True)
+        elif time.monotonic() >= self._next_progress:
+            self._next_progress = time.monotonic() + 5.0
             print(text, file=sys.stderr, flush=True)
 
     def progress_done(self) -> None:
-        """Clears the line of ``progress``."""
-        if self._progress and sys.stderr.isatty():
-            print(f"\r{' ' * self._progress}\r", end="", file=sys.stderr, flush=True)
-        self._progress = 0
+        """Clears the progress line."""
+        if self._progress_width and sys.stderr.isatty():
+            print(f"\r{' ' * self._progress_width}\r", end="", file=sys.stderr, flush=True)
+        self._progress_width = 0
 
     def error(self, code: str, message: str) -> None:
         """Prints an error to standard error."""

@@ -7,70 +7,75 @@ import dataclasses
 import socket
 import time
 
-from tenure.cli.common import Usage, connect, seconds
+from tenure.cli.common import CommandLineError, connect, seconds
 from tenure.cli.output import Output
 
-_WAIT = 3.0
-"""Default time for which the command listens, in seconds."""
+_DEFAULT_WAIT = 3.0
+"""Default time to listen for gossip, in seconds."""
 _COLUMNS = ("node", "address", "state", "since", "incarnation", "breaker")
 
 
 def peers_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.epilog = (
-        "The command takes part in gossip for a moment. What it shows is a hint: a process that "
-        "counts as dead may hold locks. Exit status 1: some do not answer."
+        "Joins the gossip protocol briefly. The result is only a hint: a process reported as dead "
+        "may still hold locks. Exit status 1: a peer is suspect or dead."
     )
     parser.add_argument(
         "--wait",
         metavar="SECONDS",
         type=seconds,
-        default=_WAIT,
-        help=f"how long to listen (default: {_WAIT})",
+        default=_DEFAULT_WAIT,
+        help=f"how long to listen (default: {_DEFAULT_WAIT})",
     )
 
 
 def key_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.add_argument(
-        "what",
+        "action",
         choices=("rotate", "install", "use", "remove"),
-        help="rotate: a new key takes the place of the others within a day; the others are its "
-        "steps",
+        help="rotate replaces all keys with a new one within a day; install, use and remove are "
+        "the individual steps",
     )
-    parser.add_argument("key", type=int, nargs="?", default=0, help="number, for use and remove")
+    parser.add_argument("key", type=int, nargs="?", default=0, help="key ID, for use and remove")
 
 
-def peers(given: argparse.Namespace, out: Output) -> int:
-    """Lists the processes that take part in gossip."""
-    with connect(given, gossip_listen=_own_address(given.connect)) as client:
+def peers(args: argparse.Namespace, out: Output) -> int:
+    """Lists the gossip peers."""
+    with connect(args, gossip_listen=_local_address(args.connect)) as client:
         client.wait_ready()
-        time.sleep(given.wait)
+        time.sleep(args.wait)
         rows = [dataclasses.asdict(peer) for peer in client.peers()]
-    out.table(rows, _COLUMNS, "no process takes part in gossip (setting gossip_listen)")
+    out.table(rows, _COLUMNS, "no gossip peers; see the gossip_listen setting")
     return int(any(row["state"] in ("suspect", "dead") for row in rows))
 
 
-def gossip_key(given: argparse.Namespace, out: Output) -> int:
-    """Changes the keys of gossip."""
-    with connect(given) as client:
-        key = client.admin.gossip_key(given.what, given.key)
-    done = {"rotate": "follows", "install": "is known", "use": "is in use", "remove": "is gone"}
-    out.value({"key": key}, f"key {key} {done[given.what]}")
+def gossip_key(args: argparse.Namespace, out: Output) -> int:
+    """Rotates, installs, activates or removes a gossip key."""
+    with connect(args) as client:
+        key = client.admin.gossip_key(args.action, args.key)
+    outcomes = {
+        "rotate": "is being rotated in",
+        "install": "is installed",
+        "use": "is in use",
+        "remove": "was removed",
+    }
+    out.value({"key": key}, f"key {key} {outcomes[args.action]}")
     return 0
 
 
-def _own_address(members: str) -> str:
-    """Returns an address of this machine that the members can reach."""
+def _local_address(members: str) -> str:
+    """Returns a local address that the members can reach."""
     first = members.split(",", maxsplit=1)[0].strip()
     host, _, port = first.rpartition(":")
     if not host or not port.isdecimal():
-        raise Usage(f"--connect {first}: expected HOST:PORT")
+        raise CommandLineError(f"--connect {first}: expected HOST:PORT")
     family, kind, _, _, address = socket.getaddrinfo(
         host.strip("[]"), int(port), type=socket.SOCK_DGRAM
     )[0]
-    with socket.socket(family, kind) as route:
-        # Sends nothing: the system chooses the address from which it would.
-        route.connect(address)
-        own = str(route.getsockname()[0])
-    return f"[{own}]:0" if ":" in own else f"{own}:0"
+    with socket.socket(family, kind) as probe:
+        # Connecting a UDP socket sends nothing, but makes the kernel choose the source address.
+        probe.connect(address)
+        local = str(probe.getsockname()[0])
+    return f"[{local}]:0" if ":" in local else f"{local}:0"

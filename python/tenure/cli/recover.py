@@ -12,71 +12,79 @@ from tenure.cli.output import Output, printable
 def arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.epilog = (
-        "Only after a majority of the data directories was lost for good: the members that are "
-        "left out can never come back with theirs, and end if they run. The member must not run. "
-        "docs/recover.md has all steps. Exit status 1 when it was not done; then the directory is "
-        "as it was."
+        "Use this only if a majority of the data directories is permanently lost. The other "
+        "members can never rejoin with their existing directories, and are shut down if they are "
+        "running. Stop the member first, and follow docs/recover.md. Exit status 1: the recovery "
+        "failed and the directory is unchanged."
     )
     parser.add_argument(
-        "--data-dir", metavar="DIR", required=True, help="data directory of the survivor"
+        "--data-dir", metavar="DIR", required=True, help="the surviving member's data directory"
     )
     parser.add_argument(
         "--inspect",
         action="store_true",
-        help="only show what the directory knows, to find the survivor that knows most",
+        help="only show the directory's state, to find the most up-to-date survivor",
     )
     parser.add_argument(
         "--tokens-above",
         metavar="N",
         type=int,
         default=0,
-        help="largest fencing token that is known to have been given, if the survivor lacks it",
+        help="highest fencing token known to have been issued, if higher than the survivor's",
     )
     parser.add_argument(
         "--others-may-run",
         action="store_true",
-        help="go on although somebody answers at another member's address, who is no member",
+        help="proceed even if another member's address responds, because it now belongs to an "
+        "unrelated process",
     )
 
 
-def _lines(found: recovery.Survivor) -> list[str]:
-    applied = found["committed_end"] - 1 if found["committed_end"] else "none"
+def _lines(survivor: recovery.Survivor) -> list[str]:
+    committed = survivor["committed_end"] - 1 if survivor["committed_end"] else "none"
     return [
-        f"node {printable(found['node'])} of cluster {printable(found['cluster'])}, "
-        f"incarnation {found['incarnation']}",
-        f"last entry: term {found['last_term']}, index {found['log_end'] - 1} (applied: {applied})",
-        f"last token: {found['last_token']}",
-        f"members: {printable(' '.join(found['members']))}",
+        f"node {printable(survivor['node'])} of cluster {printable(survivor['cluster'])}, "
+        f"incarnation {survivor['incarnation']}",
+        (
+            f"last entry: term {survivor['last_term']}, index {survivor['log_end'] - 1} "
+            f"(committed: {committed})"
+        ),
+        f"last token: {survivor['last_token']}",
+        f"members: {printable(' '.join(survivor['members']))}",
     ]
 
 
-def run(given: argparse.Namespace, out: Output) -> int:
+def run(args: argparse.Namespace, out: Output) -> int:
     """Inspects or recovers a member."""
-    found = recovery.inspect(given.data_dir)
-    if given.inspect:
-        out.value(found, _lines(found))
+    survivor = recovery.inspect(args.data_dir)
+    if args.inspect:
+        out.value(survivor, _lines(survivor))
         return 0
-    if found["longest_lease_ms"]:
-        seconds = found["longest_lease_ms"] / 1000
-        others = printable(", ".join(m for m in found["members"] if m != found["node"]))
+    if survivor["longest_lease_ms"]:
+        seconds = survivor["longest_lease_ms"] / 1000
+        others = printable(", ".join(m for m in survivor["members"] if m != survivor["node"]))
         if others:
             print(
-                f"tenure: this gives up {others} for good, and ends them if they run. Ctrl-C calls "
-                "it off",
+                f"tenure: this permanently removes {others}; any that are still running will be "
+                "shut down. Press Ctrl-C to cancel",
                 file=sys.stderr,
             )
-        out.progress(f"waiting {seconds:.0f} s for leases that the lost members may have given")
-    recovered = recovery.recover(given.data_dir, given.tokens_above, given.others_may_run)
+        out.progress(f"waiting {seconds:.0f} s for leases granted by the lost members to expire")
+    recovered = recovery.recover(args.data_dir, args.tokens_above, args.others_may_run)
     out.progress_done()
     name = printable(recovered["node"])
     out.value(
         recovered,
         [
             *_lines(recovered),
-            f"{name} is the only member now: recover no other one. Start it as before, then let "
-            "others join with empty directories, and `seeds` instead of `peers`",
-            "if the cluster has shards: compare `tenure shards` with the servers, then "
-            "`tenure shards confirm`",
+            (
+                f"{name} is now the only member; do not recover any other. Start it as before, "
+                "then add members with empty data directories and `seeds` instead of `peers`"
+            ),
+            (
+                "if the cluster has shards, compare `tenure shards` with the data on the servers, "
+                "then run `tenure shards confirm`"
+            ),
         ],
     )
     return 0

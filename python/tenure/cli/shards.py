@@ -16,138 +16,151 @@ from typing import Any
 
 import tenure
 from tenure._settings import unique_fields
-from tenure.cli.common import Usage, connect, did_you_mean, seconds
+from tenure.cli.common import CommandLineError, connect, did_you_mean, seconds
 from tenure.cli.output import Output, printable
 
-Act = Callable[[argparse.Namespace, tenure.shards.Shards, Output], int]
+Handler = Callable[[argparse.Namespace, tenure.shards.Shards, Output], int]
 
-_WIDTH = 100
-"""Most columns of a table."""
-_LOOK = 0.5
-"""Interval between two looks at the cluster, in seconds."""
-_GROUP_COLUMNS = ("group", "leader", "members", "shards", "ranges")
-_MOVE_COLUMNS = ("move", "step", "shards", "from", "to", "copied")
-_SHARDS = "shards, such as 0-4095,5000"
+_MAX_WIDTH = 100
+"""Maximum table width, in characters."""
+_POLL_INTERVAL = 0.5
+"""Interval between polls of the cluster, in seconds."""
+_GROUP_COLUMNS = ("group", "primary", "replicas", "shards", "ranges")
+_MIGRATION_COLUMNS = ("migration", "step", "shards", "from", "to", "copied")
+_SHARDS_HELP = "shard ranges such as 0-4095,5000"
 
 
 def arguments(parser: argparse.ArgumentParser, shared: Sequence[argparse.ArgumentParser]) -> None:
-    """Adds the arguments of ``tenure shards``. ``shared`` has options that every action takes."""
-    acts = parser.add_subparsers(dest="act", metavar="ACTION")
-    parser.set_defaults(does=_list)
+    """Adds the arguments of ``tenure shards``. ``shared`` holds the options common to actions."""
+    actions = parser.add_subparsers(dest="action", metavar="ACTION")
+    parser.set_defaults(handler=_list)
 
-    def add(name: str, does: Act, text: str) -> argparse.ArgumentParser:
-        act = acts.add_parser(
+    def add(name: str, handler: Handler, text: str) -> argparse.ArgumentParser:
+        action = actions.add_parser(
             name, help=text, description=text[0].upper() + text[1:] + ".", parents=list(shared)
         )
-        act.set_defaults(does=does)
-        return act
+        action.set_defaults(handler=handler)
+        return action
 
-    add("list", _list, "show groups, their shards, and what is under way (the default)")
-    why = add("why", _why, "say why a group, a node or anything does not go on")
-    why.add_argument("name", nargs="?", default="", help="a group or a node (default: everything)")
-    plan = add("plan", _plan, "try an order, and show what the rebalancer would do after it")
+    add("list", _list, "show groups, their shards and active migrations (default)")
+    explain = add("explain", _explain, "explain what groups, nodes and migrations are waiting for")
+    explain.add_argument("name", nargs="?", default="", help="a group or node (default: all)")
+    plan = add("plan", _plan, "dry-run a shard command, and show what the rebalancer would do next")
     plan.add_argument(
-        "order",
+        "shard_command",
         metavar="JSON",
         nargs="?",
         default="{}",
-        help='such as \'{"decommission": ["n1"]}\' (default: none; what it would do now)',
+        help='such as \'{"decommission": ["n1"]}\' (default: only show the rebalancer plan)',
     )
-    define = add("define", _define, "set the number of shards, once for all")
-    define.add_argument("number", type=int, help="1 to 1048576; 16384 for the slots of Redis")
-    group = add("group", _group, "make a group of nodes that keep the same shards")
-    group.add_argument("name", metavar="GROUP", help="its name")
+    define = add("define", _define, "set the number of shards; it cannot be changed later")
+    define.add_argument("number", type=int, help="1 to 1048576; use 16384 for Redis Cluster slots")
+    group = add("group", _group, "create a replica group")
+    group.add_argument("name", metavar="GROUP", help="group name")
     group.add_argument(
-        "--members", metavar="NODE,...", required=True, help="nodes, the preferred leader first"
+        "--replicas",
+        metavar="NODE,...",
+        required=True,
+        help="replica nodes, preferred primary first",
     )
-    group.add_argument("--shards", help=f"{_SHARDS}, that no group has yet")
-    group.add_argument("--size", type=int, help="members that it is to have (default: as many)")
+    group.add_argument("--shards", help=f"unassigned {_SHARDS_HELP}")
+    group.add_argument("--size", type=int, help="target replica count (default: as in --replicas)")
     group.add_argument(
         "--min-in-sync",
         type=int,
         metavar="N",
-        help="members that must have a write before it is acknowledged (default: half, rounded up)",
+        help="replicas that must store a write before it is acknowledged (default: half, rounded "
+        "up)",
     )
     group.add_argument(
         "--not-durable",
         action="store_true",
-        help="members confirm writes before these survive a crash",
+        help="replicas acknowledge writes before persisting them",
     )
-    abort = add("abort", _abort, "undo a move, as long as the target does not own the shards")
-    abort.add_argument("move", type=int, help="its number")
-    balance = add("balance", _balance, "even out the load by itself, or do so once")
-    balance.add_argument("how", choices=["on", "off", "now"])
-    assign = add("assign", _assign, "after a recovery: say which group has the data of shards")
-    assign.add_argument("shards", metavar="SHARDS", help=_SHARDS)
+    abort = add("abort", _abort, "roll back a migration, unless the target already owns the shards")
+    abort.add_argument("migration", type=int, help="migration ID")
+    balance = add("balance", _balance, "turn automatic rebalancing on or off, or rebalance once")
+    balance.add_argument("mode", choices=["on", "off", "now"])
+    assign = add(
+        "assign", _assign, "after a recovery, assign shards to the group that has their data"
+    )
+    assign.add_argument("shards", metavar="SHARDS", help=_SHARDS_HELP)
     assign.add_argument("group", metavar="GROUP", help="the group that has their data")
-    add("confirm", _confirm, "after a recovery: let the groups go on by the table as it is")
-    order = add("order", _order, "carry out any order of docs/shards.md")
-    order.add_argument("order", metavar="JSON", help='such as \'{"primary": "n2", "group": "g1"}\'')
+    add("confirm", _confirm, "after a recovery, confirm and unfreeze the routing table")
+    execute = add("execute", _execute, "execute a JSON shard command; see docs/shards.md")
+    execute.add_argument(
+        "shard_command", metavar="JSON", help='such as \'{"primary": "n2", "group": "g1"}\''
+    )
 
 
-def move_arguments(parser: argparse.ArgumentParser) -> None:
+def migrate_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.epilog = (
-        "The shards are written while they move. `tenure shards` shows the progress, `tenure "
-        "shards abort MOVE` undoes it. Exit status 1: with --wait, it was undone or is not done."
+        "The shards remain writable during the migration. `tenure shards` shows its progress, and "
+        "`tenure shards abort MIGRATION` rolls it back. With --wait, exit status 1 means that the "
+        "migration was aborted or the wait timed out."
     )
-    parser.add_argument("shards", metavar="SHARDS", help=f"{_SHARDS}, all of one group")
-    parser.add_argument("group", metavar="GROUP", help="the group that gets them")
-    parser.add_argument("--wait", action="store_true", help="wait until the move has ended")
-    _timeout(parser, "with --wait: wait at most so long (default: as long as it takes)")
+    parser.add_argument("shards", metavar="SHARDS", help=f"{_SHARDS_HELP}, all from the same group")
+    parser.add_argument("group", metavar="GROUP", help="target group")
+    parser.add_argument("--wait", action="store_true", help="wait for the migration to finish")
+    _timeout(parser, "timeout for --wait (default: no limit)")
 
 
-def drain_arguments(parser: argparse.ArgumentParser) -> None:
+def evacuate_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.epilog = (
-        "The node stays a member of its groups and keeps its data; it leads none of them until "
-        "`tenure undrain`, also after a restart. Exit status 1: it still leads a group, and the "
-        "message says why; it goes on draining."
+        "The node remains a replica of its groups and keeps its data. It does not become a "
+        "primary again until `tenure restore`, even after a restart. Exit status 1: the node is "
+        "still a primary; the error gives the reason, and the evacuation continues."
     )
-    parser.add_argument("node", metavar="NODE", help="its name")
-    _timeout(parser, "wait at most so long until it leads no group (default: 60)", 60.0)
+    parser.add_argument("node", metavar="NODE", help="node name")
+    _timeout(parser, "maximum time to wait for the evacuation (default: 60)", 60.0)
 
 
-def undrain_arguments(parser: argparse.ArgumentParser) -> None:
-    """Adds the command's arguments."""
-    parser.epilog = "It also calls off `tenure leave`, for what has not moved yet."
-    parser.add_argument("node", metavar="NODE", help="its name")
-
-
-def leave_arguments(parser: argparse.ArgumentParser) -> None:
+def restore_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.epilog = (
-        "Name all nodes that are to leave in one command: their places are planned together. If "
-        "too few nodes would be left, nothing begins, and the groups concerned are named. Dead "
-        "nodes can leave too. Ctrl-C ends only the wait."
+        "Also cancels `tenure decommission` for replicas that have not been migrated yet."
     )
-    parser.add_argument("nodes", metavar="NODE", nargs="+", help="their names")
-    _timeout(parser, "wait at most so long until they have left (default: as long as it takes)")
+    parser.add_argument("node", metavar="NODE", help="node name")
+
+
+def decommission_arguments(parser: argparse.ArgumentParser) -> None:
+    """Adds the command's arguments."""
+    parser.epilog = (
+        "List all nodes in one command, so that their replacements are planned together. If too "
+        "few nodes would remain, nothing is changed and the error names the affected groups. Dead "
+        "nodes can be decommissioned too. Ctrl-C stops waiting, but the decommission continues."
+    )
+    parser.add_argument("nodes", metavar="NODE", nargs="+", help="node names")
+    _timeout(parser, "maximum time to wait for the decommission (default: no limit)")
 
 
 def roll_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.usage = "%(prog)s [options] [--] COMMAND [ARGUMENT ...]"
     parser.epilog = (
-        "COMMAND restarts or upgrades one node; {node} in its arguments stands for the name. For "
-        "each node in turn: check that all members of its groups are in sync, drain it, run "
-        "COMMAND, wait until the node is in sync in all its groups and --settle seconds more, "
-        "undrain it. The first failure ends it: the node stays drained, and the message says what "
-        "to do. Example: tenure roll -- ssh {node} systemctl restart kvgate"
+        "COMMAND restarts or upgrades one node; {node} in its arguments is replaced with the node "
+        "name. For each node in turn, roll checks that all replicas of its groups are in sync, "
+        "evacuates it, runs COMMAND, waits until the node has been in sync in all its groups for "
+        "--settle seconds, and restores it. It stops at the first failure and leaves that node "
+        "evacuated. Example: tenure roll -- ssh {node} systemctl restart kvgate"
     )
     parser.add_argument(
-        "--nodes", metavar="NODE,...", help="only these, in this order (default: all, by name)"
+        "--nodes",
+        metavar="NODE,...",
+        help="nodes to process, in order (default: all, sorted by name)",
     )
     parser.add_argument(
         "--settle",
         metavar="SECONDS",
         type=seconds,
         default=30.0,
-        help="time for which a node has to stay in sync before the next one (default: 30)",
+        help="how long a node must stay in sync before the next one starts (default: 30)",
     )
     _timeout(
         parser,
-        "most that a node may take to be drained, and again to be back in sync (default: 600)",
+        "timeout for evacuating a node, and separately for it to catch up (default: 600)",
         600.0,
     )
     parser.add_argument(
@@ -159,68 +172,86 @@ def _timeout(parser: argparse.ArgumentParser, text: str, default: float | None =
     parser.add_argument("--timeout", metavar="SECONDS", type=seconds, default=default, help=text)
 
 
-def run(given: argparse.Namespace, out: Output) -> int:
+def run(args: argparse.Namespace, out: Output) -> int:
     """Connects to the cluster and runs the action."""
-    with connect(given) as client, client.shards() as shards:
-        does: Act = given.does
-        return does(given, shards, out)
+    with connect(args) as client, client.shards() as shards:
+        handler: Handler = args.handler
+        return handler(args, shards, out)
 
 
-def _list(_given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+def _list(_args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     ranges, groups, nodes = shards.ranges(), shards.groups(), shards.nodes()
-    moves, why = shards.migrations()["open"], shards.explain()
+    migrations, explanations = shards.migrations()["open"], shards.explain()
     if out.as_json:
-        found = {"ranges": ranges, "groups": groups, "nodes": nodes, "moves": moves, "why": why}
-        out.value(found, "")
+        table = {"ranges": ranges, "groups": groups, "nodes": nodes}
+        out.value({**table, "migrations": migrations, "explain": explanations}, "")
         return 0
-    runs: dict[str | None, list[str]] = {}
-    for run in ranges:
-        runs.setdefault(run["group"], []).append(_run(run["first"], run["last"]))
+    by_group: dict[str | None, list[str]] = {}
+    for span in ranges:
+        by_group.setdefault(span["group"], []).append(_format_range(span["first"], span["last"]))
     rows = [
         {
             "group": group["name"],
-            "leader": group["primary"],
-            "members": " ".join(map(_member, group["replicas"])),
+            "primary": group["primary"],
+            "replicas": " ".join(map(_format_replica, group["replicas"])),
             "shards": group["shards"],
-            "ranges": ",".join(runs.get(group["name"], ())),
+            "ranges": ",".join(by_group.get(group["name"], ())),
         }
         for group in groups
     ]
-    out.table(_fitted(rows, _GROUP_COLUMNS), _GROUP_COLUMNS, "no groups: see `tenure shards group`")
-    if None in runs:
-        out.value(None, _clipped(f"no group has {','.join(runs[None])}", _WIDTH))
-    if moves:
+    out.table(
+        _fitted(rows, _GROUP_COLUMNS),
+        _GROUP_COLUMNS,
+        "no groups; create one with `tenure shards group`",
+    )
+    if None in by_group:
+        out.value(None, _clipped(f"unassigned shards: {','.join(by_group[None])}", _MAX_WIDTH))
+    if migrations:
         out.value(None, "")
-        out.table(_fitted(map(_moved, moves), _MOVE_COLUMNS), _MOVE_COLUMNS, "")
+        out.table(
+            _fitted(map(_migration_row, migrations), _MIGRATION_COLUMNS), _MIGRATION_COLUMNS, ""
+        )
     free = sorted(node["name"] for node in nodes if node["alive"] and not node["groups"])
     if free:
-        out.value(None, printable(_clipped(f"in no group: {', '.join(free)}", _WIDTH)))
-    resting = [f"{node['name']} is {node['state']}" for node in nodes if node["state"] != "active"]
-    reasons = [f"{reason['subject']}: {reason['reason']}" for reason in why]
-    if resting or reasons:
-        out.value(None, ["", *map(printable, resting + reasons)])
+        out.value(None, printable(_clipped(f"unassigned nodes: {', '.join(free)}", _MAX_WIDTH)))
+    inactive = [f"{node['name']} is {node['state']}" for node in nodes if node["state"] != "active"]
+    reasons = [f"{reason['subject']}: {reason['reason']}" for reason in explanations]
+    if inactive or reasons:
+        out.value(None, ["", *map(printable, inactive + reasons)])
     return 0
 
 
-def _run(first: int, last: int) -> str:
+def _format_range(first: int, last: int) -> str:
     return str(first) if first == last else f"{first}-{last}"
 
 
-def _member(member: dict[str, Any]) -> str:
-    if member["in_sync"] and member["alive"]:
-        return str(member["node"])
-    return f"{member['node']}({'behind' if member['alive'] else 'gone'})"
+def _format_replica(replica: dict[str, Any]) -> str:
+    if replica["in_sync"] and replica["alive"]:
+        return str(replica["node"])
+    return f"{replica['node']}({'behind' if replica['alive'] else 'down'})"
 
 
-def _moved(move: dict[str, Any]) -> dict[str, Any]:
-    """Returns the row of a move: of shards, or of a member."""
-    copied = f"{100 * move['bytes'] // move['total']} %" if move["total"] else None
-    row = {"move": move["id"], "step": move["step"], "copied": copied}
-    if "shards" in move:
-        runs = ",".join(_run(run["first"], run["last"]) for run in move["shards"])
-        return {**row, "shards": _clipped(runs, 40), "from": move["from"], "to": move["to"]}
-    place = f"a place in {move['group']}"
-    return {**row, "shards": place, "from": move["replaces"] or None, "to": move["replica"] or None}
+def _migration_row(migration: dict[str, Any]) -> dict[str, Any]:
+    """Returns the table row for a shard migration or a replica change."""
+    copied = f"{100 * migration['bytes'] // migration['total']} %" if migration["total"] else None
+    row = {"migration": migration["id"], "step": migration["step"], "copied": copied}
+    if "shards" in migration:
+        ranges = ",".join(
+            _format_range(span["first"], span["last"]) for span in migration["shards"]
+        )
+        return {
+            **row,
+            "shards": _clipped(ranges, 40),
+            "from": migration["from"],
+            "to": migration["to"],
+        }
+    label = f"replica of {migration['group']}"
+    return {
+        **row,
+        "shards": label,
+        "from": migration["replaces"] or None,
+        "to": migration["replica"] or None,
+    }
 
 
 def _clipped(text: str, width: int) -> str:
@@ -231,237 +262,273 @@ def _fitted(rows: Iterable[dict[str, Any]], columns: Sequence[str]) -> list[dict
     """Truncates the last column to fit the table into ``_MAX_WIDTH``."""
     rows = list(rows)
     *others, last = columns
-    taken = sum(max(len(str(row[name])) for row in [{name: name}, *rows]) + 2 for name in others)
+    used = sum(max(len(str(row[name])) for row in [{name: name}, *rows]) + 2 for name in others)
     return [
-        {**row, last: row[last] and _clipped(row[last], max(_WIDTH - taken, 12))} for row in rows
+        {**row, last: row[last] and _clipped(row[last], max(_MAX_WIDTH - used, 12))} for row in rows
     ]
 
 
-def _why(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    known = {found["name"] for found in [*shards.groups(), *shards.nodes()]}
-    if given.name and given.name not in known:
-        hint = did_you_mean(given.name, known)
-        raise Usage(f"there is no group and no node {printable(given.name)}{hint}")
-    reasons = shards.explain(given.name)
+def _explain(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    known = {entry["name"] for entry in [*shards.groups(), *shards.nodes()]}
+    if args.name and args.name not in known:
+        hint = did_you_mean(args.name, known)
+        raise CommandLineError(f"unknown group or node {printable(args.name)}{hint}")
+    reasons = shards.explain(args.name)
     for reason in reasons:
         out.value(reason, printable(f"{reason['subject']}: {reason['reason']}"))
     if not reasons and not out.as_json:
-        print("nothing waits")
+        print("nothing is pending")
     return 0
 
 
-def _define(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    shards.define(given.number)
-    out.value({"shards": given.number}, f"there are {given.number} shards")
+def _define(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    shards.define(args.number)
+    out.value({"shards": args.number}, f"defined {args.number} shards")
     return 0
 
 
-def _group(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    order: dict[str, Any] = {"replicas": given.members.split(","), "durable": not given.not_durable}
+def _group(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    command: dict[str, Any] = {
+        "replicas": args.replicas.split(","),
+        "durable": not args.not_durable,
+    }
     for name in ("shards", "size", "min_in_sync"):
-        value = getattr(given, name)
+        value = getattr(args, name)
         if value is not None:
-            order[name] = value
-    shards.execute(group=given.name, **order)
-    out.value({"group": given.name}, f"{printable(given.name)}: its members elect a leader")
+            command[name] = value
+    shards.execute(group=args.name, **command)
+    out.value(
+        {"group": args.name},
+        f"created group {printable(args.name)}; its replicas will elect a primary",
+    )
     return 0
 
 
-def _abort(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    shards.execute(abort=given.move)
-    out.value({"aborted": given.move}, f"move {given.move} is undone")
+def _abort(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    shards.execute(abort=args.migration)
+    out.value({"aborted": args.migration}, f"aborted migration {args.migration}")
     return 0
 
 
-def _balance(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    shards.execute(balance=given.how)
-    out.value({"balance": given.how}, f"balance: {given.how}")
+def _balance(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    shards.execute(balance=args.mode)
+    out.value({"balance": args.mode}, f"balance: {args.mode}")
     return 0
 
 
-def _assign(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    shards.execute(assign=given.shards, to=given.group)
-    text = f"{printable(given.group)} has them"
-    out.value({"assigned": given.shards, "group": given.group}, text)
+def _assign(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    shards.execute(assign=args.shards, to=args.group)
+    text = f"assigned shards {printable(args.shards)} to {printable(args.group)}"
+    out.value({"assigned": args.shards, "group": args.group}, text)
     return 0
 
 
-def _confirm(_given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+def _confirm(_args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     shards.execute(confirm=True)
-    out.value({"confirmed": True}, "the groups elect their leaders")
+    out.value({"confirmed": True}, "routing table confirmed; the groups will elect primaries")
     return 0
 
 
-def _parsed(text: str) -> dict[str, Any]:
+def _parse_command(text: str) -> dict[str, Any]:
     try:
-        order = json.loads(text, object_pairs_hook=unique_fields)
+        command = json.loads(text, object_pairs_hook=unique_fields)
     except json.JSONDecodeError as error:
-        raise Usage(f"{text}: no JSON: {error}") from None
-    if not isinstance(order, dict):
-        raise Usage(f"{text}: expected an object")
-    return order
+        raise CommandLineError(f"cannot parse {text} as JSON: {error}") from None
+    if not isinstance(command, dict):
+        raise CommandLineError(f"{text}: expected a JSON object")
+    return command
 
 
-def _plan(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    plan = shards.plan(**_parsed(given.order))
-    lines = [f"forbidden: {why}" for why in plan["rejections"]]
-    lines += [f"order: {json.dumps(order)}" for order in plan["commands"]]
+def _plan(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    plan = shards.plan(**_parse_command(args.shard_command))
+    lines = [f"rejected: {reason}" for reason in plan["rejections"]]
+    lines += [f"command: {json.dumps(command)}" for command in plan["commands"]]
     lines += [f"note: {note}" for note in plan["notes"]]
     out.value(
-        plan, [printable(line) for line in lines or ["allowed; no other order follows from it"]]
+        plan,
+        [
+            printable(line)
+            for line in lines or ["accepted; the rebalancer would make no further changes"]
+        ],
     )
     return 1 if plan["rejections"] else 0
 
 
-def _order(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    move = shards.execute(**_parsed(given.order))
-    out.value({"move": move or None}, f"move {move} has begun" if move else "done")
+def _execute(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    migration = shards.execute(**_parse_command(args.shard_command))
+    out.value(
+        {"migration": migration or None}, f"started migration {migration}" if migration else "done"
+    )
     return 0
 
 
-def move(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    """Moves shards to a group."""
-    number = shards.execute(migrate=given.shards, to=given.group)
-    out.value({"move": number or None}, f"move {number} has begun" if number else "it has them")
-    if given.wait and number:
-        _wait(out, given.timeout, lambda left: shards.wait(number, timeout=left))
-        out.value({"move": number, "end": "done"}, f"move {number} is done")
+def migrate(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    """Migrates shards to a group."""
+    migration_id = shards.execute(migrate=args.shards, to=args.group)
+    out.value(
+        {"migration": migration_id or None},
+        f"started migration {migration_id}"
+        if migration_id
+        else "the group already owns these shards",
+    )
+    if args.wait and migration_id:
+        _wait(out, args.timeout, lambda remaining: shards.wait(migration_id, timeout=remaining))
+        out.value(
+            {"migration": migration_id, "end": "done"}, f"migration {migration_id} is complete"
+        )
     return 0
 
 
-def drain(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    """Takes a node out of service."""
-    shards.execute(evacuate=given.node)
-    _settle(given.node, given.timeout, shards, out)
-    out.value({"drained": given.node}, f"{printable(given.node)} leads no group")
+def evacuate(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    """Moves all primaries off a node."""
+    shards.execute(evacuate=args.node)
+    _wait_for_node(args.node, args.timeout, shards, out)
+    out.value({"evacuated": args.node}, f"{printable(args.node)} is evacuated")
     return 0
 
 
-def undrain(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    """Takes a node back into service."""
-    shards.restore(given.node)
-    out.value({"undrained": given.node}, f"{printable(given.node)} is in service")
+def restore(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    """Returns an evacuated node to service."""
+    shards.restore(args.node)
+    out.value({"restored": args.node}, f"{printable(args.node)} is in service")
     return 0
 
 
-def leave(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    """Takes nodes out for good."""
-    shards.execute(decommission=given.nodes)
-    end = None if given.timeout is None else time.monotonic() + given.timeout
-    for node in given.nodes:
-        _settle(node, None if end is None else max(0.0, end - time.monotonic()), shards, out)
-        out.value({"left": node}, f"{printable(node)} has left, and can be switched off")
+def decommission(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    """Removes nodes from all their groups permanently."""
+    shards.execute(decommission=args.nodes)
+    deadline = None if args.timeout is None else time.monotonic() + args.timeout
+    for node in args.nodes:
+        _wait_for_node(
+            node, None if deadline is None else max(0.0, deadline - time.monotonic()), shards, out
+        )
+        out.value(
+            {"decommissioned": node}, f"{printable(node)} is decommissioned and can be shut down"
+        )
     return 0
 
 
-def _settle(node: str, timeout: float | None, shards: tenure.shards.Shards, out: Output) -> None:
-    """Waits until a node that drains or leaves has nothing left to do."""
-    _wait(out, timeout, lambda left: shards.wait_node(node, timeout=left))
+def _wait_for_node(
+    node: str, timeout: float | None, shards: tenure.shards.Shards, out: Output
+) -> None:
+    """Waits for a node's evacuation or decommission to complete."""
+    _wait(out, timeout, lambda remaining: shards.wait_node(node, timeout=remaining))
 
 
 def _wait(out: Output, timeout: float | None, wait: Callable[[float], None]) -> None:
-    """Waits at most ``timeout`` seconds, and shows meanwhile what is left."""
-    end = None if timeout is None else time.monotonic() + timeout
+    """Calls ``wait`` in one-second slices, up to ``timeout``, and reports progress between them."""
+    deadline = None if timeout is None else time.monotonic() + timeout
     try:
         while True:
-            left = 1.0 if end is None else end - time.monotonic()
+            remaining = 1.0 if deadline is None else deadline - time.monotonic()
             try:
-                return wait(min(max(left, 0.0), 1.0))
-            except tenure.OperationTimeout as late:
-                if end is not None and left <= 1.0:
+                return wait(min(max(remaining, 0.0), 1.0))
+            except tenure.OperationTimeout as error:
+                if deadline is not None and remaining <= 1.0:
                     raise
-                out.progress(f"tenure: {printable(str(late))}")
+                out.progress(f"tenure: {printable(str(error))}")
     finally:
         out.progress_done()
 
 
-def roll(given: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    """Runs a program for one node after the other, each out of service meanwhile."""
-    program = given.program[1:] if given.program[:1] == ["--"] else given.program
+def roll(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
+    """Runs a program for each node in turn, while that node is evacuated."""
+    program = args.program[1:] if args.program[:1] == ["--"] else args.program
     if not any("{node}" in word for word in program):
-        raise Usage("name the node in the command, as in: tenure roll -- ssh {node} restart-it")
+        raise CommandLineError(
+            "the command must contain {node}, as in: tenure roll -- ssh {node} restart-server"
+        )
     if "{node}" not in program[0] and shutil.which(program[0]) is None:
-        raise Usage(f"{program[0]}: there is no such program")
+        raise CommandLineError(f"cannot run {program[0]}: program not found")
     known = {node["name"]: node for node in shards.nodes()}
-    names = sorted(known) if given.nodes is None else given.nodes.split(",")
+    names = sorted(known) if args.nodes is None else args.nodes.split(",")
     for name in names:
         if name not in known:
-            raise Usage(f"there is no node {printable(name)}{did_you_mean(name, known)}")
+            raise CommandLineError(f"unknown node {printable(name)}{did_you_mean(name, known)}")
         if known[name]["state"] != "active":
             state = known[name]["state"]
-            raise Usage(f"{printable(name)} is {state}: `tenure undrain {name}`, or leave it out")
+            raise CommandLineError(
+                f"cannot roll {printable(name)}: it is {state}; run `tenure restore {name}`, or "
+                "exclude it with --nodes"
+            )
     for name in names:
-        _check(name, shards)
+        _require_in_sync(name, shards)
         command = [word.replace("{node}", name) for word in program]
         try:
-            status = _roll_one(name, command, given, shards, out)
+            status = _roll_one(name, command, args, shards, out)
         except KeyboardInterrupt:
-            out.error("drained", _drained(name))
+            out.error("evacuated", _restore_hint(name))
             raise
         except (tenure.Error, OSError) as error:
-            out.error(getattr(error, "status", type(error).__name__), f"{error}; {_drained(name)}")
+            out.error(
+                getattr(error, "status", type(error).__name__), f"{error}; {_restore_hint(name)}"
+            )
             return 1
         if status:
-            out.error("failed", f"the command ended with status {status}; {_drained(name)}")
+            out.error("failed", f"the command exited with status {status}; {_restore_hint(name)}")
             return status
     return 0
 
 
-def _drained(node: str) -> str:
-    return f"{node} stays drained: look after it, then `tenure undrain {node}`"
+def _restore_hint(node: str) -> str:
+    return f"{node} remains evacuated: fix it, then run `tenure restore {node}`"
 
 
 def _groups_of(node: str, shards: tenure.shards.Shards) -> list[dict[str, Any]]:
     return [g for g in shards.groups() if any(m["node"] == node for m in g["replicas"])]
 
 
-def _check(node: str, shards: tenure.shards.Shards) -> None:
-    """Raises an exception unless the groups of a node can do without it."""
+def _require_in_sync(node: str, shards: tenure.shards.Shards) -> None:
+    """Raises ``UnsafeError`` unless every replica in the node's groups is alive and in sync."""
     for group in _groups_of(node, shards):
-        for member in group["replicas"]:
-            if not (member["in_sync"] and member["alive"]):
+        for replica in group["replicas"]:
+            if not (replica["in_sync"] and replica["alive"]):
                 raise tenure.errors.UnsafeError(
-                    f"{member['node']} is not in sync in group {group['name']}, so {node} cannot "
-                    f"be spared: `tenure shards why {group['name']}` says more"
+                    f"cannot roll {node}: {replica['node']} is not in sync in group "
+                    f"{group['name']}; see `tenure shards explain {group['name']}`"
                 )
 
 
 def _roll_one(
     node: str,
     command: list[str],
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     shards: tenure.shards.Shards,
     out: Output,
 ) -> int:
     groups = {group["name"] for group in _groups_of(node, shards)}
     shards.execute(evacuate=node)
-    _settle(node, given.timeout, shards, out)
-    out.value({"node": node, "step": "drained"}, f"{printable(node)}: leads no group")
-    # With --json only JSON goes to standard output.
-    status = subprocess.run(  # noqa: S603  # The program that the user gave.
+    _wait_for_node(node, args.timeout, shards, out)
+    out.value({"node": node, "step": "evacuated"}, f"{printable(node)}: evacuated")
+    # With --json, keep the program's output off standard output.
+    status = subprocess.run(  # noqa: S603  # Runs the user's program.
         command, check=False, stdout=sys.stderr if out.as_json else None
     ).returncode
     if status:
         return status if status > 0 else 128 - status
-    end, since = time.monotonic() + given.timeout, None
-    while since is None or time.monotonic() - since < given.settle:
+    deadline, in_sync_since = time.monotonic() + args.timeout, None
+    while in_sync_since is None or time.monotonic() - in_sync_since < args.settle:
         behind = groups - {
             group["name"]
             for group in _groups_of(node, shards)
             if any(m["node"] == node and m["in_sync"] and m["alive"] for m in group["replicas"])
         }
         if not behind:
-            since = since or time.monotonic()
-        elif time.monotonic() > end:
+            in_sync_since = in_sync_since or time.monotonic()
+        elif time.monotonic() > deadline:
             raise tenure.OperationTimeout(
-                f"{node} is not back in sync after {given.timeout:g} s in {', '.join(behind)}"
+                f"{node} is still not in sync in {', '.join(behind)} after {args.timeout:g} s"
             )
         else:
-            since = None
-        text = f"waits for {', '.join(sorted(behind))}" if behind else "in sync, settles"
+            in_sync_since = None
+        text = (
+            f"catching up in {', '.join(sorted(behind))}"
+            if behind
+            else "in sync, waiting for --settle"
+        )
         out.progress(f"tenure: {printable(node)}: {printable(text)}")
-        time.sleep(_LOOK)
+        time.sleep(_POLL_INTERVAL)
     out.progress_done()
     shards.restore(node)
-    out.value({"node": node, "step": "undrained"}, f"{printable(node)}: in service")
+    out.value({"node": node, "step": "restored"}, f"{printable(node)}: in service")
     return 0

@@ -17,27 +17,27 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+TERMINATION_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-class Ended(BaseException):
-    """Raised in the main thread when a signal ends the command."""
+class Terminated(BaseException):
+    """Raised in the main thread when a termination signal arrives."""
 
     def __init__(self, number: int) -> None:
         super().__init__(signal.Signals(number).name)
         self.number = number
 
 
-def heeded() -> list[signal.Signals]:
-    """Returns the ending signals that this process does not ignore.
+def handled_signals() -> list[signal.Signals]:
+    """Returns the termination signals that this process does not ignore.
 
     nohup(1) and ``&`` in a shell script start a process with some of them ignored.
     """
-    return [number for number in ENDING if signal.getsignal(number) != signal.SIG_IGN]
+    return [number for number in TERMINATION_SIGNALS if signal.getsignal(number) != signal.SIG_IGN]
 
 
-def end_by(number: int) -> int:
-    """Ends this process by the signal, so that its parent sees the reason.
+def exit_by_signal(number: int) -> int:
+    """Terminates this process with the signal, so that its parent sees the cause.
 
     Returns only if the signal is blocked.
     """
@@ -47,8 +47,8 @@ def end_by(number: int) -> int:
     return 128 + number
 
 
-def _from_terminal() -> bool:
-    """Returns whether this process is in the foreground of a terminal.
+def _in_foreground() -> bool:
+    """Returns whether this process is in its terminal's foreground process group.
 
     If so, Ctrl-C also reaches its child processes directly.
     """
@@ -80,14 +80,14 @@ class Signals:
     """
 
     def __init__(self) -> None:
-        self._before: dict[int, object] = {}
-        self._held = False
-        self._noted: list[int] = []
+        self._previous: dict[int, object] = {}
+        self._deferring = False
+        self._pending: list[int] = []
         self._child: subprocess.Popen[bytes] | None = None
 
     def __enter__(self) -> Self:
-        for number in heeded():
-            self._before[number] = signal.signal(number, self._arrived)
+        for number in handled_signals():
+            self._previous[number] = signal.signal(number, self._handle)
         return self
 
     def __exit__(
@@ -96,29 +96,29 @@ class Signals:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for number, handler in self._before.items():
-            signal.signal(number, handler)  # type: ignore[arg-type]  # It is what signal() returned.
+        for number, handler in self._previous.items():
+            signal.signal(number, handler)  # type: ignore[arg-type]  # Returned by signal().
 
-    def hold(self) -> None:
-        """Stops signals from ending the command, so that its locks can be released."""
-        self._held = True
+    def defer(self) -> None:
+        """Stops signals from raising :class:`Terminated`, so that locks can be released."""
+        self._deferring = True
 
     def start(
         self, command: Sequence[str], environment: Mapping[str, str]
     ) -> subprocess.Popen[bytes]:
-        """Starts the program. Signals that arrive during the start are passed on afterwards."""
-        self.hold()
-        child = self._child = subprocess.Popen(command, env=environment)  # noqa: S603  # The program that the user gave.
-        for number in self._noted:
+        """Starts the program, then forwards any signals that arrived while it was starting."""
+        self.defer()
+        child = self._child = subprocess.Popen(command, env=environment)  # noqa: S603  # Runs the user's program.
+        for number in self._pending:
             child.send_signal(number)
         return child
 
-    def _arrived(self, number: int, _frame: FrameType | None) -> None:
-        if not self._held:
-            raise Ended(number)
+    def _handle(self, number: int, _frame: FrameType | None) -> None:
+        if not self._deferring:
+            raise Terminated(number)
         if self._child is None:
-            # A program that has started already got the terminal's Ctrl-C itself.
-            if number != signal.SIGINT or not (_has_child() and _from_terminal()):
-                self._noted.append(number)
-        elif number != signal.SIGINT or not _from_terminal():
+            # If the child was already forked, it received the terminal's Ctrl-C directly.
+            if number != signal.SIGINT or not (_has_child() and _in_foreground()):
+                self._pending.append(number)
+        elif number != signal.SIGINT or not _in_foreground():
             self._child.send_signal(number)

@@ -11,17 +11,17 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tenure import sql
-from tenure.cli.common import Usage, settings
+from tenure.cli.common import CommandLineError, settings
 from tenure.cli.output import Output
-from tenure.cli.signals import Signals, end_by
+from tenure.cli.signals import Signals, exit_by_signal
 
-_PLACES = "/usr/lib/postgresql"
-"""Folder in which Debian has the programs of the server, by version."""
-_OWNER = "postgres"
-"""User that runs the server for root, which PostgreSQL refuses."""
-_FILES = ("secret_file", "tls_ca", "tls_cert", "tls_key", "tls_revoked")
-"""Settings of a client that name files."""
-_KEEPER = """\
+_SERVER_ROOT = "/usr/lib/postgresql"
+"""Directory in which Debian installs the server binaries, one subdirectory per version."""
+_SERVER_USER = "postgres"
+"""Database superuser. Also the system user for the server, which cannot run as root."""
+_FILE_SETTINGS = ("secret_file", "tls_ca", "tls_cert", "tls_key", "tls_revoked")
+"""Client settings whose values are file paths."""
+_SUPERVISOR = """\
 trap exit HUP INT PIPE TERM
 folder=$(mktemp -d /tmp/tenure-sql-XXXXXX) || exit
 trap '"$2" -D "$folder/data" -m immediate stop >/dev/null 2>&1; rm -rf "$folder"' EXIT
@@ -44,9 +44,9 @@ this process is killed.
 def arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.epilog = (
-        "Starts a PostgreSQL server for this command alone, reached only by its socket, and opens "
-        "psql. Needs Debian's postgresql and postgresql-plpython3. For a server of yours: "
-        "tenure sql --print | psql. docs/sql.md has examples."
+        "Starts a temporary PostgreSQL server that listens only on a Unix socket, and opens psql. "
+        "Requires the Debian packages postgresql and postgresql-plpython3. To use an existing "
+        "server, run `tenure sql --print | psql`. See docs/sql.md for examples."
     )
     parser.add_argument(
         "-c",
@@ -55,54 +55,56 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         default=[],
         metavar="SQL",
         dest="queries",
-        help="execute this and end, instead of opening psql; may be repeated",
+        help="execute SQL and exit instead of opening psql; may be repeated",
     )
     parser.add_argument(
         "--print",
         action="store_true",
-        dest="prints",
-        help="print the SQL that makes the tables in a server, and start none",
+        dest="print_script",
+        help="print the SQL that creates the tables, without starting a server",
     )
 
 
-def run(given: argparse.Namespace, out: Output) -> int:
+def run(args: argparse.Namespace, out: Output) -> int:
     """Prints the script, or runs psql in a private server."""
-    if not given.connect:
-        raise Usage("no cluster: give --connect HOST:PORT,... or set TENURE_CONNECT")
-    if out.as_json and not given.prints:
-        raise Usage(
-            "psql prints no JSON: use `tenure exec --json 'SHOW LOCKS'`, or say it in SQL: "
-            "SELECT row_to_json(l) FROM tenure.locks l"
+    if not args.connect:
+        raise CommandLineError(
+            "no cluster address; pass --connect HOST:PORT,... or set TENURE_CONNECT"
         )
-    client = {name: str(value) for name, value in settings(given).items()}
-    client["connect"] = given.connect
-    files = {name: str(Path(client[name]).resolve()) for name in _FILES if client.get(name)}
-    if given.prints:
+    if out.as_json and not args.print_script:
+        raise CommandLineError(
+            "cannot use --json with psql; use `tenure exec --json 'SHOW LOCKS'` or SELECT "
+            "row_to_json(l) FROM tenure.locks l"
+        )
+    client = {name: str(value) for name, value in settings(args).items()}
+    client["connect"] = args.connect
+    files = {name: str(Path(client[name]).resolve()) for name in _FILE_SETTINGS if client.get(name)}
+    if args.print_script:
         script = sql.script({**client, **files})
         out.value({"script": script}, script)
         return 0
-    queries = [word for query in given.queries for word in ("-c", query)]
-    with Signals() as signals, _server() as folder:
-        copies = {name: _copy(path, folder / name) for name, path in files.items()}
-        psql = ["psql", "-X", "-h", str(folder), "-U", _OWNER, "-d", "postgres"]
-        # The context of an error is a traceback of PL/Python.
+    queries = [word for query in args.queries for word in ("-c", query)]
+    with Signals() as signals, _server() as directory:
+        copies = {name: _copy(path, directory / name) for name, path in files.items()}
+        psql = ["psql", "-X", "-h", str(directory), "-U", _SERVER_USER, "-d", "postgres"]
+        # Hide error contexts, which are PL/Python tracebacks.
         psql += ["-v", "SHOW_CONTEXT=never"]
-        made = subprocess.run(  # noqa: S603
+        setup = subprocess.run(  # noqa: S603
             [*psql, "-q", "-v", "ON_ERROR_STOP=1"],
             input=sql.script({**client, **copies}),
             stderr=subprocess.PIPE,
             text=True,
             check=False,
         )
-        if made.returncode != 0:
-            if "plpython3u" in made.stderr:
-                raise Usage(_missing("PL/Python"))
-            raise OSError(f"PostgreSQL refuses the tables: {made.stderr.strip()}")
-        quiet = ["-v", "ON_ERROR_STOP=1"] if queries else []
-        # The tables are found without the name of their schema, and psql lists them.
+        if setup.returncode != 0:
+            if "plpython3u" in setup.stderr:
+                raise CommandLineError(_missing("PL/Python"))
+            raise OSError(f"cannot create the tables in PostgreSQL: {setup.stderr.strip()}")
+        stop_on_error = ["-v", "ON_ERROR_STOP=1"] if queries else []
+        # Put the schema on the search path, so that names need no prefix and psql lists them.
         environment = {**os.environ, "PGOPTIONS": "-c search_path=public,tenure"}
-        status = signals.start([*psql, *quiet, *queries], environment).wait()
-    return status if status >= 0 else end_by(-status)
+        status = signals.start([*psql, *stop_on_error, *queries], environment).wait()
+    return status if status >= 0 else exit_by_signal(-status)
 
 
 def _copy(path: str, copy: Path) -> str:
@@ -119,23 +121,31 @@ def _missing(what: str) -> str:
 
 
 def _program(name: str) -> str:
-    places = sorted(Path(_PLACES).glob("*/bin"), key=lambda p: p.parent.name.zfill(4))
-    found = shutil.which(name, path=os.pathsep.join(map(str, reversed(places)))) or shutil.which(
+    bin_dirs = sorted(Path(_SERVER_ROOT).glob("*/bin"), key=lambda p: p.parent.name.zfill(4))
+    found = shutil.which(name, path=os.pathsep.join(map(str, reversed(bin_dirs)))) or shutil.which(
         name
     )
     if found is None:
-        raise Usage(_missing(name))
+        raise CommandLineError(_missing(name))
     return str(Path(found).resolve())
 
 
 @contextmanager
 def _server() -> Iterator[Path]:
-    """Runs a PostgreSQL server of this command's own. Yields its folder, which has its socket."""
-    user = ("setpriv", f"--reuid={_OWNER}", f"--regid={_OWNER}", "--init-groups")
-    keeper = subprocess.Popen(  # noqa: S603
+    """Runs a temporary PostgreSQL server. Yields the directory that contains its socket."""
+    user = ("setpriv", f"--reuid={_SERVER_USER}", f"--regid={_SERVER_USER}", "--init-groups")
+    supervisor = subprocess.Popen(  # noqa: S603
         [
             *(user if os.geteuid() == 0 else ()),
-            *("/bin/sh", "-c", _KEEPER, "sh", _program("initdb"), _program("pg_ctl"), _OWNER),
+            *(
+                "/bin/sh",
+                "-c",
+                _SUPERVISOR,
+                "sh",
+                _program("initdb"),
+                _program("pg_ctl"),
+                _SERVER_USER,
+            ),
         ],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
@@ -145,9 +155,9 @@ def _server() -> Iterator[Path]:
         start_new_session=True,
     )
     try:
-        folder = keeper.stdout.readline().rstrip("\n") if keeper.stdout else ""
-        if not folder:
-            raise OSError(f"PostgreSQL does not start: {keeper.communicate()[1].strip()}")
-        yield Path(folder)
+        directory = supervisor.stdout.readline().rstrip("\n") if supervisor.stdout else ""
+        if not directory:
+            raise OSError(f"cannot start PostgreSQL: {supervisor.communicate()[1].strip()}")
+        yield Path(directory)
     finally:
-        keeper.communicate()
+        supervisor.communicate()

@@ -12,44 +12,44 @@ from collections.abc import Iterator
 import tenure
 from tenure.cli.common import connect
 from tenure.cli.output import Output, printable
-from tenure.cli.signals import end_by
+from tenure.cli.signals import exit_by_signal
 from tenure.statements import StatementResult, Statements
 
-ENDS = ("COMMIT", "ROLLBACK")
-"""Statements that end a block."""
-PATIENCE = 2.0
-"""Time between two looks at what a statement waits for, in seconds."""
+BLOCK_TERMINATORS = ("COMMIT", "ROLLBACK")
+"""Statements that end a transaction block."""
+LAG_POLL_INTERVAL = 2.0
+"""Interval between checks for lagging catalog hosts, in seconds."""
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.epilog = (
         "docs/statements.md lists the statements. Examples: tenure exec 'SHOW LOCKS' ; "
-        "tenure exec \"SHOW WAITERS LIKE 'orders/%'\" ; tenure exec 'DRAIN NODE db-1'. The first "
-        "one that fails ends the command."
+        "tenure exec \"SHOW WAITERS LIKE 'orders/%'\" ; tenure exec 'DRAIN NODE db-1'. Execution "
+        "stops at the first error."
     )
     parser.add_argument(
         "statements",
         metavar="STATEMENT",
         nargs="*",
-        help="one statement each (default: the lines of standard input)",
+        help="one statement per argument (default: one per line of standard input)",
     )
 
 
-def run(given: argparse.Namespace, out: Output) -> int:
-    """Executes the statements one after the other."""
-    lines = given.statements or input_lines()
-    if given.statements and given.statements[0].isalpha() and not is_complete(given.statements[0]):
-        lines = [" ".join(given.statements)]  # one statement, without quotes
+def run(args: argparse.Namespace, out: Output) -> int:
+    """Executes the statements in order."""
+    lines = args.statements or input_lines()
+    if args.statements and args.statements[0].isalpha() and not is_complete(args.statements[0]):
+        lines = [" ".join(args.statements)]  # A single unquoted statement.
     in_block = False
-    with connect(given) as client:
+    with connect(args) as client:
         statements = client.admin.statements()
         for line in lines:
             try:
-                result = interruptible(client, statements, line)
+                result = execute_interruptibly(client, statements, line)
             except tenure.Error:
-                if len(given.statements) != 1 and lines != [line]:
-                    text = f"nothing after this statement was executed: {printable(line.strip())}"
+                if len(args.statements) != 1 and lines != [line]:
+                    text = f"stopped at this statement: {printable(line.strip())}"
                     print(f"tenure: {text}", file=sys.stderr)
                 raise
             if result.notice:
@@ -58,48 +58,52 @@ def run(given: argparse.Namespace, out: Output) -> int:
                 out.table(result.dicts(), result.columns, "no rows")
             else:
                 out.value({"tag": result.tag}, result.tag)
-            in_block = (in_block or result.tag == "BEGIN") and result.tag not in ENDS
+            in_block = (in_block or result.tag == "BEGIN") and result.tag not in BLOCK_TERMINATORS
     if in_block:
-        print("tenure: nothing was changed: COMMIT is missing at the end", file=sys.stderr)
+        print("tenure: transaction discarded: COMMIT is missing", file=sys.stderr)
     return int(in_block)
 
 
 def input_lines() -> Iterator[str]:
     """Returns the lines of standard input, skipping blank lines and comments."""
     if sys.stdin.isatty():
-        print("tenure: one statement a line; Ctrl-D ends", file=sys.stderr)
+        print("tenure: enter one statement per line; press Ctrl-D to exit", file=sys.stderr)
     return (line for line in sys.stdin if line.strip() and not line.lstrip().startswith("--"))
 
 
 def is_complete(word: str) -> bool:
-    """Returns whether a single word is a statement."""
-    return word.upper() in {"BEGIN", *ENDS}
+    """Returns whether a single word is a complete statement."""
+    return word.upper() in {"BEGIN", *BLOCK_TERMINATORS}
 
 
-def name_late_hosts(
-    client: tenure.Node, answer: concurrent.futures.Future[StatementResult]
+def report_lagging_hosts(
+    client: tenure.Node, future: concurrent.futures.Future[StatementResult]
 ) -> None:
-    """Says once which hosts of the catalog a statement waits for, if it takes long."""
-    late = ""
-    while not late and not concurrent.futures.wait([answer], timeout=PATIENCE).done:
+    """Reports, at most once, the catalog hosts that a slow statement is waiting for."""
+    lagging = ""
+    while not lagging and not concurrent.futures.wait([future], timeout=LAG_POLL_INTERVAL).done:
         with contextlib.suppress(tenure.Error):
             changes = client.admin.execute("SHOW CHANGES").dicts()
-            late = next((row["waits_for"] for row in changes if row["waits_for"]), "")
-    if late and not answer.done():
-        print(f"tenure: waits for {printable(late)} to follow a change", file=sys.stderr)
+            lagging = next((row["pending_hosts"] for row in changes if row["pending_hosts"]), "")
+    if lagging and not future.done():
+        print(
+            f"tenure: waiting for {printable(lagging)} to apply a catalog change", file=sys.stderr
+        )
 
 
-def interruptible(client: tenure.Node, statements: Statements, line: str) -> StatementResult:
-    """Executes a statement on a thread of its own, so that Ctrl-C need not wait for the cluster."""
+def execute_interruptibly(
+    client: tenure.Node, statements: Statements, line: str
+) -> StatementResult:
+    """Executes a statement on a worker thread, so that Ctrl-C takes effect immediately."""
     with concurrent.futures.ThreadPoolExecutor(2) as pool:
-        answer = pool.submit(statements.execute, line)
-        pool.submit(name_late_hosts, client, answer)
+        future = pool.submit(statements.execute, line)
+        pool.submit(report_lagging_hosts, client, future)
         try:
-            while not concurrent.futures.wait([answer], timeout=0.2).done:
+            while not concurrent.futures.wait([future], timeout=0.2).done:
                 pass
         except KeyboardInterrupt:
-            text = "interrupted: what was asked for may still happen, or has (SHOW CHANGES)"
+            text = "interrupted: the statement may still take effect; check SHOW CHANGES"
             print(f"tenure: {text}", file=sys.stderr, flush=True)
-            end_by(signal.SIGINT)
+            exit_by_signal(signal.SIGINT)
             raise
-        return answer.result()
+        return future.result()

@@ -14,8 +14,8 @@ class ServiceManager:
     def __init__(self) -> None:
         self._address = os.environ.pop("NOTIFY_SOCKET", "")
         self._interval = int(os.environ.pop("WATCHDOG_USEC", "0")) / 4e6
-        self._next = 0.0
-        self._beat = -1
+        self._next_ping = 0.0
+        self._progress = -1
         self._is_ready = False
 
     def ready(self) -> None:
@@ -24,11 +24,11 @@ class ServiceManager:
             self._is_ready = True
             self._send("READY=1")
 
-    def alive(self, beat: int) -> None:
-        """Feeds the watchdog, if ``beat`` has changed. It has to change while the service works."""
+    def ping_watchdog(self, progress: int) -> None:
+        """Pings the watchdog if ``progress`` has changed. A healthy node keeps advancing it."""
         now = time.monotonic()
-        if self._interval and now >= self._next and beat != self._beat:
-            self._next, self._beat = now + self._interval, beat
+        if self._interval and now >= self._next_ping and progress != self._progress:
+            self._next_ping, self._progress = now + self._interval, progress
             self._send("WATCHDOG=1")
 
     def stopping(self) -> None:
@@ -39,7 +39,7 @@ class ServiceManager:
         if not self._address:
             return
         address = self._address
-        if address.startswith("@"):  # An abstract address begins with a zero byte.
+        if address.startswith("@"):  # An abstract address starts with a NUL byte.
             address = "\0" + address[1:]
         # A failed notification must not stop the member.
         with (

@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 import tenure
-from tenure.cli.common import Usage, connect
+from tenure.cli.common import CommandLineError, connect
 from tenure.cli.output import Output, printable
 
 _INTERVAL = 1.0
@@ -25,43 +25,43 @@ _INTERVAL = 1.0
 _VIEWS = {"g": "gates", "l": "locks", "s": "schedules", "m": "members"}
 _COLOURS = {"critical": "31", "warning": "33", "ok": "32", "info": "2"}
 _SHAPES = {"critical": "■", "warning": "▲", "ok": "●", "info": "○"}
-"""A level is a shape. Colours only repeat it."""
-_BAR = 8
-_KEYS = "[g]ates [l]ocks [s]chedules [m]embers  / find  ↑↓ enter: queue  q quit"
+"""Each level has its own shape, so the display is readable without colour."""
+_BAR_WIDTH = 8
+_KEY_HELP = "[g]ates [l]ocks [s]chedules [m]embers  / find  ↑↓ enter: queue  q quit"
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
-    parser.epilog = f"Keys: {_KEYS}. NO_COLOR turns colours off."
-    parser.add_argument("--once", action="store_true", help="print the first picture and end")
+    parser.epilog = f"Keys: {_KEY_HELP}. NO_COLOR turns colours off."
+    parser.add_argument("--once", action="store_true", help="print one frame and exit")
     parser.add_argument(
         "--view",
         choices=sorted(_VIEWS.values()),
         default="gates",
-        help="what to begin with (default: gates)",
+        help="initial view (default: gates)",
     )
 
 
-def run(given: argparse.Namespace, out: Output) -> int:
-    """Shows the cluster, and follows it until ``q``."""
-    with connect(given) as client:
-        if given.once or out.as_json:
-            status = _ask(client)
+def run(args: argparse.Namespace, out: Output) -> int:
+    """Shows the cluster status, refreshing it until the user presses ``q``."""
+    with connect(args) as client:
+        if args.once or out.as_json:
+            status = _fetch_status(client)
             size = shutil.get_terminal_size()
-            out.value(status, Screen(given.view).lines(status, 0.0, size.columns, 1_000))
+            out.value(status, Screen(args.view).lines(status, 0.0, size.columns, 1_000))
             return 0
         if not (sys.stdin.isatty() and sys.stdout.isatty()):
-            raise Usage("this is no terminal: give --once")
-        _follow(client, Screen(given.view))
+            raise CommandLineError("cannot show a live view without a terminal; use --once")
+        _follow(client, Screen(args.view))
     return 0
 
 
-def _ask(client: tenure.Node) -> dict[str, Any]:
+def _fetch_status(client: tenure.Node) -> dict[str, Any]:
     """Returns the status of the cluster."""
-    answer = client.ops("/status?cluster")
-    if answer.status != 200:
-        raise tenure.UnavailableError(answer.body.strip())
-    status: dict[str, Any] = json.loads(answer.body)
+    response = client.ops("/status?cluster")
+    if response.status != 200:
+        raise tenure.UnavailableError(response.body.strip())
+    status: dict[str, Any] = json.loads(response.body)
     return status
 
 
@@ -70,7 +70,7 @@ class Screen:
 
     def __init__(self, view: str) -> None:
         self.view = view
-        self.find = ""
+        self.filter = ""
         self.is_typing = False
         self.selected = 0
         self.is_open = False
@@ -82,13 +82,13 @@ class Screen:
             if key in ("\r", "\n", "\x1b"):
                 self.is_typing = False
             elif key == "\x7f":
-                self.find = self.find[:-1]
+                self.filter = self.filter[:-1]
             elif key.isprintable():
-                self.find += key
+                self.filter += key
         elif key in _VIEWS:
             self.view, self.selected, self.is_open = _VIEWS[key], 0, False
         elif key == "/":
-            self.is_typing, self.find = True, ""
+            self.is_typing, self.filter = True, ""
         elif key in ("\x1b[A", "\x1b[B"):
             self.selected = max(0, self.selected + (1 if key.endswith("B") else -1))
         elif key in ("\r", "\n"):
@@ -98,25 +98,25 @@ class Screen:
     def lines(self, status: dict[str, Any], age: float, width: int, height: int) -> list[str]:
         """Renders a status that was received ``age`` seconds ago."""
         health = status["health"]
-        silent = f"  (no answer for {_span(age * 1000)})" if age > 3 * _INTERVAL else ""
-        lines = [f"{status['cluster_id']}  {_SHAPES[health['level']]} {health['headline']}{silent}"]
+        stale = f"  (no response for {_format_duration(age * 1000)})" if age > 3 * _INTERVAL else ""
+        lines = [f"{status['cluster_id']}  {_SHAPES[health['level']]} {health['headline']}{stale}"]
         lines += [f"  {_SHAPES[i['level']]} {i['title']}: {i['fix']}" for i in status["alerts"]]
         columns, rows = getattr(self, f"_{self.view}")(status, age * 1000)
-        rows = [row for row in rows if self.find.lower() in " ".join(map(str, row)).lower()]
+        rows = [row for row in rows if self.filter.lower() in " ".join(map(str, row)).lower()]
         self.selected = min(self.selected, max(0, len(rows) - 1))
         lines += ["", *_table(columns, rows)]
         if not rows:
             lines.append(f"no {self.view}")
         elif self.view == "locks" and self.is_open:
             lines += self._queue(status, str(rows[self.selected][0]))
-        foot = f"/{self.find}" if self.is_typing or self.find else _KEYS
-        return [_clipped(printable(line), width) for line in [*lines[: height - 1], foot]]
+        footer = f"/{self.filter}" if self.is_typing or self.filter else _KEY_HELP
+        return [_clipped(printable(line), width) for line in [*lines[: height - 1], footer]]
 
     def _gates(self, status: dict[str, Any], age: float) -> tuple[Sequence[str], list[list[Any]]]:
         rows = []
         for gate in status["gates"]:
-            left = max(0, gate["remaining_ms"] - age)
-            bar = round(_BAR * left / gate["ttl_ms"]) if gate["ttl_ms"] else 0
+            remaining = max(0, gate["remaining_ms"] - age)
+            bar = round(_BAR_WIDTH * remaining / gate["ttl_ms"]) if gate["ttl_ms"] else 0
             level = (
                 "warning"
                 if gate.get("renewal_late")
@@ -129,40 +129,41 @@ class Screen:
                     gate["name"],
                     gate["node"],
                     f"{_SHAPES[level]} {gate['phase']}",
-                    f"{'█' * bar}{'░' * (_BAR - bar)} {_span(left)}",
-                    _known(gate["in_flight"]),
-                    _known(gate["rejected_1h"]),
+                    f"{'█' * bar}{'░' * (_BAR_WIDTH - bar)} {_format_duration(remaining)}",
+                    _or_dash(gate["in_flight"]),
+                    _or_dash(gate["rejected_1h"]),
                 ]
             )
-        return ("GATE", "ON", "STATE", "LEFT", "FLIGHT", "REJECTED/H"), rows
+        return ("GATE", "NODE", "STATE", "REMAINING", "IN-FLIGHT", "REJECTED/H"), rows
 
     def _locks(self, status: dict[str, Any], age: float) -> tuple[Sequence[str], list[list[Any]]]:
         rows = [
             [
                 lock["key"],
                 lock["holder"] or "-",
-                _span(lock["held_ms"] + age),
+                _format_duration(lock["held_ms"] + age),
                 lock["token"],
                 len(lock["waiters"]),
                 lock["metadata"],
             ]
             for lock in status["locks"]
         ]
-        return ("LOCK", "HOLDER", "FOR", "TOKEN", "WAIT", "METADATA"), rows
+        return ("LOCK", "HOLDER", "HELD", "TOKEN", "WAITERS", "METADATA"), rows
 
     def _queue(self, status: dict[str, Any], key: str) -> list[str]:
         (lock,) = [lock for lock in status["locks"] if lock["key"] == key][:1]
         waiters = [
-            f"  {n}. {who}  {_span(ms)}" for n, (who, _, ms) in enumerate(lock["waiters"], 1)
+            f"  {n}. {waiter}  {_format_duration(ms)}"
+            for n, (waiter, _, ms) in enumerate(lock["waiters"], 1)
         ]
-        return ["", f"{key}: who waits", *(waiters or ["  nobody"])]
+        return ["", f"waiters for {key}:", *(waiters or ["  none"])]
 
     def _schedules(self, status: dict[str, Any], _: float) -> tuple[Sequence[str], list[list[Any]]]:
         rows = [
             [
                 row["id"],
                 row["fires"],
-                f"runs on {row['run']['node']}" if row.get("run") else row["last_state"] or "-",
+                f"running on {row['run']['node']}" if row.get("run") else row["last_state"] or "-",
                 row["last"],
                 row.get("paused") or row.get("error") or row.get("blocked_reason") or "",
             ]
@@ -177,7 +178,7 @@ class Screen:
                 row["address"],
                 row["role"],
                 f"{_SHAPES['critical' if row['state'] == 'unreachable' else 'ok']} {row['state']}",
-                _known(row["behind"]),
+                _or_dash(row["behind"]),
                 row["version"] or "-",
             ]
             for row in status["members"]
@@ -185,33 +186,33 @@ class Screen:
         return ("MEMBER", "ADDRESS", "ROLE", "STATE", "BEHIND", "VERSION"), rows
 
 
-class _Watch:
-    """Asks the cluster again and again on a thread, so that a silent one does not stop the keys."""
+class _Poller:
+    """Polls the status on a thread, so that an unreachable cluster does not block key presses."""
 
     def __init__(self, client: tenure.Node) -> None:
-        self.status = _ask(client)
-        self.at = time.monotonic()
+        self.status = _fetch_status(client)
+        self.updated_at = time.monotonic()
         self._client = client
-        self._ended = threading.Event()
+        self._stopped = threading.Event()
         threading.Thread(target=self._run, name="tenure-top", daemon=True).start()
 
     def _run(self) -> None:
-        while not self._ended.wait(_INTERVAL):
+        while not self._stopped.wait(_INTERVAL):
             with contextlib.suppress(tenure.Error):
-                self.status = _ask(self._client)
-                self.at = time.monotonic()
+                self.status = _fetch_status(self._client)
+                self.updated_at = time.monotonic()
 
     def close(self) -> None:
-        self._ended.set()
+        self._stopped.set()
 
 
 def _follow(client: tenure.Node, screen: Screen) -> None:
-    with contextlib.closing(_Watch(client)) as watch, _keys() as read:
+    with contextlib.closing(_Poller(client)) as poller, _interactive_terminal() as read:
         while True:
             size = shutil.get_terminal_size()
-            age = time.monotonic() - watch.at
-            lines = screen.lines(watch.status, age, size.columns, size.lines)
-            # Overwrites the old picture in place, which does not flicker.
+            age = time.monotonic() - poller.updated_at
+            lines = screen.lines(poller.status, age, size.columns, size.lines)
+            # Overwrite the previous frame in place to avoid flicker.
             sys.stdout.write("\x1b[H" + "\x1b[K\n".join(map(_coloured, lines)) + "\x1b[K\x1b[J")
             sys.stdout.flush()
             if any(not screen.press(key) for key in read(_INTERVAL)):
@@ -219,8 +220,8 @@ def _follow(client: tenure.Node, screen: Screen) -> None:
 
 
 @contextlib.contextmanager
-def _keys() -> Iterator[Any]:
-    """Switches the terminal to single keys and another screen, for the duration of a block.
+def _interactive_terminal() -> Iterator[Any]:
+    """Puts the terminal in cbreak mode and switches to the alternate screen.
 
     Yields a function that reads key presses, given a timeout in seconds.
     """
@@ -232,7 +233,7 @@ def _keys() -> Iterator[Any]:
         text = os.read(file, 1024).decode(errors="ignore")
         return [text] if text.startswith("\x1b") else list(text)
 
-    before = termios.tcgetattr(file)
+    saved = termios.tcgetattr(file)
     try:
         tty.setcbreak(file)
         sys.stdout.write("\x1b[?1049h\x1b[?25l")
@@ -240,7 +241,7 @@ def _keys() -> Iterator[Any]:
     finally:
         sys.stdout.write("\x1b[?25h\x1b[?1049l")
         sys.stdout.flush()
-        termios.tcsetattr(file, termios.TCSADRAIN, before)
+        termios.tcsetattr(file, termios.TCSADRAIN, saved)
 
 
 def _coloured(line: str) -> str:
@@ -262,14 +263,14 @@ def _clipped(line: str, width: int) -> str:
     return line if len(line) <= width else line[: width - 1] + "…"
 
 
-def _known(value: object) -> object:
+def _or_dash(value: object) -> object:
     return "-" if value is None else value
 
 
-def _span(ms: float) -> str:
-    """Returns a duration in its largest fitting unit."""
-    for unit, size, most in (("s", 1_000, 90), ("m", 60_000, 90), ("h", 3_600_000, 48)):
-        if ms < most * size:
+def _format_duration(ms: float) -> str:
+    """Formats a duration in the most readable unit."""
+    for unit, size, limit in (("s", 1_000, 90), ("m", 60_000, 90), ("h", 3_600_000, 48)):
+        if ms < limit * size:
             return (
                 f"{ms / size:.1f}{unit}"
                 if unit == "s" and ms < 10_000

@@ -56,7 +56,7 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         if re.fullmatch("[0-9a-f]{32}", job.id):
             raise ValueError(f"{job.name}: give the job an id that all processes share")
         if getattr(job.trigger, "jitter", None):
-            raise ValueError(f"{job.id}: with jitter each process has other run times")
+            raise ValueError(f"{job.id}: jitter gives each process different run times; remove it")
         self._inner.submit_job(job, run_times)
 
     def _do_submit_job(self, job: Job, run_times: Sequence[datetime]) -> None:
@@ -75,7 +75,7 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         try:
             return self._node.once(f"apscheduler/{job.id}", tick) is not None
         except tenure.Error as error:
-            self._logger.warning("%s is not started for %s: %s", job.id, run_time, error)
+            self._logger.warning("cannot start %s for %s: %s", job.id, run_time, error)
             return False
 
 

@@ -38,7 +38,7 @@ class OnceScheduler(PersistentScheduler):  # type: ignore[misc]  # The library h
         try:
             claimed = self.node.once(f"celery/{entry.name}", tick)
         except tenure.Error as error:
-            _logger.warning("%s is not sent for %s: %s", entry.name, tick, error)
+            _logger.warning("cannot send %s for %s: %s", entry.name, tick, error)
             return
         if claimed:
             super().apply_entry(entry, producer=producer)

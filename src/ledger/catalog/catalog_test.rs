@@ -119,7 +119,7 @@ impl CatalogLedger {
         }
     }
 
-    fn waits_for(&self, version: u64) -> Vec<String> {
+    fn pending_hosts(&self, version: u64) -> Vec<String> {
         match self.query(CatalogQuery::WaitsFor { version, family: 0 }) {
             CatalogQueryResult::Names(names) => names,
             other => panic!("{other:?}"),
@@ -297,9 +297,9 @@ fn dropped_name_is_reserved_until_converged() {
     c.report("h", 2, &[(1, 1)]);
     c.restore();
     assert_eq!(c.commit(std::slice::from_ref(&old)), Err(reserved), "a transaction still uses it");
-    assert_eq!(c.waits_for(2), ["h"]);
+    assert_eq!(c.pending_hosts(2), ["h"]);
     c.report("h", 2, &[]);
-    assert!(c.waits_for(2).is_empty());
+    assert!(c.pending_hosts(2).is_empty());
     assert_eq!(c.commit(std::slice::from_ref(&old)), Ok(3));
     c.report("h", 3, &[]);
     c.commit(&[rename("collection", "a", "b")]).unwrap();
@@ -362,11 +362,11 @@ fn dead_host_delays_a_change_by_its_ttl() {
     c.start("b", &["collection"]);
     c.commit(&[create("collection", "x", b"")]).unwrap();
     c.report("a", 1, &[]);
-    assert_eq!(c.waits_for(1), ["b"]);
+    assert_eq!(c.pending_hosts(1), ["b"]);
     let steps = [alter("collection", "x", b"1")];
     assert_eq!(c.commit(&steps), Err(CatalogRejection::NotConverged { family: 1 }));
     c.expire_sessions_except(&["a"]);
-    assert!(c.waits_for(1).is_empty());
+    assert!(c.pending_hosts(1).is_empty());
     c.commit(&steps).unwrap();
     // A stale report is ignored, and a stale `Open` does not revive a closed host.
     c.report("a", 2, &[]);
@@ -374,7 +374,7 @@ fn dead_host_delays_a_change_by_its_ttl() {
     let error = String::new();
     let stale = CatalogOp::Report { registration, seq: 1, applied: 0, old_versions: vec![], error };
     assert_eq!(c.catalog("a", stale), CatalogOutcome::Recorded);
-    assert!(c.waits_for(2).is_empty());
+    assert!(c.pending_hosts(2).is_empty());
     assert_eq!(c.catalog("a", CatalogOp::Close { registration }), CatalogOutcome::Recorded);
     let kinds = vec!["collection".to_owned()];
     let stale =

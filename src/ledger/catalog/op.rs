@@ -335,7 +335,7 @@ pub struct CatalogChangeRow {
     /// True once the batch has converged: no host uses an older version of the changed families.
     pub converged: bool,
     /// Names of up to 16 hosts on which the batch has not converged.
-    pub waits_for: Vec<String>,
+    pub pending_hosts: Vec<String>,
 }
 
 /// Result of a [`CatalogQuery`].

@@ -377,7 +377,7 @@ impl CatalogState {
         }));
     }
 
-    fn waits_for(
+    fn pending_hosts(
         &self,
         version: u64,
         family: u64,
@@ -404,15 +404,15 @@ impl CatalogState {
         now: u64,
         is_alive: &dyn Fn(SessionId) -> bool,
     ) -> CatalogChangeRow {
-        let waits_for = self.waits_for(record.version, 0, ROW_NAMES_MAX, is_alive);
+        let pending_hosts = self.pending_hosts(record.version, 0, ROW_NAMES_MAX, is_alive);
         CatalogChangeRow {
             version: record.version,
             id: format!("{:032x}", record.id),
             by: record.by.clone(),
             age_ms: now.saturating_sub(record.clock_ms),
             steps: record.effects.len() as u64,
-            converged: waits_for.is_empty(),
-            waits_for,
+            converged: pending_hosts.is_empty(),
+            pending_hosts,
         }
     }
 }
@@ -485,7 +485,7 @@ impl Component for CatalogState {
                 CatalogQueryResult::Names(self.table.kinds().map(str::to_owned).collect())
             }
             CatalogQuery::WaitsFor { version, family } => {
-                CatalogQueryResult::Names(self.waits_for(*version, *family, NAMES_MAX, &is_alive))
+                CatalogQueryResult::Names(self.pending_hosts(*version, *family, NAMES_MAX, &is_alive))
             }
             CatalogQuery::Hosts => {
                 let hosts = live_hosts(&self.hosts, &is_alive).into_iter();

@@ -281,7 +281,7 @@ fn dead_host_blocks_changes_until_its_session_expires() {
     commit(catalog.change(), [create("a", b"")], Duration::ZERO).unwrap();
     // The next change proceeds once the dead host's session expires.
     let committed = commit(catalog.change(), [alter("a", b"1")], *LIMIT).unwrap();
-    assert!(committed.converged && committed.waits_for.is_empty());
+    assert!(committed.converged && committed.pending_hosts.is_empty());
     assert!(node.catalog_hosts().unwrap().iter().all(|host| host.node != "dead"));
 }
 
@@ -308,9 +308,9 @@ fn commit_reports_lagging_hosts() {
     let (mut lease, mut unread) = (b.lease().unwrap(), b.lease().unwrap());
     lease.get("collection", "x").unwrap();
     let committed = commit(a.change(), [alter("x", b"1")], Duration::from_millis(300)).unwrap();
-    assert!(!committed.converged && committed.waits_for.contains(&"b".to_owned()), "{committed:?}");
+    assert!(!committed.converged && committed.pending_hosts.contains(&"b".to_owned()), "{committed:?}");
     wait_until("the other hosts to apply the change", || {
-        node.catalog_changes(1).unwrap()[0].waits_for == ["b"]
+        node.catalog_changes(1).unwrap()[0].pending_hosts == ["b"]
     });
     let rejected = commit(a.change(), [alter("x", b"2")], Duration::ZERO).unwrap_err();
     assert_eq!(rejected.status(), Status::NotConverged);

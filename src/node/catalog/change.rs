@@ -33,7 +33,7 @@ pub struct CommittedChange {
     /// earlier version.
     pub converged: bool,
     /// Names of the hosts on which the change has not converged, if known.
-    pub waits_for: Vec<String>,
+    pub pending_hosts: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -240,12 +240,12 @@ impl CatalogChange {
         let position = CatalogPosition { incarnation, version };
         loop {
             let generation = self.generation();
-            let waits_for = read_lagging_hosts(engine, version);
-            let converged = waits_for.as_ref().is_ok_and(Vec::is_empty);
+            let pending_hosts = read_lagging_hosts(engine, version);
+            let converged = pending_hosts.as_ref().is_ok_and(Vec::is_empty);
             let should_stop = deadline.remaining().is_zero() || is_interrupted();
             if converged || should_stop || self.session.context.check().is_err() {
-                let waits_for = waits_for.unwrap_or_default();
-                return CommittedChange { position, converged, waits_for };
+                let pending_hosts = pending_hosts.unwrap_or_default();
+                return CommittedChange { position, converged, pending_hosts };
             }
             self.wait_for_change(generation, deadline);
         }
@@ -258,8 +258,8 @@ impl CatalogChange {
             self.wait_for_change(generation, deadline);
             interrupt::check()?;
             generation = self.generation();
-            let waits_for = read_pending_hosts(&self.session.context.engine, 0, family);
-            if deadline.remaining().is_zero() || !waits_for.is_ok_and(|hosts| !hosts.is_empty()) {
+            let pending_hosts = read_pending_hosts(&self.session.context.engine, 0, family);
+            if deadline.remaining().is_zero() || !pending_hosts.is_ok_and(|hosts| !hosts.is_empty()) {
                 return Ok(());
             }
         }

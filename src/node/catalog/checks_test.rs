@@ -100,7 +100,7 @@ fn hung_check_does_not_block_other_changes() {
         let rejected = commit(node.catalog_change().unwrap(), [create("bad", b"")], *LIMIT);
         rejected.err().filter(|error| error.status() == Status::Conflict)
     });
-    let is_reported = || node.report().hanging_checks == ["collection \"slow\""];
+    let is_reported = || node.report().hung_checks == ["collection \"slow\""];
     wait_until("only the slow check to be reported as hung", is_reported);
     // The hung change is not checked again, because that would occupy another thread.
     let checks = host.checks.load(SeqCst);

@@ -29,7 +29,7 @@ pub use crate::ledger::catalog::{
 };
 
 pub(super) use self::reads::read_hosts;
-pub(super) use self::validation::{handle_check, hanging_checks};
+pub(super) use self::validation::{handle_check, hung_checks};
 
 use self::core::{CatalogCore, CatalogFollower};
 use self::reads::{query_catalog, read_catalog};

@@ -241,7 +241,7 @@ pub(super) fn rejection_error(
     call: RejectedCall<'_>,
 ) -> Error {
     let name = call.name();
-    let waits_for = |family| match read_pending_hosts(engine, 0, family) {
+    let pending_hosts = |family| match read_pending_hosts(engine, 0, family) {
         Ok(hosts) if !hosts.is_empty() => describe_lagging_hosts(engine, &hosts),
         _ => "other nodes".to_owned(),
     };
@@ -275,14 +275,14 @@ pub(super) fn rejection_error(
             format!("cannot create {name}: {} is itself a child object", call.parent()),
         ),
         CatalogRejection::NotConverged { family } => {
-            let hosts = waits_for(family);
+            let hosts = pending_hosts(family);
             let message = format!(
                 "cannot change {name}: the previous change has not converged; waiting for {hosts}"
             );
             error(Status::NotConverged, message)
         }
         CatalogRejection::NameReserved { family } => {
-            let hosts = waits_for(family);
+            let hosts = pending_hosts(family);
             let message =
                 format!("{name}: {hosts} may still be using a previous object with this name");
             error(Status::NotConverged, message)

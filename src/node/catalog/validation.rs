@@ -78,7 +78,7 @@ pub(in crate::node) fn handle_check(
 }
 
 /// Returns the names of the objects whose checks have exceeded their time limit.
-pub(in crate::node) fn hanging_checks(context: &NodeContext) -> Vec<String> {
+pub(in crate::node) fn hung_checks(context: &NodeContext) -> Vec<String> {
     let catalogs = context.subsystems.of_type::<OpenCatalog>();
     catalogs.flat_map(|catalog| catalog.core.checks.hung()).collect()
 }

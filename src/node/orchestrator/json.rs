@@ -121,7 +121,7 @@ impl Orchestrator {
         status["node"] = json!(self.node());
         let election = lock(&core.election);
         let driver = election.planner();
-        status["drives"] = json!(driver.is_some());
+        status["is_driver"] = json!(driver.is_some());
         status["waiting"] = json!(driver.map(ScheduleDriver::waiting).unwrap_or_default());
         drop(election);
         status["running"] = json!(lock(&core.runs).len());

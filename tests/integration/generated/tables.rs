@@ -40,7 +40,7 @@ fn hold(name: &str, wanted: &str) {
     let found = fs::read_to_string(&path).unwrap_or_default();
     assert!(
         found == wanted,
-        "{name} differs from its table: run `make fix` and review the difference"
+        "{name} is out of date; run `make fix` and review the diff"
     );
 }
 
@@ -81,7 +81,7 @@ fn band(status: Status) -> &'static str {
         100..=199 => "Usage errors",
         200..=299 => "Environment errors",
         900..=999 => "Library bugs",
-        other => panic!("{other} is in no band"),
+        other => panic!("{other} is outside every status code range"),
     }
 }
 
@@ -131,9 +131,9 @@ fn the_python_classes_are_those_of_the_table() {
     let name = "python/tenure/errors.py";
     let text = fs::read_to_string(path(name)).unwrap();
     let (head, rest) =
-        text.split_once(BEGIN).unwrap_or_else(|| panic!("{name} has lost its line {BEGIN:?}"));
+        text.split_once(BEGIN).unwrap_or_else(|| panic!("{name} is missing the marker {BEGIN:?}"));
     let (_, tail) =
-        rest.split_once(END).unwrap_or_else(|| panic!("{name} has lost its line {END:?}"));
+        rest.split_once(END).unwrap_or_else(|| panic!("{name} is missing the marker {END:?}"));
     hold(name, &format!("{head}{BEGIN}\n\n\n{}\n{END}{tail}", python_classes()));
 }
 
@@ -151,7 +151,8 @@ fn docs_errors_lists_the_table() {
          In C the constant is `TENURE_ERR_<NAME>` and `tenure_status_is(status, flag)` tests a flag.\n\
          In C++ a `tenure::Result` has `error()`, with `code()`, `name()`, `message()`, `retriable()`,\n\
          `maybe_applied()` and `fatal()`; `std::cerr << result.error()` prints it. `value()` throws it as a\n\
-         `tenure::Exception`, or aborts where exceptions are off. In Python every class derives from\n\
+         `tenure::Exception`, or aborts if exceptions are disabled.\n\
+         In Python every class derives from\n\
          `tenure.Error`, with `code`, `status`, `retriable`, `maybe_applied`, `fatal`, `os_errno`, `token`,\n\
          `key` and `reason`. The classes are in `tenure.errors`, and the common ones also in `tenure`.\n\
          A lock request that times out raises `LockTimeout`, a subclass of `OperationTimeout`.\n\
@@ -192,19 +193,21 @@ fn docs_configuration_lists_the_table() {
     let mut out = String::from(
         "# Settings\n\n\
          Generated from `src/base/config.rs`; `make fix` rewrites it.\n\n\
-         Settings have names and text values, the same in C (`tenure_node_opts`), C++, Rust\n\
-         (`Config::set`) and a file of `name = value` lines (`#` starts a comment line). A value out of\n\
-         range or of the wrong form is refused by name and leaves the old value in place.\n\n\
-         In Python they are keyword arguments: `gate.mode` is `gate_mode`, and one that ends in `_ms` may\n\
-         be given without the ending as float seconds or a `timedelta` (`session_ttl=2.5` is\n\
-         `session_ttl_ms=2500`). `gate.*` settings may be given to a node, as the default of its gates, and\n\
-         to one gate (there without the prefix: `node.gate(\"writes\", refresh_window=0.5)`).\n\n\
+         A setting has a name and a string value. Both are the same in C (`tenure_node_opts`),\n\
+         C++, Rust (`Config::set`) and configuration files. A file has one `name = value` per\n\
+         line, and `#` starts a comment line. A malformed or out-of-range value is rejected\n\
+         with an error that names the setting, and the previous value is kept.\n\n\
+         In Python, settings are keyword arguments, with `_` in place of `.`: `gate.mode`\n\
+         becomes `gate_mode`. A setting that ends in `_ms` can also be passed without the\n\
+         suffix, as seconds or a `timedelta`: `session_ttl=2.5` equals `session_ttl_ms=2500`.\n\n\
+         A `gate.*` setting on a node is the default for all its gates. To override it for one\n\
+         gate in Python, omit the prefix: `node.gate(\"writes\", refresh_window=0.5)`.\n\n\
          | name | accepts | default | what it does |\n|---|---|---|---|\n",
     );
     for s in SETTINGS {
         let accepts = match s.value_type {
             SettingType::Text(what) => what.to_owned(),
-            SettingType::NodeId => "a node id, 1 to 64 characters".to_owned(),
+            SettingType::NodeId => "a node ID, 1 to 64 characters".to_owned(),
             SettingType::Number(low, high) => format!("{low} to {high}"),
             SettingType::Choice(words) => {
                 words.iter().map(|w| format!("`{w}`")).collect::<Vec<_>>().join(", ")
@@ -253,7 +256,8 @@ fn python_options(class: &str, text: &str, from: &str, to: &str) -> String {
 
 #[test]
 fn the_python_options_are_those_of_the_table() {
-    let head = "\"\"\"Settings as keyword arguments, from ``src/base/config.rs``; ``make fix`` rewrites it.\"\"\"\n\n\
+    let head = "\"\"\"Settings as keyword arguments. \
+                Generated from ``src/base/config.rs`` by ``make fix``.\"\"\"\n\n\
                 from __future__ import annotations\n\n\
                 import os\n\
                 from collections.abc import Iterable, Mapping\n\
@@ -261,7 +265,8 @@ fn the_python_options_are_those_of_the_table() {
                 from tenure.types import Duration\n\n\
                 Path = Union[str, os.PathLike[str]]\n\
                 Addresses = Union[str, Iterable[str], Mapping[str, str]]\n\
-                \"\"\"``\"host:port,...\"``, several of them, or, for ``peers``, those of named members.\"\"\"\n";
+                \"\"\"``\"host:port,...\"``, an iterable of addresses, \
+                or for ``peers`` a name-to-address mapping.\"\"\"\n";
     let node = python_options(
         "NodeOptions",
         "Settings of a node: ``tenure.Node(data_dir=\"/var/lib/db\")``.",
@@ -292,7 +297,7 @@ fn each_status_has_one_row_one_class_and_one_number() {
         };
         name.chars().all(char::is_alphanumeric) && number.parse::<i32>().is_ok()
     });
-    assert_eq!(variants.count(), Status::ALL.len(), "Status::ALL leaves a variant out");
+    assert_eq!(variants.count(), Status::ALL.len(), "Status::ALL is missing a variant");
     for s in Status::ALL {
         let spec = s.spec();
         assert_eq!(Status::from_code(*s as i32), Some(*s));

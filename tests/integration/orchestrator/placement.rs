@@ -381,7 +381,7 @@ fn dropped_orchestrator_neither_dispatches_nor_runs_tasks() {
         )
         .unwrap();
     assert!(workers.run(5 * SECOND).len() >= 4);
-    let drives = |o: &Orchestrator| o.status().unwrap()["drives"] == json!(true);
+    let drives = |o: &Orchestrator| o.status().unwrap()["is_driver"] == json!(true);
     assert!(drives(&workers.all[0]));
     drop(workers.all.remove(0));
     let started = workers.run(10 * SECOND);

@@ -52,8 +52,8 @@ def members(directories):
     settings = {**TIMING, "request_timeout": LIMIT}
     with contextlib.ExitStack() as stack:
         nodes = [
-            tenure.Node(node_id=n, data_dir=base / n, listen=at, peers=peers, **settings)
-            for n, at in peers.items()
+            tenure.Node(node_id=name, data_dir=base / name, listen=address, peers=peers, **settings)
+            for name, address in peers.items()
         ]
         for node in nodes:
             stack.callback(close_member, node)
@@ -68,10 +68,12 @@ def clients(directories):
     with members(directories) as cluster, contextlib.ExitStack() as stack:
         opened = []
         for member in cluster.all:
-            at = next(m.address for m in member.admin.members() if m.name == member.node_id)
+            address = next(m.address for m in member.admin.members() if m.name == member.node_id)
             opened.append(
                 stack.enter_context(
-                    tenure.connect(at, node_id=f"client-{member.node_id}", request_timeout=LIMIT)
+                    tenure.connect(
+                        address, node_id=f"client-{member.node_id}", request_timeout=LIMIT
+                    )
                 )
             )
         for client in opened:
@@ -105,8 +107,8 @@ def native(plugin, opener="plugin_open"):
 
     with plugged(service, **SERVICE_SETTINGS) as parties:
         yield parties
-    for each in services:
-        each.close()
+    for opened in services:
+        opened.close()
 
 
 def c(directories):
@@ -141,9 +143,9 @@ PROVIDERS = [memory, durable, members, clients, plain, polled, fenced, c, cpp, d
 IN_PROCESS = {memory, durable, plain, polled, fenced}
 WAITS_FOR_TTL = {
     "tokens_increase": {memory, fenced, c},
-    "a_grant_runs_out": {memory, durable, plain, fenced, clients, c, cpp, distributed},
-    "a_loss_is_told_once": {memory, plain, fenced, clients},
-    "a_grant_is_renewed": {memory, fenced},
+    "grant_expires": {memory, durable, plain, fenced, clients, c, cpp, distributed},
+    "loss_is_reported_once": {memory, plain, fenced, clients},
+    "grant_is_renewed_automatically": {memory, fenced},
 }
 """Behaviours that wait for a TTL to elapse, and the providers that run them in ``make test``."""
 
@@ -188,7 +190,7 @@ def test_behaviour_that_waits_for_a_ttl(provider, behaviour, tmp_path_factory):
         check(parties, behaviour)
 
 
-def command(factory: str, *arguments: str):
+def run_conformance(factory: str, *arguments: str):
     return subprocess.run(
         [sys.executable, "-X", "dev", "-m", "tenure.conformance", factory, *arguments],
         capture_output=True,
@@ -201,21 +203,21 @@ def command(factory: str, *arguments: str):
 
 
 @pytest.mark.suite("integration")
-def test_the_command_finds_a_service_good():
-    done = command("locktable:factory", "--only", "lock")
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "ok    a_held_lock_is_refused" in done.stdout
-    assert done.stdout.endswith("everything holds that was claimed\n")
+def test_command_passes_a_conforming_service():
+    result = run_conformance("locktable:factory", "--only", "lock")
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "ok    held_lock_is_exclusive" in result.stdout
+    assert result.stdout.endswith("all checks passed\n")
 
 
 @pytest.mark.suite("integration")
-def test_the_command_finds_a_service_out():
-    done = command("locktable:broken", "--only", "a_held_lock_is_refused")
-    assert done.returncode == 1, done.stdout + done.stderr
-    assert "FAIL  a_held_lock_is_refused" in done.stdout
+def test_command_fails_a_broken_service():
+    result = run_conformance("locktable:broken", "--only", "held_lock_is_exclusive")
+    assert result.returncode == 1, result.stdout + result.stderr
+    assert "FAIL  held_lock_is_exclusive" in result.stdout
 
 
-def test_no_thread_of_a_closed_node_is_left():
+def test_closed_node_leaks_no_thread():
     table, before = Table(), set(threading.enumerate())
     with plugged(lambda name: Fenced(table, name)) as parties:
         parties.a.acquire("k").release()

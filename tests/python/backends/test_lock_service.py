@@ -32,29 +32,29 @@ class Stuck(Polled):
 
     def __init__(self, table, node_id="n1"):
         super().__init__(table, node_id)
-        self.where = None
+        self.hang_at = None
         self.grants_when_stuck = {}
         self.stuck = threading.Event()
-        self.go = threading.Event()
+        self.resume = threading.Event()
 
-    def _meet(self, verb, key):
-        if self.where == (verb, key):
+    def _maybe_hang(self, method, key):
+        if self.hang_at == (method, key):
             if not self.stuck.is_set():
                 self.grants_when_stuck = dict(self.table.grants)
             self.stuck.set()
-            self.go.wait(LIMIT)
+            self.resume.wait(LIMIT)
 
     def try_acquire(self, key, ttl, timeout):
         token = super().try_acquire(key, ttl, timeout)
-        self._meet("try_acquire", key)
+        self._maybe_hang("try_acquire", key)
         return token
 
     def renew(self, key, token, ttl, timeout):
-        self._meet("renew", key)
+        self._maybe_hang("renew", key)
         return super().renew(key, token, ttl, timeout)
 
     def release(self, key, token, timeout):
-        self._meet("release", key)
+        self._maybe_hang("release", key)
         return super().release(key, token, timeout)
 
 
@@ -62,26 +62,24 @@ class Stuck(Polled):
 def stuck(table):
     service = Stuck(table)
     yield service
-    service.go.set()
+    service.resume.set()
 
 
 @pytest.mark.suite("integration")
-def test_a_renewal_that_hangs_costs_its_own_key_only(
-    stuck,
-):
+def test_hung_renewal_affects_only_its_own_key(stuck):
     with open_node(stuck, gate_refresh_window=10.0) as node:
-        told = []
-        node.on_event(told.append)
+        events = []
+        node.on_event(events.append)
         other = node.acquire("other", ttl=scaled(9.0))
         gate, healthy = node.gate("stuck"), node.gate("healthy")
-        gate.hold("office", ttl=scaled(2.0))
+        gate.hold("lease", ttl=scaled(2.0))
         healthy.hold("healthy", ttl=scaled(9.0))
         wait_until(lambda: gate.check() and healthy.check())
         healthy_epoch = healthy.require()
-        stuck.where = ("renew", b"office")
+        stuck.hang_at = ("renew", b"lease")
         assert stuck.stuck.wait(LIMIT)
         before = stuck.grants_when_stuck
-        _, office, free_at = before[b"office"]
+        _, lease_token, free_at = before[b"lease"]
         seen_open = [0.0]
 
         def closed():
@@ -90,42 +88,39 @@ def test_a_renewal_that_hangs_costs_its_own_key_only(
                 epoch = gate.require()
             except tenure.DeniedError:
                 return True
-            if epoch == office:
+            if epoch == lease_token:
                 seen_open.append(now)
-            return epoch != office
+            return epoch != lease_token
 
         wait_until(closed)
         # The gate must close before the service can grant the lease to another node.
         assert seen_open[-1] < free_at
-        wait_until(lambda: office in {e.token for e in told if e.kind == "lost"})
+        wait_until(lambda: lease_token in {e.token for e in events if e.kind == "lost"})
         wait_until(
             lambda: all(stuck.table.grants[k][2] > before[k][2] for k in (b"other", b"healthy")),
             "the other keys are renewed",
         )
         assert other.held
         assert healthy.require() == healthy_epoch
-        stuck.go.set()
+        stuck.resume.set()
 
 
 @pytest.mark.suite("integration")
-def test_a_gate_over_a_stuck_service_is_closed_when_another_is_granted(
-    table,
-    stuck,
-):
+def test_gate_with_a_hung_renewal_closes_before_the_lease_is_regranted(table, stuck):
     with (
         open_node(stuck) as node,
         open_node(Fenced(table, "n2")) as other,
     ):
         gate = node.gate("writes")
-        gate.hold("office", ttl=1)
+        gate.hold("lease", ttl=1)
         wait_until(gate.check)
-        stuck.where = ("renew", b"office")
-        with other.lock("office", ttl=60, timeout=LIMIT):
+        stuck.hang_at = ("renew", b"lease")
+        with other.lock("lease", ttl=60, timeout=LIMIT):
             assert not gate.check()
-        stuck.go.set()
+        stuck.resume.set()
 
 
-def test_a_grant_counts_from_the_sending(table):
+def test_ttl_counts_from_when_the_request_was_sent(table):
     class Slow(Polled):
         def try_acquire(self, key, ttl, timeout):
             token = super().try_acquire(key, ttl, timeout)
@@ -139,46 +134,43 @@ def test_a_grant_counts_from_the_sending(table):
 
 
 @pytest.mark.suite("integration")
-def test_what_is_granted_after_the_call_was_given_up_is_released(
-    table,
-    stuck,
-):
-    stuck.where = ("try_acquire", b"k")
+def test_grant_that_arrives_after_the_timeout_is_released(table, stuck):
+    stuck.hang_at = ("try_acquire", b"k")
     with open_node(stuck, request_timeout=scaled(3.0)) as node:
         with pytest.raises(tenure.UnavailableError, match="lock service timed out"):
             node.try_acquire("k", ttl=600)
         assert stuck.stuck.wait(LIMIT)
         assert table.live(b"k")
-        stuck.where = None
-        stuck.go.set()
+        stuck.hang_at = None
+        stuck.resume.set()
         wait_until(lambda: not table.live(b"k"))
         node.acquire("k", timeout=LIMIT).release()
 
 
 @pytest.mark.suite("integration")
-def test_a_release_that_hangs_is_answered_in_time(stuck):
+def test_hung_release_times_out(stuck):
     with open_node(stuck, request_timeout=scaled(3.0)) as node:
         grant = node.acquire("k")
-        stuck.where = ("release", b"k")
+        stuck.hang_at = ("release", b"k")
         with pytest.raises(tenure.UnavailableError):
             grant.release()
         node.acquire("other").release()
-        stuck.go.set()
+        stuck.resume.set()
 
 
 @pytest.mark.suite("integration")
-def test_closing_a_node_waits_for_no_stuck_call(stuck):
+def test_close_does_not_wait_for_a_hung_call(stuck):
     node = tenure.Node(lock_service=stuck, request_timeout=LIMIT)
     grant = node.acquire("k")
-    stuck.where = ("release", b"k")
+    stuck.hang_at = ("release", b"k")
     with pytest.raises(tenure.OperationTimeout):
         node.close(timeout=0.2)
     assert not grant.held
-    stuck.go.set()
+    stuck.resume.set()
 
 
 @pytest.mark.parametrize(
-    ("verb", "call"),
+    ("feature", "call"),
     [
         ("shared locks", lambda n: n.try_acquire("k", mode="shared")),
         ("semaphores", lambda n: n.try_acquire("k", mode="semaphore", limit=2)),
@@ -189,15 +181,15 @@ def test_closing_a_node_waits_for_no_stuck_call(stuck):
         ("locks", lambda n: n.locks()),
     ],
 )
-def test_what_the_service_cannot_do_is_named(table, verb, call):
+def test_unsupported_feature_is_named_in_the_error(table, feature, call):
     with open_node(Fenced(table, "n1")) as node:
-        with pytest.raises(tenure.errors.UnsupportedError, match=f"^{verb}: ") as caught:
+        with pytest.raises(tenure.errors.UnsupportedError, match=f"^{feature}: ") as caught:
             call(node)
         assert not caught.value.retriable
         assert node.holder("k") is None
 
 
-def test_without_renewals_a_grant_ends_and_its_holder_is_told(table):
+def test_grant_is_lost_at_its_ttl_if_the_service_cannot_renew(table):
     with open_node(Plain(table, "n1")) as node:
         grant = node.try_acquire("long", ttl=600)
         with pytest.raises(tenure.errors.UnsupportedError, match=r"^renew: "):
@@ -212,22 +204,20 @@ def test_without_renewals_a_grant_ends_and_its_holder_is_told(table):
         assert node.status()["last_token"] == 0
 
 
-def test_without_fencing_a_gate_holds_office_only_when_it_is_allowed(
-    table,
-):
+def test_gate_on_an_unfenced_service_requires_opt_in(table):
     with open_node(Plain(table, "n1")) as node:
         gate = node.gate()
         with pytest.raises(tenure.errors.UnsupportedError, match="service_unfenced_gates"):
-            gate.hold("office")
+            gate.hold("lease")
     with open_node(Plain(table, "n1"), service_unfenced_gates=True) as node:
         gate = node.gate()
-        gate.hold("office")
+        gate.hold("lease")
         wait_until(gate.check)
         assert "service_unfenced_gates=true" in node.status()["unsafe_options"]
 
 
 @pytest.mark.parametrize(
-    ("failure", "expected", "says"),
+    ("failure", "expected", "message"),
     [
         (ConnectionError("no route"), tenure.UnavailableError, "no route"),
         (TimeoutError("slow"), tenure.UnavailableError, "slow"),
@@ -237,23 +227,23 @@ def test_without_fencing_a_gate_holds_office_only_when_it_is_allowed(
         (tenure.errors.LimitError("too many"), tenure.errors.LimitError, "too many"),
     ],
 )
-def test_what_the_service_raises_reaches_the_caller(table, failure, expected, says):
+def test_service_exception_reaches_the_caller(table, failure, expected, message):
     class Failing(Polled):
         def try_acquire(self, key, ttl, timeout):
             raise failure
 
     with (
         open_node(Failing(table, "n1")) as node,
-        pytest.raises(expected, match=says),
+        pytest.raises(expected, match=message),
     ):
         node.try_acquire("k")
 
 
-@pytest.mark.parametrize("answer", [True, -1, "7", 1 << 63, 0])
-def test_an_answer_that_is_none_is_refused(table, answer):
+@pytest.mark.parametrize("token", [True, -1, "7", 1 << 63, 0])
+def test_invalid_token_is_rejected(table, token):
     class Wrong(Polled):
         def try_acquire(self, key, ttl, timeout):
-            return answer
+            return token
 
     with open_node(Wrong(table, "n1")) as node:
         with pytest.raises(tenure.errors.LockServiceError):
@@ -262,7 +252,7 @@ def test_an_answer_that_is_none_is_refused(table, answer):
             node.acquire("k", timeout=LIMIT)
 
 
-def test_tokens_that_do_not_increase_are_refused(table):
+def test_non_increasing_token_is_rejected(table):
     class Backwards(Polled):
         def try_acquire(self, key, ttl, timeout):
             return 100 - super().try_acquire(key, ttl, timeout)
@@ -276,29 +266,28 @@ def test_tokens_that_do_not_increase_are_refused(table):
             node.try_acquire("k")
 
 
-def test_a_waiter_outlasts_trouble(table):
-    class Moody(Polled):
+def test_waiter_survives_transient_errors(table):
+    class Flaky(Polled):
         def __init__(self, *args):
             super().__init__(*args)
-            self.left = 3
+            self.failures_left = 3
 
         def try_acquire(self, key, ttl, timeout):
-            self.left -= 1
-            if self.left >= 0:
+            self.failures_left -= 1
+            if self.failures_left >= 0:
                 raise ConnectionError("not now")
             return super().try_acquire(key, ttl, timeout)
 
-    service = Moody(table, "n1")
+    service = Flaky(table, "n1")
     with open_node(service, service_poll=0.01) as node:
         node.acquire("k", timeout=LIMIT).release()
-        service.left = 1 << 60
-        # The wait may end at the caller's timeout, or earlier with the engine's knowledge of the
-        # failure.
+        service.failures_left = 1 << 60
+        # Either error is valid: the engine may report the outage before the caller's timeout.
         with pytest.raises((tenure.UnavailableError, tenure.OperationTimeout)):
             node.acquire("k", timeout=0.2)
 
 
-def test_a_node_is_known_by_the_services_name(table, tmp_path):
+def test_node_id_comes_from_the_service(table, tmp_path):
     service = Fenced(table, "n1")
     with open_node(service) as node:
         assert node.node_id == "n1"
@@ -312,7 +301,7 @@ def test_a_node_is_known_by_the_services_name(table, tmp_path):
         tenure.Node(lock_service=object())
 
 
-def test_claims_without_a_method_are_refused(table):
+def test_capability_without_its_method_is_rejected(table):
     class Claims(Plain):
         capabilities = tenure.plug.Capabilities(renew=True)
 
@@ -320,7 +309,7 @@ def test_claims_without_a_method_are_refused(table):
         tenure.Node(lock_service=Claims(table, "n1"))
 
 
-def test_ttls_are_rounded_up_to_what_the_service_can(table):
+def test_ttl_is_rounded_up_to_the_service_granularity(table):
     class Coarse(Polled):
         capabilities = tenure.plug.Capabilities(
             fencing=True, renew=True, ttl_granularity=1.0, ttl_min=2.0, ttl_max=60.0
@@ -339,7 +328,7 @@ def test_ttls_are_rounded_up_to_what_the_service_can(table):
             node.try_acquire("l", ttl=61)
 
 
-async def test_the_asynchronous_face_works_over_a_service_too(table):
+async def test_asyncio_api_works_with_a_lock_service(table):
     async with (
         aio.Node(lock_service=Fenced(table, "n1")) as node,
         aio.Node(lock_service=Fenced(table, "n2")) as other,
@@ -365,15 +354,15 @@ class Hangs(Fenced):
 node = tenure.Node(lock_service=Hangs(Table(), "n1"), request_timeout=600)
 grant = node.acquire("k", ttl=0.5)
 time.sleep(0.3)
-print("leaving", flush=True)
+print("exiting", flush=True)
 """
 
 
-def test_an_interpreter_ends_with_a_call_in_progress(program, monkeypatch):
+def test_interpreter_exits_with_a_call_in_progress(program, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", SUPPORT)
-    done = program(textwrap.dedent(HANGING))
-    assert done.returncode == 0, done.stderr
-    assert done.stdout == "leaving\n"
+    result = program(textwrap.dedent(HANGING))
+    assert result.returncode == 0, result.stderr
+    assert result.stdout == "exiting\n"
 
 
 LEFT_OPEN = """
@@ -383,20 +372,20 @@ table = Table()
 
 class Noisy(Fenced):
     def release(self, key, token, timeout):
-        done = super().release(key, token, timeout)
-        print("released", done, flush=True)
-        return done
+        released = super().release(key, token, timeout)
+        print("released", released, flush=True)
+        return released
 
 node = tenure.Node(lock_service=Noisy(table, "n1"))
 grant = node.acquire("k", ttl=600)
 """
 
 
-def test_a_node_left_open_at_exit_gives_its_locks_back_through_the_service(program, monkeypatch):
+def test_node_left_open_at_exit_releases_its_locks(program, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", SUPPORT)
-    done = program(textwrap.dedent(LEFT_OPEN))
-    assert done.returncode == 0, done.stderr
-    assert done.stdout == "released True\n"
+    result = program(textwrap.dedent(LEFT_OPEN))
+    assert result.returncode == 0, result.stderr
+    assert result.stdout == "released True\n"
 
 
 FORK = """
@@ -420,11 +409,11 @@ print("done")
 """
 
 
-def test_a_forked_child_owns_nothing(program, monkeypatch):
+def test_forked_child_cannot_use_or_release_the_parents_locks(program, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", SUPPORT)
-    done = program(textwrap.dedent(FORK))
-    assert done.returncode == 0, done.stderr
-    assert done.stdout == "done\n"
+    result = program(textwrap.dedent(FORK))
+    assert result.returncode == 0, result.stderr
+    assert result.stdout == "done\n"
 
 
 @pytest.fixture(
@@ -437,7 +426,7 @@ def plugin(request, tmp_path_factory):
     return compiled(request.param, tmp_path_factory)
 
 
-def test_what_a_native_service_answers_reaches_the_caller(plugin):
+def test_native_service_error_reaches_the_caller(plugin):
     service = NativeService(plugin, "n1")
     with pytest.raises(tenure.errors.LimitError, match="the table is full"):
         service.try_acquire(b"fails", 5.0, 1.0)
@@ -450,9 +439,7 @@ def test_what_a_native_service_answers_reaches_the_caller(plugin):
     service.close()
 
 
-def test_a_native_service_is_given_back_once(
-    plugin,
-):
+def test_native_service_is_destroyed_exactly_once(plugin):
     before = plugin.plugin_live()
     service = NativeService(plugin, "n1")
     token = service.try_acquire(b"k", 60.0, 1.0)
@@ -468,11 +455,11 @@ def test_a_native_service_is_given_back_once(
     wait_until(lambda: plugin.plugin_live() == before)
 
 
-def test_a_lock_with_four_methods_is_named_weaker(plugin):
+def test_four_method_lock_reports_its_unsafe_options(plugin):
     if not hasattr(plugin, "plugin_open_distributed"):
         pytest.skip("only the C++ header has the four-method adapter")
     service = NativeService(plugin, "n1", "plugin_open_distributed")
-    assert [mode.partition(",")[0] for mode in service.status()["unsafe_options"]] == [
+    assert [option.partition(",")[0] for option in service.status()["unsafe_options"]] == [
         "lock_service: no fencing",
         "lock_service: no renewals",
         "lock_service: holder queries may be stale",

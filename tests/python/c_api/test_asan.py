@@ -19,7 +19,7 @@ node = tenure.Node(node_id="n1")
 session = node.session("s")
 core = session._core
 """
-MISTAKES = {
+MEMORY_ERRORS = {
     # An object is freed while its owner still uses it.
     "heap-use-after-free": """
 ctypes.CDLL(None).free(ctypes.c_void_p(id(core) - (16 if gc.is_tracked(core) else 0)))
@@ -47,31 +47,34 @@ pytestmark = [
 ]
 
 
-def test_the_extension_that_is_loaded_is_instrumented():
-    needed = subprocess.run(
+def test_loaded_extension_is_instrumented():
+    undefined = subprocess.run(
         ["nm", "-D", "--undefined-only", _core.__file__], capture_output=True, text=True, check=True
     ).stdout
-    assert "__asan_report_load8" in needed
+    assert "__asan_report_load8" in undefined
     assert "libasan" in Path("/proc/self/maps").read_text()
 
 
-@pytest.mark.parametrize("mistake", sorted(MISTAKES))
-def test_a_mistake_is_found(tmp_path, mistake):
+@pytest.mark.parametrize("error_kind", sorted(MEMORY_ERRORS))
+def test_deliberate_memory_error_is_detected(tmp_path, error_kind):
     environment = {
         **os.environ,
         "ASAN_OPTIONS": f"{os.environ['ASAN_OPTIONS']}:log_path={tmp_path}/log",
     }
     subprocess.run(
-        [sys.executable, "-c", SETUP + MISTAKES[mistake]], env=environment, timeout=120, check=False
+        [sys.executable, "-c", SETUP + MEMORY_ERRORS[error_kind]],
+        env=environment,
+        timeout=120,
+        check=False,
     )
-    found = [fault for report in tmp_path.glob("log.*") for fault in faults(report.read_text())]
-    if mistake == "none":
-        assert found == []
-    elif mistake == "leak":
-        assert found
-        assert all(fault.startswith("Direct leak") for fault in found)
+    reports = [fault for report in tmp_path.glob("log.*") for fault in faults(report.read_text())]
+    if error_kind == "none":
+        assert reports == []
+    elif error_kind == "leak":
+        assert reports
+        assert all(fault.startswith("Direct leak") for fault in reports)
     else:
-        (fault,) = found
-        assert f"ERROR: AddressSanitizer: {mistake}" in fault
-        # The access is in Rust code, or in a copy function that Rust code has called.
+        (fault,) = reports
+        assert f"ERROR: AddressSanitizer: {error_kind}" in fault
+        # The faulting access is in Rust code, or in a memory copy called from Rust.
         assert EXTENSION in "".join(re.findall(r"^ +#[01] .*", fault, flags=re.MULTILINE)[:2])

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from cluster import free_address
-from native import CXX_WITHOUT, WARNINGS, compile_program, run
+from native import CXX_NO_EXCEPTIONS, WARNINGS, compile_program, run
 from paths import ROOT
 from waiting import LIMIT
 
@@ -23,7 +23,7 @@ SLOW = pytest.mark.suite("slow")
 C = ["-std=c11", "-D_GNU_SOURCE", "-DTENURE_ENABLE_INJECT"]
 CXX17 = pytest.param(["-std=c++17"], id="c++17")
 CXX20 = pytest.param(["-std=c++20"], id="c++20", marks=SLOW)
-NO_EXCEPTIONS = pytest.param(["-std=c++17", *CXX_WITHOUT], id="no-exceptions", marks=SLOW)
+NO_EXCEPTIONS = pytest.param(["-std=c++17", *CXX_NO_EXCEPTIONS], id="no-exceptions", marks=SLOW)
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ def test_program_on_disk(c_program, tmp_path, name):
 
 
 @pytest.mark.parametrize("name", ["fence", "arguments_fence", "panics_fence"])
-def test_program_with_a_folder(c_program, tmp_path, name):
+def test_program_with_a_directory(c_program, tmp_path, name):
     run([c_program(name), tmp_path])
 
 
@@ -82,12 +82,9 @@ def test_process(c_program, mode):
     run([c_program("process"), mode])
 
 
-@pytest.mark.parametrize("kernel", ["ignored", "refused"])
-def test_gates_close_in_children_where_the_kernel_wipes_no_memory(c_program, kernel):
-    """Gates are closed in forked children, also where the kernel does not support MADV_WIPEONFORK.
-
-    The kernel ignores the request or refuses it.
-    """
+@pytest.mark.parametrize("kernel", ["ignored", "rejected"])
+def test_gates_close_after_fork_without_wipeonfork(c_program, kernel):
+    """Gates close in forked children even if the kernel ignores or rejects MADV_WIPEONFORK."""
     run([c_program("process"), "fork", kernel])
 
 
@@ -95,15 +92,15 @@ def test_descriptors(c_program, tmp_path):
     run([c_program("process"), "fds", tmp_path])
 
 
-def test_a_host_that_closes_our_descriptors(c_program, tmp_path):
-    """A host closes the library's descriptors. Its next files get the same numbers.
+def test_host_closes_library_descriptors(c_program, tmp_path):
+    """The host closes the library's descriptors and reuses their numbers for its own files.
 
     The library must not write to those files.
     """
     run([c_program("process"), "closed", tmp_path])
 
 
-def test_threads_with_little_stack(c_program, tmp_path):
+def test_small_thread_stacks(c_program, tmp_path):
     """Every kind of call and node works on a thread with 64 KiB of stack."""
     run([c_program("stacks"), tmp_path, free_address()])
 
@@ -121,7 +118,7 @@ def test_callbacks_that_throw(prefix, tmp_path):
 
 
 @pytest.mark.parametrize("compiler", ["cc", "musl-gcc"])
-def test_the_gate_in_a_module_that_is_loaded(tmp_path, compiler):
+def test_inline_gate_in_a_loaded_module(tmp_path, compiler):
     """A program loads a plug-in that includes tenure/permit.h, with glibc and with musl."""
     if shutil.which(compiler) is None:
         pytest.skip(f"{compiler} is not installed")
@@ -131,7 +128,7 @@ def test_the_gate_in_a_module_that_is_loaded(tmp_path, compiler):
     run([tmp_path / "program", tmp_path / "module.so"])
 
 
-def test_refused_directories(c_program, tmp_path):
+def test_unusable_data_directories_are_rejected(c_program, tmp_path):
     run([c_program("directories"), tmp_path])
 
 
@@ -140,7 +137,7 @@ def test_random_calls_from_many_threads(c_program):
     run([c_program("fuzz")])
 
 
-def test_sequences_of_calls_that_the_fuzzer_found(c_program):
+def test_fuzz_corpus_of_call_sequences(c_program):
     inputs = sorted((ROOT / "tests/fuzz/corpus/calls").iterdir())
     assert inputs
     run([c_program("fuzz"), "-", *inputs])
@@ -168,9 +165,9 @@ def test_load_and_unload(prefix, tmp_path):
 
 @pytest.mark.parametrize("standard", ["c99", "c11", "c17", "c++11", "c++14", "c++17", "c++20"])
 @pytest.mark.parametrize("compiler", ["gcc", pytest.param("clang", marks=SLOW)])
-def test_the_c_headers_compile_clean(prefix, tmp_path, standard, compiler):
-    found = shutil.which(compiler) or shutil.which(f"{compiler}-14")
-    if found is None:
+def test_c_headers_compile_without_warnings(prefix, tmp_path, standard, compiler):
+    executable = shutil.which(compiler) or shutil.which(f"{compiler}-14")
+    if executable is None:
         pytest.skip(f"{compiler} is not installed")
     language = "c++" if "++" in standard else "c"
     sources = [ROOT / f"tests/c/include_{x}.c" for x in "ab"]
@@ -179,7 +176,7 @@ def test_the_c_headers_compile_clean(prefix, tmp_path, standard, compiler):
     flags = ["-x", language, f"-std={standard}", *WARNINGS, "-I", prefix / "include"]
     run(
         [
-            found,
+            executable,
             *flags,
             *sources,
             "-o",
@@ -194,7 +191,7 @@ def test_the_c_headers_compile_clean(prefix, tmp_path, standard, compiler):
 
 
 @pytest.mark.parametrize("flags", [CXX17, CXX20, NO_EXCEPTIONS])
-def test_the_wrapper(prefix, tmp_path, flags):
+def test_cpp_wrapper(prefix, tmp_path, flags):
     run(
         [
             compile_program(
@@ -205,8 +202,8 @@ def test_the_wrapper(prefix, tmp_path, flags):
     )
 
 
-def test_a_permit_gets_to_the_storage(prefix, tmp_path):
-    """``tenure::Scope`` carries a permit to the storage.
+def test_scope_passes_its_permit_to_storage(prefix, tmp_path):
+    """``tenure::Scope`` passes a permit down to the storage layer.
 
     The cases are PUBLISH, an unblocked BLPOP, scripts and background work.
     """
@@ -217,15 +214,15 @@ def test_a_permit_gets_to_the_storage(prefix, tmp_path):
                 ["tests/cpp/scope.cpp"],
                 tmp_path / "scope",
                 "-std=c++17",
-                *CXX_WITHOUT,
+                *CXX_NO_EXCEPTIONS,
                 compiler="c++",
             )
         ]
     )
 
 
-def test_the_write_path_in_cpp_needs_no_other_header(prefix, tmp_path):
-    """tenure/permit.hpp needs neither tenure.hpp nor headers of the standard library."""
+def test_permit_hpp_has_minimal_dependencies(prefix, tmp_path):
+    """tenure/permit.hpp needs neither tenure.hpp nor C++ standard library headers."""
     source = tmp_path / "writes.cpp"
     source.write_text(
         "#include <tenure/permit.hpp>\nbool f(tenure::GateRef gate) { return "
@@ -246,7 +243,7 @@ def test_the_write_path_in_cpp_needs_no_other_header(prefix, tmp_path):
     assert "__tls_get_addr" not in code
 
 
-def test_the_pluggable_lock(prefix, tmp_path):
+def test_in_process_distributed_lock(prefix, tmp_path):
     run(
         [
             compile_program(
@@ -254,14 +251,14 @@ def test_the_pluggable_lock(prefix, tmp_path):
                 ["tests/cpp/lock.cpp"],
                 tmp_path / "lock",
                 "-std=c++17",
-                *CXX_WITHOUT,
+                *CXX_NO_EXCEPTIONS,
                 compiler="c++",
             )
         ]
     )
 
 
-def test_one_pluggable_lock_for_two_processes(prefix, tmp_path):
+def test_cluster_lock_across_two_processes(prefix, tmp_path):
     """tenure::ClusterLock works over a member in one process and a client in another."""
     program = compile_program(
         prefix,
@@ -272,18 +269,18 @@ def test_one_pluggable_lock_for_two_processes(prefix, tmp_path):
     )
     address = free_address()
     with (
-        spoken_to([program, "a", address, tmp_path / "a"]) as a,
-        spoken_to([program, "b", address]) as b,
+        line_protocol([program, "a", address, tmp_path / "a"]) as a,
+        line_protocol([program, "b", address]) as b,
     ):
         assert (a(""), b("")) == ("ready a", "ready b")
         assert (a("try job 60000"), b("try job 60000"), a("try job 60000")) == (
             "held",
-            "refused",
-            "refused",
+            "busy",
+            "busy",
         )
         assert (a("holder job"), b("holder job")) == ("holder a", "holder a")
         # A process that does not hold the lock cannot free it.
-        assert (b("release job"), b("try job 60000")) == ("released", "refused")
+        assert (b("release job"), b("try job 60000")) == ("released", "busy")
         assert (a("release job"), b("try job 60000"), a("holder job")) == (
             "released",
             "held",
@@ -292,22 +289,22 @@ def test_one_pluggable_lock_for_two_processes(prefix, tmp_path):
 
 
 @contextlib.contextmanager
-def spoken_to(command: list[str | Path]) -> Iterator[Callable[[str], str]]:
-    """Runs a program that answers each line of input with one line."""
+def line_protocol(command: list[str | Path]) -> Iterator[Callable[[str], str]]:
+    """Runs a program that responds to each input line with one output line."""
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as process:
         watchdog = threading.Timer(2 * LIMIT, process.kill)
         watchdog.start()
 
-        def say(line: str) -> str:
+        def request(line: str) -> str:
             if line:
                 process.stdin.write(line + "\n")
                 process.stdin.flush()
             return process.stdout.readline().strip()
 
         try:
-            yield say
+            yield request
             process.stdin.close()
             assert process.wait() == 0
         finally:
@@ -317,7 +314,7 @@ def spoken_to(command: list[str | Path]) -> Iterator[Callable[[str], str]]:
 
 @pytest.mark.parametrize("flags", [CXX17, CXX20, NO_EXCEPTIONS])
 @pytest.mark.parametrize("name", ["orchestrator", "maintenance"])
-def test_the_orchestrator_in_cpp(prefix, tmp_path, name, flags):
+def test_orchestrator_in_cpp(prefix, tmp_path, name, flags):
     run(
         [
             compile_program(
@@ -340,8 +337,8 @@ def test_shards_in_cpp(prefix, tmp_path, flags):
 
 
 @pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
-def test_the_catalog_in_cpp(prefix, tmp_path, flags):
-    """A host keeps definitions in memory, and applies changes while a lease uses old ones."""
+def test_catalog_in_cpp(prefix, tmp_path, flags):
+    """An in-memory host applies catalog changes while a lease uses the old definitions."""
     run(
         [
             compile_program(
@@ -370,12 +367,12 @@ def test_lock_and_gate_headers_avoid_slow_includes(prefix, name):
     assert not included & {"functional", "future", "map", "memory", "mutex", "variant", "node.hpp"}
 
 
-def test_the_cpp_header_in_two_units(prefix, tmp_path):
+def test_cpp_headers_in_two_translation_units(prefix, tmp_path):
     sources = ["tests/cpp/include_a.cpp", "tests/cpp/include_b.cpp"]
     run([compile_program(prefix, sources, tmp_path / "include", "-std=c++17", compiler="c++")])
 
 
-def test_the_headers_declare_what_is_exported():
+def test_headers_declare_the_exported_symbols():
     declared = set()
     for header in (ROOT / "include/tenure").glob("*.h"):
         text = re.sub(r"/\*.*?\*/", "", header.read_text(), flags=re.DOTALL)
@@ -389,7 +386,7 @@ def test_the_headers_declare_what_is_exported():
 
 # Invariant I-31 of docs/testing.md.
 @pytest.mark.parametrize("program", ["arguments", "panics"])
-def test_no_function_is_left_out(program):
+def test_every_exported_function_is_covered(program):
     """Every function is called with bad arguments, and every function panics once."""
     text = "".join(path.read_text() for path in (ROOT / "tests/c").glob(f"{program}*.c"))
     # The slow-path functions behind tenure/permit.h use a separate guard without panic injection.

@@ -22,7 +22,7 @@ LOCK_PAIR_MAX = 1_800
 
 
 @pytest.mark.skipif(shutil.which("valgrind") is None, reason="valgrind is not installed")
-def test_a_lock_pair(tmp_path: Path) -> None:
+def test_lock_pair_instruction_count(tmp_path: Path) -> None:
     built(DIST_BUILD / "libtenure.so", "test-dist")
     program = compile_program(
         install(tmp_path / "prefix", DIST_BUILD),
@@ -36,9 +36,9 @@ def test_a_lock_pair(tmp_path: Path) -> None:
         "--toggle-collect=measured",
         f"--callgrind-out-file={tmp_path / 'callgrind.out'}",
     ]
-    ended = run([*callgrind, program, str(PAIRS)])
-    found = re.search(r"Collected : (\d+)", ended.stderr)
-    assert found is not None, ended.stderr
-    pair = int(found[1]) / PAIRS
+    result = run([*callgrind, program, str(PAIRS)])
+    match = re.search(r"Collected : (\d+)", result.stderr)
+    assert match is not None, result.stderr
+    pair = int(match[1]) / PAIRS
     print(f"{pair:.0f} instructions for a lock pair")
     assert 0 < pair <= LOCK_PAIR_MAX

@@ -14,9 +14,9 @@ import pytest
 from native import compile_program
 
 C = ["-std=c11", "-D_GNU_SOURCE", "-DTENURE_ENABLE_INJECT"]
-FOUND = 99
-"""Exit status of a program in which valgrind has found an error."""
-MISTAKES = {
+ERROR_STATUS = 99
+"""The exit status with which valgrind reports an error."""
+MEMORY_ERRORS = {
     "freed": "char *p = malloc(8); free(p); return p[3] == 1;",
     "unset": "char *p = malloc(8); int n = p[3] == 1 ? 1 : 0; free(p); return n;",
     "lost": "char *volatile p = malloc(8); p = 0; return p != 0;",
@@ -29,18 +29,18 @@ pytestmark = [
 ]
 
 
-def checked(program: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Runs a program under valgrind. Its fair scheduler lets the threads take turns."""
-    words = [
+def run_valgrind(program: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Runs a program under valgrind, with fair scheduling so that no thread starves."""
+    command = [
         "valgrind",
         "-q",
-        f"--error-exitcode={FOUND}",
+        f"--error-exitcode={ERROR_STATUS}",
         "--leak-check=full",
         "--show-leak-kinds=definite",
         "--errors-for-leak-kinds=definite",
     ]
     return subprocess.run(
-        [*words, "--fair-sched=yes", str(program), *arguments],
+        [*command, "--fair-sched=yes", str(program), *arguments],
         capture_output=True,
         text=True,
         timeout=600,
@@ -52,23 +52,23 @@ def checked(program: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     "name", ["layout", "arguments", "verbs", "gates", "granter", "orchestrator", "panics"]
 )
 def test_program(prefix: Path, tmp_path: Path, name: str) -> None:
-    ended = checked(compile_program(prefix, [f"tests/c/{name}.c"], tmp_path / name, *C))
-    assert ended.returncode == 0, ended.stderr[-4000:]
+    result = run_valgrind(compile_program(prefix, [f"tests/c/{name}.c"], tmp_path / name, *C))
+    assert result.returncode == 0, result.stderr[-4000:]
 
 
 @pytest.mark.parametrize("name", ["verbs", "gates"])
 def test_program_on_disk(prefix: Path, tmp_path: Path, name: str) -> None:
-    ended = checked(
+    result = run_valgrind(
         compile_program(prefix, [f"tests/c/{name}.c"], tmp_path / name, *C), str(tmp_path)
     )
-    assert ended.returncode == 0, ended.stderr[-4000:]
+    assert result.returncode == 0, result.stderr[-4000:]
 
 
-@pytest.mark.parametrize("mistake", sorted(MISTAKES))
-def test_a_mistake_is_found(tmp_path: Path, mistake: str) -> None:
-    source = tmp_path / f"{mistake}.c"
-    source.write_text(f"#include <stdlib.h>\nint main(void) {{ {MISTAKES[mistake]} }}\n")
+@pytest.mark.parametrize("error_kind", sorted(MEMORY_ERRORS))
+def test_deliberate_memory_error_is_detected(tmp_path: Path, error_kind: str) -> None:
+    source = tmp_path / f"{error_kind}.c"
+    source.write_text(f"#include <stdlib.h>\nint main(void) {{ {MEMORY_ERRORS[error_kind]} }}\n")
     subprocess.run(
-        ["cc", "-g", "-O0", "-w", str(source), "-o", str(tmp_path / mistake)], check=True
+        ["cc", "-g", "-O0", "-w", str(source), "-o", str(tmp_path / error_kind)], check=True
     )
-    assert checked(tmp_path / mistake).returncode == FOUND
+    assert run_valgrind(tmp_path / error_kind).returncode == ERROR_STATUS

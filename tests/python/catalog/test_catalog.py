@@ -21,7 +21,7 @@ HOST = f"""
 import os, sqlite3, sys
 import tenure
 
-address, path, ttl, dies = sys.argv[1:]
+address, path, ttl, crash_on = sys.argv[1:]
 db = sqlite3.connect(path, check_same_thread=False)
 db.execute("CREATE TABLE IF NOT EXISTS objects (id INTEGER PRIMARY KEY, name, payload)")
 db.execute("CREATE TABLE IF NOT EXISTS host (position)")
@@ -34,8 +34,8 @@ def apply(batch):
         for effect in batch.effects:
             row = (effect.id, effect.name, effect.payload)
             db.execute("REPLACE INTO objects VALUES (?, ?, ?)", row)
-            if effect.name == dies:
-                os._exit(9)  # the objects are written, and the position is not
+            if effect.name == crash_on:
+                os._exit(9)  # Crash between writing the objects and saving the position.
         db.execute("DELETE FROM host")
         db.execute("INSERT INTO host VALUES (?)", (batch.position,))
     print("reset" if batch.reset else "batch", len(batch.effects), flush=True)
@@ -84,7 +84,7 @@ def catalog(node, store):
         yield catalog
 
 
-def test_a_change_happens_whole_or_not_at_all(catalog, store):
+def test_change_is_atomic(catalog, store):
     with catalog.change(wait=LIMIT) as change:
         change.create("collection", "orders", "v1")
         change.create("index", "by_day", b"day", on="orders")
@@ -127,7 +127,7 @@ def test_a_change_happens_whole_or_not_at_all(catalog, store):
     assert catalog.position == store.position
 
 
-def test_a_lease_keeps_its_version_and_hears_of_the_next(catalog):
+def test_lease_pins_its_version_and_reports_replacement(catalog):
     with catalog.change(wait=LIMIT) as change:
         change.create("collection", "orders", b"v1")
     old, late = catalog.lease(), catalog.lease()
@@ -136,28 +136,28 @@ def test_a_lease_keeps_its_version_and_hears_of_the_next(catalog):
     with catalog.change(wait=0) as change:
         change.alter("collection", "orders", b"v2")
     assert (change.result.converged, change.result.pending_hosts) == (False, ("n1",))
-    wait_until(lambda: old.replaced, "the host has applied it")
+    wait_until(lambda: old.replaced, "the host applies the change")
     assert (old["collection", "orders"].version, orders.payload) == (1, b"v1")
     with pytest.raises(tenure.errors.ReplacedError, match="orders"):
         late["collection", "orders"]
     old.finish()
-    with pytest.raises(tenure.MisuseError, match="ended"):
+    with pytest.raises(tenure.MisuseError, match="already finished"):
         old.finish()
     with catalog.change(wait=LIMIT) as change:
         change.alter("collection", "orders", b"v3")
     assert change.result.converged
 
 
-def test_unknown_kinds_are_refused(node, catalog):
+def test_unknown_kinds_are_rejected(node, catalog):
     with (
         pytest.raises(tenure.errors.UnsupportedError, match="n1 does not support"),
-        catalog.change() as new,
+        catalog.change() as change,
     ):
-        new.create("trigger", "on_write")
-    with pytest.raises(tenure.InvalidArgumentError, match="kind"), catalog.change() as new:
-        new.create("Collection", "orders")
-    with catalog.change(wait=LIMIT) as new:
-        new.create("index", "by_day")
+        change.create("trigger", "on_write")
+    with pytest.raises(tenure.InvalidArgumentError, match="kind"), catalog.change() as change:
+        change.create("Collection", "orders")
+    with catalog.change(wait=LIMIT) as change:
+        change.create("index", "by_day")
     with pytest.raises(tenure.MisuseError, match="already"):
         node.catalog(kinds=["collection"], apply=print)
     catalog.close()
@@ -167,11 +167,11 @@ def test_unknown_kinds_are_refused(node, catalog):
         node.catalog(kinds=["Collection"], apply=print)
     with pytest.raises(tenure.errors.DataForeignError):
         node.catalog(position=bytes(24), kinds=KINDS, apply=print)
-    with pytest.raises(TypeError, match="several kinds"):
+    with pytest.raises(TypeError, match="an iterable of kinds"):
         node.catalog(kinds="collection", apply=print)
 
 
-def test_the_host_may_refuse_steps_but_no_batch(node, store):
+def test_host_can_reject_a_change_but_a_failed_batch_is_retried(node, store):
     applied = []
 
     def check(steps):
@@ -185,7 +185,7 @@ def test_the_host_may_refuse_steps_but_no_batch(node, store):
         store.apply(batch)
 
     with node.catalog(kinds=KINDS, apply=apply, check=check) as catalog:
-        wait_until(lambda: store.position, "the host has begun")
+        wait_until(lambda: store.position, "the host applies the initial batch")
         with pytest.raises(ValueError, match="type of index"), catalog.change() as change:
             change.create("index", "i", on="orders")
     assert [(batch.reset, batch.effects) for batch in applied] == [(True, ())]
@@ -195,10 +195,10 @@ def test_the_host_may_refuse_steps_but_no_batch(node, store):
             change.create("collection", "orders")
         assert not change.result.converged
         store.fails = False
-        wait_until(lambda: store.position == change.result.position, "the batch has come again")
+        wait_until(lambda: store.position == change.result.position, "the batch is redelivered")
 
 
-def test_what_may_have_happened_is_not_checked_again(node, store):
+def test_repeated_commit_is_not_checked_again(node, store):
     def check(steps):
         assert not store.objects, f"{steps[0].name} exists"
 
@@ -210,24 +210,24 @@ def test_what_may_have_happened_is_not_checked_again(node, store):
         assert change.commit() == change.commit()
 
 
-def test_a_host_that_crashed_before_its_position_gets_what_it_missed(member, store, tmp_path):
+def test_host_that_crashed_before_saving_its_position_catches_up(member, store, tmp_path):
     node, address = member
     with node.catalog(kinds=["collection"], apply=store.apply) as catalog:
         started = []
 
-        def start(dies=""):
+        def start(crash_on=""):
             path = str(tmp_path / "host.db")
-            started.append(Program(python(HOST, address, path, str(LIMIT), dies)))
+            started.append(Program(python(HOST, address, path, str(LIMIT), crash_on)))
             return started[-1]
 
         try:
-            host = start(dies="second")
+            host = start(crash_on="second")
             host.expect("reset 0")
             for name in ("first", "second", "third"):
                 with catalog.change(wait=0) as change:
                     change.create("collection", name, name)
             host.expect("batch 1")
-            assert host.end().code == 9
+            assert host.wait().code == 9
             host = start()
             # The interrupted batch is redelivered in full, followed by the next batch.
             host.expect("batch 1")
@@ -244,7 +244,7 @@ def test_a_host_that_crashed_before_its_position_gets_what_it_missed(member, sto
         db.close()
 
 
-def test_a_killed_holder_delays_a_change_by_its_ttl_at_most(member, store, tmp_path):
+def test_killed_lease_holder_delays_a_change_by_at_most_its_ttl(member, store, tmp_path):
     node, address = member
     with node.catalog(kinds=["collection"], apply=store.apply) as catalog:
         host = Program(python(HOST, address, str(tmp_path / "host.db"), str(scaled(5.0)), ""))
@@ -254,7 +254,7 @@ def test_a_killed_holder_delays_a_change_by_its_ttl_at_most(member, store, tmp_p
                 change.create("collection", "orders")
             assert change.result.converged
             host.expect("batch 1")
-            host.say("orders")
+            host.send("orders")
             host.expect("1")
             with catalog.change(wait=0.2) as change:
                 change.alter("collection", "orders", b"v2")
@@ -271,7 +271,7 @@ def test_a_killed_holder_delays_a_change_by_its_ttl_at_most(member, store, tmp_p
         assert (change.result.converged, store.objects[1]) == (True, ("orders", b"v3"))
 
 
-async def test_coroutines():
+async def test_asyncio_catalog_with_coroutine_callbacks():
     await asyncio.wait_for(_use_coroutines(Store()), LIMIT)
 
 
@@ -298,16 +298,16 @@ async def _use_coroutines(store):
                 change.create("collection", "bad")
         assert catalog.position == store.position
         await catalog.close()
-        again = node.catalog(position=store.position, kinds=KINDS, apply=apply)
+        reopened = node.catalog(position=store.position, kinds=KINDS, apply=apply)
         with pytest.raises(tenure.MisuseError, match="not open"):
-            again.change()
-        async with await again:
-            assert again.position == store.position
+            reopened.change()
+        async with await reopened:
+            assert reopened.position == store.position
 
 
-def test_the_program_of_the_guide_goes_on_where_it_ended(program, tmp_path):
+def test_guide_example_resumes_after_a_restart(program, tmp_path):
     text = re.findall(r"^```python\n(.*?)^```", GUIDE.read_text(), re.MULTILINE | re.DOTALL)[0]
     for _ in range(2):
-        ended = program(text, cwd=tmp_path)
-        assert (ended.returncode, ended.stderr) == (0, "")
-        assert ended.stdout == "orders 1 ['by_day']\n"
+        result = program(text, cwd=tmp_path)
+        assert (result.returncode, result.stderr) == (0, "")
+        assert result.stdout == "orders 1 ['by_day']\n"

@@ -35,8 +35,8 @@ with tenure.Node(**json.loads(sys.argv[1])) as node:
 """
 
 
-THREADS = 16
-"""Most checks at once."""
+CHECK_THREADS = 16
+"""Maximum number of concurrent checks on one host."""
 SHORT_TIMEOUT = scaled(1.5)
 """Request timeout that blocked checks exceed. Other requests may exceed it too, and are retried."""
 
@@ -57,15 +57,15 @@ def create(node, name):
     return True
 
 
-def refusal(node, name):
+def create_error(node, name):
     """Returns the message of the ``UnavailableError`` that creating a collection must raise."""
-    with pytest.raises(tenure.UnavailableError) as refused:
+    with pytest.raises(tenure.UnavailableError) as raised:
         create(node, name)
-    return str(refused.value)
+    return str(raised.value)
 
 
-def end(node):
-    """Closes a member. The end of its session is not recorded without a majority."""
+def close_member(node):
+    """Closes a member. Without a quorum it cannot commit its session close, so it times out."""
     with contextlib.suppress(tenure.OperationTimeout):
         node.close(timeout=0.5)
 
@@ -92,13 +92,13 @@ def members(tmp_path):
             }
             opened = [tenure.Node(**options[name]) for name in names]
             for node in opened:
-                stack.callback(end, node)
+                stack.callback(close_member, node)
             return opened, options
 
         yield open_members
 
 
-def test_a_host_refuses_what_clients_and_statements_ask_for(members, capsys):
+def test_host_can_reject_changes_from_clients_and_statements(members, capsys):
     seen = []
 
     def check(steps):
@@ -140,7 +140,7 @@ def test_a_host_refuses_what_clients_and_statements_ask_for(members, capsys):
             change.create("index", "by_day", b"day", on="orders")
             change.rename("index", "by_day", "days")
             change.drop("index", "days")
-        assert change.commit() == change.result, "what has happened is not checked again"
+        assert change.commit() == change.result, "a committed change is not checked again"
         assert seen == [
             (
                 tenure.catalog.CatalogStep("create", "collection", "orders", b"a"),
@@ -151,18 +151,18 @@ def test_a_host_refuses_what_clients_and_statements_ask_for(members, capsys):
         ]
 
 
-def test_a_check_cannot_change_the_catalog_and_holds_up_nobody(members):
-    blocked, go_on, refused = set(), threading.Event(), []
+def test_check_cannot_change_the_catalog_or_block_other_requests(members):
+    blocked, unblock, errors = set(), threading.Event(), []
 
     def check(steps):
         if steps[0].name in ("slow", "late"):
             blocked.add(steps[0].name)
-            go_on.wait(10 * LIMIT)
+            unblock.wait(10 * LIMIT)
         elif steps[0].name == "nested":
             try:
                 node.admin.execute("CREATE COLLECTION other AS ''")
             except tenure.Error as error:
-                refused.append(type(error))
+                errors.append(type(error))
                 raise
 
     (node,), options = members("a")
@@ -176,17 +176,17 @@ def test_a_check_cannot_change_the_catalog_and_holds_up_nobody(members):
     ):
         with pytest.raises(tenure.errors.WouldDeadlockError):
             create(client, "nested")
-        assert refused == [tenure.errors.WouldDeadlockError]
+        assert errors == [tenure.errors.WouldDeadlockError]
         slow = pool.submit(create, client, "slow")
         try:
             wait_until(lambda: "slow" in blocked)
-            wait_until(lambda: refusal(impatient, "late") and "late" in blocked)
+            wait_until(lambda: create_error(impatient, "late") and "late" in blocked)
             with client.lock("k", timeout=LIMIT):
-                pass  # The same client gets a lock meanwhile.
+                pass  # The blocked check does not delay this client's other requests.
             create(client, "orders")
             assert not slow.done()
         finally:
-            go_on.set()
+            unblock.set()
         slow.result(LIMIT)
         assert {row["name"] for row in node.admin.execute("SHOW OBJECTS").dicts()} == {
             "orders",
@@ -194,7 +194,7 @@ def test_a_check_cannot_change_the_catalog_and_holds_up_nobody(members):
         }
 
 
-def test_a_member_without_a_catalog_asks_another_one(members):
+def test_member_without_a_catalog_forwards_the_check(members):
     (a, b), options = members("a", "b", others=["c"])
     host = Program(python(HOST, json.dumps(options["c"])))
     try:
@@ -209,25 +209,25 @@ def test_a_member_without_a_catalog_asks_another_one(members):
     finally:
         host.kill()
 
-    def name_the_host():
-        """Returns whether a change fails because the host that was killed cannot check it."""
+    def error_names_the_host():
+        """Returns whether a change fails with an error that names the killed host."""
         try:
             a.admin.execute("CREATE COLLECTION good AS ''")
         except tenure.UnavailableError as error:
             return "no host could check it" in str(error) and "(c: " in str(error)
-        raise AssertionError("it was not checked")
+        raise AssertionError("the change was committed without a check")
 
-    wait_until(name_the_host, "the host that is missing")
+    wait_until(error_names_the_host, "the error names the killed host")
 
 
-def test_checks_that_never_return_are_named_and_hold_up_nobody(members):
-    go_on = threading.Event()
+def test_hung_checks_raise_an_alert_and_do_not_block_other_changes(members):
+    unblock = threading.Event()
 
     def check(steps):
         if steps[0].name.startswith("stuck"):
-            go_on.wait(10 * LIMIT)
+            unblock.wait(10 * LIMIT)
 
-    def attention():
+    def hung_check_alerts():
         items = node.admin.execute("SHOW ALERTS").dicts()
         return [
             item["title"] + item["text"] for item in items if item["id"] == "catalog_check_hung"
@@ -236,40 +236,44 @@ def test_checks_that_never_return_are_named_and_hold_up_nobody(members):
     (node,), _ = members("a", request_timeout=SHORT_TIMEOUT)
     node.wait_ready(timeout=LIMIT)
     names = (f"stuck{i}" for i in itertools.count())
-    with open_catalog(node, check), futures.ThreadPoolExecutor(THREADS) as pool:
+    with open_catalog(node, check), futures.ThreadPoolExecutor(CHECK_THREADS) as pool:
 
         def block_half_of_the_threads():
-            batch = itertools.islice(names, THREADS // 2)
-            return list(pool.map(refusal, itertools.repeat(node), batch))
+            batch = itertools.islice(names, CHECK_THREADS // 2)
+            return list(pool.map(create_error, itertools.repeat(node), batch))
 
         try:
-            late = "nothing was done (a: the check of its host has not ended within"
-            wait_until(lambda: any(late in text for text in block_half_of_the_threads()))
-            wait_until(lambda: create(node, "quick"), "others go on")
-            (told,) = wait_until(attention, "operators see it")
-            assert told.startswith("A catalog check is hung on a")
-            assert 'collection "stuck' in told
-            same = "(a: an earlier check of the same change is hung in the host)"
-            wait_until(lambda: same in refusal(node, "stuck0"), "it is not checked twice")
+            timed_out = "a: the host's check did not finish within"
+            wait_until(lambda: any(timed_out in text for text in block_half_of_the_threads()))
+            wait_until(lambda: create(node, "quick"), "other changes commit")
+            (alert,) = wait_until(hung_check_alerts, "the alert is raised")
+            assert alert.startswith("A catalog check is hung on a")
+            assert 'collection "stuck' in alert
+            duplicate = "(a: an earlier check of the same change is hung in the host)"
+            wait_until(
+                lambda: duplicate in create_error(node, "stuck0"), "the retry is not checked again"
+            )
             block_half_of_the_threads()
-            most = f"(a: all {THREADS} check threads are hung; restart the host process)"
-            wait_until(lambda: most in refusal(node, next(names)), "all threads are taken")
+            exhausted = f"(a: all {CHECK_THREADS} check threads are hung; restart the host process)"
+            wait_until(
+                lambda: exhausted in create_error(node, next(names)), "all check threads are hung"
+            )
         finally:
-            go_on.set()
-        wait_until(lambda: create(node, "other"), "it goes on")
-        wait_until(lambda: not attention(), "nobody has to act")
+            unblock.set()
+        wait_until(lambda: create(node, "other"), "changes commit again")
+        wait_until(lambda: not hung_check_alerts(), "the alert clears")
 
 
-def test_a_change_whose_check_hangs_is_checked_by_another_host(members):
-    go_on, asked = threading.Event(), []
+def test_change_whose_check_hangs_is_retried_on_another_host(members):
+    unblock, checked = threading.Event(), []
     (a, b), _ = members("a", "b", request_timeout=SHORT_TIMEOUT)
     for node in (a, b):
         node.wait_ready(timeout=LIMIT)
-    with open_catalog(a, lambda _: go_on.wait(10 * LIMIT)), open_catalog(b, asked.append):
+    with open_catalog(a, lambda _: unblock.wait(10 * LIMIT)), open_catalog(b, checked.append):
         try:
-            refusal(a, "orders")
-            assert not asked
-            wait_until(lambda: create(a, "orders"), "the other host is asked")
-            assert asked
+            create_error(a, "orders")
+            assert not checked
+            wait_until(lambda: create(a, "orders"), "the other host checks the change")
+            assert checked
         finally:
-            go_on.set()
+            unblock.set()

@@ -12,7 +12,15 @@ import pytest
 
 import tenure
 from cluster import Cluster, free_address
-from shell import ASK, LONG_TIMEOUTS, run_in_process, run_until, start, tenure_command, values
+from shell import (
+    LONG_TIMEOUTS,
+    STATUS_TIMEOUT,
+    run_in_process,
+    run_until,
+    start,
+    tenure_command,
+    values,
+)
 from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -20,8 +28,8 @@ pytestmark = pytest.mark.suite("integration")
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    where = tmp_path_factory.mktemp("cluster")
-    with Cluster(where, request_timeout=LIMIT, session_ttl=LIMIT) as cluster:
+    directory = tmp_path_factory.mktemp("cluster")
+    with Cluster(directory, request_timeout=LIMIT, session_ttl=LIMIT) as cluster:
         yield cluster
 
 
@@ -31,7 +39,7 @@ def at(cluster):
 
 
 @pytest.mark.parametrize(
-    ("arguments", "status", "says"),
+    ("arguments", "status", "message"),
     [
         ([], 64, "usage: tenure"),
         (["nonsense"], 64, "invalid choice: 'nonsense'"),
@@ -51,79 +59,84 @@ def at(cluster):
         ),
     ],
 )
-def test_what_is_wrong_is_named(arguments, status, says):
-    ended = tenure_command(*arguments, TENURE_CONNECT="")
-    assert (ended.returncode, ended.stdout) == (status, "")
-    assert says in ended.stderr
-    assert "Traceback" not in ended.stderr
+def test_errors_name_their_cause(arguments, status, message):
+    result = tenure_command(*arguments, TENURE_CONNECT="")
+    assert (result.returncode, result.stdout) == (status, "")
+    assert message in result.stderr
+    assert "Traceback" not in result.stderr
 
 
-def test_members_that_do_not_run_are_to_be_started():
-    ended = tenure_command("status", *ASK, "--connect", "127.0.0.1:1")
-    assert ended.returncode == 69
-    assert "start the members" in ended.stderr
+def test_status_suggests_starting_stopped_members():
+    result = tenure_command("status", *STATUS_TIMEOUT, "--connect", "127.0.0.1:1")
+    assert result.returncode == 69
+    assert "start the members" in result.stderr
 
 
-def test_errors_are_json_too():
-    ended = tenure_command(
+def test_json_option_applies_to_errors():
+    result = tenure_command(
         "locks", "--json", "--connect", "127.0.0.1:1", "--set", "request_timeout_ms=100"
     )
-    assert ended.returncode == 69
-    assert values(ended.stderr)[-1]["error"] == "UNAVAILABLE"
+    assert result.returncode == 69
+    assert values(result.stderr)[-1]["error"] == "UNAVAILABLE"
 
 
 def test_version_and_doctor(cluster, at, tmp_path):
     assert tenure_command("version").stdout.startswith(f"tenure {tenure.__version__} ")
-    found = values(tenure_command("doctor", "--json", "--data-dir", tmp_path, *at).stdout)
-    assert found
-    assert [(row["check"], row["ok"]) for row in found[1:]] == [
+    rows = values(tenure_command("doctor", "--json", "--data-dir", tmp_path, *at).stdout)
+    assert rows
+    assert [(row["check"], row["ok"]) for row in rows[1:]] == [
         (name, True) for name in ("lock", "gate", "disk", "cluster")
-    ], found
+    ], rows
 
 
-def test_the_cluster_is_shown_and_led_elsewhere(cluster, at):
-    def seen():
-        """Returns the leader if both forms of the status name the same one."""
-        shown = json.loads(tenure_command("status", "--json", *ASK, *at).stdout)
-        text = tenure_command("status", *ASK, TENURE_CONNECT=at[1])
+def test_status_and_leadership_transfer(cluster, at):
+    def agreed_leader():
+        """Returns the leader if the text and JSON statuses agree on it."""
+        shown = json.loads(tenure_command("status", "--json", *STATUS_TIMEOUT, *at).stdout)
+        text = tenure_command("status", *STATUS_TIMEOUT, TENURE_CONNECT=at[1])
         if text.returncode != 0 or f"leader {shown['leader']}," not in text.stdout:
             return None
         assert sorted(m["name"] for m in shown["members"]) == cluster.names
         return shown["leader"]
 
-    to = cluster.others(int(wait_until(seen, "the status names the leader")[1:]))[0]
+    to = cluster.others(int(wait_until(agreed_leader, "the status names the leader")[1:]))[0]
 
-    def led():
-        handed = run_until(lambda done: done.returncode != 69, "transfer", *at, f"n{to}")
-        assert (handed.returncode, handed.stdout) == (0, f"n{to} leads\n"), handed.stderr
+    def transferred():
+        transfer = run_until(lambda done: done.returncode != 69, "transfer", *at, f"n{to}")
+        assert (transfer.returncode, transfer.stdout) == (0, f"n{to} is the leader\n"), (
+            transfer.stderr
+        )
         return cluster[to].view()["role"] == "leader"
 
     # Another member may win the election if this one is slow.
-    wait_until(led, "it leads")
+    wait_until(transferred, "the target becomes the leader")
     assert tenure_command("transfer", *at, "nobody").returncode == 64
     assert (
-        sorted(row["name"] for row in values(tenure_command("members", "--json", *ASK, *at).stdout))
+        sorted(
+            row["name"]
+            for row in values(tenure_command("members", "--json", *STATUS_TIMEOUT, *at).stdout)
+        )
         == cluster.names
     )
 
 
-def test_locks_are_listed_and_taken_away(cluster, at):
+def test_locks_are_listed_and_force_released(cluster, at):
     token = cluster[0].try_acquire("jobs/one", ttl=600)
     waiter = cluster[1].start("acquire", "jobs/one")
-    wait_until(lambda: cluster[2].holder("jobs/one")["waiters"] == 1, "it waits")
+    wait_until(lambda: cluster[2].holder("jobs/one")["waiters"] == 1, "the waiter is queued")
     rows = values(tenure_command("locks", "jobs/", "--json", "--waiters", *at).stdout)
     assert [(r["key"], r["holder"], r.get("waiter")) for r in rows] == [
         ("jobs/one", "n0", None),
         ("jobs/one", None, "n1"),
     ]
     assert rows[0]["token"] == token
-    assert "no locks that start with none/" in tenure_command("locks", "none/", *at).stdout
-    taken = tenure_command("locks", "--force-release", "jobs/one", *at)
-    assert "taken away" in taken.stdout, taken.stderr
+    assert "no locks with prefix none/" in tenure_command("locks", "none/", *at).stdout
+    released = tenure_command("locks", "--force-release", "jobs/one", *at)
+    assert "force-released" in released.stdout, released.stderr
     cluster[1].release(waiter.result(LIMIT))
     free = tenure_command("locks", "--force-release", "jobs/one", *at)
     assert (free.returncode, free.stdout) == (1, "")
-    assert "nobody holds the lock jobs/one" in free.stderr
+    assert "cannot force-release jobs/one: the lock is not held" in free.stderr
     token = cluster[0].try_acquire("jobs/two", ttl=600)
     misspelt = tenure_command("locks", "--force-release", "job/two", *at)
     assert misspelt.returncode == 1
@@ -131,16 +144,16 @@ def test_locks_are_listed_and_taken_away(cluster, at):
     cluster[0].release(token)
 
 
-def test_a_program_under_a_lock(cluster, at):
+def test_lock_runs_program_and_returns_its_exit_status(cluster, at):
     code = (
         "import os, sys; print(os.environ['TENURE_LOCK_KEY'], os.environ['TENURE_LOCK_TOKEN'], "
         "*sys.argv[1:]); sys.exit(7)"
     )
-    ended = tenure_command(
+    result = tenure_command(
         "lock", *at, "nightly", "--", sys.executable, "-c", code, "--flag", "a b"
     )
-    assert ended.returncode == 7, ended.stderr
-    key, token, *rest = ended.stdout.split()
+    assert result.returncode == 7, result.stderr
+    key, token, *rest = result.stdout.split()
     assert (key, rest) == ("nightly", ["--flag", "a", "b"])
     assert int(token) > 0
     assert cluster[0].holder("nightly") is None
@@ -151,42 +164,42 @@ def test_a_program_under_a_lock(cluster, at):
     assert killed.returncode == 128 + 9
 
 
-def test_a_lock_that_is_held_is_not_had(cluster, at):
+def test_busy_lock_fails_or_waits(cluster, at):
     token = cluster[0].try_acquire("busy", ttl=600, metadata="backup")
-    refused = tenure_command("lock", *at, "-n", "busy", "true")
-    assert refused.returncode == 1
-    assert "busy is held by n0 (backup)" in refused.stderr
+    rejected = tenure_command("lock", *at, "-n", "busy", "true")
+    assert rejected.returncode == 1
+    assert "busy is held by n0 (backup)" in rejected.stderr
     assert tenure_command("lock", *at, "-w", "0.05", "-E", "42", "busy", "true").returncode == 42
     wait_until(lambda: cluster[1].holder("busy")["waiters"] == 0, "the timed-out waiter is removed")
-    waiting = start("lock", *at, "-w", LIMIT, "-v", "busy", "echo", "had it")
-    wait_until(lambda: cluster[1].holder("busy")["waiters"] == 1, "it waits")
+    waiting = start("lock", *at, "-w", LIMIT, "-v", "busy", "echo", "acquired")
+    wait_until(lambda: cluster[1].holder("busy")["waiters"] == 1, "the waiter is queued")
     cluster[0].release(token)
     out, err = waiting.communicate(timeout=LIMIT)
-    assert (waiting.returncode, out) == (0, "had it\n"), err
+    assert (waiting.returncode, out) == (0, "acquired\n"), err
     assert "waiting for busy" in err
 
 
-def test_shared_locks_go_together(cluster, at):
+def test_shared_locks_are_compatible(cluster, at):
     token = cluster[0].try_acquire("book", mode="shared", ttl=600)
     assert tenure_command("lock", *at, "-n", "-s", "book", "true").returncode == 0
     assert tenure_command("lock", *at, "-n", "-x", "book", "true").returncode == 1
     cluster[0].release(token)
 
 
-def running(key, cluster):
+def wait_for_holder(key, cluster):
     return wait_until(lambda: cluster[0].holder(key), "the program runs")
 
 
-def test_a_program_whose_lock_is_lost_is_ended(cluster, at):
-    command = start("lock", *at, "robbed", "sleep", "600")
-    running("robbed", cluster)
-    assert "taken away" in tenure_command("locks", "--force-release", "robbed", *at).stdout
+def test_lock_loss_terminates_the_program(cluster, at):
+    command = start("lock", *at, "forced", "sleep", "600")
+    wait_for_holder("forced", cluster)
+    assert "force-released" in tenure_command("locks", "--force-release", "forced", *at).stdout
     _, err = command.communicate(timeout=LIMIT)
     assert command.returncode == 75, err
-    assert "robbed was lost" in err
+    assert "forced was lost" in err
 
 
-def test_a_signal_reaches_the_program_and_the_lock_is_given_back(cluster, at):
+def test_sigterm_is_forwarded_and_the_lock_is_released(cluster, at):
     code = (
         "import signal, sys, time; signal.signal(signal.SIGTERM, lambda *_: sys.exit(3)); "
         "print('ready', flush=True); time.sleep(600)"
@@ -199,21 +212,21 @@ def test_a_signal_reaches_the_program_and_the_lock_is_given_back(cluster, at):
     assert cluster[0].holder("signalled") is None
 
 
-def test_a_program_does_not_outlive_the_one_that_holds_its_lock(at):
+def test_program_does_not_outlive_the_lock_holder(at):
     code = "import os, time; print(os.getpid(), flush=True); time.sleep(600)"
     command = start("lock", *at, "--ttl", LIMIT, "orphan", sys.executable, "-c", code)
     pid = int(command.stdout.readline())
     command.kill()
     command.communicate(timeout=LIMIT)
 
-    def gone():
+    def has_exited():
         try:
             os.kill(pid, 0)
         except ProcessLookupError:
             return True
         return False
 
-    wait_until(gone, "the program is gone")
+    wait_until(has_exited, "the program exits")
 
 
 def test_lock_of_a_killed_command_expires_after_its_ttl(cluster, at):
@@ -228,7 +241,7 @@ def test_lock_of_a_killed_command_expires_after_its_ttl(cluster, at):
     wait_until(lambda: cluster[0].holder("abandoned") is None, "the lock expires")
 
 
-def test_a_member_in_a_process_of_its_own(tmp_path):
+def test_node_command_runs_a_member(tmp_path):
     address = free_address()
     command = start(
         "node",
@@ -243,22 +256,22 @@ def test_a_member_in_a_process_of_its_own(tmp_path):
         f"solo={address}",
         *LONG_TIMEOUTS,
     )
-    lines, led = [], threading.Event()
+    lines, elected = [], threading.Event()
 
     def read():
         for line in command.stdout:
             lines.append(json.loads(line))
             if lines[-1].get("leader") == "solo":
-                led.set()
+                elected.set()
 
     reader = threading.Thread(target=read)
     reader.start()
     try:
-        assert led.wait(LIMIT), command.poll()
+        assert elected.wait(LIMIT), command.poll()
         at = ["--connect", address, *LONG_TIMEOUTS]
         assert tenure_command("lock", *at, "k", "true").returncode == 0
-        made = tenure_command("members", *at, "--join-token", "other", "--json")
-        assert len(values(made.stdout)[0]["token"]) == 64
+        created = tenure_command("members", *at, "--join-token", "other", "--json")
+        assert len(values(created.stdout)[0]["token"]) == 64
     finally:
         command.send_signal(signal.SIGTERM)
         command.wait(LIMIT)
@@ -270,7 +283,7 @@ def test_a_member_in_a_process_of_its_own(tmp_path):
     assert lines[-1] == {"event": "closed", "node": "solo"}
 
 
-def test_schedules_are_seen_and_handled_from_outside(member):
+def test_schedules_command_inspects_and_controls_schedules(member):
     node, address = member
     at = ["--connect", address, *LONG_TIMEOUTS]
     with node.orchestrator() as orch:
@@ -321,10 +334,10 @@ def test_schedules_are_seen_and_handled_from_outside(member):
         assert orch.get("nightly")["paused"] is None
         unknown = run_in_process("schedules", *at, "show", "nothing")
         assert unknown.returncode == 64
-        assert "no schedule nothing" in unknown.stderr
+        assert "unknown schedule nothing" in unknown.stderr
     with (
         tenure.connect(address, request_timeout=LIMIT) as client,
-        client.orchestrator() as seen,
-        pytest.raises(tenure.MisuseError, match="runs no tasks"),
+        client.orchestrator() as remote,
+        pytest.raises(tenure.MisuseError, match="only cluster members run tasks"),
     ):
-        seen.task("x")(lambda task: None)
+        remote.task("x")(lambda task: None)

@@ -17,9 +17,9 @@ import tenure
 from cluster import Cluster, free_address
 from paths import ROOT
 from shell import (
-    ASK,
     COMMAND,
     LONG_TIMEOUTS,
+    STATUS_TIMEOUT,
     run_in_process,
     run_until,
     start,
@@ -35,8 +35,8 @@ PAGE = ROOT / "docs/command.md"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    where = tmp_path_factory.mktemp("cluster")
-    with Cluster(where, 1, request_timeout=LIMIT, session_ttl=LIMIT) as cluster:
+    directory = tmp_path_factory.mktemp("cluster")
+    with Cluster(directory, 1, request_timeout=LIMIT, session_ttl=LIMIT) as cluster:
         yield cluster
 
 
@@ -46,8 +46,7 @@ def at(cluster):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT])
-def test_a_signal_ends_the_wait_for_a_lock(cluster, at, number):
-    """A signal ends the wait for a lock, and the command leaves the queue."""
+def test_signal_cancels_the_lock_wait(cluster, at, number):
     token = cluster[0].try_acquire("busy", ttl=600)
     # With this session TTL, a waiter that exited without cancelling would stay in the queue.
     waiting = start(
@@ -60,13 +59,13 @@ def test_a_signal_ends_the_wait_for_a_lock(cluster, at, number):
         "busy",
         "--",
         "echo",
-        "had it",
+        "acquired",
     )
-    wait_until(lambda: cluster[0].holder("busy")["waiters"] == 1, "it waits")
+    wait_until(lambda: cluster[0].holder("busy")["waiters"] == 1, "the waiter is queued")
     waiting.send_signal(number)
     out, err = waiting.communicate(timeout=LIMIT)
     assert (waiting.returncode, out, err) == (-number, "", "")
-    wait_until(lambda: cluster[0].holder("busy")["waiters"] == 0, "its place is free")
+    wait_until(lambda: cluster[0].holder("busy")["waiters"] == 0, "the waiter is removed")
     cluster[0].release(token)
 
 
@@ -74,43 +73,39 @@ DISPOSITIONS = ["grep", "-E", "^Sig(Blk|Ign|Cgt)", "/proc/self/status"]
 
 
 @pytest.mark.parametrize("ignored", ["", "HUP", "INT HUP TERM"])
-def test_a_program_starts_with_the_signals_that_we_were_started_with(at, ignored):
-    """The program gets the command's own signal settings.
-
-    Some signals are ignored under nohup(1), and SIGINT in the background of a script.
-    """
+def test_program_inherits_signal_dispositions(at, ignored):
+    """nohup(1) ignores SIGHUP, and a script's background jobs ignore SIGINT."""
     trap = f"trap '' {ignored}; " if ignored else ""
     shell = ["sh", "-c", trap + 'exec "$@"', "sh"]
     plain = subprocess.run(
         [*shell, *DISPOSITIONS], capture_output=True, text=True, check=True, timeout=LIMIT
     ).stdout
-    under = subprocess.run(
+    locked = subprocess.run(
         [*shell, *COMMAND, "lock", *at, "k", *DISPOSITIONS],
         capture_output=True,
         text=True,
         check=True,
         timeout=LIMIT,
     )
-    assert under.stdout == plain
+    assert locked.stdout == plain
 
 
-TELLER = """
+SIGNAL_REPORTER = """
 import signal, sys, time
-told = []
+received = []
 for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-    signal.signal(number, lambda number, _: told.append(number))
+    signal.signal(number, lambda number, _: received.append(number))
 print("ready", flush=True)
-while not told:
+while not received:
     time.sleep(0.01)
 time.sleep(0.2)  # A second signal would arrive in this time.
-print(*(signal.Signals(number).name for number in told), flush=True)
+print(*(signal.Signals(number).name for number in received), flush=True)
 """
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT])
-def test_a_supervisors_signal_reaches_the_program(cluster, at, number):
-    """A signal to the command is passed on to the program."""
-    command = start("lock", *at, "k", sys.executable, "-c", TELLER)
+def test_signals_are_forwarded_to_the_program(cluster, at, number):
+    command = start("lock", *at, "k", sys.executable, "-c", SIGNAL_REPORTER)
     assert command.stdout.readline() == "ready\n"
     command.send_signal(number)
     out, err = command.communicate(timeout=LIMIT)
@@ -130,22 +125,20 @@ def test_ctrl_c_reaches_the_program_once(cluster, at):
         "k",
         sys.executable,
         "-c",
-        TELLER,
+        SIGNAL_REPORTER,
     ]
     with subprocess.Popen(
         terminal, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    ) as typed:
-        assert typed.stdout.readline() == "ready\n"
-        typed.stdin.write("\x03")
-        typed.stdin.flush()
-        assert typed.stdout.read().replace("^C", "").split() == ["SIGINT"]
+    ) as process:
+        assert process.stdout.readline() == "ready\n"
+        process.stdin.write("\x03")
+        process.stdin.flush()
+        assert process.stdout.read().replace("^C", "").split() == ["SIGINT"]
     assert cluster[0].holder("k") is None
 
 
-def test_a_lock_alone_lets_each_host_run_a_short_job(cluster):
-    """Hosts can run a short job one after the other under the lock, as in the example of
-    docs/command.md.
-    """
+def test_lock_lets_every_host_run_a_short_job(cluster):
+    """Runs the example in docs/command.md: a lock alone does not deduplicate a short job."""
     (line,) = re.findall(r"^tenure (lock .* -n .*) -- \S+$", PAGE.read_text(), re.MULTILINE)
     line = re.sub(
         r"--connect \S+", " ".join(["--connect", cluster.addresses[0], *LONG_TIMEOUTS]), line
@@ -161,13 +154,17 @@ def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
     """Takes down one member, then two, then all three."""
     with Cluster(tmp_path) as cluster:
         at = ["--connect", ",".join(cluster.addresses)]
-        well = run_until(lambda done: done.returncode == 0, "status", "--json", *ASK, *at)
-        assert well.stderr == ""
-        assert [m["state"] for m in json.loads(well.stdout)["members"]] == ["healthy"] * 3
+        healthy = run_until(
+            lambda result: result.returncode == 0, "status", "--json", *STATUS_TIMEOUT, *at
+        )
+        assert healthy.stderr == ""
+        assert [m["state"] for m in json.loads(healthy.stdout)["members"]] == ["healthy"] * 3
         killed, stopped = cluster.others(cluster.leader())
         cluster.kill(killed)
         # Status 69 means that an election is in progress.
-        one = run_until(lambda done: done.returncode != 69, "members", "--json", *ASK, *at)
+        one = run_until(
+            lambda result: result.returncode != 69, "members", "--json", *STATUS_TIMEOUT, *at
+        )
         states = {row["name"]: row["state"] for row in values(one.stdout)}
         assert (one.returncode, states.pop(f"n{killed}"), set(states.values())) == (
             1,
@@ -175,24 +172,26 @@ def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
             {"healthy"},
         ), one.stderr
 
-        def attention():
-            shown = tenure_command("status", "--json", *ASK, *at).stdout
-            return [item["id"] for item in json.loads(shown)["alerts"]]
+        def alert_ids():
+            shown = tenure_command("status", "--json", *STATUS_TIMEOUT, *at).stdout
+            return [alert["id"] for alert in json.loads(shown)["alerts"]]
 
-        wait_until(lambda: "no_fault_tolerance" in attention(), "no other member may fail")
-        cluster.stop(stopped)
+        wait_until(
+            lambda: "no_fault_tolerance" in alert_ids(), "the no_fault_tolerance alert fires"
+        )
+        cluster.pause(stopped)
         expected = {f"n{i}": i in (killed, stopped) for i in range(3)}
 
-        def shows_both_unreachable(done):
-            rows = re.findall(r"^(n\d)( .*)", done.stdout, re.MULTILINE)
+        def shows_both_unreachable(result):
+            rows = re.findall(r"^(n\d)( .*)", result.stdout, re.MULTILINE)
             unreachable = {name: " unreachable " in row for name, row in rows}
-            return done.returncode == 69 and unreachable == expected
+            return result.returncode == 69 and unreachable == expected
 
-        for verb in ("status", "members"):
+        for subcommand in ("status", "members"):
             # The stopped member uses up the whole timeout. A short one needs retries, because the
             # healthy member may miss it too.
-            two = run_until(shows_both_unreachable, verb, *at, "--timeout", scaled(1.0))
-            assert "no majority" in two.stderr
+            two = run_until(shows_both_unreachable, subcommand, *at, "--timeout", scaled(1.0))
+            assert "no quorum" in two.stderr
         cluster.kill(cluster.others(killed)[0])
         cluster.kill(cluster.others(killed)[1])
         none = tenure_command("status", "--json", *at)
@@ -202,9 +201,9 @@ def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
         }
 
 
-def test_options_go_before_or_after_the_verb(at):
+def test_options_are_accepted_before_and_after_the_subcommand(at):
     for line in (["status", "--json"], ["--json", "status"]):
-        assert json.loads(run_in_process(*line, *ASK, *at).stdout)["leader"] == "n0"
+        assert json.loads(run_in_process(*line, *STATUS_TIMEOUT, *at).stdout)["leader"] == "n0"
     assert run_in_process("--json", "schedules", "list", *at).returncode == 0
     assert run_in_process("schedules", *at, "list", "--json").returncode == 0
     both = run_in_process("schedules", *at, "--set", "no.such=1", "list", "--set", "node_id=a")
@@ -212,16 +211,17 @@ def test_options_go_before_or_after_the_verb(at):
     assert run_in_process("--version").stdout == run_in_process("version").stdout != ""
 
 
-def test_one_word_to_a_server(tmp_path):
-    """``tenure node --dev`` starts a cluster of one and leaves nothing behind."""
+def test_dev_node_starts_and_cleans_up(tmp_path):
     address, ops = free_address(), free_address()
     dev = ["node", "--dev", "--listen", address, "--set", f"ops_listen={ops}", *LONG_TIMEOUTS]
     server = start(*dev, env={**os.environ, "TMPDIR": str(tmp_path)})
     try:
-        said = [server.stdout.readline() for _ in range(2)]
-        assert said[1].endswith(f"export TENURE_CONNECT={address}\n"), said
-        said = tenure_command("lock", *LONG_TIMEOUTS, "k", "echo", "hello", TENURE_CONNECT=address)
-        assert said.stdout == "hello\n", said.stderr
+        output = [server.stdout.readline() for _ in range(2)]
+        assert output[1].endswith(f"export TENURE_CONNECT={address}\n"), output
+        locked = tenure_command(
+            "lock", *LONG_TIMEOUTS, "k", "echo", "hello", TENURE_CONNECT=address
+        )
+        assert locked.stdout == "hello\n", locked.stderr
         with urllib.request.urlopen(f"http://{ops}/health/live", timeout=LIMIT) as live:
             assert live.read() == b"live\n"
         assert list(tmp_path.iterdir())
@@ -229,17 +229,17 @@ def test_one_word_to_a_server(tmp_path):
         server.send_signal(signal.SIGHUP)
         _, err = server.communicate(timeout=LIMIT)
     assert (server.returncode, err) == (0, "")
-    assert not list(tmp_path.iterdir()), "nothing is left"
+    assert not list(tmp_path.iterdir()), "the temporary directory is removed"
     assert "--peers" in tenure_command("node", "--dev", "--peers", f"a={address}").stderr
 
 
-def test_schedules_are_shown_in_words(member):
-    """A schedule is shown in plain words, with the node of each run."""
+def test_schedule_is_shown_as_plain_text(member):
+    """``schedules show`` prints no Python syntax, and names the node of each run."""
     node, address = member
     with node.orchestrator() as orch:
-        go = threading.Event()
+        finish = threading.Event()
         orch.task("flush")(lambda task: None)
-        orch.task("compact")(lambda task: go.wait(LIMIT))
+        orch.task("compact")(lambda task: finish.wait(LIMIT))
         orch.schedule(
             "s",
             ["flush", {"kind": "compact", "after": [{"task": "flush"}]}],
@@ -247,19 +247,18 @@ def test_schedules_are_shown_in_words(member):
             scope={"each_node": {}},
         )
         run = orch.run_now("s")
-        wait_until(lambda: (orch.run(run) or {}).get("state") == "running", "it runs")
+        wait_until(lambda: (orch.run(run) or {}).get("state") == "running", "the run starts")
         shown = tenure_command(
             "schedules", "show", "s", "--connect", address, *LONG_TIMEOUTS
         ).stdout
-        go.set()
+        finish.set()
         assert re.search(r"^tasks: compact, after .*flush", shown, re.MULTILINE), shown
         assert not re.search(r"[{'\[]", shown), shown
         heading, row = shown.splitlines()[-2:]
         assert row[heading.index("NODE") :].split()[0] == "a"
 
 
-def test_a_client_counts_what_it_has(cluster):
-    """A client's status counts its own sessions and locks."""
+def test_client_status_counts_its_sessions_and_locks(cluster):
     with tenure.connect(cluster.addresses, request_timeout=LIMIT, session_ttl=LIMIT) as client:
         client.wait_ready(timeout=LIMIT)
         before = client.status()
@@ -274,8 +273,8 @@ def test_a_client_counts_what_it_has(cluster):
         assert (before["keys"], client.status()["keys"]) == (0, 0)
 
 
-def test_the_readmes_first_commands_run(tmp_path):
-    """The first commands of the README work. The build is left out."""
+def test_readme_quick_start_runs(tmp_path):
+    """Runs the README's first commands, except for the build."""
     readme = (ROOT / "README.md").read_text()
     (shown,) = re.findall(r"^```sh\nmake python [^\n]*\n([^`]*)\n```", readme, re.MULTILINE)
     address = free_address()
@@ -288,7 +287,7 @@ def test_the_readmes_first_commands_run(tmp_path):
     command.write_text(f'#!/bin/sh\nexec {" ".join(COMMAND + LONG_TIMEOUTS)} "$@"\n')
     command.chmod(0o755)
     shell = ["bash", "-e", "-c", f"trap 'kill $!; wait' EXIT\n{script}"]
-    said = subprocess.run(
+    output = subprocess.run(
         shell, capture_output=True, text=True, cwd=tmp_path, timeout=3 * LIMIT, check=True
     ).stdout
-    assert re.search(r"^nobody else compacts; fencing token \d+$", said, re.MULTILINE), said
+    assert re.search(r"^nobody else compacts; fencing token \d+$", output, re.MULTILINE), output

@@ -41,7 +41,7 @@ def address(tmp_path_factory):
         thread = threading.Thread(target=wait)
         with holder.acquire("backup", ttl=600, timeout=LIMIT):
             thread.start()
-            wait_until(lambda: holder.contenders("backup").waiters, "it waits")
+            wait_until(lambda: holder.contenders("backup").waiters, "the waiter is queued")
             yield cluster.addresses[0]
         thread.join(LIMIT)
 
@@ -49,30 +49,30 @@ def address(tmp_path_factory):
 class Terminal:
     """Runs the command in a pseudo-terminal."""
 
-    def __init__(self, *words: str) -> None:
-        self._end, inner = pty.openpty()
+    def __init__(self, *arguments: str) -> None:
+        self._pty, child_pty = pty.openpty()
         self.resize(80, 24)
         environment = {**os.environ, "NO_COLOR": "1", "TERM": "xterm"}
         for name in ("COLUMNS", "LINES"):
             environment.pop(name, None)
-        command = [sys.executable, "-m", "tenure", *words]
+        command = [sys.executable, "-m", "tenure", *arguments]
         self.process = subprocess.Popen(
-            command, stdin=inner, stdout=inner, stderr=inner, env=environment
+            command, stdin=child_pty, stdout=child_pty, stderr=child_pty, env=environment
         )
-        os.close(inner)
+        os.close(child_pty)
         self.text = ""
 
     def resize(self, columns: int, lines: int) -> None:
-        fcntl.ioctl(self._end, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
+        fcntl.ioctl(self._pty, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
 
     def press(self, keys: str) -> None:
         self.text = ""
-        os.write(self._end, keys.encode())
+        os.write(self._pty, keys.encode())
 
     def read(self) -> str:
         """Returns the output since the last key press."""
-        while select.select([self._end], [], [], 0)[0]:
-            self.text += os.read(self._end, 65_536).decode(errors="replace")
+        while select.select([self._pty], [], [], 0)[0]:
+            self.text += os.read(self._pty, 65_536).decode(errors="replace")
         return self.text
 
     def wait(self, pattern: str) -> None:
@@ -89,7 +89,7 @@ class Terminal:
     def close(self) -> None:
         self.process.kill()
         self.process.wait(LIMIT)
-        os.close(self._end)
+        os.close(self._pty)
 
 
 @pytest.fixture
@@ -105,14 +105,14 @@ def test_keys_select_and_filter_views(terminal):
     terminal.press("l")
     terminal.wait("backup +holder ")
     terminal.press("\r")
-    terminal.wait("who waits.*1. waiter")
+    terminal.wait("waiters for backup.*1. waiter")
     terminal.press("/nothing")
     terminal.wait("no locks.*/nothing")
     terminal.press("\rm")
     terminal.wait("no members")
     terminal.press("/\r")
     terminal.wait("n0 +127.*healthy")
-    assert "\x1b[3" not in terminal.text, "colours were not wanted"
+    assert "\x1b[3" not in terminal.text, "NO_COLOR must disable colours"
     terminal.resize(30, 5)
     terminal.press("g")
     wait_until(lambda: terminal.shows_frame_within(30, 5), "the frame fits the new size")
@@ -128,4 +128,4 @@ def test_once_prints_one_frame_without_a_terminal(address, capsys):
     # The status omits the locks if the member responds late.
     wait_until(shows_lock, "the frame lists the lock")
     assert main(["top", "--connect", address]) == 64
-    assert "give --once" in capsys.readouterr().err
+    assert "use --once" in capsys.readouterr().err

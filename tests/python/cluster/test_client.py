@@ -36,11 +36,11 @@ FAILOVER = {"request_timeout": scaled(6.0), "session_ttl": scaled(60.0)}
 
 def connected_to(client):
     """Waits until the client has a connection. Returns the name of the member."""
-    return wait_until(lambda: client.status()["cluster"]["connected_to"], "it is connected")
+    return wait_until(lambda: client.status()["cluster"]["connected_to"], "the client is connected")
 
 
-def test_a_client_does_what_a_node_does(tmp_path):
-    # Nobody listens at the first address. One address that works is enough.
+def test_client_supports_the_node_api(tmp_path):
+    # Nothing listens at the first address; one reachable address is enough.
     with (
         Cluster(tmp_path, **PATIENT) as cluster,
         tenure.connect([free_address(), *cluster.addresses], node_id="web", **PATIENT) as client,
@@ -54,24 +54,24 @@ def test_a_client_does_what_a_node_does(tmp_path):
         assert client.holder("k") is None
         # A member's release wakes a waiting client, and vice versa.
         token = cluster[0].try_acquire("k")
-        got = []
-        waiter = threading.Thread(target=lambda: got.append(client.acquire("k", timeout=LIMIT)))
+        granted = []
+        waiter = threading.Thread(target=lambda: granted.append(client.acquire("k", timeout=LIMIT)))
         waiter.start()
-        wait_until(lambda: client.holder("k").waiters == 1, "it waits")
+        wait_until(lambda: client.holder("k").waiters == 1, "the waiter is queued")
         cluster[0].release(token)
         waiter.join(LIMIT)
-        assert got[0].token > token
+        assert granted[0].token > token
         waiting = cluster[1].start("acquire", "k")
-        wait_until(lambda: client.holder("k").waiters == 1, "it waits")
-        got[0].release()
-        assert waiting.result(LIMIT) > got[0].token
+        wait_until(lambda: client.holder("k").waiters == 1, "the waiter is queued")
+        granted[0].release()
+        assert waiting.result(LIMIT) > granted[0].token
         status = client.status()
         assert (status["engine"], status["cluster"]["role"]) == ("client", "client")
         assert connected_to(client) in cluster.names
         wait_until(lambda: len(client.status()["cluster"]["members"]) == 3, "the members are known")
 
 
-def links(address):
+def connections(address):
     """Returns the local ports of this machine's connections to an address."""
     host, port = address.split(":")
     to = f"{int.from_bytes(socket.inet_aton(host), sys.byteorder):08X}:{int(port):04X}"
@@ -80,8 +80,8 @@ def links(address):
 
 
 @pytest.mark.suite("slow")
-def test_answers_longer_than_a_message_are_whole(tmp_path):
-    """I-32: an answer of more than 1 MiB comes in parts, and the connection goes on."""
+def test_responses_larger_than_a_frame_arrive_complete(tmp_path):
+    """I-32: a response over 1 MiB arrives in chunks, and the connection stays open."""
     waits, held, text = 12_000, 2_500, b"m" * 1_000
     names = [f"{n:05}-".encode() + b"k" * 1_000 for n in range(held)]
     settings = {"request_timeout": LIMIT, "session_ttl": 10 * LIMIT}
@@ -89,8 +89,8 @@ def test_answers_longer_than_a_message_are_whole(tmp_path):
     def read(address):
         with tenure.connect(address, **settings) as client:
             client.wait_ready(timeout=LIMIT)
-            wait_until(lambda: client.holder("busy").waiters == waits, "all wait")
-            before = links(address)
+            wait_until(lambda: client.holder("busy").waiters == waits, "all waiters are queued")
+            before = connections(address)
             assert len(before) == 2
             found = client.contenders("busy").waiters
             assert [len(waiter.metadata) for waiter in found] == [100] * waits
@@ -99,7 +99,7 @@ def test_answers_longer_than_a_message_are_whole(tmp_path):
             assert {lock.holders[0].metadata for lock in locks[:held]} == {text}
             assert len(client.admin.execute("SHOW WAITERS").rows) == waits
             assert len(client.admin.execute("SHOW LOCKS").rows) == held + 1
-            assert links(address) == before, "a connection was replaced"
+            assert connections(address) == before, "a connection was replaced"
 
     async def fill(address):
         async with tenure.aio.connect(address, **settings) as client:
@@ -120,7 +120,7 @@ def test_answers_longer_than_a_message_are_whole(tmp_path):
         asyncio.run(fill(cluster.addresses[0]))
 
 
-def test_a_client_looks_after_the_cluster(tmp_path):
+def test_client_can_administer_the_cluster(tmp_path):
     # An idle client learns of a new leader when it renews its session.
     with (
         Cluster(tmp_path, join_tokens="required", **PATIENT) as cluster,
@@ -129,15 +129,15 @@ def test_a_client_looks_after_the_cluster(tmp_path):
         assert {m.name for m in client.admin.members()} == set(cluster.names)
         to = cluster.others(cluster.leader())[0]
 
-        def led():
+        def try_transfer():
             client.admin.transfer_leader(f"n{to}")
             return cluster[to].view()["role"] == "leader"
 
         # Another member may win the election if this one is slow.
-        wait_until(led, "it leads")
+        wait_until(try_transfer, "the target is the leader")
         wait_until(
             lambda: client.status()["cluster"]["leader"] == f"n{cluster.leader()}",
-            "the client knows",
+            "the client reports the new leader",
         )
         with pytest.raises(tenure.InvalidArgumentError, match="nobody"):
             client.admin.remove_member("nobody")
@@ -150,53 +150,57 @@ def test_a_client_looks_after_the_cluster(tmp_path):
         new.wait_ready(timeout=LIMIT)
         client.admin.remove_member("n0" if to != 0 else "n1")
         # A client that was connected to the removed member connects to another one.
-        wait_until(lambda: len(client.admin.members()) == 3, "it is gone")
+        wait_until(lambda: len(client.admin.members()) == 3, "the member is removed")
         with client.lock("k"):
             pass
 
 
-def test_a_watch_goes_on_with_another_member(tmp_path):
+def test_watch_fails_over_to_another_member(tmp_path):
     with (
         Cluster(tmp_path, **FAILOVER) as cluster,
         connected(cluster, **FAILOVER) as client,
         client.watch("k") as watch,
-        client.watch_prefix("k") as every,
+        client.watch_prefix("k") as prefix_watch,
     ):
         assert watch.next(timeout=LIMIT).held is False
         token = cluster[0].acquire("k", ttl=LONG_TTL, timeout=LIMIT)
-        assert watch.next(timeout=LIMIT).token == every.next(timeout=LIMIT).token == token
-        # The connected member stops. The next one reports the changes.
-        asked = int(connected_to(client)[1:])
-        cluster.stop(asked)
-        rest = cluster.others(asked)
+        assert watch.next(timeout=LIMIT).token == prefix_watch.next(timeout=LIMIT).token == token
+        # Pause the connected member, so that another member has to deliver the changes.
+        connected_index = int(connected_to(client)[1:])
+        cluster.pause(connected_index)
+        others = cluster.others(connected_index)
 
         def freed():
-            cluster[rest[0]].force_release("k")
-            return cluster[rest[0]].holder("k") is None
+            cluster[others[0]].force_release("k")
+            return cluster[others[0]].holder("k") is None
 
         wait_until(freed, "the lock is free")
-        assert watch.next(timeout=LIMIT).held is every.next(timeout=LIMIT).held is False
+        assert watch.next(timeout=LIMIT).held is prefix_watch.next(timeout=LIMIT).held is False
         with client.lock("k") as grant:
-            assert watch.next(timeout=LIMIT).token == every.next(timeout=LIMIT).token == grant.token
-        cluster.cont(asked)
+            assert (
+                watch.next(timeout=LIMIT).token
+                == prefix_watch.next(timeout=LIMIT).token
+                == grant.token
+            )
+        cluster.resume(connected_index)
 
 
-def test_a_client_holds_an_office(tmp_path):
+def test_client_gate_holds_a_lease(tmp_path):
     with (
         Cluster(tmp_path, 1, **PATIENT) as cluster,
         connected(cluster) as client,
         # The maximum refresh window keeps the gate open if a busy machine stalls the process.
         client.gate("writes", refresh_window=10.0) as gate,
     ):
-        gate.hold("office")
+        gate.hold("lease")
         wait_until(gate.check, "the gate opens")
         with gate.write() as permit:
-            assert permit.epoch == client.holder("office").token
-        client.force_release("office")
+            assert permit.epoch == client.holder("lease").token
+        client.force_release("lease")
         wait_until(lambda: not gate.check(), "the gate closes")
 
 
-def test_losses_are_told(tmp_path):
+def test_client_is_notified_of_a_lost_lock(tmp_path):
     with Cluster(tmp_path, 1, **PATIENT) as cluster, connected(cluster) as client:
         grant = client.try_acquire("k")
         cluster[0].force_release("k")
@@ -204,14 +208,16 @@ def test_losses_are_told(tmp_path):
         assert grant.lost.reason == "forced"
 
 
-def test_a_killed_leader_costs_a_client_nothing(tmp_path):
+def test_client_keeps_locks_and_waits_across_a_leader_crash(tmp_path):
     with Cluster(tmp_path, **PATIENT) as cluster, connected(cluster) as client:
         held = client.acquire("held", ttl=LONG_TTL, timeout=LIMIT)
         blocked = client.session("other", ttl=LONG_TTL)
-        got = []
-        waiter = threading.Thread(target=lambda: got.append(blocked.acquire("held", timeout=None)))
+        granted = []
+        waiter = threading.Thread(
+            target=lambda: granted.append(blocked.acquire("held", timeout=None))
+        )
         waiter.start()
-        wait_until(lambda: client.holder("held").waiters == 1, "it waits")
+        wait_until(lambda: client.holder("held").waiters == 1, "the waiter is queued")
         seen = []
         stop = threading.Event()
 
@@ -225,24 +231,24 @@ def test_a_killed_leader_costs_a_client_nothing(tmp_path):
 
         worker = threading.Thread(target=work, daemon=True)
         worker.start()
-        wait_until(lambda: len(seen) > 20, "it works")
+        wait_until(lambda: len(seen) > 20, "the worker makes progress")
         cluster.kill(cluster.leader())
         before = len(seen)
-        wait_until(lambda: len(seen) > before + 20, "it works on")
+        wait_until(lambda: len(seen) > before + 20, "the worker makes progress again")
         stop.set()
         worker.join(LIMIT)
-        assert seen == sorted(set(seen)), "each token is given once, and they increase"
+        assert seen == sorted(set(seen)), "tokens must be unique and increasing"
         assert not held.lost
         held.release()
         waiter.join(LIMIT)
-        assert got[0].token > held.token
+        assert granted[0].token > held.token
 
 
 @pytest.mark.parametrize(
     "how",
     ["release", *(pytest.param(how, marks=pytest.mark.suite("slow")) for how in ("block", "aio"))],
 )
-def test_a_release_that_was_not_answered_is_made_again(tmp_path, how):
+def test_unacknowledged_release_is_retried(tmp_path, how):
     # The release is retried after the next session renewal.
     settings = {"request_timeout": scaled(3.0), "session_ttl": scaled(12.0)}
     with Cluster(tmp_path, 1, **PATIENT) as cluster:
@@ -276,21 +282,22 @@ def test_a_release_that_was_not_answered_is_made_again(tmp_path, how):
             freed()
 
 
-def test_a_stopped_leader_is_left(tmp_path):
+def test_client_fails_over_from_a_paused_leader(tmp_path):
     with Cluster(tmp_path, **FAILOVER) as cluster, connected(cluster, **FAILOVER) as client:
         leader = cluster.leader()
         with paused(cluster[leader]):
             grant = wait_until(lambda: client.acquire("k", ttl=LONG_TTL, timeout=LIMIT))
         wait_until(
-            lambda: cluster[leader].holder("k")["token"] == grant.token, "the old leader sees it"
+            lambda: cluster[leader].holder("k")["token"] == grant.token,
+            "the old leader reports the grant",
         )
 
 
 def test_request_to_an_unreachable_cluster_fails_as_retriable():
     with tenure.connect(free_address(), request_timeout=0.5) as client:
-        with pytest.raises(tenure.UnavailableError) as refused:
+        with pytest.raises(tenure.UnavailableError) as raised:
             client.try_acquire("k")
-        assert refused.value.retriable
+        assert raised.value.retriable
         assert client.status()["state"] == "running"
 
 
@@ -304,12 +311,12 @@ def test_request_to_an_unreachable_cluster_fails_as_retriable():
         ({"connect": "127.0.0.1:7001", "listen": "127.0.0.1:7002"}, "listen: "),
     ],
 )
-def test_contradictions_are_named(settings, named):
+def test_invalid_client_settings_are_named_in_the_error(settings, named):
     with pytest.raises(tenure.InvalidArgumentError, match=f"^{named}"):
         tenure.Node(**settings)
 
 
-def test_a_dead_clients_locks_are_free_when_its_time_is_over(tmp_path):
+def test_dead_clients_locks_expire(tmp_path):
     with (
         Cluster(tmp_path, 1, **PATIENT) as cluster,
         connected(cluster) as client,
@@ -321,7 +328,7 @@ def test_a_dead_clients_locks_are_free_when_its_time_is_over(tmp_path):
             assert grant.token > token
 
 
-def test_a_client_in_cpp(tmp_path):
+def test_cpp_client(tmp_path):
     prefix = dev_prefix()
     program = compile_program(
         prefix, ["tests/cpp/client.cpp"], tmp_path / "client", "-std=c++17", compiler="c++"
@@ -334,14 +341,14 @@ def test_a_client_in_cpp(tmp_path):
             stdout=subprocess.PIPE,
             text=True,
         )
-        wait_until(lambda: cluster[1].holder("k")["waiters"] == 1, "it waits")
+        wait_until(lambda: cluster[1].holder("k")["waiters"] == 1, "the waiter is queued")
         cluster[0].release(before)
         token = int(client.stdout.readline())
         assert token > before
         assert (cluster[2].holder("k")["node"], cluster[2].holder("k")["token"]) == ("cpp", token)
         client.communicate("\n", timeout=LIMIT)
         assert client.returncode == 0
-        wait_until(lambda: cluster[1].holder("k") is None, "it is free")
+        wait_until(lambda: cluster[1].holder("k") is None, "the lock is free")
 
 
 def test_asyncio(tmp_path):
@@ -358,45 +365,47 @@ def test_asyncio(tmp_path):
         asyncio.run(main(cluster.addresses))
 
 
-LEFT = """
+LEAK_CHECK = """
 import gc, os, sys, tempfile, time, tenure
 
 limit = float(sys.argv[3])
 
-def opened(number):
+def open_and_close(number):
     with tenure.connect(sys.argv[1], request_timeout=limit) as client:
         client.acquire('k').release()
     address = sys.argv[2]
-    with tempfile.TemporaryDirectory() as where:
-        place = dict(node_id='n0', listen=address, data_dir=where + '/n0')
-        with tenure.Node(peers={'n0': address}, request_timeout=limit, **place) as member:
+    with tempfile.TemporaryDirectory() as root:
+        settings = dict(node_id='n0', listen=address, data_dir=root + '/n0')
+        with tenure.Node(peers={'n0': address}, request_timeout=limit, **settings) as member:
             member.wait_ready(timeout=limit)
 
-def left():
+def usage():
     gc.collect()
     return len(os.listdir('/proc/self/fd')), len(os.listdir('/proc/self/task'))
 
-opened(0)
-before = left()
+open_and_close(0)
+before = usage()
 for n in range(5):
-    opened(n)
+    open_and_close(n)
 # A thread that was joined stays in /proc until the kernel has removed it.
 end = time.monotonic() + limit
-while any(now > was for now, was in zip(left(), before)) and time.monotonic() < end:
+while any(now > was for now, was in zip(usage(), before)) and time.monotonic() < end:
     time.sleep(0.01)
-now = left()
+now = usage()
 print(all(now <= was for now, was in zip(now, before)) or (before, now))
 """
 
 
-def test_what_is_closed_leaves_no_descriptor_and_no_thread(tmp_path, program):
+def test_closed_nodes_leak_no_descriptors_or_threads(tmp_path, program):
     with Cluster(tmp_path, 1, **PATIENT) as cluster:
-        ended = program(LEFT, cluster.addresses[0], free_address(), str(LIMIT), seconds=4 * LIMIT)
-    # Nothing writes to the removed directory either.
-    assert (ended.returncode, ended.stdout, ended.stderr) == (0, "True\n", "")
+        result = program(
+            LEAK_CHECK, cluster.addresses[0], free_address(), str(LIMIT), seconds=4 * LIMIT
+        )
+    # An empty stderr also shows that nothing wrote to the removed directory.
+    assert (result.returncode, result.stdout, result.stderr) == (0, "True\n", "")
 
 
-def test_a_cluster_that_has_just_formed_is_shown_whole(tmp_path):
+def test_newly_bootstrapped_cluster_reports_its_leader(tmp_path):
     for number in range(12):
         address = free_address()
         with (
@@ -407,7 +416,7 @@ def test_a_cluster_that_has_just_formed_is_shown_whole(tmp_path):
         ):
             seen = wait_until(
                 lambda: [one for one in json.loads(client._open.survey(LIMIT)) if one["quorum"]],
-                "a majority works",
+                "the cluster has a quorum",
             )
             assert [member["leader"] for member in seen[0]["members"]] == [True]
 

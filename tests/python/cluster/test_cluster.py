@@ -25,7 +25,7 @@ from waiting import LIMIT, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 
-def test_three_processes_are_one_cluster(tmp_path):
+def test_three_processes_form_one_cluster(tmp_path):
     with Cluster(tmp_path, **PATIENT) as cluster:
         tokens = [cluster[i].try_acquire(f"k{i}") for i in range(3)]
         assert tokens == sorted(set(tokens))
@@ -44,7 +44,7 @@ def test_three_processes_are_one_cluster(tmp_path):
                 return None
             return views[leaders.pop()]
 
-        view = wait_until(agreed, "two follow the third")
+        view = wait_until(agreed, "two members follow the same leader")
         assert (view["role"], view["cluster_id"]) == ("leader", "tenure")
         assert view["net"]["security"] == "loopback"
         assert sorted(m["name"] for m in view["members"]) == cluster.names
@@ -55,44 +55,44 @@ def test_three_processes_are_one_cluster(tmp_path):
 
         # A release on one member wakes a waiter on another.
         waiting = cluster[2].start("acquire", "k0")
-        wait_until(lambda: cluster[1].holder("k0")["waiters"] == 1, "it waits")
+        wait_until(lambda: cluster[1].holder("k0")["waiters"] == 1, "the waiter is queued")
         assert not waiting.done()
         cluster[0].release(tokens[0])
         assert waiting.result(LIMIT) > tokens[2]
 
 
-def test_a_killed_leaders_grants_survive_and_others_go_on(tmp_path):
+def test_grants_survive_a_leader_crash(tmp_path):
     with Cluster(tmp_path, **PATIENT) as cluster:
         leader = cluster.leader()
         held = {f"k{i}": cluster[i % 3].try_acquire(f"k{i}", ttl=600) for i in range(12)}
         cluster.kill(leader)
-        rest = cluster.others(leader)
-        token = acquired(cluster[rest[0]], "next")
+        others = cluster.others(leader)
+        token = acquired(cluster[others[0]], "next")
         assert token > max(held.values())
-        assert cluster.leader(rest) in rest
+        assert cluster.leader(others) in others
         for key, token in held.items():
-            assert cluster[rest[1]].holder(key)["token"] == token, key
-        back = cluster.restart(leader)
-        assert back.holder("next")["node"] == f"n{rest[0]}"
-        assert acquired(back, "again") > token
+            assert cluster[others[1]].holder(key)["token"] == token, key
+        restarted = cluster.restart(leader)
+        assert restarted.holder("next")["node"] == f"n{others[0]}"
+        assert acquired(restarted, "again") > token
         cluster.converged()
 
 
-def test_a_dead_leader_is_replaced_at_once_while_its_child_lives(tmp_path):
+def test_fast_failover_works_while_a_forked_child_of_the_leader_lives(tmp_path):
     # The election timeout fires after 90 s at the earliest. It is at its maximum, so neither it
     # nor the wait below is scaled.
-    patience = {"election_min": 59.0, "election_max": 60.0, "session_ttl": LONG_TTL}
-    with Cluster(tmp_path, **patience) as cluster:
+    timeouts = {"election_min": 59.0, "election_max": 60.0, "session_ttl": LONG_TTL}
+    with Cluster(tmp_path, **timeouts) as cluster:
         leader = cluster.leader()
-        rest = cluster.others(leader)
-        token = acquired(cluster[rest[0]], "before")
+        others = cluster.others(leader)
+        token = acquired(cluster[others[0]], "before")
         child = cluster[leader].fork()
         try:
             cluster.kill(leader)
-            assert wait_until(lambda: cluster[rest[0]].try_acquire("k"), "a lock", timeout=60.0)
-            assert cluster.leader(rest) in rest
-            assert read_holder(cluster[rest[1]], "before")["token"] == token
-            assert state_of(child) == "S", "the child lives"
+            assert wait_until(lambda: cluster[others[0]].try_acquire("k"), "a lock", timeout=60.0)
+            assert cluster.leader(others) in others
+            assert read_holder(cluster[others[1]], "before")["token"] == token
+            assert state_of(child) == "S", "the child must still be running"
         finally:
             os.kill(child, signal.SIGKILL)
 
@@ -109,7 +109,7 @@ def test_requests_fail_until_a_quorum_is_restored(tmp_path):
         assert acquired(cluster[0], "after") > token
 
 
-def test_a_member_opens_without_the_others(tmp_path):
+def test_member_opens_without_a_quorum(tmp_path):
     settings = {
         **TIMING,
         "request_timeout": 0.5,
@@ -136,10 +136,10 @@ def test_a_member_opens_without_the_others(tmp_path):
 
 
 @pytest.mark.suite("unit")
-def test_contradictory_settings_are_refused(tmp_path):
-    good = {"node_id": "a", "data_dir": tmp_path / "a", "listen": free_address(), **TIMING}
-    peers = {"a": good["listen"], "b": free_address()}
-    for over, word in [
+def test_contradictory_settings_are_rejected(tmp_path):
+    valid = {"node_id": "a", "data_dir": tmp_path / "a", "listen": free_address(), **TIMING}
+    peers = {"a": valid["listen"], "b": free_address()}
+    for overrides, setting in [
         ({"listen": None}, "listen"),
         ({"data_dir": None}, "data_dir"),
         ({"node_id": "c"}, "peers"),
@@ -148,8 +148,8 @@ def test_contradictory_settings_are_refused(tmp_path):
         ({"tls_cert": "/x"}, "tls_"),
         ({"listen": "0.0.0.0:7001"}, "listen"),
     ]:
-        with pytest.raises(tenure.InvalidArgumentError, match=word):
-            tenure.Node(**{**good, "peers": peers, **over})
+        with pytest.raises(tenure.InvalidArgumentError, match=setting):
+            tenure.Node(**{**valid, "peers": peers, **overrides})
     with pytest.raises(tenure.InvalidArgumentError, match="peers"):
-        tenure.Node(**good, peers=[f"a={good['listen']}", "b=x"])
+        tenure.Node(**valid, peers=[f"a={valid['listen']}", "b=x"])
     assert not (tmp_path / "a").exists()

@@ -47,7 +47,7 @@ def test_grants_survive_a_full_restart_and_a_damaged_log_is_rejected(tmp_path: P
         log.write_bytes(content)
         damaged = cluster.restart(victim, wait=False)
         assert isinstance(damaged.opened.exception(), tenure.errors.DataCorruptError)
-        damaged.end()
+        damaged.shutdown()
 
         first, second = (cluster[i] for i in cluster.others(victim))
         assert acquired(first, "next") > max(tokens.values())

@@ -33,23 +33,23 @@ from cluster import (
 )
 from faultload import FAULT_SEEDS, WORKLOAD_TTL, FencedWorkload, hold_locks
 from waiting import LIMIT, wait_until
-from workload import check, check_order
+from workload import check, check_linearizability
 
 pytestmark = pytest.mark.suite("integration")
 
 
 @contextlib.contextmanager
-def checked_workload(where: Path, members: int) -> Iterator[FencedWorkload]:
+def checked_workload(root: Path, members: int) -> Iterator[FencedWorkload]:
     """Runs a workload on a new cluster, and checks its history at the end of the block."""
     with (
-        Cluster(where, members) as cluster,
+        Cluster(root, members) as cluster,
         connected(cluster) as client,
         FencedWorkload(cluster) as workload,
     ):
         assert_held = hold_locks(cluster, client, count=10)
         workload.progress("before any fault")
         yield workload
-        workload.verdict()
+        workload.verify()
         assert_held()
         cluster.converged()
 
@@ -63,7 +63,7 @@ def fail_and_recover(workload: FencedWorkload, kill: list[int], pause: list[int]
     with paused(*(cluster[victim] for victim in pause)):
         workload.progress(f"without {kill + pause}")
     for victim in kill:
-        workload.work(cluster.restart(victim))
+        workload.start_on(cluster.restart(victim))
     workload.progress("with all members")
 
 
@@ -79,36 +79,39 @@ def test_leader_crash_under_load_loses_nothing(tmp_path: Path) -> None:
     ("members", "seed"),
     [(members, seed) for members in (3, 5) for seed in FAULT_SEEDS],
 )
-def test_killed_and_stopped_members_lose_nothing(tmp_path: Path, members: int, seed: int) -> None:
+def test_killed_and_paused_members_lose_nothing(tmp_path: Path, members: int, seed: int) -> None:
     print(f"seed {seed}, {members} members")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     with checked_workload(tmp_path, members) as workload:
         for _ in range(3):
             # Fail the largest possible minority, which usually includes the leader.
             leader = workload.cluster.leader()
-            victims = chance.sample(workload.cluster.others(leader), (members - 1) // 2)
-            if chance.random() < 0.6:
+            victims = rng.sample(workload.cluster.others(leader), (members - 1) // 2)
+            if rng.random() < 0.6:
                 victims[0] = leader
-            kill = [victim for victim in victims if chance.random() < 0.5]
+            kill = [victim for victim in victims if rng.random() < 0.5]
             fail_and_recover(workload, kill, pause=[v for v in victims if v not in kill])
 
 
 # Scenario F01 of docs/evidence.md.
-def test_a_stopped_holder_writes_nothing_under_its_old_token(tmp_path: Path) -> None:
+def test_paused_holder_cannot_write_with_its_stale_token(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster, FencedWorkload(cluster, clients=2) as workload:
         holder, other = workload.workers
         token = acquired(holder, "k", ttl=WORKLOAD_TTL)
-        assert workload.resource.answer(key="k", token=token, value=[1]) is True
+        assert workload.resource.execute(key="k", token=token, value=[1]) is True
         with paused(holder):
             later = wait_until(lambda: other.acquire("k", ttl=WORKLOAD_TTL, timeout=LIMIT))
             workload.progress(f"while {holder.name} is paused")
             assert later > token
-            assert workload.resource.answer(key="k", token=later, value=[1, 2]) is True
+            assert workload.resource.execute(key="k", token=later, value=[1, 2]) is True
         assert holder.remaining(token) == 0
-        assert workload.resource.answer(key="k", token=token, value=[1, 3]) is None
-        wait_until(lambda: [e for e in holder.seen() if e.get("token") == token], "it is told")
-        workload.progress("after it goes on")
-        workload.verdict()
+        assert workload.resource.execute(key="k", token=token, value=[1, 3]) is None
+        wait_until(
+            lambda: [e for e in holder.received_events() if e.get("token") == token],
+            "the loss event",
+        )
+        workload.progress(f"after {holder.name} resumes")
+        workload.verify()
     assert workload.resource.values["k"] == [1, 2]
 
 
@@ -149,7 +152,7 @@ def cloned_member(cluster: Cluster, victim: int, root: Path, stale: bool) -> Ite
 
 
 # Invariant I-19 of docs/testing.md.
-def test_a_live_twin_is_refused(tmp_path: Path) -> None:
+def test_stale_clone_of_a_running_member_is_rejected(tmp_path: Path) -> None:
     with Cluster(tmp_path, **PATIENT) as cluster:
         leader = cluster.leader()
         victim, other = cluster.others(leader)
@@ -157,12 +160,12 @@ def test_a_live_twin_is_refused(tmp_path: Path) -> None:
         # The first process has locked its directory, so a second one cannot use it.
         second = cluster.start_member(f"n{victim}", cluster[victim].address)
         assert isinstance(second.opened.exception(LIMIT), tenure.Error)
-        second._gone()
+        second.reap()
         with cloned_member(cluster, victim, tmp_path, stale=True) as clone:
-            why = wait_for_rejection(clone)
+            reason = wait_for_rejection(clone)
             assert (
-                "older than the cluster has recorded" in why
-                or "its data directory is a copy" in why
+                "older than the cluster has recorded" in reason
+                or "its data directory is a copy" in reason
             )
         assert cluster[leader].holder("k")["token"] == token
         assert acquired(cluster[other], "next") > token
@@ -190,33 +193,37 @@ def test_member_and_its_up_to_date_clone_do_not_both_survive(tmp_path: Path) -> 
         assert acquired(cluster[other], "next") > token
 
 
-def line(what: str, token: int, at: float, to: float = 0.0, **about: object) -> dict[str, object]:
-    times = {"asked": at, "granted": at} if what == "granted" else {"since": at, "to": to}
-    return {"what": what, "key": "k", "token": token, "by": "w", **times, **about}
+def line(event: str, token: int, at: float, to: float = 0.0, **fields: object) -> dict[str, object]:
+    times = {"requested": at, "granted": at} if event == "granted" else {"since": at, "to": to}
+    return {"event": event, "key": "k", "token": token, "by": "w", **times, **fields}
 
 
 # Invariant I-17 of docs/testing.md.
-def test_an_order_that_cannot_be_is_found(tmp_path: Path) -> None:
-    one = [line("granted", 5, 1.0), line("releasing", 5, 2.0, asked=2.0), line("granted", 6, 3.0)]
-    assert "linearizable, 3 operations" in check_order(one, tmp_path)
-    # The first grant was never released, and its holder believed in it after the second grant.
+def test_checker_detects_non_linearizable_histories(tmp_path: Path) -> None:
+    valid = [
+        line("granted", 5, 1.0),
+        line("releasing", 5, 2.0, requested=2.0),
+        line("granted", 6, 3.0),
+    ]
+    assert "linearizable, 3 operations" in check_linearizability(valid, tmp_path)
+    # The first grant was never released, and was still considered held after the second grant.
     with pytest.raises(AssertionError, match="key k is not linearizable"):
-        check_order([one[0], one[2], line("held", 5, 1.0, 9.0)], tmp_path)
-    # The first grant was lost long before its ttl was over.
-    two = [
+        check_linearizability([valid[0], valid[2], line("held", 5, 1.0, 9.0)], tmp_path)
+    # The first grant was lost long before its TTL elapsed.
+    lost_early = [
         line("granted", 5, 1.0, ttl=100.0),
-        line("stale-release", 5, 0.0, asked=2.0, answered=3.0),
+        line("stale-release", 5, 0.0, requested=2.0, returned=3.0),
     ]
     with pytest.raises(AssertionError, match="key k is not linearizable"):
-        check_order(two, tmp_path)
+        check_linearizability(lost_early, tmp_path)
 
 
 @pytest.mark.suite("unit")
 @pytest.mark.parametrize(
-    ("lines", "stored", "says"),
+    ("lines", "stored", "message"),
     [
-        ([line("granted", 5, 1.0), line("granted", 5, 2.0)], [], "given twice"),
-        ([line("granted", 5, 1.0), line("granted", 4, 2.0)], [], "was asked for after 5"),
+        ([line("granted", 5, 1.0), line("granted", 5, 2.0)], [], "issued twice"),
+        ([line("granted", 5, 1.0), line("granted", 4, 2.0)], [], "was requested after 5"),
         ([line("held", 5, 1.0, 3.0), line("held", 6, 2.0, 4.0)], [], "two holders of k"),
         (
             [
@@ -225,13 +232,13 @@ def test_an_order_that_cannot_be_is_found(tmp_path: Path) -> None:
                 line("held", 6, 2.0, 4.0),
             ],
             [6],
-            "are gone: [7]",
+            "were lost: [7]",
         ),
     ],
 )
 # Invariant I-17 of docs/testing.md.
-def test_the_check_finds_what_it_is_to_find(
-    lines: list[dict[str, object]], stored: list[int], says: str
+def test_checker_detects_invariant_violations(
+    lines: list[dict[str, object]], stored: list[int], message: str
 ) -> None:
-    with pytest.raises(AssertionError, match=re.escape(says)):
+    with pytest.raises(AssertionError, match=re.escape(message)):
         check(lines, {"k": stored})

@@ -27,7 +27,7 @@ from waiting import LIMIT, scaled, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 
-def test_a_cluster_of_one_has_nobody_to_lead_instead(tmp_path):
+def test_sole_voter_cannot_transfer_leadership_or_be_removed(tmp_path):
     with Cluster(tmp_path, 1) as cluster:
         member = cluster[0]
         for call in (member.admin.transfer_leader, lambda: member.admin.remove_member(member.name)):
@@ -35,54 +35,56 @@ def test_a_cluster_of_one_has_nobody_to_lead_instead(tmp_path):
                 call()
 
 
-def test_the_leadership_is_handed_over(tmp_path):
+def test_leadership_transfer(tmp_path):
     with Cluster(tmp_path, **PATIENT) as cluster:
         held = cluster[0].try_acquire("k", ttl=600)
         for _ in range(3):
             old = cluster.leader()
             to = (old + 1) % 3
 
-            def led(by: Member = cluster[(old + 2) % 3], to: int = to) -> bool:
+            def try_transfer(by: Member = cluster[(old + 2) % 3], to: int = to) -> bool:
                 by.admin.transfer_leader(f"n{to}")
                 return cluster[to].view()["role"] == "leader"
 
             # Another member may win the election if this one is slow.
-            wait_until(led, f"n{to} leads")
+            wait_until(try_transfer, f"n{to} is the leader")
         assert cluster[2].holder("k")["token"] == held
         with pytest.raises(tenure.InvalidArgumentError, match="nobody"):
             cluster[0].admin.transfer_leader("nobody")
 
 
 # Scenario F31 of docs/evidence.md.
-def test_a_removed_member_is_told_so_and_replaced(tmp_path):
+def test_removed_member_is_rejected_and_can_be_replaced(tmp_path):
     with Cluster(tmp_path, **PATIENT) as cluster:
-        gone = cluster.others(cluster.leader())[0]
-        held = cluster[gone].try_acquire("k", ttl=600)
-        rest = cluster.others(gone)
-        cluster[rest[0]].admin.remove_member(f"n{gone}")
-        wait_for_members(cluster[rest[1]], *(f"n{i}" for i in rest))
+        removed = cluster.others(cluster.leader())[0]
+        held = cluster[removed].try_acquire("k", ttl=600)
+        others = cluster.others(removed)
+        cluster[others[0]].admin.remove_member(f"n{removed}")
+        wait_for_members(cluster[others[1]], *(f"n{i}" for i in others))
         with pytest.raises(tenure.InvalidArgumentError):
-            cluster[rest[0]].admin.remove_member(f"n{gone}")
-        # A removed member cannot take part with its old directory, and is told why.
-        cluster.kill(gone)
-        back = cluster.restart(gone, wait=False)
-        assert "removed" in wait_for_rejection(back)
-        if back.opened.exception(LIMIT) is None:
+            cluster[others[0]].admin.remove_member(f"n{removed}")
+        # A removed member cannot rejoin with its old directory, and the error gives the reason.
+        cluster.kill(removed)
+        restarted = cluster.restart(removed, wait=False)
+        assert "removed" in wait_for_rejection(restarted)
+        if restarted.opened.exception(LIMIT) is None:
             with pytest.raises(tenure.errors.PoisonedError, match="removed"):
-                back.wait_ready(timeout=LIMIT)
-        back.kill()
-        # The replacement has an empty directory. It may even have the same name.
-        seeds = [cluster.addresses[i] for i in rest]
+                restarted.wait_ready(timeout=LIMIT)
+        restarted.kill()
+        # The replacement starts with an empty directory.
+        seeds = [cluster.addresses[i] for i in others]
         new = cluster.start_member("n3", free_address(), peers=None, seeds=seeds)
-        cluster.members[gone] = new
+        cluster.members[removed] = new
         new.wait_ready(timeout=LIMIT)
-        wait_until(lambda: all(m["voter"] for m in new.admin.members()), "it votes")
-        wait_for_members(cluster[rest[0]], *(f"n{i}" for i in rest), "n3")
+        wait_until(
+            lambda: all(m["voter"] for m in new.admin.members()), "the new member is a voter"
+        )
+        wait_for_members(cluster[others[0]], *(f"n{i}" for i in others), "n3")
         assert new.holder("k")["token"] == held
         assert acquired(new, "other") > held
 
 
-def test_nodes_that_start_at_once_with_the_same_seeds_are_one_cluster(tmp_path):
+def test_nodes_started_concurrently_with_the_same_seeds_form_one_cluster(tmp_path):
     # The killed process's session outlasts its restart.
     with Cluster(tmp_path, 0, **PATIENT) as cluster:
         addresses = [free_address() for _ in range(4)]
@@ -94,7 +96,7 @@ def test_nodes_that_start_at_once_with_the_same_seeds_are_one_cluster(tmp_path):
             member.wait_ready(timeout=LIMIT)
         wait_until(
             lambda: all(sum(m["voter"] for m in member.admin.members()) == 4 for member in cluster),
-            "all four vote",
+            "all four members are voters",
         )
         token = acquired(cluster[3], "k")
         assert all(member.holder("k")["token"] == token for member in cluster)
@@ -106,7 +108,7 @@ def test_nodes_that_start_at_once_with_the_same_seeds_are_one_cluster(tmp_path):
 
 
 # Invariant I-34 of docs/testing.md.
-def test_a_join_token_lets_one_node_in_once(tmp_path):
+def test_join_token_admits_one_node_once(tmp_path):
     with Cluster(tmp_path, 1, join_tokens="required", **PATIENT) as cluster:
 
         def joiner(name: str, **settings: object) -> Member:
@@ -126,23 +128,23 @@ def test_a_join_token_lets_one_node_in_once(tmp_path):
         expired = cluster[0].admin.join_token_create("n5", ttl=1)
         wait_for_lease_expiry(cluster[0], 1.1)
         invalid = {"n1": None, "n2": "0" * 64, "n4": token, "n5": expired}
-        for node in [joiner(name, join_token=given) for name, given in invalid.items()]:
+        for node in [joiner(name, join_token=join_token) for name, join_token in invalid.items()]:
             assert "token" in wait_for_rejection(node), node.name
-        let_in = joiner("n3", join_token=token)
-        let_in.wait_ready(timeout=LIMIT)
-        wait_for_members(let_in, "n0", "n3")
+        admitted = joiner("n3", join_token=token)
+        admitted.wait_ready(timeout=LIMIT)
+        wait_for_members(admitted, "n0", "n3")
         # A token cannot be used twice.
         cluster[0].admin.remove_member("n3")
-        let_in.kill()
+        admitted.kill()
         cluster.wipe("n3")
         assert "token" in wait_for_rejection(joiner("n3", join_token=token))
-    # The members have ended, so no file disappears meanwhile.
-    for path in cluster.where.rglob("*"):
+    # The members have exited, so no file disappears during the scan.
+    for path in cluster.root.rglob("*"):
         assert not path.is_file() or token.encode() not in path.read_bytes(), path
 
 
 # Scenario F29 of docs/evidence.md.
-def test_a_wiped_member_is_refused_by_the_others(tmp_path):
+def test_wiped_member_is_rejected(tmp_path):
     with Cluster(tmp_path, **PATIENT) as cluster:
         token = acquired(cluster[0], "k", ttl=600)
         cluster.kill(2)
@@ -156,7 +158,7 @@ def test_a_wiped_member_is_refused_by_the_others(tmp_path):
 
 @pytest.mark.suite("slow")
 @pytest.mark.parametrize("taken", ["before its last start", "since its last start"])
-def test_an_old_backup_is_refused_whoever_leads(tmp_path, taken):
+def test_member_restored_from_an_old_backup_is_rejected_after_a_leader_change(tmp_path, taken):
     def copy(source: Path, target: Path, name: str) -> None:
         # The backup includes the marker file, so the node cannot detect the restore by itself.
         shutil.copytree(source / name, target / name)
@@ -170,12 +172,12 @@ def test_an_old_backup_is_refused_whoever_leads(tmp_path, taken):
         behind = cluster.others(leader)[0]
         if taken == "before its last start":
             cluster.kill(behind)
-            copy(cluster.where, backup, f"n{behind}")
+            copy(cluster.root, backup, f"n{behind}")
             cluster.restart(behind)
         else:
-            cluster.stop(behind)
-            copy(cluster.where, backup, f"n{behind}")
-            cluster.cont(behind)
+            cluster.pause(behind)
+            copy(cluster.root, backup, f"n{behind}")
+            cluster.resume(behind)
         session = cluster[leader]
         token = acquired(session, "k", ttl=600)
         for _ in range(100):
@@ -185,21 +187,25 @@ def test_an_old_backup_is_refused_whoever_leads(tmp_path, taken):
             # The ledger records how far the member has acknowledged the log, for later leaders.
             wait_until(
                 lambda: session.view()["persisted_log_ends"].get(f"n{behind}", 0) > 100,
-                "that is noted",
+                "the progress is persisted",
             )
         cluster.kill(behind)
         # The leader restarts too, so that only the ledger can know of the member's progress.
         cluster.kill(leader)
         cluster.restart(leader, wait=False)
         cluster.wipe(f"n{behind}")
-        copy(backup, cluster.where, f"n{behind}")
+        copy(backup, cluster.root, f"n{behind}")
         old = cluster.restart(behind, wait=False)
-        why = wait_for_rejection(old)
-        assert "older than the cluster has recorded" in why or "its data directory is a copy" in why
-        assert wait_until(lambda: cluster[leader].holder("k"), "the others go on")["token"] == token
+        reason = wait_for_rejection(old)
+        assert (
+            "older than the cluster has recorded" in reason
+            or "its data directory is a copy" in reason
+        )
+        holder = wait_until(lambda: cluster[leader].holder("k"), "the other members serve reads")
+        assert holder["token"] == token
 
 
-def test_a_lock_that_was_granted_without_an_answer_is_given_back(tmp_path):
+def test_lock_granted_after_its_request_timed_out_is_released(tmp_path):
     # The request is cancelled after the next session renewal.
     with Cluster(tmp_path, request_timeout=scaled(1.5), session_ttl=scaled(10.0)) as cluster:
         leader = cluster.leader()
@@ -212,7 +218,7 @@ def test_a_lock_that_was_granted_without_an_answer_is_given_back(tmp_path):
 
 # Scenario F30 of docs/evidence.md.
 @pytest.mark.suite("slow")
-def test_two_clusters_of_one_name_refuse_each_other(tmp_path):
+def test_two_clusters_with_the_same_id_reject_each_other(tmp_path):
     with Cluster(tmp_path / "one", 2, **FAIL_FAST) as one:
         assert acquired(one[0], "k")
         one.kill(0)
@@ -229,7 +235,7 @@ def test_two_clusters_of_one_name_refuse_each_other(tmp_path):
                     lambda member=member: (
                         member.view()["net"]["rejected"].get("Incarnation", 0) > 0
                     ),
-                    "it refuses",
+                    "the connection is rejected",
                 )
             for member in (two[0], stray):
                 assert_unavailable(member)

@@ -42,21 +42,21 @@ def network() -> Iterator[Network]:
 
 @pytest.fixture
 def filters(network: Network) -> Network:
-    why = network.cannot_filter
-    if why:
-        pytest.skip(why)
+    reason = network.cannot_filter
+    if reason:
+        pytest.skip(reason)
     return network
 
 
-class Spaces(Cluster):
+class NamespacedCluster(Cluster):
     """Cluster with a network namespace for each member. Its clients are on the bridge.
 
     The members communicate outside loopback without TLS, which needs the option ``insecure``.
     """
 
-    def __init__(self, where: Path, network: Network, count: int = 3, **settings: object) -> None:
+    def __init__(self, root: Path, network: Network, count: int = 3, **settings: object) -> None:
         addresses = {f"n{i}": f"{network.add(f'n{i}')[0]}:7000" for i in range(count)}
-        super().__init__(where, count, **{"peers": addresses, "insecure": True, **settings})
+        super().__init__(root, count, **{"peers": addresses, "insecure": True, **settings})
         self.addresses = list(addresses.values())
         self.network = network
 
@@ -68,27 +68,25 @@ class Spaces(Cluster):
 
 
 # Scenarios F15 and F21 of docs/evidence.md.
-def test_a_leader_that_is_cut_off_is_replaced_and_says_so(tmp_path: Path, network: Network) -> None:
-    with Spaces(tmp_path, network, **FAIL_FAST) as cluster, cluster.client() as client:
+def test_partitioned_leader_steps_down_and_is_replaced(tmp_path: Path, network: Network) -> None:
+    with NamespacedCluster(tmp_path, network, **FAIL_FAST) as cluster, cluster.client() as client:
         assert cluster[0].view()["net"]["security"] == "insecure"
         assert any("insecure" in mode for mode in cluster[0].status()["unsafe_options"])
         leader = cluster.leader()
-        rest = cluster.others(leader)
+        others = cluster.others(leader)
         assert_held = hold_locks(cluster, client)
         held = acquired(cluster[leader], "k", ttl=scaled(2.0))
         network.cut(f"n{leader}", True)
-        # The holder's own view of the grant ends in time without a message. Only then is the
-        # lock free for others, under a larger token.
-        wait_until(
-            lambda: cluster[leader].remaining(held) == 0, "it knows that it has lost the lock"
-        )
+        # The holder's local lease expires without any message. Only then can another client acquire
+        # the lock, with a larger token.
+        wait_until(lambda: cluster[leader].remaining(held) == 0, "the holder's local lease expires")
         assert_unavailable(cluster[leader])
-        wait_until(lambda: cluster[leader].view()["role"] != "leader", "it leads no longer")
-        assert cluster.leader(rest) in rest
+        wait_until(lambda: cluster[leader].view()["role"] != "leader", "the old leader steps down")
+        assert cluster.leader(others) in others
         grant = client.acquire("k", ttl=300, timeout=LIMIT)
         assert grant.token > held
         network.cut(f"n{leader}", False)
-        wait_until(lambda: cluster[leader].view()["leader"], "it knows a leader")
+        wait_until(lambda: cluster[leader].view()["leader"], "the old leader rejoins")
         assert acquired(cluster[leader], "after") > grant.token
         grant.release()
         assert_held()
@@ -96,41 +94,39 @@ def test_a_leader_that_is_cut_off_is_replaced_and_says_so(tmp_path: Path, networ
 
 
 # Scenario F24 of docs/evidence.md.
-def test_ways_that_are_closed_in_one_direction(tmp_path: Path, filters: Network) -> None:
-    with Spaces(tmp_path, filters) as cluster, cluster.client() as client:
+def test_one_way_partitions(tmp_path: Path, filters: Network) -> None:
+    with NamespacedCluster(tmp_path, filters) as cluster, cluster.client() as client:
         assert_held = hold_locks(cluster, client)
-        for hears in (True, False):
-            # First the leader hears the others but is not heard by them, then the other way round.
+        for receives in (True, False):
+            # First the leader can receive but not send, then the reverse.
             leader = cluster.leader()
-            rest = cluster.others(leader)
-            if hears:
-                for i in rest:
+            others = cluster.others(leader)
+            if receives:
+                for i in others:
                     filters.filter(f"n{i}", {f"n{leader}": 100})
             else:
-                filters.filter(f"n{leader}", {f"n{i}": 100 for i in rest})
-            new = cluster.leader(rest)
+                filters.filter(f"n{leader}", {f"n{i}": 100 for i in others})
+            new = cluster.leader(others)
             assert new != leader
             wait_until(
                 lambda leader=leader: cluster[leader].view()["role"] != "leader",
-                "the old one leads no longer",
+                "the old leader steps down",
             )
-            client.acquire(f"closed-{hears}", timeout=LIMIT).release()
+            client.acquire(f"closed-{receives}", timeout=LIMIT).release()
             filters.heal()
             wait_until(
                 lambda: len({member.view()["leader"] for member in cluster} - {None}) == 1,
-                "all follow one",
+                "all members follow one leader",
             )
             assert_held()
         cluster.converged()
 
 
-def test_a_majority_that_meets_in_one_member_only_has_a_leader(
-    tmp_path: Path, filters: Network
-) -> None:
+def test_partitions_bridged_by_one_member_elect_a_leader(tmp_path: Path, filters: Network) -> None:
     # The two sides, n0 with n1 and n3 with n4, reach each other only through n2.
-    with Spaces(tmp_path, filters, 5) as cluster, cluster.client() as client:
+    with NamespacedCluster(tmp_path, filters, 5) as cluster, cluster.client() as client:
         assert_held = hold_locks(cluster, client)
-        wait_until(lambda: cluster[0].admin.transfer_leader("n0") is None, "n0 is to lead")
+        wait_until(lambda: cluster[0].admin.transfer_leader("n0") is None, "the transfer to n0")
         cluster.leader()
         sides = (["n0", "n1"], ["n3", "n4"])
         for one, other in (sides, sides[::-1]):
@@ -140,7 +136,8 @@ def test_a_majority_that_meets_in_one_member_only_has_a_leader(
         for i in range(5):
             client.acquire(f"split-{i}", timeout=LIMIT).release()
         wait_until(
-            lambda: sum(member.view()["role"] == "leader" for member in cluster) == 1, "one leads"
+            lambda: sum(member.view()["role"] == "leader" for member in cluster) == 1,
+            "exactly one leader",
         )
         # The other side takes over when the leader is isolated.
         leader = cluster.leader()
@@ -154,34 +151,38 @@ def test_a_majority_that_meets_in_one_member_only_has_a_leader(
 
 # Scenario F10 of docs/evidence.md.
 @pytest.mark.parametrize("seed", FAULT_SEEDS)
-def test_cuts_and_losses_lose_nothing(tmp_path: Path, filters: Network, seed: int) -> None:
+def test_partitions_and_packet_loss_lose_nothing(
+    tmp_path: Path, filters: Network, seed: int
+) -> None:
     print(f"seed {seed}")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     with (
-        Spaces(tmp_path, filters) as cluster,
+        NamespacedCluster(tmp_path, filters) as cluster,
         FencedWorkload(cluster, insecure=True) as workload,
         cluster.client() as client,
     ):
         assert_held = hold_locks(cluster, client)
         workload.progress("before any fault")
         faults = ["cut", "one way", "loss"]
-        chance.shuffle(faults)
+        rng.shuffle(faults)
         for fault in faults:
             leader = cluster.leader()
-            victim = leader if chance.random() < 0.6 else chance.choice(cluster.others(leader))
-            name, rest = f"n{victim}", [f"n{i}" for i in cluster.others(victim)]
+            victim = leader if rng.random() < 0.6 else rng.choice(cluster.others(leader))
+            name, others = f"n{victim}", [f"n{i}" for i in cluster.others(victim)]
             match fault:
                 case "cut":
                     filters.cut(name, True)
                 case "one way":
-                    filters.filter(name, dict.fromkeys(rest, 100))
+                    filters.filter(name, dict.fromkeys(others, 100))
                 case _:
-                    for one in (name, *rest):
-                        filters.filter(one, {other: 10 for other in (name, *rest) if other != one})
+                    for one in (name, *others):
+                        filters.filter(
+                            one, {other: 10 for other in (name, *others) if other != one}
+                        )
             print(f"{fault}: {name}, leader n{leader}")
             workload.progress(f"with {name}: {fault}")
             filters.heal()
             workload.progress("with all members")
         assert_held()
         cluster.converged()
-        workload.verdict()
+        workload.verify()

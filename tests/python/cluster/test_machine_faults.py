@@ -27,7 +27,7 @@ from cluster import (
     transfer_leadership,
 )
 from faultload import WORKLOAD_TTL, FencedWorkload, hold_locks
-from machine import Power, clock_ahead, clock_of, injected, small_disk, starved
+from machine import PowerLossDisk, clock_ahead, clock_offset, injected, small_disk, starved
 from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("faults")
@@ -35,49 +35,48 @@ pytestmark = pytest.mark.suite("faults")
 DAY = 86_400
 
 
-class Placed(Cluster):
-    """Cluster whose members have given data directories and prefixes of their command lines."""
+class CustomCluster(Cluster):
+    """Cluster with a custom data directory and command prefix for each member."""
 
     def __init__(
         self,
-        where: Path,
-        places: list[Path],
+        root: Path,
+        data_roots: list[Path],
         prefixes: list[list[str]] | None = None,
         **settings: object,
     ) -> None:
-        super().__init__(where, len(places), **settings)
-        self.places = dict(zip(self.names, places, strict=True))
-        self.prefixes = dict(zip(self.names, prefixes or [[]] * len(places), strict=True))
+        super().__init__(root, len(data_roots), **settings)
+        self.data_roots = dict(zip(self.names, data_roots, strict=True))
+        self.prefixes = dict(zip(self.names, prefixes or [[]] * len(data_roots), strict=True))
 
     def start_member(self, name: str, address: str, **settings: object) -> Member:
         return super().start_member(
-            name, address, data_dir=str(self.places[name] / name), **settings
+            name, address, data_dir=str(self.data_roots[name] / name), **settings
         )
 
     def prefix(self, name: str) -> list[str]:
         return self.prefixes.get(name, [])
 
 
-def answered(asked: Future[int]) -> int | None:
-    """Returns the token if the call was answered with one."""
-    if asked.done() and asked.exception() is None:
-        return asked.result()
+def token_of(future: Future[int]) -> int | None:
+    """Returns the token if the call has completed successfully."""
+    if future.done() and future.exception() is None:
+        return future.result()
     return None
 
 
 # Scenario F28 of docs/evidence.md.
 def test_grants_survive_power_loss_on_all_members(tmp_path: Path) -> None:
-    """I-16, I-20: acknowledged grants survive a power cut of all members.
-
-    The term does not go back.
-    """
-    power = Power(tmp_path / "disk", tmp_path / "mounted", 256)
+    """I-16, I-20: acknowledged grants survive, and the Raft term never decreases."""
+    power = PowerLossDisk(tmp_path / "disk", tmp_path / "mounted", 256)
     try:
-        with Placed(tmp_path, [power.where] * 3, wal_segment_bytes=1 << 20, **PATIENT) as cluster:
+        with CustomCluster(
+            tmp_path, [power.mount_point] * 3, wal_segment_bytes=1 << 20, **PATIENT
+        ) as cluster:
             grants: dict[str, int] = {}
             for turn in range(3):
                 term = cluster[cluster.leader()].view()["term"]
-                asked = {
+                requests = {
                     f"k{turn}-{i}": cluster[i % 3].start(
                         "try_acquire", f"k{turn}-{i}", ttl=LONG_TTL
                     )
@@ -85,15 +84,17 @@ def test_grants_survive_power_loss_on_all_members(tmp_path: Path) -> None:
                 }
                 # Cut the power with requests in flight. Every acknowledged grant must survive.
                 wait_until(
-                    lambda asked=asked: sum(one.done() for one in asked.values()) >= 20,
-                    "some are answered",
+                    lambda requests=requests: (
+                        sum(future.done() for future in requests.values()) >= 20
+                    ),
+                    "some requests have completed",
                 )
                 power.cut()
                 for member in cluster:
                     member.kill()
-                told = {key: answered(one) for key, one in asked.items()}
-                grants |= {key: token for key, token in told.items() if token}
-                power.back()
+                tokens = {key: token_of(future) for key, future in requests.items()}
+                grants |= {key: token for key, token in tokens.items() if token}
+                power.restore()
                 for i in range(3):
                     cluster.restart(i, wait=False)
                 for member in cluster:
@@ -107,28 +108,25 @@ def test_grants_survive_power_loss_on_all_members(tmp_path: Path) -> None:
             print(f"{power.cuts} power cuts, {len(grants)} grants kept")
             assert power.cuts == 3
     finally:
-        power.off()
+        power.remove()
 
 
 # Scenario F32 of docs/evidence.md.
 def test_cluster_continues_while_the_leaders_disk_is_full(tmp_path: Path) -> None:
-    """The leader's disk is full, and the other members go on working.
-
-    When there is space again, the member takes part again and nothing is lost.
-    """
-    with contextlib.ExitStack() as ends:
-        disks = [ends.enter_context(small_disk(tmp_path / f"disk{i}", 8)) for i in range(3)]
-        places = [disk.where for disk in disks]
-        cluster = ends.enter_context(
-            Placed(
+    """Once space is freed, the member catches up and nothing is lost."""
+    with contextlib.ExitStack() as stack:
+        disks = [stack.enter_context(small_disk(tmp_path / f"disk{i}", 8)) for i in range(3)]
+        data_roots = [disk.mount_point for disk in disks]
+        cluster = stack.enter_context(
+            CustomCluster(
                 tmp_path,
-                places,
+                data_roots,
                 wal_segment_bytes=1 << 16,
                 snapshot_bytes=1 << 20,
                 session_ttl=LONG_TTL,
             )
         )
-        client = ends.enter_context(connected(cluster))
+        client = stack.enter_context(connected(cluster))
         assert_held = hold_locks(cluster, client)
         victim = cluster.leader()
         disks[victim].fill()
@@ -137,10 +135,10 @@ def test_cluster_continues_while_the_leaders_disk_is_full(tmp_path: Path) -> Non
         # This exceeds the capacity of the preallocated segments.
         for i in range(1000):
             client.acquire(f"{i}-{'x' * 200}", ttl=LONG_TTL, timeout=LIMIT).release()
-        rest = cluster.others(victim)
-        assert acquired(cluster[rest[0]], "k", ttl=LONG_TTL)
-        said = cluster[victim].alive and cluster[victim].view()["role"]
-        print(f"{full} bytes were taken, 1000 cycles were done, n{victim} led and is now: {said}")
+        others = cluster.others(victim)
+        assert acquired(cluster[others[0]], "k", ttl=LONG_TTL)
+        role = cluster[victim].alive and cluster[victim].view()["role"]
+        print(f"{full} filler bytes, 1000 cycles; role of the former leader n{victim}: {role}")
         disks[victim].free()
         cluster.converged()
         assert_held()
@@ -148,47 +146,44 @@ def test_cluster_continues_while_the_leaders_disk_is_full(tmp_path: Path) -> Non
 
 # Scenario F32 of docs/evidence.md.
 def test_single_member_with_a_full_disk_renews_but_rejects_new_locks(tmp_path: Path) -> None:
-    """With a full disk new work is refused and existing grants are renewed.
-
-    When there is space again, new work is accepted again.
-    """
-    with contextlib.ExitStack() as ends:
-        disk = ends.enter_context(small_disk(tmp_path / "disk", 8))
-        cluster = ends.enter_context(
-            Placed(
+    """New locks are accepted again once space is freed."""
+    with contextlib.ExitStack() as stack:
+        disk = stack.enter_context(small_disk(tmp_path / "disk", 8))
+        cluster = stack.enter_context(
+            CustomCluster(
                 tmp_path,
-                [disk.where],
+                [disk.mount_point],
                 wal_segment_bytes=1 << 16,
                 snapshot_bytes=1 << 20,
                 session_ttl=LONG_TTL,
             )
         )
-        client = ends.enter_context(connected(cluster))
+        client = stack.enter_context(connected(cluster))
         held = client.acquire("held", ttl=LONG_TTL)
-        given = client.acquire("given back", ttl=LONG_TTL)
+        released = client.acquire("released", ttl=LONG_TTL)
         disk.fill()
 
-        def refused() -> bool:
+        def is_rejected() -> bool:
             try:
                 client.acquire(f"new-{'x' * 200}", ttl=LONG_TTL, timeout=LIMIT).release()
             except tenure.errors.LimitError as error:
                 return "existing ones are not affected" in str(error)
             return False
 
-        wait_until(refused, "nothing new is taken on")
+        wait_until(is_rejected, "new locks are rejected")
 
-        def attention() -> list[str]:
+        def alerts() -> list[str]:
             return [item["id"] for item in client.admin.execute("SHOW ALERTS").dicts()]
 
-        wait_until(lambda: "disk_full" in attention(), "operators see it")
-        given.release()
+        wait_until(lambda: "disk_full" in alerts(), "the alert is raised")
+        released.release()
         # This is more than the log can hold unless it reuses its own space.
         for _ in range(1500):
             held.renew()
         assert cluster[0].alive
         disk.free()
-        wait_until(lambda: not refused(), "new work is taken on again")
-        wait_until(lambda: "disk_full" not in attention(), "nobody is needed any more")
+        wait_until(lambda: not is_rejected(), "new locks are accepted again")
+        wait_until(lambda: "disk_full" not in alerts(), "the alert is cleared")
         assert client.holder("held").token == held.token
 
 
@@ -201,36 +196,36 @@ def test_member_stops_serving_after_a_failed_sync(tmp_path: Path, role: str) -> 
         assert_held = hold_locks(cluster, client)
         leader = cluster.leader()
         victim = leader if role == "leader" else cluster.others(leader)[0]
-        rest = cluster.others(victim)
+        others = cluster.others(victim)
         with injected(
             cluster[victim].process.pid, "fdatasync,fsync", "error=EIO", tmp_path / "strace"
         ) as fault:
             wait_until(
                 lambda: client.acquire("k", timeout=LIMIT).release() or fault.count,
-                "work goes on, and a sync fails",
+                "a sync fails under load",
             )
-            wait_until(lambda: has_ended(cluster[victim]), "it has ended")
+            wait_until(lambda: is_poisoned(cluster[victim]), "the member is poisoned")
             count = fault.count
         assert count >= 1
-        leader = cluster.leader(rest)
+        leader = cluster.leader(others)
         client.acquire("k", timeout=LIMIT).release()
         # The disk works again, but the failed member must stay out of the quorum, so pausing
         # another member makes the cluster unavailable.
         with (
-            paused(cluster[next(i for i in rest if i != leader)]),
+            paused(cluster[next(i for i in others if i != leader)]),
             pytest.raises(tenure.UnavailableError),
         ):
-            cluster[leader].start("try_acquire", "silent").result(LIMIT)
-        print(f"{count} syncs failed, n{leader} leads")
+            cluster[leader].start("try_acquire", "no-quorum").result(LIMIT)
+        print(f"{count} syncs failed; the leader is n{leader}")
         cluster.kill(victim)
         cluster.restart(victim)
         cluster.converged()
         assert_held()
 
 
-def has_ended(member: Member) -> bool:
+def is_poisoned(member: Member) -> bool:
     try:
-        member.try_acquire("ended")
+        member.try_acquire("probe")
     except tenure.errors.PoisonedError:
         return True
     except tenure.UnavailableError:
@@ -244,12 +239,12 @@ def test_clock_offsets_neither_shorten_nor_extend_leases(tmp_path: Path) -> None
     ttl = scaled(6.0)
     prefixes = [clock_ahead(DAY), clock_ahead(10 * DAY), []]
     with (
-        Placed(tmp_path, [tmp_path] * 3, prefixes, **PATIENT) as cluster,
+        CustomCluster(tmp_path, [tmp_path] * 3, prefixes, **PATIENT) as cluster,
         connected(cluster) as client,
         client_process(cluster, "holder") as holder,
         client_process(cluster, "waiter") as waiter,
     ):
-        assert [clock_of(member.process.pid) for member in cluster] == [DAY, 10 * DAY, 0]
+        assert [clock_offset(member.process.pid) for member in cluster] == [DAY, 10 * DAY, 0]
         assert_held = hold_locks(cluster, client, count=10)
         requested = time.monotonic()
         token = acquired(holder, "k", ttl=ttl, renew="manual")
@@ -285,4 +280,4 @@ def test_cpu_starvation_loses_nothing(tmp_path: Path, who: str) -> None:
             wait_until(lambda: fault.count >= 4 * WORKLOAD_TTL, f"{victim.name} is throttled")
             workload.progress(f"while {victim.name} is starved")
         workload.progress("with all")
-        workload.verdict()
+        workload.verify()

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import random
+import signal
 import socket
 import subprocess
 import threading
@@ -28,7 +29,7 @@ from waiting import LIMIT, scaled, scaled_ms, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 CLIENT = {"request_timeout": scaled(30.0), "session_ttl": scaled(20.0)}
-QUIET = {
+NO_SUSPICION = {
     "gossip_interval": 60.0,
     "gossip_direct": 25.0,
     "gossip_indirect": 25.0,
@@ -41,21 +42,21 @@ STATES = (None, "alive", "suspect", "dead", "left")
 
 def host(cluster, name, **settings):
     """Opens a client that takes part in gossip."""
-    given = {"gossip_listen": free_address(), **CLIENT, **QUIET, **settings}
-    return tenure.connect(cluster.addresses, node_id=name, **given)
+    merged = {"gossip_listen": free_address(), **CLIENT, **NO_SUSPICION, **settings}
+    return tenure.connect(cluster.addresses, node_id=name, **merged)
 
 
 def state_of(client, name):
     return {peer.node: peer.state for peer in client.peers()}.get(name)
 
 
-class Chain:
-    """Changes of the peer ``x``, as one interface reports them."""
+class Transitions:
+    """State transitions of the peer ``x``, as one API reports them."""
 
     def __init__(self) -> None:
         self.seen: list[tuple[str | None, str]] = []
 
-    def take(self, change) -> None:
+    def record(self, change) -> None:
         if change.node == "x":
             self.seen.append((change.old, change.new))
 
@@ -66,7 +67,7 @@ class Chain:
 
 
 @contextlib.contextmanager
-def program(path, cluster, chain) -> Iterator[None]:
+def program(path, cluster, log) -> Iterator[None]:
     """Runs a program that prints the changes of ``x``."""
     with subprocess.Popen(
         [path, ",".join(cluster.addresses), free_address(), "x"],
@@ -74,7 +75,7 @@ def program(path, cluster, chain) -> Iterator[None]:
         stdout=subprocess.PIPE,
         text=True,
     ) as process:
-        reader = threading.Thread(target=chain.read, args=(process.stdout,), daemon=True)
+        reader = threading.Thread(target=log.read, args=(process.stdout,), daemon=True)
         reader.start()
         try:
             yield
@@ -84,34 +85,34 @@ def program(path, cluster, chain) -> Iterator[None]:
         assert process.wait(LIMIT) == 0
 
 
-def test_every_interface_sees_the_same_chain(tmp_path):
+def test_every_api_reports_the_same_transitions(tmp_path):
     prefix = dev_prefix()
     in_c = compile_program(prefix, ["tests/c/peers.c"], tmp_path / "c")
     in_cpp = compile_program(
         prefix, ["tests/cpp/peers.cpp"], tmp_path / "cpp", "-std=c++17", compiler="c++"
     )
-    chains = {name: Chain() for name in ("c", "cpp", "python", "iterator", "asyncio")}
+    logs = {name: Transitions() for name in ("c", "cpp", "python", "iterator", "asyncio")}
 
     async def follow(addresses):
         listen = free_address()
         async with tenure.aio.connect(
-            addresses, node_id="aio", gossip_listen=listen, **CLIENT, **QUIET
+            addresses, node_id="aio", gossip_listen=listen, **CLIENT, **NO_SUSPICION
         ) as client:
             async for change in client.watch_peers():
-                chains["asyncio"].take(change)
+                logs["asyncio"].record(change)
                 if change.node == "end":
                     return
 
     def iterate(watch):
         for change in watch:
-            chains["iterator"].take(change)
+            logs["iterator"].record(change)
 
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(Cluster(tmp_path, 1, **PATIENT))
-        stack.enter_context(program(in_c, cluster, chains["c"]))
-        stack.enter_context(program(in_cpp, cluster, chains["cpp"]))
+        stack.enter_context(program(in_c, cluster, logs["c"]))
+        stack.enter_context(program(in_cpp, cluster, logs["cpp"]))
         client = stack.enter_context(host(cluster, "python"))
-        stop = client.watch_peers(chains["python"].take)
+        stop = client.watch_peers(logs["python"].record)
         watch = client.watch_peers()
         threads = [
             threading.Thread(target=iterate, args=(watch,), daemon=True),
@@ -125,29 +126,27 @@ def test_every_interface_sees_the_same_chain(tmp_path):
 
         expected: list[tuple[str | None, str]] = []
 
-        def seen(*states: tuple[str | None, str]) -> None:
+        def expect(*states: tuple[str | None, str]) -> None:
             expected.extend(states)
             wait_until(
-                lambda: all(len(chain.seen) >= len(expected) for chain in chains.values()),
+                lambda: all(len(log.seen) >= len(expected) for log in logs.values()),
                 f"all have seen {states}",
             )
-            assert {name: chain.seen for name, chain in chains.items()} == dict.fromkeys(
-                chains, expected
-            )
+            assert {name: log.seen for name, log in logs.items()} == dict.fromkeys(logs, expected)
 
         x = host(cluster, "x")
-        seen((None, "alive"))
+        expect((None, "alive"))
         x.close(timeout=LIMIT)
-        seen(("alive", "left"))
+        expect(("alive", "left"))
         settings = {"node_id": "x", "connect": cluster.addresses, "gossip_listen": free_address()}
-        first = Member({**settings, **CLIENT, **QUIET}, tmp_path / "x.log")
-        seen(("left", "alive"))
-        # Started again before anybody has missed it: both lives are told apart.
+        first = Member({**settings, **CLIENT, **NO_SUSPICION}, tmp_path / "x.log")
+        expect(("left", "alive"))
+        # A restart before the failure is detected must still be reported as two instances.
         first.kill()
-        second = Member({**settings, **CLIENT, **QUIET}, tmp_path / "x.log")
-        seen(("alive", "dead"), ("dead", "alive"))
-        second.end()
-        seen(("alive", "left"))
+        second = Member({**settings, **CLIENT, **NO_SUSPICION}, tmp_path / "x.log")
+        expect(("alive", "dead"), ("dead", "alive"))
+        second.shutdown()
+        expect(("alive", "left"))
 
         watch.close()
         stop()
@@ -157,7 +156,7 @@ def test_every_interface_sees_the_same_chain(tmp_path):
                 assert not thread.is_alive()
 
 
-def test_of_two_processes_with_one_name_the_later_one_is_listed(tmp_path):
+def test_newer_of_two_processes_with_one_name_is_listed(tmp_path):
     with (
         Cluster(tmp_path, 1, **PATIENT) as cluster,
         host(cluster, "a") as a,
@@ -170,18 +169,18 @@ def test_of_two_processes_with_one_name_the_later_one_is_listed(tmp_path):
                     lambda c=client, s=listing: c.status()["gossip"]["listing"] == s, listing
                 )
             assert state_of(a, "x") == "alive"
-        wait_until(lambda: state_of(a, "x") == "alive", "the first one is listed again")
+        wait_until(lambda: state_of(a, "x") == "alive", "the first process is listed again")
 
 
 class LossyRelay:
     """Forwards datagrams to an address, dropping the fraction ``loss_rate``."""
 
-    def __init__(self, address: str, target: str, lost: float) -> None:
+    def __init__(self, address: str, target: str, loss_rate: float) -> None:
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self._socket.bind(self._pair(address))
         self._target = self._pair(target)
         self._random = random.Random(16)
-        self._lost = lost
+        self._loss_rate = loss_rate
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
 
@@ -192,7 +191,7 @@ class LossyRelay:
 
     def _run(self) -> None:
         while datagram := self._socket.recv(2048):
-            if self._random.random() >= self._lost:
+            if self._random.random() >= self._loss_rate:
                 self._socket.sendto(datagram, self._target)
 
     def close(self) -> None:
@@ -203,7 +202,7 @@ class LossyRelay:
 
 
 # Scenario F59 of docs/evidence.md.
-def test_keys_change_while_datagrams_are_lost_and_a_process_is_away(tmp_path):
+def test_key_rotation_survives_packet_loss_and_a_paused_process(tmp_path):
     quick = {"gossip_interval": 0.25, "gossip_direct": 0.1, "gossip_indirect": 0.1}
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(Cluster(tmp_path, 1, **PATIENT))
@@ -214,11 +213,11 @@ def test_keys_change_while_datagrams_are_lost_and_a_process_is_away(tmp_path):
             return {"gossip_listen": listen, "gossip_advertise": advertise, **quick}
 
         hosts = [stack.enter_context(host(cluster, name, **settings())) for name in "abc"]
-        away = Member(
+        paused = Member(
             {"node_id": "x", "connect": cluster.addresses, **CLIENT, **settings()},
             tmp_path / "x.log",
         )
-        stack.callback(away.kill)
+        stack.callback(paused.kill)
 
         def all_alive(*names):
             for client in hosts:
@@ -232,7 +231,7 @@ def test_keys_change_while_datagrams_are_lost_and_a_process_is_away(tmp_path):
 
         wait_until(lambda: all_alive(*"abcx"), "all are alive")
         (old,) = ids(hosts[0])
-        away.signal(19)
+        paused.signal(signal.SIGSTOP)
         new = hosts[0].admin.gossip_key("install")
         wait_until(lambda: all(new in ids(client) for client in hosts), "all know the new key")
         hosts[1].admin.gossip_key("use", new)
@@ -241,8 +240,8 @@ def test_keys_change_while_datagrams_are_lost_and_a_process_is_away(tmp_path):
         hosts[2].admin.gossip_key("remove", old)
         wait_until(lambda: all(ids(client) == [new] for client in hosts), "the old key is gone")
         wait_until(lambda: all_alive(*"abc"), "the others are alive")
-        away.signal(18)
-        wait_until(lambda: all_alive(*"abcx"), "the one that was away is back")
+        paused.signal(signal.SIGCONT)
+        wait_until(lambda: all_alive(*"abcx"), "the resumed process is alive")
         assert all(client.status()["gossip"]["dropped"].get("mac", 0) == 0 for client in hosts)
 
 
@@ -259,9 +258,9 @@ def test_peers_show_the_breaker(tmp_path):
     ):
         wait_until(client.peers, "the member is listed")
         wait_until(lambda: breaker() == "closed", "the breaker is closed")
-        cluster.stop(0)
+        cluster.pause(0)
         wait_until(lambda: breaker() == "open", "the breaker opens")
-        cluster.cont(0)
+        cluster.resume(0)
         wait_until(lambda: breaker() == "closed", "the breaker closes")
 
 
@@ -275,7 +274,7 @@ def test_without_gossip_there_are_no_peers(tmp_path):
         tenure.Node(gossip_listen="127.0.0.1:0")
 
 
-def test_the_commands_show_peers_and_replace_the_key(tmp_path, capsys):
+def test_cli_lists_peers_and_rotates_the_gossip_key(tmp_path, capsys):
     with Cluster(tmp_path, 1, gossip_listen=f"{free_address()}") as cluster:
         connect = ["--connect", cluster.addresses[0], "--json"]
         connect += ["--set", f"request_timeout_ms={scaled_ms(30_000)}"]
@@ -288,5 +287,7 @@ def test_the_commands_show_peers_and_replace_the_key(tmp_path, capsys):
         assert [(row["node"], row["state"]) for row in rows] == [("n0", "alive")]
         assert main(["gossip-key", "rotate", *connect]) == 0
         assert json.loads(capsys.readouterr().out) == {"key": 2}
-        wait_until(lambda: cluster[0].status()["gossip"]["keys"] == [1, 2], "it has the key")
+        wait_until(
+            lambda: cluster[0].status()["gossip"]["keys"] == [1, 2], "the member has the new key"
+        )
         assert main(["gossip-key", "remove", "9", *connect]) == 64

@@ -24,8 +24,8 @@ from waiting import LIMIT, scaled, scaled_ms, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
-STEP = 1 << 32
-"""Tokens that a recovery leaves out."""
+TOKEN_GAP = 1 << 32
+"""Number of tokens that a recovery skips."""
 
 
 class Writer:
@@ -57,8 +57,8 @@ class Writer:
                 # There is no quorum, or the lock was lost along with it.
                 continue
 
-    def goes_on(self) -> None:
-        """Waits until the table has taken further writes."""
+    def wait_for_progress(self) -> None:
+        """Waits until more writes have succeeded."""
         enough = len(self.tokens) + 20
         wait_until(lambda: len(self.tokens) >= enough, "the table is written")
 
@@ -73,18 +73,18 @@ class Writer:
 
 def directories(cluster: Cluster, name: str) -> list[Path]:
     """Returns a member's data directory and the marker beside it."""
-    return [cluster.where / name, cluster.where / f".{name}.tenure"]
+    return [cluster.root / name, cluster.root / f".{name}.tenure"]
 
 
-def says_what_to_do(waiting: Member) -> None:
-    """Waits until a member that was started with ``peers`` says that it needs ``seeds``."""
+def wait_for_seeds_hint(waiting: Member) -> None:
+    """Waits until a member started with ``peers`` reports that it needs ``seeds``."""
 
     def reason() -> str:
         with pytest.raises(tenure.OperationTimeout) as unready:
             waiting.wait_ready(timeout=0.01)
         return str(unready.value)
 
-    wait_until(lambda: "set `seeds` instead" in reason(), "it says what to do")
+    wait_until(lambda: "set `seeds` instead" in reason(), "the error suggests seeds")
 
 
 # Invariants I-05, I-06 and I-33 of docs/testing.md.
@@ -92,10 +92,10 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
     with Cluster(tmp_path / "cluster", session_ttl=scaled(4.0)) as cluster:
         writer = Writer(cluster.addresses, tmp_path / "table")
         try:
-            writer.goes_on()
+            writer.wait_for_progress()
             with pytest.raises(tenure.errors.DataLockedError):
-                recovery.inspect(cluster.where / "n0")
-            survivor = str(cluster.where / "n0")
+                recovery.inspect(cluster.root / "n0")
+            survivor = str(cluster.root / "n0")
             cluster.kill(1)
             cluster.kill(0)
             early = tenure_command("recover", "--data-dir", survivor)
@@ -104,25 +104,25 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
             # One disk is lost. The other is set aside, to be started again after the recovery.
             cluster.wipe("n1")
             (tmp_path / "kept").mkdir()
-            for place in directories(cluster, "n2"):
-                shutil.move(place, tmp_path / "kept")
+            for path in directories(cluster, "n2"):
+                shutil.move(path, tmp_path / "kept")
 
-            seen = tenure_command("recover", "--data-dir", survivor, "--inspect", "--json")
-            before = values(seen.stdout)[0]
+            inspected = tenure_command("recover", "--data-dir", survivor, "--inspect", "--json")
+            before = values(inspected.stdout)[0]
             assert (before["node"], sorted(before["members"])) == ("n0", ["n0", "n1", "n2"])
-            done = tenure_command("recover", "--data-dir", survivor)
-            assert done.returncode == 0, done.stderr
+            recovered = tenure_command("recover", "--data-dir", survivor)
+            assert recovered.returncode == 0, recovered.stderr
             again = tenure_command("recover", "--data-dir", survivor)
             assert (again.returncode, "needs no recovery" in again.stderr) == (1, True)
 
             # The table and the client need no intervention.
             cluster.restart(0)
-            writer.goes_on()
+            writer.wait_for_progress()
             tokens = writer.tokens[:]
             steps = [b - a for a, b in itertools.pairwise(tokens)]
-            assert min(steps) > 0, "no token is given twice"
-            assert sum(step > STEP // 2 for step in steps) == 1
-            assert (tokens[-1] > before["last_token"] + STEP, writer.fenced) == (True, 0)
+            assert min(steps) > 0, "tokens must increase"
+            assert sum(step > TOKEN_GAP // 2 for step in steps) == 1
+            assert (tokens[-1] > before["last_token"] + TOKEN_GAP, writer.fenced) == (True, 0)
 
             at = [
                 "--connect",
@@ -132,31 +132,32 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
             ]
             with writer.client.shards() as shards:
                 wait_until(
-                    lambda: any("frozen" in why["reason"] for why in shards.explain()), "it is said"
+                    lambda: any("frozen" in entry["reason"] for entry in shards.explain()),
+                    "the shards are reported as frozen",
                 )
                 assert tenure_command("shards", "confirm", *at).returncode == 0
-                wait_until(lambda: not shards.explain(), "nothing waits")
+                wait_until(lambda: not shards.explain(), "nothing is blocked")
 
-            for place in (tmp_path / "kept").iterdir():
-                shutil.move(place, cluster.where)
+            for path in (tmp_path / "kept").iterdir():
+                shutil.move(path, cluster.root)
             old = cluster.restart(2, wait=False)
             assert "empty directory" in wait_for_rejection(old)
             old.kill()
             cluster.wipe("n2")
-            says_what_to_do(cluster.restart(2, wait=False))
+            wait_for_seeds_hint(cluster.restart(2, wait=False))
             cluster.kill(2)
             cluster.restart(2, peers=None, seeds=[cluster.addresses[0]])
             wait_for_members(cluster[0], "n0", "n2")
             assert acquired(cluster[2], "other") > tokens[-1]
-            writer.goes_on()
+            writer.wait_for_progress()
         finally:
             writer.stop()
 
 
-def test_a_new_cluster_goes_on_above_the_last_known_token(tmp_path):
+def test_new_cluster_starts_above_first_token(tmp_path):
     with Cluster(tmp_path, 1, first_token=5_000) as cluster:
         token = acquired(cluster[0], "k")
-        assert token > 5_000 + STEP
+        assert token > 5_000 + TOKEN_GAP
         cluster.kill(0)
         cluster.restart(0)
-        assert token < acquired(cluster[0], "other") < 5_000 + 2 * STEP
+        assert token < acquired(cluster[0], "other") < 5_000 + 2 * TOKEN_GAP

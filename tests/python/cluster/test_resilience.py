@@ -21,10 +21,10 @@ LEASE = "primary"
 
 
 @contextlib.contextmanager
-def single_member(where: Path, address: str, advertise: str = "") -> Iterator[tenure.Node]:
+def single_member(root: Path, address: str, advertise: str = "") -> Iterator[tenure.Node]:
     peers = {"a": advertise or address}
     settings = {"advertise": advertise} if advertise else {}
-    with tenure.Node(node_id="a", data_dir=where, listen=address, peers=peers, **settings) as node:
+    with tenure.Node(node_id="a", data_dir=root, listen=address, peers=peers, **settings) as node:
         node.wait_ready(timeout=LIMIT)
         yield node
 
@@ -52,31 +52,31 @@ def proxied(tmp_path: Path) -> Iterator[tuple[tenure.Node, Proxy]]:
         yield member, proxy
 
 
-def holding_gate(node: tenure.Node, ttl: float) -> tenure.Gate:
+def holding_gate(node: tenure.Node, ttl: float | None = None) -> tenure.Gate:
     gate = node.gate("g", refresh_window=10)
     gate.hold(LEASE, ttl=ttl)
     return gate
 
 
-TAKE_AWAY = {
+REVOCATIONS = {
     "revoke": lambda member, _: member.revoke(LEASE, "failover", force_after=0.1),
     "force_release": lambda member, _: member.force_release(LEASE),
     "take_over": lambda member, old: member.take_over("new", old.secret, keep=False),
 }
 
 
-@pytest.mark.parametrize("how", TAKE_AWAY)
+@pytest.mark.parametrize("how", REVOCATIONS)
 def test_partitioned_primary_closes_before_its_successor_opens(proxied, how: str) -> None:
     member, proxy = proxied
     ttl = scaled(3.0)
     with client_of(proxy.address, session_ttl=ttl) as primary:
         old = holding_gate(primary, ttl)
         wait_until(old.check, "the primary's gate opens")
-        new = holding_gate(member, ttl)
+        new = holding_gate(member)
         proxy.partitioned = True
         # A slow machine may have let the session expire already.
         with contextlib.suppress(tenure.ExpiredError):
-            TAKE_AWAY[how](member, primary)
+            REVOCATIONS[how](member, primary)
         wait_until(new.check, "the successor's gate opens")
         assert not old.check()
 
@@ -87,9 +87,9 @@ def test_reachable_primary_confirms_a_revocation(proxied, how: str) -> None:
     with client_of(proxy.address, session_ttl=LONG_TTL) as primary:
         old = holding_gate(primary, LONG_TTL)
         wait_until(old.check, "the primary's gate opens")
-        new = holding_gate(member, LONG_TTL)
+        new = holding_gate(member)
         wait_until(lambda: member.contenders(LEASE).waiters, "the successor is queued")
-        TAKE_AWAY[how](member, primary)
+        REVOCATIONS[how](member, primary)
         wait_until(new.check, "the successor's gate opens long before the lease would expire")
         assert not old.check()
 
@@ -210,7 +210,7 @@ def test_removed_member_does_not_start_again(tmp_path: Path) -> None:
         cluster.leader([0, 1])
         client.admin.remove_member("n2")
         wait_for_rejection(cluster.restart(2, wait=False))
-        cluster[2].end()
+        cluster[2].shutdown()
         settings = {**cluster.settings, "node_id": "n2", "listen": cluster.addresses[2]}
     with pytest.raises(tenure.Error, match="removed"):
         tenure.Node(data_dir=tmp_path / "n2", **settings)
@@ -230,4 +230,4 @@ def test_idle_http_connections_do_not_delay_probes() -> None:
         return False
 
     with tenure.Node(ops_listen=address):
-        wait_until(probe_beside_idle_connections, "a probe is answered")
+        wait_until(probe_beside_idle_connections, "a probe succeeds")

@@ -29,40 +29,40 @@ CALLS = {
 }
 
 
-def says(node: tenure.Node, *wanted: str) -> bool:
-    """Returns whether the node knows all this about the members that it does not reach."""
-    with pytest.raises(tenure.OperationTimeout) as missing:
+def error_mentions(node: tenure.Node, *expected: str) -> bool:
+    """Returns whether the node's readiness error contains all of these strings."""
+    with pytest.raises(tenure.OperationTimeout) as timed_out:
         node.wait_ready(timeout=0.01)
-    return all(text in str(missing.value) for text in wanted)
+    return all(text in str(timed_out.value) for text in expected)
 
 
 @pytest.mark.parametrize("call", CALLS)
-def test_a_call_says_who_does_not_answer_and_why(call):
-    """Each call names the address that does not answer, and the reason."""
+def test_error_names_the_unreachable_address_and_the_cause(call):
     address = free_address()
     with tenure.connect(address, request_timeout=0.2) as client:
-        wait_until(lambda: says(client, "Connection refused"), "an attempt to connect has failed")
-        with pytest.raises((tenure.UnavailableError, tenure.OperationTimeout)) as refused:
+        wait_until(
+            lambda: error_mentions(client, "Connection refused"), "an attempt to connect has failed"
+        )
+        with pytest.raises((tenure.UnavailableError, tenure.OperationTimeout)) as raised:
             CALLS[call](client)
-    assert address in str(refused.value)
-    assert "Connection refused" in str(refused.value)
+    assert address in str(raised.value)
+    assert "Connection refused" in str(raised.value)
 
 
-def test_the_same_for_tasks():
-    """The same holds for awaited calls."""
+def test_asyncio_error_names_the_unreachable_address_and_the_cause():
 
     async def main():
         address = free_address()
         async with tenure.aio.connect(address, request_timeout=0.2) as client:
 
-            async def tried():
-                said = ""
-                while "Connection refused" not in said:
-                    with pytest.raises(tenure.OperationTimeout) as missing:
+            async def wait_for_connect_error():
+                message = ""
+                while "Connection refused" not in message:
+                    with pytest.raises(tenure.OperationTimeout) as timed_out:
                         await client.wait_ready(timeout=0.01)
-                    said = str(missing.value)
+                    message = str(timed_out.value)
 
-            await asyncio.wait_for(tried(), LIMIT)
+            await asyncio.wait_for(wait_for_connect_error(), LIMIT)
             for call in (client.try_acquire, client.acquire, client.holder):
                 with pytest.raises(
                     tenure.UnavailableError, match=re.escape(address) + ".*Connection refused"
@@ -72,27 +72,26 @@ def test_the_same_for_tasks():
     asyncio.run(main())
 
 
-def test_founding_names_who_is_missing(tmp_path):
-    """Errors name the missing members if only one of three founders was started."""
+def test_bootstrap_error_names_the_missing_members(tmp_path):
+    """Only one of the three initial members is running."""
     peers = {name: free_address() for name in ("a", "b", "c")}
     with tenure.Node(
         node_id="a", data_dir=tmp_path / "a", listen=peers["a"], peers=peers, request_timeout=0.2
     ) as member:
         absent = [f"{name} at {peers[name]}" for name in ("b", "c")]
-        wait_until(lambda: says(member, *absent), "both were asked")
-        with pytest.raises(tenure.OperationTimeout) as missing:
+        wait_until(lambda: error_mentions(member, *absent), "both members were contacted")
+        with pytest.raises(tenure.OperationTimeout) as timed_out:
             member.wait_ready(timeout=0.2)
-        with pytest.raises(tenure.UnavailableError) as refused:
+        with pytest.raises(tenure.UnavailableError) as raised:
             member.try_acquire("k")
-    for said in (str(missing.value), str(refused.value)):
+    for message in (str(timed_out.value), str(raised.value)):
         for name in absent:
-            assert name in said
-        assert f"a at {peers['a']}" not in said
-        assert "a quorum of members is running" in said
+            assert name in message
+        assert f"a at {peers['a']}" not in message
+        assert "a quorum of members is running" in message
 
 
-def test_the_first_call_waits_for_the_connection(service):
-    """The first call of a new client waits for the connection."""
+def test_first_call_waits_for_the_connection(service):
     for take in (
         lambda c: c.acquire("k"),
         lambda c: c.acquire_all(["k"]),
@@ -108,12 +107,11 @@ def test_the_first_call_waits_for_the_connection(service):
     asyncio.run(main())
 
 
-def test_a_gate_that_reaches_no_cluster_says_so_in_the_log(caplog):
-    """The log has the reason if a campaigning gate does not reach the cluster."""
+def test_campaigning_gate_logs_an_unreachable_cluster(caplog):
     address = free_address()
     caplog.set_level(logging.WARNING, "tenure")
     with tenure.connect(address, request_timeout=0.2) as client, client.gate("g") as gate:
-        gate.hold("office", ttl=1)
+        gate.hold("lease", ttl=1)
         wait_until(
             lambda: any(address in record.getMessage() for record in caplog.records),
             "the reason is in the log",

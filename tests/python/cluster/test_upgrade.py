@@ -27,33 +27,33 @@ OLD = os.environ.get("TENURE_OLD_PACKAGE") or NEW
 pytestmark = pytest.mark.suite("upgrade")
 
 
-class Mixed(Cluster):
+class MixedVersionCluster(Cluster):
     """Cluster whose processes run the package of this release or the older one."""
 
     def prefix(self, name: str) -> list[str]:
         # One of the clients is upgraded before all members.
-        return under(NEW if name == "w1" else OLD)
+        return with_package(NEW if name == "w1" else OLD)
 
     def replace(self, i: int, package: str) -> None:
         """Shuts a member down gracefully and restarts it with another package."""
         self.members[i].work_stop()
-        self.members[i].end()
-        self.members[i].prefix = under(package)
+        self.members[i].shutdown()
+        self.members[i].prefix = with_package(package)
         self.restart(i)
 
 
-def under(package: str) -> list[str]:
+def with_package(package: str) -> list[str]:
     return ["env", f"PYTHONPATH={package}"]
 
 
-def releases(cluster: Cluster) -> list[int | None]:
-    """Returns the feature level that each member says it has."""
+def feature_levels(cluster: Cluster) -> list[int | None]:
+    """Returns the feature level that each member reports."""
     return [member.status().get("level") for member in cluster]
 
 
 def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path) -> None:
     with (
-        Mixed(tmp_path, session_ttl=scaled(60.0)) as cluster,
+        MixedVersionCluster(tmp_path, session_ttl=scaled(60.0)) as cluster,
         connected(cluster, node_id="keeper") as client,
         FencedWorkload(cluster, session_ttl=scaled(60.0)) as workload,
     ):
@@ -62,14 +62,14 @@ def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path) -> None:
         for package in (NEW, OLD):
             for i in range(len(cluster)):
                 cluster.replace(i, package)
-                workload.work(cluster[i])
+                workload.start_on(cluster[i])
                 done = {worker.name: worker.work_done() for worker in workload.workers}
                 wait_until(
                     lambda done=done: all(w.work_done() > done[w.name] for w in workload.workers),
-                    f"each client goes on without n{i} as it was",
+                    f"each client makes progress after the restart of n{i}",
                 )
                 assert_held()
-                print(f"n{i} runs {Path(package).name}: {releases(cluster)}")
+                print(f"n{i} runs {Path(package).name}: {feature_levels(cluster)}")
         for process in [*workload.workers, *cluster]:
             process.work_stop()
         counts = check(history(tmp_path), workload.resource.values)

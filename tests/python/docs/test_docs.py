@@ -24,21 +24,38 @@ SNIPPETS = [
 
 
 @pytest.mark.parametrize("text", SNIPPETS)
-def test_a_snippet_runs(program, text, tmp_path, request, monkeypatch):
+def test_python_snippet_runs(program, text, tmp_path, request, monkeypatch):
     if ".connect()" in text and ".Node(" not in text:
         monkeypatch.setenv("TENURE_CONNECT", request.getfixturevalue("service").address)
     # A busy machine may stall for longer than a 3 s lease or a gate's refresh window.
     text = text.replace("ttl=3.0", f"ttl={scaled(30.0)}")
     text = text.replace('gate("writes")', 'gate("writes", refresh_window=10)')
-    ended = program(text, cwd=tmp_path)
-    assert (ended.returncode, ended.stderr) == (0, "")
+    result = program(text, cwd=tmp_path)
+    assert (result.returncode, result.stderr) == (0, "")
+
+
+def documented_test(name):
+    """Returns the test function `name` from the snippet that defines it."""
+    (text,) = [param.values[0] for param in SNIPPETS if f"def {name}(" in param.values[0]]
+    namespace = {}
+    exec(text, namespace)
+    return namespace[name]
+
+
+def test_documented_lost_lock_test_passes(node):
+    documented_test("test_export_stops_when_the_lock_is_lost")(node)
+
+
+def test_documented_partition_test_passes(tmp_path):
+    with tenure.testing.Cluster(tmp_path) as cluster:
+        documented_test("test_lock_is_lost_in_a_partition")(cluster)
 
 
 @pytest.mark.parametrize(
     ("page", "language"),
     [("README.md", "c"), ("README.md", "cpp"), ("docs/c-api.md", "c"), ("docs/catalog.md", "cpp")],
 )
-def test_the_programs_of_a_page_compile_and_run(prefix, tmp_path, monkeypatch, page, language):
+def test_native_snippets_compile_and_run(prefix, tmp_path, monkeypatch, page, language):
     compiler, standard = {"c": ("cc", "-std=c11"), "cpp": ("c++", "-std=c++17")}[language]
     programs = re.findall(
         rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL
@@ -54,7 +71,7 @@ def test_the_programs_of_a_page_compile_and_run(prefix, tmp_path, monkeypatch, p
         native.run([program])
 
 
-GUIDED = """
+GATE_GUIDE_MAIN = """
 #include <functional>
 #include <vector>
 
@@ -66,11 +83,11 @@ struct Status {
 };
 struct Database {
   std::vector<uint64_t> written;
-  std::function<void()> meanwhile;
+  std::function<void()> during_write;
   Status next;
   Status write(const Batch&, uint64_t epoch) {
     written.push_back(epoch);
-    if (meanwhile) meanwhile();
+    if (during_write) during_write();
     return next;
   }
 };
@@ -83,21 +100,21 @@ int main(int, char** argv) {
       return store(server->gate, db, Batch{}), store(server->gate, db, Batch{});
     });
   };
-  // In log-only mode all writes pass, without an epoch.
+  // In log-only mode all writes are admitted, without an epoch.
   if (command() != "+OK" || db.written != std::vector<uint64_t>{0, 0}) return 2;
   if (server->gate.state().value().passed != 1) return 2;
   const std::string never_granted = "-MASTERLEASE master lease never_granted";
   if (!server->gate.set_mode(tenure::GateMode::BlockWrite) || command() != never_granted) return 3;
   if (store(server->gate, db, Batch{}) != never_granted || db.written.size() != 2) return 4;
-  tenure::Heartbeat beat{7, std::chrono::minutes(1), server->gate.next_nonce().value()};
-  if (heartbeat(*server, false, beat)->accepted || server->gate.check()) return 5;
-  if (!heartbeat(*server, true, beat)->accepted) return 6;
+  tenure::Heartbeat request{7, std::chrono::minutes(1), server->gate.next_nonce().value()};
+  if (heartbeat(*server, false, request) || server->gate.check()) return 5;
+  if (!heartbeat(*server, true, request)->accepted) return 6;
   if (command() != "+OK" || db.written.back() != 7) return 6;
-  // A write that the database refuses is not acknowledged.
+  // A write that the database rejects is not acknowledged.
   db.next = {"Aborted: epoch fenced"};
   if (command() != "-ERR Aborted: epoch fenced") return 9;
   db.next = {};
-  // The lease ends before the first write of a command: a clean refusal.
+  // The lease is lost before a command's first write, so nothing is written.
   db.written.clear();
   const auto late = [&] {
     (void)server->gate.observe(8, "another");
@@ -105,19 +122,19 @@ int main(int, char** argv) {
   };
   if (execute(server->gate, late) != "-MASTERLEASE master lease superseded") return 10;
   if (!db.written.empty()) return 12;
-  beat = {9, std::chrono::minutes(1), server->gate.next_nonce().value()};
-  if (!heartbeat(*server, true, beat)->accepted) return 11;
-  // The lease ends between the two writes of one command: both are done, none is acknowledged.
+  request = {9, std::chrono::minutes(1), server->gate.next_nonce().value()};
+  if (!heartbeat(*server, true, request)->accepted) return 11;
+  // The lease is lost between a command's two writes. Both complete, but are not acknowledged.
   db.written.clear();
-  db.meanwhile = [&] { (void)server->gate.observe(10, "another"); };
+  db.during_write = [&] { (void)server->gate.observe(10, "another"); };
   if (command().rfind("-UNCERTAIN", 0) != 0 || db.written != std::vector<uint64_t>{9, 9}) return 7;
   return command() == "-MASTERLEASE master lease superseded" ? 0 : 8;
 }
 """
 
 
-def test_the_guide_begins_with_a_program_that_works_and_its_write_path_refuses(prefix, tmp_path):
-    """The guide's first C++ program has at most 15 lines. Its other parts also form a program.
+def test_gate_guide_snippets_compile_and_gate_writes(prefix, tmp_path):
+    """The guide starts with a complete program of at most 15 lines.
 
     Its other snippets form a second program, which must acknowledge writes, reject them and report
     uncertain ones as documented.
@@ -126,21 +143,21 @@ def test_the_guide_begins_with_a_program_that_works_and_its_write_path_refuses(p
     first, *rest = re.findall(r"^```cpp\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     assert text.index("```cpp") < 400
     assert len([line for line in first.splitlines() if line]) <= 15
-    # A slow disk or a busy machine may stall a gate for longer than its leash.
-    leash = '{"gate.refresh_window_ms", "10000"}'
-    first = first.replace('gate("writes")', f'gate("writes", {{{leash}}})')
+    # A slow disk or a busy machine may stall a gate for longer than its refresh window.
+    refresh_window = '{"gate.refresh_window_ms", "10000"}'
+    first = first.replace('gate("writes")', f'gate("writes", {{{refresh_window}}})')
     mode = '{"gate.mode", "log-only"}'
-    rest = [part.replace(mode, f"{mode}, {leash}") for part in rest]
-    for name, source in (("first", first), ("rest", "".join(rest) + GUIDED)):
+    rest = [part.replace(mode, f"{mode}, {refresh_window}") for part in rest]
+    for name, source in (("first", first), ("rest", "".join(rest) + GATE_GUIDE_MAIN)):
         (tmp_path / f"{name}.cpp").write_text(source)
         program = native.compile_program(
             prefix, [str(tmp_path / f"{name}.cpp")], tmp_path / name, "-std=c++17", compiler="c++"
         )
-        said = native.run([program, tmp_path]).stdout
-        assert name != "first" or said.splitlines()[-1] == "acknowledged"
+        output = native.run([program, tmp_path]).stdout
+        assert name != "first" or output.splitlines()[-1] == "acknowledged"
 
 
-SCHEDULED = """
+ORCHESTRATOR_GUIDE_MAIN = """
 #include "check.h"
 int main() {
   auto node = tenure::Node::open();
@@ -149,7 +166,9 @@ int main() {
     tenure::DatabaseMaintenanceOrchestrator themis(*node);
     if (!themis.start() || !share_lock(themis, *node, "a")) return 5;
   }
-  auto orch = tenure::Orchestrator::open(*node, {R"({"ramp_up_ms": 0})"});
+  tenure::OrchestratorOptions options;
+  options.ramp_up_ms = 0;
+  auto orch = tenure::Orchestrator::open(*node, options);
   if (!orch) return 2;
   auto run = compact_nightly(*orch);
   if (!run) return 3;
@@ -158,12 +177,12 @@ int main() {
 """
 
 
-def test_the_orchestrators_cpp_compiles_and_runs(prefix, tmp_path):
+def test_orchestrator_guide_cpp_compiles_and_runs(prefix, tmp_path):
     blocks = re.findall(
         r"^```cpp\n(.*?)^```", (ROOT / "docs/orchestrator.md").read_text(), re.MULTILINE | re.DOTALL
     )
     source = tmp_path / "orchestrator.cpp"
-    source.write_text("".join(blocks) + SCHEDULED)
+    source.write_text("".join(blocks) + ORCHESTRATOR_GUIDE_MAIN)
     program = native.compile_program(
         prefix,
         [str(source)],
@@ -175,11 +194,11 @@ def test_the_orchestrators_cpp_compiles_and_runs(prefix, tmp_path):
     native.run([program])
 
 
-def test_there_are_snippets():
+def test_snippets_are_found():
     assert any(param.id.startswith("README") for param in SNIPPETS)
     assert any(param.id.startswith("python.md") for param in SNIPPETS)
 
 
-def test_the_package_shows_what_it_does():
+def test_package_docstring_example_passes():
     result = doctest.testmod(tenure, raise_on_error=True)
     assert result.attempted >= 2

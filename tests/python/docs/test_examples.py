@@ -17,27 +17,26 @@ EXAMPLES = sorted((ROOT / "examples/python").glob("*.py"))
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda p: p.stem)
-def test_an_example_says_what_is_expected(example, tmp_path):
-    # A busy machine may stall for longer than the gate's lease and leash, so both are longer.
-    text = example.read_text().replace("ttl=0.5", f"ttl={scaled(5.0)}")
+def test_python_example_prints_expected_output(example, tmp_path):
+    # A busy machine may stall for longer than the lease or refresh window, so extend both.
+    text = example.read_text().replace("ttl=4.0", f"ttl={scaled(4.0)}")
     script = tmp_path / example.name
     script.write_text(text.replace('gate("writes")', 'gate("writes", refresh_window=10)'))
-    ended = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-W", "error", script],
         capture_output=True,
         text=True,
         timeout=2 * LIMIT,
         check=False,
     )
-    assert (ended.returncode, ended.stdout) == (0, example.with_suffix(".expected").read_text()), (
-        ended.stderr
-    )
+    expected = example.with_suffix(".expected").read_text()
+    assert (result.returncode, result.stdout) == (0, expected), result.stderr
 
 
-def test_there_are_examples():
+def test_examples_are_found():
     assert len(EXAMPLES) >= 3
 
 
-def test_the_example_in_c(prefix, tmp_path):
+def test_c_example_prints_expected_output(prefix, tmp_path):
     program = compile_program(prefix, ["examples/c/gated_write.c"], tmp_path / "gated_write")
     assert run([program]).stdout == "write x=1\nacknowledged\n"

@@ -11,29 +11,29 @@ from waiting import LIMIT, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 
-def test_an_office_is_handed_to_a_node_of_choice_with_no_wait_out(tmp_path):
+def test_lease_is_handed_to_a_chosen_candidate_without_waiting_for_expiry(tmp_path):
     with Cluster(tmp_path, session_ttl=600.0, request_timeout=LIMIT) as cluster:
-        # The lease is so long that the test cannot wait for its end.
-        cluster[0].campaign("office", 600.0)
-        first = wait_until(cluster[0].epoch, "n0 is in office")
-        cluster[1].campaign("office", 600.0)
-        wait_until(lambda: cluster[0].holder("office")["waiters"] == 1, "n1 waits")
+        # The TTL outlasts the test, so expiry cannot explain a handover.
+        cluster[0].campaign("primary", 600.0)
+        first = wait_until(cluster[0].epoch, "n0 holds the lease")
+        cluster[1].campaign("primary", 600.0)
+        wait_until(lambda: cluster[0].holder("primary")["waiters"] == 1, "n1 waits")
         with pytest.raises(tenure.UnavailableError, match="n2 is not a candidate"):
             cluster[0].resign_to("n2")
         assert cluster[0].epoch() == first
-        cluster[2].campaign("office", 600.0)
-        wait_until(lambda: cluster[0].holder("office")["waiters"] == 2, "both wait")
+        cluster[2].campaign("primary", 600.0)
+        wait_until(lambda: cluster[0].holder("primary")["waiters"] == 2, "both wait")
         cluster[0].resign_to("n2")
         assert cluster[0].epoch() is None
-        second = wait_until(cluster[2].epoch, "n2 is in office")
+        second = wait_until(cluster[2].epoch, "n2 holds the lease")
         assert second > first
         assert cluster[1].epoch() is None
-        assert cluster[1].holder("office")["node"] == "n2"
+        assert cluster[1].holder("primary")["node"] == "n2"
         cluster[2].resign_to("n1")
-        assert wait_until(cluster[1].epoch, "n1 is in office") > second
+        assert wait_until(cluster[1].epoch, "n1 holds the lease") > second
 
 
-def test_promises_outlive_the_member_whose_granter_made_them(tmp_path):
+def test_issued_leases_survive_granter_failover(tmp_path):
     with (
         Cluster(tmp_path, session_ttl=600.0, request_timeout=LIMIT) as cluster,
         tenure.Node() as server,
@@ -41,37 +41,39 @@ def test_promises_outlive_the_member_whose_granter_made_them(tmp_path):
     ):
         one, two = cluster[0], cluster[1]
 
-        def asked(call, *args):
-            """Repeats the call while there is no leader."""
+        def retry_on_two(method, *args):
+            """Calls a method of member ``two``, retrying while it is unavailable or busy."""
 
-            def ask():
+            def attempt():
                 try:
-                    return [getattr(two, call)(*args)]
+                    return [getattr(two, method)(*args)]
                 except (tenure.UnavailableError, tenure.BusyError):
                     return None
 
-            return wait_until(ask, call)[0]
+            return wait_until(attempt, method)[0]
 
-        old = one.govern("controller", 600.0)
+        old = one.become_granter("controller", 600.0)
         assert one.promote("shard", "a") == 1
-        epoch, ttl, nonce, holder, _ = one.send("shard", 300.0, gate.next_nonce())
+        epoch, ttl, nonce, holder, _ = one.granter_heartbeat("shard", 300.0, gate.next_nonce())
         assert (epoch, holder) == (1, "a")
         assert gate.heartbeat(epoch, ttl=ttl, nonce=nonce).accepted
         with pytest.raises(tenure.BusyError):
-            two.govern("controller", 600.0)
-        # The granter is stopped, not dead. When it goes on it does not know of its successor.
-        cluster.stop(0)
-        asked("force_release", "controller")
-        assert asked("govern", "controller", 600.0) > old
+            two.become_granter("controller", 600.0)
+        # Pause the granter, so that it resumes unaware of its successor.
+        cluster.pause(0)
+        retry_on_two("force_release", "controller")
+        assert retry_on_two("become_granter", "controller", 600.0) > old
         with pytest.raises(tenure.errors.TooEarlyError):
-            asked("promote", "shard", "b")
-        cluster.cont(0)
+            retry_on_two("promote", "shard", "b")
+        cluster.resume(0)
         with pytest.raises(tenure.FencedError):
-            wait_until(lambda: one.send("shard", 300.0, gate.next_nonce()))
+            wait_until(lambda: one.granter_heartbeat("shard", 300.0, gate.next_nonce()))
         cluster.kill(0)
         with pytest.raises(tenure.errors.TooEarlyError):
-            asked("promote", "shard", "b")
-        # The second granter renews the lease now.
-        epoch, ttl, nonce, holder, _ = asked("send", "shard", 300.0, gate.next_nonce())
+            retry_on_two("promote", "shard", "b")
+        # The second granter now renews the lease.
+        epoch, ttl, nonce, holder, _ = retry_on_two(
+            "granter_heartbeat", "shard", 300.0, gate.next_nonce()
+        )
         assert (epoch, holder) == (1, "a")
         assert gate.heartbeat(epoch, ttl=ttl, nonce=nonce).accepted

@@ -13,7 +13,7 @@ from paths import ROOT
 from waiting import LIMIT
 
 
-def test_the_record_travels_with_the_data():
+def test_epoch_record_rejects_stale_epochs_and_corruption():
     first = tenure.admit_epoch(None, 7)
     assert first.raised
     assert tenure.admit_epoch(first.record, 7) == (first.record, False)
@@ -31,7 +31,7 @@ def test_the_record_travels_with_the_data():
             tenure.admit_epoch(None, epoch)
 
 
-def test_the_file_is_made_once_and_never_by_itself(tmp_path):
+def test_fence_file_must_be_created_explicitly_and_only_once(tmp_path):
     path = tmp_path / "fence"
     with pytest.raises(tenure.errors.DataLostError, match="fence"):
         tenure.EpochFence(path)
@@ -41,8 +41,8 @@ def test_the_file_is_made_once_and_never_by_itself(tmp_path):
     with tenure.EpochFence(path) as fence:
         with pytest.raises(tenure.errors.DataLockedError):
             tenure.EpochFence(str(path))
-        with fence.enter(5, "a") as one:
-            assert one.epoch == 5
+        with fence.enter(5, "a") as entry:
+            assert entry.epoch == 5
     with pytest.raises(tenure.ClosedError):
         fence.enter(5)
     path.write_bytes(path.read_bytes()[:-1] + b"\0")
@@ -50,7 +50,7 @@ def test_the_file_is_made_once_and_never_by_itself(tmp_path):
         tenure.EpochFence(path)
 
 
-def test_a_higher_epoch_waits_for_what_is_under_way(tmp_path):
+def test_higher_epoch_waits_for_operations_in_flight(tmp_path):
     tenure.EpochFence.create(tmp_path / "fence")
     with tenure.EpochFence(tmp_path / "fence") as fence:
         old = fence.enter(5)
@@ -74,7 +74,7 @@ def test_a_higher_epoch_waits_for_what_is_under_way(tmp_path):
 
 
 @pytest.mark.suite("integration")
-def test_a_forked_child_has_no_fence(tmp_path):
+def test_forked_child_cannot_enter_the_fence(tmp_path):
     tenure.EpochFence.create(tmp_path / "fence")
     with tenure.EpochFence(tmp_path / "fence") as fence:
         child = os.fork()
@@ -89,10 +89,8 @@ def test_a_forked_child_has_no_fence(tmp_path):
 
 
 @pytest.mark.suite("slow")
-def test_the_rocksdb_guard(tmp_path):
-    """examples/cpp/epoch_guard: old writers, a new epoch, a replica that follows the log, a
-    restart.
-    """
+def test_rocksdb_epoch_guard_example(tmp_path):
+    """The example covers stale writers, a new epoch, a log-following replica and a restart."""
     prefix, build = dev_prefix(), tmp_path / "build"
     run(
         [
@@ -105,4 +103,4 @@ def test_the_rocksdb_guard(tmp_path):
         ]
     )
     run(["cmake", "--build", build], seconds=4 * LIMIT)
-    assert "refused" in run([build / "epoch_guard", tmp_path]).stdout
+    assert "rejected" in run([build / "epoch_guard", tmp_path]).stdout

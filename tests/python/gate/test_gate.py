@@ -24,18 +24,18 @@ def gate(node):
         yield gate
 
 
-def beat(gate, epoch=1, ttl=60.0):
+def send_heartbeat(gate, epoch=1, ttl=60.0):
     return gate.heartbeat(epoch, ttl=ttl, nonce=gate.next_nonce())
 
 
-def test_it_is_closed_until_it_is_granted_a_lease(gate):
+def test_gate_is_closed_until_it_is_granted_a_lease(gate):
     assert (gate.name, gate.mode, gate.check()) == ("writes", "block-write", False)
     with pytest.raises(tenure.DeniedError) as denied, gate.write():
         pytest.fail("the block ran without a lease")
     assert denied.value.reason == "never_granted"
     with pytest.raises(tenure.DeniedError):
         gate.require()
-    reply = beat(gate, epoch=7)
+    reply = send_heartbeat(gate, epoch=7)
     assert (reply.accepted, reply.epoch, reply.reason, reply.closed) == (True, 7, None, None)
     assert 0 < reply.remaining <= 60
     assert gate.check()
@@ -47,11 +47,9 @@ def test_it_is_closed_until_it_is_granted_a_lease(gate):
     assert renewed.accepted
 
 
-def test_a_lease_ends_by_itself_and_a_late_write_is_uncertain(
-    gate,
-):
+def test_write_that_outlasts_its_lease_is_uncertain(gate):
     def start_two_writes():
-        beat(gate, ttl=0.2)
+        send_heartbeat(gate, ttl=0.2)
         # The lease may expire before both writes are admitted.
         with contextlib.suppress(tenure.DeniedError):
             return gate.enter(), gate.write()
@@ -69,14 +67,14 @@ def test_a_lease_ends_by_itself_and_a_late_write_is_uncertain(
     assert denied.value.reason == "expired"
 
 
-def test_verdicts_in_a_condition():
+def test_only_the_held_verdict_is_truthy():
     assert tenure.Verdict.HELD
     assert not tenure.Verdict.UNCERTAIN
     assert len({tenure.Verdict.HELD, tenure.Verdict.UNCERTAIN}) == 2
 
 
-def test_a_block_that_fails_says_its_own_error(gate):
-    beat(gate)
+def test_exception_in_a_write_block_takes_precedence_over_the_verdict(gate):
+    send_heartbeat(gate)
     with pytest.raises(KeyError), gate.write():
         gate.observe(2, "n2")
         assert not gate.check()
@@ -84,9 +82,7 @@ def test_a_block_that_fails_says_its_own_error(gate):
     assert gate.status()["in_flight"] == 0
 
 
-def test_a_heartbeat_counts_from_its_nonce(
-    gate,
-):
+def test_heartbeat_ttl_counts_from_when_its_nonce_was_issued(gate):
     assert gate.heartbeat(1, ttl=5.0).reason == "no_nonce"
     assert gate.heartbeat(1, ttl=5.0, nonce=12345).reason == "unknown_nonce"
     nonce = gate.next_nonce()
@@ -96,17 +92,17 @@ def test_a_heartbeat_counts_from_its_nonce(
     assert not gate.check()
 
 
-def test_trust_receipt_is_a_named_weaker_mode(node):
+def test_trust_receipt_is_reported_as_an_unsafe_option(node):
     with node.gate("w", trust_receipt=True) as gate:
         assert gate.heartbeat(1, ttl=60.0).accepted
         assert gate.check()
-        assert any("trust_receipt" in mode for mode in node.status()["unsafe_options"])
+        assert any("trust_receipt" in option for option in node.status()["unsafe_options"])
 
 
-def test_epochs_never_go_back(gate):
-    beat(gate, epoch=5)
+def test_epochs_never_decrease(gate):
+    send_heartbeat(gate, epoch=5)
     with pytest.raises(tenure.FencedError) as fenced:
-        beat(gate, epoch=4)
+        send_heartbeat(gate, epoch=4)
     assert fenced.value.token == 5
     gate.check_epoch(5)
     with pytest.raises(tenure.FencedError):
@@ -119,13 +115,13 @@ def test_epochs_never_go_back(gate):
         gate.enter()
     assert denied.value.reason == "superseded"
     with pytest.raises(tenure.FencedError):
-        beat(gate, epoch=5)
+        send_heartbeat(gate, epoch=5)
     with pytest.raises(tenure.InvalidArgumentError):
-        beat(gate, epoch=2**41)
+        send_heartbeat(gate, epoch=2**41)
 
 
-def test_a_drain_is_exact(gate):
-    beat(gate)
+def test_drain_waits_for_writes_in_flight(gate):
+    send_heartbeat(gate)
     permit = gate.enter()
     with pytest.raises(tenure.OperationTimeout):
         gate.drain(timeout=0.1)
@@ -147,8 +143,8 @@ def test_a_drain_is_exact(gate):
     assert not gate.check()
 
 
-def test_a_drain_may_be_given_up(gate):
-    beat(gate)
+def test_drain_can_be_cancelled(gate):
+    send_heartbeat(gate)
     permit = gate.enter()
     with pytest.raises(tenure.OperationTimeout):
         gate.drain(timeout=0)
@@ -159,8 +155,8 @@ def test_a_drain_may_be_given_up(gate):
         gate.cancel_drain()
 
 
-def test_grace_waits_for_earlier_writes_while_new_ones_go_on(gate):
-    beat(gate)
+def test_grace_waits_for_earlier_writes_and_admits_new_ones(gate):
+    send_heartbeat(gate)
     permit = gate.enter()
     with pytest.raises(tenure.OperationTimeout):
         gate.grace(timeout=0.05)
@@ -182,48 +178,44 @@ def test_grace_waits_for_earlier_writes_while_new_ones_go_on(gate):
         gate.grace()
 
 
-def test_an_office_opens_the_gate_and_resigning_hands_it_over(
-    node,
-):
+def test_held_lease_opens_the_gate_and_resign_hands_it_over(node):
     events = []
     node.on_event(events.append)
-    gate = node.gate("office")
+    gate = node.gate("primary")
     gate.hold("master")
     wait_until(gate.check)
     assert gate.require() == node.holder("master").token
     other = node.session("n2")
-    waiting = threading.Thread(target=lambda: got.append(other.acquire("master", timeout=LIMIT)))
-    got: list[tenure.Grant] = []
-    waiting.start()
+    waiter = threading.Thread(target=lambda: grants.append(other.acquire("master", timeout=LIMIT)))
+    grants: list[tenure.Grant] = []
+    waiter.start()
     wait_until(lambda: node.holder("master").waiters == 1)
     epoch = gate.require()
     gate.resign(timeout=LIMIT)
-    waiting.join(LIMIT)
-    assert got[0].token > epoch
+    waiter.join(LIMIT)
+    assert grants[0].token > epoch
     assert not gate.check()
     wait_until(lambda: [e for e in events if e.kind == "gate_drained"])
-    kinds = [e.kind for e in events if e.gate == "office"]
+    kinds = [e.kind for e in events if e.gate == "primary"]
     assert kinds[0] == "gate_granted"
     with pytest.raises(tenure.MisuseError):
         gate.resign()
-    got[0].release()
+    grants[0].release()
     gate.close()
 
 
-def test_a_lost_office_closes_the_gate(
-    node,
-):
-    with node.gate("office") as gate:
+def test_lost_lease_closes_the_gate(node):
+    with node.gate("primary") as gate:
         gate.hold("master")
         wait_until(gate.check)
         first = gate.require()
         assert node.force_release("master", delay=0.3)
         wait_until(lambda: gate.status()["losses"] == 1)
         wait_until(gate.check)
-        assert gate.require() > first, "it campaigns again"
+        assert gate.require() > first, "the gate campaigns again"
 
 
-def test_modes_change_while_it_is_in_use(gate):
+def test_mode_can_change_at_run_time(gate):
     gate.mode = "log-only"
     with gate.write():
         assert gate.mode == "log-only"
@@ -247,33 +239,33 @@ def test_write_classes(gate):
         gate.write("admin")
 
 
-def test_a_reset_closes_it_and_keeps_the_epochs(gate):
-    beat(gate, epoch=3)
+def test_reset_closes_the_gate_and_keeps_the_highest_epoch(gate):
+    send_heartbeat(gate, epoch=3)
     gate.reset()
     assert not gate.check()
     with pytest.raises(tenure.FencedError):
-        beat(gate, epoch=2)
-    assert beat(gate, epoch=4).accepted
+        send_heartbeat(gate, epoch=2)
+    assert send_heartbeat(gate, epoch=4).accepted
 
 
-def test_a_closed_gate_is_closed_for_good(node):
+def test_close_is_permanent(node):
     gate = node.gate("g")
     with pytest.raises(tenure.MisuseError):
         node.gate("g")
-    beat(gate)
+    send_heartbeat(gate)
     gate.close()
     gate.close()
     assert not gate.check()
     with pytest.raises(tenure.ClosedError):
         gate.enter()
-    with node.gate("g") as again:
-        assert not again.check()
+    with node.gate("g") as reopened:
+        assert not reopened.check()
 
 
 def test_closing_the_node_closes_its_gates():
     node = tenure.Node(gate_refresh_window=10.0)
     gate = node.gate()
-    beat(gate)
+    send_heartbeat(gate)
     permit = gate.enter()
     node.close()
     assert not gate.check()
@@ -286,7 +278,7 @@ def test_closing_the_node_closes_its_gates():
         ({"mode": "blok"}, tenure.InvalidArgumentError),
         ({"refresh_window": 0}, tenure.InvalidArgumentError),
         ({"refresh_window": float("nan")}, tenure.InvalidArgumentError),
-        ({"leesh": 1}, tenure.errors.UnknownOptionError),
+        ({"refresh_windwo": 1}, tenure.errors.UnknownOptionError),
         ({"session_ttl": 1}, tenure.errors.UnknownOptionError),
         ({"name": ""}, tenure.InvalidArgumentError),
         ({"name": "\udc80"}, tenure.InvalidArgumentError),
@@ -316,7 +308,7 @@ def test_bad_heartbeats(gate, ttl, error):
 
 
 def test_permits_are_counted_on_every_thread(gate):
-    beat(gate, ttl=60)
+    send_heartbeat(gate, ttl=60)
     permits = []
 
     def enter():
@@ -331,10 +323,10 @@ def test_permits_are_counted_on_every_thread(gate):
     assert all(p.finish() is tenure.Verdict.HELD for p in permits), "finished on another thread"
     assert gate.status()["in_flight"] == 0
     gate.enter()
-    assert gate.status()["in_flight"] == 0, "a collected permit is left"
+    assert gate.status()["in_flight"] == 0, "a garbage-collected permit is released"
 
 
-async def test_from_asyncio():
+async def test_asyncio_gate():
     async with (
         tenure.aio.Node(node_id="n1", gate_refresh_window=10.0) as node,
         await node.gate("w") as gate,
@@ -360,21 +352,21 @@ async def test_from_asyncio():
         assert gate.status()["epoch"] == 2
 
 
-async def test_an_office_is_handed_over_from_asyncio():
+async def test_asyncio_lease_handover():
     async with (
         tenure.aio.Node(node_id="n1", gate_refresh_window=10.0) as node,
         await node.gate("w") as gate,
     ):
-        await gate.hold("office")
+        await gate.hold("primary")
         await wait_until_async(gate.check)
         with pytest.raises(tenure.UnavailableError):
             await gate.resign_to("n3")
         assert gate.check()
         sessions = [await node.session(name) for name in ("n2", "n3")]
         waiting = []
-        for place, session in enumerate(sessions, 1):
-            waiting.append(asyncio.create_task(session.acquire("office", timeout=LIMIT)))
-            await wait_until_async(lambda n=place: node._sync.holder("office").waiters == n)
+        for position, session in enumerate(sessions, 1):
+            waiting.append(asyncio.create_task(session.acquire("primary", timeout=LIMIT)))
+            await wait_until_async(lambda n=position: node._sync.holder("primary").waiters == n)
         epoch = gate.status()["epoch"]
         await gate.resign_to("n3", timeout=LIMIT)
         grant = await waiting[1]
@@ -394,10 +386,8 @@ async def test_an_office_is_handed_over_from_asyncio():
         ("none", True, False),
     ],
 )
-def test_the_process_is_aborted_when_its_lease_ends_under_a_write(
-    program, on_expiry, in_flight, aborted
-):
-    ended = program(
+def test_on_expiry_controls_whether_the_process_aborts(program, on_expiry, in_flight, aborted):
+    result = program(
         textwrap.dedent(f"""
         import time, tenure
         with tenure.Node() as node:
@@ -416,13 +406,11 @@ def test_the_process_is_aborted_when_its_lease_ends_under_a_write(
                 time.sleep(60)
     """)
     )
-    assert ended.returncode == (-signal.SIGABRT if aborted else 0), ended.stderr
+    assert result.returncode == (-signal.SIGABRT if aborted else 0), result.stderr
 
 
 # Scenario F62 of docs/evidence.md.
-def test_a_host_that_does_not_beat_loses_its_gate(
-    node,
-):
+def test_gate_closes_when_the_host_stops_pinging_the_watchdog(node):
     gate = node.gate("writes", watchdog_timeout_ms=200)
 
     def renewed():
@@ -440,9 +428,7 @@ def test_a_host_that_does_not_beat_loses_its_gate(
 
 
 @pytest.mark.suite("integration")
-def test_a_machine_that_was_restored_needs_a_higher_epoch(
-    tmp_path,
-):
+def test_restored_vm_needs_a_higher_epoch(tmp_path):
     generation = tmp_path / "vmgenid"
     generation.write_bytes(b"one")
     with (
@@ -461,9 +447,7 @@ def test_a_machine_that_was_restored_needs_a_higher_epoch(
 
 
 @pytest.mark.suite("integration")
-def test_a_watchdog_is_fed_and_disarmed(
-    tmp_path,
-):
+def test_watchdog_device_is_fed_and_disarmed(tmp_path):
     device = tmp_path / "watchdog"
     os.mkfifo(device)
     # Keep the read end open, standing in for the watchdog driver.
@@ -490,28 +474,26 @@ def test_a_watchdog_is_fed_and_disarmed(
         os.close(reader)
 
 
-def test_step_downs_are_told_in_order(
-    node,
-):
-    told = []
-    node.on_event(lambda event: told.append(event.kind))
+def test_step_down_events_arrive_in_order(node):
+    kinds = []
+    node.on_event(lambda event: kinds.append(event.kind))
     with node.gate("writes") as gate:
         epochs = itertools.count(1)
 
         def expires_with_a_warning():
-            told.clear()
-            if not beat(gate, next(epochs), ttl=0.5).accepted:
+            kinds.clear()
+            if not send_heartbeat(gate, next(epochs), ttl=0.5).accepted:
                 return False
-            wait_until(lambda: "gate_drained" in told)
+            wait_until(lambda: "gate_drained" in kinds)
             # The warning is skipped if the background thread stalls for the last fifth of the TTL.
-            if told == ["gate_granted", "gate_lost", "gate_drained"]:
+            if kinds == ["gate_granted", "gate_lost", "gate_drained"]:
                 return False
-            assert told == ["gate_granted", "gate_at_risk", "gate_lost", "gate_drained"]
+            assert kinds == ["gate_granted", "gate_at_risk", "gate_lost", "gate_drained"]
             return True
 
         wait_until(expires_with_a_warning)
-        told.clear()
-        beat(gate, next(epochs))
+        kinds.clear()
+        send_heartbeat(gate, next(epochs))
         gate.drain()
-        wait_until(lambda: "gate_drained" in told)
-        assert told == ["gate_granted", "gate_stepping_down", "gate_drained"]
+        wait_until(lambda: "gate_drained" in kinds)
+        assert kinds == ["gate_granted", "gate_stepping_down", "gate_drained"]

@@ -16,24 +16,24 @@ def test_promotion_is_rejected_while_the_issued_lease_is_valid(node):
     with node.granter("controller") as granter, node.gate("master") as gate:
         assert granter.is_leader
         assert granter.promote("shard", "a") == 1
-        order = granter.heartbeat("shard", ttl=60.0, nonce=gate.next_nonce())
-        assert (order.epoch, order.holder, order.ttl) == (1, "a", 60.0)
-        assert order.reserved > 60.6
-        assert gate.heartbeat(order.epoch, ttl=order.ttl, nonce=order.nonce).accepted
+        grant = granter.heartbeat("shard", ttl=60.0, nonce=gate.next_nonce())
+        assert (grant.epoch, grant.holder, grant.ttl) == (1, "a", 60.0)
+        assert grant.reserved > 60.6
+        assert gate.heartbeat(grant.epoch, ttl=grant.ttl, nonce=grant.nonce).accepted
         with pytest.raises(tenure.errors.TooEarlyError) as early:
             granter.promote("shard", "b")
         assert early.value.token == 1
-        assert 0 < early.value.retry_after <= order.reserved
+        assert 0 < early.value.retry_after <= grant.reserved
 
 
-def test_a_successor_waits_for_the_former_holder():
+def test_successor_waits_for_the_previous_holders_lease_to_expire():
     with tenure.Node() as controller, tenure.Node() as server, server.gate("master") as gate:
         with controller.granter("controller") as granter:
             assert granter.promote("shard", "a") == 1
 
             def grant_lease():
-                order = granter.heartbeat("shard", ttl=0.2, nonce=gate.next_nonce())
-                return gate.heartbeat(order.epoch, ttl=order.ttl, nonce=order.nonce).accepted
+                grant = granter.heartbeat("shard", ttl=0.2, nonce=gate.next_nonce())
+                return gate.heartbeat(grant.epoch, ttl=grant.ttl, nonce=grant.nonce).accepted
 
             def promote():
                 with contextlib.suppress(tenure.errors.TooEarlyError):
@@ -42,9 +42,9 @@ def test_a_successor_waits_for_the_former_holder():
             wait_until(grant_lease)
             assert wait_until(promote) == 2
             assert not gate.check()
-            promise = granter.issued_lease("shard")
-            assert promise is not None
-            assert (promise.key, promise.holder, promise.epoch, promise.acknowledged) == (
+            issued = granter.issued_lease("shard")
+            assert issued is not None
+            assert (issued.key, issued.holder, issued.epoch, issued.acknowledged) == (
                 b"shard",
                 "b",
                 2,
@@ -52,10 +52,10 @@ def test_a_successor_waits_for_the_former_holder():
             )
         with pytest.raises(tenure.FencedError):
             granter.heartbeat("shard", ttl=1.0, nonce=1)
-        assert [p.holder for p in controller.issued_leases("sh")] == ["b"]
+        assert [lease.holder for lease in controller.issued_leases("sh")] == ["b"]
 
 
-def test_an_acknowledged_step_down_needs_no_wait():
+def test_acknowledged_step_down_allows_immediate_promotion():
     with tenure.Node() as controller, tenure.Node() as server, server.gate("master") as gate:
         granter = controller.granter("controller", timeout=0)
         with pytest.raises(tenure.BusyError):
@@ -63,8 +63,8 @@ def test_an_acknowledged_step_down_needs_no_wait():
         with pytest.raises(tenure.LockTimeout):
             controller.granter("controller", timeout=0.02)
         granter.promote("shard", "a", epoch=7)
-        order = granter.heartbeat("shard", ttl=60.0, nonce=gate.next_nonce())
-        gate.heartbeat(order.epoch, ttl=order.ttl, nonce=order.nonce)
+        grant = granter.heartbeat("shard", ttl=60.0, nonce=gate.next_nonce())
+        gate.heartbeat(grant.epoch, ttl=grant.ttl, nonce=grant.nonce)
         gate.drain()
         granter.acknowledge("shard", 7)
         with pytest.raises(tenure.NotHolderError):
@@ -74,21 +74,21 @@ def test_an_acknowledged_step_down_needs_no_wait():
             granter.heartbeat("shard", ttl=1.0)
 
 
-def test_a_lease_without_a_nonce_is_reported():
+def test_lease_without_a_nonce_is_reported_as_unsafe():
     with tenure.Node(granter_trust_receipt=True) as controller, tenure.Node() as server:
         granter = controller.granter("controller")
         granter.promote("shard", "a")
-        order = granter.heartbeat("shard", ttl=1.0)
-        assert order.nonce is None
+        grant = granter.heartbeat("shard", ttl=1.0)
+        assert grant.nonce is None
         assert any(
-            "granter_trust_receipt" in mode for mode in controller.status()["unsafe_options"]
+            "granter_trust_receipt" in option for option in controller.status()["unsafe_options"]
         )
         with server.gate("master", trust_receipt=True) as gate:
-            assert gate.heartbeat(order.epoch, ttl=order.ttl).accepted
-            assert any("trust_receipt" in mode for mode in server.status()["unsafe_options"])
+            assert gate.heartbeat(grant.epoch, ttl=grant.ttl).accepted
+            assert any("trust_receipt" in option for option in server.status()["unsafe_options"])
 
 
-def test_asyncio():
+def test_asyncio_granter():
     async def main() -> None:
         async with tenure.aio.Node() as node:
             granter = await node.granter("controller")
@@ -105,8 +105,8 @@ def test_asyncio():
                 await granter.acknowledge("shard", 1)
                 assert (await granter.issued_lease("shard")).acknowledged
             assert (await node.issued_leases())[0].holder == "a"
-            # The lock that the cancelled caller was granted is given back.
-            async with await node.granter("controller", timeout=LIMIT) as again:
-                assert again.term > granter.term
+            # If the cancelled caller was granted the lock, it must have been released.
+            async with await node.granter("controller", timeout=LIMIT) as successor:
+                assert successor.term > granter.term
 
     asyncio.run(main())

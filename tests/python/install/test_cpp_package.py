@@ -34,7 +34,7 @@ def configure_and_build(source: Path, build: Path, *settings: str) -> None:
     run(["cmake", "--build", build])
 
 
-def says_its_version(program: Path) -> None:
+def assert_prints_version(program: Path) -> None:
     assert run([program]).stdout.strip() == VERSION
 
 
@@ -48,17 +48,17 @@ def test_find_package(moved, tmp_path, static):
         f"-DTENURE_STATIC={static}",
     )
     for kind in ("shared", "static", "tenure"):
-        says_its_version(tmp_path / f"with_{kind}")
+        assert_prints_version(tmp_path / f"with_{kind}")
         linked = "libtenure.so" in run(["readelf", "-d", tmp_path / f"with_{kind}"]).stdout
         assert linked == (kind == "shared" or (kind == "tenure" and static == "OFF"))
 
 
-def test_another_series_is_not_found(moved, tmp_path):
+def test_find_package_rejects_incompatible_versions(moved, tmp_path):
     text = (CONSUMER / "find_package/CMakeLists.txt").read_text()
-    for wanted in ("0.2", "1.0", "0.0"):
-        source = tmp_path / wanted
+    for requested in ("0.2", "1.0", "0.0"):
+        source = tmp_path / requested
         source.mkdir()
-        (source / "CMakeLists.txt").write_text(text.replace("tenure 0.1", f"tenure {wanted}"))
+        (source / "CMakeLists.txt").write_text(text.replace("tenure 0.1", f"tenure {requested}"))
         with pytest.raises(AssertionError, match="version"):
             run(["cmake", "-S", source, "-B", source / "build", f"-DCMAKE_PREFIX_PATH={moved}"])
 
@@ -67,7 +67,7 @@ def test_another_series_is_not_found(moved, tmp_path):
 def test_add_subdirectory(tmp_path):
     configure_and_build(CONSUMER / "subdirectory", tmp_path, f"-DTENURE_LIBRARY_DIR={DEV_BUILD}")
     for kind in ("shared", "static", "tenure"):
-        says_its_version(tmp_path / f"with_{kind}")
+        assert_prints_version(tmp_path / f"with_{kind}")
 
 
 @pytest.mark.parametrize("static", [False, pytest.param(True, marks=SLOW)])
@@ -80,10 +80,10 @@ def test_pkg_config(prefix, tmp_path, static):
         flags = [str(prefix / "lib/libtenure.a") if f == "-ltenure" else f for f in flags]
     out = tmp_path / "consumer"
     run(["c++", "-std=c++17", CONSUMER / "main.cpp", "-o", out, *flags, f"-Wl,-rpath,{prefix}/lib"])
-    says_its_version(out)
+    assert_prints_version(out)
 
 
-def test_what_programs_look_for_is_installed(moved):
+def test_soname_and_headers_are_installed(moved):
     """The SONAME is the name of an installed file. Otherwise linked programs cannot start."""
     dynamic = run(["readelf", "-d", moved / "lib/libtenure.so"]).stdout
     soname = re.search(r"SONAME.*\[(.*)\]", dynamic).group(1)
@@ -98,23 +98,23 @@ def test_what_programs_look_for_is_installed(moved):
 
 
 @pytest.mark.suite("dist")
-def test_what_a_static_link_needs_is_what_is_written_down():
-    """tenure.pc and the CMake files list the system libraries that the compiler names for the .a.
+def test_static_link_dependencies_are_declared():
+    """tenure.pc and the CMake files list the system libraries that rustc reports for libtenure.a.
 
     gcc_s is omitted: every compiler driver adds an unwinder, and a fully static program cannot link
     a shared one.
     """
     needed = built(DIST_BUILD / "system-libraries", "test-dist").read_text()
-    written = (
+    declared = (
         re.search(r"Libs.private: (.*)", (ROOT / "bindings/cpp/tenure.pc.in").read_text())
         .group(1)
         .split()
     )
     assert needed
-    assert set(needed.split()) - {"-lgcc_s"} <= set(written)
-    assert "-lgcc_s" not in written
+    assert set(needed.split()) - {"-lgcc_s"} <= set(declared)
+    assert "-lgcc_s" not in declared
     for name in ("CMakeLists.txt", "tenureConfig.cmake.in"):
         listed = re.search(
             r'INTERFACE_LINK_LIBRARIES "(.*)"', (ROOT / "bindings/cpp" / name).read_text()
         ).group(1)
-        assert [f"-l{x}" for x in listed.split(";")] == written
+        assert [f"-l{x}" for x in listed.split(";")] == declared

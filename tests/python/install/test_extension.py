@@ -15,7 +15,7 @@ from tenure import _core
 pytestmark = pytest.mark.suite("integration")
 
 
-def test_it_exports_its_initialisation_and_nothing_else():
+def test_extension_exports_only_its_init_function():
     listing = subprocess.run(
         ["nm", "-D", "--defined-only", "--format=posix", _core.__file__],
         capture_output=True,
@@ -25,7 +25,7 @@ def test_it_exports_its_initialisation_and_nothing_else():
     assert [line.split()[0] for line in listing.stdout.splitlines()] == ["PyInit__core"]
 
 
-def test_it_needs_no_libpython_and_serves_every_python_from_310():
+def test_extension_is_abi3_and_does_not_link_libpython():
     assert pathlib.Path(_core.__file__).name == "_core.abi3.so"
     listing = subprocess.run(
         ["readelf", "-d", _core.__file__], capture_output=True, text=True, check=True
@@ -42,21 +42,21 @@ def test_versions_agree():
     assert f'version = "{tenure.__version__}"' in cargo
 
 
-def test_the_command_line_says_what_it_is():
-    answer = subprocess.run(
+def test_version_command():
+    result = subprocess.run(
         [sys.executable, "-m", "tenure", "version"], capture_output=True, text=True, check=True
     )
-    assert answer.stdout.split()[:2] == ["tenure", tenure.__version__]
+    assert result.stdout.split()[:2] == ["tenure", tenure.__version__]
 
 
-def test_the_doctor_examines_this_machine(tmp_path):
-    answer = subprocess.run(
+def test_doctor_command(tmp_path):
+    result = subprocess.run(
         [sys.executable, "-m", "tenure", "doctor", "--data-dir", tmp_path / "n"],
         capture_output=True,
         text=True,
         check=False,
     )
-    assert answer.returncode == 0, answer.stdout + answer.stderr
+    assert result.returncode == 0, result.stdout + result.stderr
     assert not (tmp_path / "n").exists()
     failed = subprocess.run(
         [sys.executable, "-m", "tenure", "doctor", "--data-dir", "/proc/none"],

@@ -19,38 +19,39 @@ LIBDIR = "lib/x86_64-linux-gnu"
 
 @pytest.fixture(scope="module")
 def artifacts(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build results: the library, and the extension that the command needs."""
-    where = tmp_path_factory.mktemp("artifacts")
+    """Build artifacts: the library, and the extension that the command needs."""
+    directory = tmp_path_factory.mktemp("artifacts")
     for name in ("libtenure.so", "libtenure.a"):
-        (where / name).symlink_to(DEV_BUILD / name)
-    (where / "lib_core.so").symlink_to(tenure._core.__file__)
-    return where
+        (directory / name).symlink_to(DEV_BUILD / name)
+    (directory / "lib_core.so").symlink_to(tenure._core.__file__)
+    return directory
 
 
 @pytest.fixture(scope="module")
 def loader(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Stand-in for ``ldconfig`` that knows one folder and records its calls."""
-    where = tmp_path_factory.mktemp("loader")
-    (where / "ldconfig").write_text(
-        f'#!/bin/sh\necho "ldconfig $*" >> {where}/calls\n[ $# = 0 ] || cat {where}/folders\n'
+    """A fake ``ldconfig`` that reports configurable search directories and records its calls."""
+    directory = tmp_path_factory.mktemp("loader")
+    (directory / "ldconfig").write_text(
+        f'#!/bin/sh\necho "ldconfig $*" >> {directory}/calls\n'
+        f"[ $# = 0 ] || cat {directory}/search_path\n"
     )
-    (where / "ldconfig").chmod(0o755)
-    return where
+    (directory / "ldconfig").chmod(0o755)
+    return directory
 
 
 @pytest.fixture(scope="module")
 def installed(artifacts: Path, loader: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     prefix = tmp_path_factory.mktemp("prefix")
-    (loader / "folders").write_text(
+    (loader / "search_path").write_text(
         f"/lib: (builtin)\n{prefix}/{LIBDIR}: (from /etc/ld.so.conf:1)\n"
     )
     environment = {**os.environ, "LIBDIR": LIBDIR, "PATH": f"{loader}:{os.environ['PATH']}"}
-    said = run([ROOT / "bindings/cpp/install.sh", prefix, artifacts], env=environment)
-    assert said.stdout == ""
+    result = run([ROOT / "bindings/cpp/install.sh", prefix, artifacts], env=environment)
+    assert result.stdout == ""
     return prefix
 
 
-def test_the_command_comes_with_the_library(installed: Path) -> None:
+def test_command_is_installed(installed: Path) -> None:
     """The installed command works without other packages."""
     # With -S Python finds no other installed packages.
     command = [sys.executable, "-S", installed / "bin/tenure"]
@@ -58,8 +59,8 @@ def test_the_command_comes_with_the_library(installed: Path) -> None:
     assert "FAILED" not in run([*command, "doctor"], cwd="/").stdout
 
 
-def test_programs_find_the_library(installed: Path, loader: Path) -> None:
-    """The installer runs ``ldconfig`` if the loader searches the library's folder."""
+def test_installer_runs_ldconfig(installed: Path, loader: Path) -> None:
+    """The installer runs ``ldconfig`` if the loader searches the library's directory."""
     assert (loader / "calls").read_text().splitlines()[-1] == "ldconfig "
 
 
@@ -102,10 +103,10 @@ def test_pkg_config_finds_a_multiarch_library(installed: Path) -> None:
 
 
 @pytest.mark.parametrize("libdir", ["/elsewhere/lib", "../lib"])
-def test_a_library_outside_of_the_prefix_is_refused(
+def test_libdir_outside_the_prefix_is_rejected(
     artifacts: Path, tmp_path: Path, libdir: str
 ) -> None:
-    with pytest.raises(AssertionError, match="LIBDIR must be a folder inside PREFIX"):
+    with pytest.raises(AssertionError, match="LIBDIR must be a directory inside PREFIX"):
         run(
             [ROOT / "bindings/cpp/install.sh", tmp_path, artifacts],
             env={**os.environ, "LIBDIR": libdir},

@@ -26,8 +26,8 @@ def start_server(tmp_path: Path) -> Iterator[StartServer]:
         return server.start()
 
     yield start
-    ended = [(server.name, server.stop(), server.log_text()) for server in started]
-    assert all(status == 0 for _, status, _ in ended), ended
+    stopped = [(server.name, server.stop(), server.log_text()) for server in started]
+    assert all(status == 0 for _, status, _ in stopped), stopped
 
 
 @pytest.fixture

@@ -40,8 +40,8 @@ WRITES_PER_FAULT = 50
 CPU_CGROUP = Path("/sys/fs/cgroup/cpu")
 
 
-class MasterChangedError(Exception):
-    """The master changed before its fault began."""
+class PrimaryChangedError(Exception):
+    """The primary changed before the fault was injected."""
 
 
 class Writer:
@@ -58,7 +58,7 @@ class Writer:
     def _work(self) -> None:
         servers = [self.pinned] if self.pinned else list(self.run.servers.values())
         turn = 0
-        while not self.run.ended.is_set():
+        while not self.run.stopping.is_set():
             server = servers[turn % len(servers)]
             turn += 1
             try:
@@ -66,11 +66,11 @@ class Writer:
                     self._write(server, client)
             except (redis.RedisError, OSError):
                 self.counts["unreachable"] += 1
-            self.run.ended.wait(0.01)
+            self.run.stopping.wait(0.01)
 
     def _write(self, server: Server, client: redis.Redis) -> None:
-        """Writes until a write is refused. A client of one server goes on."""
-        while not self.run.ended.is_set():
+        """Writes until a write is rejected. A pinned writer retries instead."""
+        while not self.run.stopping.is_set():
             key = f"{self.name}:{self.counts['tried']}"
             self.counts["tried"] += 1
             sent = time.monotonic()
@@ -81,18 +81,18 @@ class Writer:
                 self.counts[
                     "uncertain"
                     if UNCERTAIN in text
-                    else "refused"
+                    else "rejected"
                     if BLOCKED in text
-                    else "elsewhere"
+                    else "redirected"
                 ] += 1
                 if self.pinned is None:
                     return
-                self.run.ended.wait(0.005)
+                self.run.stopping.wait(0.005)
                 continue
             done = time.monotonic()
             epoch = self.run.epoch_of(server, client, done)
             self.history.append(Write(server.name, epoch, key, sent, done))
-            self.run.ended.wait(0.001)
+            self.run.stopping.wait(0.001)
 
 
 class Run:
@@ -108,7 +108,7 @@ class Run:
         self.random = random.Random(seed)
         self.network = Network("kv") if privileged else None
         self.injected: Counter[str] = Counter()
-        self.ended = threading.Event()
+        self.stopping = threading.Event()
         self.cut_off: set[str] = set()
         self.margins: list[int] = []
         """Minimum margins between an acknowledgement and the gate's deadline, in microseconds."""
@@ -133,7 +133,7 @@ class Run:
             reachable=lambda name: name not in self.cut_off,
         )
         pinned = [Writer(self, f"to-{name}", server) for name, server in self.servers.items()]
-        self.writers = [*pinned, *(Writer(self, f"roams-{i}", None) for i in range(2))]
+        self.writers = [*pinned, *(Writer(self, f"roaming-{i}", None) for i in range(2))]
 
     def __enter__(self) -> Self:
         for server in self.servers.values():
@@ -142,7 +142,7 @@ class Run:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.ended.set()
+        self.stopping.set()
         self.controller.stop()
         for server in self.servers.values():
             server.kill()
@@ -156,12 +156,12 @@ class Run:
         """
         if self.gated:
             return int(client.execute_command("LASTEPOCH"))
-        offices = [
+        epochs = [
             epoch
             for at, name, epoch in list(self.controller.promotions)
             if name == server.name and at <= acknowledged
         ]
-        return max(offices, default=0)
+        return max(epochs, default=0)
 
     # -- Faults, injected into the current primary -----------------------------------------------
 
@@ -186,16 +186,16 @@ class Run:
 
     def inject(self, kind: str) -> None:
         length = self.random.uniform(1.5, 3.5) * self.ttl
-        while not self.injected_into(kind, self.wait_master(), length):
+        while not self.try_inject(kind, self.wait_primary(), length):
             pass
         self.injected[kind] += 1
 
-    def injected_into(self, kind: str, name: str, length: float) -> bool:
-        """Injects a fault into a server. Returns false if it is no longer the master."""
+    def try_inject(self, kind: str, name: str, length: float) -> bool:
+        """Injects a fault into a server. Returns false if it is no longer the primary."""
         try:
             with getattr(self, kind)(name, self.servers[name], length):
                 time.sleep(length)  # the duration of the fault
-        except MasterChangedError:
+        except PrimaryChangedError:
             return False
         return True
 
@@ -204,11 +204,11 @@ class Run:
         self.cut_off.add(name)
         yield
         if not self.gated:
-            wait_until(self.two_masters, "acknowledgements by two masters")
+            wait_until(self.two_primaries, "acknowledgements by two primaries")
         self.cut_off.discard(name)
 
-    def two_masters(self) -> bool:
-        """Returns whether a master acknowledges writes after its successor has done so."""
+    def two_primaries(self) -> bool:
+        """Returns whether a primary acknowledges writes after its successor has done so."""
         last = [writer.history[-1] for writer in self.writers if writer.history]
         return any(
             old.epoch < new.epoch and new.acknowledged < old.sent for old in last for new in last
@@ -237,9 +237,9 @@ class Run:
         """
         peer = next(peer for peer in self.controller.peers if peer.name == name)
         nonce, epoch = server.nonce(), self.controller.epoch
-        # The controller records this promise like any other.
-        if self.controller.issued_lease(peer, epoch, nonce) is None:
-            raise MasterChangedError
+        # Record this lease in the controller, like any other.
+        if self.controller.issue_lease(peer, epoch, nonce) is None:
+            raise PrimaryChangedError
         server.freeze()
         words = [
             str(w).encode()
@@ -296,50 +296,50 @@ class Run:
 
     # -- The whole run ---------------------------------------------------------------------------
 
-    def wait_master(self) -> str:
-        """Waits for a server that holds the office and acknowledges. Returns its name."""
+    def wait_primary(self) -> str:
+        """Waits for a primary that acknowledges writes, and returns its name."""
 
         def acknowledges() -> str:
-            master = self.controller.master
-            if master is None:
+            primary = self.controller.primary
+            if primary is None:
                 return ""
             try:
-                with self.servers[master.name].client(socket_timeout=2 * self.ttl) as client:
+                with self.servers[primary.name].client(socket_timeout=2 * self.ttl) as client:
                     client.set("probe", "1")
-                return master.name
+                return primary.name
             except (redis.RedisError, OSError):
                 return ""
 
-        return str(wait_until(acknowledges, "a master that acknowledges"))
+        return str(wait_until(acknowledges, "a primary that acknowledges"))
 
     def wait_writes(self, count: int) -> None:
         """Waits until ``count`` more writes are acknowledged."""
         goal = len(self.history) + count
         wait_until(lambda: len(self.history) >= goal, "acknowledged writes")
 
-    def play(self, faults: list[str]) -> Verdict:
-        self.wait_master()
+    def execute(self, faults: list[str]) -> Verdict:
+        self.wait_primary()
         for writer in self.writers:
             writer.thread.start()
         for kind in faults:
             self.wait_writes(WRITES_PER_FAULT)
-            self.note_margins()
+            self.collect_margins()
             self.inject(kind)
         self.wait_writes(1)
-        self.note_margins()
-        self.ended.set()
+        self.collect_margins()
+        self.stopping.set()
         for writer in self.writers:
             writer.thread.join(LIMIT)
         return check(self.history, self.survived())
 
-    def note_margins(self) -> None:
-        """Collects the servers' smallest margins. A server that is killed forgets its own."""
+    def collect_margins(self) -> None:
+        """Collects each server's minimum margin, which is lost when the server is killed."""
         for server in self.servers.values():
             with (
                 contextlib.suppress(redis.RedisError, OSError),
                 server.client(socket_timeout=self.ttl) as client,
             ):
-                margin = client.info("lease").get("lease_least_margin_us")
+                margin = client.info("lease").get("lease_min_margin_us")
                 self.margins += [margin] if isinstance(margin, int) else []
 
     def survived(self) -> set[str]:
@@ -349,13 +349,13 @@ class Run:
         """
         for _ in range(20):
             try:
-                with self.servers[self.wait_master()].client() as client:
+                with self.servers[self.wait_primary()].client() as client:
                     return {
                         write.key for write in self.history if client.get(write.key) is not None
                     }
             except (redis.RedisError, OSError) as error:
                 print(f"reading again: {error}", file=sys.stderr)
-        raise AssertionError("no master stayed so for as long as it takes to read what is there")
+        raise AssertionError("cannot read the keys back: the primary keeps changing")
 
     @property
     def history(self) -> list[Write]:
@@ -373,36 +373,37 @@ class Run:
     def describe(self, verdict: Verdict) -> str:
         counts: Counter[str] = sum((writer.counts for writer in self.writers), Counter())
         words = ", ".join(f"{kind} {count}" for kind, count in sorted(self.injected.items()))
-        margin = f"; least margin {min(self.margins) / 1000} ms" if self.margins else ""
+        margin = f"; minimum margin {min(self.margins) / 1000} ms" if self.margins else ""
         return (
             f"seed {self.seed}, gate {'on' if self.gated else 'off'}: {len(self.history)} writes "
             f"acknowledged under {len({w.epoch for w in self.history})} epochs, "
-            f"{counts['refused']} refused, {counts['uncertain']} uncertain; {len(verdict.by_two)} "
-            f"by an old master after a new one, {len(verdict.lost)} lost{margin}; faults: {words}"
+            f"{counts['rejected']} rejected, {counts['uncertain']} uncertain; "
+            f"{len(verdict.split_brain)} by a deposed primary, {len(verdict.lost)} lost{margin}; "
+            f"faults: {words}"
         )
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seed", type=int, default=int(time.time()), help="the first")
+    parser.add_argument("--seed", type=int, default=int(time.time()), help="first seed")
     parser.add_argument("--seeds", type=int, default=10)
-    parser.add_argument("--faults", type=int, default=10, help="for each seed")
+    parser.add_argument("--faults", type=int, default=10, help="faults per seed")
     options = parser.parse_args()
-    found = bad = 0
+    found = violations = 0
     for seed in range(options.seed, options.seed + options.seeds):
         for gated in (True, False):
             with (
                 tempfile.TemporaryDirectory(prefix="kvgate-faults-") as directory,
                 Run(seed, Path(directory), gated=gated, privileged=True) as run,
             ):
-                verdict = run.play(run.plan(options.faults))
+                verdict = run.execute(run.plan(options.faults))
                 print(run.describe(verdict), flush=True)
                 if gated:
-                    bad += len(verdict.by_two) + len(verdict.lost)
+                    violations += len(verdict.split_brain) + len(verdict.lost)
                 else:
-                    found += len(verdict.by_two)
-    print(f"with the gate {bad} violations; without it the same checker found {found}")
-    return 0 if bad == 0 and found > 0 else 1
+                    found += len(verdict.split_brain)
+    print(f"violations: {violations} with the gate, {found} without it")
+    return 0 if violations == 0 and found > 0 else 1
 
 
 if __name__ == "__main__":

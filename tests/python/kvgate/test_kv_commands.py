@@ -76,7 +76,7 @@ def test_strings(open_server: Server, protocol: int) -> None:
         assert len(client.get("large")) == 3_000_000
 
 
-def test_numbers_that_are_none(open_server: Server) -> None:
+def test_incr_rejects_non_integers_and_overflow(open_server: Server) -> None:
     with open_server.client() as client:
         client.set("a", "ten")
         with pytest.raises(redis.ResponseError, match="not an integer"):
@@ -135,7 +135,7 @@ def test_counters_are_exact_with_many_clients(open_server: Server) -> None:
 
 
 def test_transaction_is_one_batch_under_one_permit(server: Server) -> None:
-    server.take_office(epoch=6)
+    server.grant_lease(epoch=6)
     before = server.sequence()
     with server.client() as client:
         with client.pipeline(transaction=True) as pipe:
@@ -145,7 +145,7 @@ def test_transaction_is_one_batch_under_one_permit(server: Server) -> None:
     assert [(epoch, count) for _, count, epoch in log] == [(6, 4)]
 
 
-def test_transaction_is_refused_as_a_whole(server: Server) -> None:
+def test_transaction_is_rejected_as_a_whole(server: Server) -> None:
     with server.client() as client:
         with client.pipeline(transaction=True) as pipe:
             pipe.set("{t}a", "1").set("{t}b", "2")
@@ -161,7 +161,7 @@ def test_transaction_is_refused_as_a_whole(server: Server) -> None:
         assert client.get("{t}a") is None
 
 
-def test_transaction_with_a_wrong_command_does_nothing(open_server: Server) -> None:
+def test_invalid_command_aborts_the_transaction(open_server: Server) -> None:
     with open_server.client() as client:
         client.execute_command("MULTI")
         client.execute_command("SET", "a", "1")
@@ -179,41 +179,41 @@ def test_apply_batch_passes_the_gate(server: Server) -> None:
     with server.client() as client:
         with pytest.raises(redis.ResponseError, match=BLOCKED):
             client.execute_command("APPLYBATCH", raw)
-        assert client.execute_command("APPLYBATCH", batch()) == b"OK"  # nothing to refuse
-        server.take_office(epoch=2)
+        assert client.execute_command("APPLYBATCH", batch()) == b"OK"  # nothing to reject
+        server.grant_lease(epoch=2)
         before = server.sequence()
         assert client.execute_command("APPLYBATCH", raw) == b"OK"
         assert client.get("batched") == b"value"
         log = client.execute_command("DEBUG", "WAL-EPOCHS", before + 1, 10)
         assert [epoch for _, _, epoch in log] == [2]
         for broken in (b"", b"short", raw[:-1], struct.pack("<QI", 0, 9)):
-            with pytest.raises(redis.ResponseError, match="the write failed"):
+            with pytest.raises(redis.ResponseError, match="write failed"):
                 client.execute_command("APPLYBATCH", broken)
-        with pytest.raises(redis.ResponseError, match="the server's own"):
+        with pytest.raises(redis.ResponseError, match="internal keys"):
             client.execute_command("APPLYBATCH", batch((b"!epoch", b"9")))
         assert server.replication()["log_epoch"] == 2
 
 
-def test_data_moved_from_a_shard_of_a_higher_epoch_is_stamped_anew(
+def test_migrated_batch_is_restamped(
     start_server: StartServer,
 ) -> None:
     """A migrated batch carries another shard's epoch, which the server overrides.
 
     Otherwise its replicas would reject the primary's next writes.
     """
-    master, replica = start_server("m"), start_server("r")
-    replica.command("REPLICAOF", "127.0.0.1", master.port)
+    primary, replica = start_server("m"), start_server("r")
+    replica.command("REPLICAOF", "127.0.0.1", primary.port)
     moved = batch((stored(b"moved"), b"s1")) + b"\x03" + bytes([len(stamp(9))]) + stamp(9)
-    with master.client() as to_master, replica.client() as to_replica:
+    with primary.client() as to_primary, replica.client() as to_replica:
         # The same holds in log-only mode, where other writes get no stamp.
-        master.command("CONFIG", "SET", "master-lease-mode", "log-only")
-        to_master.execute_command("APPLYBATCH", moved)
-        master.command("CONFIG", "SET", "master-lease-mode", "block-write")
-        master.take_office(epoch=3)
-        before = master.sequence()
-        to_master.execute_command("APPLYBATCH", moved)
-        to_master.set("after", "1")
-        wait_until(lambda: replica.sequence() == master.sequence(), "replication")
+        primary.command("CONFIG", "SET", "master-lease-mode", "log-only")
+        to_primary.execute_command("APPLYBATCH", moved)
+        primary.command("CONFIG", "SET", "master-lease-mode", "block-write")
+        primary.grant_lease(epoch=3)
+        before = primary.sequence()
+        to_primary.execute_command("APPLYBATCH", moved)
+        to_primary.set("after", "1")
+        wait_until(lambda: replica.sequence() == primary.sequence(), "replication")
         assert (to_replica.get("moved"), to_replica.get("after")) == (b"1", b"1")
         log = to_replica.execute_command("DEBUG", "WAL-EPOCHS", before + 1, 10)
         assert [epoch for _, _, epoch in log] == [3, 3]
@@ -224,7 +224,7 @@ def test_every_acknowledged_write_carries_its_epoch(server: Server) -> None:
     before = server.sequence()
     with server.client() as client:
         for epoch in (1, 2, 7):
-            server.take_office(epoch)
+            server.grant_lease(epoch)
             client.set("key", epoch)
             client.hset("{key}h", "f", epoch)
         log = client.execute_command("DEBUG", "WAL-EPOCHS", before + 1, 100)
@@ -240,19 +240,22 @@ def test_disabled_gate_stamps_nothing(open_server: Server) -> None:
     assert [epoch for _, _, epoch in log] == [None, None]
 
 
-def test_replica_keeps_the_stamps_and_refuses_an_older_epoch(start_server: StartServer) -> None:
-    master, replica = start_server("m"), start_server("r")
-    master.take_office(epoch=5)
-    replica.command("REPLICAOF", "127.0.0.1", master.port)
-    with master.client() as to_master, replica.client() as to_replica:
+def test_replica_keeps_the_stamps_and_rejects_an_older_epoch(start_server: StartServer) -> None:
+    primary, replica = start_server("m"), start_server("r")
+    primary.grant_lease(epoch=5)
+    replica.command("REPLICAOF", "127.0.0.1", primary.port)
+    with primary.client() as to_primary, replica.client() as to_replica:
         for number in range(20):
-            to_master.set(f"k{number}", number)
-        wait_until(lambda: replica.sequence() == master.sequence(), "replication")
+            to_primary.set(f"k{number}", number)
+        wait_until(lambda: replica.sequence() == primary.sequence(), "replication")
         log = to_replica.execute_command("DEBUG", "WAL-EPOCHS", 2, 100)
         assert [epoch for _, _, epoch in log] == [5] * 21
-        for epoch, why in ((4, r"epoch 4 .* epoch 5"), (6, r"first of epoch 6 and has no record")):
+        for epoch, pattern in (
+            (4, r"epoch 4 .* epoch 5"),
+            (6, r"first of epoch 6 and has no epoch record"),
+        ):
             stale = batch((b"mstale", b"s1")) + b"\x03" + bytes([len(stamp(epoch))]) + stamp(epoch)
-            with pytest.raises(redis.ResponseError, match=why):
+            with pytest.raises(redis.ResponseError, match=pattern):
                 to_replica.execute_command("APPLYBATCH", stale)
         assert to_replica.get("stale") is None
 
@@ -260,7 +263,7 @@ def test_replica_keeps_the_stamps_and_refuses_an_older_epoch(start_server: Start
 # -- Clients and the wire --------------------------------------------------------------------------
 
 
-def test_what_clients_ask_at_connect(server: Server) -> None:
+def test_client_handshake_commands(server: Server) -> None:
     with server.client(client_name="test") as client:
         assert client.ping()
         assert client.echo("hi") == b"hi"
@@ -279,7 +282,7 @@ def test_what_clients_ask_at_connect(server: Server) -> None:
 
 
 @pytest.mark.parametrize(
-    ("sent", "answer"),
+    ("sent", "response"),
     [
         (b"PING\r\n", b"+PONG\r\n"),
         (b"\r\n*0\r\nPING\r\n", b"+PONG\r\n"),
@@ -292,13 +295,13 @@ def test_what_clients_ask_at_connect(server: Server) -> None:
         (b"x" * 70_000, b"-ERR Protocol error: too big inline request\r\n"),
     ],
 )
-def test_wire(open_server: Server, sent: bytes, answer: bytes) -> None:
+def test_wire(open_server: Server, sent: bytes, response: bytes) -> None:
     with socket.create_connection(("127.0.0.1", open_server.port), LIMIT) as raw:
         raw.sendall(sent)
         received = b""
-        while len(received) < len(answer):
+        while len(received) < len(response):
             received += raw.recv(4096)
-        assert received == answer
+        assert received == response
     assert open_server.command("PING")
 
 
@@ -317,9 +320,9 @@ def test_large_pipeline(open_server: Server) -> None:
     with open_server.client() as client, client.pipeline(transaction=False) as pipe:
         for number in range(20_000):
             pipe.set(f"k{number % 100}", "v" * 100).get(f"k{number % 100}")
-        answers = pipe.execute()
-    assert len(answers) == 40_000
-    assert answers[1::2] == [b"v" * 100] * 20_000
+        responses = pipe.execute()
+    assert len(responses) == 40_000
+    assert responses[1::2] == [b"v" * 100] * 20_000
 
 
 def test_topology(start_server: StartServer) -> None:
@@ -335,7 +338,7 @@ def test_topology(start_server: StartServer) -> None:
             client.get("foo")
         with pytest.raises(redis.ResponseError, match="Invalid cluster version"):
             a.set_nodes(1, (a, "master"))
-        with pytest.raises(redis.ResponseError, match="two masters"):
+        with pytest.raises(redis.ResponseError, match="two primaries"):
             text = "\n".join(f"{node_id(n)} 127.0.0.1 1 master - 5" for n in "xy")
             client.execute_command("CLUSTERX", "SETNODES", text, 3)
     with b.client() as client, pytest.raises(redis.exceptions.ClusterCrossSlotError):
@@ -354,7 +357,7 @@ def test_redis_cluster_client(server: Server) -> None:
         assert client.get("key") == b"value"
 
 
-def test_all_keys_of_a_server(start_server: StartServer) -> None:
+def test_keyspace_commands(start_server: StartServer) -> None:
     server = start_server(master_lease_mode="disabled")
     names = {b"k%d" % i for i in range(300)} | {b"{tag}%d" % i for i in range(50)}
     with server.client() as client:
@@ -376,7 +379,7 @@ def test_all_keys_of_a_server(start_server: StartServer) -> None:
             client.execute_command("SCAN", 0, "TYPE", "hash")
 
 
-def test_compact_leaves_what_was_written(open_server: Server) -> None:
+def test_compact_preserves_data(open_server: Server) -> None:
     with open_server.client() as client:
         client.mset({f"k{i}": i for i in range(500)})
         client.delete("k7")
@@ -418,11 +421,11 @@ def test_redis_cli_and_benchmark(open_server: Server) -> None:
 # -- The process -----------------------------------------------------------------------------------
 
 
-def test_bad_settings_end_the_start(tmp_path: Path) -> None:
+def test_invalid_settings_fail_at_startup(tmp_path: Path) -> None:
     for arguments, error in (
-        (["--port", "seven"], b"not acceptable for 'port'"),
-        (["--master-lease-mode", "maybe"], b"not acceptable for 'master-lease-mode'"),
-        (["--colour", "red"], b"no setting has the name 'colour'"),
+        (["--port", "seven"], b"invalid value 'seven' for 'port'"),
+        (["--master-lease-mode", "maybe"], b"invalid value 'maybe' for 'master-lease-mode'"),
+        (["--colour", "red"], b"unknown setting 'colour'"),
         (["--port"], b"expected --name value"),
     ):
         run = subprocess.run(
@@ -465,4 +468,4 @@ def test_daemonised_server_is_gated(tmp_path: Path) -> None:
             assert client.set("key", "1")
     finally:
         os.kill(pid, signal.SIGTERM)
-    wait_until(lambda: not pidfile.exists(), "the server's end")
+    wait_until(lambda: not pidfile.exists(), "the server to exit")

@@ -31,7 +31,7 @@ class Program:
             "--ttl",
             str(scaled(6.0)),
             "--data-dir",
-            str(directory / "promises"),
+            str(directory / "leases"),
             *words,
         ]
         self.process: subprocess.Popen[bytes] | None = None
@@ -58,8 +58,8 @@ def cluster(start_server: StartServer, tmp_path: Path) -> Iterator[tuple[list[Se
     program.kill()
 
 
-def master_of(servers: list[Server], among: str = "abc") -> Server | None:
-    """Returns the server that takes writes, one of those in ``among``, or ``None``."""
+def primary_of(servers: list[Server], among: str = "abc") -> Server | None:
+    """Returns the server named in ``among`` that accepts writes, or ``None``."""
     for server in servers:
         if server.name not in among:
             continue
@@ -73,11 +73,11 @@ def master_of(servers: list[Server], among: str = "abc") -> Server | None:
 
 
 @pytest.mark.suite("slow")
-def test_it_promotes_another_and_remembers_its_promises(
+def test_controller_fails_over_and_persists_its_leases(
     cluster: tuple[list[Server], Program],
 ) -> None:
     servers, program = cluster
-    first = wait_until(lambda: master_of(servers), "a master")
+    first = wait_until(lambda: primary_of(servers), "a primary")
     epoch = first.lease()["lease_epoch"]
     others = "abc".replace(first.name, "")
     followers = [server for server in servers if server is not first]
@@ -86,7 +86,7 @@ def test_it_promotes_another_and_remembers_its_promises(
         client.set("key", "replicated")
     wait_until(lambda: all(s.sequence() == first.sequence() for s in followers), "replication")
     first.kill()
-    second = wait_until(lambda: master_of(servers, others), "another master")
+    second = wait_until(lambda: primary_of(servers, others), "another primary")
     with second.client() as client:
         assert client.get("key") == b"replicated"
         assert int(client.execute_command("LASTEPOCH")) == 0
@@ -99,13 +99,13 @@ def test_it_promotes_another_and_remembers_its_promises(
         lambda: next((s for s in servers if s.process and s.lease()["lease_epoch"] > after), None),
         "a new epoch",
     )
-    wait_until(lambda: master_of([third]), "its writes")
-    promoted = "is promoted under epoch"
+    wait_until(lambda: primary_of([third]), "its writes")
+    promoted = "promoted "
     wait_until(lambda: program.log().count(promoted) >= 3, "the log")
     # Each promotion follows one of the controller's two starts, or an unreachable primary.
     log = program.log()
-    assert log.count(promoted) <= 2 + log.count("has not been heard"), log
-    # The killed server comes back as a replica of the present master.
+    assert log.count(promoted) <= 2 + log.count("has been unreachable"), log
+    # The killed server rejoins as a replica of the current primary.
     first.start()
     wait_until(
         lambda: first.replication()["role"] == "slave" and first.sequence() >= third.sequence(),
@@ -115,7 +115,7 @@ def test_it_promotes_another_and_remembers_its_promises(
 
 def test_cluster_clients_follow(cluster: tuple[list[Server], Program]) -> None:
     servers, _ = cluster
-    first = wait_until(lambda: master_of(servers), "a master")
+    first = wait_until(lambda: primary_of(servers), "a primary")
     replica = next(server for server in servers if server is not first)
     wait_until(lambda: replica.replication()["role"] == "slave", "a replica")
     # MOVED sends redis-cli to the primary, whose response it prints.
@@ -133,15 +133,15 @@ def test_cluster_clients_follow(cluster: tuple[list[Server], Program]) -> None:
         wait_until(lambda: all(s.sequence() == first.sequence() for s in servers), "replication")
         first.kill()
         rest = "abc".replace(first.name, "")
-        wait_until(lambda: master_of(servers, rest), "another master")
+        wait_until(lambda: primary_of(servers, rest), "another primary")
 
-        def sees_the_new_master() -> bool:
+        def sees_the_new_primary() -> bool:
             try:
                 return bool(client.set("after", "1"))
             except (redis.RedisError, OSError):
                 return False
 
-        wait_until(sees_the_new_master, "the client to follow")
+        wait_until(sees_the_new_primary, "the client to follow")
         assert client.get("before") == b"1"
     shards = replica.command("CLUSTER", "SHARDS")
     assert len([shard for shard in shards if shard]) >= 1

@@ -23,15 +23,15 @@ def trio(tmp_path: Path) -> Iterator[Trio]:
         yield servers
 
 
-def test_the_master_is_killed_and_the_next_has_what_was_acknowledged(trio: Trio) -> None:
-    first = trio.wait_master(NAMES)
+def test_failover_preserves_acknowledged_writes(trio: Trio) -> None:
+    first = trio.wait_primary(NAMES)
     with Client(trio, 0) as client:
         wait_until(lambda: len(client.acknowledged) > 50, "load")
         trio.servers[first].kill()
         rest = [name for name in NAMES if name != first]
-        second = trio.wait_master(rest)
+        second = trio.wait_primary(rest)
         before = len(client.acknowledged)
-        wait_until(lambda: len(client.acknowledged) > before + 50, "load on the new master")
+        wait_until(lambda: len(client.acknowledged) > before + 50, "load on the new primary")
     with trio.servers[second].client() as reader:
         missing = [write.key for write in client.acknowledged if reader.get(write.key) is None]
         assert (
@@ -52,22 +52,22 @@ def test_the_master_is_killed_and_the_next_has_what_was_acknowledged(trio: Trio)
 
 
 @pytest.mark.suite("slow")
-def test_a_server_whose_log_is_behind_gives_the_office_up(trio: Trio) -> None:
-    master = trio.wait_master(NAMES)
-    behind, other = (name for name in NAMES if name != master)
+def test_server_with_a_stale_log_resigns(trio: Trio) -> None:
+    primary = trio.wait_primary(NAMES)
+    behind, other = (name for name in NAMES if name != primary)
     trio.servers[behind].kill()
-    with trio.servers[master].client() as client:
-        # The other server may not follow yet, and then confirms late.
+    with trio.servers[primary].client() as client:
+        # The other server may not be replicating yet, which delays its acknowledgement.
         client.config_set("replica-ack-timeout-ms", scaled_ms(30_000))
         for number in range(50):
             client.set(f"k{number}", "acknowledged")
     # All servers are down, so the order in the lock's queue does not depend on their logs. The
     # server that is behind starts first.
-    for name in (master, other):
+    for name in (primary, other):
         trio.servers[name].kill()
     trio.servers[behind].start()
     trio.servers[other].start()
-    winner = trio.wait_master([behind, other])
+    winner = trio.wait_primary([behind, other])
     with trio.servers[winner].client() as client:
         assert client.get("k49") == b"acknowledged"
     wait_until(
@@ -75,13 +75,13 @@ def test_a_server_whose_log_is_behind_gives_the_office_up(trio: Trio) -> None:
     )
 
 
-def test_an_operator_does_not_make_masters_here(trio: Trio) -> None:
-    master = trio.servers[trio.wait_master(NAMES)]
+def test_manual_role_changes_are_rejected(trio: Trio) -> None:
+    primary = trio.servers[trio.wait_primary(NAMES)]
     for words in (
         ("SLAVEOF", "NO", "ONE"),
-        ("CLUSTERX", "SETNODEID", master.id),
+        ("CLUSTERX", "SETNODEID", primary.id),
         ("CLUSTERX", "SETNODES", "x", 99),
     ):
-        with pytest.raises(redis.ResponseError, match="elect their master themselves"):
-            master.command(*words)
-    assert not master.heartbeat(epoch=10_000, ttl_ms=60_000).accepted
+        with pytest.raises(redis.ResponseError, match="managed by --election-peers"):
+            primary.command(*words)
+    assert not primary.heartbeat(epoch=10_000, ttl_ms=60_000).accepted

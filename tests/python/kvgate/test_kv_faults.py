@@ -21,17 +21,16 @@ def binary() -> None:
         pytest.fail(f"{BINARY} is missing: `make server` builds it")
 
 
-def test_the_checker_finds_what_it_is_to_find() -> None:
+def test_checker_detects_split_brain_and_lost_writes() -> None:
     one = Write("a", 1, "k1", 1.0, 1.1)
     two = Write("b", 2, "k2", 2.0, 2.1)
-    assert check([one, two], {"k1", "k2"}).by_two == []
-    overlapping = Write(
-        "a", 1, "k3", 2.05, 2.2
-    )  # sent before the first acknowledgement under 2: nobody can tell
+    assert check([one, two], {"k1", "k2"}).split_brain == []
+    # Sent before epoch 2's first acknowledgement, so not provably a violation.
+    overlapping = Write("a", 1, "k3", 2.05, 2.2)
     late = Write("a", 1, "k4", 2.15, 2.2)
     again = Write("a", 3, "k5", 3.0, 3.1)
     verdict = check([one, two, overlapping, late, again], {"k1", "k2", "k4", "k5"})
-    assert verdict.by_two == [late]
+    assert verdict.split_brain == [late]
     assert verdict.lost == [overlapping]
 
 
@@ -45,12 +44,12 @@ def test_the_checker_finds_what_it_is_to_find() -> None:
         pytest.param(SEED + 1, True, marks=pytest.mark.suite("faults")),
     ],
 )
-def test_no_write_by_two_masters_and_none_lost(tmp_path: Path, seed: int, privileged: bool) -> None:
+def test_no_split_brain_and_no_lost_writes(tmp_path: Path, seed: int, privileged: bool) -> None:
     with Run(seed, tmp_path, gated=True, privileged=privileged) as run:
         faults = run.plan(5) if privileged else BASIC_FAULTS
-        verdict = run.play(faults)
+        verdict = run.execute(faults)
         report = run.describe(verdict)
-    assert not verdict.by_two, report
+    assert not verdict.split_brain, report
     assert not verdict.lost, report
     # A run without faults and writes proves nothing.
     assert sum(run.injected.values()) == len(faults), report
@@ -62,6 +61,6 @@ def test_no_write_by_two_masters_and_none_lost(tmp_path: Path, seed: int, privil
 @pytest.mark.usefixtures("binary")
 def test_without_the_gate_the_checker_finds_violations(tmp_path: Path) -> None:
     with Run(SEED, tmp_path, gated=False, privileged=False) as run:
-        verdict = run.play(["cut_from_controller", "stopped", "killed"])
+        verdict = run.execute(["cut_from_controller", "stopped", "killed"])
         report = run.describe(verdict)
-    assert verdict.by_two, report
+    assert verdict.split_brain, report

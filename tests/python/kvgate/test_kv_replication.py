@@ -22,69 +22,69 @@ pytestmark = pytest.mark.suite("integration")
 StartServer = Callable[..., Server]
 
 
-def follow(replica: Server, master: Server) -> None:
-    replica.command("SLAVEOF", "127.0.0.1", master.port)
+def follow(replica: Server, primary: Server) -> None:
+    replica.command("SLAVEOF", "127.0.0.1", primary.port)
 
 
-def caught_up(replica: Server, master: Server) -> bool:
+def caught_up(replica: Server, primary: Server) -> bool:
     return (
-        replica.sequence() == master.sequence()
+        replica.sequence() == primary.sequence()
         and replica.replication()["master_link_status"] == "up"
     )
 
 
-def feeds(master: Server) -> tuple[object, ...]:
-    """Returns the number of a master's replicas, and the first one's state, port and lag."""
-    info = master.replication()
+def feeds(primary: Server) -> tuple[object, ...]:
+    """Returns the number of a primary's replicas, and the first one's state, port and lag."""
+    info = primary.replication()
     first = info.get("slave0", {})
     return info["connected_slaves"], first.get("state"), first.get("port"), first.get("lag")
 
 
 @pytest.fixture
 def pair(start_server: StartServer) -> tuple[Server, Server]:
-    """Master that holds the office under epoch 1, and its replica."""
-    master, replica = start_server("m"), start_server("r")
-    master.take_office(epoch=1)
-    follow(replica, master)
-    wait_until(lambda: caught_up(replica, master), "replication")
-    return master, replica
+    """A primary that holds the lease in epoch 1, and its replica."""
+    primary, replica = start_server("m"), start_server("r")
+    primary.grant_lease(epoch=1)
+    follow(replica, primary)
+    wait_until(lambda: caught_up(replica, primary), "replication")
+    return primary, replica
 
 
-def test_the_stream_reaches_the_replica_with_lag_reported(pair: tuple[Server, Server]) -> None:
-    master, replica = pair
-    with master.client() as client:
+def test_replication_streams_writes_and_reports_lag(pair: tuple[Server, Server]) -> None:
+    primary, replica = pair
+    with primary.client() as client:
         for number in range(500):
             client.set(f"k{number}", number)
         client.execute_command("MULTI")
         client.hset("{h}", "f", "v")
         client.execute_command("EXEC")
-    wait_until(lambda: caught_up(replica, master), "replication")
+    wait_until(lambda: caught_up(replica, primary), "replication")
     info = replica.replication()
     assert (info["role"], info["slave_lag"], info["full_syncs"]) == ("slave", 0, 0)
     assert info["log_epoch"] == 1
     online = (1, "online", replica.port)
-    wait_until(lambda: feeds(master) == (*online, 0), "the replica's confirmation")
+    wait_until(lambda: feeds(primary) == (*online, 0), "the replica's confirmation")
     with replica.client() as client:
         client.readonly()
         assert client.get("k499") == b"499"
         assert client.hget("{h}", "f") == b"v"
     # A paused replica falls behind, and later catches up from where it stopped.
     replica.freeze()
-    with master.client() as client:
+    with primary.client() as client:
         client.set("more", "1")
-    wait_until(lambda: feeds(master) == (*online, 1), "the lag")
+    wait_until(lambda: feeds(primary) == (*online, 1), "the lag")
     replica.thaw()
-    wait_until(lambda: caught_up(replica, master), "replication")
+    wait_until(lambda: caught_up(replica, primary), "replication")
 
 
-def test_a_replica_restarts_where_it_stopped(pair: tuple[Server, Server]) -> None:
-    master, replica = pair
+def test_restarted_replica_resumes_without_a_full_sync(pair: tuple[Server, Server]) -> None:
+    primary, replica = pair
     replica.kill()
-    with master.client() as client:
+    with primary.client() as client:
         client.set("key", "while it was away")
     replica.start()
-    follow(replica, master)
-    wait_until(lambda: caught_up(replica, master), "replication")
+    follow(replica, primary)
+    wait_until(lambda: caught_up(replica, primary), "replication")
     assert replica.replication()["full_syncs"] == 0
     with replica.client() as client:
         assert client.get("key") == b"while it was away"
@@ -92,33 +92,33 @@ def test_a_replica_restarts_where_it_stopped(pair: tuple[Server, Server]) -> Non
 
 @pytest.mark.suite("faults")  # attaching strace to a running process may need root
 def test_batches_share_the_syncs_of_a_slow_disk(start_server: StartServer, tmp_path: Path) -> None:
-    """A replica that synced each batch would fall behind clients who share the master's syncs."""
-    master, replica = start_server("m"), start_server("r", sync_writes="yes")
+    """A replica that synced each batch would fall behind a primary that uses group commit."""
+    primary, replica = start_server("m"), start_server("r", sync_writes="yes")
     assert replica.process is not None
-    master.take_office(epoch=1)
-    follow(replica, master)
-    wait_until(lambda: caught_up(replica, master), "replication")
+    primary.grant_lease(epoch=1)
+    follow(replica, primary)
+    wait_until(lambda: caught_up(replica, primary), "replication")
     log = tmp_path / "strace"
     with (
         injected(replica.process.pid, "fdatasync,fsync", "delay_enter=50000", log) as syncs,
-        master.client() as client,
+        primary.client() as client,
     ):
         pipeline = client.pipeline(transaction=False)
         for number in range(1_000):
             pipeline.set(f"k{number}", number)
         pipeline.execute()
         confirmed = (1, "online", replica.port, 0)
-        wait_until(lambda: feeds(master) == confirmed, "the replica's confirmation")
+        wait_until(lambda: feeds(primary) == confirmed, "the replica's confirmation")
         assert 0 < syncs.count < 500
 
 
-def test_logs_that_parted_are_brought_together_by_a_full_sync(start_server: StartServer) -> None:
+def test_diverged_log_triggers_a_full_sync(start_server: StartServer) -> None:
     a, b = start_server("a"), start_server("b")
-    a.take_office(epoch=1)
+    a.grant_lease(epoch=1)
     with a.client() as client:
         for number in range(50):
             client.set(f"a{number}", "x" * 1000)
-    b.take_office(epoch=2)
+    b.grant_lease(epoch=2)
     with b.client() as client:
         client.set("b", "1")
     follow(a, b)
@@ -142,10 +142,10 @@ def test_logs_that_parted_are_brought_together_by_a_full_sync(start_server: Star
     wait_until(lambda: not list(Path(b.directory).glob("data/snapshot-*")), "the removal")
 
 
-def test_a_master_of_an_earlier_epoch_is_refused_for_good(start_server: StartServer) -> None:
+def test_stale_primary_is_rejected_across_restarts(start_server: StartServer) -> None:
     old, new, replica = start_server("old"), start_server("new"), start_server("r")
-    old.take_office(epoch=4)
-    new.take_office(epoch=5)
+    old.grant_lease(epoch=4)
+    new.grant_lease(epoch=5)
     follow(replica, new)
     wait_until(lambda: caught_up(replica, new), "replication")
     sequence = replica.sequence()
@@ -156,55 +156,57 @@ def test_a_master_of_an_earlier_epoch_is_refused_for_good(start_server: StartSer
         follow(replica, old)
         with old.client() as client:
             client.set("late", "1")
-        wait_until(lambda: replica.replication()["refused_for_epoch"] > 0, "the refusal")
-        wait_until(lambda: "is behind ours" in replica.log_text(), "the log line")
+        wait_until(lambda: replica.replication()["rejected_for_epoch"] > 0, "the rejection")
+        wait_until(lambda: "is behind the local log" in replica.log_text(), "the log line")
         assert replica.sequence() == sequence
         assert replica.replication()["log_epoch"] == 5
 
 
-def test_a_master_whose_log_is_shorter_takes_nothing_away(start_server: StartServer) -> None:
-    """A replica refuses a server of the same epoch whose log is shorter than its own.
+def test_primary_with_a_shorter_log_is_rejected(start_server: StartServer) -> None:
+    """A replica rejects a server of the same epoch whose log is shorter than its own.
 
     Otherwise it would drop writes that the other one has not received.
     """
-    master, ahead, short = start_server("m"), start_server("r1"), start_server("r2")
-    master.take_office(epoch=3)
-    follow(short, master)
-    wait_until(lambda: caught_up(short, master), "replication")
+    primary, ahead, short = start_server("m"), start_server("r1"), start_server("r2")
+    primary.grant_lease(epoch=3)
+    follow(short, primary)
+    wait_until(lambda: caught_up(short, primary), "replication")
     short.command("SLAVEOF", "NO", "ONE")
-    follow(ahead, master)
-    with master.client() as client:
+    follow(ahead, primary)
+    with primary.client() as client:
         client.set("key", "acknowledged")
-    wait_until(lambda: caught_up(ahead, master), "replication")
+    wait_until(lambda: caught_up(ahead, primary), "replication")
     follow(ahead, short)
-    wait_until(lambda: ahead.replication()["refused_for_epoch"] > 0, "the refusal")
+    wait_until(lambda: ahead.replication()["rejected_for_epoch"] > 0, "the rejection")
     with ahead.client() as client:
         client.readonly()
         assert client.get("key") == b"acknowledged"
 
 
-def test_a_replica_feeds_nobody(pair: tuple[Server, Server], start_server: StartServer) -> None:
-    master, replica = pair
-    with pytest.raises(redis.ResponseError, match="not a master"):
+def test_replica_does_not_serve_replication(
+    pair: tuple[Server, Server], start_server: StartServer
+) -> None:
+    primary, replica = pair
+    with pytest.raises(redis.ResponseError, match="not a primary"):
         replica.command("PSYNC", 2, "-", 1)
     second = start_server("r2")
-    follow(second, master)
-    wait_until(lambda: caught_up(second, master), "replication")
-    wait_until(lambda: master.replication()["connected_slaves"] == 2, "both replicas")
-    # A change of role ends the connections to the replicas.
-    follow(master, replica)
-    wait_until(lambda: second.replication()["master_link_status"] == "down", "the end of the feed")
+    follow(second, primary)
+    wait_until(lambda: caught_up(second, primary), "replication")
+    wait_until(lambda: primary.replication()["connected_slaves"] == 2, "both replicas")
+    # A role change disconnects the replicas.
+    follow(primary, replica)
+    wait_until(lambda: second.replication()["master_link_status"] == "down", "the disconnect")
 
 
 def test_a_write_is_acknowledged_only_with_enough_replicas(pair: tuple[Server, Server]) -> None:
-    master, replica = pair
-    with master.client() as client:
+    primary, replica = pair
+    with primary.client() as client:
         client.config_set("min-replicas-ack", "1")
         client.config_set("replica-ack-timeout-ms", scaled_ms(30_000))
         assert client.set("key", "1")
         with replica.client() as reader:
             reader.readonly()
-            assert reader.get("key") == b"1", "it is there when it is acknowledged"
+            assert reader.get("key") == b"1", "an acknowledged write is on the replica"
         client.config_set("replica-ack-timeout-ms", "300")
         replica.freeze()
         with pytest.raises(redis.ResponseError, match=rf"^{UNCERTAIN} .*too few replicas"):
@@ -217,8 +219,8 @@ def test_a_write_is_acknowledged_only_with_enough_replicas(pair: tuple[Server, S
 class RawReplica:
     """The replica's side of the protocol, with acknowledgements controlled by the test."""
 
-    def __init__(self, master: Server, *request: object) -> None:
-        self.socket = socket.create_connection((master.host, master.port), LIMIT)
+    def __init__(self, primary: Server, *request: object) -> None:
+        self.socket = socket.create_connection((primary.host, primary.port), LIMIT)
         self.reader = self.socket.makefile("rb")
         self.send("PSYNC", *request)
 
@@ -237,8 +239,8 @@ class RawReplica:
         self.socket.close()
 
 
-def test_two_connections_of_one_replica_are_one_replica(server: Server) -> None:
-    server.take_office(epoch=1)
+def test_duplicate_connections_count_as_one_replica(server: Server) -> None:
+    server.grant_lease(epoch=1)
     first = RawReplica(server, 0, "-", 7777)
     what, epoch, sequence, name = first.frame()
     assert (what, int(epoch), int(sequence)) == (b"snapshot", 1, server.sequence())
@@ -265,47 +267,47 @@ def test_two_connections_of_one_replica_are_one_replica(server: Server) -> None:
         replica.close()
 
 
-def test_a_write_in_flight_when_the_role_changes_is_not_acknowledged(
+def test_role_change_makes_an_in_flight_write_uncertain(
     pair: tuple[Server, Server],
 ) -> None:
     """A write waits for its replicas while its server becomes a replica.
 
     The write must not be acknowledged and must not wait any longer.
     """
-    master, replica = pair
-    with master.client() as client:
+    primary, replica = pair
+    with primary.client() as client:
         client.config_set("min-replicas-ack", "1")
         client.config_set("replica-ack-timeout-ms", scaled_ms(600_000))
     replica.freeze()
-    answers: list[str] = []
+    responses: list[str] = []
 
     def write() -> None:
-        with master.client() as client:
+        with primary.client() as client:
             try:
-                answers.append(str(client.set("key", "in flight")))
+                responses.append(str(client.set("key", "in flight")))
             except redis.ResponseError as error:
-                answers.append(str(error))
+                responses.append(str(error))
 
     writer = threading.Thread(target=write)
     writer.start()
-    wait_until(lambda: master.lease()["lease_in_flight"] == 1, "the write")
-    follow(master, replica)
+    wait_until(lambda: primary.lease()["lease_in_flight"] == 1, "the write")
+    follow(primary, replica)
     writer.join(LIMIT)
     replica.thaw()
-    assert len(answers) == 1
-    assert answers[0].startswith(UNCERTAIN)
+    assert len(responses) == 1
+    assert responses[0].startswith(UNCERTAIN)
 
 
 # -- Other features --------------------------------------------------------------------------------
 
 
-def test_reads_are_gated_when_asked_to_be(server: Server) -> None:
+def test_reads_can_be_gated(server: Server) -> None:
     with server.client() as client:
         assert client.get("key") is None
         client.config_set("master-lease-gate-reads", "yes")
         with pytest.raises(redis.ResponseError, match=f"{BLOCKED}.*read.*never_granted"):
             client.get("key")
-        server.take_office(epoch=1)
+        server.grant_lease(epoch=1)
         client.set("key", "1")
         assert client.get("key") == b"1"
         client.execute_command("CLUSTERX", "DRAIN", scaled_ms(30_000))
@@ -321,7 +323,7 @@ def test_a_script_writes_several_times_under_one_permit(server: Server) -> None:
     with server.client() as client:
         with pytest.raises(redis.ResponseError, match=BLOCKED):
             client.execute_command(*script)
-        server.take_office(epoch=2)
+        server.grant_lease(epoch=2)
         before, entered = server.sequence(), server.lease()["lease_in_flight"]
         assert client.execute_command(*script) == [b"OK", 2, 1]
         log = client.execute_command("DEBUG", "WAL-EPOCHS", before + 1, 100)
@@ -346,20 +348,20 @@ def test_a_script_writes_several_times_under_one_permit(server: Server) -> None:
 def test_metrics_and_health(start_server: StartServer) -> None:
     port = free_port()
     server = start_server(tenure=[f"ops_listen=127.0.0.1:{port}"])
-    server.take_office(epoch=7)
+    server.grant_lease(epoch=7)
     text = server.command("METRICS").decode()
     for line in text.splitlines():
         assert re.fullmatch(r'kvgate_[a-z0-9_]+(\{value="[^\n]*"\})? -?[0-9.e+-]+', line), line
     assert "\nkvgate_lease_epoch 7\n" in text
     assert '\nkvgate_lease_phase_info{value="open"} 1\n' in text
     endpoint = f"http://127.0.0.1:{port}"
-    with urllib.request.urlopen(f"{endpoint}/metrics", timeout=LIMIT) as answer:
-        assert 'tenure_gate_epoch{gate="master"} 7' in answer.read().decode()
-    with urllib.request.urlopen(f"{endpoint}/health/gate/master", timeout=LIMIT) as answer:
-        assert answer.headers["Tenure-Epoch"] == "7"
+    with urllib.request.urlopen(f"{endpoint}/metrics", timeout=LIMIT) as response:
+        assert 'tenure_gate_epoch{gate="primary"} 7' in response.read().decode()
+    with urllib.request.urlopen(f"{endpoint}/health/gate/primary", timeout=LIMIT) as response:
+        assert response.headers["Tenure-Epoch"] == "7"
 
 
-def test_settings_of_the_library_are_passed_on(start_server: StartServer) -> None:
+def test_tenure_settings_are_passed_through(start_server: StartServer) -> None:
     server = start_server(tenure=["node_id=kv-7", "max_locks=100"])
     with server.client() as client:
         assert client.info("member")["node_id"] == "kv-7"

@@ -11,7 +11,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 import redis
-from elastic import asked, stalled
+from elastic import send_nowait, stalled
 from kvgate import BLOCKED, UNCERTAIN, Server, node_id
 
 from waiting import LIMIT, scaled_ms, wait_until
@@ -84,9 +84,9 @@ def run_past_lease_expiry(server: Server, client: redis.Redis, *command: object)
 
 def test_cold_start_is_closed(server: Server) -> None:
     with server.client() as client:
-        with pytest.raises(redis.ResponseError, match=f"{BLOCKED}.*never") as refused:
+        with pytest.raises(redis.ResponseError, match=f"{BLOCKED}.*never") as rejected:
             client.set("key", "value")
-        assert "\n" not in str(refused.value)
+        assert "\n" not in str(rejected.value)
         assert client.get("key") is None
     lease = server.lease()
     assert lease["master_lease_mode"] == "block-write"
@@ -94,14 +94,14 @@ def test_cold_start_is_closed(server: Server) -> None:
     assert lease["lease_reason"] == "never_granted"
     assert lease["lease_epoch"] == 0
     assert lease["lease_grants"] == 0
-    assert lease["lease_refused_never_granted"] == 1
+    assert lease["lease_rejected_never_granted"] == 1
 
 
 def test_valid_lease_admits_writes(server: Server) -> None:
-    beat = server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS)
-    assert beat.accepted
-    assert beat.epoch == 1
-    assert 0 < beat.remaining_ms <= LONG_TTL_MS
+    reply = server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS)
+    assert reply.accepted
+    assert reply.epoch == 1
+    assert 0 < reply.remaining_ms <= LONG_TTL_MS
     with server.client() as client:
         assert client.set("key", "value")
         assert client.get("key") == b"value"
@@ -111,7 +111,7 @@ def test_valid_lease_admits_writes(server: Server) -> None:
     assert 0 < lease["lease_remaining_ms"] <= LONG_TTL_MS
 
 
-def test_writes_stop_when_the_lease_ends(server: Server) -> None:
+def test_writes_stop_when_the_lease_expires(server: Server) -> None:
     with server.client() as client:
         expiry = hold_briefly(server, client) + SHORT_TTL_MS / 1000
         # The write during which the lease expires is uncertain. The next one is rejected.
@@ -127,19 +127,19 @@ def test_writes_stop_when_the_lease_ends(server: Server) -> None:
 
 
 def test_renewed_lease_stays_open(server: Server) -> None:
-    beat = server.heartbeat(epoch=3, ttl_ms=SHORT_TTL_MS)
+    reply = server.heartbeat(epoch=3, ttl_ms=SHORT_TTL_MS)
     first_expiry = time.monotonic() + SHORT_TTL_MS / 1000
     with server.client() as client:
 
         def renew_and_write() -> bool:
-            nonlocal beat
+            nonlocal reply
             outlasted = time.monotonic() > first_expiry
             assert not is_blocked(client)
-            beat = server.heartbeat(epoch=3, ttl_ms=LONG_TTL_MS, nonce=beat.next_nonce)
-            assert beat.accepted
+            reply = server.heartbeat(epoch=3, ttl_ms=LONG_TTL_MS, nonce=reply.next_nonce)
+            assert reply.accepted
             return outlasted
 
-        beat = server.heartbeat(epoch=3, ttl_ms=LONG_TTL_MS, nonce=beat.next_nonce)
+        reply = server.heartbeat(epoch=3, ttl_ms=LONG_TTL_MS, nonce=reply.next_nonce)
         wait_until(renew_and_write, "the expiry of the first grant")
     assert server.lease()["lease_epoch"] == 3
 
@@ -170,7 +170,7 @@ def test_mode_changes_at_run_time(server: Server) -> None:
             client.config_set("master-lease-mode", mode)
             assert client.config_get("master-lease-mode") == {"master-lease-mode": mode}
             assert is_blocked(client) is blocked, mode
-        with pytest.raises(redis.ResponseError, match="not acceptable"):
+        with pytest.raises(redis.ResponseError, match="invalid value"):
             client.config_set("master-lease-mode", "half-open")
         assert is_blocked(client)
 
@@ -195,14 +195,14 @@ def test_stale_version_is_an_error_and_changes_nothing(server: Server) -> None:
 
 
 def test_heartbeat_for_another_node_renews_nothing(server: Server) -> None:
-    answer = server.command("CLUSTERX", "HEARTBEAT", node_id("b"), LONG_TTL_MS, 0)
-    assert b"accepted:0" in answer
-    assert b"role:master" in answer
+    response = server.command("CLUSTERX", "HEARTBEAT", node_id("b"), LONG_TTL_MS, 0)
+    assert b"accepted:0" in response
+    assert b"role:master" in response
     with server.client() as client:
         assert is_blocked(client)
 
 
-def test_higher_version_is_taken_over(server: Server) -> None:
+def test_higher_version_is_adopted(server: Server) -> None:
     assert server.heartbeat(epoch=5, ttl_ms=10_000).accepted
     assert server.heartbeat(epoch=7, ttl_ms=10_000).accepted
     assert server.lease()["lease_epoch"] == 7
@@ -217,27 +217,27 @@ def test_shorter_heartbeat_does_not_shorten_the_lease(server: Server) -> None:
 def test_slaveof_resets_the_lease_and_replication_applies_again(
     start_server: StartServer,
 ) -> None:
-    master = start_server("m")
+    primary = start_server("m")
     replica = start_server("r")
     assert replica.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS).accepted
-    assert master.heartbeat(epoch=2, ttl_ms=LONG_TTL_MS).accepted
-    with master.client() as client:
-        client.set("key", "from the master")
+    assert primary.heartbeat(epoch=2, ttl_ms=LONG_TTL_MS).accepted
+    with primary.client() as client:
+        client.set("key", "from the primary")
 
-    replica.command("SLAVEOF", "127.0.0.1", master.port)
+    replica.command("SLAVEOF", "127.0.0.1", primary.port)
     with replica.client() as client:
-        wait_until(lambda: client.get("key") == b"from the master", "replication")
+        wait_until(lambda: client.get("key") == b"from the primary", "replication")
         assert client.info("replication")["role"] == "slave"
         with pytest.raises(redis.ResponseError, match="write against a read only replica"):
             client.set("key", "1")
-        beat = replica.heartbeat(epoch=2, ttl_ms=LONG_TTL_MS)
-        assert not beat.accepted
+        reply = replica.heartbeat(epoch=2, ttl_ms=LONG_TTL_MS)
+        assert not reply.accepted
 
         client.execute_command("SLAVEOF", "NO", "ONE")
         assert client.info("replication")["role"] == "master"
         assert is_blocked(client)
-        # A heartbeat is refused while a batch of the former master is still being applied.
-        wait_until(lambda: replica.heartbeat(epoch=3, ttl_ms=LONG_TTL_MS).accepted, "the office")
+        # A heartbeat is rejected while a batch of the former primary is still being applied.
+        wait_until(lambda: replica.heartbeat(epoch=3, ttl_ms=LONG_TTL_MS).accepted, "the lease")
         assert not is_blocked(client)
 
 
@@ -301,15 +301,15 @@ def test_prefix_of_the_error_is_configurable(server: Server) -> None:
 # -- Added by the gate -----------------------------------------------------------------------------
 
 
-def test_nonce_form_answers_and_counts_from_the_nonce(server: Server) -> None:
+def test_ttl_counts_from_the_nonce(server: Server) -> None:
     nonce = server.nonce()
     issued = time.monotonic()
     wait_until(lambda: time.monotonic() - issued > 0.3, "time to pass")
-    beat = server.heartbeat(epoch=4, ttl_ms=LONG_TTL_MS, nonce=nonce)
-    assert beat.accepted
-    assert beat.epoch == 4
-    assert beat.remaining_ms <= LONG_TTL_MS - 300
-    assert beat.next_nonce != nonce
+    reply = server.heartbeat(epoch=4, ttl_ms=LONG_TTL_MS, nonce=nonce)
+    assert reply.accepted
+    assert reply.epoch == 4
+    assert reply.remaining_ms <= LONG_TTL_MS - 300
+    assert reply.next_nonce != nonce
     # A nonce counts from the moment it was issued, however often it is sent.
     assert (
         server.heartbeat(epoch=4, ttl_ms=LONG_TTL_MS, nonce=nonce).remaining_ms <= LONG_TTL_MS - 300
@@ -319,22 +319,22 @@ def test_nonce_form_answers_and_counts_from_the_nonce(server: Server) -> None:
     assert "nonce" in never_issued.reason
 
 
-def test_heartbeat_without_nonce_opens_nothing(server: Server) -> None:
+def test_heartbeat_without_nonce_does_not_open_the_gate(server: Server) -> None:
     for arguments in ((server.id, LONG_TTL_MS, 1), (1, LONG_TTL_MS)):
-        answer = server.command("CLUSTERX", "HEARTBEAT", *arguments)
-        assert b"accepted:0" in answer
-        assert b"nonce" in answer.split(b"reason:")[1]
+        response = server.command("CLUSTERX", "HEARTBEAT", *arguments)
+        assert b"accepted:0" in response
+        assert b"nonce" in response.split(b"reason:")[1]
     with server.client() as client:
         assert is_blocked(client)
 
 
-def test_trust_receipt_is_the_named_weaker_mode(start_server: StartServer) -> None:
+def test_trust_receipt_accepts_heartbeats_without_a_nonce(start_server: StartServer) -> None:
     server = start_server(master_lease_trust_receipt="yes")
     assert server.lease()["lease_trust_receipt"] == 1
     with server.client() as client:
         for arguments in ((server.id, LONG_TTL_MS, 1), (2, LONG_TTL_MS)):
-            answer = client.execute_command("CLUSTERX", "HEARTBEAT", *arguments)
-            assert b"accepted:1" in answer
+            response = client.execute_command("CLUSTERX", "HEARTBEAT", *arguments)
+            assert b"accepted:1" in response
         assert not is_blocked(client)
 
 
@@ -353,16 +353,16 @@ def test_heartbeat_queued_in_a_stopped_process(
             queued.sendall(heartbeat_request(server.id, LONG_TTL_MS, 1))
         else:
             queued.sendall(heartbeat_request(server.id, SHORT_TTL_MS, 1, "NONCE", next_nonce))
-        wait_until(lambda: time.monotonic() > frozen + 2 * SHORT_TTL_MS / 1000, "the lease's end")
+        wait_until(lambda: time.monotonic() > frozen + 2 * SHORT_TTL_MS / 1000, "the expiry")
         server.thaw()
         queued.settimeout(LIMIT)
-        answer = queued.recv(4096)
-        assert answer
+        response = queued.recv(4096)
+        assert response
         # The late heartbeat opens the gate only in the mode that trusts the receipt.
-        assert is_blocked(client) is (trust_receipt == "no"), answer
+        assert is_blocked(client) is (trust_receipt == "no"), response
 
 
-def test_restart_comes_up_closed_with_the_epoch_remembered(server: Server) -> None:
+def test_restart_closes_the_gate_and_keeps_the_epoch(server: Server) -> None:
     assert server.heartbeat(epoch=9, ttl_ms=LONG_TTL_MS).accepted
     with server.client() as client:
         client.set("key", "kept")
@@ -398,7 +398,7 @@ def test_heartbeats_do_not_wait_for_a_write_stall(start_server: StartServer) -> 
             thread.start()
         wait_until(lambda: server.lease()["lease_in_flight"], "a stalled write")
         during = [server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS) for _ in range(6)]
-    assert all(beat.accepted and beat.remaining_ms > 0 for beat in during)
+    assert all(reply.accepted and reply.remaining_ms > 0 for reply in during)
     for thread in writers:
         thread.join(LIMIT)
         assert not thread.is_alive()
@@ -420,7 +420,7 @@ def test_a_script_that_outlives_its_lease_is_not_acknowledged(server: Server) ->
     script = ["EVALWRITES", 2, 3, "SET", "{s}a", "1", 3, "SET", "{s}b", "2"]
     with (
         server.client() as client,
-        pytest.raises(redis.ResponseError, match=f"^{UNCERTAIN} .*lease ended"),
+        pytest.raises(redis.ResponseError, match=f"^{UNCERTAIN} .*lease was lost"),
     ):
         run_past_lease_expiry(server, client, *script)
 
@@ -435,10 +435,10 @@ def _stalls(server: Server) -> bool:
     return False
 
 
-def test_own_lease_of_the_library(start_server: StartServer) -> None:
-    server = start_server(master_lease_key="office/kv", master_lease_ttl_ms=str(LONG_TTL_MS))
+def test_self_renewed_lease(start_server: StartServer) -> None:
+    server = start_server(master_lease_key="primary/kv", master_lease_ttl_ms=str(LONG_TTL_MS))
     with server.client() as client:
-        wait_until(lambda: not is_blocked(client), "the office")
+        wait_until(lambda: not is_blocked(client), "the lease")
         lease = client.info("lease")
         assert lease["lease_source"] == "own"
         assert lease["lease_epoch"] > 0
@@ -447,7 +447,7 @@ def test_own_lease_of_the_library(start_server: StartServer) -> None:
         assert is_blocked(client)
         client.execute_command("SLAVEOF", "127.0.0.1", 1)
         client.execute_command("SLAVEOF", "NO", "ONE")
-        wait_until(lambda: not is_blocked(client), "the office again")
+        wait_until(lambda: not is_blocked(client), "a new lease")
         assert client.info("lease")["lease_epoch"] > epoch
     assert not server.heartbeat(epoch=epoch + 10, ttl_ms=LONG_TTL_MS).accepted
 
@@ -496,10 +496,10 @@ def test_drain_is_exact_under_load(start_server: StartServer) -> None:
         assert not is_blocked(client)
 
 
-def test_drain_is_not_kept_waiting_by_busy_workers(start_server: StartServer) -> None:
+def test_drain_does_not_wait_for_busy_workers(start_server: StartServer) -> None:
     server = start_server(workers="1")
     assert server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS).accepted
-    with asked(server, "DEBUG", "SLEEP", 3_600):
+    with send_nowait(server, "DEBUG", "SLEEP", 3_600):
         try:
             wait_until(lambda: _stalls(server), "the only worker to sleep")
             assert server.command("CLUSTERX", "DRAIN", DRAIN_TIMEOUT_MS) == b"OK"
@@ -510,13 +510,13 @@ def test_drain_is_not_kept_waiting_by_busy_workers(start_server: StartServer) ->
 # Scenario F50 of docs/evidence.md.
 def test_drain_waits_for_the_write_in_flight(start_server: StartServer) -> None:
     server = start_server(workers="16")
-    server.take_office(epoch=1)
+    server.grant_lease(epoch=1)
     with ThreadPoolExecutor(2) as pool:
         with stalled(server):
             in_flight = server.lease()["lease_in_flight"]
             write = pool.submit(server.command, "SET", "in", "flight")
             wait_until(lambda: server.lease()["lease_in_flight"] > in_flight, "a write in flight")
-            with pytest.raises(redis.ResponseError, match="not drained"):
+            with pytest.raises(redis.ResponseError, match="cannot drain"):
                 server.command("CLUSTERX", "DRAIN", 50)
             assert server.command("CLUSTERX", "DRAIN", "CANCEL") == b"OK"
             assert server.lease()["lease_phase"] == "open"

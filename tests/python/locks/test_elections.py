@@ -16,9 +16,9 @@ LEADER = """
 import sys, tenure
 
 def work(leadership):
-    print("leads", leadership.token, flush=True)
+    print("elected", leadership.token, flush=True)
     leadership.stop.wait()
-    print("stops", flush=True)
+    print("stopped", flush=True)
 
 with tenure.connect(sys.argv[1], request_timeout=60) as node:
     node.election("e").run(work)
@@ -29,11 +29,11 @@ AIO_LEADER = """
 import asyncio, sys, tenure.aio
 
 async def work(leadership):
-    print("leads", leadership.token, flush=True)
+    print("elected", leadership.token, flush=True)
     try:
         await asyncio.sleep(3600)
     finally:
-        print("stops", flush=True)
+        print("stopped", flush=True)
 
 async def main():
     async with tenure.aio.connect(sys.argv[1], request_timeout=60) as node:
@@ -47,35 +47,35 @@ print("end", flush=True)
 @pytest.mark.parametrize(
     ("first", "second"), [(LEADER, AIO_LEADER), (AIO_LEADER, LEADER)], ids=["threads", "asyncio"]
 )
-def test_a_leader_that_is_told_to_end_makes_place(start, service, first, second):
-    """SIGTERM ends the work, gives the office up and lets the program end.
+def test_sigterm_makes_the_leader_resign(start, service, first, second):
+    """SIGTERM stops the work, releases the leadership and lets the program exit.
 
     A waiting candidate also exits, without running its work.
     """
     leader = start(first, service.address)
-    token = int(leader.line().removeprefix("leads "))
+    token = int(leader.line().removeprefix("elected "))
     with tenure.connect(service.address, request_timeout=LIMIT) as client:
-        heir = start(second, service.address)
-        wait_until(lambda: client.holder("e").waiters == 1, "one stands")
+        successor = start(second, service.address)
+        wait_until(lambda: client.holder("e").waiters == 1, "one candidate is queued")
         third = start(first, service.address)
-        wait_until(lambda: client.holder("e").waiters == 2, "two stand")
+        wait_until(lambda: client.holder("e").waiters == 2, "two candidates are queued")
         leader.signal(signal.SIGTERM)
-        ended = leader.end()
-        assert (ended.code, ended.out, ended.err) == (0, "stops\nend\n", "")
-        # The work of the heir has begun once it prints.
-        assert int(heir.line().removeprefix("leads ")) > token
-        for program in (heir, third):
+        result = leader.wait()
+        assert (result.code, result.out, result.err) == (0, "stopped\nend\n", "")
+        # The successor prints its token once its work has started.
+        assert int(successor.line().removeprefix("elected ")) > token
+        for program in (successor, third):
             program.signal(signal.SIGTERM)
-        assert heir.end().out == "stops\nend\n"
-        # The third may have led after the heir had ended.
-        assert third.end().out.splitlines()[-1] == "end"
+        assert successor.wait().out == "stopped\nend\n"
+        # The third candidate may have been elected after the successor exited.
+        assert third.wait().out.splitlines()[-1] == "end"
 
 
 SEVERAL = """
 import asyncio, tenure.aio
 
 async def work(leadership):
-    print("leads", flush=True)
+    print("elected", flush=True)
     await asyncio.sleep(3600)
 
 async def main():
@@ -87,14 +87,13 @@ print("end", flush=True)
 """
 
 
-def test_a_program_that_leads_in_several_elections_ends(start):
-    """SIGTERM ends the work of all elections in which a program leads."""
+def test_sigterm_stops_every_election_in_the_process(start):
     leader = start(SEVERAL)
-    leader.expect("leads")
-    leader.expect("leads")
+    leader.expect("elected")
+    leader.expect("elected")
     leader.signal(signal.SIGTERM)
-    ended = leader.end()
-    assert (ended.code, ended.out) == (0, "end\n"), ended.err
+    result = leader.wait()
+    assert (result.code, result.out) == (0, "end\n"), result.err
 
 
 SIGNAL_ON_ANOTHER_THREAD = """
@@ -113,8 +112,8 @@ asyncio.run(main())
 
 
 def test_sigterm_on_another_thread_stops_an_idle_event_loop(start):
-    ended = start(SIGNAL_ON_ANOTHER_THREAD).end()
-    assert ended.code == 0, ended.err
+    result = start(SIGNAL_ON_ANOTHER_THREAD).wait()
+    assert result.code == 0, result.err
 
 
 POOL = """
@@ -124,18 +123,18 @@ warnings.simplefilter("ignore", DeprecationWarning)
 
 fork = multiprocessing.get_context("fork")
 
-def help(begun):
-    begun.set()
+def run_child(started):
+    started.set()
     time.sleep(3600)
 
 def work(leadership):
-    begun = fork.Event()
-    helper = fork.Process(target=help, args=(begun,))
-    helper.start()
-    begun.wait()
-    helper.terminate()
-    helper.join()
-    print("helper", helper.exitcode == -signal.SIGTERM, flush=True)
+    started = fork.Event()
+    child = fork.Process(target=run_child, args=(started,))
+    child.start()
+    started.wait()
+    child.terminate()
+    child.join()
+    print("child", child.exitcode == -signal.SIGTERM, flush=True)
 
 async def aio_work(leadership):
     work(leadership)
@@ -154,17 +153,14 @@ asyncio.run(main())
 """
 
 
-def test_a_leader_may_end_its_helpers(start):
-    """A leader can terminate its forked helpers with SIGTERM.
-
-    They must not keep the leader's signal handler.
-    """
-    ended = start(POOL).end()
-    assert (ended.code, ended.out) == (0, "helper True\nhelper True\ndone\n"), ended.err
+def test_leader_can_terminate_its_forked_children(start):
+    """A forked child must not inherit the leader's SIGTERM handler."""
+    result = start(POOL).wait()
+    assert (result.code, result.out) == (0, "child True\nchild True\ndone\n"), result.err
 
 
-def test_a_leader_that_loses_its_office_stands_again(node):
-    """After a loss the work is told to stop, and begins again under a larger token."""
+def test_leader_campaigns_again_after_losing_leadership(node):
+    """A loss stops the work, which then restarts with a higher token."""
     terms, stop = [], threading.Event()
 
     def work(leadership):
@@ -176,9 +172,9 @@ def test_a_leader_that_loses_its_office_stands_again(node):
     leader = threading.Thread(target=node.election("e").run, args=(work, stop))
     leader.start()
     for count in (1, 2):
-        wait_until(lambda count=count: len(terms) == count, "it leads")
+        wait_until(lambda count=count: len(terms) == count, "the candidate is elected")
         node.force_release("e")
-    wait_until(lambda: len(terms) == 3, "it leads again")
+    wait_until(lambda: len(terms) == 3, "the candidate is re-elected")
     stop.set()
     leader.join(LIMIT)
     assert not leader.is_alive()
@@ -191,38 +187,35 @@ def in_threads(session, work):
 
 
 def in_asyncio(session, work):
-    async def do(leadership):
+    async def async_work(leadership):
         work(leadership)
 
-    asyncio.run(tenure.aio.Session(session).election("e").run(do))
+    asyncio.run(tenure.aio.Session(session).election("e").run(async_work))
 
 
 @pytest.mark.parametrize("run", [in_threads, in_asyncio])
 @pytest.mark.suite("integration")
-def test_a_candidate_whose_session_ends_stands_again(node, run):
-    """A candidate whose session has ended campaigns again.
-
-    This happens after a machine was stopped or its network was cut.
-    """
+def test_candidate_campaigns_again_after_its_session_is_lost(node, run):
+    """In production, a paused machine or a network partition causes this."""
     terms, session = [], node.session("standby")
     held = node.acquire("e")
     candidate = threading.Thread(
         target=run, args=(session, lambda leadership: terms.append(leadership.token))
     )
     candidate.start()
-    wait_until(lambda: node.holder("e").waiters, "it stands")
+    wait_until(lambda: node.holder("e").waiters, "the candidate is queued")
     before = session.id
     node.take_over("another", session.secret, keep=False)
     wait_until(
-        lambda: [w for w in node.contenders("e").waiters if w.session != before], "it stands again"
+        lambda: [w for w in node.contenders("e").waiters if w.session != before],
+        "the candidate is queued again",
     )
     held.release()
     candidate.join(LIMIT)
     assert len(terms) == 1
 
 
-def test_work_that_fails_or_is_done_ends_the_run(node):
-    """``run`` ends when the work returns or raises while in office."""
+def test_run_exits_when_the_work_returns_or_raises(node):
     done = []
     node.election("e").run(done.append)
     assert len(done) == 1
@@ -232,44 +225,42 @@ def test_work_that_fails_or_is_done_ends_the_run(node):
     assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 
 
-def test_a_candidate_ends_with_its_node():
-    """``run`` returns without an exception when the node of a candidate is closed."""
-    failed = []
+def test_candidate_returns_when_its_node_is_closed():
+    calls = []
     with tenure.Node() as node, node.session("other") as other:
         held = other.acquire("e")
         candidate = threading.Thread(
-            target=lambda: (node.election("e").run(failed.append), failed.append("ended"))
+            target=lambda: (node.election("e").run(calls.append), calls.append("returned"))
         )
         candidate.start()
-        wait_until(lambda: node.holder("e").waiters, "it stands")
+        wait_until(lambda: node.holder("e").waiters, "the candidate is queued")
         node.close()
         candidate.join(LIMIT)
         assert held.lost
-    assert failed == ["ended"]
+    assert calls == ["returned"]
 
 
-def test_a_leader_ends_with_its_node():
-    """``run`` returns without an exception when the node of a leader is closed.
-
-    The work uses the closed node before it looks at ``stop``.
-    """
-    begun, ended = threading.Event(), []
+def test_leader_returns_when_its_node_is_closed():
+    """``run`` returns normally even though the work fails by using the closed node."""
+    started, returned = threading.Event(), []
 
     def work(leadership):
-        begun.set()
+        started.set()
         assert leadership.stop.wait(LIMIT)
         leadership.proclaim("late")
 
     with tenure.Node() as node:
-        leader = threading.Thread(target=lambda: (node.election("e").run(work), ended.append(True)))
+        leader = threading.Thread(
+            target=lambda: (node.election("e").run(work), returned.append(True))
+        )
         leader.start()
-        assert begun.wait(LIMIT)
+        assert started.wait(LIMIT)
     leader.join(LIMIT)
-    assert ended
+    assert returned
 
 
-def test_aio_leaders():
-    """With asyncio a loss cancels the work, which then begins again.
+def test_aio_work_restarts_after_a_loss_and_stops_on_request():
+    """A loss cancels the work, which then restarts.
 
     ``run`` exits when ``stop`` is set or when its task is cancelled.
     """
@@ -286,19 +277,19 @@ def test_aio_leaders():
                     stopped.append(leadership.token)
                     raise
 
-            async def leads(count):
+            async def wait_for_term(count):
                 await wait_until_async(lambda: len(terms) >= count)
 
             election = node.election("e")
             leading = asyncio.create_task(election.run(work, stop))
-            await leads(1)
+            await wait_for_term(1)
             await node.force_release("e")
-            await leads(2)
+            await wait_for_term(2)
             stop.set()
             await asyncio.wait_for(leading, LIMIT)
             assert await node.holder("e") is None
             leading = asyncio.create_task(election.run(work))
-            await leads(3)
+            await wait_for_term(3)
             leading.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await leading
@@ -316,8 +307,7 @@ def test_aio_leaders():
     asyncio.run(main())
 
 
-def test_aio_work_that_fails_when_it_is_told_to_stop_has_failed():
-    """Work that raises an exception when it is cancelled has failed."""
+def test_aio_exception_raised_during_cancellation_propagates():
 
     async def main():
         async with tenure.aio.Node() as node:

@@ -22,44 +22,44 @@ from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
-# The sessions are renewed only every 20 s. That is too rarely for this ttl unless the wait is
-# counted.
-SESSION, TTL = scaled(60.0), scaled(2.0)
+# Sessions are renewed only every 20 s. A grant with this TTL would expire on arrival unless the
+# renewal schedule accounted for pending requests.
+SESSION_TTL, TTL = scaled(60.0), scaled(2.0)
 
 
 @contextlib.contextmanager
-def opened(kind: str, where: Path) -> Iterator[tenure.Node]:
+def open_node(kind: str, directory: Path) -> Iterator[tenure.Node]:
     if kind == "memory":
-        with tenure.Node(session_ttl=SESSION) as node:
+        with tenure.Node(session_ttl=SESSION_TTL) as node:
             yield node
     elif kind == "durable":
         with tenure.Node(
-            data_dir=str(where / "data"), session_ttl=SESSION, request_timeout=LIMIT
+            data_dir=str(directory / "data"), session_ttl=SESSION_TTL, request_timeout=LIMIT
         ) as node:
             yield node
     else:
         address = free_address()
         with tenure.Node(
             node_id="a",
-            data_dir=str(where / "a"),
+            data_dir=str(directory / "a"),
             listen=address,
             peers={"a": address},
-            session_ttl=SESSION,
+            session_ttl=SESSION_TTL,
             request_timeout=LIMIT,
         ) as member:
             member.wait_ready(timeout=LIMIT)
             if kind == "member":
                 yield member
                 return
-            with tenure.connect(address, session_ttl=SESSION, request_timeout=LIMIT) as client:
+            with tenure.connect(address, session_ttl=SESSION_TTL, request_timeout=LIMIT) as client:
                 client.wait_ready(timeout=LIMIT)
                 yield client
 
 
-def was_held(answer: Future[bool]) -> bool:
-    """Returns the answer. A lock that ran out before the end of its block was not held."""
+def was_held(future: Future[bool]) -> bool:
+    """Returns the future's result, or ``False`` if the lock expired before its block exited."""
     try:
-        return answer.result(LIMIT)
+        return future.result(LIMIT)
     except tenure.NotHolderError:
         return False
 
@@ -73,10 +73,9 @@ def was_held(answer: Future[bool]) -> bool:
         "client",
     ],
 )
-def test_a_lock_is_held_when_it_arrives(tmp_path: Path, kind: str) -> None:
-    """A grant still has time left when its caller gets it, after a wait longer than the ttl."""
-    with opened(kind, tmp_path) as node:
-        other = node.session("other", ttl=SESSION)
+def test_grant_is_valid_after_a_wait_longer_than_its_ttl(tmp_path: Path, kind: str) -> None:
+    with open_node(kind, tmp_path) as node:
+        other = node.session("other", ttl=SESSION_TTL)
 
         def one() -> bool:
             with node.acquire("one", ttl=TTL) as grant:
@@ -94,57 +93,56 @@ def test_a_lock_is_held_when_it_arrives(tmp_path: Path, kind: str) -> None:
             with node.election("led", ttl=TTL).campaign(b"me") as leadership:
                 return not leadership.grant.lost.is_set()
 
-        asks: dict[str, Callable[[], bool]] = {
+        requests: dict[str, Callable[[], bool]] = {
             "one": one,
             "x": several,
             "block": block,
             "led": elected,
         }
-        with node.gate("g") as gate, ThreadPoolExecutor(len(asks)) as threads:
-            # A round may fail if the machine stands still for a whole ttl.
+        with node.gate("g") as gate, ThreadPoolExecutor(len(requests)) as threads:
+            # Retry, because a round fails if the machine stalls for a whole TTL.
             for _ in range(5):
-                grants = [other.acquire(key, ttl=SESSION) for key in [*asks, "office"]]
-                gate.hold("office", ttl=TTL)
-                answers = {key: threads.submit(ask) for key, ask in asks.items()}
+                grants = [other.acquire(key, ttl=SESSION_TTL) for key in [*requests, "primary"]]
+                gate.hold("primary", ttl=TTL)
+                results = {key: threads.submit(request) for key, request in requests.items()}
                 for grant in grants:
                     wait_until(
                         lambda grant=grant: other.contenders(grant.key).waiters,
-                        f"{grant.key!r} is waited for",
+                        f"{grant.key!r} has a waiter",
                     )
                 # Make every request wait for longer than its TTL.
                 time.sleep(TTL + 0.2)
                 for grant in grants:
                     grant.release()
                 wait_until(gate.check, "the gate opens")
-                held = {key: was_held(answer) for key, answer in answers.items()}
+                held = {key: was_held(future) for key, future in results.items()}
                 gate.reset()
                 if all(held.values()):
                     return
-        pytest.fail(f"of no use when they arrived, five times: {held}")
+        pytest.fail(f"a grant had expired on arrival in each of five rounds: {held}")
 
 
-def test_a_coroutine_gets_it_held(tmp_path: Path) -> None:
-    """The same holds with asyncio."""
+def test_aio_grant_is_valid_after_a_wait_longer_than_its_ttl(tmp_path: Path) -> None:
 
-    async def turns() -> bool:
-        async with tenure.aio.Node(session_ttl=SESSION) as node:
-            other = await node.session("other", ttl=SESSION)
+    async def held_in_any_round() -> bool:
+        async with tenure.aio.Node(session_ttl=SESSION_TTL) as node:
+            other = await node.session("other", ttl=SESSION_TTL)
             for _ in range(5):
-                grant = await other.acquire("k", ttl=SESSION)
+                grant = await other.acquire("k", ttl=SESSION_TTL)
                 waiting = asyncio.create_task(node.acquire("k", ttl=TTL))
                 await asyncio.sleep(TTL + 0.2)
                 await grant.release()
                 # Retry, because a round fails if the machine stalls for a whole TTL.
                 with contextlib.suppress(tenure.NotHolderError):
-                    async with await waiting as mine:
-                        if mine.held and not mine.lost.is_set():
+                    async with await waiting as granted:
+                        if granted.held and not granted.lost.is_set():
                             return True
         return False
 
-    assert asyncio.run(turns())
+    assert asyncio.run(held_in_any_round())
 
 
-HEIR = """
+RESTARTED_HOLDER = """
 import os, signal, sys, tenure
 from cluster import free_address
 data, kind = sys.argv[1:]
@@ -154,7 +152,7 @@ if kind == "member":
 with tenure.Node(data_dir=data, take_over="keep", session_ttl=60.0, **member) as node:
     node.wait_ready(timeout=60)
     gate = node.gate("g", refresh_window=10)
-    gate.hold("office", ttl=60.0)
+    gate.hold("primary", ttl=60.0)
     grants = [*node.acquire_all(["x", "y"], ttl=60, timeout=60)]
     grants += [node.acquire("k", ttl=60, timeout=60), node.try_acquire("t", ttl=60)]
     grants += [node.election("e", ttl=60.0).campaign(b"", timeout=60).grant]
@@ -167,25 +165,22 @@ with tenure.Node(data_dir=data, take_over="keep", session_ttl=60.0, **member) as
 
 
 @pytest.mark.parametrize("kind", ["durable", "member"])
-def test_a_process_that_comes_back_gets_what_it_had(start, tmp_path: Path, kind: str) -> None:
-    """With ``take_over="keep"`` a restarted process gets its former locks and offices."""
+def test_restarted_process_reacquires_its_locks(start, tmp_path: Path, kind: str) -> None:
+    """With ``take_over="keep"``, it gets its locks and gate leases back with higher tokens."""
     env = {"PYTHONPATH": os.pathsep.join(sys.path)}
 
-    def live() -> list[int]:
-        process = start(HEIR, str(tmp_path / "a"), kind, env=env)
+    def run_until_killed() -> list[int]:
+        process = start(RESTARTED_HOLDER, str(tmp_path / "a"), kind, env=env)
         tokens = [int(token) for token in process.line().split()]
-        # The directory is free once the process is gone.
-        process.end()
+        # The data directory stays locked until the process has exited.
+        process.wait()
         return tokens
 
-    lives = [live() for _ in range(2)]
-    assert all(later > max(lives[0]) for later in lives[1]), lives
+    runs = [run_until_killed() for _ in range(2)]
+    assert all(later > max(runs[0]) for later in runs[1]), runs
 
 
-def test_a_lock_that_its_caller_renews_is_held_while_nobody_leads(service) -> None:
-    """A grant with ``renew="manual"`` counts as held while no member answers, until its ttl is
-    over.
-    """
+def test_manually_renewed_grant_stays_held_while_the_cluster_is_unreachable(service) -> None:
     with tenure.connect(service.address, session_ttl=300.0, request_timeout=LIMIT) as client:
         client.wait_ready(timeout=LIMIT)
         grant = client.acquire("k", ttl=300, renew="manual")
@@ -193,7 +188,7 @@ def test_a_lock_that_its_caller_renews_is_held_while_nobody_leads(service) -> No
         member = service.cluster[0]
         member.signal(signal.SIGSTOP)
         try:
-            wait_until(lambda: state_of(member.process.pid) == "T", "it is stopped")
+            wait_until(lambda: state_of(member.process.pid) == "T", "the member is stopped")
             assert grant.held
             assert not grant.lost.is_set()
             assert 100 < grant.remaining < 200
@@ -201,12 +196,13 @@ def test_a_lock_that_its_caller_renews_is_held_while_nobody_leads(service) -> No
             member.signal(signal.SIGCONT)
 
 
-def test_losses_are_in_the_log_and_a_good_start_is_not(service, tmp_path: Path, caplog) -> None:
-    """The log reports losses, and has no warnings after a normal start."""
+def test_lock_loss_is_logged_and_a_clean_start_logs_no_warning(
+    service, tmp_path: Path, caplog
+) -> None:
     caplog.set_level(logging.INFO, "tenure")
 
-    def said(what: str) -> list[str]:
-        return [r.getMessage() for r in caplog.records if what in r.getMessage()]
+    def logged(text: str) -> list[str]:
+        return [r.getMessage() for r in caplog.records if text in r.getMessage()]
 
     address = free_address()
     with (
@@ -221,22 +217,21 @@ def test_losses_are_in_the_log_and_a_good_start_is_not(service, tmp_path: Path, 
         client.gate("g", refresh_window=10) as gate,
     ):
         # The gate campaigns before the client has a connection.
-        gate.hold("office")
+        gate.hold("primary")
         member.wait_ready(timeout=LIMIT)
         wait_until(gate.check, "the gate opens")
         warnings = [r.getMessage() for r in caplog.records if r.levelno >= logging.WARNING]
         assert warnings == []
-        assert said("good order") == []
+        assert logged("not closed cleanly") == []
         grant = client.acquire("precious", ttl=60)
         client.force_release("precious")
-        wait_until(lambda: said("precious"), "the loss is in the log")
-        (line,) = said("precious")
+        wait_until(lambda: logged("precious"), "the loss is logged")
+        (line,) = logged("precious")
         assert str(grant.token) in line
         assert "forced" in line
 
 
-def test_a_standby_knows_where_the_master_is(service) -> None:
-    """A standby's gate knows the holder of the office and its metadata."""
+def test_standby_gate_reports_the_lease_holder_and_its_metadata(service) -> None:
     with (
         tenure.connect(service.address, node_id="one", request_timeout=LIMIT) as one,
         tenure.connect(service.address, node_id="two", request_timeout=LIMIT) as two,
@@ -247,13 +242,13 @@ def test_a_standby_knows_where_the_master_is(service) -> None:
         first.hold("master", metadata=b"10.0.0.1:6379")
         wait_until(first.check, "one is master")
         second.hold("master", metadata=b"10.0.0.2:6379")
-        told = tenure.Leader("one", first.require(), b"10.0.0.1:6379")
-        wait_until(lambda: second.leader() == told, "the standby knows")
-        assert first.leader() == told
+        expected = tenure.Leader("one", first.require(), b"10.0.0.1:6379")
+        wait_until(lambda: second.leader() == expected, "the standby sees the holder")
+        assert first.leader() == expected
         assert (second.status()["holder_hint"], first.status()["holder_hint"]) == ("one", None)
         first.resign(timeout=LIMIT)
         wait_until(second.check, "two is master")
         wait_until(
             lambda: first.leader() == tenure.Leader("two", second.require(), b"10.0.0.2:6379"),
-            "the one that has resigned knows",
+            "the previous holder sees its successor",
         )

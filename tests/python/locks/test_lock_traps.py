@@ -285,5 +285,5 @@ threading.Thread(target=outlive).start()
 
 
 def test_asyncio_works_after_the_main_thread_has_exited(program, tmp_path):
-    ended = program(OUTLIVES_MAIN, str(tmp_path / "data"))
-    assert (ended.stdout, ended.stderr) == ("True\n", "")
+    result = program(OUTLIVES_MAIN, str(tmp_path / "data"))
+    assert (result.stdout, result.stderr) == ("True\n", "")

@@ -18,7 +18,7 @@ import tenure
 from waiting import LIMIT, wait_until
 
 
-def test_a_lock_is_held_by_one_and_tokens_rise(node):
+def test_lock_is_exclusive_and_tokens_increase(node):
     first = node.try_acquire("k", ttl=30)
     assert first is not None
     assert (first.key, first.held, first.lost.is_set()) == ("k", True, False)
@@ -28,15 +28,15 @@ def test_a_lock_is_held_by_one_and_tokens_rise(node):
     assert (first.held, first.remaining, first.lost.is_set()) == (False, 0.0, False)
     second = node.acquire("k", timeout=0)
     assert second.token > first.token
-    with pytest.raises(tenure.NotHolderError) as refused:
+    with pytest.raises(tenure.NotHolderError) as raised:
         first.release()
-    assert (refused.value.key, refused.value.token) == ("k", first.token)
+    assert (raised.value.key, raised.value.token) == ("k", first.token)
     assert node.holder("k").token == second.token
     second.release()
     assert node.holder("k") is None
 
 
-def test_the_holder_is_told_to_others(node):
+def test_holder_query_reports_the_grant(node):
     with node.lock("k", ttl=timedelta(seconds=30), metadata="who: me") as grant:
         holder = node.holder("k")
         assert (holder.node, holder.token, holder.mode, holder.metadata) == (
@@ -51,7 +51,7 @@ def test_the_holder_is_told_to_others(node):
         assert list(node.locks("other")) == []
 
 
-def test_lock_raises_when_it_did_not_acquire(node):
+def test_lock_block_raises_if_the_lock_is_not_acquired(node):
     entered = []
     with node.lock("k"):
         started = time.monotonic()
@@ -61,14 +61,14 @@ def test_lock_raises_when_it_did_not_acquire(node):
             other.lock("k", timeout=0.2),
         ):
             entered.append("the block ran without the lock")
-        assert time.monotonic() - started > 0.19, "it waited (the ledger counts in milliseconds)"
+        assert time.monotonic() - started > 0.19, "the ledger clock counts whole milliseconds"
         with pytest.raises(TimeoutError):
             node.acquire("k", timeout=timedelta(0))
     assert entered == []
 
 
-def test_a_timeout_says_who_holds_the_lock_and_what_to_do(member):
-    """For members and clients, for one lock and several, and whether or not the caller waited."""
+def test_timeout_error_names_the_holder_and_a_remedy(member):
+    """Covers members and clients, one key and several, and zero and nonzero timeouts."""
     node, address = member
     held = node.acquire("k")
     with (
@@ -77,11 +77,13 @@ def test_a_timeout_says_who_holds_the_lock_and_what_to_do(member):
     ):
 
         def names_the_holder(call: Callable[[], object]) -> bool:
-            with pytest.raises(tenure.LockTimeout, match=r"^timed out waiting for lock") as late:
+            with pytest.raises(
+                tenure.LockTimeout, match=r"^timed out waiting for lock"
+            ) as timed_out:
                 call()
             # A client waits at most 0.1 s for the holder's name, so the caller retries.
             text = f"a holds it with token {held.token}; increase the timeout, or request"
-            return text in str(late.value) and late.value.token == held.token
+            return text in str(timed_out.value) and timed_out.value.token == held.token
 
         for session in (other, client):
             for timeout in (0, 0.05):
@@ -89,12 +91,12 @@ def test_a_timeout_says_who_holds_the_lock_and_what_to_do(member):
                     functools.partial(session.acquire, "k", timeout=timeout),
                     functools.partial(session.acquire_all, ["l", "k"], timeout=timeout),
                 ):
-                    wait_until(functools.partial(names_the_holder, call), "it names the holder")
+                    wait_until(functools.partial(names_the_holder, call), "the holder is named")
         with pytest.raises(tenure.LockTimeout, match="this session already holds it"):
             node.acquire("k", timeout=0)
 
 
-def test_leaving_the_block_says_that_the_lock_was_lost(node):
+def test_block_exit_raises_if_the_lock_was_lost(node):
     with pytest.raises(tenure.NotHolderError), node.lock("k"):
         assert node.force_release("k")
     with pytest.raises(KeyError, match="the block's own"), node.lock("k"):
@@ -103,7 +105,7 @@ def test_leaving_the_block_says_that_the_lock_was_lost(node):
     assert list(node.locks()) == []
 
 
-def test_a_lock_object_serves_one_block_at_a_time(node):
+def test_lock_object_is_reusable_but_not_reentrant(node):
     context = node.lock("k", timeout=0)
     for _ in range(2):
         with context as grant:
@@ -113,19 +115,19 @@ def test_a_lock_object_serves_one_block_at_a_time(node):
             assert grant.held
 
 
-def test_a_waiter_gets_the_lock_when_it_is_released(node):
+def test_waiter_is_granted_the_lock_on_release(node):
     held = node.acquire("k")
-    waiting = threading.Thread(
-        target=lambda: got.append(node.session("w").acquire("k", timeout=LIMIT))
+    waiter = threading.Thread(
+        target=lambda: grants.append(node.session("w").acquire("k", timeout=LIMIT))
     )
-    got: list[tenure.Grant] = []
-    waiting.start()
+    grants: list[tenure.Grant] = []
+    waiter.start()
     wait_until(lambda: node.holder("k").waiters)
     held.release()
-    waiting.join(LIMIT)
-    assert got[0].token > held.token
+    waiter.join(LIMIT)
+    assert grants[0].token > held.token
     assert node.holder("k").node == "w"
-    got[0].release()
+    grants[0].release()
 
 
 def test_shared_and_semaphore(node):
@@ -143,7 +145,7 @@ def test_shared_and_semaphore(node):
     one.release()
 
 
-def test_several_locks_in_one_step(node):
+def test_acquire_all_is_atomic(node):
     with node.acquire_all(["a", "b", "c"]) as grants:
         assert [g.key for g in grants] == ["a", "b", "c"]
         assert [node.holder(g.key).token for g in grants] == [g.token for g in grants]
@@ -152,11 +154,11 @@ def test_several_locks_in_one_step(node):
             other.acquire_all(["z", "b"], timeout=0.05)
         with pytest.raises(tenure.LockTimeout):
             other.acquire_all(["z", "b"], timeout=0)
-        assert node.holder("z") is None, "all of them or none"
+        assert node.holder("z") is None, "a failed request acquires no key"
     assert list(node.locks()) == []
 
 
-def test_a_session_is_another_holder_and_ends_with_its_locks(node):
+def test_session_is_a_separate_holder_and_releases_its_locks_on_close(node):
     with node.session("worker-7", ttl=30) as session:
         assert session.name == "worker-7"
         grant = session.acquire("k")
@@ -171,7 +173,7 @@ def test_a_session_is_another_holder_and_ends_with_its_locks(node):
         session.try_acquire("k")
 
 
-def test_a_reentrant_lock_is_asked_for(node):
+def test_reentrant_lock_is_held_until_its_last_release(node):
     first = node.acquire("k", reentrant=True)
     second = node.try_acquire("k", reentrant=True)
     assert second is not None
@@ -180,9 +182,7 @@ def test_a_reentrant_lock_is_asked_for(node):
     second.release()
 
 
-def test_a_grant_renewed_by_hand_ends_without_it(
-    node,
-):
+def test_manually_renewed_grant_expires_without_renewal(node):
     # A grant's remaining time is capped by the TTL of its session.
     grant = node.session("s", ttl=3600).acquire("k", ttl=600, renew="manual")
     for _ in range(4):
@@ -198,36 +198,34 @@ def test_a_grant_renewed_by_hand_ends_without_it(
     wait_until(lambda: node.holder("k") is None)
 
 
-def test_a_loss_is_told_once_with_its_reason(
-    node,
-):
-    told, events = [], []
+def test_loss_is_reported_once_with_its_reason(node):
+    reasons, events = [], []
     stop = node.on_event(events.append)
     grant = node.acquire("k")
-    grant.lost.add_callback(lambda lost: told.append(lost.reason))
+    grant.lost.add_callback(lambda lost: reasons.append(lost.reason))
     assert not grant.lost.wait(0.01)
     node.force_release("k")
     assert grant.lost.wait(LIMIT)
-    wait_until(lambda: told and events)
-    assert (told, grant.lost.reason) == (["forced"], "forced")
+    wait_until(lambda: reasons and events)
+    assert (reasons, grant.lost.reason) == (["forced"], "forced")
     [event] = [e for e in events if e.kind == "lost"]
     assert (event.key, event.token, event.reason) == (b"k", grant.token, "forced")
     late: list[str | None] = []
     grant.lost.add_callback(lambda lost: late.append(lost.reason))
-    assert late == ["forced"], "who asks after the loss is told at once"
+    assert late == ["forced"], "a callback added after the loss runs immediately"
     stop()
     released = node.acquire("k")
-    released.lost.add_callback(lambda lost: told.append("wrong"))
+    released.lost.add_callback(lambda lost: reasons.append("wrong"))
     released.release()
     other = node.acquire("k")
-    other.lost.add_callback(lambda lost: told.append("last"))
+    other.lost.add_callback(lambda lost: reasons.append("last"))
     node.force_release("k")
-    wait_until(lambda: told[-1] == "last")
-    assert told == ["forced", "last"]
+    wait_until(lambda: reasons[-1] == "last")
+    assert reasons == ["forced", "last"]
     assert len(events) == 1
 
 
-def test_a_failing_callback_harms_nobody_else(node, caplog):
+def test_failing_callback_does_not_affect_other_callbacks(node, caplog):
     seen = []
 
     def bad(_):
@@ -242,58 +240,56 @@ def test_a_failing_callback_harms_nobody_else(node, caplog):
     wait_until(lambda: "an event callback failed" in caplog.text)
 
 
-def test_a_collected_session_is_closed(node):
+def test_garbage_collected_session_is_closed(node):
     session = node.session("s")
     grant = session.acquire("k")
     before = node.status()["sessions"]
     del session
     gc.collect()
-    assert node.holder("k").token == grant.token, "a grant keeps its session"
+    assert node.holder("k").token == grant.token, "a grant keeps its session alive"
     grant.release()
     del grant
     gc.collect()
     wait_until(lambda: node.status()["sessions"] == before - 1)
 
 
-def test_a_node_closed_in_a_callback_tells_who_began_to_watch_there(
-    node,
-):
+def test_loss_callback_added_in_a_callback_runs_when_its_node_closes(node):
     other = tenure.Node()
     grant = other.acquire("k", renew="manual")
-    told: list[str | None] = []
+    reasons: list[str | None] = []
 
     def close(_event):
-        grant.lost.add_callback(lambda lost: told.append(lost.reason))
+        grant.lost.add_callback(lambda lost: reasons.append(lost.reason))
         other.close()
 
     node.on_event(close)
     forced = node.acquire("forced")
     node.force_release("forced")
-    wait_until(lambda: told)
-    assert (told, forced.lost.wait(LIMIT)) == (["closed"], True)
+    wait_until(lambda: reasons)
+    assert (reasons, forced.lost.wait(LIMIT)) == (["closed"], True)
 
 
-def test_closing_a_node_loses_its_locks_and_ends_its_waits():
+def test_closing_a_node_loses_its_locks_and_cancels_its_waiters():
     node = tenure.Node()
     grant = node.acquire("k")
-    told: list[str | None] = []
-    grant.lost.add_callback(lambda lost: told.append(lost.reason))
-    ended: list[BaseException] = []
+    reasons: list[str | None] = []
+    grant.lost.add_callback(lambda lost: reasons.append(lost.reason))
+    errors: list[BaseException] = []
 
     def wait():
         try:
             node.acquire("k")
         except tenure.Error as error:
-            ended.append(error)
+            errors.append(error)
 
-    waiting = threading.Thread(target=wait)
-    waiting.start()
+    waiter = threading.Thread(target=wait)
+    waiter.start()
     wait_until(lambda: node.holder("k").waiters == 1)
     node.close()
-    waiting.join(LIMIT)
-    wait_until(lambda: told)
-    assert isinstance(ended[0], (tenure.ClosedError, tenure.CancelledError))
-    assert (grant.held, grant.lost.is_set(), told) == (False, True, ["closed"])
+    waiter.join(LIMIT)
+    wait_until(lambda: reasons)
+    assert isinstance(errors[0], (tenure.ClosedError, tenure.CancelledError))
+    assert (grant.held, grant.lost.is_set(), reasons) == (False, True, ["closed"])
     assert node.closed
     node.close()
     with pytest.raises(tenure.ClosedError):
@@ -301,15 +297,15 @@ def test_closing_a_node_loses_its_locks_and_ends_its_waits():
     assert node.status()["state"] == "closed"
 
 
-def test_eight_threads_and_one_lock(node):
-    inside, worst, order = [0], [0], []
+def test_lock_excludes_eight_threads(node):
+    inside, max_inside, tokens = [0], [0], []
 
     def work():
         for _ in range(50):
             with node.lock("k", ttl=30) as grant:
                 inside[0] += 1
-                worst[0] = max(worst[0], inside[0])
-                order.append(grant.token)
+                max_inside[0] = max(max_inside[0], inside[0])
+                tokens.append(grant.token)
                 inside[0] -= 1
 
     threads = [threading.Thread(target=work) for _ in range(8)]
@@ -317,8 +313,8 @@ def test_eight_threads_and_one_lock(node):
         thread.start()
     for thread in threads:
         thread.join(LIMIT)
-    assert (worst[0], len(order)) == (1, 400)
-    assert order == sorted(set(order))
+    assert (max_inside[0], len(tokens)) == (1, 400)
+    assert tokens == sorted(set(tokens))
 
 
 BAD_ARGUMENTS = [
@@ -358,13 +354,13 @@ BAD_ARGUMENTS = [
 
 
 @pytest.mark.parametrize(("bad", "error", "named"), BAD_ARGUMENTS, ids=lambda v: repr(v)[:60])
-def test_bad_arguments_are_refused_by_name_and_change_nothing(node, bad, error, named):
+def test_bad_arguments_are_rejected_by_name_and_have_no_effect(node, bad, error, named):
     with node.lock("other") as grant:
         before = list(node.locks()), node.status()
-        for verb in (node.try_acquire, node.acquire):
-            with pytest.raises(error) as refused:
-                verb(**{"key": "k", **bad})
-            assert named in str(refused.value)
+        for method in (node.try_acquire, node.acquire):
+            with pytest.raises(error) as raised:
+                method(**{"key": "k", **bad})
+            assert named in str(raised.value)
         if "key" not in bad:
             with pytest.raises(error):
                 node.acquire_all(["k", "l"], **bad)
@@ -388,7 +384,7 @@ def test_bad_timeouts(node, timeout, error):
     assert list(node.locks()) == []
 
 
-def test_bad_keys_of_several(node):
+def test_acquire_all_rejects_bad_keys(node):
     for keys, error in (
         ("ab", TypeError),
         ([], tenure.InvalidArgumentError),
@@ -433,12 +429,12 @@ def test_bad_tokens_release_nothing(node):
         ({"delivery": "fd"}, tenure.InvalidArgumentError, "delivery"),
     ],
 )
-def test_bad_settings_are_refused_by_name(options, error, named):
+def test_bad_settings_are_rejected_by_name(options, error, named):
     with pytest.raises(error, match=named.replace(".", r"\.")):
         tenure.Node(**options)
 
 
-def test_settings_have_units():
+def test_duration_settings_accept_seconds_milliseconds_and_timedelta():
     for options in (
         {"session_ttl": 2.5},
         {"session_ttl_ms": 2500},
@@ -449,15 +445,15 @@ def test_settings_have_units():
             assert node.node_id == "a1"
 
 
-def test_a_node_that_is_dropped_is_closed_with_a_warning():
+def test_dropped_node_is_closed_with_a_warning():
     node = tenure.Node()
     with pytest.warns(ResourceWarning, match="never closed"):
         del node
         gc.collect()
 
 
-def test_methods_that_release_are_methods(node):
-    """Tools that look at methods find what they need, and ``ExitStack`` calls them."""
+def test_native_release_methods_behave_like_python_methods(node):
+    """They support introspection, ``WeakMethod`` and ``ExitStack``."""
     grant = node.acquire("k")
     assert (grant.release.__name__, grant.release.__doc__) == (
         "release",
@@ -471,22 +467,21 @@ def test_methods_that_release_are_methods(node):
 
 
 @pytest.mark.suite("integration")
-def test_a_lock_object_shared_by_threads_keeps_the_lock_of_the_one_inside(node):
-    """Each block holds the lock to its end. The others wait."""
+def test_lock_object_shared_by_threads_stays_held_for_each_block(node):
     shared, other = node.lock("k"), node.session("other")
-    wrong = []
+    not_held = []
 
     def enter() -> None:
         for _ in range(200):
             with shared as grant:
                 time.sleep(0)
                 if not grant.held:
-                    wrong.append(grant)
+                    not_held.append(grant)
 
     threads = [threading.Thread(target=enter) for _ in range(3)]
     for thread in threads:
         thread.start()
     while any(thread.is_alive() for thread in threads):
-        if (theirs := other.try_acquire("k")) is not None:
-            theirs.release()
-    assert not wrong
+        if (rival_grant := other.try_acquire("k")) is not None:
+            rival_grant.release()
+    assert not not_held

@@ -24,7 +24,7 @@ async def node(request, tmp_path):
         await node.close(timeout=LIMIT)
 
 
-async def test_the_verbs(node):
+async def test_basic_lock_operations(node):
     assert node.node_id == "n1"
     grant = await node.try_acquire("k", ttl=60)
     assert grant is not None
@@ -58,7 +58,7 @@ async def test_sessions(node):
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
-async def test_a_lost_lock_is_told(node):
+async def test_lock_loss_is_reported(node):
     events = []
     node.on_event(lambda event: events.append(event) if event.kind == "lost" else None)
     with pytest.raises(tenure.NotHolderError):
@@ -71,7 +71,7 @@ async def test_a_lost_lock_is_told(node):
     assert (events[0].kind, events[0].key) == ("lost", b"k")
 
 
-async def test_a_hundred_wait_at_once(node):
+async def test_hundred_waiters_are_granted_in_fifo_order(node):
     held = await node.acquire("k")
     order = []
 
@@ -87,7 +87,7 @@ async def test_a_hundred_wait_at_once(node):
     assert await node.holder("k") is None
 
 
-async def test_a_cancelled_wait_leaves_nothing(node):
+async def test_cancelled_waiter_leaks_no_lock(node):
     held = await node.acquire("k")
     waits = [asyncio.create_task(node.acquire("k")) for _ in range(10)]
     await wait_until_async(lambda: node._sync.holder("k").waiters == 10)
@@ -102,7 +102,7 @@ async def test_a_cancelled_wait_leaves_nothing(node):
     await wait_until_async(lambda: node._sync.holder("k") is None)
 
 
-async def test_a_cancel_that_crosses_the_grant_leaves_nothing(node):
+async def test_cancellation_that_races_with_the_grant_leaks_no_lock(node):
     for delay in range(40):
         held = await node.acquire("k")
         wait = asyncio.create_task(node.acquire("k"))
@@ -118,7 +118,7 @@ async def test_a_cancel_that_crosses_the_grant_leaves_nothing(node):
     await wait_until_async(lambda: node._sync.holder("k") is None)
 
 
-async def test_a_cancelled_release_releases(node):
+async def test_cancelled_release_still_releases(node):
     for _ in range(20):
         grant = await node.acquire("k")
         task = asyncio.create_task(grant.__aexit__(None, None, None))
@@ -128,7 +128,7 @@ async def test_a_cancelled_release_releases(node):
         await wait_until_async(lambda: node._sync.holder("k") is None)
 
 
-async def test_a_cancelled_release_releases_once(node):
+async def test_cancelled_reentrant_release_releases_only_once(node):
     outer = await node.acquire("k", reentrant=True)
     for _ in range(20):
         task = asyncio.create_task(
@@ -150,15 +150,15 @@ async def test_bad_arguments(node):
         ({"ttl": 0}, tenure.InvalidArgumentError),
         ({"key": 5}, TypeError),
     ):
-        for verb in (node.try_acquire, node.acquire):
+        for method in (node.try_acquire, node.acquire):
             with pytest.raises(error):
-                await verb(**{"key": "k", **bad})
+                await method(**{"key": "k", **bad})
     with pytest.raises(TypeError):
         await node.acquire_all("ab")
     assert [lock async for lock in node.locks()] == []
 
 
-async def test_a_node_must_be_opened():
+async def test_node_must_be_opened_before_use():
     node = tenure.aio.Node()
     with pytest.raises(tenure.MisuseError):
         await node.try_acquire("k")
@@ -171,7 +171,7 @@ async def test_a_node_must_be_opened():
     await opened.close()
 
 
-def test_a_closed_loop_leaves_nothing():
+def test_waiter_on_a_closed_loop_leaks_no_lock():
     with tenure.Node() as shared:
         node = tenure.aio.Node()
         node._opened = shared

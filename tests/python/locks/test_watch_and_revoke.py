@@ -37,15 +37,15 @@ def node(request, tmp_path):
                 yield client
 
 
-def take(watch):
+def next_state(watch):
     state = watch.next(timeout=LIMIT)
     assert state is not None
     return state
 
 
-def test_a_watch_tells_the_present_and_then_every_change_in_order(node):
+def test_watch_reports_the_current_state_and_then_every_change_in_order(node):
     with node.watch("k") as watch, node.watch_prefix("k") as prefix:
-        assert take(watch) == tenure.types.LockState(b"k", False)
+        assert next_state(watch) == tenure.types.LockState(b"k", False)
         tokens = []
         for n in range(5):
             with node.lock("k", metadata=str(n)) as grant:
@@ -54,40 +54,40 @@ def test_a_watch_tells_the_present_and_then_every_change_in_order(node):
         for n, token in enumerate(tokens):
             expected += [(token, str(n).encode()), (0, b"")]
         for watching in (watch, prefix):
-            got = [take(watching) for _ in range(10)]
-            assert [(s.token, s.metadata) for s in got] == expected
-            assert [s.node for s in got if s.held] == ["a"] * 5
+            received = [next_state(watching) for _ in range(10)]
+            assert [(s.token, s.metadata) for s in received] == expected
+            assert [s.node for s in received if s.held] == ["a"] * 5
         assert watch.next(timeout=0) is None
         assert watch.next(timeout=0.01) is None
 
 
-def test_a_watch_of_a_prefix_begins_with_what_is_held(node):
+def test_prefix_watch_starts_with_the_held_locks(node):
     grants = node.acquire_all(["p/1", "p/2", "q/1"])
     with node.watch_prefix("p/") as watch:
-        assert {take(watch).key for _ in range(2)} == {b"p/1", b"p/2"}
+        assert {next_state(watch).key for _ in range(2)} == {b"p/1", b"p/2"}
         grants[2].release()
         grants[0].release()
-        assert take(watch) == tenure.types.LockState(b"p/1", False)
+        assert next_state(watch) == tenure.types.LockState(b"p/1", False)
     grants[1].release()
 
 
 @pytest.mark.suite("integration")
-def test_who_is_slow_sees_the_last_state():
+def test_slow_watcher_skips_to_the_latest_state():
     with tenure.Node() as node, node.watch("k") as watch:
         for _ in range(10_000):
             node.acquire("k").release()
         last = node.acquire("k")
-        got = 0
+        received = 0
         while (state := watch.next(timeout=LIMIT)) is not None:
-            got += 1
+            received += 1
             if state.token == last.token:
                 break
         assert state is not None
-        assert got <= 1100, "bounded"
+        assert received <= 1100, "the backlog is bounded"
         last.release()
 
 
-def test_a_watch_ends_with_its_node_and_when_it_is_closed():
+def test_watch_stops_when_it_or_its_node_is_closed():
     node = tenure.Node()
     watch, other = node.watch("k"), node.watch("k")
     seen = []
@@ -105,7 +105,7 @@ def test_a_watch_ends_with_its_node_and_when_it_is_closed():
         fresh.watch(b"")
 
 
-def test_contenders_are_the_holders_and_then_the_queue_in_order(node):
+def test_contenders_lists_holders_and_waiters_in_queue_order(node):
     sessions = [node.session(f"s{n}") for n in range(3)]
     held = node.acquire("k", metadata="m0")
     threads = []
@@ -117,9 +117,9 @@ def test_contenders_are_the_holders_and_then_the_queue_in_order(node):
         )
         threads[-1].start()
         wait_until(lambda n=n: len(node.contenders("k").waiters) == n + 1)
-    around = node.contenders("k")
-    assert [(h.node, h.metadata) for h in around.holders] == [("a", b"m0")]
-    assert [(w.node, w.metadata, w.mode) for w in around.waiters] == [
+    contenders = node.contenders("k")
+    assert [(h.node, h.metadata) for h in contenders.holders] == [("a", b"m0")]
+    assert [(w.node, w.metadata, w.mode) for w in contenders.waiters] == [
         (f"s{n}", f"w{n}".encode(), "exclusive") for n in range(3)
     ]
     held.release()
@@ -130,7 +130,7 @@ def test_contenders_are_the_holders_and_then_the_queue_in_order(node):
         session.close()
 
 
-def test_a_local_read_says_how_old_it_is(node):
+def test_local_read_reports_its_staleness(node):
     with node.lock("k") as grant:
         local = node.holder_local("k")
         assert local.holder.token == grant.token
@@ -140,21 +140,23 @@ def test_a_local_read_says_how_old_it_is(node):
     wait_until(lambda: node.holder_local("k").holder is None)
 
 
-def test_an_election(node):
+def test_election_campaign_proclaim_observe_and_resign(node):
     rival = node.session("rival")
-    election, theirs = node.election("x", value="first"), rival.election("x")
-    with theirs.observe() as leaders:
+    election, rival_election = node.election("x", value="first"), rival.election("x")
+    with rival_election.observe() as leaders:
         assert leaders.next(timeout=LIMIT) == (None,)
         assert election.leader() is None
         with election as leadership:
             leader = leaders.next(timeout=LIMIT)[0]
-            assert leader == tenure.Leader("a", leadership.token, b"first") == theirs.leader()
+            assert (
+                leader == tenure.Leader("a", leadership.token, b"first") == rival_election.leader()
+            )
             leadership.proclaim("second")
             assert leaders.next(timeout=LIMIT)[0].value == b"second"
             with pytest.raises(tenure.LockTimeout):
-                theirs.campaign(timeout=0.01)
+                rival_election.campaign(timeout=0.01)
             won = []
-            thread = threading.Thread(target=lambda: won.append(theirs.campaign("third")))
+            thread = threading.Thread(target=lambda: won.append(rival_election.campaign("third")))
             thread.start()
             wait_until(lambda: [w.node for w in node.contenders("x").waiters] == ["rival"])
         thread.join(LIMIT)
@@ -164,27 +166,27 @@ def test_an_election(node):
         assert won[0].token > leadership.token
         with pytest.raises(tenure.NotHolderError):
             leadership.proclaim("late")
-        assert theirs.leader().value == b"third"
+        assert rival_election.leader().value == b"third"
         won[0].resign()
         assert leaders.next(timeout=LIMIT) == (None,)
     rival.close()
 
 
-def test_a_holder_is_asked_and_may_keep_the_lock(node):
+def test_revocation_without_a_deadline_only_notifies_the_holder(node):
     events = []
     node.on_event(events.append)
     other = node.session("operator")
     grant = node.acquire("k")
     assert other.revoke("k", "maintenance") == 1
     wait_until(lambda: events)
-    (asked,) = events
-    assert (asked.kind, asked.key, asked.token, asked.by) == (
+    (event,) = events
+    assert (event.kind, event.key, event.token, event.by) == (
         "revoke_requested",
         b"k",
         grant.token,
         "operator",
     )
-    assert (asked.reason, asked.remaining) == ("maintenance", None)
+    assert (event.reason, event.remaining) == ("maintenance", None)
     assert grant.held
     assert other.revoke("nobody") == 0
     assert other.revoke("k", token=grant.token + 1) == 0
@@ -205,7 +207,7 @@ def test_revocation_request_reports_the_grace_period(node):
         assert 0 < events[0].remaining <= 600
 
 
-def test_a_holder_that_does_not_give_back_loses_the_lock(node):
+def test_holder_that_ignores_a_revocation_loses_the_lock(node):
     events = []
     node.on_event(events.append)
     other = node.session("operator")
@@ -224,7 +226,7 @@ def test_a_holder_that_does_not_give_back_loses_the_lock(node):
     other.close()
 
 
-def test_ensure_wants_so_much_time(node):
+def test_require_ttl_raises_if_too_little_time_remains(node):
     with node.lock("k", ttl=10) as grant:
         assert grant.require_ttl(1) >= 1
         with pytest.raises(tenure.ExpiredError):
@@ -233,7 +235,7 @@ def test_ensure_wants_so_much_time(node):
         grant.require_ttl(0)
 
 
-def test_a_session_is_taken_over_by_its_secret(node):
+def test_session_is_taken_over_with_its_secret(node):
     old = node.session("worker")
     kept = old.acquire("k", metadata="m")
     shared = old.acquire("s", mode="shared")
@@ -272,7 +274,7 @@ def crash(path, pipe, **options):
 
 @pytest.mark.parametrize("mode", ["off", "release", "keep"])
 @pytest.mark.suite("integration")
-def test_a_node_that_crashed_comes_back(tmp_path, mode):
+def test_take_over_setting_controls_the_locks_of_a_crashed_node(tmp_path, mode):
     path = str(tmp_path / "data")
     read, write = os.pipe()
     crash(path, write, take_over=mode)
@@ -298,7 +300,7 @@ def test_a_node_that_crashed_comes_back(tmp_path, mode):
         tenure.Node(take_over="keep")
 
 
-def test_a_loss_says_why(node):
+def test_loss_reports_its_reason(node):
     other = node.session("other")
     grant = other.acquire("c")
     other.close()
@@ -311,7 +313,7 @@ def test_a_loss_says_why(node):
 
 
 @pytest.mark.suite("integration")
-def test_in_a_forked_child_a_lock_is_lost_to_it(node):
+def test_forked_child_sees_the_lock_as_lost(node):
     with node.lock("k") as grant:
         pid = os.fork()
         if pid == 0:
@@ -328,20 +330,23 @@ def test_aio_watch_and_election():
                 b"x", False
             )
             rival = await node.session("rival")
-            theirs = rival.election("x", value="theirs")
-            async with node.election("x", value="mine") as leadership, theirs.observe() as leaders:
+            rival_election = rival.election("x", value="theirs")
+            async with (
+                node.election("x", value="mine") as leadership,
+                rival_election.observe() as leaders,
+            ):
                 assert (await asyncio.wait_for(leaders.__anext__(), LIMIT)).value == b"mine"
                 await leadership.proclaim("more")
                 assert (await asyncio.wait_for(leaders.__anext__(), LIMIT)).value == b"more"
-                campaign = asyncio.create_task(theirs.campaign())
+                campaign = asyncio.create_task(rival_election.campaign())
                 await wait_until_async(lambda: node._sync.contenders("x").waiters)
             won = await asyncio.wait_for(campaign, LIMIT)
             assert (await node.election("x").leader()).value == b"theirs"
             assert (await node.holder_local("x")).holder.token == won.token
             assert await node.revoke("x", "please") == 1
             await won.resign()
-            heir = await node.take_over("heir", rival.secret)
-            assert await heir.inherited() == ()
+            successor = await node.take_over("successor", rival.secret)
+            assert await successor.inherited() == ()
 
             async def follow():
                 return [state.held async for state in watch]

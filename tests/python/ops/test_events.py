@@ -9,7 +9,7 @@ import pytest
 import tenure
 from cluster import Cluster
 from programs import Program, python
-from shell import ASK, COMMAND, LONG_TIMEOUTS, tenure_command, values
+from shell import COMMAND, LONG_TIMEOUTS, STATUS_TIMEOUT, tenure_command, values
 from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -49,9 +49,9 @@ def test_killed_holder_produces_one_event_with_the_reason(cluster, at):
         holder.kill()
     assert (row["kind"], row["holder"], row["token"]) == ("lock_lost", "worker-4", token)
     assert row["reason"] == "session_expired"
-    shown = tenure_command("events", *ASK, *at)
-    assert shown.returncode == 0, shown.stderr
-    (line,) = [line for line in shown.stdout.splitlines() if "backup/upload" in line]
+    result = tenure_command("events", *STATUS_TIMEOUT, *at)
+    assert result.returncode == 0, result.stderr
+    (line,) = [line for line in result.stdout.splitlines() if "backup/upload" in line]
     assert f"worker-4 lost the lock backup/upload, token {token}: its session expired" in line
 
     def on_status_page():
@@ -69,15 +69,15 @@ def test_forced_releases_and_elections_are_reported_but_normal_releases_are_not(
         kept = client.acquire("taken", ttl=600)
         assert client.force_release("taken")
 
-        def told():
-            rows = values(tenure_command("events", "--json", *ASK, *at).stdout)
+        def events_with_loss():
+            rows = values(tenure_command("events", "--json", *STATUS_TIMEOUT, *at).stdout)
             return rows if any(row.get("name") == "taken" for row in rows) else None
 
-        rows = wait_until(told, "the loss is told")
+        rows = wait_until(events_with_loss, "the loss is reported")
     (taken,) = [row for row in rows if row.get("name") == "taken"]
     assert (taken["reason"], taken["holder"], taken["token"]) == ("forced", "x", kept.token)
     assert not [row for row in rows if row.get("name") == "plain"]
-    (led,) = [row for row in rows if "is the leader in term" in row["text"]]
-    assert led["text"].startswith("n0 is the leader")
+    (elected,) = [row for row in rows if "is the leader in term" in row["text"]]
+    assert elected["text"].startswith("n0 is the leader")
     numbers = [row["number"] for row in rows if "number" in row]
     assert numbers == sorted(numbers)

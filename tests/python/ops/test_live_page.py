@@ -39,7 +39,7 @@ def test_headline_tracks_member_failures(tmp_path: Path) -> None:
         cluster.kill(leader)
         browser.wait("h1", "No quorum. Gated writes have stopped.")
         browser.wait("#members", "1 of 3 healthy")
-        assert browser.complaints() == []
+        assert browser.errors() == []
         # Without a quorum, the clients would use up their close timeouts.
         cluster.restart(leader)
         browser.wait("h1", "Serving writes.")

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from statuspage import SETUP_HINT, StatusServer, open_browser, situations
+from statuspage import SETUP_HINT, StatusServer, open_browser, scenarios
 
 if TYPE_CHECKING:
     from browser import Browser
@@ -21,37 +21,37 @@ pytestmark = pytest.mark.suite("browser")
 AXE = Path(sys.prefix) / "axe-core.js"
 """Accessibility checker: https://github.com/dequelabs/axe-core."""
 HOSTILE = "<img src=x onerror=\"document.title='run'\">" + "x" * 150
-SILENCE = "This server is unreachable."
+UNREACHABLE = "This server is unreachable."
 
 OPEN_FIRST_ROWS = """
 for (const row of document.querySelectorAll("tr:first-child .expander")) row.click();
 """
 WIDTH = "return document.documentElement.scrollWidth"
 WITHOUT_EACH_FIELD = r"""
-const [situations, done] = arguments;
-const wrong = [];
+const [scenarios, done] = arguments;
+const failures = [];
 let tried = 0;
 
-function look(show, status, what) {
+function check(show, status, what) {
   tried += 1;
   try {
     show(status);
     const text = document.body.textContent;
     const at = text.search(/undefined|null|NaN|Infinity|Invalid|\[object/);
-    if (at >= 0) wrong.push(`${what}: ${text.slice(Math.max(0, at - 40), at + 20)}`);
-    if (!document.querySelector("h1").textContent) wrong.push(`${what}: no headline`);
+    if (at >= 0) failures.push(`${what}: ${text.slice(Math.max(0, at - 40), at + 20)}`);
+    if (!document.querySelector("h1").textContent) failures.push(`${what}: no headline`);
   } catch (error) {
-    wrong.push(`${what}: ${error.stack}`);
+    failures.push(`${what}: ${error.stack}`);
   }
 }
 
 function remove(show, status, part, path) {
   for (const [key, value] of Object.entries(part)) {
     part[key] = null;
-    look(show, status, `${path}.${key} = null`);
+    check(show, status, `${path}.${key} = null`);
     if (!Array.isArray(part)) {
       delete part[key];
-      look(show, status, `${path} without ${key}`);
+      check(show, status, `${path} without ${key}`);
     }
     part[key] = value;
     if (value && typeof value === "object") remove(show, status, value, `${path}.${key}`);
@@ -59,13 +59,13 @@ function remove(show, status, part, path) {
 }
 
 import(new URL("page.js", location)).then(({ show }) => {
-  for (const name of ["fair-weather", "trouble"]) {
-    const status = situations[name];
+  for (const name of ["healthy", "degraded"]) {
+    const status = scenarios[name];
     for (const rows of Object.values(status)) if (Array.isArray(rows)) rows.splice(2);
     remove(show, status, status, name);
   }
-  look(show, {}, "nothing");
-  done([tried, wrong]);
+  check(show, {}, "nothing");
+  done([tried, failures]);
 });
 """
 """Renders each status with each field removed in turn, and returns the rendering errors."""
@@ -78,28 +78,33 @@ def server() -> Iterator[StatusServer]:
 
 
 @pytest.fixture(scope="module")
-def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+def shared_browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
     with open_browser(tmp_path_factory.mktemp("profile")) as browser:
         yield browser
 
 
 @pytest.fixture
-def browser(started: Browser, server: StatusServer) -> Iterator[Browser]:
-    """The browser, which finds a server that has forgotten the test before."""
-    started.look()
-    yield started
-    server.statuses, server.found, server.silent, server.token = situations(), [], False, ""
+def browser(shared_browser: Browser, server: StatusServer) -> Iterator[Browser]:
+    """The shared browser. The display and the server are reset for each test."""
+    shared_browser.set_display()
+    yield shared_browser
+    server.statuses, server.search_only_locks, server.unreachable, server.token = (
+        scenarios(),
+        [],
+        False,
+        "",
+    )
 
 
-def show(browser: Browser, server: StatusServer, situation: str) -> None:
-    """Opens the page and waits until it shows this situation."""
-    browser.get(f"{server.url}/{situation}/")
-    browser.wait("h1", server.statuses[situation]["health"]["headline"])
+def show(browser: Browser, server: StatusServer, scenario: str) -> None:
+    """Opens the page and waits until it shows this scenario."""
+    browser.get(f"{server.url}/{scenario}/")
+    browser.wait("h1", server.statuses[scenario]["health"]["headline"])
 
 
-def fall_silent(browser: Browser, server: StatusServer) -> None:
-    server.silent = True
-    browser.wait("h1", SILENCE)
+def make_unreachable(browser: Browser, server: StatusServer) -> None:
+    server.unreachable = True
+    browser.wait("h1", UNREACHABLE)
 
 
 def violations(browser: Browser, options: dict[str, Any]) -> list[tuple[str, str]]:
@@ -110,20 +115,20 @@ def violations(browser: Browser, options: dict[str, Any]) -> list[tuple[str, str
     return [(rule["id"], rule["nodes"][0]["html"]) for rule in found["violations"]]
 
 
-@pytest.mark.parametrize("situation", [*situations(), "server-silent"])
-def test_everybody_can_read_it(browser: Browser, server: StatusServer, situation: str) -> None:
-    """The checks of axe-core find nothing, and 1280 pixels are wide enough."""
+@pytest.mark.parametrize("scenario", [*scenarios(), "server-unreachable"])
+def test_page_is_accessible(browser: Browser, server: StatusServer, scenario: str) -> None:
+    """axe-core finds no violation, and the page fits in 1280 pixels."""
     if not AXE.exists():
         pytest.skip(f"cannot find axe-core; {SETUP_HINT}")
-    if situation == "server-silent":
-        show(browser, server, "fair-weather")
-        fall_silent(browser, server)
+    if scenario == "server-unreachable":
+        show(browser, server, "healthy")
+        make_unreachable(browser, server)
     else:
-        show(browser, server, situation)
+        show(browser, server, scenario)
     browser.execute_script(OPEN_FIRST_ROWS)
     browser.execute_script(AXE.read_text())
     assert violations(browser, {}) == []
-    browser.look(theme="dark")
+    browser.set_display(theme="dark")
     assert violations(browser, {"runOnly": ["color-contrast"]}) == []
     assert browser.execute_script(WIDTH) == 1280
 
@@ -133,54 +138,54 @@ def test_names_are_text_and_no_request_leaves_the_origin(
 ) -> None:
     """Lock names are untrusted input and may contain HTML."""
     browser.requests()
-    browser.complaints()
-    status = server.statuses["trouble"]
+    browser.errors()
+    status = server.statuses["degraded"]
     lock = {**status["locks"][0], "key": HOSTILE, "holder": HOSTILE, "metadata": HOSTILE}
     status["locks"] = [lock]
     status["alerts"][0]["title"] = HOSTILE
-    show(browser, server, "trouble")
+    show(browser, server, "degraded")
     assert browser.text("#locks").count(HOSTILE) == 3
     browser.wait(".alerts h2", HOSTILE)
     assert browser.execute_script("return document.images.length") == 0
-    assert browser.execute_script(WIDTH) == 1280, "long names are broken into lines"
-    asked = browser.requests()
-    assert f"{server.url}/trouble/status?cluster" in asked
-    assert [url for url in asked if not url.startswith(server.url)] == []
-    assert browser.complaints() == []
+    assert browser.execute_script(WIDTH) == 1280, "long names must wrap"
+    requested = browser.requests()
+    assert f"{server.url}/degraded/status?cluster" in requested
+    assert [url for url in requested if not url.startswith(server.url)] == []
+    assert browser.errors() == []
 
 
-def test_a_silent_server_is_called_silent(browser: Browser, server: StatusServer) -> None:
-    show(browser, server, "fair-weather")
-    fall_silent(browser, server)
-    browser.wait("title", f"■ orders: {SILENCE}")
+def test_unreachable_server_is_reported(browser: Browser, server: StatusServer) -> None:
+    show(browser, server, "healthy")
+    make_unreachable(browser, server)
+    browser.wait("title", f"■ orders: {UNREACHABLE}")
     browser.wait("#gates", "may have expired")
     assert "open" not in browser.text("#gates tbody")
-    server.silent = False
+    server.unreachable = False
     browser.wait("title", "● orders: Healthy.")
 
 
 def test_any_field_may_be_missing(browser: Browser, server: StatusServer) -> None:
-    """The page shows what there is, and never a JavaScript word for nothing."""
-    show(browser, server, "trouble")
+    """The page renders the remaining fields, and never shows "undefined", "null" or "NaN"."""
+    show(browser, server, "degraded")
     browser.execute_script(OPEN_FIRST_ROWS)
-    tried, wrong = browser.execute_async_script(WITHOUT_EACH_FIELD, situations())
+    tried, failures = browser.execute_async_script(WITHOUT_EACH_FIELD, scenarios())
     assert tried > 300, tried
-    assert wrong == []
+    assert failures == []
 
 
-def test_a_token_is_asked_for(browser: Browser, server: StatusServer) -> None:
-    def give(token: str) -> None:
+def test_page_prompts_for_a_token(browser: Browser, server: StatusServer) -> None:
+    def submit_token(token: str) -> None:
         field = browser.find_element("name", "token")
         field.clear()
         field.send_keys(token)
         field.submit()
 
     server.token = "right"
-    browser.get(f"{server.url}/fair-weather/")
+    browser.get(f"{server.url}/healthy/")
     browser.wait("h1", "This server requires a token")
-    give("wrong")
+    submit_token("wrong")
     browser.wait(".login", "Invalid token")
-    give("right")
+    submit_token("right")
     browser.wait("h1", "Healthy.")
     browser.refresh()
     browser.wait("h1", "Healthy.")
@@ -188,17 +193,22 @@ def test_a_token_is_asked_for(browser: Browser, server: StatusServer) -> None:
     browser.execute_script("sessionStorage.clear()")
 
 
-def test_a_search_finds_what_the_status_leaves_out(browser: Browser, server: StatusServer) -> None:
-    server.found = [{"key": "zebra/1", "holder": "zoo"}, {"key": "zebra/2", "holder": "zoo"}]
-    show(browser, server, "fair-weather")
+def test_search_finds_locks_that_the_status_omits(browser: Browser, server: StatusServer) -> None:
+    server.search_only_locks = [
+        {"key": "zebra/1", "holder": "zoo"},
+        {"key": "zebra/2", "holder": "zoo"},
+    ]
+    show(browser, server, "healthy")
     assert "zebra" not in browser.text("#locks")
     browser.find_element("css selector", ".find").send_keys("zebra/")
     browser.wait("#locks tbody", "zebra/2")
     assert "schema/orders" not in browser.text("#locks")
 
 
-def test_a_command_is_copied_and_its_row_closes(browser: Browser, server: StatusServer) -> None:
-    show(browser, server, "fair-weather")
+def test_command_can_be_copied_and_its_row_collapsed(
+    browser: Browser, server: StatusServer
+) -> None:
+    show(browser, server, "healthy")
     row = browser.find_element("css selector", "#locks .expander")
     row.click()
     browser.wait("#locks .more code", "tenure locks --force-release=schema/orders")
@@ -208,10 +218,10 @@ def test_a_command_is_copied_and_its_row_closes(browser: Browser, server: Status
     assert browser.text("#locks .more") == ""
 
 
-def test_a_command_is_safe_to_paste(browser: Browser, server: StatusServer) -> None:
-    """A shell gives the name back as it is, whatever is in it."""
+def test_command_is_safe_to_paste(browser: Browser, server: StatusServer) -> None:
+    """A shell reproduces every quoted name exactly."""
     names = ["a/b", "it's", "$(id)", "a b;c", "\x1b[201~\nid\n", "\u202egpj", "back\\slash\n'", ""]
-    show(browser, server, "fair-weather")
+    show(browser, server, "healthy")
     quoted = browser.execute_async_script(
         """
         const [names, done] = arguments;

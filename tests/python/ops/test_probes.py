@@ -30,7 +30,7 @@ The TTL is so long that a test fails if a successor has to wait for a lease to e
 DRAIN = f"/health/drain?timeout={LIMIT:.0f}"
 
 
-def ask(
+def http_request(
     address: str, target: str, method: str = "GET", headers: dict[str, str] | None = None
 ) -> tenure.types.OpsResponse:
     """Sends one request."""
@@ -38,9 +38,9 @@ def ask(
     connection = http.client.HTTPConnection(host, int(port), timeout=2 * LIMIT)
     with contextlib.closing(connection):
         connection.request(method, target, headers=headers or {})
-        answer = connection.getresponse()
+        response = connection.getresponse()
         return tenure.types.OpsResponse(
-            answer.status, dict(answer.getheaders()), answer.read().decode()
+            response.status, dict(response.getheaders()), response.read().decode()
         )
 
 
@@ -57,44 +57,44 @@ def token_file(tmp_path: Path) -> str:
     return str(path)
 
 
-class Probed(Cluster):
-    """Cluster whose members answer probes."""
+class ProbedCluster(Cluster):
+    """Cluster whose members serve HTTP probes."""
 
-    def __init__(self, where: Path) -> None:
-        super().__init__(where)
+    def __init__(self, root: Path) -> None:
+        super().__init__(root)
         self.ops = {name: free_address() for name in self.names}
 
     def start_member(self, name: str, address: str, **settings: object):
         return super().start_member(name, address, ops_listen=self.ops[name], **settings)
 
     def status(self, i: int, target: str) -> int:
-        return ask(self.ops[f"n{i}"], target).status
+        return http_request(self.ops[f"n{i}"], target).status
 
 
 @pytest.mark.suite("integration")
 def test_members_stay_live_and_are_ready_only_with_a_quorum(tmp_path):
-    """A killed leader is replaced. Without a majority a member lives, and is not ready."""
-    with Probed(tmp_path) as cluster:
+    """A killed leader is replaced. Without a quorum, a member is live but not ready."""
+    with ProbedCluster(tmp_path) as cluster:
 
-        def are(expected: int, members: list[int], target: str = "/health/ready") -> bool:
+        def all_return(expected: int, members: list[int], target: str = "/health/ready") -> bool:
             assert all(cluster.status(i, "/health/live") == 200 for i in members)
             return all(cluster.status(i, target) == expected for i in members)
 
-        wait_until(lambda: are(200, [0, 1, 2]), "all are ready")
+        wait_until(lambda: all_return(200, [0, 1, 2]), "all are ready")
         killed = cluster.leader()
         cluster.kill(killed)
-        left = cluster.others(killed)
-        cluster.leader(left)
-        wait_until(lambda: are(200, left), "the others are ready again")
-        leads = cluster.leader(left)
-        follows = next(i for i in left if i != leads)
-        cluster.stop(leads)
-        wait_until(lambda: are(503, [follows]), "the last one is not ready")
-        address = cluster.ops[f"n{follows}"]
-        wait_until(lambda: ask(address, "/healthz").body.startswith("no_quorum: "))
-        wait_until(lambda: are(200, [follows], "/health/ready?quorum=any"))
-        cluster.cont(leads)
-        wait_until(lambda: are(200, left), "both are ready")
+        remaining = cluster.others(killed)
+        cluster.leader(remaining)
+        wait_until(lambda: all_return(200, remaining), "the others are ready again")
+        leader = cluster.leader(remaining)
+        follower = next(i for i in remaining if i != leader)
+        cluster.pause(leader)
+        wait_until(lambda: all_return(503, [follower]), "the remaining member is not ready")
+        address = cluster.ops[f"n{follower}"]
+        wait_until(lambda: http_request(address, "/healthz").body.startswith("no_quorum: "))
+        wait_until(lambda: all_return(200, [follower], "/health/ready?quorum=any"))
+        cluster.resume(leader)
+        wait_until(lambda: all_return(200, remaining), "both are ready")
 
 
 class Servers:
@@ -116,61 +116,61 @@ class Servers:
         self.data: list[list[int]] = [[], []]
         self.acknowledged: list[int] = []
         self._numbers = itertools.count()
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         self._threads = [threading.Thread(target=self._write, args=[i]) for i in (0, 1)]
 
     def _write(self, i: int) -> None:
         epoch = 0
-        while not self._over.is_set():
+        while not self._stopped.is_set():
             with contextlib.suppress(tenure.DeniedError, tenure.UncertainError):
                 with self.gates[i].write() as permit:
                     if permit.epoch != epoch:
                         epoch, self.data[i] = permit.epoch, list(self.data[1 - i])
                     number = next(self._numbers)
                     # The write takes a while, so that a drain finds it in flight.
-                    self._over.wait(0.001)
+                    self._stopped.wait(0.001)
                     self.data[i].append(number)
                 self.acknowledged.append(number)
                 continue
-            self._over.wait(0.001)
+            self._stopped.wait(0.001)
 
     def __enter__(self) -> Servers:
         for i, node in enumerate(self.nodes):
             node.wait_ready(timeout=LIMIT)
             self.gates[i].hold("db/master", ttl=600)
-        wait_until(lambda: self.masters(), "there is a master")
+        wait_until(lambda: self.primaries(), "there is a primary")
         for thread in self._threads:
             thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.rest()
+        self.stop_writers()
         for node in self.nodes:
             node.close(timeout=LIMIT)
 
-    def is_written(self) -> None:
-        """Waits until the master has acknowledged a further write."""
+    def wait_for_write(self) -> None:
+        """Waits until the current primary has acknowledged another write."""
         before = len(self.acknowledged)
-        # The next one may have been under way at another master.
-        wait_until(lambda: len(self.acknowledged) > before + 1, "writes go on")
+        # The next acknowledgement may be for a write that was in flight on the old primary.
+        wait_until(lambda: len(self.acknowledged) > before + 1, "writes continue")
 
-    def rest(self) -> None:
-        """Ends the writing."""
-        self._over.set()
+    def stop_writers(self) -> None:
+        """Stops the writer threads."""
+        self._stopped.set()
         for thread in self._threads:
             if thread.is_alive():
                 thread.join(LIMIT)
 
     def epoch(self, i: int) -> int:
-        """Returns the epoch under which a server says that it is the master; 0 if it is not."""
-        answer = ask(self.ops[i], "/health/gate/db/master")
-        return int(answer.headers["tenure-epoch"]) if answer.status == 200 else 0
+        """Returns the epoch in which a server reports being the primary, or 0 if it is not."""
+        response = http_request(self.ops[i], "/health/gate/db/master")
+        return int(response.headers["tenure-epoch"]) if response.status == 200 else 0
 
-    def masters(self) -> list[int]:
+    def primaries(self) -> list[int]:
         return [i for i in (0, 1) if self.epoch(i)]
 
     def drain(self, i: int) -> tenure.types.OpsResponse:
-        return ask(self.ops[i], DRAIN, "POST", AUTHORIZED)
+        return http_request(self.ops[i], DRAIN, "POST", AUTHORIZED)
 
 
 @pytest.fixture
@@ -194,60 +194,64 @@ def test_alternating_drains_keep_one_primary_and_lose_no_write(servers, rounds):
 
     Every acknowledged write survives every drain.
     """
-    highest, wrong, over = [0], [], threading.Event()
+    highest, regressions, stopped = [0], [], threading.Event()
 
-    def look(i: int) -> None:
-        while not over.is_set():
+    def poll(i: int) -> None:
+        while not stopped.is_set():
             before = highest[0]
             epoch = servers.epoch(i)
             if epoch and epoch < before:
-                wrong.append((i, epoch, before))
+                regressions.append((i, epoch, before))
             highest[0] = max(highest[0], epoch)
-            over.wait(0.001)
+            stopped.wait(0.001)
 
-    threads = [threading.Thread(target=look, args=[i]) for i in (0, 1)]
+    threads = [threading.Thread(target=poll, args=[i]) for i in (0, 1)]
     for thread in threads:
         thread.start()
     try:
         for _ in range(rounds):
-            (master,) = wait_until(servers.masters, "there is a master")
-            servers.is_written()
-            drained = servers.drain(master)
+            (primary,) = wait_until(servers.primaries, "there is a primary")
+            servers.wait_for_write()
+            drained = servers.drain(primary)
             assert (drained.status, drained.body) == (200, "drained\n")
-            assert servers.drain(master).status == 200, "a second drain changes nothing"
-            ready = ask(servers.ops[master], "/health/ready")
+            assert servers.drain(primary).status == 200, "a second drain changes nothing"
+            ready = http_request(servers.ops[primary], "/health/ready")
             assert (ready.status, ready.body.split(":")[0]) == (503, "draining")
-            wait_until(lambda m=master: servers.masters() == [1 - m], "the other one is the master")
-            assert ask(servers.ops[master], DRAIN, "DELETE", AUTHORIZED).status == 200
-            wait_until(lambda m=master: ask(servers.ops[m], "/health/ready").status == 200)
+            wait_until(
+                lambda m=primary: servers.primaries() == [1 - m], "the other server is the primary"
+            )
+            assert http_request(servers.ops[primary], DRAIN, "DELETE", AUTHORIZED).status == 200
+            wait_until(
+                lambda m=primary: http_request(servers.ops[m], "/health/ready").status == 200
+            )
     finally:
-        over.set()
+        stopped.set()
         for thread in threads:
             thread.join(LIMIT)
-    (master,) = servers.masters()
-    servers.is_written()
-    servers.rest()
-    assert not wrong
-    assert set(servers.acknowledged) <= set(servers.data[master])
+    (primary,) = servers.primaries()
+    servers.wait_for_write()
+    servers.stop_writers()
+    assert not regressions
+    assert set(servers.acknowledged) <= set(servers.data[primary])
 
 
 def test_drain_reports_remaining_work_and_can_be_undone(token_file):
     """A write in flight keeps the lease held until it completes, and is acknowledged."""
     with tenure.Node(ops_token_file=token_file, **PATIENT) as node:
         gate = node.gate("g")
-        gate.hold("office", ttl=600)
+        gate.hold("lease", ttl=600)
         wait_until(gate.check, "the gate is open")
         lock = node.acquire("k")
         with gate.write():
-            left = node.ops("/health/drain?timeout=0", "POST", AUTHORIZED)
-            assert (left.status, gate.check()) == (503, False)
-            assert left.body.startswith("remaining:\ngate g: 1 writes are still in flight\n")
+            remaining = node.ops("/health/drain?timeout=0", "POST", AUTHORIZED)
+            assert (remaining.status, gate.check()) == (503, False)
+            assert remaining.body.startswith("remaining:\ngate g: 1 writes are still in flight\n")
             assert node.ops("/health/drain", "DELETE", AUTHORIZED).status == 200
             assert gate.check()
         lines = node.ops(DRAIN, "POST", AUTHORIZED).body.splitlines()
         assert lines == ["drained", "locks that the application must release: 1"]
         assert lock.held
-        assert node.holder("office") is None
+        assert node.holder("lease") is None
         assert node.ops("/health/drain", "DELETE", AUTHORIZED).status == 200
         wait_until(gate.check, "the gate is open again")
 
@@ -283,26 +287,26 @@ def test_drain_requires_the_ops_token(tmp_path, token_file):
             assert node.ops("/health/ready").status == 200
     with tenure.Node(ops_token_file=token_file) as node:
         for timeout in ("", "-1", "1.5", "3601", "x"):
-            said = node.ops(f"/health/drain?timeout={timeout}", "POST", AUTHORIZED)
-            assert (said.status, said.body.split(":")[0]) == (400, "timeout")
+            response = node.ops(f"/health/drain?timeout={timeout}", "POST", AUTHORIZED)
+            assert (response.status, response.body.split(":")[0]) == (400, "timeout")
 
 
 @pytest.mark.suite("integration")
-def test_drained_or_decommissioned_server_is_not_ready(tmp_path):
-    """A server is told by the table of shards that it is drained, or leaves."""
+def test_evacuated_or_decommissioned_server_is_not_ready(tmp_path):
+    """A server learns its state from the routing table."""
     with two_groups(tmp_path) as db:
         node, shards = db["s2"].node, db["s1"].shards
 
-        def says(word: str) -> bool:
-            return node.ops("/health/ready").body.startswith(word)
+        def readiness_is(state: str) -> bool:
+            return node.ops("/health/ready").body.startswith(state)
 
-        wait_until(lambda: says("ready"), "it is ready")
+        wait_until(lambda: readiness_is("ready"), "the server is ready")
         shards.evacuate("s2")
-        wait_until(lambda: says("draining: "), "it is drained")
+        wait_until(lambda: readiness_is("draining: "), "the server is evacuated")
         shards.restore("s2")
-        wait_until(lambda: says("ready"), "it is ready again")
+        wait_until(lambda: readiness_is("ready"), "the server is ready again")
         shards.execute(decommission=["s2"])
-        wait_until(lambda: says("decommissioned: "), "it leaves")
+        wait_until(lambda: readiness_is("decommissioned: "), "the server is decommissioned")
 
 
 def test_gate_probe_fails_for_an_open_gate_without_a_lease():
@@ -313,15 +317,15 @@ def test_gate_probe_fails_for_an_open_gate_without_a_lease():
         assert node.ops("/health/gate/a/b").status == 503
         gate.heartbeat(7, ttl=60, nonce=gate.next_nonce())
         for target in ("/health/gate/a/b", "/health/gate/a%2Fb"):
-            answer = node.ops(target)
-            assert (answer.status, answer.headers["Tenure-Epoch"]) == (200, "7")
-            assert 0 < int(answer.headers["Tenure-Remaining-Ms"]) <= 60_000
+            response = node.ops(target)
+            assert (response.status, response.headers["Tenure-Epoch"]) == (200, "7")
+            assert 0 < int(response.headers["Tenure-Remaining-Ms"]) <= 60_000
         gate.observe(8, "other")
         assert node.ops("/health/gate/a/b").status == 503
         assert node.ops("/health/gate/a").status == 404
 
 
-def test_the_same_for_tasks():
+def test_asyncio_node_serves_ops_requests():
     async def main():
         async with tenure.aio.Node() as node:
             return await node.ops("/health/live")
@@ -329,8 +333,8 @@ def test_the_same_for_tasks():
     assert asyncio.run(main()).body == "live\n"
 
 
-def test_bad_requests_are_refused_and_stop_nobody():
-    """Wrong hosts, methods, paths and headers get an error each."""
+def test_bad_requests_are_rejected_without_affecting_the_server():
+    """Invalid hosts, methods, paths and headers each get an error response."""
     address = free_address()
     with tenure.Node(ops_listen=address):
         for target, method, headers, expected in (
@@ -343,24 +347,27 @@ def test_bad_requests_are_refused_and_stop_nobody():
             ("/health/../x", "GET", {}, 404),
             ("/" + "x" * 1000, "GET", {}, 404),
         ):
-            assert ask(address, target, method, headers).status == expected, (target, method)
-        # The response may be lost, since the connection is closed before all was read.
+            assert http_request(address, target, method, headers).status == expected, (
+                target,
+                method,
+            )
+        # The response may be lost, because the server closes before reading the whole request.
         with contextlib.suppress(ConnectionError):
-            assert ask(address, "/health/live", headers={"X": "x" * 100_000}).status == 431
+            assert http_request(address, "/health/live", headers={"X": "x" * 100_000}).status == 431
         with connected(address) as raw:
             raw.sendall(b"\x16\x03\x01\r\n\r\n")
             assert raw.recv(100)[:12] in (b"HTTP/1.1 400", b"")
-        assert ask(address, "/health/live").status == 200
+        assert http_request(address, "/health/live").status == 200
     with pytest.raises(ConnectionRefusedError):
-        ask(address, "/health/live")
+        http_request(address, "/health/live")
 
 
 @pytest.mark.suite("integration")
-def test_an_address_that_is_taken_is_tried_again():
-    """The status says so meanwhile. The former process of a restart may still have it."""
+def test_ops_address_in_use_is_retried():
+    """During a restart the old process may still hold the address. An alert reports this."""
     address = free_address()
 
-    def unanswered(node: tenure.Node) -> list[str]:
+    def listen_alerts(node: tenure.Node) -> list[str]:
         items = json.loads(node.ops("/status").body)["alerts"]
         return [item["text"] for item in items if item["id"] == "ops_listen_failed"]
 
@@ -368,29 +375,29 @@ def test_an_address_that_is_taken_is_tried_again():
         tenure.Node(node_id="old", ops_listen=address) as old,
         tenure.Node(node_id="new", ops_listen=address) as new,
     ):
-        assert unanswered(old) == []
-        [text] = unanswered(new)
+        assert listen_alerts(old) == []
+        [text] = listen_alerts(new)
         assert address in text
         old.close()
 
-        def answers() -> bool:
+        def responds() -> bool:
             with contextlib.suppress(ConnectionError):
-                return json.loads(ask(address, "/status").body)["node_id"] == "new"
+                return json.loads(http_request(address, "/status").body)["node_id"] == "new"
             return False
 
-        wait_until(answers, "the new one answers")
-        wait_until(lambda: unanswered(new) == [], "nothing needs attention")
+        wait_until(responds, "the new node responds")
+        wait_until(lambda: listen_alerts(new) == [], "the alert is cleared")
 
 
 @pytest.mark.suite("integration")
-def test_slow_clients_make_room_for_others():
-    """64 clients that do not end their requests are cut off, and the 65th is answered."""
+def test_slow_clients_are_disconnected_to_admit_others():
+    """64 clients that never finish their requests are disconnected, and the 65th is served."""
     address = free_address()
     with tenure.Node(ops_listen=address), contextlib.ExitStack() as stack:
         slow = [stack.enter_context(connected(address)) for _ in range(64)]
         for connection in slow:
             connection.sendall(b"GET /health/live HTTP/1.1\r\n")
-        assert ask(address, "/health/live").status == 200
+        assert http_request(address, "/health/live").status == 200
         for connection in slow:
             with contextlib.suppress(ConnectionError):
                 assert connection.recv(100)[:12] in (b"HTTP/1.1 408", b"")

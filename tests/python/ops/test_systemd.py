@@ -26,12 +26,12 @@ UNIT = ROOT / "deploy/tenure@.service"
     reason="cannot find systemd-analyze; install the Debian package systemd",
 )
 def test_systemd_unit_is_valid_and_hardened():
-    def analyze(*words):
-        command = ["systemd-analyze", *words, UNIT]
+    def analyze(*arguments):
+        command = ["systemd-analyze", *arguments, UNIT]
         return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, check=False)
 
-    said = analyze("verify").stderr.splitlines()
-    assert [line for line in said if "tenure is not executable" not in line] == []
+    messages = analyze("verify").stderr.splitlines()
+    assert [line for line in messages if "tenure is not executable" not in line] == []
     exposure = re.search(
         r"exposure level .*: (\d+\.\d+)", analyze("security", "--offline=true").stdout
     )
@@ -48,11 +48,11 @@ def test_member_notifies_systemd_of_readiness_liveness_and_shutdown(tmp_path):
         node = [sys.executable, "-m", "tenure", "node", "--dev", "--listen", free_address()]
         with subprocess.Popen(node, env={**os.environ, **environment}) as process:
             try:
-                told: Counter[bytes] = Counter()
-                while not told[b"READY=1"] or told[b"WATCHDOG=1"] < 3:
-                    told[manager.recv(100)] += 1
-                assert told.keys() == {b"READY=1", b"WATCHDOG=1"}
-                assert told[b"READY=1"] == 1
+                notifications: Counter[bytes] = Counter()
+                while not notifications[b"READY=1"] or notifications[b"WATCHDOG=1"] < 3:
+                    notifications[manager.recv(100)] += 1
+                assert notifications.keys() == {b"READY=1", b"WATCHDOG=1"}
+                assert notifications[b"READY=1"] == 1
                 process.send_signal(signal.SIGTERM)
                 while (last := manager.recv(100)) == b"WATCHDOG=1":
                     pass

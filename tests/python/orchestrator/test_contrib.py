@@ -29,18 +29,18 @@ from apscheduler.schedulers.background import BackgroundScheduler
 import tenure
 from tenure.contrib.apscheduler import OnceExecutor
 
-def say(text):
+def emit(text):
     sys.stdout.write(text + "\\n")
     sys.stdout.flush()
 
 with tenure.connect(sys.argv[1], request_timeout=float(sys.argv[2])) as node:
     executor = OnceExecutor(ThreadPoolExecutor(1), node)
     scheduler = BackgroundScheduler(executors={"default": executor}, timezone=timezone.utc)
-    scheduler.add_listener(lambda event: say("seen"), EVENT_JOB_REMOVED)
+    scheduler.add_listener(lambda event: emit("seen"), EVENT_JOB_REMOVED)
     scheduler.start()
     for line in sys.stdin:
         at = datetime.fromtimestamp(int(line), timezone.utc)
-        scheduler.add_job(say, "date", run_date=at, args=[f"ran {line.strip()}"], id="job",
+        scheduler.add_job(emit, "date", run_date=at, args=[f"ran {line.strip()}"], id="job",
                           misfire_grace_time=None)
     scheduler.shutdown()
 """
@@ -50,25 +50,25 @@ with tenure.connect(sys.argv[1], request_timeout=float(sys.argv[2])) as node:
 class Worker:
     """A ``WORKER`` process whose output lines are forwarded to a queue."""
 
-    def __init__(self, address: str, said: queue.Queue[str]) -> None:
+    def __init__(self, address: str, output: queue.Queue[str]) -> None:
         self.process = subprocess.Popen(
             [sys.executable, "-c", WORKER, address, str(LIMIT)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
         )
-        self.reader = threading.Thread(target=self.read, args=[said])
+        self.reader = threading.Thread(target=self.read, args=[output])
         self.reader.start()
 
-    def read(self, said: queue.Queue[str]) -> None:
+    def read(self, output: queue.Queue[str]) -> None:
         for line in self.process.stdout:
-            said.put(line.strip())
+            output.put(line.strip())
 
-    def tell(self, tick: int) -> None:
+    def send_tick(self, tick: int) -> None:
         self.process.stdin.write(f"{tick}\n")
         self.process.stdin.flush()
 
-    def end(self, kill: bool) -> None:
+    def stop(self, kill: bool) -> None:
         if kill:
             self.process.send_signal(signal.SIGKILL)
         self.process.stdin.close()
@@ -81,29 +81,29 @@ class Worker:
 def test_apscheduler_runs_each_tick_once_while_processes_are_killed(tmp_path):
     pytest.importorskip("apscheduler", reason="APScheduler is not installed")
     ticks = [int(TICK.timestamp()) + 60 * n for n in range(TICKS)]
-    said: queue.Queue[str] = queue.Queue()
+    output: queue.Queue[str] = queue.Queue()
     ran = []
     with Cluster(tmp_path, 1) as cluster:
-        workers = [Worker(cluster.addresses[0], said) for _ in range(4)]
+        workers = [Worker(cluster.addresses[0], output) for _ in range(4)]
         try:
             for number, tick in enumerate(ticks, 1):
                 for worker in workers:
-                    worker.tell(tick)
-                lines = [said.get(timeout=LIMIT) for _ in range(5)]
+                    worker.send_tick(tick)
+                lines = [output.get(timeout=LIMIT) for _ in range(5)]
                 assert sorted(lines) == [f"ran {tick}", *["seen"] * 4]
                 ran.append(tick)
                 if number % 10 == 0 and number < len(ticks):
-                    workers.pop(0).end(kill=True)
-                    workers.append(Worker(cluster.addresses[0], said))
+                    workers.pop(0).stop(kill=True)
+                    workers.append(Worker(cluster.addresses[0], output))
         finally:
             for worker in workers:
-                worker.end(kill=len(ran) < len(ticks))
-    assert said.empty(), "a tick was run twice"
+                worker.stop(kill=len(ran) < len(ticks))
+    assert output.empty(), "a tick was run twice"
 
 
 @pytest.fixture
-def submitted(node):
-    """Submits jobs to an executor of APScheduler. Returns the runs that it starts."""
+def submit_job(node):
+    """Yields a function that submits a job to a ``OnceExecutor`` and returns the started ticks."""
     pytest.importorskip("apscheduler", reason="APScheduler is not installed")
     from apscheduler.executors.base import BaseExecutor
     from apscheduler.schedulers.background import BackgroundScheduler
@@ -120,39 +120,39 @@ def submitted(node):
     scheduler = BackgroundScheduler(timezone=timezone.utc)
     scheduler.start(paused=True)
 
-    def submit(trigger, run_times, using=node, **options):
+    def submit(trigger, run_times, via_node=node, **options):
         started.clear()
-        if using not in executors:
-            executors[using] = OnceExecutor(Inner(), using)
-            executors[using].start(scheduler, "test")
+        if via_node not in executors:
+            executors[via_node] = OnceExecutor(Inner(), via_node)
+            executors[via_node].start(scheduler, "test")
         options = {"id": "job", "misfire_grace_time": None, **options}
         job = scheduler.add_job(print, trigger, replace_existing=True, **options)
-        executors[using].submit_job(job, run_times)
+        executors[via_node].submit_job(job, run_times)
         return list(started)
 
     yield submit
     scheduler.shutdown()
 
 
-def test_apscheduler_starts_only_claimed_ticks(submitted, caplog):
+def test_apscheduler_starts_only_claimed_ticks(submit_job, caplog):
     hour = timedelta(hours=1)
-    assert submitted("cron", [TICK, TICK + hour], hour="*") == [TICK, TICK + hour]
-    assert submitted("cron", [TICK + hour, TICK + 2 * hour], hour="*") == [TICK + 2 * hour]
-    # What is too late is passed on, to be reported as missed, and is not claimed.
+    assert submit_job("cron", [TICK, TICK + hour], hour="*") == [TICK, TICK + hour]
+    assert submit_job("cron", [TICK + hour, TICK + 2 * hour], hour="*") == [TICK + 2 * hour]
+    # A misfired tick is not claimed. It is passed on so that APScheduler reports it as missed.
     late = [TICK + 3 * hour]
-    assert submitted("cron", late, hour="*", misfire_grace_time=1) == late
-    assert submitted("cron", late, hour="*") == late
-    # Without a start_date the intervals of two processes begin at different times.
+    assert submit_job("cron", late, hour="*", misfire_grace_time=1) == late
+    assert submit_job("cron", late, hour="*") == late
+    # Without a start_date, each process starts its intervals at a different time.
     minute = timedelta(minutes=1)
-    assert submitted("interval", [TICK], hours=1, id="interval") == [TICK]
-    assert submitted("interval", [TICK + 20 * minute], hours=1, id="interval") == []
-    assert submitted("interval", [TICK + hour], hours=1, id="interval") == [TICK + hour]
+    assert submit_job("interval", [TICK], hours=1, id="interval") == [TICK]
+    assert submit_job("interval", [TICK + 20 * minute], hours=1, id="interval") == []
+    assert submit_job("interval", [TICK + hour], hours=1, id="interval") == [TICK + hour]
     for wrong in ({"id": None}, {"jitter": 5}):
         with pytest.raises(ValueError, match="process"):
-            submitted("cron", [TICK], hour="*", **wrong)
-    with tenure.connect(free_address(), request_timeout=0.1) as alone:
-        assert submitted("cron", [TICK + 9 * hour], alone, hour="*") == []
-    assert "job is not started for" in caplog.text
+            submit_job("cron", [TICK], hour="*", **wrong)
+    with tenure.connect(free_address(), request_timeout=0.1) as disconnected:
+        assert submit_job("cron", [TICK + 9 * hour], disconnected, hour="*") == []
+    assert "cannot start job for" in caplog.text
 
 
 @pytest.mark.suite("slow")
@@ -165,15 +165,15 @@ def test_celery_sends_only_claimed_ticks(node, tmp_path, caplog):
     app = celery.Celery(broker="memory://", set_as_current=False)
     sent = []
 
-    def beat(number: int, using: tenure.Node) -> OnceScheduler:
-        made = OnceScheduler(app, schedule_filename=str(tmp_path / f"beat{number}"))
-        made.apply_async = lambda entry, **_: sent.append((number, entry.name))
-        made.node = using
-        return made
+    def beat(number: int, via_node: tenure.Node) -> OnceScheduler:
+        scheduler = OnceScheduler(app, schedule_filename=str(tmp_path / f"beat{number}"))
+        scheduler.apply_async = lambda entry, **_: sent.append((number, entry.name))
+        scheduler.node = via_node
+        return scheduler
 
-    def due(scheduler: OnceScheduler, timetable: object, last: datetime, name: str) -> None:
+    def due(scheduler: OnceScheduler, entry_schedule: object, last: datetime, name: str) -> None:
         scheduler.apply_entry(
-            scheduler.Entry(name=name, task="t", schedule=timetable, last_run_at=last, app=app)
+            scheduler.Entry(name=name, task="t", schedule=entry_schedule, last_run_at=last, app=app)
         )
 
     first, second = beat(1, node), beat(2, node)
@@ -186,12 +186,12 @@ def test_celery_sends_only_claimed_ticks(node, tmp_path, caplog):
         due(second, schedule(3600, app=app), last + 5 * minute, "interval")
         due(first, schedule(3600, app=app), last + 20 * minute, "interval")
     assert sent == [(1, "hourly"), (2, "interval")] * 3
-    with tenure.connect(free_address(), request_timeout=0.1) as alone:
-        third = beat(3, alone)
+    with tenure.connect(free_address(), request_timeout=0.1) as disconnected:
+        third = beat(3, disconnected)
         due(third, crontab(minute=0, app=app), TICK + timedelta(days=1), "hourly")
         third.close()
     assert len(sent) == 6
-    assert "hourly is not sent for" in caplog.text
+    assert "cannot send hourly for" in caplog.text
     second.__dict__.pop("node")
     second.close()
     first.close()

@@ -32,7 +32,7 @@ def client(cluster, **options) -> tenure.Node:
     return tenure.connect(cluster.addresses, **{"request_timeout": LIMIT, **options})
 
 
-def test_a_tick_is_an_instant(node):
+def test_tick_is_identified_by_its_instant(node):
     first = node.once("report", TICK)
     assert (first.job, first.tick, first.node) == (b"report", TICK, "n1")
     assert node.once(b"report", TICK.timestamp()) is None
@@ -44,17 +44,17 @@ def test_a_tick_is_an_instant(node):
         (TICK + timedelta(milliseconds=1), later.token)
     ]
     assert node.job_ticks("other") == []
-    with pytest.raises(tenure.InvalidArgumentError, match="unknown time zone"):
+    with pytest.raises(tenure.InvalidArgumentError, match="has no time zone"):
         node.once("report", datetime(2026, 3, 1))
     with pytest.raises(tenure.InvalidArgumentError, match="ahead of this node's clock"):
         node.once("report", 1000 * TICK.timestamp())
-    with pytest.raises(tenure.InvalidArgumentError, match="no time in seconds"):
+    with pytest.raises(tenure.InvalidArgumentError, match="not a valid Unix timestamp"):
         node.once("report", float("nan"))
     with pytest.raises(TypeError, match="tick"):
         node.once("report", "now")
 
 
-def test_the_due_tick_of_a_timetable():
+def test_due_returns_the_nearest_tick():
     second = timedelta(seconds=1)
     assert tenure.due(HOUR, now=TICK + 1799 * second) == TICK
     assert tenure.due(timedelta(hours=1), now=TICK - 30 * second) == TICK
@@ -85,27 +85,29 @@ def test_hosts_with_skewed_clocks_run_each_tick_once(cluster):
 
 @pytest.mark.suite("integration")
 def test_once_command_runs_a_program_on_one_host_per_tick(cluster):
-    at = ["--connect", cluster.addresses[0], "-w", LIMIT]
+    options = ["--connect", cluster.addresses[0], "-w", LIMIT]
     show = ["sh", "-c", 'echo "$TENURE_JOB $TENURE_TICK $TENURE_TOKEN $1"; exit 3', "-", "--"]
-    missing = tenure_command("once", "job", "--every", "1h", *at, "--", "no-such-program")
+    missing = tenure_command("once", "job", "--every", "1h", *options, "--", "no-such-program")
     assert (missing.returncode, missing.stdout) == (127, "")
     assert "no-such-program: not found" in missing.stderr
     tick = TICK.isoformat()
-    first = tenure_command("once", "job", "--tick", tick, *at, "--", *show)
+    first = tenure_command("once", "job", "--tick", tick, *options, "--", *show)
     assert first.returncode == 3, first.stderr
     job, at_tick, token, argument = first.stdout.split()
     assert (job, at_tick, int(token) > 0, argument) == ("job", tick, True, "--")
-    second = tenure_command("once", *at, "--tick", tick, "job", "--", *show)
+    second = tenure_command("once", *options, "--tick", tick, "job", "--", *show)
     assert (second.returncode, second.stdout, second.stderr) == (0, "", "")
-    third = tenure_command("once", *at, "-v", "-E", "9", "--tick", tick, "job", "true")
-    assert (third.returncode, "another host had it" in third.stderr) == (9, True)
-    assert tenure_command("once", "job", "--cron", "* * * * *", *at, "--", "true").returncode == 0
-    (row,) = values(tenure_command("jobs", "job", "--json", "--connect", at[1]).stdout)
+    third = tenure_command("once", *options, "-v", "-E", "9", "--tick", tick, "job", "true")
+    assert (third.returncode, "claimed by another host" in third.stderr) == (9, True)
+    assert (
+        tenure_command("once", "job", "--cron", "* * * * *", *options, "--", "true").returncode == 0
+    )
+    (row,) = values(tenure_command("jobs", "job", "--json", "--connect", options[1]).stdout)
     assert int(row["token"]) > int(token)
 
 
 @pytest.mark.parametrize(
-    ("arguments", "says"),
+    ("arguments", "message"),
     [
         (["job", "--", "true"], "--every"),
         (["job", "--every", "1h", "--cron", "* * * * *", "--", "true"], "--every"),
@@ -115,13 +117,13 @@ def test_once_command_runs_a_program_on_one_host_per_tick(cluster):
         (["job", "--cron", "* *", "--", "true"], "cron"),
     ],
 )
-def test_a_wrong_command_line_is_refused(arguments, says, capsys):
+def test_invalid_command_line_is_rejected(arguments, message, capsys):
     try:
         status = main(["once", "--connect", "127.0.0.1:1", *arguments])
-    except SystemExit as end:
-        status = end.code
+    except SystemExit as exited:
+        status = exited.code
     assert status == 64
-    assert says in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 # A call that fails may still have claimed the tick. The next call on that node resolves it.
@@ -132,26 +134,26 @@ def test_quorum_loss_runs_nothing_and_loses_no_tick(tmp_path):
         wait_until(lambda: node.once("job", TICK), "a first tick")
         followers = cluster.others(cluster.leader())
         for i in followers:
-            cluster.stop(i)
+            cluster.pause(i)
         tick = TICK + timedelta(hours=1)
         with pytest.raises(tenure.UnavailableError):
             node.once("job", tick)
-        ended = tenure_command(
+        result = tenure_command(
             *("once", "other", "--connect", ",".join(cluster.addresses), "-w", scaled(1.0)),
             *("--tick", tick.isoformat(), "--", "echo", "it runs"),
         )
-        assert (ended.returncode, ended.stdout) == (69, "")
-        assert "other is not started here" in ended.stderr
+        assert (result.returncode, result.stdout) == (69, "")
+        assert "cannot start other for tick" in result.stderr
         for i in followers:
-            cluster.cont(i)
-        # The leader had written the claim down, and goes on with it unless it was replaced.
-        theirs = wait_until(lambda: [other.once("job", tick)], "the cluster answers")[0]
-        ours = wait_until(lambda: [node.once("job", tick)], "the cluster answers")[0]
+            cluster.resume(i)
+        # The leader has logged the claim, and commits it unless it was deposed in the meantime.
+        theirs = wait_until(lambda: [other.once("job", tick)], "the cluster is available")[0]
+        ours = wait_until(lambda: [node.once("job", tick)], "the cluster is available")[0]
         assert (theirs is None) == (ours is not None)
         node.close()
 
 
-async def test_a_cancelled_call_loses_no_tick():
+async def test_cancelled_call_loses_no_tick():
     async with tenure.aio.Node() as node:
         call = asyncio.create_task(node.once("job", TICK))
         await asyncio.sleep(0)

@@ -17,7 +17,7 @@ START = "2026-01-01T00:00:00+00:00"
 
 
 @pytest.mark.suite("slow")
-def test_a_month_of_minutes_has_the_journal_that_rust_has():
+def test_month_of_minutely_runs_matches_the_golden_journal():
     with tenure.orchestrator.Simulation(START, seed=1) as sim:
         orch, count = sim.orchestrator(), 0
 
@@ -33,7 +33,7 @@ def test_a_month_of_minutes_has_the_journal_that_rust_has():
         assert orch.journal == golden.read_text().strip()
 
 
-def test_virtual_time_shows_windows_failures_and_history():
+def test_windows_failures_and_history_in_virtual_time():
     with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
 
@@ -51,13 +51,13 @@ def test_virtual_time_shows_windows_failures_and_history():
             windows=[("22:00", "04:00")],
             expected=0,
         )
-        with pytest.raises(tenure.FencedError) as refused:
+        with pytest.raises(tenure.FencedError) as raised:
             orch.schedule("c", ["compaction"], cron="@daily", scope="singleton", expected=0)
-        assert refused.value.token == revision
+        assert raised.value.token == revision
         sim.run(days=1)
         assert [tick.hour for tick in ran] == [1, 2, 3, 22, 23, 0]
-        failed = [line for line in orch.history("c") if line["state"] == "failed"]
-        assert [line["reason"] for line in failed] == ["compaction: OSError: disk full"]
+        failed = [record for record in orch.history("c") if record["state"] == "failed"]
+        assert [record["reason"] for record in failed] == ["compaction: OSError: disk full"]
         assert orch.next_fires("c", 2) == [
             sim.now + timedelta(hours=1),
             sim.now + timedelta(hours=2),
@@ -73,7 +73,7 @@ def test_virtual_time_shows_windows_failures_and_history():
 
 
 @pytest.mark.parametrize(
-    ("fields", "names"),
+    ("fields", "named"),
     [
         ({}, "scope"),
         ({"scope": "singleton", "cron": "nonsense"}, "cron"),
@@ -82,16 +82,16 @@ def test_virtual_time_shows_windows_failures_and_history():
         ({"scope": "singleton", "lease": 0.001}, "lease_ms"),
     ],
 )
-def test_what_is_wrong_with_a_schedule_is_named(fields, names):
+def test_invalid_schedule_is_rejected_with_the_field_name(fields, named):
     with (
         tenure.Node() as node,
         node.orchestrator() as orch,
-        pytest.raises(tenure.InvalidArgumentError, match=names),
+        pytest.raises(tenure.InvalidArgumentError, match=named),
     ):
         orch.schedule("s", "work", **fields)
 
 
-def test_handlers_run_on_threads_of_their_own_and_fail_alone():
+def test_handlers_run_on_separate_threads_and_fail_independently():
     with tenure.Node() as node, node.orchestrator() as orch:
         seen = {}
 
@@ -111,15 +111,17 @@ def test_handlers_run_on_threads_of_their_own_and_fail_alone():
 
         orch.schedule("s", ["good", "bad", "later"], scope="singleton", max_parallel_tasks=0)
         run = orch.run_now("s", params={"n": 1})
-        line = wait_until(lambda: (orch.run(run) or {}).get("state") == "failed" and orch.run(run))
-        assert line["reason"] == "bad: SystemExit: no"
+        record = wait_until(
+            lambda: (orch.run(run) or {}).get("state") == "failed" and orch.run(run)
+        )
+        assert record["reason"] == "bad: SystemExit: no"
         assert seen["good"][1:3] == ({"n": 1}, run)
         assert seen["later"].startswith("s//")
         assert orch.handlers == ["bad", "good", "later"]
         assert orch.status()["counts"]["failed"] == 1
 
 
-def test_a_cancel_reaches_a_running_handler():
+def test_cancellation_reaches_a_running_handler():
     with tenure.Node() as node, node.orchestrator() as orch:
         started, reasons = threading.Event(), []
 
@@ -138,22 +140,22 @@ def test_a_cancel_reaches_a_running_handler():
         assert reasons == ["cancelled"]
 
 
-def test_a_run_that_does_not_stop_is_fenced_off_and_somebody_is_told(caplog):
+def test_run_that_ignores_cancellation_is_fenced_and_reported(caplog):
     caplog.set_level(logging.ERROR, "tenure")
     with tenure.Node() as node, node.orchestrator(ramp_up=0) as orch:
-        started, go, refused = threading.Event(), threading.Event(), []
+        started, unblock, errors = threading.Event(), threading.Event(), []
 
-        @orch.task("deaf")
-        def deaf(task):
+        @orch.task("unresponsive")
+        def unresponsive(task):
             started.set()
-            go.wait(LIMIT)
+            unblock.wait(LIMIT)
             for call in (task.check, lambda: task.save_checkpoint(b"late")):
                 try:
                     call()
                 except tenure.Error as error:
-                    refused.append(type(error).__name__)
+                    errors.append(type(error).__name__)
 
-        orch.schedule("s", "deaf", scope="singleton", grace=0.1)
+        orch.schedule("s", "unresponsive", scope="singleton", grace=0.1)
         run = orch.run_now("s")
         assert started.wait(LIMIT)
         orch.cancel(run)
@@ -174,8 +176,8 @@ def test_a_run_that_does_not_stop_is_fenced_off_and_somebody_is_told(caplog):
             "reasons": ["1 runs did not stop within the grace period"],
             "running": 0,
         }
-        go.set()
-        wait_until(lambda: refused == ["ExpiredError", "FencedError"])
+        unblock.set()
+        wait_until(lambda: errors == ["ExpiredError", "FencedError"])
         assert orch.status()["counts"]["stale_tokens"] == 1
 
 
@@ -193,9 +195,9 @@ def test_max_runtime_stops_a_handler():
         assert stops == [(True, "timed_out")]
 
 
-def test_a_checkpoint_has_at_most_64_kib_and_any_bytes():
+def test_checkpoint_holds_up_to_64_kib_of_arbitrary_bytes():
     with tenure.orchestrator.Simulation(START) as sim:
-        orch, kept = sim.orchestrator(), []
+        orch, restored = sim.orchestrator(), []
 
         @orch.task("work")
         def work(task):
@@ -206,20 +208,17 @@ def test_a_checkpoint_has_at_most_64_kib_and_any_bytes():
                 ):
                     task.save_checkpoint(b"x" * 65_537)
                 raise RuntimeError("again")
-            kept.append(task.checkpoint)
+            restored.append(task.checkpoint)
 
         orch.schedule("s", {"kind": "work", "retry": {"max": 1}}, scope="singleton")
         orch.run_now("s")
         sim.run(minutes=1)
-        assert kept == [bytes(range(256)) * 256]
+        assert restored == [bytes(range(256)) * 256]
 
 
 @pytest.mark.suite("integration")
-def test_a_handler_that_lets_nothing_else_run_keeps_its_lease():
-    """A handler that keeps the interpreter busy for longer than the lease does not lose its run.
-
-    A native thread sends the renewals.
-    """
+def test_handler_that_holds_the_gil_keeps_its_lease():
+    """A native thread renews the lease, so holding the GIL for longer than the lease is safe."""
     with tenure.Node() as node, node.orchestrator() as orch:
         lease, tokens = scaled(5.0), []
 
@@ -239,7 +238,7 @@ def test_a_handler_that_lets_nothing_else_run_keeps_its_lease():
 
 
 @pytest.mark.suite("integration")
-def test_every_second_runs_once_and_a_restart_forgets_nothing(tmp_path):
+def test_ticks_run_once_across_a_restart(tmp_path):
     ticks: list[datetime] = []
     for _ in range(2):
         with (
@@ -260,7 +259,7 @@ def test_every_second_runs_once_and_a_restart_forgets_nothing(tmp_path):
 
 
 @pytest.mark.suite("integration")
-def test_a_schedule_of_themisdb_comes_and_goes_in_its_own_words():
+def test_themisdb_schedule_round_trips():
     with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
         orch.task("flush")(lambda task: ran.append(task.kind))
@@ -278,10 +277,10 @@ def test_a_schedule_of_themisdb_comes_and_goes_in_its_own_words():
         orch.put_themis(entry)
         sim.run(days=1)
         assert ran == ["flush", "compact"]
-        told = orch.get_themis("nightly")
-        assert entry.items() <= told.items()
-        assert (told["cron_expression"], told["last_run_state"]) == ("0 2 * * *", "succeeded")
-        assert told["next_run_ms"] - told["last_run_ms"] == 86_400_000
+        stored = orch.get_themis("nightly")
+        assert entry.items() <= stored.items()
+        assert (stored["cron_expression"], stored["last_run_state"]) == ("0 2 * * *", "succeeded")
+        assert stored["next_run_ms"] - stored["last_run_ms"] == 86_400_000
         orch.patch_themis("nightly", enabled=False)
         sim.run(days=2)
         assert len(ran) == 2
@@ -291,8 +290,8 @@ def test_a_schedule_of_themisdb_comes_and_goes_in_its_own_words():
             )
 
 
-def test_the_frequencies_of_themisdb():
-    every = [
+def test_themisdb_frequencies():
+    cases = [
         ("daily", ["2026-01-01T05", "2026-01-02T05"]),
         ("weekly", ["2026-01-04T05", "2026-01-11T05"]),
         ("monthly", ["2026-01-01T05", "2026-02-01T05"]),
@@ -301,7 +300,7 @@ def test_the_frequencies_of_themisdb():
     with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
         orch.task("flush")(lambda task: ran.append((task.schedule, sim.now.hour)))
-        for frequency, wanted in every:
+        for frequency, expected in cases:
             orch.put_themis(
                 {
                     "id": frequency,
@@ -311,14 +310,12 @@ def test_the_frequencies_of_themisdb():
                     "window_end_hour": 6,
                 }
             )
-            assert [f"{fire:%Y-%m-%dT%H}" for fire in orch.next_fires(frequency, 2)] == wanted
+            assert [f"{fire:%Y-%m-%dT%H}" for fire in orch.next_fires(frequency, 2)] == expected
             orch.remove(frequency)
 
 
 @pytest.mark.parametrize(("start", "end"), [(22, 4), (5, 5), (6, 8)])
-def test_a_window_of_themisdb_goes_over_midnight_and_lasts_a_day_when_it_ends_where_it_begins(
-    start, end
-):
+def test_themisdb_window_wraps_at_midnight_and_equal_bounds_mean_all_day(start, end):
     inside = {(start + n) % 24 for n in range((end - start) % 24 or 24)}
     for hour in range(24):
         with tenure.orchestrator.Simulation(
@@ -357,7 +354,7 @@ def test_a_window_of_themisdb_goes_over_midnight_and_lasts_a_day_when_it_ends_wh
         ([{"task_type": "nothing", "depends_on": ["flush"]}], "nothing"),
     ],
 )
-def test_cycles_and_unknown_references_of_themisdbs_tasks_are_refused_however_they_come(
+def test_themisdb_dependency_cycles_and_unknown_tasks_are_rejected_on_every_write(
     dependencies, named
 ):
     with tenure.orchestrator.Simulation(START) as sim:
@@ -373,7 +370,7 @@ def test_cycles_and_unknown_references_of_themisdbs_tasks_are_refused_however_th
         assert orch.get("s")["revision"] == revision
 
 
-def test_instants_need_a_zone():
+def test_instants_require_a_time_zone():
     with pytest.raises(tenure.InvalidArgumentError, match="start"):
         tenure.orchestrator.Simulation("2026-01-01T00:00:00")
     sim = tenure.orchestrator.Simulation(datetime(2026, 1, 1, tzinfo=timezone.utc))

@@ -12,7 +12,7 @@ import tenure.aio
 from waiting import LIMIT, wait_until_async
 
 
-def test_asyncio_has_what_the_plain_orchestrator_has():
+def test_asyncio_orchestrator_mirrors_the_blocking_api():
     plain, awaitable = tenure.orchestrator.Orchestrator, tenure.aio.Orchestrator
     for name, member in inspect.getmembers(plain):
         if not name.startswith("_"):
@@ -24,22 +24,22 @@ def test_asyncio_has_what_the_plain_orchestrator_has():
                 ), name
 
 
-def on_a_node(story, **settings):
+def run_on_node(scenario, **settings):
     async def main():
         async with tenure.aio.Node(**settings) as node, await node.orchestrator(ramp_up=0) as orch:
-            await asyncio.wait_for(story(node, orch), LIMIT)
+            await asyncio.wait_for(scenario(node, orch), LIMIT)
 
     asyncio.run(main())
 
 
-async def ended(orch, run, state):
+async def wait_for_state(orch, run, state):
     await wait_until_async(lambda: orch._sync.run(run)["state"] == state, f"the state {state}")
     return await orch.run(run)
 
 
-def test_coroutines_do_tasks_on_the_loop_that_they_came_from(tmp_path):
-    async def story(_node, orch):
-        loop, seen, begun = asyncio.get_running_loop(), [], asyncio.Event()
+def test_coroutine_handlers_run_on_the_loop_that_registered_them(tmp_path):
+    async def scenario(_node, orch):
+        loop, seen, started = asyncio.get_running_loop(), [], asyncio.Event()
 
         @orch.task("work")
         async def work(task):
@@ -50,7 +50,7 @@ def test_coroutines_do_tasks_on_the_loop_that_they_came_from(tmp_path):
 
         @orch.task("long")
         async def long(task):
-            begun.set()
+            started.set()
             assert await task.wait_cancelled(LIMIT)
             raise RuntimeError(task.stop_reason)
 
@@ -60,24 +60,24 @@ def test_coroutines_do_tasks_on_the_loop_that_they_came_from(tmp_path):
 
         assert orch.handlers == ["long", "plain", "work"]
         await orch.schedule("s", "work", scope="singleton")
-        await ended(orch, await orch.run_now("s", params={"n": 1}), "succeeded")
+        await wait_for_state(orch, await orch.run_now("s", params={"n": 1}), "succeeded")
         assert seen == [(b"half", {"n": 1})]
         await orch.schedule("l", "long", scope="singleton")
         run = await orch.run_now("l")
-        await begun.wait()
+        await started.wait()
         await orch.cancel(run, "by hand")
-        await ended(orch, run, "cancelled")
+        await wait_for_state(orch, run, "cancelled")
         await orch.schedule("p", "plain", scope="singleton")
-        line = await ended(orch, await orch.run_now("p"), "failed")
-        assert line["reason"] == "plain: ValueError: plain"
+        record = await wait_for_state(orch, await orch.run_now("p"), "failed")
+        assert record["reason"] == "plain: ValueError: plain"
         assert [s["definition"]["id"] async for s in orch.schedules()] == ["l", "p", "s"]
 
-    on_a_node(story, data_dir=str(tmp_path / "d"), node_id="n1")
+    run_on_node(scenario, data_dir=str(tmp_path / "d"), node_id="n1")
 
 
 @pytest.mark.suite("integration")
-def test_coroutines_are_gates_and_topologies():
-    async def story(node, orch):
+def test_coroutines_work_as_precondition_and_topology_callbacks():
+    async def scenario(node, orch):
         loop, done = asyncio.get_running_loop(), asyncio.Event()
 
         @orch.task("work")
@@ -86,7 +86,7 @@ def test_coroutines_are_gates_and_topologies():
             done.set()
 
         @orch.add_precondition
-        async def gate(schedule, target):
+        async def precondition(schedule, target):
             assert asyncio.get_running_loop() is loop
             if schedule == "held":
                 return "not yet"
@@ -111,10 +111,10 @@ def test_coroutines_are_gates_and_topologies():
         with pytest.raises(tenure.InvalidArgumentError, match="scope"):
             await orch.schedule("bad", "work")
 
-    on_a_node(story)
+    run_on_node(scenario)
 
 
-def test_a_handler_whose_loop_is_gone_fails_its_task():
+def test_handler_whose_loop_is_closed_fails_its_task():
     with tenure.Node() as node, node.orchestrator(ramp_up=0) as plain:
 
         async def register():
@@ -122,13 +122,13 @@ def test_a_handler_whose_loop_is_gone_fails_its_task():
 
             @orch.task("work")
             async def work(_task):
-                raise AssertionError("on a loop that is closed")
+                raise AssertionError("the handler ran on a closed loop")
 
         asyncio.run(register())
         plain.schedule("s", "work", scope="singleton")
         run = plain.run_now("s")
 
         async def failed():
-            return await ended(tenure.aio.Orchestrator(plain, False), run, "failed")
+            return await wait_for_state(tenure.aio.Orchestrator(plain, False), run, "failed")
 
         assert "Event loop is closed" in asyncio.run(failed())["reason"]

@@ -11,7 +11,7 @@ import tenure
 
 # A Thursday.
 START = datetime(2026, 1, 1, tzinfo=timezone.utc)
-EVERY_FORM = [
+CRON_CASES = [
     ("*/20 * * * *", ["2026-01-01T00:20", "2026-01-01T00:40", "2026-01-01T01:00"]),
     ("15 30 4 * * *", ["2026-01-01T04:30:15", "2026-01-02T04:30:15"]),
     ("*/15 * * * * *", ["2026-01-01T00:00:15", "2026-01-01T00:00:30"]),
@@ -38,19 +38,19 @@ EVERY_FORM = [
 ]
 
 
-def cron_case(cron, wanted):
+def cron_case(cron, expected):
     """Returns a test case. Simulating a year or more takes too long for a unit test."""
-    suite = "unit" if wanted[-1].startswith(str(START.year)) else "integration"
-    return pytest.param(cron, wanted, id=cron, marks=pytest.mark.suite(suite))
+    suite = "unit" if expected[-1].startswith(str(START.year)) else "integration"
+    return pytest.param(cron, expected, id=cron, marks=pytest.mark.suite(suite))
 
 
-@pytest.mark.parametrize(("cron", "wanted"), [cron_case(*case) for case in EVERY_FORM])
-def test_every_form_of_an_expression(cron, wanted):
+@pytest.mark.parametrize(("cron", "expected"), [cron_case(*case) for case in CRON_CASES])
+def test_cron_expression_fires_at_the_expected_times(cron, expected):
     with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
         orch.task("work")(lambda task: ran.append(task.tick))
         orch.schedule("s", "work", cron=cron, scope="singleton")
-        ticks = [datetime.fromisoformat(text).replace(tzinfo=timezone.utc) for text in wanted]
+        ticks = [datetime.fromisoformat(text).replace(tzinfo=timezone.utc) for text in expected]
         assert orch.next_fires("s", len(ticks)) == ticks
         assert len(orch.next_fires("s")) == 10
         sim.run(until=ticks[-1])
@@ -64,7 +64,7 @@ def test_every_form_of_an_expression(cron, wanted):
 )
 @pytest.mark.parametrize("zone", [None, "Europe/Berlin"])
 @pytest.mark.suite("integration")
-def test_windows_are_in_the_zone_of_the_schedule_to_the_minute_and_on_their_days(first, zone):
+def test_windows_follow_the_schedules_zone_minutes_and_weekdays(first, zone):
     def minute(hours, minutes):
         return hours * 60 + minutes
 

@@ -22,22 +22,22 @@ class Members:
     Each has an orchestrator with a handler for ``work``.
     """
 
-    def __init__(self, where, count, **settings):
+    def __init__(self, directory, count, **settings):
         self.settings = {**TIMING, **settings}
         names = [f"n{i}" for i in range(count)]
-        self.where, self.listen = where, {name: free_address() for name in names}
+        self.directory, self.listen = directory, {name: free_address() for name in names}
         self.peers = ",".join(f"{name}={address}" for name, address in self.listen.items())
         self.ran: list[datetime] = []
         self.nodes: dict[str, tenure.Node] = {}
         self.orchs: dict[str, tenure.orchestrator.Orchestrator] = {}
-        self.begin(*names)
+        self.start(*names)
 
     def open(self, name):
         """Opens a node. Returns ``None`` while its directory is still locked by a closed one."""
         gc.collect()
         settings = {
             "node_id": name,
-            "data_dir": str(self.where / name),
+            "data_dir": str(self.directory / name),
             "listen": self.listen[name],
             "peers": self.peers,
         }
@@ -46,17 +46,17 @@ class Members:
         except tenure.errors.DataLockedError:
             return None
 
-    def begin(self, *names):
+    def start(self, *names):
         for name in names:
             self.nodes[name] = wait_until(
-                lambda name=name: self.open(name), "its directory is free"
+                lambda name=name: self.open(name), "the data directory is unlocked"
             )
         for name in names:
             self.nodes[name].wait_ready(timeout=LIMIT)
             self.orchs[name] = self.nodes[name].orchestrator(ramp_up=0)
             self.orchs[name].task("work")(lambda task: self.ran.append(task.tick))
 
-    def end(self, *names):
+    def stop(self, *names):
         for name in names:
             with contextlib.suppress(tenure.OperationTimeout, tenure.UnavailableError):
                 if name in self.orchs:
@@ -74,11 +74,11 @@ class Members:
         return self
 
     def __exit__(self, *_):
-        self.end(*list(self.nodes))
+        self.stop(*list(self.nodes))
 
 
 @pytest.mark.suite("slow")
-def test_every_member_says_the_same_also_after_a_restart_and_nothing_runs_again(tmp_path):
+def test_members_agree_after_a_restart_and_no_tick_reruns(tmp_path):
     after = datetime(2026, 3, 28, tzinfo=timezone.utc)
     with Members(tmp_path, 3) as members:
         # This function keeps no reference to an orchestrator, so that closed members can be freed.
@@ -95,75 +95,79 @@ def test_every_member_says_the_same_also_after_a_restart_and_nothing_runs_again(
         )
         wait_until(lambda: len(members.ran) >= 4, "several ticks run")
         members.orchs["n2"].pause("s", note="restart")
-        wait_until(lambda: members.orchs["n0"].get("s")["runs"] == [], "what runs has ended")
+        wait_until(lambda: members.orchs["n0"].get("s")["runs"] == [], "active runs finish")
 
-        def told(one):
-            return one.history("s"), one.next_fires("nightly", after=after), one.get("s")
+        def snapshot(each):
+            return each.history("s"), each.next_fires("nightly", after=after), each.get("s")
 
-        def alike():
-            first, *others = [told(one) for one in members.orchs.values()]
-            return first if all(one == first for one in others) else None
+        def agreed_snapshot():
+            first, *others = [snapshot(each) for each in members.orchs.values()]
+            return first if all(each == first for each in others) else None
 
-        before = wait_until(alike, "all say the same")
-        lines, fires, entry = before
+        before = wait_until(agreed_snapshot, "all members agree")
+        history, fires, entry = before
         assert len(fires) == 10
         assert [f"{fire:%d %H:%M}" for fire in fires[:3]] == ["28 01:30", "29 01:00", "30 00:30"]
-        done = {line["tick"] for line in lines if line["state"] == "succeeded"}
-        assert len(done) >= 4
-        assert done <= set(members.ran)
+        succeeded = {record["tick"] for record in history if record["state"] == "succeeded"}
+        assert len(succeeded) >= 4
+        assert succeeded <= set(members.ran)
         assert entry["paused"]["note"] == "restart"
 
-        members.end("n0", "n1", "n2")
-        members.begin("n0", "n1", "n2")
-        assert wait_until(lambda: alike() == before, "all say what they said before")
+        members.stop("n0", "n1", "n2")
+        members.start("n0", "n1", "n2")
+        assert wait_until(lambda: agreed_snapshot() == before, "the state survives the restart")
         first = len(members.ran)
         members.orchs["n0"].unpause("s")
-        wait_until(lambda: len(members.ran) >= first + 3, "ticks go on")
+        wait_until(lambda: len(members.ran) >= first + 3, "ticks resume")
     assert members.ran == sorted(set(members.ran)), "a tick ran twice"
 
 
-def test_who_has_no_majority_begins_nothing_and_says_that_it_cannot(tmp_path):
+def test_member_without_quorum_starts_no_run_and_reports_unavailable(tmp_path):
     with Members(tmp_path, 2, request_timeout=scaled(1.0)) as members:
         orch = members.orchs["n0"]
         wait_until(lambda: orch.schedule("s", "work", every=1, scope="singleton"))
         wait_until(lambda: orch.schedule("busy", "work", scope="singleton", budgets={"none": 1}))
         wait_until(lambda: len(members.ran) >= 2, "ticks run")
-        members.end("n1")
+        members.stop("n1")
         quorum_lost = datetime.now(timezone.utc)
-        # The answer must not be "busy", "paused" or "no such run", because that is not known.
-        asked = [
+        # Without a quorum the member cannot know whether "busy", "paused" or "no such run" is true.
+        requests = [
             lambda: orch.run_now("busy", key="k"),
             lambda: orch.cancel(1),
             lambda: orch.set_budget("none", 1),
         ]
-        for ask in asked:
+        for request in requests:
             with pytest.raises(tenure.UnavailableError):
-                ask()
+                request()
         # Several ticks became due while the requests timed out.
         assert max(members.ran) <= quorum_lost
-        members.begin("n1")
-        wait_until(lambda: max(members.ran) > quorum_lost, "ticks go on")
-        run = wait_until(lambda: orch.run_now("busy", key="k"), "it is asked for")
+        members.start("n1")
+        wait_until(lambda: max(members.ran) > quorum_lost, "ticks resume")
+        run = wait_until(lambda: orch.run_now("busy", key="k"), "the run is accepted")
         assert wait_until(lambda: members.orchs["n1"].run_now("busy", key="k")) == run
     assert len(members.ran) == len(set(members.ran)), "a tick ran twice"
 
 
-def test_a_key_is_one_run_whoever_asks_at_the_same_moment(tmp_path):
+def test_concurrent_requests_with_the_same_key_create_one_run(tmp_path):
     with Members(tmp_path, 3, request_timeout=LIMIT) as members:
         members.orchs["n0"].schedule("s", "work", scope="singleton")
-        together, runs = threading.Barrier(3), []
+        barrier, runs = threading.Barrier(3), []
 
-        def ask(orch):
-            together.wait(LIMIT)
+        def request_run(orch):
+            barrier.wait(LIMIT)
             runs.append(orch.run_now("s", key="deploy-7"))
 
-        threads = [threading.Thread(target=ask, args=(orch,)) for orch in members.orchs.values()]
+        threads = [
+            threading.Thread(target=request_run, args=(orch,)) for orch in members.orchs.values()
+        ]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
         assert len(runs) == 3
         assert len(set(runs)) == 1
-        wait_until(lambda: members.orchs["n2"].run(runs[0])["state"] == "succeeded", "it has run")
+        wait_until(
+            lambda: members.orchs["n2"].run(runs[0])["state"] == "succeeded", "the run succeeds"
+        )
         assert len(members.ran) == 1
         assert members.orchs["n1"].run_now("s", key="deploy-7") == runs[0]

@@ -16,72 +16,72 @@ from waiting import LIMIT, wait_until
 START = "2026-01-01T00:00:00+00:00"
 
 
-def test_a_gate_holds_a_run_back_and_its_reason_is_seen():
+def test_precondition_defers_a_run_and_its_reason_is_reported():
     with tenure.orchestrator.Simulation(START) as sim:
-        orch, ran, asked = sim.orchestrator(), [], []
-        answers = {"said": "disk 12 % free"}
+        orch, ran, calls = sim.orchestrator(), [], []
+        stub = {"outcome": "disk 12 % free"}
         orch.task("work")(lambda task: ran.append((task.schedule, sim.now)))
 
         @orch.add_precondition
         def disk(schedule, target):
-            asked.append((schedule, target))
-            said = answers["said"]
-            if isinstance(said, Exception):
-                raise said
-            return said if schedule == "s" else None
+            calls.append((schedule, target))
+            outcome = stub["outcome"]
+            if isinstance(outcome, Exception):
+                raise outcome
+            return outcome if schedule == "s" else None
 
         orch.schedule("s", "work", scope="singleton")
         orch.schedule("other", "work", scope="singleton")
         run = orch.run_now("s")
         orch.run_now("other")
-        for said, reason in (
+        for outcome, reason in (
             ("disk 12 % free", "disk 12 % free"),
             (OSError("no such disk"), "OSError: no such disk"),
-            (False, "TypeError: a gate says None or why not, and this one said False"),
+            (False, "TypeError: a precondition must return None or a str, not False"),
         ):
-            answers["said"] = said
+            stub["outcome"] = outcome
             sim.run(seconds=11)
-            held = orch.run(run)
-            assert (held["state"], held["reason"]) == ("due", reason)
-            # Time until the gate is asked again.
-            assert 0 < held["remaining_ms"] <= 5_000
-            answers["said"] = None if said is False else said
+            deferred = orch.run(run)
+            assert (deferred["state"], deferred["reason"]) == ("due", reason)
+            # Time until the precondition is evaluated again.
+            assert 0 < deferred["remaining_ms"] <= 5_000
+            stub["outcome"] = None if outcome is False else outcome
         assert [schedule for schedule, _ in ran] == ["other"]
-        opened = sim.now
+        satisfied_at = sim.now
         sim.run(seconds=6)
         assert ran[1][0] == "s"
-        assert ran[1][1] - opened <= timedelta(seconds=6)
+        assert ran[1][1] - satisfied_at <= timedelta(seconds=6)
         assert orch.run(run)["state"] == "succeeded"
-        assert ("s", "") in asked
-        # The run was postponed. It was never lost, and nothing failed.
+        assert ("s", "") in calls
+        # A deferred run counts as neither lost nor failed.
         counts = orch.status()["counts"]
         assert (counts["failed"], counts["lost"]) == (0, 0)
 
 
 @pytest.mark.suite("slow")
-def test_a_gate_that_hangs_has_said_no():
+def test_hung_precondition_defers_the_run():
     with tenure.Node() as node, node.orchestrator(ramp_up=0) as orch:
-        ran, hung, let = [], threading.Event(), threading.Event()
+        ran, hung, unblock = [], threading.Event(), threading.Event()
         orch.task("work")(lambda task: ran.append(task.attempt))
 
         @orch.add_precondition
         def slow(_schedule, _target):
             if not hung.is_set():
                 hung.set()
-                let.wait(LIMIT)
+                unblock.wait(LIMIT)
 
         orch.schedule("s", "work", scope="singleton")
         run = orch.run_now("s")
         assert hung.wait(LIMIT)
         # The hung precondition blocks neither the status query nor the next attempt.
         assert orch.status()["running"] == 1
-        wait_until(lambda: orch.run(run)["reason"] == "a precondition timed out", "it is put off")
-        wait_until(lambda: orch.run(run)["state"] == "succeeded", "it runs")
+        wait_until(lambda: orch.run(run)["reason"] == "a precondition timed out", "the run is deferred")
+        wait_until(lambda: orch.run(run)["state"] == "succeeded", "the run succeeds")
         assert ran == [2]
-        let.set()
+        unblock.set()
 
 
-def test_each_shard_runs_once_a_tick_and_a_topology_that_fails_leaves_the_former():
+def test_each_target_runs_once_per_tick_and_a_failing_topology_keeps_the_last_result():
     with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
         shards = {"a": ["sim", "elsewhere"], "b": ["sim"], "c": ["elsewhere"]}
@@ -125,7 +125,7 @@ def test_each_shard_runs_once_a_tick_and_a_topology_that_fails_leaves_the_former
 
 
 @pytest.mark.suite("integration")
-def test_shards_run_on_their_owners_in_a_cluster(tmp_path):
+def test_targets_run_on_their_owners_in_a_cluster(tmp_path):
     names = ["n0", "n1", "n2"]
     listen = {name: free_address() for name in names}
     peers = ",".join(f"{name}={address}" for name, address in listen.items())
@@ -150,34 +150,34 @@ def test_shards_run_on_their_owners_in_a_cluster(tmp_path):
             lambda: (
                 {worker["node"] for worker in orchestrators[0].status()["workers"]} == set(names)
             ),
-            "all take part",
+            "all workers are registered",
         )
         wait_until(
             lambda: orchestrators[0].schedule("s", "work", scope={"each_shard": {}}, every=1),
-            "it is written",
+            "the schedule is stored",
         )
-        wait_until(lambda: {target for _, target, _ in ran} == set(owners), "each shard has run")
-        wait_until(lambda: len({tick for _, _, tick in ran}) >= 3, "several times")
+        wait_until(lambda: {target for _, target, _ in ran} == set(owners), "every target has run")
+        wait_until(lambda: len({tick for _, _, tick in ran}) >= 3, "three ticks have run")
         assert all(name in owners[target] for name, target, _ in ran)
         assert max(Counter((target, tick) for _, target, tick in ran).values()) == 1
         # A target with several owners always runs on the same owner.
         assert len({name for name, target, _ in ran if target == "d"}) == 1
     finally:
-        for open_one in [*orchestrators, *nodes]:
-            # The last member has no majority that could record the end of its session.
+        for handle in [*orchestrators, *nodes]:
+            # The last member has no quorum, so it cannot commit its session close.
             with contextlib.suppress(tenure.OperationTimeout):
-                open_one.close(timeout=0.2)
+                handle.close(timeout=0.2)
 
 
-def test_what_belongs_to_a_node_waits_for_it():
-    """A run of a node that is gone moves to no other node and does not delay the others' runs."""
+def test_run_for_an_absent_node_stays_due():
+    """The run is not reassigned, and does not delay the runs of other nodes."""
     with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
         orch.task("work")(lambda task: ran.append((task.target, task.tick)))
         orch.schedule("s", "work", scope={"each_node": {"max_parallel": 1}}, every=60)
-        gone = orch.run_now("s", target="gone")
+        absent = orch.run_now("s", target="absent")
         sim.run(minutes=3)
         assert Counter(target for target, _ in ran) == {"sim": 3}
-        assert orch.run(gone)["state"] == "due"
-        orch.cancel(gone)
-        assert orch.run(gone)["state"] == "cancelled"
+        assert orch.run(absent)["state"] == "due"
+        orch.cancel(absent)
+        assert orch.run(absent)["state"] == "cancelled"

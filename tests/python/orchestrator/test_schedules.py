@@ -23,8 +23,7 @@ def every_second(orch, ran):
 
 
 @pytest.mark.suite("integration")
-def test_a_clock_that_was_an_hour_ahead_holds_up_nothing():
-    """Schedules go on after a clock that was an hour ahead is corrected."""
+def test_schedule_resumes_after_a_clock_that_was_an_hour_ahead_is_corrected():
     with tenure.Node() as node:
         for offset in (0.0, 3600.0, 0.0):
             ran: list = []
@@ -36,8 +35,8 @@ def test_a_clock_that_was_an_hour_ahead_holds_up_nothing():
                 assert len(set(ticks)) == len(ticks)
 
 
-def test_an_equal_definition_keeps_its_revision():
-    """A definition equal to the stored one keeps its revision, so claims stay valid."""
+def test_identical_definition_keeps_its_revision():
+    """Rewriting an unchanged schedule must not invalidate existing claims."""
     with tenure.orchestrator.Simulation(START) as sim:
         orch = sim.orchestrator()
         first = orch.schedule("s", "t", cron="@daily", scope="singleton")
@@ -49,39 +48,38 @@ def test_an_equal_definition_keeps_its_revision():
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("fields", "message"),
     [
         ({"cron": ""}, "^cron: is empty"),
         ({"cron": " "}, "^cron: is empty"),
         ({"zone": ""}, "^zone: is empty"),
-        ({"every": 0}, "^every: 0 is no period"),
+        ({"every": 0}, "^every: must be positive"),
         ({"cron": "*/90 * * * *"}, "exceeds the range of 60 minutes"),
         ({"misfire": "run_all"}, '^misfire: "run_all" takes a number: {"run_all": 3}'),
         ({"misfire": "runonce"}, 'did you mean "run_once"'),
-        ({"overlap": "queue"}, 'is none of "skip", {"buffer": 3}, "cancel_other", {"allow": 3}'),
+        ({"overlap": "queue"}, 'is not one of "skip", {"buffer": 3}, "cancel_other", {"allow": 3}'),
         ({"on_window_close": "stop"}, '"cancel", "finish", "checkpoint"'),
         ({"placement": "least-loaded"}, 'did you mean "least_loaded"'),
         ({"scope": "singelton"}, 'did you mean "singleton"'),
         ({"window": [("01:00", "02:00")]}, 'no such field; did you mean "windows"'),
-        ({"windows": [("25:00", "26:00")]}, "^windows: '25:00' is no time of day"),
-        ({"windows": [("01:75", "02:00")]}, "^windows: '01:75' is no time of day"),
-        ({"blackouts": [("01:00", "24:01")]}, "^blackouts: '24:01' is no time of day"),
+        ({"windows": [("25:00", "26:00")]}, "^windows: '25:00' is not a time of day"),
+        ({"windows": [("01:75", "02:00")]}, "^windows: '01:75' is not a time of day"),
+        ({"blackouts": [("01:00", "24:01")]}, "^blackouts: '24:01' is not a time of day"),
         ({"windows": [("01:00", "02:00", ["sun", "Sunday"])]}, "'Sunday' is given twice"),
-        ({"windows": [("01:00", "02:00", ["someday"])]}, "'someday' is no day of the week"),
+        ({"windows": [("01:00", "02:00", ["someday"])]}, "'someday' is not a day of the week"),
         ({"windows": [("01:00", "02:00", [])]}, "no day is given"),
-        ({"windows": ("01:00", "02:00")}, "is a list of windows"),
+        ({"windows": ("01:00", "02:00")}, "expected a list of windows"),
     ],
 )
-def test_what_is_mistyped_is_refused_with_what_is_allowed(given, said):
-    """A mistyped field or value is refused, with the values that are allowed."""
+def test_mistyped_field_is_rejected_with_the_allowed_values(fields, message):
     with tenure.orchestrator.Simulation(START) as sim:
-        with pytest.raises(tenure.InvalidArgumentError, match=said):
-            sim.orchestrator().schedule("s", "t", **{"scope": "singleton", **given})
+        with pytest.raises(tenure.InvalidArgumentError, match=message):
+            sim.orchestrator().schedule("s", "t", **{"scope": "singleton", **fields})
         assert list(sim.orchestrator().schedules()) == []
 
 
 @pytest.mark.parametrize(
-    ("labels", "said"),
+    ("labels", "message"),
     [
         ({"the rack": "7"}, '^labels: "the rack" must be 1 to 128 printable ASCII'),
         ({"rack": "7" * 129}, "^labels: 129 bytes exceeds the limit of 128"),
@@ -89,13 +87,13 @@ def test_what_is_mistyped_is_refused_with_what_is_allowed(given, said):
     ],
     ids=["name", "value", "number"],
 )
-def test_labels_with_which_a_node_would_get_no_work_are_refused(node, labels, said):
-    with pytest.raises(tenure.InvalidArgumentError, match=said):
+def test_invalid_labels_are_rejected(node, labels, message):
+    with pytest.raises(tenure.InvalidArgumentError, match=message):
         node.orchestrator(labels=labels)
 
 
-def test_what_people_write_is_understood():
-    """Short forms are accepted: one day as a word, whole days, a scope with defaults, ``None``."""
+def test_shorthand_forms_are_accepted():
+    """Covers a single day as a string, full day names, a scope with defaults, and ``None``."""
     with tenure.orchestrator.Simulation(START) as sim:
         orch = sim.orchestrator()
         orch.schedule(
@@ -114,8 +112,7 @@ def test_what_people_write_is_understood():
         assert definition["scope"]["each_node"]["max_parallel"] == 1
 
 
-def test_a_schedule_that_nobody_can_do_says_so(caplog):
-    """A schedule without a worker that can do its tasks is reported in the log and the health."""
+def test_schedule_without_a_handler_is_reported_in_log_and_health(caplog):
     with tenure.Node() as node, node.orchestrator(ramp_up=0) as orch:
         orch.task("vacuum")(lambda _task: None)
         wait_until(lambda: orch.status()["workers"])
@@ -124,11 +121,11 @@ def test_a_schedule_that_nobody_can_do_says_so(caplog):
             orch.put_themis({"id": "themis", "name": "T", "tasks": ["vacum"], "frequency": "daily"})
             wait_until(lambda: all(word in caplog.text for word in ("vacuumm", "vacum;")))
         run = orch.run_now("s", force=True)
-        why = 'no worker has a handler for vacuumm; did you mean "vacuum"?'
-        assert (orch.run(run)["state"], orch.run(run)["reason"]) == ("due", why)
+        expected = 'no worker has a handler for vacuumm; did you mean "vacuum"?'
+        assert (orch.run(run)["state"], orch.run(run)["reason"]) == ("due", expected)
         health = orch.health()
         assert health["status"] == "degraded"
-        assert f"schedule s: {why}" in health["reasons"]
+        assert f"schedule s: {expected}" in health["reasons"]
         assert any(
             reason.startswith("schedule themis: no worker has a handler for vacum;")
             for reason in health["reasons"]
@@ -144,38 +141,37 @@ def test_a_schedule_that_nobody_can_do_says_so(caplog):
         }
 
 
-def test_closing_inside_a_handler_is_refused_at_once():
-    """Closing an orchestrator in its own handler is refused at once, and nothing is closed.
-
-    The same holds for coroutines.
-    """
+def test_close_inside_a_handler_is_rejected():
+    """The call fails immediately and closes nothing, in both APIs."""
     with tenure.Node() as node, node.orchestrator(ramp_up=0) as orch:
-        said: list = []
+        errors: list = []
 
-        def last(_task):
-            with pytest.raises(tenure.errors.WouldDeadlockError, match="another thread") as refused:
+        def close_orchestrator(_task):
+            with pytest.raises(
+                tenure.errors.WouldDeadlockError, match="another thread"
+            ) as rejected:
                 orch.close()
-            said.append(refused.value)
+            errors.append(rejected.value)
 
-        orch.task("t")(last)
+        orch.task("t")(close_orchestrator)
         orch.schedule("s", "t", scope="singleton")
         run = orch.run_now("s")
         wait_until(lambda: orch.run(run)["state"] == "succeeded")
-        assert said
+        assert errors
 
     async def main():
         async with tenure.aio.Node() as node, await node.orchestrator(ramp_up=0) as orch:
-            refused = asyncio.Event()
+            rejected = asyncio.Event()
 
             @orch.task("t")
-            async def last(_task):
+            async def close_orchestrator(_task):
                 with pytest.raises(tenure.errors.WouldDeadlockError):
                     await orch.close()
-                refused.set()
+                rejected.set()
 
             await orch.schedule("s", "t", scope="singleton")
             await orch.run_now("s")
-            await asyncio.wait_for(refused.wait(), LIMIT)
+            await asyncio.wait_for(rejected.wait(), LIMIT)
 
     asyncio.run(main())
 
@@ -191,18 +187,16 @@ time.sleep(600)
 """
 
 
-def test_a_killed_process_is_no_worker_any_more(start, tmp_path):
-    """A killed process is no longer listed as a worker after a restart."""
+def test_killed_process_is_not_listed_as_a_worker_after_a_restart(start, tmp_path):
     for kind in ("first", "second"):
         program = start(WORKER, str(tmp_path / "d"), kind, str(scaled(3.0)))
         program.expect("alone")
         program.signal(signal.SIGKILL)
-        program.end()
+        program.wait()
 
 
 @pytest.mark.suite("integration")
-def test_servers_write_their_schedules_while_members_elect_a_leader(tmp_path):
-    """Writing an equal definition succeeds while the members elect a new leader."""
+def test_identical_definition_can_be_written_during_a_leader_election(tmp_path):
     with (
         cluster.Cluster(tmp_path, 3) as members,
         tenure.connect(members.addresses, request_timeout=LIMIT) as client,

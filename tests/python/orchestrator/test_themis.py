@@ -20,8 +20,8 @@ pytestmark = pytest.mark.suite("integration")
 SETTINGS = {**TIMING, "request_timeout": LIMIT}
 
 
-def closed(node):
-    """Closes a node. The last ones have no majority that could record the end of their sessions."""
+def close_member(node):
+    """Closes a member. Without a quorum it cannot commit its session close, so it times out."""
     with contextlib.suppress(tenure.OperationTimeout):
         node.close(timeout=0.2)
 
@@ -49,25 +49,25 @@ def pair(tmp_path, caplog):
         yield nodes
     finally:
         for node in nodes:
-            closed(node)
+            close_member(node)
 
 
 def entry(schedule_id, **fields):
     return {"id": schedule_id, "name": "N", "tasks": ["compact"], "enforce_window": False, **fields}
 
 
-def ended(orch, run):
+def wait_for_job(orch, run):
     busy = ("pending", "running")
     return wait_until(
         lambda: (
             (orch.themis_job(run) or {}).get("state", "pending") not in busy
             and orch.themis_job(run)
         ),
-        "the job ends",
+        "the job finishes",
     )
 
 
-def test_a_job_whose_lock_a_peer_holds_is_skipped_and_names_it(pair, caplog):
+def test_job_is_skipped_and_names_the_peer_that_holds_its_lock(pair, caplog):
     a, b = pair
     ran = []
     with a.orchestrator(ramp_up=0) as orch:
@@ -76,33 +76,33 @@ def test_a_job_whose_lock_a_peer_holds_is_skipped_and_names_it(pair, caplog):
         orch.put_themis(entry("s"))
         held = b.acquire("s", ttl=LIMIT)
         run = orch.run_now("s", force=True)
-        job = ended(orch, run)
+        job = wait_for_job(orch, run)
         assert (job["state"], "node-b" in job["error_message"], ran) == ("skipped", True, [])
         wait_until(
             lambda: (
                 "schedule s skipped — lock held by peer node-b"
                 in [r.getMessage() for r in caplog.records]
             ),
-            "the line",
+            "the skip is logged",
         )
         # Once the peer releases the lock, the next job runs and then releases it too.
         held.release()
         again = orch.run_now("s", force=True)
-        assert ended(orch, again)["state"] == "succeeded"
+        assert wait_for_job(orch, again)["state"] == "succeeded"
         assert ran == [again]
         assert b.holder("s") is None
 
 
-def test_the_lock_is_this_nodes_while_a_job_runs_and_free_after_every_end(pair):
+def test_lock_is_held_until_a_cancelled_job_returns(pair):
     a, b = pair
     with a.orchestrator(ramp_up=0) as orch:
-        seen, go_on = [], threading.Event()
+        seen, unblock = [], threading.Event()
 
         @orch.task("compact")
         def compact(task):
             seen.append(b.holder("s").node)
             task.wait_cancelled(LIMIT)
-            go_on.wait(LIMIT)
+            unblock.wait(LIMIT)
             raise RuntimeError("stopped")
 
         orch.set_distributed_lock(a)
@@ -111,35 +111,35 @@ def test_the_lock_is_this_nodes_while_a_job_runs_and_free_after_every_end(pair):
         wait_until(lambda: seen, "the job runs")
         orch.cancel(run)
         assert b.try_acquire("s") is None
-        go_on.set()
-        assert ended(orch, run)["state"] == "cancelled"
+        unblock.set()
+        assert wait_for_job(orch, run)["state"] == "cancelled"
         assert seen == ["node-a"]
         with b.acquire("s", ttl=LIMIT):
             pass
 
 
-def test_a_lock_whose_ttl_is_over_is_the_peers_to_take(pair):
-    """The lock's ttl counts from the start of the job.
+def test_peer_can_acquire_the_lock_after_its_ttl_expires(pair):
+    """The lock's TTL counts from the start of the job.
 
     A job that outlasts the TTL continues without the lock, which is why ticks are also claimed.
     """
     a, b = pair
     with a.orchestrator(ramp_up=0) as orch:
-        started, go_on = threading.Event(), threading.Event()
-        orch.task("compact")(lambda task: (started.set(), go_on.wait(2 * LIMIT)))
+        started, unblock = threading.Event(), threading.Event()
+        orch.task("compact")(lambda task: (started.set(), unblock.wait(2 * LIMIT)))
         orch.set_distributed_lock(a)
         orch.put_themis(entry("s", lock_ttl_ms=scaled_ms(2000)))
         run = orch.run_now("s", force=True)
         assert started.wait(LIMIT)
-        wait_until(lambda: b.holder("s") is None, "its time is over")
+        wait_until(lambda: b.holder("s") is None, "the lock expires")
         with b.acquire("s", ttl=LIMIT):
-            go_on.set()
-            assert ended(orch, run)["state"] == "succeeded"
+            unblock.set()
+            assert wait_for_job(orch, run)["state"] == "succeeded"
             # The late release of the first holder does not free the peer's lock.
             assert b.holder("s").node == "node-b"
 
 
-def test_nobody_runs_what_nobody_can_tell_of():
+def test_run_is_deferred_while_the_lock_service_is_unreachable():
     class Broken:
         node_id = "n"
 
@@ -160,17 +160,17 @@ def test_nobody_runs_what_nobody_can_tell_of():
         run = orch.run_now("s", force=True)
         # The run is neither failed nor skipped: an error does not mean that a peer holds the lock.
 
-        def put_off():
-            line = orch.run(run)
-            return "no route" in line["reason"] and line["state"] == "due"
+        def is_deferred():
+            record = orch.run(run)
+            return "no route" in record["reason"] and record["state"] == "due"
 
-        wait_until(put_off, "it is put off")
+        wait_until(is_deferred, "the run is deferred")
         assert ran == []
         orch.set_distributed_lock(None)
-        assert ended(orch, run)["state"] == "succeeded"
+        assert wait_for_job(orch, run)["state"] == "succeeded"
 
 
-def ticks_and_runs(make, done):
+def count_runs_per_tick(open_orchestrator, done):
     """Counts the runs of each tick of a 10 ms job until ``done(counts)`` is true.
 
     The job is due every second on three nodes whose clocks are 50 ms apart.
@@ -179,7 +179,7 @@ def ticks_and_runs(make, done):
     orchestrators = []
     try:
         for i in range(3):
-            orch = make(i, (i - 1) * 0.05)
+            orch = open_orchestrator(i, (i - 1) * 0.05)
             orchestrators.append(orch)
 
             @orch.task("compact")
@@ -196,7 +196,7 @@ def ticks_and_runs(make, done):
     return runs
 
 
-def test_a_lock_alone_runs_ticks_several_times_and_says_that_it_is_weak():
+def test_lock_only_mode_duplicates_ticks_and_is_reported_as_unsafe():
     table = Table()
     nodes = [tenure.Node(node_id=f"n{i}") for i in range(3)]
     try:
@@ -204,17 +204,17 @@ def test_a_lock_alone_runs_ticks_several_times_and_says_that_it_is_weak():
         def lock_only(i, offset):
             orch = nodes[i].orchestrator(ramp_up=0, lock_only=True, wall_offset=offset)
             orch.set_distributed_lock(Plain(table, f"n{i}"))
-            assert any("lock_only" in mode for mode in orch.status()["unsafe_options"])
+            assert any("lock_only" in option for option in orch.status()["unsafe_options"])
             assert orch.health()["status"] == "degraded"
             return orch
 
-        ticks_and_runs(lock_only, lambda counts: sum(counts) > len(counts))
+        count_runs_per_tick(lock_only, lambda counts: sum(counts) > len(counts))
     finally:
         for node in nodes:
             node.close()
 
 
-def test_with_claims_the_same_ticks_run_once(tmp_path):
+def test_claims_prevent_duplicate_ticks(tmp_path):
     with contextlib.ExitStack() as stack:
         addresses = {f"n{i}": free_address() for i in range(3)}
         peers = ",".join(f"{name}={address}" for name, address in addresses.items())
@@ -225,35 +225,39 @@ def test_with_claims_the_same_ticks_run_once(tmp_path):
             for name, address in addresses.items()
         ]
         for node in nodes:
-            stack.callback(closed, node)
+            stack.callback(close_member, node)
         for node in nodes:
             node.wait_ready(timeout=LIMIT)
-        runs = ticks_and_runs(
+        runs = count_runs_per_tick(
             lambda i, offset: nodes[i].orchestrator(ramp_up=0, wall_offset=offset),
             lambda counts: len(counts) > 3,
         )
         assert max(runs.values()) == 1, runs
 
 
-def test_a_node_has_one_orchestrator():
-    """A node has one orchestrator at a time, because two would each begin the node's runs.
+def test_node_has_one_orchestrator_at_a_time():
+    """Two orchestrators would both start the node's runs.
 
     A later orchestrator does not repeat an attempt that its predecessor started.
     """
     with tenure.Node() as node:
-        begun, go_on, orch = [], threading.Event(), node.orchestrator(ramp_up=0)
+        attempts, unblock, orch = [], threading.Event(), node.orchestrator(ramp_up=0)
         with pytest.raises(tenure.MisuseError):
             node.orchestrator()
         orch.task("t")(
-            lambda task: (begun.append(task.attempt), task.wait_cancelled(LIMIT), go_on.wait(LIMIT))
+            lambda task: (
+                attempts.append(task.attempt),
+                task.wait_cancelled(LIMIT),
+                unblock.wait(LIMIT),
+            )
         )
         orch.schedule("s", "t", scope="singleton", lease=scaled(4.0), lost_retries=1)
         run = orch.run_now("s")
-        wait_until(lambda: begun, "it runs")
+        wait_until(lambda: attempts, "the run starts")
         with pytest.raises(tenure.OperationTimeout):
             orch.close(timeout=0.05)
-        go_on.set()
+        unblock.set()
         with node.orchestrator(ramp_up=0) as later:
-            later.task("t")(lambda task: begun.append(task.attempt))
-            wait_until(lambda: later.run(run)["state"] == "succeeded", "the lease ends")
-        assert begun == [1, 2]
+            later.task("t")(lambda task: attempts.append(task.attempt))
+            wait_until(lambda: later.run(run)["state"] == "succeeded", "the run is retried")
+        assert attempts == [1, 2]

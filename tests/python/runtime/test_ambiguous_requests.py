@@ -146,7 +146,7 @@ TEXT_ENTRY_POINTS: dict[str, tuple[str, Send]] = {
     "c_put_themis": ("themis", lambda a, t: a.c.write("put", t)),
     "c_replace_themis": ("themis", lambda a, t: a.c.update("replace", t)),
     "c_patch_themis": ("themis", lambda a, t: a.c.update("patch", t)),
-    "cli_order": ("shard_command shard_keywords", lambda a, t: cli(a, "order", t)),
+    "cli_execute": ("shard_command shard_keywords", lambda a, t: cli(a, "execute", t)),
     "cli_plan": ("shard_command shard_keywords", lambda a, t: cli(a, "plan", t)),
     "sql": (
         "schedule schedule_statement",
@@ -156,7 +156,7 @@ TEXT_ENTRY_POINTS: dict[str, tuple[str, Send]] = {
 }
 # Entry points that take a dict, which cannot have duplicate keys.
 DICT_ENTRY_POINTS: dict[str, tuple[str, Send]] = {
-    "py_order": ("shard_command shard_keywords", lambda a, d: a.shards.execute(**d)),
+    "py_execute": ("shard_command shard_keywords", lambda a, d: a.shards.execute(**d)),
     "py_plan": ("shard_command shard_keywords", lambda a, d: a.shards.plan(**d)),
     "py_shards": ("shard_options", lambda a, d: a.node.shards(**d)),
     "py_schedule": ("schedule schedule_keywords", schedule),

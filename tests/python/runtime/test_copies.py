@@ -29,7 +29,7 @@ def held(tmp_path_factory):
         node.granter("g") as granter,
         node.orchestrator() as orchestrator,
         tenure.EpochFence(fence) as epochs,
-        epochs.enter(1) as passed,
+        epochs.enter(1) as fence_entry,
     ):
         yield {
             "node": node,
@@ -45,38 +45,38 @@ def held(tmp_path_factory):
             "granter": granter,
             "orchestrator": orchestrator,
             "fence": epochs,
-            "pass": passed,
+            "pass": fence_entry,
             "aio node": tenure.aio.Node(),
             "aio grant": tenure.aio.Grant(node, "k", grant.token, 10.0),
         }
 
 
-@pytest.mark.parametrize("how", COPIES)
-def test_a_copy_is_refused(held, how):
-    """No such object can be copied: a dropped copy would release or close the original."""
-    for name, thing in held.items():
+@pytest.mark.parametrize("operation", COPIES)
+def test_copying_is_rejected(held, operation):
+    """Dropping a copy would release or close the original's resource."""
+    for name, resource in held.items():
         with pytest.raises(TypeError):
-            pytest.fail(f"{name}: {COPIES[how](thing)!r}")
-    with pytest.raises(TypeError, match=r"a tenure\.Grant cannot be copied or pickled"):
-        COPIES[how](held["grant"])
-    with pytest.raises(TypeError, match=r"a tenure\.aio\.Grant cannot be copied or pickled"):
-        COPIES[how](held["aio grant"])
+            pytest.fail(f"{name}: {COPIES[operation](resource)!r}")
+    with pytest.raises(TypeError, match=r"cannot copy or pickle a tenure\.Grant"):
+        COPIES[operation](held["grant"])
+    with pytest.raises(TypeError, match=r"cannot copy or pickle a tenure\.aio\.Grant"):
+        COPIES[operation](held["aio grant"])
     assert held["grant"].held
     held["aio grant"]._released = True
 
 
-def test_what_only_tells_may_be_copied(node):
-    """Plain answers and exceptions can be copied, for example to send them between processes."""
+def test_results_and_exceptions_can_be_copied(node):
+    """Applications pickle them to send them between processes."""
     with node.lock("k", metadata="m"):
         holder = node.holder("k")
-        with pytest.raises(tenure.LockTimeout) as refused:
+        with pytest.raises(tenure.LockTimeout) as raised:
             node.acquire("k", timeout=0)
-    for told in (holder, copy.copy(holder), pickle.loads(pickle.dumps(holder))):
-        assert told == holder
-    for error in (copy.copy(refused.value), pickle.loads(pickle.dumps(refused.value))):
+    for duplicate in (holder, copy.copy(holder), pickle.loads(pickle.dumps(holder))):
+        assert duplicate == holder
+    for error in (copy.copy(raised.value), pickle.loads(pickle.dumps(raised.value))):
         assert (type(error), str(error), error.token, error.code) == (
             tenure.LockTimeout,
-            str(refused.value),
-            refused.value.token,
-            refused.value.code,
+            str(raised.value),
+            raised.value.token,
+            raised.value.code,
         )

@@ -18,20 +18,20 @@ def interrupted(call, after=0.3):
         signal.setitimer(signal.ITIMER_REAL, after)
         call()
         signal.setitimer(signal.ITIMER_REAL, 0)
-        print("it did not wait")
+        print("the call did not block")
     except KeyboardInterrupt:
         print("interrupted")
 
-PATIENT = {"request_timeout": 600.0, "session_ttl": 600.0}
+LONG_TIMEOUTS = {"request_timeout": 600.0, "session_ttl": 600.0}
 """
 
-SILENT = """
-node = tenure.connect(sys.argv[1], node_id="c", **PATIENT)
+STOPPED_CLUSTER = """
+node = tenure.connect(sys.argv[1], node_id="c", **LONG_TIMEOUTS)
 node.wait_ready(timeout=60)
 grant, other = node.acquire("k"), node.session("other")
 other.acquire("n")
 granter, orch, shards = node.granter("controller"), node.orchestrator(), node.shards()
-watched = tenure.connect("127.0.0.1:1", **PATIENT)
+unconnected = tenure.connect("127.0.0.1:1", **LONG_TIMEOUTS)
 print("ready")
 input()
 for call in sys.argv[2:]:
@@ -63,7 +63,7 @@ CALLS = [
     "node.admin.acl()",
     "node.admin.client_usage()",
     "node.admin.execute('SHOW LOCKS')",
-    "granter.promote('office', 'x')",
+    "granter.promote('primary', 'x')",
     "granter.resign()",
     "orch.run_now('s')",
     "orch.status()",
@@ -71,55 +71,57 @@ CALLS = [
     "grant.renew()",
     "grant.release()",
     "other.release_all()",
-    "watched.wait_ready(timeout=600)",
-    "watched.try_acquire('k')",
-    "watched.session('s')",
-    "watched.locks()",
+    "unconnected.wait_ready(timeout=600)",
+    "unconnected.try_acquire('k')",
+    "unconnected.session('s')",
+    "unconnected.locks()",
     "node.close(timeout=600)",
 ]
 
 
-def test_a_cluster_that_does_not_answer(start, service):
-    """Calls wait for its answers, and clients that were never connected for their sessions."""
-    program = start(PROGRAM + SILENT, service.address, *CALLS)
+def test_ctrl_c_interrupts_calls_to_an_unresponsive_cluster(start, service):
+    """The calls block on a response or, if the client never connected, on opening a session."""
+    program = start(PROGRAM + STOPPED_CLUSTER, service.address, *CALLS)
     program.expect("ready")
-    service.cluster.stop(0)
-    program.say("go on")
+    service.cluster.pause(0)
+    program.send("continue")
     seen = [(call, program.line()) for call in CALLS]
     assert [call for call, line in seen if line != "interrupted"] == []
     program.expect("done")
 
 
-BUSY = {
-    "a drain": "gate.drain(timeout=600)",
-    "a drain of the node": (
+BLOCKING_CALLS = {
+    "gate drain": "gate.drain(timeout=600)",
+    "node drain": (
         "node.ops('/health/drain?timeout=600', 'POST', {'Authorization': 'Bearer ' + 'x' * 16})"
     ),
-    "a switchover": "node.admin.switchover('office', timeout=600)",
-    "a change of the catalog": "commit()",
-    "an epoch fence": "fence.enter(2, timeout=600)",
-    "an orchestrator whose handler goes on": "orch.close(timeout=600)",
-    "a closing node": "node.close(timeout=600)",
+    "switchover": "node.admin.switchover('primary', timeout=600)",
+    "catalog change": "commit()",
+    "epoch fence": "fence.enter(2, timeout=600)",
+    "orchestrator close with a running handler": "orch.close(timeout=600)",
+    "node close": "node.close(timeout=600)",
 }
 
-WORKING = """
+HEALTHY_CLUSTER = """
 import os
 os.chdir(sys.argv[1])
 with open(os.open("token", os.O_CREAT | os.O_WRONLY, 0o600), "w") as token:
     token.write("x" * 16)
 listen = {"listen": sys.argv[2], "peers": {"a": sys.argv[2]}, "data_dir": "a"}
-node = tenure.Node(node_id="a", ops_token_file="token", gate_refresh_window=10.0, **listen, **PATIENT)
+node = tenure.Node(
+    node_id="a", ops_token_file="token", gate_refresh_window=10.0, **listen, **LONG_TIMEOUTS
+)
 node.wait_ready(timeout=60)
 gate = node.gate("g")
-gate.hold("office", ttl=600)
+gate.hold("primary", ttl=600)
 while not gate.check(): time.sleep(0.01)
 write = gate.enter()
-other = tenure.connect(sys.argv[2], node_id="b", **PATIENT)
-other.gate("g").hold("office", ttl=600)
-while node.holder("office").waiters == 0: time.sleep(0.01)
+other = tenure.connect(sys.argv[2], node_id="b", **LONG_TIMEOUTS)
+other.gate("g").hold("primary", ttl=600)
+while node.holder("primary").waiters == 0: time.sleep(0.01)
 tenure.EpochFence.create("fence")
 fence = tenure.EpochFence("fence")
-passing = fence.enter(1)
+fence_entry = fence.enter(1)
 
 def apply(batch):
     raise RuntimeError("the disk is full")
@@ -130,19 +132,19 @@ def commit():
     with catalog.change(wait=600) as change:
         change.create("collection", "c", b"")
 
-began = threading.Event()
+started = threading.Event()
 orch = node.orchestrator(ramp_up=0)
-orch.task("work")(lambda task: (began.set(), time.sleep(600)))
+orch.task("work")(lambda task: (started.set(), time.sleep(600)))
 orch.schedule("s", "work", scope="singleton")
 orch.run_now("s")
-began.wait()
+started.wait()
 interrupted(lambda: eval(sys.argv[3]))
 os._exit(0)
 """
 
 
-@pytest.mark.parametrize("what", BUSY)
-def test_a_cluster_that_works(start, tmp_path, what):
-    """The cluster answers at once, and the call waits for something else."""
-    program = start(PROGRAM + WORKING, str(tmp_path), free_address(), BUSY[what])
+@pytest.mark.parametrize("call", BLOCKING_CALLS)
+def test_ctrl_c_interrupts_blocking_calls_on_a_healthy_cluster(start, tmp_path, call):
+    """The cluster responds immediately, so each call is blocked on something else."""
+    program = start(PROGRAM + HEALTHY_CLUSTER, str(tmp_path), free_address(), BLOCKING_CALLS[call])
     program.expect("interrupted")

@@ -16,9 +16,9 @@ from waiting import LIMIT
 
 @pytest.mark.parametrize("addresses", ["", [], {}.values(), iter(())])
 @pytest.mark.parametrize("connect", [tenure.connect, tenure.aio.connect])
-def test_a_client_of_nobody_is_refused(connect, addresses):
-    """A client without addresses is refused. It must not become a node of its own."""
-    with pytest.raises(tenure.InvalidArgumentError, match="addresses: names no address"):
+def test_client_without_addresses_is_rejected(connect, addresses):
+    """It must not fall back to a standalone node."""
+    with pytest.raises(tenure.InvalidArgumentError, match="addresses: is empty"):
         connect(addresses)
 
 
@@ -26,20 +26,16 @@ def test_a_client_of_nobody_is_refused(connect, addresses):
     "setting",
     ["data_dir", "connect", "listen", "peers", "seeds", "etcd", "tls_ca", "join_token", "node_id"],
 )
-def test_an_empty_setting_is_refused_by_name(setting):
-    """Each empty setting is refused by name.
-
-    Without its directory a node would not be durable, without its certificate it would talk in
-    plain text.
-    """
+def test_empty_setting_is_rejected_by_name(setting):
+    """An ignored ``data_dir`` would disable durability, and an ignored ``tls_ca`` encryption."""
     with pytest.raises(tenure.InvalidArgumentError, match=f"^{setting}: "):
         tenure.Node(**{setting: ""})
 
-    async def opened():
+    async def open_aio_node():
         await tenure.aio.Node(**{setting: ""})
 
     with pytest.raises(tenure.InvalidArgumentError, match=f"^{setting}: "):
-        asyncio.run(opened())
+        asyncio.run(open_aio_node())
     with tenure.Node(**{setting: None}) as node:
         assert not node.durable
 
@@ -56,7 +52,7 @@ def test_connect_reads_the_environment(service, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("given", "meant"),
+    ("settings", "suggestion"),
     [
         ({"datadir": "/x"}, "data_dir"),
         ({"nodeid": "a"}, "node_id"),
@@ -64,13 +60,11 @@ def test_connect_reads_the_environment(service, monkeypatch):
         ({"gate_refersh_window": 1}, "gate_refresh_window"),
     ],
 )
-def test_a_misspelt_setting_names_the_right_one(given, meant):
-    """A misspelt setting is refused with the most similar name."""
-    with pytest.raises(tenure.errors.UnknownOptionError, match=f"did you mean '{meant}'"):
-        tenure.Node(**given)
+def test_misspelt_setting_suggests_the_closest_name(settings, suggestion):
+    with pytest.raises(tenure.errors.UnknownOptionError, match=f"did you mean '{suggestion}'"):
+        tenure.Node(**settings)
 
 
-def test_a_misspelt_setting_of_a_gate(node):
-    """A misspelt setting of a gate is refused with the most similar name."""
+def test_misspelt_gate_setting_suggests_the_closest_name(node):
     with pytest.raises(tenure.errors.UnknownOptionError, match="did you mean 'refresh_window'"):
         node.gate("w", refresh_windwo=1)

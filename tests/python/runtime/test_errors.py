@@ -15,7 +15,7 @@ CLASSES = list(errors.BY_CODE.values())
 
 
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda c: c.__name__)
-def test_each_is_an_error_with_its_own_number(cls):
+def test_each_class_is_a_picklable_error_with_its_own_code(cls):
     assert issubclass(cls, tenure.Error)
     assert errors.BY_CODE[cls.code] is cls
     assert cls.__name__ in errors.__all__
@@ -31,7 +31,7 @@ def test_each_is_an_error_with_its_own_number(cls):
     assert str(cls()) == cls.status
 
 
-def test_the_numbers_differ():
+def test_codes_and_statuses_are_unique():
     assert len({c.code for c in CLASSES}) == len({c.status for c in CLASSES}) == len(CLASSES)
 
 
@@ -49,12 +49,12 @@ def test_the_numbers_differ():
         (tenure.errors.IoError, OSError),
     ],
 )
-def test_some_are_built_in_ones_too(cls, builtin):
+def test_errors_derive_from_the_expected_base_classes(cls, builtin):
     with pytest.raises(builtin):
         raise cls("x")
 
 
-def test_an_io_error_has_its_errno():
+def test_io_error_carries_its_errno():
     error = tenure.errors.IoError("writing f: no space", os_errno=errno.ENOSPC)
     assert (error.errno, str(error)) == (errno.ENOSPC, "writing f: no space")
 
@@ -72,7 +72,7 @@ def test_flags():
     assert not tenure.NotHolderError.retriable
 
 
-def test_an_unknown_status_is_an_error_all_the_same():
+def test_unknown_status_maps_to_the_base_error():
     error = errors.from_status(77, "from a newer library", 0, 0, "")
     assert type(error) is tenure.Error
     assert str(error) == "from a newer library"

@@ -16,7 +16,7 @@ import tenure, tenure.aio
 faulthandler.dump_traceback_later(240, exit=True)
 warnings.simplefilter("ignore", ResourceWarning)
 warnings.filterwarnings("ignore", "lock .* is still held")
-ours = os.path.dirname(tenure.__file__)
+package_dir = os.path.dirname(tenure.__file__)
 names = iter(range(10**9))
 lines = set()
 armed = False
@@ -55,7 +55,7 @@ signal.signal(signal.SIGUSR1, handle)
 interrupt = collect if sys.argv[1] == "collector" else lambda: signal.raise_signal(signal.SIGUSR1)
 
 def trace(frame, kind, _):
-    if not frame.f_code.co_filename.startswith(ours):
+    if not frame.f_code.co_filename.startswith(package_dir):
         return None
     at = (frame.f_code.co_filename, frame.f_lineno)
     # A signal handler runs on the main thread only, the collector on any.
@@ -71,15 +71,15 @@ node = tenure.Node(node_id="n")
 
 def program():
     own = tenure.Node(node_id="own")
-    told = threading.Event()
+    notified = threading.Event()
     stop = own.on_event(lambda event: None)
     session = own.session("s")
     with session.lock("a"), own.acquire_all(["b", "c"]):
         pass
     grant = session.acquire("k")
-    grant.lost.add_callback(lambda lost: told.set())
+    grant.lost.add_callback(lambda lost: notified.set())
     own.force_release("k")
-    assert told.wait(40) and grant.lost.reason == "forced"
+    assert notified.wait(40) and grant.lost.reason == "forced"
     kept = session.acquire("l")
     assert not kept.lost.wait(0)
     kept.release()
@@ -111,11 +111,10 @@ print("end")
 
 
 @pytest.mark.parametrize("interrupted_by", ["collector", "signal"])
-def test_nothing_is_held_where_a_program_is_interrupted(start, interrupted_by):
-    """A program does not hang when a finaliser or a signal handler interrupts the package."""
-    ended = start(TRACED, interrupted_by).end(4 * LIMIT)
-    assert (ended.code, ended.out) == (0, "end\n"), ended.err
-    assert "Traceback" not in ended.err, ended.err
+def test_reentry_from_a_finaliser_or_signal_handler_does_not_deadlock(start, interrupted_by):
+    result = start(TRACED, interrupted_by).wait(4 * LIMIT)
+    assert (result.code, result.out) == (0, "end\n"), result.err
+    assert "Traceback" not in result.err, result.err
 
 
 LOOP = """
@@ -137,14 +136,13 @@ print("end")
 """
 
 
-def test_objects_that_point_at_themselves_hold_locks(start):
-    """Objects in reference cycles may hold grants."""
-    ended = start(LOOP).end(4 * LIMIT)
-    assert (ended.code, ended.out) == (0, "end\n"), ended.err
+def test_grants_in_reference_cycles_are_collected_without_deadlock(start):
+    result = start(LOOP).wait(4 * LIMIT)
+    assert (result.code, result.out) == (0, "end\n"), result.err
 
 
-def test_a_dropped_client_of_a_silent_cluster_stalls_nobody(service, start):
-    """A finaliser never waits for an answer of the cluster."""
+def test_dropping_a_client_of_an_unresponsive_cluster_does_not_block(service, start):
+    """A finaliser never waits for a response from the cluster."""
     program = """
 import sys, gc, warnings, tenure
 warnings.simplefilter("ignore", ResourceWarning)
@@ -153,16 +151,16 @@ client = tenure.connect(sys.argv[1], request_timeout=600, session_ttl=600)
 client.wait_ready(timeout=60)
 grant = client.acquire("k", renew="manual", ttl=600)
 session = client.session("s")
-print("stop it"); sys.stdin.readline()
+print("ready"); sys.stdin.readline()
 del grant, session, client
 gc.collect()
 print("dropped"); sys.stdin.readline()
 import os; os._exit(0)
 """
     client = start(program, service.address)
-    client.expect("stop it")
-    service.cluster.stop(0)
-    client.say("stopped")
+    client.expect("ready")
+    service.cluster.pause(0)
+    client.send("stopped")
     client.expect("dropped")
-    client.say("end")
-    assert client.end().code == 0
+    client.send("end")
+    assert client.wait().code == 0

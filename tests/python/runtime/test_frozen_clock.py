@@ -15,5 +15,5 @@ with tenure.Node() as node:
 
 
 @pytest.mark.parametrize("wait", ["grant.lost.wait(0.1)", "leadership.stop.wait(0.1)"])
-def test_a_wait_ends_though_the_clock_stands_still(start, wait):
+def test_wait_times_out_with_a_frozen_clock(start, wait):
     start(FROZEN, wait).expect("False")

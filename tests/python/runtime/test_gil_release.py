@@ -20,7 +20,7 @@ from waiting import LIMIT, scaled, wait_until
 SETTINGS = {"request_timeout": scaled(30.0), "session_ttl": 600.0}
 
 
-class Held:
+class Handles:
     """Objects whose methods are tested."""
 
     def __init__(self, node: tenure.Node) -> None:
@@ -35,16 +35,16 @@ class Held:
         self.granter = node.granter("granter", ttl=600)
 
 
-def change_catalog(held: Held) -> None:
+def change_catalog(handles: Handles) -> None:
     with (
-        held.node.catalog(kinds=["collection"], apply=lambda batch: None) as catalog,
+        handles.node.catalog(kinds=["collection"], apply=lambda batch: None) as catalog,
         catalog.change() as change,
     ):
         change.create("collection", "orders", if_not_exists=True)
 
 
-# All methods that may ask another process. `test_every_verb_is_here` finds missing ones.
-VERBS = {
+# Methods that may send a request. `test_every_public_method_is_classified` detects omissions.
+REMOTE_CALLS = {
     "try_acquire": lambda h: h.node.try_acquire("a").release(),
     "acquire": lambda h: h.node.acquire("a").release(),
     "acquire_all": lambda h: h.node.acquire_all(["a", "b"]).release(),
@@ -77,8 +77,8 @@ VERBS = {
     "gate_leases": lambda h: h.node.admin.gate_leases(),
     "grant.renew": lambda h: h.manual.renew(ttl=600),
     "grant.annotate": lambda h: h.grant.annotate("m"),
-    "granter.promise": lambda h: h.granter.issued_lease("office"),
-    "granter.promote": lambda h: h.granter.promote("office", "holder"),
+    "granter.issued_lease": lambda h: h.granter.issued_lease("primary"),
+    "granter.promote": lambda h: h.granter.promote("primary", "holder"),
     "orchestrator.schedule": lambda h: h.orchestrator.schedule(
         "s", "t", every=3600, scope="singleton"
     ),
@@ -86,7 +86,7 @@ VERBS = {
     "orchestrator.pause": lambda h: h.orchestrator.pause("s"),
     "orchestrator.health": lambda h: h.orchestrator.health(),
 }
-ASKS_NOBODY = {
+LOCAL_METHODS = {
     "watch",
     "watch_peers",
     "watch_prefix",
@@ -100,7 +100,7 @@ ASKS_NOBODY = {
     "on_event",
     "statements",
 }
-WAITS_BY_ITSELF = {
+OTHER_BLOCKING_METHODS = {
     "wait_ready",
     "close",
     "transfer_leader",
@@ -110,15 +110,20 @@ WAITS_BY_ITSELF = {
 }
 
 
-def test_every_verb_is_here():
+def test_every_public_method_is_classified():
     """Every public method of a node is in one of the three lists."""
-    verbs = {
+    methods = {
         name
         for cls in (tenure.Node, tenure.admin.Admin)
         for name, _ in inspect.getmembers(cls, inspect.isfunction)
         if not name.startswith("_")
     }
-    assert verbs == {name for name in VERBS if "." not in name} | ASKS_NOBODY | WAITS_BY_ITSELF
+    assert (
+        methods
+        == {name for name in REMOTE_CALLS if "." not in name}
+        | LOCAL_METHODS
+        | OTHER_BLOCKING_METHODS
+    )
 
 
 @pytest.fixture
@@ -130,40 +135,36 @@ def no_switching():
     sys.setswitchinterval(before)
 
 
-def alone(verb, held, member):
-    """Calls a method while the member is stopped.
-
-    Only another thread of this program lets the member go on.
-    """
+def call_while_stopped(method, handles, member):
+    """Calls a method while the member is stopped. Only another Python thread can resume it."""
     member.signal(signal.SIGSTOP)
-    wait_until(lambda: state_of(member.process.pid) == "T", "it is stopped")
-    begun = threading.Event()
+    wait_until(lambda: state_of(member.process.pid) == "T", "the member is stopped")
+    started = threading.Event()
 
-    def go_on():
-        begun.wait()
+    def resume_member():
+        started.wait()
         member.signal(signal.SIGCONT)
 
-    other = threading.Thread(target=go_on)
+    other = threading.Thread(target=resume_member)
     other.start()
     try:
-        begun.set()
-        VERBS[verb](held)
+        started.set()
+        REMOTE_CALLS[method](handles)
     finally:
         member.signal(signal.SIGCONT)
         other.join()
 
 
-def test_a_client_that_waits_stops_nobody(service, no_switching):
-    """Other threads run while a client waits for the cluster."""
+def test_client_calls_release_the_gil(service, no_switching):
     with tenure.connect(service.address, **SETTINGS) as client:
         client.wait_ready(timeout=LIMIT)
-        held = Held(client)
-        for verb in VERBS:
-            alone(verb, held, service.cluster[0])
+        handles = Handles(client)
+        for method in REMOTE_CALLS:
+            call_while_stopped(method, handles, service.cluster[0])
 
 
-class Slow:
-    """Lock service in Python. It can answer only if its threads may run."""
+class PythonLockService:
+    """Lock service whose methods need the GIL, and so run only if the caller releases it."""
 
     node_id = "n"
     capabilities = tenure.plug.Capabilities(fencing=True, renew=True)
@@ -185,8 +186,7 @@ class Slow:
         return "n" if key in self.held else None
 
 
-def test_a_service_of_the_hosts_may_answer(no_switching):
-    """A lock service in Python can answer while the caller waits for it."""
-    with tenure.Node(lock_service=Slow(), request_timeout=scaled(30.0)) as node:
-        for verb in ("try_acquire", "acquire", "lock", "holder"):
-            VERBS[verb](type("Held", (), {"node": node}))
+def test_calls_to_a_python_lock_service_release_the_gil(no_switching):
+    with tenure.Node(lock_service=PythonLockService(), request_timeout=scaled(30.0)) as node:
+        for method in ("try_acquire", "acquire", "lock", "holder"):
+            REMOTE_CALLS[method](type("Handles", (), {"node": node}))

@@ -8,11 +8,11 @@ import pytest
 
 PATCHED = {
     "gevent": (
-        "from gevent import monkey; monkey.patch_all(); import gevent as green; go = "
+        "from gevent import monkey; monkey.patch_all(); import gevent as green; spawn = "
         "green.spawn; Ended = green.GreenletExit"
     ),
     "eventlet": (
-        "import eventlet as green; green.monkey_patch(); go = green.spawn; import greenlet; "
+        "import eventlet as green; green.monkey_patch(); spawn = green.spawn; import greenlet; "
         "Ended = greenlet.GreenletExit"
     ),
 }
@@ -35,11 +35,11 @@ with tenure.Node() as node:
         lost = node.acquire("l")
         steps.append(lost.lost.wait(60))
 
-    first, second = go(wait), go(lose)
+    first, second = spawn(wait), spawn(lose)
     while node.holder("k").waiters == 0 or node.holder("l") is None:
         green.sleep(0.001)
-    # Given up while it waits: nothing stays queued or held.
-    third = go(wait)
+    # A waiter that is killed must leave the queue and hold nothing.
+    third = spawn(wait)
     while node.holder("k").waiters < 2:
         green.sleep(0.001)
     third.kill()
@@ -67,18 +67,16 @@ print("end")
 
 @pytest.mark.parametrize("order", ["patched first", "imported first"])
 @pytest.mark.parametrize("library", PATCHED)
-def test_greenlets_go_on(start, library, order):
-    """Other greenlets run while one waits, whether the library was patched before or after the
-    import.
-    """
+def test_blocked_greenlet_does_not_block_others(start, library, order):
+    """Monkey patching may happen before or after Tenure is imported."""
     if importlib.util.find_spec(library) is None:
         pytest.skip(f"{library} is not installed")
-    begin = "import tenure\n" if order == "imported first" else ""
-    ended = start(
+    early_import = "import tenure\n" if order == "imported first" else ""
+    result = start(
         "import warnings; warnings.simplefilter('ignore', DeprecationWarning)\n"
-        + begin
+        + early_import
         + PATCHED[library]
         + PROGRAM
-    ).end()
-    assert (ended.code, ended.out) == (0, "end\n"), ended.err
-    assert "Traceback" not in ended.err, ended.err
+    ).wait()
+    assert (result.code, result.out) == (0, "end\n"), result.err
+    assert "Traceback" not in result.err, result.err

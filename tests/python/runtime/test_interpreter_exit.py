@@ -9,21 +9,21 @@ from waiting import LIMIT
 
 
 def test_closing_a_node_closes_its_orchestrator_first(tmp_path):
-    """A run is told to stop while it has its lease, and its end is recorded."""
-    began, seen = threading.Event(), []
+    """A run is cancelled while it still holds its lease, so its result is recorded."""
+    started, seen = threading.Event(), []
     with tenure.Node(node_id="a", data_dir=tmp_path) as node:
         orch = node.orchestrator(ramp_up=0)
 
         @orch.task("work")
         def work(task):
-            began.set()
+            started.set()
             task.wait_cancelled(LIMIT)
             seen.append(task.stop_reason)
             task.save_checkpoint(b"half")
 
         orch.schedule("s", "work", scope="singleton")
         run = orch.run_now("s")
-        assert began.wait(LIMIT)
+        assert started.wait(LIMIT)
         node.close(timeout=LIMIT)
     assert seen == ["closing"]
     with (
@@ -36,19 +36,19 @@ def test_closing_a_node_closes_its_orchestrator_first(tmp_path):
 BUSY = """
 import sys, threading, tenure
 node = tenure.connect(sys.argv[1], request_timeout=60)
-begun = threading.Barrier(9)
+started = threading.Barrier(9)
 def work(name):
     node.acquire(name).release()
-    begun.wait()
+    started.wait()
     while True:
         node.acquire(name).release()
 for i in range(8):
     threading.Thread(target=work, args=(f"k{i}",), daemon=True).start()
-begun.wait()
+started.wait()
 """
 
 
-def test_a_program_ends_quietly_while_its_threads_acquire_locks(start, service):
+def test_program_exits_quietly_while_its_threads_acquire_locks(start, service):
     for _ in range(5):
-        ended = start(BUSY, service.address).end()
-        assert (ended.code, ended.out, ended.err) == (0, "", "")
+        result = start(BUSY, service.address).wait()
+        assert (result.code, result.out, result.err) == (0, "", "")

@@ -14,39 +14,39 @@ import atexit, multiprocessing, sys, threading, time, warnings
 from concurrent.futures import ThreadPoolExecutor
 import tenure
 
-def work(address, how):
+def work(address, variant):
     global node, grant, pool
     node = tenure.connect(address, session_ttl=3600, request_timeout=60)
     grant = node.acquire("job", ttl=3600)
-    def rest():
-        # The node is open until the last thread has ended.
+    def use_node():
+        # The node must stay open until the last thread has exited.
         for i in range(20):
             assert grant.held
             node.acquire(f"step/{i}").release()
         print("worked", flush=True)
-    if how == "thread":
-        threading.Thread(target=rest).start()
-    elif how == "second thread":
-        def begin():
-            time.sleep(0.1)  # Until the worker waits for its threads.
-            threading.Thread(target=rest).start()
-        threading.Thread(target=begin).start()
-    elif how == "atexit":
-        # Only interpreters that end by themselves call these functions.
+    if variant == "thread":
+        threading.Thread(target=use_node).start()
+    elif variant == "second thread":
+        def start_later():
+            time.sleep(0.1)  # Let the worker start joining its threads.
+            threading.Thread(target=use_node).start()
+        threading.Thread(target=start_later).start()
+    elif variant == "atexit":
+        # atexit handlers run only if the interpreter exits normally, not through os._exit.
         atexit.register(grant.release)
-        rest()
-    elif how == "pool":
+        use_node()
+    elif variant == "pool":
         pool = ThreadPoolExecutor()
-        pool.submit(rest)
+        pool.submit(use_node)
     else:
-        rest()
+        use_node()
 
 if __name__ == "__main__":
     warnings.simplefilter("ignore", DeprecationWarning)
     method, address = sys.argv[1:]
     context = multiprocessing.get_context(method)
-    for how in ("plain", "thread", "second thread", "pool", "atexit"):
-        worker = context.Process(target=work, args=(address, how))
+    for variant in ("plain", "thread", "second thread", "pool", "atexit"):
+        worker = context.Process(target=work, args=(address, variant))
         worker.start()
         worker.join()
         assert worker.exitcode == 0, worker.exitcode
@@ -59,15 +59,15 @@ if __name__ == "__main__":
 @pytest.mark.parametrize(
     "method", ["fork", pytest.param("forkserver", marks=pytest.mark.suite("slow")), "spawn"]
 )
-def test_the_locks_of_a_worker_are_free_when_it_has_ended(service, tmp_path, method):
-    """A worker's locks are released at its end, after its threads. ``os._exit`` ends it."""
+def test_worker_releases_its_locks_on_exit(service, tmp_path, method):
+    """Locks are released after the worker's threads finish, even if it calls ``os._exit``."""
     script = tmp_path / "workers.py"
     script.write_text(WORKERS)
-    ended = subprocess.run(
+    result = subprocess.run(
         [sys.executable, script, method, service.address],
         capture_output=True,
         text=True,
         timeout=4 * LIMIT,
         check=False,
     )
-    assert (ended.returncode, ended.stdout, ended.stderr) == (0, "worked\n" * 5, "")
+    assert (result.returncode, result.stdout, result.stderr) == (0, "worked\n" * 5, "")

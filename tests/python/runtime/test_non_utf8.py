@@ -24,9 +24,7 @@ def fail(*_: object) -> None:
     raise FAILED
 
 
-def test_a_task_that_fails_says_why(
-    node,
-):
+def test_task_failure_with_a_non_utf8_message_is_reported(node):
     with node.orchestrator(ramp_up=0) as orch:
         orch.task("read")(fail)
         orch.schedule("s", "read", every=86400, scope="singleton")
@@ -35,9 +33,7 @@ def test_a_task_that_fails_says_why(
         assert "ValueError: cannot read old" in orch.run(run)["reason"]
 
 
-def test_a_host_of_the_catalog_that_fails_once_goes_on(
-    node,
-):
+def test_catalog_batch_is_retried_after_a_non_utf8_error(node):
     applied = threading.Event()
     failures = [FAILED]
 
@@ -60,7 +56,7 @@ class Failing:
     try_acquire = release = holder = fail
 
 
-def test_a_lock_service_that_fails_says_why():
+def test_lock_service_failure_with_a_non_utf8_message_is_reported():
     with (
         tenure.Node(lock_service=Failing()) as node,
         pytest.raises(tenure.errors.LockServiceError, match="cannot read old"),
@@ -78,34 +74,34 @@ def command(*arguments: str | bytes, **environment: str) -> subprocess.Completed
     )
 
 
-@pytest.mark.parametrize("verb", [["lock"], ["once", "--every", "1h"]])
-def test_a_program_runs_under_any_name(service, verb):
-    at = ["--connect", service.address, *LONG_TIMEOUT]
-    ended = command(*verb, *at, NAME, "--", "printenv", "TENURE_LOCK_KEY", "TENURE_JOB")
-    assert (ended.stdout, ended.stderr) == (NAME + b"\n", b"")
+@pytest.mark.parametrize("subcommand", [["lock"], ["once", "--every", "1h"]])
+def test_cli_passes_a_non_utf8_name_to_its_child(service, subcommand):
+    options = ["--connect", service.address, *LONG_TIMEOUT]
+    result = command(*subcommand, *options, NAME, "--", "printenv", "TENURE_LOCK_KEY", "TENURE_JOB")
+    assert (result.stdout, result.stderr) == (NAME + b"\n", b"")
 
 
-def test_any_name_is_listed(service):
-    at = ["--connect", service.address, *LONG_TIMEOUT]
+def test_cli_lists_non_utf8_and_non_ascii_keys(service):
+    options = ["--connect", service.address, *LONG_TIMEOUT]
     with (
         tenure.connect(service.address, request_timeout=LIMIT) as client,
         client.lock("sch\N{SNOWMAN}n"),
     ):
         grant = client.acquire(NAME)
-        (row,) = values(command("locks", "--json", *at, NAME).stdout.decode())
+        (row,) = values(command("locks", "--json", *options, NAME).stdout.decode())
         assert row["key"] == "old\\xff"
-        shown = command("locks", *at, PYTHONIOENCODING="ascii")
+        shown = command("locks", *options, PYTHONIOENCODING="ascii")
         assert (shown.returncode, shown.stderr) == (0, b"")
         assert b"\nsch\\u2603n " in shown.stdout
-        assert b"taken away" in command("locks", *at, "--force-release", NAME).stdout
+        assert b"force-released" in command("locks", *options, "--force-release", NAME).stdout
         assert grant.lost.wait(LIMIT)
 
 
 @pytest.mark.suite("integration")
-def test_a_file_that_is_no_text_is_named(tmp_path):
+def test_non_utf8_file_is_named_in_the_error(tmp_path):
     settings = tmp_path / "settings"
     settings.write_bytes(b"node_id = " + NAME)
     for arguments in (["status", "--config"], ["acl", "--replace"]):
-        ended = command(*arguments, str(settings), "--connect", "127.0.0.1:1")
-        said = f"tenure: {settings}: byte 13 is not UTF-8\n".encode()
-        assert (ended.returncode, ended.stderr) == (64, said)
+        result = command(*arguments, str(settings), "--connect", "127.0.0.1:1")
+        expected = f"tenure: {settings}: byte 13 is not UTF-8\n".encode()
+        assert (result.returncode, result.stderr) == (64, expected)

@@ -27,7 +27,6 @@ else:
 """
 
 
-def test_a_daemon_thread_that_campaigns_ends_quietly(start):
-    """The exit of the process ends a campaigning daemon thread without an exception."""
-    ended = start(FORKED).end()
-    assert (ended.code, ended.out, ended.err) == (0, "a child has a node of its own\nend\n", "")
+def test_campaigning_daemon_thread_exits_quietly(start):
+    result = start(FORKED).wait()
+    assert (result.code, result.out, result.err) == (0, "a child has a node of its own\nend\n", "")

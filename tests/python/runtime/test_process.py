@@ -46,7 +46,7 @@ other = node.session("other")
 held = other.acquire("k")
 gate = node.gate("w", refresh_window=10); gate.heartbeat(1, ttl=60, nonce=gate.next_nonce())
 permit = gate.enter()
-def tell():
+def announce():
     while node.holder("k").waiters == 0 and WAITS: time.sleep(0.001)
     print("waiting", flush=True)
 async def ticking(wait):
@@ -59,7 +59,7 @@ async def ticking(wait):
     finally:
         ticks.cancel()
 try:
-    threading.Thread(target=tell).start()
+    threading.Thread(target=announce).start()
     CALL
 except KeyboardInterrupt:
     print("interrupted", flush=True)
@@ -86,19 +86,19 @@ print("done", flush=True)
         ),
     ],
 )
-def test_ctrl_c_ends_a_wait(call):
+def test_ctrl_c_interrupts_a_wait(call):
     with start(
         INTERRUPTED.replace("CALL", call).replace("WAITS", str("acquire" in call))
     ) as process:
         assert process.stdout.readline() == "waiting\n"
         process.send_signal(signal.SIGINT)
-        answer = process.stdout.readline()
+        output = process.stdout.readline()
         last = process.stdout.readline()
         _, err = process.communicate()
-    assert (answer, last, process.returncode) == ("interrupted\n", "done\n", 0), err
+    assert (output, last, process.returncode) == ("interrupted\n", "done\n", 0), err
 
 
-UNREACHED = """
+UNREACHABLE_CLUSTER = """
 with tenure.connect("127.0.0.1:1") as node:
     try:
         print("waiting", flush=True)
@@ -108,15 +108,15 @@ with tenure.connect("127.0.0.1:1") as node:
 """
 
 
-def test_ctrl_c_ends_the_wait_for_a_cluster():
-    with start(UNREACHED) as process:
+def test_ctrl_c_interrupts_wait_ready():
+    with start(UNREACHABLE_CLUSTER) as process:
         assert process.stdout.readline() == "waiting\n"
         process.send_signal(signal.SIGINT)
         out, err = process.communicate()
     assert (out, process.returncode) == ("interrupted\n", 0), err
 
 
-MET = """
+INTERRUPT_DURING_GRANT = """
 class Service:
     node_id = "n"
     capabilities = tenure.plug.Capabilities(fencing=True)
@@ -135,7 +135,7 @@ with tenure.Node(lock_service=Service()) as node:
         CALL
     except KeyboardInterrupt:
         while Service.held: time.sleep(0.001)
-        print("given back", flush=True)
+        print("released", flush=True)
 """
 
 
@@ -147,14 +147,14 @@ with tenure.Node(lock_service=Service()) as node:
         "node.acquire_all(['k'], ttl=3600, timeout=60)",
     ],
 )
-def test_ctrl_c_that_meets_a_grant_leaves_nothing_held(call):
-    """Ctrl-C arrives while the grant is on its way to the caller. The lock must be released.
+def test_ctrl_c_that_races_with_a_grant_leaks_no_lock(call):
+    """Ctrl-C arrives after the lock is granted but before the call returns.
 
     The TTL outlasts the test, so only a release can free the lock.
     """
-    with start(MET.replace("CALL", call)) as process:
+    with start(INTERRUPT_DURING_GRANT.replace("CALL", call)) as process:
         out, err = process.communicate()
-    assert (out, process.returncode) == ("given back\n", 0), err
+    assert (out, process.returncode) == ("released\n", 0), err
 
 
 EXITS = {
@@ -167,7 +167,7 @@ def wait():
 threading.Thread(target=wait, daemon=True).start()
 while n.holder('k').waiters == 0: time.sleep(0.001)
 """,
-    "a wait of asyncio": """
+    "an asyncio wait": """
 import asyncio, tenure.aio
 async def main():
     n = await tenure.aio.Node()
@@ -176,7 +176,7 @@ async def main():
     await asyncio.sleep(0.01)
 asyncio.run(main())
 """,
-    "a cycle of everything": """
+    "a reference cycle": """
 class A: pass
 a = A(); a.n = tenure.Node(); a.g = a.n.acquire('k'); a.me = a
 a.g.lost.add_callback(lambda lost: a)
@@ -195,12 +195,12 @@ n = tenure.Node(gate_start_open=True, gate_refresh_window=10); gate = n.gate('w'
 }
 
 
-@pytest.mark.parametrize("what", EXITS)
-def test_exit_with_work_pending_is_clean(program, what):
-    ended = program(PREFIX + EXITS[what] + "\nprint('end')")
-    assert (ended.returncode, ended.stdout) == (0, "end\n"), ended.stderr
-    for word in ("Fatal", "panic", *(["Traceback"] if "sys.exit" not in what else [])):
-        assert word not in ended.stderr, ended.stderr
+@pytest.mark.parametrize("scenario", EXITS)
+def test_exit_with_work_pending_is_clean(program, scenario):
+    result = program(PREFIX + EXITS[scenario] + "\nprint('end')")
+    assert (result.returncode, result.stdout) == (0, "end\n"), result.stderr
+    for word in ("Fatal", "panic", *(["Traceback"] if "sys.exit" not in scenario else [])):
+        assert word not in result.stderr, result.stderr
 
 
 SHUTDOWN = """
@@ -226,13 +226,13 @@ sys.exit(7)
     "n", [n if n % 4 == 0 else pytest.param(n, marks=pytest.mark.suite("slow")) for n in range(20)]
 )
 def test_exit_while_callbacks_fire(program, n):
-    """F55: sys.exit() is called while events, completions and callbacks arrive."""
-    ended = program(PREFIX + SHUTDOWN, str(n * 0.004))
-    assert ended.returncode == 7, ended.stderr
-    assert "Fatal" not in ended.stderr, ended.stderr
+    """Scenario F55: ``sys.exit()`` is called while events, completions and callbacks arrive."""
+    result = program(PREFIX + SHUTDOWN, str(n * 0.004))
+    assert result.returncode == 7, result.stderr
+    assert "Fatal" not in result.stderr, result.stderr
 
 
-def test_a_forked_child_owns_nothing_and_ends(program):
+def test_forked_child_cannot_use_inherited_handles_and_exits_cleanly(program):
     code = """
 import warnings; warnings.simplefilter('ignore', DeprecationWarning)
 import asyncio, gc, tenure.aio
@@ -241,15 +241,15 @@ session = node.session('s'); context = node.lock('z')
 grant.lost.add_callback(lambda lost: None)
 pid = os.fork()
 if pid == 0:
-    refused = 0
+    rejected = 0
     for call in (lambda: node.try_acquire('x'), lambda: node.acquire('x'),
                  lambda: node.holder('k'), lambda: node.locks(), grant.release, grant.renew,
                  lambda: grant.remaining, context.__enter__, node.status,
                  lambda: session.acquire('x'), gate.drain, lambda: gate.heartbeat(1, ttl=5),
                  lambda: node.session('t')):
         try: call()
-        except tenure.ForkedError: refused += 1
-    assert refused == 13, refused
+        except tenure.ForkedError: rejected += 1
+    assert rejected == 13, rejected
     assert grant.lost.is_set() and grant.lost.reason == 'forked'
     try: gate.enter()
     except tenure.ForkedError as e: pass
@@ -260,7 +260,7 @@ if pid == 0:
     with tenure.Node() as own, own.lock('k') as g:
         assert g.token == 1
         events = []; own.on_event(events.append); own.force_release('k'); assert g.lost.wait(60)
-        g._given_back()
+        g._mark_released()
     async def main():
         async with tenure.aio.Node() as n:
             held = await n.acquire('k')
@@ -273,8 +273,8 @@ assert os.waitstatus_to_exitcode(status) == 5, status
 assert node.holder('k').token == grant.token and grant.held
 grant.release(); node.close(); print('end')
 """
-    ended = program(PREFIX + code)
-    assert (ended.returncode, ended.stdout) == (0, "end\n"), ended.stderr
+    result = program(PREFIX + code)
+    assert (result.returncode, result.stdout) == (0, "end\n"), result.stderr
 
 
 CHILDREN = """
@@ -308,20 +308,22 @@ if __name__ == '__main__':
 
 
 @pytest.mark.parametrize(
-    ("method", "answer"),
+    ("method", "output"),
     [("fork", "('forked', 103)"), ("spawn", "('own', 1)"), ("forkserver", "('own', 1)")],
 )
-def test_multiprocessing(tmp_path, method, answer):
+def test_multiprocessing(tmp_path, method, output):
     script = tmp_path / "children.py"
     script.write_text(CHILDREN)
-    ended = subprocess.run(
+    result = subprocess.run(
         [sys.executable, script, method],
         capture_output=True,
         text=True,
         timeout=4 * LIMIT,
         check=False,
     )
-    assert (ended.returncode, ended.stdout) == (0, f"[{', '.join([answer] * 4)}]\n"), ended.stderr
+    assert (result.returncode, result.stdout) == (0, f"[{', '.join([output] * 4)}]\n"), (
+        result.stderr
+    )
 
 
 SUBINTERPRETER = """
@@ -334,16 +336,16 @@ program = (
     "try:\\n from tenure import Node\\n"
     "except ImportError: pass\\nelse: raise SystemError('imported')"
 )
-try: answer = run(other, program)
-except BaseException as e: answer = e
-assert answer is None, answer
+try: output = run(other, program)
+except BaseException as e: output = e
+assert output is None, output
 with tenure.Node() as n, n.lock('k'): print('end')
 """
 
 
-def test_a_second_interpreter_is_refused(program):
-    ended = program(PREFIX + SUBINTERPRETER)
-    assert (ended.returncode, ended.stdout) == (0, "end\n"), ended.stderr
+def test_import_in_a_subinterpreter_is_rejected(program):
+    result = program(PREFIX + SUBINTERPRETER)
+    assert (result.returncode, result.stdout) == (0, "end\n"), result.stderr
 
 
 LOGGED = """
@@ -357,9 +359,9 @@ with tenure.Node() as n, n.gate('w') as gate:
 
 
 def test_log_records_reach_logging(program):
-    told = program(PREFIX + LOGGED, "INFO")
-    assert told.returncode == 0, told.stderr
-    lines = told.stdout.splitlines()
+    verbose = program(PREFIX + LOGGED, "INFO")
+    assert verbose.returncode == 0, verbose.stderr
+    lines = verbose.stdout.splitlines()
     assert any(
         line.startswith("INFO tenure.") and "open with epoch 1" in line and "w" in line
         for line in lines

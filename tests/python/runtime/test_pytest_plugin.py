@@ -57,7 +57,7 @@ def test_user_test_fails_without_the_loss_handler(project, handler, outcome):
 
 
 @pytest.mark.suite("integration")
-def test_cluster_fixture_is_what_connect_finds(project):
+def test_connect_finds_the_cluster_fixture(project):
     project.makepyfile("""
         import tenure
 
@@ -89,7 +89,7 @@ async def test_gate_loses_its_lease(is_async, source):
     await api(node.close())
 
 
-def test_callbacks_have_run_when_a_lock_is_lost(node):
+def test_lose_lock_runs_callbacks_before_it_returns(node):
     reasons = []
     grant = node.acquire("k")
     grant.lost.add_callback(lambda lost: reasons.append(lost.reason))

@@ -10,35 +10,35 @@ ALARMS = """
 import signal, sys, time, warnings
 import tenure
 
-class Late(Exception):
+class Timeout(Exception):
     pass
 
 def tick(*_):
     global ticks
     ticks += 1
     if armed and ticks % 5 == 0:
-        raise Late
+        raise Timeout
 
 warnings.simplefilter("ignore", ResourceWarning)
 settings = {"session_ttl": 3600, "request_timeout": 600}
 node = tenure.connect(sys.argv[1], **settings) if sys.argv[1] else tenure.Node()
 node.wait_ready(timeout=60)
 outer = node.acquire("outer", ttl=3600, reentrant=True)
-ticks = late = 0
+ticks = timeouts = 0
 kept = []
 armed = False
 signal.signal(signal.SIGALRM, tick)
 signal.setitimer(signal.ITIMER_REAL, 0.001, 0.001)
-while late < 50:
+while timeouts < 50:
     try:
         armed = True
         try:
             CALL
         finally:
             armed = False
-    except Late as error:
-        late += 1
-        kept.append(error)  # As a program does that reports it later.
+    except Timeout as error:
+        timeouts += 1
+        kept.append(error)  # Keep the traceback alive, like deferred error reporting.
 signal.setitimer(signal.ITIMER_REAL, 0)
 assert outer.held
 outer.release()
@@ -68,19 +68,19 @@ INTEGRATION_CALLS = {
 
 
 @pytest.mark.parametrize(
-    ("where", "call"),
+    ("environment", "call"),
     [
-        pytest.param(where, call, marks=() if call in calls else pytest.mark.suite("slow"))
-        for where, calls in INTEGRATION_CALLS.items()
+        pytest.param(environment, call, marks=() if call in calls else pytest.mark.suite("slow"))
+        for environment, calls in INTEGRATION_CALLS.items()
         for call in CALLS
     ],
 )
-def test_an_exception_of_a_handler_leaves_nothing_held(start, request, where, call):
-    """Wherever the exception arrives, the lock is released, and so the next call gets it."""
+def test_exception_from_a_signal_handler_leaks_no_lock(start, request, environment, call):
+    """Wherever the exception is raised, the lock is released and the next call can acquire it."""
     program, address = ALARMS.replace("CALL", CALLS[call]), ""
-    if where == "client":
+    if environment == "client":
         address = request.getfixturevalue("service").address
-    elif where == "gevent":
+    elif environment == "gevent":
         pytest.importorskip("gevent")
         program = GEVENT + program
     start(program, address).expect("free")

@@ -11,6 +11,6 @@ from paths import ROOT
 
 
 @pytest.mark.suite("integration")
-def test_the_stubs_are_those_of_the_extension():
+def test_stubs_match_the_extension():
     stubtest = [sys.executable, "-m", "mypy.stubtest", "--mypy-config-file", "pyproject.toml"]
     run([*stubtest, "tenure._core"], cwd=ROOT)

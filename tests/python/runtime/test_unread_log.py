@@ -14,8 +14,8 @@ PROGRAM = """
 import threading, time, tenure
 node = tenure.Node()
 grant = node.acquire("k")
-told, done = threading.Event(), threading.Event()
-grant.lost.add_callback(lambda lost: told.set())
+notified, done = threading.Event(), threading.Event()
+grant.lost.add_callback(lambda lost: notified.set())
 gate = node.gate("w")
 orch = node.orchestrator(ramp_up=0)
 
@@ -32,7 +32,7 @@ for epoch in range(1, 4000, 2):
     gate.observe(epoch + 1, "other")
 node.on_event(lambda event: 1 / 0)
 node.force_release("k")
-print("told", told.wait(60), flush=True)
+print("notified", notified.wait(60), flush=True)
 run = orch.run_now("fail")
 while orch.run(run)["state"] not in ("failed", "succeeded"):
     time.sleep(0.01)
@@ -43,11 +43,11 @@ import os; os._exit(0)
 
 
 @pytest.mark.suite("integration")
-def test_a_log_that_nobody_reads_stalls_nothing():
-    """Losses are reported and tasks run although the log output is stuck."""
+def test_blocked_log_output_stalls_nothing():
+    """Losses are still reported and tasks still run."""
     unread, stderr = os.pipe()
     try:
-        ended = subprocess.run(
+        result = subprocess.run(
             python(PROGRAM),
             stdout=subprocess.PIPE,
             stderr=stderr,
@@ -58,4 +58,4 @@ def test_a_log_that_nobody_reads_stalls_nothing():
     finally:
         os.close(unread)
         os.close(stderr)
-    assert (ended.returncode, ended.stdout) == (0, "told True\ndone True\n")
+    assert (result.returncode, result.stdout) == (0, "notified True\ndone True\n")

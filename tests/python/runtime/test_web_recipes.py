@@ -105,8 +105,8 @@ def test_terminated_leader_resigns(serve, client, name):
     server.next_job(other_than=first)
     wait_until(lambda: client.holder("cleaner").waiters == 1, "the replacement worker campaigns")
     server.program.signal(signal.SIGTERM)
-    ended = server.program.end()
-    assert "Traceback" not in ended.err, ended.err
+    result = server.program.wait()
+    assert "Traceback" not in result.err, result.err
     assert client.holder("cleaner") is None
 
 
@@ -127,9 +127,9 @@ def test_job_resumes_after_a_killed_leader_and_a_cluster_outage(serve, service, 
     os.kill(first, signal.SIGKILL)
     server.next_job(other_than=first)
     before = wait_until(lambda: client.holder("cleaner")).token
-    service.cluster.stop(0)
+    service.cluster.pause(0)
     wait_until(lambda: any("lost" in line for line in server.program._errors), "the lease is lost")
-    service.cluster.cont(0)
+    service.cluster.resume(0)
     wait_until(lambda: int(re.search(r"(?:token (\d+))?$", server.program.line())[1] or 0) > before)
 
 
@@ -141,7 +141,7 @@ def test_request_fails_with_503_while_the_lock_is_unavailable(serve, service, cl
     with client.lock("orders/1", ttl=3600):
         assert server.get() == 503
     wait_until(lambda: server.get() == 200)
-    service.cluster.stop(0)
+    service.cluster.pause(0)
     assert server.get() == 503
-    service.cluster.cont(0)
+    service.cluster.resume(0)
     wait_until(lambda: server.get() == 200)

@@ -36,14 +36,14 @@ from waiting import LIMIT, scaled
 
 KEYS = 10_000
 """Number of lock names in use. The limit for the names of one client is not tested here."""
-MEMORY = 200_000_000
-"""Most resident memory of a member, in bytes."""
-LEAST = 200
-"""Number of messages before which the hostile connections go on after their time."""
+MAX_MEMORY = 200_000_000
+"""Maximum resident memory of a member, in bytes."""
+MIN_MESSAGES = 200
+"""The attack continues past its deadline until this many messages have been sent."""
 
 
-class Worst:
-    """Random messages of a hostile client."""
+class MessageGenerator:
+    """Generates random messages for a hostile client."""
 
     def __init__(self, seed: int, sizes: tuple[int, ...] = (0, 1, 8, 200)) -> None:
         self.rng = random.Random(seed)
@@ -80,7 +80,7 @@ class Worst:
         maybe = self.rng.choice((b"\0", b"\1" + self.big()))
         short = self.rng.choice((b"\0", b"\1" + self.count()))
         keys = wire.sequence([self.key() for _ in range(self.rng.choice((0, 1, 2, 60)))])
-        made = {
+        encoders = {
             0: lambda: wire.number(self.rng.getrandbits(100)) + self.blob() + self.count(),
             3: lambda: self.key() + self.spec() + maybe + self.big(),
             4: lambda: keys + self.spec() + maybe + self.big(),
@@ -102,19 +102,19 @@ class Worst:
             16: lambda: self.key() + self.big() + self.blob(),
         }
         variant = self.rng.randrange(18)
-        return wire.number(variant) + made.get(variant, bytes)()
+        return wire.number(variant) + encoders.get(variant, bytes)()
 
     def message(self, session: int) -> bytes:
         kind = self.rng.randrange(10)
         if kind < 6:
             owner = session if self.rng.random() < 0.8 else self.rng.getrandbits(30)
-            return wire.ask_run(
+            return wire.run_request(
                 *(wire.request(owner, self.op()) for _ in range(self.rng.choice((1, 1, 5, 30))))
             )
         if kind < 8:
-            return wire.ask_locks("", self.rng.choice((10, 4_096, 1_000_000)))
+            return wire.locks_request("", self.rng.choice((10, 4_096, 1_000_000)))
         if kind == 8:
-            return wire.ask_attach(*((self.rng.getrandbits(40), 1) for _ in range(50)))
+            return wire.attach_request(*((self.rng.getrandbits(40), 1) for _ in range(50)))
         return self.rng.randbytes(100)
 
 
@@ -125,70 +125,76 @@ def frame(number: int, message: bytes) -> bytes:
     )
 
 
-def large(seed: int) -> list[list[bytes]]:
+def large_frames(seed: int) -> list[list[bytes]]:
     """Returns frames with fields at and beyond their bounds, four for each request number.
 
     They are built only once, because computing their checksums in Python is slow.
     """
-    worst = Worst(seed, (0, 255, 256, 1_024, 1_025, 4_096, 70_000))
-    return [[frame(number, worst.message(0)) for _ in range(4)] for number in range(2, 52)]
+    generator = MessageGenerator(seed, (0, 255, 256, 1_024, 1_025, 4_096, 70_000))
+    return [[frame(number, generator.message(0)) for _ in range(4)] for number in range(2, 52)]
 
 
-async def own_session(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, name: str) -> int:
-    """Opens a session like an ordinary client. Returns its number."""
+async def open_session(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, name: str
+) -> int:
+    """Opens a session like an ordinary client and returns its ID."""
     writer.write(
-        frame(1, wire.ask_run(wire.request(0, wire.open_session(random.getrandbits(100), name))))
+        frame(
+            1, wire.run_request(wire.request(0, wire.open_session(random.getrandbits(100), name)))
+        )
     )
     head = await reader.readexactly(12)
     body = await reader.readexactly(struct.unpack("<I", head[4:8])[0])
     if head[3] != wire.RESPONSE:
         raise ConnectionError("no session")
-    answer = wire.Reader(body[24:])
-    if answer.take(1) == b"\1":
-        answer.text()
-    _ = answer.number(), answer.number(), answer.number()
-    return answer.number()
+    response = wire.Reader(body[24:])
+    if response.take(1) == b"\1":
+        response.text()
+    _ = response.number(), response.number(), response.number()
+    return response.number()
 
 
-def is_over(end: float, sent: list[int]) -> bool:
-    """Returns whether the hostile connections are to end."""
-    late = time.monotonic() - end
-    return late > LIMIT or (late > 0 and sent[0] >= LEAST)
+def should_stop(deadline: float, sent: list[int]) -> bool:
+    """Returns whether the attack should stop."""
+    late = time.monotonic() - deadline
+    return late > LIMIT or (late > 0 and sent[0] >= MIN_MESSAGES)
 
 
 async def connection(
-    address: str, number: int, seed: int, end: float, sent: list[int], ready: list[list[bytes]]
+    address: str,
+    number: int,
+    seed: int,
+    deadline: float,
+    sent: list[int],
+    prebuilt: list[list[bytes]],
 ) -> None:
-    """Opens one connection after the other until the time is over.
-
-    Each behaves badly in its own way.
-    """
-    worst = Worst(seed)
+    """Opens connections in sequence until the deadline. Each misbehaves in a random way."""
+    generator = MessageGenerator(seed)
     host, port = address.rsplit(":", 1)
-    while not is_over(end, sent):
+    while not should_stop(deadline, sent):
         writer = None
         try:
             reader, writer = await asyncio.wait_for(asyncio.open_connection(host, int(port)), 10)
-            habit = worst.rng.randrange(6)
-            if habit == 0:
-                writer.write(worst.rng.randbytes(2_000))
+            behavior = generator.rng.randrange(6)
+            if behavior == 0:
+                writer.write(generator.rng.randbytes(2_000))
                 await asyncio.sleep(0.2)
                 continue
             writer.write(wire.hello(f"hostile-{number}"))
             head = await asyncio.wait_for(reader.readexactly(12), 10)
             await reader.readexactly(struct.unpack("<I", head[4:8])[0])
-            session = await asyncio.wait_for(own_session(reader, writer, f"hostile-{number}"), 10)
-            reads = habit != 1
+            session = await asyncio.wait_for(open_session(reader, writer, f"hostile-{number}"), 10)
+            reads = behavior != 1
             for turn in range(50):
-                if is_over(end, sent):
+                if should_stop(deadline, sent):
                     break
-                said = (
-                    worst.rng.choice(ready[turn])
-                    if worst.rng.random() < 0.3
-                    else frame(turn + 2, worst.message(session))
+                data = (
+                    generator.rng.choice(prebuilt[turn])
+                    if generator.rng.random() < 0.3
+                    else frame(turn + 2, generator.message(session))
                 )
                 # Some connections send only half of a frame.
-                writer.write(said[: len(said) // 2] if habit == 2 and turn == 40 else said)
+                writer.write(data[: len(data) // 2] if behavior == 2 and turn == 40 else data)
                 sent[0] += 1
                 await asyncio.wait_for(writer.drain(), 5)
                 if reads and turn % 5 == 4:
@@ -205,83 +211,85 @@ def attack(addresses: list[str], connections: int, seconds: float, seed: int, se
     """Runs the hostile connections. Called in a separate process."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 65_536), hard))
-    counted, ready = [0], large(seed)
+    counted, prebuilt = [0], large_frames(seed)
 
-    async def all_of_them() -> None:
-        end = time.monotonic() + seconds
+    async def run_connections() -> None:
+        deadline = time.monotonic() + seconds
         await asyncio.gather(
             *(
-                connection(addresses[i % len(addresses)], i, seed * 10_000 + i, end, counted, ready)
+                connection(
+                    addresses[i % len(addresses)], i, seed * 10_000 + i, deadline, counted, prebuilt
+                )
                 for i in range(connections)
             )
         )
 
-    asyncio.run(all_of_them())
+    asyncio.run(run_connections())
     sent.value = counted[0]
 
 
-def pairs(client: tenure.Node, seconds: float) -> list[float]:
+def measure_cycles(client: tenure.Node, seconds: float) -> list[float]:
     """Acquires and releases a lock repeatedly, at least five times.
 
     Returns the duration of each cycle, in seconds.
     """
-    took: list[float] = []
-    end = time.monotonic() + seconds
-    while time.monotonic() < end or len(took) < 5:
+    durations: list[float] = []
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline or len(durations) < 5:
         start = time.monotonic()
         client.acquire("worker", ttl=scaled(30.0), timeout=LIMIT).release()
-        took.append(time.monotonic() - start)
-    return took
+        durations.append(time.monotonic() - start)
+    return durations
 
 
-def rank(values: list[float], share: float) -> float:
-    return sorted(values)[min(len(values) - 1, int(len(values) * share))]
+def quantile(values: list[float], fraction: float) -> float:
+    return sorted(values)[min(len(values) - 1, int(len(values) * fraction))]
 
 
 def memory(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * resource.getpagesize()
 
 
-def run(where: Path, seconds: float, connections: int, seed: int) -> dict[str, Any]:
-    """Runs the whole measurement. Returns the figures."""
-    with Cluster(where, 3, **PATIENT) as cluster:
+def run(root: Path, seconds: float, connections: int, seed: int) -> dict[str, Any]:
+    """Runs the measurement and returns the results."""
+    with Cluster(root, 3, **PATIENT) as cluster:
         addresses = [member.address for member in cluster]
         with tenure.connect(
             addresses, node_id="worker", session_ttl=scaled(30.0), request_timeout=scaled(30.0)
         ) as client:
             client.wait_ready(timeout=LIMIT)
             kept = client.acquire("kept", ttl=scaled(30.0), timeout=LIMIT)
-            alone = pairs(client, min(5, seconds))
+            alone = measure_cycles(client, min(5, seconds))
             sent = multiprocessing.get_context("spawn").Value("q", 0)
             hostile = multiprocessing.get_context("spawn").Process(
                 target=attack, args=(addresses, connections, seconds, seed, sent)
             )
             hostile.start()
-            beside, most = [], 0
+            under_attack, peak_memory = [], 0
             while hostile.is_alive():
-                beside += pairs(client, 0.2)
-                most = max(most, *(memory(member.process.pid) for member in cluster))
+                under_attack += measure_cycles(client, 0.2)
+                peak_memory = max(peak_memory, *(memory(member.process.pid) for member in cluster))
             hostile.join()
-            assert all(member.alive for member in cluster), "a member has ended"
+            assert all(member.alive for member in cluster), "a member has exited"
             assert kept.held, "a lease was lost"
             kept.release()
-            refused: dict[str, int] = {}
+            rejected: dict[str, int] = {}
             for member in cluster:
-                for why, count in member.view()["net"]["rejected"].items():
-                    refused[why] = refused.get(why, 0) + count
+                for reason, count in member.view()["net"]["rejected"].items():
+                    rejected[reason] = rejected.get(reason, 0) + count
     assert sent.value > 0, "nothing hostile was sent"
-    assert most <= MEMORY, f"{most} bytes resident"
+    assert peak_memory <= MAX_MEMORY, f"{peak_memory} bytes resident"
     return {
         "seed": seed,
         "seconds": seconds,
         "connections": connections,
         "messages": sent.value,
-        "pairs": [len(alone), len(beside)],
-        "p50_ms": [round(1e3 * rank(times, 0.5), 2) for times in (alone, beside)],
-        "p99_ms": [round(1e3 * rank(times, 0.99), 2) for times in (alone, beside)],
-        "p99_ratio": round(rank(beside, 0.99) / rank(alone, 0.99), 1),
-        "memory_mb": round(most / 1e6),
-        "refused": refused,
+        "pairs": [len(alone), len(under_attack)],
+        "p50_ms": [round(1e3 * quantile(times, 0.5), 2) for times in (alone, under_attack)],
+        "p99_ms": [round(1e3 * quantile(times, 0.99), 2) for times in (alone, under_attack)],
+        "p99_ratio": round(quantile(under_attack, 0.99) / quantile(alone, 0.99), 1),
+        "memory_mb": round(peak_memory / 1e6),
+        "rejected": rejected,
     }
 
 
@@ -290,10 +298,10 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=60)
     parser.add_argument("--connections", type=int, default=1_000)
     parser.add_argument("--seed", type=int, default=int.from_bytes(os.urandom(2), "little"))
-    given = parser.parse_args()
-    print(f"seed {given.seed}", file=sys.stderr)
-    with tempfile.TemporaryDirectory() as where:
-        print(json.dumps(run(Path(where), given.seconds, given.connections, given.seed)))
+    options = parser.parse_args()
+    print(f"seed {options.seed}", file=sys.stderr)
+    with tempfile.TemporaryDirectory() as root:
+        print(json.dumps(run(Path(root), options.seconds, options.connections, options.seed)))
 
 
 if __name__ == "__main__":

@@ -17,7 +17,7 @@ from types import TracebackType
 
 from waiting import LIMIT, scaled_ms
 
-HELLO, WELCOME, REFUSAL, REQUEST, RESPONSE, FAILURE = 32, 33, 34, 35, 36, 37
+HELLO, WELCOME, REJECTION, REQUEST, RESPONSE, FAILURE = 32, 33, 34, 35, 36, 37
 PING = 44
 CLIENT, MEMBER = 8, 6
 CALL, NODE_CALL = 16, 1
@@ -86,21 +86,21 @@ def release(key: str, token: int) -> bytes:
     return number(6) + text(key) + number(token)
 
 
-def ask_run(*requests: bytes) -> bytes:
+def run_request(*requests: bytes) -> bytes:
     return number(0) + sequence(list(requests)) + number(scaled_ms(30_000))
 
 
-def ask_attach(*proofs: tuple[int, int]) -> bytes:
+def attach_request(*proofs: tuple[int, int]) -> bytes:
     return number(1) + sequence([number(session) + number(secret) for session, secret in proofs])
 
 
-def ask_locks(prefix: str = "", limit: int = 4_096) -> bytes:
+def locks_request(prefix: str = "", limit: int = 4_096) -> bytes:
     return number(2) + number(0) + number(1) + text(prefix) + option(None) + number(limit)
 
 
-def ask_many_locks(prefix: str = "", limit: int = 4_096) -> bytes:
+def chunked_locks_request(prefix: str = "", limit: int = 4_096) -> bytes:
     """Returns the same query in the form whose response may span several frames."""
-    return number(6) + ask_locks(prefix, limit)[1:]
+    return number(6) + locks_request(prefix, limit)[1:]
 
 
 def hello(
@@ -126,8 +126,8 @@ def hello(
     return seal(HELLO, who + number(lane) + option(None) + text(""))
 
 
-def sealed(plain: socket.socket, files: dict[str, str]) -> ssl.SSLSocket:
-    """Begins TLS as a client with this certificate. Does not check the member's."""
+def start_tls(plain: socket.socket, files: dict[str, str]) -> ssl.SSLSocket:
+    """Starts TLS with this client certificate, without verifying the member's certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -154,11 +154,11 @@ class Reader:
         return self.take(self.number()).decode()
 
 
-class Refused(Exception):
-    """Raised if the other side closes the connection or refuses it."""
+class Rejected(Exception):
+    """Raised if the member closes or rejects the connection, or fails a request."""
 
 
-class Raw:
+class RawConnection:
     """Connection to a member.
 
     With ``node`` it claims to come from a node with that disk ID. With ``files``, the TLS
@@ -178,14 +178,14 @@ class Raw:
         self.name, self.disk, self._id = name, node or 0, 0
         self.socket = socket.create_connection((host, int(port)), timeout=LIMIT)
         if files is not None:
-            self.socket = sealed(self.socket, files)
+            self.socket = start_tls(self.socket, files)
         self.socket.sendall(hello(name, node, lane, cluster))
         kind, body = self.read()
         if kind != WELCOME:
             self.socket.close()
-            raise Refused(body.decode(errors="replace"))
+            raise Rejected(body.decode(errors="replace"))
 
-    def __enter__(self) -> Raw:
+    def __enter__(self) -> RawConnection:
         return self
 
     def __exit__(
@@ -196,18 +196,18 @@ class Raw:
     ) -> None:
         self.socket.close()
 
-    def _exactly(self, count: int) -> bytes:
-        got = b""
-        while len(got) < count:
-            part = self.socket.recv(count - len(got))
+    def _read_exactly(self, count: int) -> bytes:
+        data = b""
+        while len(data) < count:
+            part = self.socket.recv(count - len(data))
             if not part:
-                raise Refused("the connection was closed")
-            got += part
-        return got
+                raise Rejected("the connection was closed")
+            data += part
+        return data
 
     def read(self) -> tuple[int, bytes]:
-        head = self._exactly(12)
-        return head[3], self._exactly(struct.unpack("<I", head[4:8])[0])
+        head = self._read_exactly(12)
+        return head[3], self._read_exactly(struct.unpack("<I", head[4:8])[0])
 
     def send(self, payload: bytes, method: int = CALL, envelope: int = CLIENT) -> int:
         self._id += 1
@@ -218,33 +218,33 @@ class Raw:
         return self._id
 
     def call(self, payload: bytes) -> bytes:
-        """Sends a client's request. Returns the body of the answer without its envelope."""
-        return self._answer(self.send(payload))[12:]
+        """Sends a client request and returns the response body without its envelope."""
+        return self._response(self.send(payload))[12:]
 
-    def call_as_node(self, question: bytes, address: str = "127.0.0.1:1") -> bytes:
-        """Sends a node's question. Returns the answer without the sender's data."""
+    def call_as_node(self, message: bytes, address: str = "127.0.0.1:1") -> bytes:
+        """Sends a member-to-member request and returns the response."""
         sighting = number(self.disk) + number(1) + number(7) + number(0) + number(0)
-        body = seal(MEMBER, text(self.name) + text(address) + sighting + question)
-        return self._answer(self.send(struct.pack("<I", len(body)) + body, NODE_CALL, 0))
+        body = seal(MEMBER, text(self.name) + text(address) + sighting + message)
+        return self._response(self.send(struct.pack("<I", len(body)) + body, NODE_CALL, 0))
 
     def sessions(self) -> dict[str, int]:
-        """Returns the numbers of all sessions by name. Any client may ask for them."""
-        answer = Reader(self.call(number(2) + number(0) + number(2)))
-        if answer.take(1) == b"\1":
-            answer.text()
-        assert (answer.number(), answer.take(1), answer.take(2)) == (0, b"\1", b"\0\2")
+        """Returns the session IDs by name. Any client may list the sessions."""
+        response = Reader(self.call(number(2) + number(0) + number(2)))
+        if response.take(1) == b"\1":
+            response.text()
+        assert (response.number(), response.take(1), response.take(2)) == (0, b"\1", b"\0\2")
         found = {}
-        for _ in range(answer.number()):
-            session, name = answer.number(), answer.text()
+        for _ in range(response.number()):
+            session, name = response.number(), response.text()
             found[name] = session
-            answer.number()
-            answer.number()
+            response.number()
+            response.number()
         return found
 
-    def _answer(self, asked: int) -> bytes:
+    def _response(self, request_id: int) -> bytes:
         while True:
             kind, body = self.read()
-            if kind in (RESPONSE, FAILURE) and struct.unpack("<Q", body[:8])[0] == asked:
+            if kind in (RESPONSE, FAILURE) and struct.unpack("<Q", body[:8])[0] == request_id:
                 if kind == FAILURE:
-                    raise Refused(body[12:].decode(errors="replace"))
+                    raise Rejected(body[12:].decode(errors="replace"))
                 return body[12:]

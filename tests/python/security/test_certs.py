@@ -16,8 +16,8 @@ pytestmark = pytest.mark.suite("integration")
 def certs(tmp_path, capsys):
     """Runs a subcommand in a temporary directory. Returns its exit status, stdout and stderr."""
 
-    def run(action, *words):
-        status = main(["certs", action, "--dir", str(tmp_path / "certs"), *words])
+    def run(action, *arguments):
+        status = main(["certs", action, "--dir", str(tmp_path / "certs"), *arguments])
         return status, *capsys.readouterr()
 
     return run
@@ -31,8 +31,8 @@ def test_certificates_are_created_and_renewed(certs, tmp_path):
     assert certs("issue", "a", "--days", "9")[0] == 0
     assert key.read_bytes() != first
     assert certs("issue", "--client", "admin")[0] == 0
-    status, said, _ = certs("check", "--json")
-    days = {row["uri"]: row["days_left"] for row in map(json.loads, said.splitlines())}
+    status, output, _ = certs("check", "--json")
+    days = {row["uri"]: row["days_left"] for row in map(json.loads, output.splitlines())}
     assert status == 1, "a certificate expires in nine days"
     assert days == {
         "tenure://tenure/a": 8,
@@ -43,7 +43,7 @@ def test_certificates_are_created_and_renewed(certs, tmp_path):
     assert certs("check", "--within", "5")[0] == 0
 
 
-def test_an_authority_is_not_replaced(certs, tmp_path):
+def test_existing_ca_is_not_overwritten(certs, tmp_path):
     assert certs("issue", "a")[0] == 64
     assert certs("init")[0] == 0
     status, _, error = certs("init", "a")
@@ -52,7 +52,7 @@ def test_an_authority_is_not_replaced(certs, tmp_path):
     assert sorted(path.name for path in (tmp_path / "certs").iterdir()) == ["ca.key", "ca.pem"]
 
 
-def test_a_certificate_is_not_replaced_by_that_of_another(certs, tmp_path):
+def test_certificate_is_not_overwritten_by_another_identity(certs, tmp_path):
     assert certs("init", "a")[0] == 0
     before = (tmp_path / "certs/a.pem").read_bytes()
     status, _, error = certs("issue", "a", "--client")
@@ -60,7 +60,7 @@ def test_a_certificate_is_not_replaced_by_that_of_another(certs, tmp_path):
     assert (tmp_path / "certs/a.pem").read_bytes() == before
 
 
-def test_without_openssl_it_says_so(certs, monkeypatch):
+def test_missing_openssl_is_reported(certs, monkeypatch):
     monkeypatch.setenv("PATH", "")
     status, _, error = certs("init")
-    assert (status, error) == (64, "tenure: the program openssl is not installed\n")
+    assert (status, error) == (64, "tenure: cannot run openssl: it is not installed\n")

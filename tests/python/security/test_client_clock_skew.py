@@ -27,13 +27,13 @@ def test_client_clock_skew_does_not_shift_schedules(tmp_path: Path) -> None:
             node_id="a", data_dir=tmp_path, listen=address, peers={"a": address}, **PATIENT
         ) as member,
         tenure.connect(address, **PATIENT) as client,
-        member.orchestrator(ramp_up=0) as works,
-        client.orchestrator(wall_offset=DAY) as asks,
+        member.orchestrator(ramp_up=0) as worker,
+        client.orchestrator(wall_offset=DAY) as skewed,
     ):
         client.wait_ready(timeout=LIMIT)
-        works.task("t")(lambda task: ran.append(task.tick))
-        wait_until(lambda: works.status()["clocks"], "the member has said what its clock shows")
-        asks.schedule("s", "t", every=1.0, scope="singleton")
-        asks.run_now("s", force=True)
-        wait_until(lambda: len(ran) >= 4, "its ticks go on")
+        worker.task("t")(lambda task: ran.append(task.tick))
+        wait_until(lambda: worker.status()["clocks"], "the member has reported its clock")
+        skewed.schedule("s", "t", every=1.0, scope="singleton")
+        skewed.run_now("s", force=True)
+        wait_until(lambda: len(ran) >= 4, "the schedule keeps firing")
         assert max(ran) - min(ran) < timedelta(hours=12)

@@ -10,8 +10,8 @@ import pytest
 pytestmark = pytest.mark.suite("slow")
 
 
-def test_a_client_that_does_its_worst_ends_nobody(tmp_path: Path) -> None:
-    """Another client keeps its lease and goes on. The members live and stay within their memory."""
-    seen = hostile.run(tmp_path, seconds=6, connections=60, seed=1)
-    print(seen)
-    assert seen["messages"] > 100
+def test_hostile_client_cannot_disrupt_the_cluster(tmp_path: Path) -> None:
+    """Another client keeps its lease, and the members stay up and within their memory limit."""
+    results = hostile.run(tmp_path, seconds=6, connections=60, seed=1)
+    print(results)
+    assert results["messages"] > 100

@@ -14,7 +14,7 @@ import pytest
 import rawwire as wire
 
 import tenure
-from certs import Authority
+from certs import CertificateAuthority
 from cluster import (
     FAIL_FAST,
     LONG_TTL,
@@ -35,16 +35,16 @@ def test_client_cannot_use_another_clients_session(tmp_path: Path) -> None:
     ):
         owner.wait_ready(timeout=LIMIT)
         grant = owner.acquire("k", timeout=LIMIT)
-        with wire.Raw(cluster[0].address, "mallory") as mallory:
+        with wire.RawConnection(cluster[0].address, "mallory") as mallory:
             session = mallory.sessions()["owner"]
             for op in (wire.close_session(), wire.release("k", grant.token), wire.acquire("other")):
                 assert b"belongs to another client" in mallory.call(
-                    wire.ask_run(wire.request(session, op))
+                    wire.run_request(wire.request(session, op))
                 )
             # A wrong secret gives no access and leaves nothing behind.
-            mallory.call(wire.ask_attach((session, 1), (session + (1 << 40), 2)))
+            mallory.call(wire.attach_request((session, 1), (session + (1 << 40), 2)))
             assert b"belongs to another client" in mallory.call(
-                wire.ask_run(wire.request(session, wire.close_session()))
+                wire.run_request(wire.request(session, wire.close_session()))
             )
         assert grant.held
         holder = owner.holder("k")
@@ -62,18 +62,20 @@ def test_client_keeps_its_session_after_failover(tmp_path: Path) -> None:
         owner.wait_ready(timeout=LIMIT)
         grant = owner.acquire("k", ttl=LONG_TTL, timeout=LIMIT)
         for _ in range(2):
-            asked = wait_until(
-                lambda: owner.status()["cluster"]["connected_to"], "it has a connection"
+            member_name = wait_until(
+                lambda: owner.status()["cluster"]["connected_to"], "the client is connected"
             )
-            leaves = next(i for i in range(3) if cluster[i].name == asked)
-            cluster.kill(leaves)
+            victim = next(i for i in range(3) if cluster[i].name == member_name)
+            cluster.kill(victim)
             wait_until(
-                lambda left=asked: owner.status()["cluster"]["connected_to"] not in (None, left),
-                "another member answers",
+                lambda previous=member_name: (
+                    owner.status()["cluster"]["connected_to"] not in (None, previous)
+                ),
+                "the client fails over",
             )
             assert grant.held
             owner.acquire("more", timeout=LIMIT).release()
-            cluster.restart(leaves)
+            cluster.restart(victim)
         grant.release()
 
 
@@ -82,9 +84,9 @@ def test_non_member_may_only_request_to_join(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, **PATIENT) as cluster:
         before = cluster[0].view()
         ballot = wire.number(1 << 60) + wire.number(9) + b"\0"
-        questions = {
+        requests = {
             "remove a member": wire.number(10) + wire.number(1) + wire.text("n0"),
-            "make a token": wire.number(10)
+            "create a join token": wire.number(10)
             + wire.number(2)
             + b"x" * 32
             + wire.text("mallory")
@@ -97,11 +99,13 @@ def test_non_member_may_only_request_to_join(tmp_path: Path) -> None:
             "vote": wire.number(1) + ballot + wire.option(None) + b"\0" + b"\0",
             "append": wire.number(0) + ballot + wire.option(None) + wire.option(None),
         }
-        with wire.Raw(cluster[0].address, "mallory", node=77, lane=wire.CONTROL) as mallory:
-            for what, question in questions.items():
-                assert b"is not a member" in mallory.call_as_node(question), what
+        with wire.RawConnection(
+            cluster[0].address, "mallory", node=77, lane=wire.CONTROL
+        ) as mallory:
+            for label, request in requests.items():
+                assert b"is not a member" in mallory.call_as_node(request), label
             assert b"is not a member" not in mallory.call_as_node(wire.number(8)), (
-                "who are you, anybody may ask"
+                "any node may request a member's identity"
             )
         after = cluster[0].view()
         assert (after["term"], after["leader"], len(after["members"])) == (
@@ -109,12 +113,12 @@ def test_non_member_may_only_request_to_join(tmp_path: Path) -> None:
             before["leader"],
             1,
         )
-        assert after["net"]["rejected"]["not_member"] >= len(questions)
+        assert after["net"]["rejected"]["not_member"] >= len(requests)
         cluster[0].acquire("k", timeout=LIMIT)
 
 
-def test_names_of_the_library_are_reserved(tmp_path: Path) -> None:
-    """Callers cannot take the locks by which the library elects its own leaders."""
+def test_internal_key_prefix_is_reserved(tmp_path: Path) -> None:
+    """Callers cannot acquire the locks that the library uses for its own elections."""
     with tenure.Node() as node:
         for take in (node.try_acquire, node.acquire, node.lock):
             with pytest.raises(tenure.InvalidArgumentError, match="tenure/"):
@@ -123,33 +127,32 @@ def test_names_of_the_library_are_reserved(tmp_path: Path) -> None:
             node.gate("g").hold("tenure/shards/7", ttl=1)
     with (
         Cluster(tmp_path, 1, **PATIENT) as cluster,
-        wire.Raw(cluster[0].address, "mallory") as mallory,
+        wire.RawConnection(cluster[0].address, "mallory") as mallory,
     ):
-        mallory.call(wire.ask_run(wire.request(0, wire.open_session(5, "m"))))
+        mallory.call(wire.run_request(wire.request(0, wire.open_session(5, "m"))))
         session = mallory.sessions()["m"]
         assert b"reserved prefix" in mallory.call(
-            wire.ask_run(wire.request(session, wire.acquire("tenure/x")))
+            wire.run_request(wire.request(session, wire.acquire("tenure/x")))
         )
 
 
-def test_clients_have_a_door_of_their_own(tmp_path: Path) -> None:
-    """With ``listen_clients``, members and clients each have an address of their own."""
+def test_listen_clients_separates_client_and_member_traffic(tmp_path: Path) -> None:
     clients = free_address()
     with Cluster(tmp_path, 1, listen_clients=clients, **PATIENT) as cluster:
         with tenure.connect(clients, **PATIENT) as client:
             client.wait_ready(timeout=LIMIT)
             client.acquire("k", timeout=LIMIT).release()
-            # The client asks for the members in the background.
-            members = wait_until(lambda: client.status()["cluster"]["members"], "it knows them")
+            # The client fetches the member list in the background.
+            members = wait_until(lambda: client.status()["cluster"]["members"], "the member list")
             assert [m["address"] for m in members] == [clients]
-        with pytest.raises(wire.Refused, match="accepts only nodes"):
-            wire.Raw(cluster[0].address, "client")
-        with pytest.raises(wire.Refused, match="accepts only clients"):
-            wire.Raw(clients, "b", node=5, lane=wire.CONTROL)
+        with pytest.raises(wire.Rejected, match="accepts only nodes"):
+            wire.RawConnection(cluster[0].address, "client")
+        with pytest.raises(wire.Rejected, match="accepts only clients"):
+            wire.RawConnection(clients, "b", node=5, lane=wire.CONTROL)
 
 
-def test_a_secret_keeps_the_machines_other_users_out(tmp_path: Path) -> None:
-    """Without the secret nobody can talk to a member over plain text on loopback."""
+def test_shared_secret_excludes_other_local_users(tmp_path: Path) -> None:
+    """Without the secret, a process cannot use a plaintext member on loopback."""
     secret, other = tmp_path / "secret", tmp_path / "other"
     secret.write_text("a long enough secret\n")
     other.write_text("another long secret\n")
@@ -160,54 +163,54 @@ def test_a_secret_keeps_the_machines_other_users_out(tmp_path: Path) -> None:
             client.wait_ready(timeout=LIMIT)
             client.acquire("k", timeout=LIMIT).release()
         for settings in ({}, {"secret_file": str(other)}):
-            given: dict[str, Any] = settings
+            options: dict[str, Any] = settings
             with (
-                tenure.connect(cluster[0].address, request_timeout=1, **given) as stranger,
+                tenure.connect(cluster[0].address, request_timeout=1, **options) as stranger,
                 pytest.raises(tenure.UnavailableError),
             ):
                 stranger.acquire("k", timeout=1)
         with tenure.connect(cluster[0].address, secret_file=str(other)):
             wait_until(
                 lambda: cluster[0].view()["net"]["rejected"].get("Secret", 0) > 0,
-                "another secret is refused",
+                "the wrong secret is rejected",
             )
     other.chmod(0o644)
     with pytest.raises(tenure.errors.RefusedError, match="chmod 600"):
         tenure.connect("127.0.0.1:1", secret_file=str(other))
 
 
-def test_a_revoked_certificate_counts_no_more(tmp_path: Path) -> None:
-    """A revoked certificate is refused, also on a connection that is already open."""
-    authority = Authority(tmp_path / "ca")
+def test_revoked_certificate_is_rejected(tmp_path: Path) -> None:
+    """Revocation also applies to connections that are already open."""
+    ca = CertificateAuthority(tmp_path / "ca")
     revoked = tmp_path / "revoked"
     revoked.write_text("# none yet\n")
-    own = authority.member("n0")
+    own = ca.member("n0")
     with Cluster(tmp_path, 1, **own, tls_revoked=str(revoked), **PATIENT) as cluster:
-        files = authority.client("web")
+        files = ca.client("web")
         with tenure.connect(cluster[0].address, node_id="web", **FAIL_FAST, **files) as client:
             client.wait_ready(timeout=LIMIT)
             wait_until(lambda: client.acquire("k", timeout=LIMIT).release() is None)
-            shown = fingerprint(files["tls_cert"])
-            # The list counts although the member's own certificate is being replaced.
+            digest = fingerprint(files["tls_cert"])
+            # The revocation list applies even while the member's own certificate is invalid.
             Path(own["tls_cert"]).write_text("half of it")
-            revoked.write_text(f"{shown}  # web, lost its laptop\n")
+            revoked.write_text(f"{digest}  # web, lost its laptop\n")
 
-            def is_out() -> bool:
+            def is_rejected() -> bool:
                 try:
                     client.acquire("k", timeout=1).release()
                 except (tenure.UnavailableError, tenure.OperationTimeout):
                     return cluster[0].view()["net"]["rejected"].get("Certificate", 0) > 0
                 return False
 
-            wait_until(is_out, "the client is refused")
-            # Nobody answers the end of its session.
+            wait_until(is_rejected, "the client is rejected")
+            # The member no longer responds to the request that closes the session.
             client.close(timeout=LIMIT)
 
 
 def fingerprint(certificate: str) -> str:
-    words = ("openssl", "x509", "-noout", "-fingerprint", "-sha256", "-in", certificate)
+    command = ("openssl", "x509", "-noout", "-fingerprint", "-sha256", "-in", certificate)
     return (
-        subprocess.run(words, check=True, capture_output=True, text=True)
+        subprocess.run(command, check=True, capture_output=True, text=True)
         .stdout.strip()
         .split("=", 1)[1]
     )
@@ -221,23 +224,23 @@ def test_connections_cannot_exhaust_file_descriptors(tmp_path: Path) -> None:
     limit = 512
     with Cluster(tmp_path, 1, wal_segment_bytes=65_536, **PATIENT) as cluster:
         resource.prlimit(cluster[0].process.pid, resource.RLIMIT_NOFILE, (limit, limit))
-        idle: list[wire.Raw] = []
-        with pytest.raises(wire.Refused, match="file descriptors"):
+        idle: list[wire.RawConnection] = []
+        with pytest.raises(wire.Rejected, match="file descriptors"):
             ping = wire.seal(wire.PING, bytes(12))
             while len(idle) < limit:
                 # The member closes connections that are idle for a few seconds.
                 for raw in idle[len(idle) % 16 :: 16]:
                     raw.socket.sendall(ping)
                 idle.append(
-                    wire.Raw(
+                    wire.RawConnection(
                         cluster[0].address,
                         f"idle-{len(idle)}",
                         node=len(idle) + 1,
                         lane=wire.CONTROL,
                     )
                 )
-        with pytest.raises(wire.Refused, match="file descriptors"):
-            wire.Raw(cluster[0].address, "client")
+        with pytest.raises(wire.Rejected, match="file descriptors"):
+            wire.RawConnection(cluster[0].address, "client")
         assert len(idle) > limit / 4
         for i in range(150):  # This fills several log files.
             token = cluster[0].acquire(f"{i}" + "x" * 200, metadata="y" * 900, timeout=LIMIT)
@@ -253,13 +256,13 @@ def test_idle_sockets_do_not_block_new_connections(tmp_path: Path) -> None:
     """A new connection evicts the oldest connection that has sent nothing."""
     with Cluster(tmp_path, 1, **PATIENT) as cluster:
         host, port = cluster[0].address.rsplit(":", 1)
-        silent = [socket.create_connection((host, int(port))) for _ in range(200)]
+        idle = [socket.create_connection((host, int(port))) for _ in range(200)]
         for i in range(5):
             with tenure.connect(cluster[0].address, node_id=f"new-{i}", **PATIENT) as client:
                 client.wait_ready(timeout=LIMIT)
                 client.acquire("k", timeout=LIMIT).release()
-        for one in silent:
-            one.close()
+        for connection in idle:
+            connection.close()
 
 
 @pytest.mark.suite("slow")
@@ -281,14 +284,14 @@ def test_unread_responses_are_bounded_across_clients(tmp_path: Path) -> None:
             )
         ]
         before = memory(cluster[0].process.pid)
-        greedy: list[wire.Raw] = []
+        greedy: list[wire.RawConnection] = []
 
         def is_closed_after_another_client() -> bool:
             # Once its socket buffer is full, a connection holds part of one 2 MB response.
-            greedy.append(wire.Raw(cluster[0].address, f"greedy-{len(greedy)}"))
+            greedy.append(wire.RawConnection(cluster[0].address, f"greedy-{len(greedy)}"))
             with contextlib.suppress(OSError):
                 for _ in range(20):
-                    greedy[-1].send(wire.ask_many_locks("lock-"))
+                    greedy[-1].send(wire.chunked_locks_request("lock-"))
             return cluster[0].view()["net"]["rejected"].get("Busy", 0) > 0
 
         wait_until(is_closed_after_another_client, "some of them are closed")
@@ -296,7 +299,9 @@ def test_unread_responses_are_bounded_across_clients(tmp_path: Path) -> None:
         assert all(grant.held for grant in kept)
         # On a busy machine, a request's result may be discarded before the retry arrives.
         names = map("k{}".format, itertools.count())
-        wait_until(lambda: other.acquire(next(names), timeout=LIMIT), "another client goes on")
+        wait_until(
+            lambda: other.acquire(next(names), timeout=LIMIT), "another client acquires a lock"
+        )
         for raw in greedy:
             raw.socket.close()
 

@@ -18,13 +18,13 @@ from waiting import LIMIT, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 
-def token_order(node: str) -> bytes:
+def join_token_request(node: str) -> bytes:
     """Returns a client's request for a join token for a node of this name."""
     return wire.number(5) + wire.number(2) + bytes(32) + wire.text(node) + wire.number(60_000)
 
 
-def numbers(*of_them: int) -> bytes:
-    return b"".join(map(wire.number, of_them))
+def numbers(*values: int) -> bytes:
+    return b"".join(map(wire.number, values))
 
 
 def snapshot_header(claimed: int) -> bytes:
@@ -34,20 +34,22 @@ def snapshot_header(claimed: int) -> bytes:
     return wire.seal(2, params + applied + clock + counters + numbers(claimed, claimed, claimed))
 
 
-def snapshot_messages(transfer: int, piece: bytes) -> list[bytes]:
-    """Returns the messages by which a leader sends a snapshot with this piece of a ledger."""
-    place, members, roster = numbers(1, 1, 1), numbers(0, 0, 0), numbers(0, 0, 0, 0, 0)
+def snapshot_messages(transfer: int, chunk: bytes) -> list[bytes]:
+    """Returns the messages with which a leader sends a snapshot that consists of this chunk."""
+    position, members, roster = numbers(1, 1, 1), numbers(0, 0, 0), numbers(0, 0, 0, 0, 0)
     begin = (
-        wire.number(3) + wire.number(transfer) + wire.text(wire.seal(5, place + members + roster))
+        wire.number(3)
+        + wire.number(transfer)
+        + wire.text(wire.seal(5, position + members + roster))
     )
     return [
         begin,
-        wire.number(4) + numbers(transfer, 0) + wire.text(piece),
+        wire.number(4) + numbers(transfer, 0) + wire.text(chunk),
         wire.number(5) + numbers(transfer, 1, 1, 1) + b"\1",
     ]
 
 
-def resident(cluster: Cluster, i: int) -> int:
+def resident_mb(cluster: Cluster, i: int) -> int:
     """Returns the resident memory of a member in MB."""
     status = Path(f"/proc/{cluster[i].process.pid}/status").read_text()
     return int(status.split("VmRSS:")[1].split()[0]) >> 10
@@ -61,12 +63,12 @@ def test_join_token_for_an_oversized_name_is_rejected(tmp_path):
     with Cluster(tmp_path, **PATIENT) as cluster:
         held = cluster[0].try_acquire("k", ttl=600)
         for address in cluster.addresses:
-            with wire.Raw(address, "mallory") as client:
+            with wire.RawConnection(address, "mallory") as client:
                 with pytest.raises(
-                    wire.Refused, match=r"node_id: length 70000 is not in 1\.\.=64 bytes"
+                    wire.Rejected, match=r"node_id: length 70000 is not in 1\.\.=64 bytes"
                 ):
-                    client.call(token_order("n" * 70_000))
-                client.call(token_order("n" * 64))
+                    client.call(join_token_request("n" * 70_000))
+                client.call(join_token_request("n" * 64))
         assert acquired(cluster[1], "after") > held
         cluster.restart_all()
         assert cluster[2].holder("k")["token"] == held
@@ -89,13 +91,11 @@ def test_snapshot_holds_many_schedules_of_maximum_size(tmp_path):
         cluster.restart_all()
         wait_until(
             lambda: (tmp_path / "n0" / "state.redb").stat().st_size > 36 * 954_000,
-            "all is in a snapshot",
+            "the snapshot contains all schedules",
         )
         cluster.restart_all()
-        assert (
-            wait_until(lambda: orch.get("s35"), "it answers")["definition"]["tasks"][62]["name"]
-            == "t62"
-        )
+        schedule = wait_until(lambda: orch.get("s35"), "the schedule is readable")
+        assert schedule["definition"]["tasks"][62]["name"] == "t62"
         with pytest.raises(tenure.InvalidArgumentError, match="limit of 1000000"):
             orch.schedule(
                 "more", [{**task, "params": "p" * 16_000} for task in tasks], scope="singleton"
@@ -106,12 +106,12 @@ def test_snapshot_holds_many_schedules_of_maximum_size(tmp_path):
 def test_snapshot_header_cannot_force_a_large_allocation(tmp_path):
     """A member does not preallocate memory for the counts in a snapshot header."""
     with Cluster(tmp_path, 1) as cluster:
-        before = resident(cluster, 0)
-        with wire.Raw(cluster.addresses[0], "x", node=7, lane=wire.SNAPSHOT) as node:
+        before = resident_mb(cluster, 0)
+        with wire.RawConnection(cluster.addresses[0], "x", node=7, lane=wire.SNAPSHOT) as node:
             for transfer in range(20):
-                for said in snapshot_messages(transfer, snapshot_header(1 << 24)):
-                    node.call_as_node(said)
-        after = resident(cluster, 0)
+                for message in snapshot_messages(transfer, snapshot_header(1 << 24)):
+                    node.call_as_node(message)
+        after = resident_mb(cluster, 0)
         print(f"{before} MB before, {after} MB after")
         assert after < before + 100
         assert acquired(cluster[0], "k")

@@ -13,7 +13,7 @@ import rawwire as wire
 
 import tenure
 import tenure.aio
-from certs import Sealed
+from certs import TlsCluster
 from cluster import (
     PATIENT,
     free_address,
@@ -24,8 +24,8 @@ from waiting import LIMIT, scaled, scaled_ms, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 
-RIGHTS = """\
-# client  names  may
+ACL = """\
+# client  prefix permissions
 reader*   x      read
 locker*   x      lock
 revoker   x      revoke
@@ -37,42 +37,42 @@ ops       *      read,revoke schedule admin
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sealed]:
-    with Sealed(tmp_path_factory.mktemp("rights"), **PATIENT) as cluster:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsCluster]:
+    with TlsCluster(tmp_path_factory.mktemp("acl"), **PATIENT) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def rights(cluster: Sealed) -> Iterator[Sealed]:
-    """The cluster with the rights above."""
-    set_rights(cluster, RIGHTS)
+def acl_cluster(cluster: TlsCluster) -> Iterator[TlsCluster]:
+    """The cluster, with ``ACL`` in force."""
+    set_acl(cluster, ACL)
     yield cluster
-    set_rights(cluster, "")
+    set_acl(cluster, "")
 
 
-def set_rights(cluster: Sealed, text: str) -> None:
-    """Replaces the rights, and waits until every member applies them."""
+def set_acl(cluster: TlsCluster, text: str) -> None:
+    """Replaces the ACL and waits until every member has applied it."""
 
-    def same() -> bool:
+    def attempt() -> bool:
         cluster[0].admin.set_acl(text)
         return True
 
-    wait_until(same, "the rights are set")
+    wait_until(attempt, "the ACL is set")
     cluster.converged()
 
 
 @contextlib.contextmanager
-def connect(cluster: Sealed, name: str, address: str = "") -> Iterator[tenure.Node]:
-    """Opens a client with a new certificate, of one member or of all."""
-    given = {**PATIENT, **cluster.authority.client(name)}
-    with tenure.connect(address or cluster.addresses, node_id=name, **given) as client:
+def connect(cluster: TlsCluster, name: str, address: str = "") -> Iterator[tenure.Node]:
+    """Connects a client with a new certificate, to ``address`` or else to all members."""
+    settings = {**PATIENT, **cluster.ca.client(name)}
+    with tenure.connect(address or cluster.addresses, node_id=name, **settings) as client:
         yield client
         client.close(timeout=LIMIT)
 
 
 def granter(client: tenure.Node) -> None:
     with client.granter("x/granter", timeout=LIMIT) as granter:
-        granter.promote("x/office", "somebody", granter.term)
+        granter.promote("x/lease", "somebody", granter.term)
 
 
 def orchestrator(
@@ -96,7 +96,9 @@ OPERATIONS: dict[str, dict[str, Callable[[tenure.Node], object]]] = {
         "orchestrator.history": orchestrator(lambda o: o.history("x")),
     },
     "lock": {
-        "try_acquire": lambda c: (c.try_acquire("x/1") or pytest.fail("it is free")).release(),
+        "try_acquire": lambda c: (
+            c.try_acquire("x/1") or pytest.fail("the lock is held")
+        ).release(),
         "acquire": lambda c: c.acquire("x/2", timeout=LIMIT).release(),
         "acquire_all": lambda c: c.acquire_all(["x/3", "x/4"], timeout=LIMIT).release(),
         "granter": granter,
@@ -117,10 +119,10 @@ OPERATIONS: dict[str, dict[str, Callable[[tenure.Node], object]]] = {
         "transfer_leader": lambda c: c.admin.transfer_leader("nobody"),
         "remove_member": lambda c: c.admin.remove_member("nobody"),
         "join_token_create": lambda c: c.admin.join_token_create("new"),
-        "set_rights": lambda c: c.admin.set_acl(RIGHTS),
+        "set_acl": lambda c: c.admin.set_acl(ACL),
     },
-    "see the rights": {
-        "rights": lambda c: c.admin.acl(),
+    "read the ACL": {
+        "acl": lambda c: c.admin.acl(),
         "client_usage": lambda c: c.admin.client_usage(),
     },
     "read everything": {
@@ -144,83 +146,88 @@ def is_forbidden(call: Callable[[tenure.Node], object], client: tenure.Node) -> 
 
 
 @pytest.mark.parametrize(
-    ("name", "verbs"),
+    ("name", "permissions"),
     [
         ("reader-1", {"read"}),
         ("locker-1", {"read", "lock"}),
         ("revoker", {"read", "revoke"}),
         ("planner", {"read", "schedule"}),
-        ("operator", {"admin", "see the rights"}),
-        ("auditor", {"read", "read everything", "see the rights"}),
+        ("operator", {"admin", "read the ACL"}),
+        ("auditor", {"read", "read everything", "read the ACL"}),
         (
             "ops",
-            {"read", "read everything", "see the rights", "revoke", "schedule", "admin"},
+            {"read", "read everything", "read the ACL", "revoke", "schedule", "admin"},
         ),
     ],
 )
-def test_a_client_can_do_what_its_rights_say(rights: Sealed, name: str, verbs: set[str]) -> None:
-    """Each operation succeeds with its right and is refused without it."""
-    with connect(rights, name) as client:
+def test_each_operation_requires_its_permission(
+    acl_cluster: TlsCluster, name: str, permissions: set[str]
+) -> None:
+    with connect(acl_cluster, name) as client:
         client.wait_ready(timeout=LIMIT)
-        for verb, operations in OPERATIONS.items():
-            for what, call in operations.items():
-                assert is_forbidden(call, client) == (verb not in verbs), what
+        for permission, operations in OPERATIONS.items():
+            for label, call in operations.items():
+                assert is_forbidden(call, client) == (permission not in permissions), label
 
 
-def test_a_right_extends_to_its_names_only(rights: Sealed) -> None:
-    """Other names are refused, also one of several, and lists leave them out."""
-    held = [rights[0].try_acquire(name, ttl=600) for name in ("a", "x/held", "y")]
-    with connect(rights, "locker-1") as client:
-        for taken in (["y/1"], ["x/1", "y/1"]):
-            with pytest.raises(tenure.ForbiddenError, match=r'`lock` on "y/1"'):
-                client.acquire_all(taken)
-        # A name that is not shown does not count towards the limit.
+def test_permission_applies_only_to_its_prefix(acl_cluster: TlsCluster) -> None:
+    """Other keys are rejected, even as part of a batch, and listings omit them."""
+    held = [acl_cluster[0].try_acquire(name, ttl=600) for name in ("a", "x/held", "y")]
+    with connect(acl_cluster, "locker-1") as client:
+        for keys in (["y/1"], ["x/1", "y/1"]):
+            with pytest.raises(tenure.ForbiddenError, match=r'`lock` permission on "y/1"'):
+                client.acquire_all(keys)
+        # Hidden keys do not count towards the limit.
         assert [key for key, _ in client._open.locks("", None, 1)] == [b"x/held"]
         assert [info.key for info in client.locks()] == [b"x/held"]
         assert list(client.locks("y")) == []
-        with wire.Raw(
-            rights[0].address, "locker-1", files=rights.authority.client("locker-1")
+        with wire.RawConnection(
+            acl_cluster[0].address, "locker-1", files=acl_cluster.ca.client("locker-1")
         ) as raw:
             assert set(raw.sessions()) == {"locker-1"}
         granter(client)
-        assert [promise.key for promise in client.issued_leases()] == [b"x/office"]
-    with connect(rights, "operator") as client:
+        assert [lease.key for lease in client.issued_leases()] == [b"x/lease"]
+    with connect(acl_cluster, "operator") as client:
         assert list(client.locks()) == []
         assert client.issued_leases() == []
     for token in held:
-        rights[0].release(token)
+        acl_cluster[0].release(token)
 
 
-def test_a_client_without_rights_learns_of_it_at_once(rights: Sealed) -> None:
-    """Its calls say what is wrong, and succeed once it has a right."""
-    with connect(rights, "stranger") as client:
+def test_client_without_permissions_fails_immediately(acl_cluster: TlsCluster) -> None:
+    """Its calls report the cause, and succeed once it is granted a permission."""
+    with connect(acl_cluster, "stranger") as client:
         with pytest.raises(tenure.ForbiddenError, match="stranger has no permissions"):
             client.wait_ready(timeout=LIMIT)
         with pytest.raises(tenure.ForbiddenError, match="stranger has no permissions"):
             client.try_acquire("x")
-        set_rights(rights, RIGHTS + "stranger x lock")
+        set_acl(acl_cluster, ACL + "stranger x lock")
 
-        def has_it() -> bool:
+        def can_lock() -> bool:
             with contextlib.suppress(tenure.ForbiddenError):
                 client.acquire("x", timeout=LIMIT).release()
                 return True
             return False
 
-        wait_until(has_it, "it can take a lock")
+        wait_until(can_lock, "the client can acquire a lock")
 
 
-def test_what_is_held_can_be_kept_and_given_back(rights: Sealed) -> None:
-    """After its right was taken away, a client renews and releases its locks, and takes none."""
-    with connect(rights, "locker-1") as client, connect(rights, "locker-2") as heir:
+def test_held_locks_can_be_renewed_and_released_after_losing_the_permission(
+    acl_cluster: TlsCluster,
+) -> None:
+    """The client cannot acquire new locks or hand over its lease."""
+    with connect(acl_cluster, "locker-1") as client, connect(acl_cluster, "locker-2") as successor:
         kept = client.acquire("x/kept", ttl=scaled(60.0), renew="manual", timeout=LIMIT)
         other = client.acquire("x/other", ttl=scaled(60.0), timeout=LIMIT)
         gate = client.gate("gate", refresh_window=10.0)
-        gate.hold("x/office", ttl=scaled(60.0))
-        wait_until(gate.check, "it is in office")
-        next_gate = heir.gate("gate", refresh_window=10.0)
-        next_gate.hold("x/office", ttl=scaled(60.0))
-        wait_until(lambda: len(heir.contenders("x/office").waiters) == 1, "the other one waits")
-        set_rights(rights, RIGHTS.replace("locker*", "locker-2"))
+        gate.hold("x/lease", ttl=scaled(60.0))
+        wait_until(gate.check, "the gate opens")
+        next_gate = successor.gate("gate", refresh_window=10.0)
+        next_gate.hold("x/lease", ttl=scaled(60.0))
+        wait_until(
+            lambda: len(successor.contenders("x/lease").waiters) == 1, "the successor is queued"
+        )
+        set_acl(acl_cluster, ACL.replace("locker*", "locker-2"))
         kept.renew(ttl=scaled(60.0))
         kept.annotate("kept")
         with pytest.raises(tenure.ForbiddenError):
@@ -229,25 +236,26 @@ def test_what_is_held_can_be_kept_and_given_back(rights: Sealed) -> None:
             gate.resign_to("locker-2", timeout=LIMIT)
         kept.release()
         other.release()
-        assert rights[0].holder("x/kept") is None
+        assert acl_cluster[0].holder("x/kept") is None
         gate.close()
-        wait_until(next_gate.check, "the other one is in office")
+        wait_until(next_gate.check, "the successor's gate opens")
 
 
-def test_an_office_is_handed_over_by_clients(rights: Sealed) -> None:
-    """A client with the right to lock hands its office to another one."""
-    with connect(rights, "locker-1") as client, connect(rights, "locker-2") as heir:
-        gates = [each.gate("gate", refresh_window=10.0) for each in (client, heir)]
-        gates[0].hold("x/office", ttl=scaled(60.0))
-        wait_until(gates[0].check, "it is in office")
-        gates[1].hold("x/office", ttl=scaled(60.0))
-        wait_until(lambda: len(heir.contenders("x/office").waiters) == 1, "the other one waits")
+def test_clients_with_the_lock_permission_can_hand_over_a_lease(acl_cluster: TlsCluster) -> None:
+    with connect(acl_cluster, "locker-1") as client, connect(acl_cluster, "locker-2") as successor:
+        gates = [each.gate("gate", refresh_window=10.0) for each in (client, successor)]
+        gates[0].hold("x/lease", ttl=scaled(60.0))
+        wait_until(gates[0].check, "the gate opens")
+        gates[1].hold("x/lease", ttl=scaled(60.0))
+        wait_until(
+            lambda: len(successor.contenders("x/lease").waiters) == 1, "the successor is queued"
+        )
         gates[0].resign_to("locker-2", timeout=LIMIT)
-        wait_until(gates[1].check, "the other one is in office")
+        wait_until(gates[1].check, "the successor's gate opens")
 
 
 @pytest.mark.parametrize(
-    ("text", "why"),
+    ("text", "message"),
     [
         ("web * read", "no client could change the ACL"),
         ("ops * admin\nweb x/ loc", "line 2: .*did you mean .*lock"),
@@ -256,80 +264,79 @@ def test_an_office_is_handed_over_by_clients(rights: Sealed) -> None:
         ("ops * admin\nweb quota 0%", "0% is not between"),
     ],
 )
-def test_a_bad_text_changes_nothing(rights: Sealed, text: str, why: str) -> None:
-    """Rights with a mistake, or that nobody could change again, are refused."""
-    with connect(rights, "ops") as ops:
-        with pytest.raises(tenure.InvalidArgumentError, match=why):
+def test_invalid_acl_changes_nothing(acl_cluster: TlsCluster, text: str, message: str) -> None:
+    """An ACL is rejected if it is malformed or if no client could change it again."""
+    with connect(acl_cluster, "ops") as ops:
+        with pytest.raises(tenure.InvalidArgumentError, match=message):
             ops.admin.set_acl(text)
-        assert ops.admin.acl() == RIGHTS
+        assert ops.admin.acl() == ACL
 
 
-def test_a_member_can_always_change_the_rights(rights: Sealed) -> None:
-    """Members have all rights, also if the only client that may operate does not exist."""
-    set_rights(rights, "typo * admin")
-    with connect(rights, "ops") as ops, pytest.raises(tenure.ForbiddenError):
-        ops.admin.set_acl(RIGHTS)
-    rights[1].admin.set_acl(RIGHTS)
-    assert rights[2].admin.acl() == RIGHTS
+def test_member_can_always_change_the_acl(acl_cluster: TlsCluster) -> None:
+    """Members have every permission, even if the only admin client does not exist."""
+    set_acl(acl_cluster, "typo * admin")
+    with connect(acl_cluster, "ops") as ops, pytest.raises(tenure.ForbiddenError):
+        ops.admin.set_acl(ACL)
+    acl_cluster[1].admin.set_acl(ACL)
+    assert acl_cluster[2].admin.acl() == ACL
 
 
-def test_a_client_uses_its_own_name(rights: Sealed) -> None:
-    """With a certificate, a client opens sessions of the name in it and of no other."""
-    with connect(rights, "locker-1") as client:
+def test_session_name_must_match_the_certificate(acl_cluster: TlsCluster) -> None:
+    with connect(acl_cluster, "locker-1") as client:
         client.wait_ready(timeout=LIMIT)
         client.session("locker-1").close()
         with pytest.raises(tenure.InvalidArgumentError, match="which is for locker-1"):
             client.session("ops")
 
 
-def test_the_status_says_whether_there_are_rights(cluster: Sealed) -> None:
-    """A member knows whether rights apply. A client would have to ask, so it says nothing."""
+def test_status_reports_whether_an_acl_applies(cluster: TlsCluster) -> None:
+    """A client's status omits the field, because the client would have to query a member."""
     assert {member.status()["acl"] for member in cluster} == {"all"}
-    set_rights(cluster, "batch quota 20%")
+    set_acl(cluster, "batch quota 20%")
     assert {member.status()["acl"] for member in cluster} == {"all"}
-    set_rights(cluster, RIGHTS)
+    set_acl(cluster, ACL)
     assert {member.status()["acl"] for member in cluster} == {"by name"}
     with connect(cluster, "reader-1") as client:
         client.wait_ready(timeout=LIMIT)
         assert "acl" not in client.status()
-    set_rights(cluster, "")
+    set_acl(cluster, "")
 
 
-async def test_asyncio(rights: Sealed) -> None:
-    """The methods of asyncio nodes."""
-    text = RIGHTS + "asyncio * read admin"
-    set_rights(rights, text)
-    given = {**PATIENT, **rights.authority.client("asyncio")}
-    async with tenure.aio.connect(rights.addresses, node_id="asyncio", **given) as client:
+async def test_asyncio(acl_cluster: TlsCluster) -> None:
+    """The ACL methods work on asyncio nodes."""
+    text = ACL + "asyncio * read admin"
+    set_acl(acl_cluster, text)
+    settings = {**PATIENT, **acl_cluster.ca.client("asyncio")}
+    async with tenure.aio.connect(acl_cluster.addresses, node_id="asyncio", **settings) as client:
         await client.wait_ready(timeout=LIMIT)
         await client.admin.set_acl(text + "\nasyncio quota 50%")
         assert await client.admin.acl() == text + "\nasyncio quota 50%"
         assert tenure.types.ClientUsage("asyncio", 1, 0) in await client.admin.client_usage()
 
 
-def test_the_command(cluster: Sealed, tmp_path: Path) -> None:
-    """``tenure acl`` prints and replaces the rights, ``tenure status`` lists the clients."""
+def test_acl_command(cluster: TlsCluster, tmp_path: Path) -> None:
+    """``tenure acl`` prints and replaces the ACL, and ``tenure status`` lists the clients."""
     config = tmp_path / "ops.conf"
     files = {
         "node_id": "ops",
         "request_timeout_ms": scaled_ms(30_000),
-        **cluster.authority.client("ops"),
+        **cluster.ca.client("ops"),
     }
     config.write_text("".join(f"{name} = {value}\n" for name, value in files.items()))
     at = ["--connect", ",".join(cluster.addresses), "--config", config]
-    none = tenure_command("acl", *at)
-    assert (none.returncode, none.stdout) == (0, "")
-    assert "no rights are set" in none.stderr
+    empty = tenure_command("acl", *at)
+    assert (empty.returncode, empty.stdout) == (0, "")
+    assert "no ACL is set" in empty.stderr
     assert tenure_command("acl", "--json", *at).stdout == "null\n"
-    wanted = tmp_path / "rights"
-    wanted.write_text(RIGHTS)
-    said = tenure_command("acl", "--replace", wanted, *at)
-    assert (said.returncode, said.stdout) == (0, "the rights are replaced\n"), said.stderr
-    assert tenure_command("acl", *at).stdout == RIGHTS
-    assert json.loads(tenure_command("acl", "--json", *at).stdout) == RIGHTS
-    wanted.write_text("web * fly")
-    refused = tenure_command("acl", "--replace", wanted, *at)
-    assert (refused.returncode, "line 1" in refused.stderr) == (64, True)
+    acl_file = tmp_path / "acl"
+    acl_file.write_text(ACL)
+    replaced = tenure_command("acl", "--replace", acl_file, *at)
+    assert (replaced.returncode, replaced.stdout) == (0, "ACL replaced\n"), replaced.stderr
+    assert tenure_command("acl", *at).stdout == ACL
+    assert json.loads(tenure_command("acl", "--json", *at).stdout) == ACL
+    acl_file.write_text("web * fly")
+    rejected = tenure_command("acl", "--replace", acl_file, *at)
+    assert (rejected.returncode, "line 1" in rejected.stderr) == (64, True)
     with connect(cluster, "locker-of-one") as client, client.lock("x"):
         shown = tenure_command("status", "--clients", "--timeout", LIMIT / 2, *at).stdout
         assert ["locker-of-one", "1", "1"] in [line.split() for line in shown.splitlines()], shown
@@ -337,55 +344,54 @@ def test_the_command(cluster: Sealed, tmp_path: Path) -> None:
             tenure_command("status", "--clients", "--json", "--timeout", LIMIT / 2, *at).stdout
         )
         assert {"client": "locker-of-one", "sessions": 1, "locks": 1} in value["clients"]
-    # An empty file is a mistake, and opens the cluster to nobody.
-    wanted.write_text("\n")
-    refused = tenure_command("acl", "--replace", wanted, *at)
-    assert (refused.returncode, "--remove" in refused.stderr) == (64, True), refused.stderr
-    assert tenure_command("acl", *at).stdout == RIGHTS
+    # An empty file is probably a mistake, so it must not remove the ACL.
+    acl_file.write_text("\n")
+    rejected = tenure_command("acl", "--replace", acl_file, *at)
+    assert (rejected.returncode, "--remove" in rejected.stderr) == (64, True), rejected.stderr
+    assert tenure_command("acl", *at).stdout == ACL
     removed = tenure_command("acl", "--remove", *at)
-    assert (removed.returncode, "no rights are set" in removed.stdout) == (0, True), removed.stderr
+    assert (removed.returncode, "no ACL is set" in removed.stdout) == (0, True), removed.stderr
     assert tenure_command("acl", "--json", *at).stdout == "null\n"
 
 
-def test_a_watch_ends_if_it_may_not_go_on(rights: Sealed) -> None:
-    """A client that reconnects after it lost its right is told, instead of waiting for ever."""
-    with connect(rights, "reader-1") as client, client.watch("x") as watch:
+def test_watch_fails_on_reconnect_after_losing_the_permission(acl_cluster: TlsCluster) -> None:
+    """The client gets an error instead of waiting forever."""
+    with connect(acl_cluster, "reader-1") as client, client.watch("x") as watch:
         first = watch.next(timeout=LIMIT)
         assert first is not None
         assert not first.held
-        set_rights(rights, "ops * admin")
-        asked = wait_until(
-            lambda: client.status()["cluster"]["connected_to"], "it has a connection"
+        set_acl(acl_cluster, "ops * admin")
+        member_name = wait_until(
+            lambda: client.status()["cluster"]["connected_to"], "the client is connected"
         )
-        leaves = rights.names.index(asked)
-        rights.kill(leaves)
-        with pytest.raises(tenure.ForbiddenError, match='`read` on "x"'):
+        victim = acl_cluster.names.index(member_name)
+        acl_cluster.kill(victim)
+        with pytest.raises(tenure.ForbiddenError, match='`read` permission on "x"'):
             watch.next(timeout=LIMIT)
-        rights.restart(leaves)
+        acl_cluster.restart(victim)
 
 
-def test_rights_survive_a_restart_of_all_members(cluster: Sealed) -> None:
-    """After a restart every member has the rights that were set, and applies them."""
-    set_rights(cluster, RIGHTS)
+def test_acl_survives_a_restart_of_all_members(cluster: TlsCluster) -> None:
+    set_acl(cluster, ACL)
     cluster.restart_all()
     for member in cluster:
-        assert wait_until(member.admin.acl, "it answers") == RIGHTS
+        assert wait_until(member.admin.acl, "the member serves reads") == ACL
         assert member.status()["acl"] == "by name"
         with (
             connect(cluster, "reader-1", member.address) as reader,
             pytest.raises(tenure.ForbiddenError),
         ):
             reader.acquire("x")
-    set_rights(cluster, "")
+    set_acl(cluster, "")
 
 
-def test_a_member_that_joins_lets_nobody_in(tmp_path: Path) -> None:
-    """Before a new member knows the rights of the cluster it obeys no client."""
-    with Sealed(tmp_path, 1, **PATIENT) as cluster:
-        cluster[0].admin.set_acl(RIGHTS)
+def test_joining_member_does_not_bypass_the_acl(tmp_path: Path) -> None:
+    """A new member executes no client request before it has the cluster's ACL."""
+    with TlsCluster(tmp_path, 1, **PATIENT) as cluster:
+        cluster[0].admin.set_acl(ACL)
         token = cluster[0].admin.join_token_create("new", ttl=600)
-        # It cannot join yet, and has an empty ledger.
-        cluster.stop(0)
+        # With the seed paused, the new member cannot join, so its ledger stays empty.
+        cluster.pause(0)
         joiner = cluster.start_member(
             "new", free_address(), peers=None, seeds=cluster.addresses, join_token=token
         )
@@ -395,21 +401,22 @@ def test_a_member_that_joins_lets_nobody_in(tmp_path: Path) -> None:
             connect(cluster, "stranger", joiner.address) as client,
             futures.ThreadPoolExecutor(1) as thread,
         ):
-            wait_until(lambda: client.status()["cluster"]["connected_to"], "it is connected")
+            wait_until(
+                lambda: client.status()["cluster"]["connected_to"], "the client is connected"
+            )
             change = thread.submit(client.admin.set_acl, "* * read lock admin")
-            cluster.cont(0)
+            cluster.resume(0)
             assert isinstance(change.exception(2 * LIMIT), tenure.Error)
             joiner.wait_ready(timeout=LIMIT)
             with pytest.raises(tenure.ForbiddenError):
                 client.admin.set_acl("* * read lock admin")
-        assert cluster[0].admin.acl() == RIGHTS
+        assert cluster[0].admin.acl() == ACL
 
 
-def test_a_member_has_rights_from_the_start(tmp_path: Path) -> None:
-    """The rights in a member's file count while the cluster has none."""
-    file = tmp_path / "rights"
+def test_acl_file_applies_until_the_cluster_has_an_acl(tmp_path: Path) -> None:
+    file = tmp_path / "acl"
     file.write_text("ops * admin lock\nweb web/ lock\n")
-    with Sealed(tmp_path, 1, acl_file=str(file), **PATIENT) as cluster:
+    with TlsCluster(tmp_path, 1, acl_file=str(file), **PATIENT) as cluster:
         assert (cluster[0].status()["acl"], cluster[0].admin.acl()) == ("by name", "")
         with connect(cluster, "web") as web:
             web.acquire("web/1", timeout=LIMIT).release()
@@ -419,7 +426,7 @@ def test_a_member_has_rights_from_the_start(tmp_path: Path) -> None:
                 ops.admin.set_acl("ops * admin\nweb * lock")
             web.acquire("other", timeout=LIMIT).release()
         cluster.kill(0)
-        for text, why in (
+        for text, message in (
             ("web * fly", "line 1"),
             ("# nothing\n", "no ACL entries"),
             (None, "No such"),
@@ -428,21 +435,21 @@ def test_a_member_has_rights_from_the_start(tmp_path: Path) -> None:
             if text is not None:
                 file.write_text(text)
             cluster.restart(0, wait=False)
-            with pytest.raises(tenure.InvalidArgumentError, match=why) as refused:
+            with pytest.raises(tenure.InvalidArgumentError, match=message) as rejected:
                 cluster[0].opened.result(LIMIT)
-            assert str(file) in str(refused.value)
-            cluster[0].end()
+            assert str(file) in str(rejected.value)
+            cluster[0].shutdown()
 
 
-def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
-    """One client uses its whole share of everything. Another one and the members go on."""
+def test_client_at_its_quota_does_not_affect_others(tmp_path: Path) -> None:
+    """One client exhausts its quotas of sessions, locks and connections."""
     limits = {"max_sessions": 1000, "max_locks": 1000, "max_connections": 1000}
-    with Sealed(tmp_path, 1, **limits, **PATIENT) as cluster:
+    with TlsCluster(tmp_path, 1, **limits, **PATIENT) as cluster:
         cluster[0].admin.set_acl("greedy quota 1%")
-        files = cluster.authority.client("greedy")
-        with contextlib.ExitStack() as ending:
-            greedy = ending.enter_context(connect(cluster, "greedy"))
-            other = ending.enter_context(connect(cluster, "other"))
+        files = cluster.ca.client("greedy")
+        with contextlib.ExitStack() as stack:
+            greedy = stack.enter_context(connect(cluster, "greedy"))
+            other = stack.enter_context(connect(cluster, "other"))
             other.wait_ready(timeout=LIMIT)
             sessions, grants = [], []
 
@@ -456,34 +463,34 @@ def test_a_client_at_its_limits_disturbs_nobody(tmp_path: Path) -> None:
                 """Opens connections until one is rejected, and returns how many succeeded."""
                 for count in range(100):
                     try:
-                        raw = wire.Raw(cluster[0].address, "greedy", files=files)
-                    except wire.Refused as refused:
-                        if "has reached its quota of" in str(refused):
+                        raw = wire.RawConnection(cluster[0].address, "greedy", files=files)
+                    except wire.Rejected as rejected:
+                        if "has reached its quota of" in str(rejected):
                             return count
                         raise
-                    ending.callback(raw.socket.close)
+                    stack.callback(raw.socket.close)
                 return 100
 
-            for more, what in ((open_session, "max_sessions"), (take_lock, "max_locks")):
+            for allocate, label in ((open_session, "max_sessions"), (take_lock, "max_locks")):
                 with pytest.raises(
                     tenure.errors.LimitError,
-                    match=f"{what}: client greedy is using 10 of its quota of 10",
+                    match=f"{label}: client greedy is using 10 of its quota of 10",
                 ):
                     for _ in range(20):
-                        more()
+                        allocate()
             assert (len(sessions), len(grants)) == (9, 10)
             with connect(cluster, "greedy") as again:
 
-                def learns() -> bool:
+                def poll_ready() -> bool:
                     with contextlib.suppress(tenure.OperationTimeout):
                         again.wait_ready(timeout=1)
                     return False
 
                 with pytest.raises(tenure.errors.LimitError, match="its quota of 10"):
-                    wait_until(learns, "another process of it learns of the share")
+                    wait_until(poll_ready, "a second process of the client gets the quota error")
             assert 5 <= connections() <= 10
 
-            usage = {one.name: one for one in other.admin.client_usage()}
+            usage = {client_usage.name: client_usage for client_usage in other.admin.client_usage()}
             assert usage["greedy"] == tenure.types.ClientUsage("greedy", 10, 10)
             held = []
             for i in range(50):

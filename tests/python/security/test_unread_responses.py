@@ -33,8 +33,8 @@ def test_unread_responses_are_not_built(tmp_path: Path) -> None:
             for start in range(0, LOCKS, 200)
         ]
         before = peak_memory_mb(cluster[0].process.pid)
-        query = wire.ask_many_locks("lock-", LOCKS)
-        with wire.Raw(cluster[0].address, "hostile") as raw:
+        query = wire.chunked_locks_request("lock-", LOCKS)
+        with wire.RawConnection(cluster[0].address, "hostile") as raw:
             for _ in range(QUERIES):
                 raw.send(query)
             # Connections are served in turn, so each read would let one hostile query run.

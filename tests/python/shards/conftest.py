@@ -56,6 +56,6 @@ def elastic(servers: ElasticCluster) -> ElasticCluster:
     The servers and their data carry over from earlier tests.
     """
     servers.recover()
-    servers.give("g1", 0, 8191)
-    servers.give("g2", 8192, 16_383)
+    servers.assign("g1", 0, 8191)
+    servers.assign("g2", 8192, 16_383)
     return servers

@@ -32,27 +32,27 @@ class RoutedHost:
         self.node = tenure.connect(cluster.ledger, node_id=f"h{number}", **GOSSIP)
         self.shards = self.node.shards()
         self.failures = 0
-        self.answer = ""
+        self.response = ""
 
-    def leader(self) -> str:
-        """Returns the leader's name; empty while there is none that answers."""
+    def primary(self) -> str:
+        """Returns the primary's name, or an empty string if no primary is reachable."""
         with contextlib.suppress(tenure.UnavailableError):
             return self.shards.locate(0).node
         return ""
 
     def increment(self) -> None:
-        """Sends a request to the killed leader, and again to another server."""
-        leader = self.leader()
-        others = [name for name in self.cluster.servers if name != leader]
-        for name in [leader, *others] if leader else others:
+        """Sends a request to the primary, falling back to other servers if it cannot connect."""
+        primary = self.primary()
+        others = [name for name in self.cluster.servers if name != primary]
+        for name in [primary, *others] if primary else others:
             try:
                 with self.cluster.servers[name].client() as client:
-                    self.answer = str(client.incr(KEY))
+                    self.response = str(client.incr(KEY))
             except redis.ConnectionError:
                 self.failures += 1
                 continue
             except redis.exceptions.MovedError:
-                self.answer = "moved"
+                self.response = "moved"
             return
 
 
@@ -79,31 +79,33 @@ def routed_hosts(
         hosts = [RoutedHost(cluster, number) for number in range(count)]
         for host in hosts:
             stack.callback(host.node.close)
-        leader = cluster.wait_leader("g").name
-        wait_until(lambda: all(host.leader() == leader for host in hosts), "the leader")
+        primary = cluster.wait_primary("g").name
+        wait_until(
+            lambda: all(host.primary() == primary for host in hosts), "all hosts see the primary"
+        )
         peers = count + len(cluster.servers) + len(ledger.processes) - 1
         wait_until(lambda: all(len(host.node.peers()) == peers for host in hosts), "all peers")
         yield cluster, hosts
 
 
-def test_a_killed_leader_is_passed_over_before_its_lease_ends(tmp_path):
+def test_killed_primary_is_avoided_before_its_lease_expires(tmp_path):
     with routed_hosts(tmp_path, 3, HOUR_MS) as (cluster, hosts):
-        killed = cluster.wait_leader("g")
+        killed = cluster.wait_primary("g")
         killed.kill()
-        wait_until(lambda: all(host.leader() != killed.name for host in hosts), "the hint")
+        wait_until(lambda: all(host.primary() != killed.name for host in hosts), "the hint")
         # The operator does not gossip, so it reports the lease that the ledger has recorded.
         assert cluster.group("g")["primary"] == killed.name
 
 
 @pytest.mark.suite("slow")
-def test_requests_sent_during_a_failover_are_answered_after_at_most_one_failure(tmp_path):
+def test_requests_during_a_failover_succeed_after_at_most_one_failure(tmp_path):
     with routed_hosts(tmp_path, 20, scaled_ms(8_000)) as (cluster, hosts):
-        killed = cluster.wait_leader("g")
+        killed = cluster.wait_primary("g")
         killed.kill()
         with ThreadPoolExecutor(len(hosts)) as pool:
             list(pool.map(RoutedHost.increment, hosts))
-        successor = cluster.wait_leader("g", other_than=killed.name)
-        wait_until(lambda: all(host.leader() == successor.name for host in hosts), "the successor")
+        successor = cluster.wait_primary("g", other_than=killed.name)
+        wait_until(lambda: all(host.primary() == successor.name for host in hosts), "the successor")
         # A surviving server holds the request, and then executes it or redirects the host.
-        assert all(host.answer for host in hosts)
+        assert all(host.response for host in hosts)
         assert max(host.failures for host in hosts) <= 1

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 import redis
-from elastic import ElasticCluster, asked, stalled
+from elastic import ElasticCluster, send_nowait, stalled
 from kvgate import Server, free_port
 
 import tenure
@@ -81,18 +81,18 @@ class Writers:
         ]
 
     def _run(self, seed: int) -> None:
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         with self.cluster.client() as client:
             while not self._stop.wait(0.002):
-                key = f"row:{chance.randrange(ROWS)}"
+                key = f"row:{rng.randrange(ROWS)}"
                 try:
-                    if chance.random() < 0.2:
+                    if rng.random() < 0.2:
                         client.delete(key)
                     else:
-                        client.hset(key, self.field, chance.choice(CITIES))
+                        client.hset(key, self.field, rng.choice(CITIES))
                     self.written.append(key)
                 except redis.RedisError:
-                    self._stop.wait(0.05)  # its server was killed
+                    self._stop.wait(0.05)  # The server was killed.
 
     def work(self, count: int) -> None:
         """Waits until there are ``count`` more writes."""
@@ -112,7 +112,7 @@ class Writers:
 
 
 def leaders(cluster: ElasticCluster) -> list[Server]:
-    return [cluster.wait_leader(group) for group in ("g1", "g2")]
+    return [cluster.wait_primary(group) for group in ("g1", "g2")]
 
 
 def rows(cluster: ElasticCluster, field: str) -> list[tuple[bytes, bytes]]:
@@ -138,7 +138,7 @@ def entries(cluster: ElasticCluster, index: str) -> list[tuple[bytes, bytes]]:
 def create(cluster: ElasticCluster, index: str, field: str) -> bool:
     """Tries to create the index. This fails until the previous catalog change has converged."""
     with contextlib.suppress(redis.ResponseError):
-        return bool(cluster.wait_leader("g2").command("INDEX.CREATE", index, "ON", field))
+        return bool(cluster.wait_primary("g2").command("INDEX.CREATE", index, "ON", field))
     return False
 
 
@@ -151,15 +151,15 @@ def is_readable(server: Server, index: str) -> bool:
 
 @contextlib.contextmanager
 def held_write(server: Server, key: str, field: str) -> Iterator[None]:
-    """Writes a row. During the block the write hangs, and works by the definitions before it."""
-    with stalled(server), asked(server, "HSET", key, field, "held"):
-        wait_until(lambda: server.info("shards")["index_leases"], "the lease of the write")
+    """Stalls a write for the duration of the block, so it uses the earlier catalog version."""
+    with stalled(server), send_nowait(server, "HSET", key, field, "held"):
+        wait_until(lambda: server.info("shards")["index_leases"], "the write's catalog lease")
         yield
     wait_until(lambda: server.command("HGET", key, field), "the write")
 
 
-def make_public_at_once(cluster: ElasticCluster, index: str, field: str) -> None:
-    """Builds an index wrongly: in its last state from the beginning."""
+def build_index_unsafely(cluster: ElasticCluster, index: str, field: str) -> None:
+    """Builds an index incorrectly, by skipping the intermediate states and starting as public."""
     statements = cluster.operator.admin.statements()
     statements.execute("SET tenure.ddl_wait = 0")
     statements.execute(f"CREATE index {index} ON hashes AS 'public {field}'")
@@ -170,21 +170,21 @@ def make_public_at_once(cluster: ElasticCluster, index: str, field: str) -> None
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_index_built_under_load_has_each_row_once(database: ElasticCluster, seed: int) -> None:
+def test_index_built_under_load_has_each_row_once(database: ElasticCluster, seed: int) -> None:
     held = next(f"{{{n}}}" for n in itertools.count() if tenure.shards.key_slot(f"{n}") >= 8192)
 
-    with held_write(database.wait_leader("g2"), held, "town"):
-        make_public_at_once(database, "by_town", "town")
+    with held_write(database.wait_primary("g2"), held, "town"):
+        build_index_unsafely(database, "by_town", "town")
     assert rows(database, "town") == [(held.encode(), b"held")]
-    assert entries(database, "by_town") == [], "a step that is left out costs a row"
+    assert entries(database, "by_town") == [], "skipping the intermediate states loses a row"
 
     with Writers(database, "city", seed) as writers:
-        with held_write(database.wait_leader("g2"), held, "city"):
+        with held_write(database.wait_primary("g2"), held, "city"):
             wait_until(lambda: create(database, "by_city", "city"), "the index")
         database.wait_in_sync("g1")
-        killed = database.wait_leader("g1")
+        killed = database.wait_primary("g1")
         killed.kill()
-        database.wait_leader("g1", other_than=killed.name)
+        database.wait_primary("g1", other_than=killed.name)
         writers.work(50)
         killed.start()
         for server in leaders(database):

@@ -9,7 +9,7 @@ import time
 import pytest
 
 import tenure
-from dictdb import HALF, Database, leaders, two_groups
+from dictdb import HALF, Database, primaries, two_groups
 from waiting import scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -26,14 +26,14 @@ class View:
     value: int = 0
 
 
-class LateMember:
-    """A member that applies what it receives only now and then."""
+class LaggingReplica:
+    """A replica that applies received writes only when ``apply`` is called."""
 
     def __init__(self, db: Database, key: str) -> None:
         self.db, self.key, self.shard = db, key, tenure.shards.key_slot(key)
-        leader = leaders(db["s1"].shards)["g1"]
-        (name,) = {"s1", "s2"} - {leader}
-        self.server, self.leader = db[name], leader
+        primary = primaries(db["s1"].shards)["g1"]
+        (name,) = {"s1", "s2"} - {primary}
+        self.server, self.primary = db[name], primary
         self.view = View()
 
     def apply(self) -> None:
@@ -42,10 +42,10 @@ class LateMember:
             value = replica.shards[self.shard].values[self.key]
             self.view = View(replica.position, value)
 
-    def ask(self) -> None:
+    def refresh_read_index(self) -> None:
         shards = self.server.shards
-        question = shards.ask_reads(self.leader)
-        shards.hear_reads(self.db[self.leader].shards.answer_reads(question))
+        request = shards.read_index_request(self.primary)
+        shards.read_index_receive(self.db[self.primary].shards.read_index_respond(request))
 
     def read(self, level: str) -> tuple[str, int]:
         """Reads once, and returns the read decision's action and the value."""
@@ -54,19 +54,19 @@ class LateMember:
         return decision.action, view.value
 
 
-def test_bounded_read_keeps_its_bound(tmp_path):
-    """No read misses a value that was acknowledged longer ago than the bound."""
+def test_bounded_staleness_read_respects_its_bound(tmp_path):
+    """No read misses a write that was acknowledged more than ``BOUND`` seconds earlier."""
     with two_groups(tmp_path) as db:
         key = next(key for key in "abcdefgh" if tenure.shards.key_slot(key) <= HALF)
         db.put(key, 1)
-        member = LateMember(db, key)
-        member.apply()
+        replica = LaggingReplica(db, key)
+        replica.apply()
         acknowledged = [(time.monotonic(), 1)]
-        over = threading.Event()
+        stop = threading.Event()
 
         def write():
             value = 1
-            while not over.wait(0.002):
+            while not stop.wait(0.002):
                 value += 1
                 db.put(key, value)
                 acknowledged.append((time.monotonic(), value))
@@ -77,37 +77,39 @@ def test_bounded_read_keeps_its_bound(tmp_path):
 
         writer = threading.Thread(target=write)
         writer.start()
-        seen = {"stale": 0, "refused": 0}
+        seen = {"stale": 0, "rejected": 0}
 
-        def go_on():
-            began = time.monotonic()
-            action, value = member.read(f"bounded_staleness:{BOUND}")
+        def read_once():
+            started = time.monotonic()
+            action, value = replica.read(f"bounded_staleness:{BOUND}")
             if action == "serve":
-                assert value >= latest(began - BOUND), "older than the bound"
-                seen["stale"] += value < latest(began)
+                assert value >= latest(started - BOUND), "older than the bound"
+                seen["stale"] += value < latest(started)
             else:
-                seen["refused"] += 1
-                # What it asks for now is behind what it applies then.
-                member.ask()
-                member.apply()
+                seen["rejected"] += 1
+                # Fetch the read index first, so that the state applied next covers it.
+                replica.refresh_read_index()
+                replica.apply()
             # The bound must elapse before each rejection, so there are few of them.
-            return seen["stale"] >= 20 and seen["refused"] >= 4
+            return seen["stale"] >= 20 and seen["rejected"] >= 4
 
         try:
-            wait_until(go_on, "reads of all kinds")
-            # A strong read sees all that was acknowledged before it began.
+            wait_until(read_once, "enough stale and rejected reads")
+            # A strong read sees every write that was acknowledged before it started.
             for _ in range(20):
                 before = latest(time.monotonic())
-                read = member.server.shards.begin_read("strong")
+                read = replica.server.shards.begin_read("strong")
 
                 def is_served(read=read):
-                    member.ask()
-                    member.apply()
-                    applied = member.view.position
-                    return member.server.shards.may_read(read, member.shard, applied)[0] == "serve"
+                    replica.refresh_read_index()
+                    replica.apply()
+                    applied = replica.view.position
+                    return (
+                        replica.server.shards.may_read(read, replica.shard, applied)[0] == "serve"
+                    )
 
                 wait_until(is_served, "a strong read")
-                assert member.view.value >= before
+                assert replica.view.value >= before
         finally:
-            over.set()
+            stop.set()
             writer.join()

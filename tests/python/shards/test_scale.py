@@ -11,7 +11,7 @@ import pytest
 
 import tenure
 from cluster import Cluster
-from dictdb import Database, Writers, in_sync, leaders
+from dictdb import Database, Writers, in_sync, primaries
 from shell import tenure_command
 from waiting import LIMIT, wait_until
 
@@ -21,18 +21,18 @@ GROUPS = int(os.environ.get("TENURE_GROUPS", "100"))
 
 
 @contextlib.contextmanager
-def one_group(where, names, **options):
-    """Starts servers that keep all slots in one group."""
+def one_group(directory, names, **options):
+    """Starts servers that form one group, which owns all slots."""
     with (
-        Cluster(where / "ledger", 1) as cluster,
+        Cluster(directory / "ledger", 1) as cluster,
         Database(cluster.addresses, names, **options) as db,
     ):
         shards = db[names[0]].shards
         shards.define()
-        wait_until(lambda: len(shards.nodes()) == len(names), "all servers are known")
+        wait_until(lambda: len(shards.nodes()) == len(names), "all servers are registered")
         shards.execute(group="g1", replicas=names, min_in_sync=1, shards="0-16383")
         wait_until(lambda: in_sync(shards, "g1") == set(names), "all are in sync")
-        wait_until(lambda: leaders(shards)["g1"], "it is led")
+        wait_until(lambda: primaries(shards)["g1"], "the group has a primary")
         yield db
 
 
@@ -45,21 +45,21 @@ def test_all_groups_of_a_stopped_server_fail_over(tmp_path):
     ):
         shards = db["s2"].shards
         shards.define()
-        wait_until(lambda: len(shards.nodes()) == 2, "both servers are known")
+        wait_until(lambda: len(shards.nodes()) == 2, "both servers are registered")
 
-        def make(shard):
+        def create_group(shard):
             members = {"replicas": ["s1", "s2"], "min_in_sync": 1}
             shards.execute(group=f"g{shard}", shards=str(shard), **members)
 
         with concurrent.futures.ThreadPoolExecutor(16) as pool:
-            list(pool.map(make, range(GROUPS)))
+            list(pool.map(create_group, range(GROUPS)))
 
         def synced():
             return all(m["in_sync"] for group in shards.groups() for m in group["replicas"])
 
         wait_until(synced, "all are in sync")
         shards.evacuate("s2", timeout=LIMIT)
-        wait_until(lambda: set(leaders(shards).values()) == {"s1"}, "s1 leads all")
+        wait_until(lambda: set(primaries(shards).values()) == {"s1"}, "s1 is every group's primary")
         shards.restore("s2")
         db.stop("s1")
         for shard in range(GROUPS):
@@ -75,14 +75,14 @@ def may_write(shards, shard):
 
 
 # Scenario F61 of docs/evidence.md.
-def test_two_leaves_at_once_second_refused(tmp_path):
+def test_second_concurrent_decommission_is_rejected(tmp_path):
     with one_group(tmp_path, ["s1", "s2"]) as db:
         db.start("s3")
         shards = db["s1"].shards
-        wait_until(lambda: len(shards.nodes()) == 3, "the spare server is known")
+        wait_until(lambda: len(shards.nodes()) == 3, "the spare server is registered")
         ready = threading.Barrier(2)
 
-        def leave(name):
+        def decommission(name):
             ready.wait(LIMIT)
             try:
                 return db[name].shards.execute(decommission=[name])
@@ -91,13 +91,13 @@ def test_two_leaves_at_once_second_refused(tmp_path):
 
         # The lock blocks replication, so neither decommission can finish before both are requested.
         with db.lock, concurrent.futures.ThreadPoolExecutor(2) as pool:
-            answers = list(pool.map(leave, ["s1", "s2"]))
-        (refused,) = [answer for answer in answers if isinstance(answer, str)]
-        assert "other nodes are being decommissioned" in refused
-        leaving = "s2" if answers[0] == refused else "s1"
-        shards.wait_node(leaving, timeout=LIMIT)
-        # The copy of the table on s1 may not have had the other node's command yet.
-        remaining = {"s1", "s2", "s3"} - {leaving}
+            results = list(pool.map(decommission, ["s1", "s2"]))
+        (rejection,) = [result for result in results if isinstance(result, str)]
+        assert "other nodes are being decommissioned" in rejection
+        decommissioned = "s2" if results[0] == rejection else "s1"
+        shards.wait_node(decommissioned, timeout=LIMIT)
+        # The routing table on s1 may not reflect the other node's command yet.
+        remaining = {"s1", "s2", "s3"} - {decommissioned}
         wait_until(lambda: in_sync(shards, "g1") == remaining, "the spare server has taken over")
 
 
@@ -116,38 +116,38 @@ def test_roll_three_nodes_under_load(tmp_path):
                 (name,) = wait_until(requested, "the next restart request")
                 db.start(name, db.stop(name))
                 restarted.append(name)
-                writers.all_go_on()
+                writers.wait_for_progress()
                 (tmp_path / f"{name}.done").touch()
 
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
             restarts = pool.submit(restart)
             wait = "touch {node}; until test -e {node}.done; do sleep .1; done"
-            at = ["--connect", db.addresses[0], "--settle", "0.1"]
-            rolled = tenure_command("roll", *at, "--", "sh", "-c", f"cd {tmp_path}; {wait}")
+            options = ["--connect", db.addresses[0], "--settle", "0.1"]
+            rolled = tenure_command("roll", *options, "--", "sh", "-c", f"cd {tmp_path}; {wait}")
             assert rolled.returncode == 0, rolled.stderr
             restarts.result(LIMIT)
-        writers.all_go_on()
+        writers.wait_for_progress()
     assert restarted == ["s1", "s2", "s3"]
 
 
-def test_unclean_member_returns_as_learner(tmp_path):
-    """A server that has lost its disk does not lead before it has the data again."""
+def test_replica_that_lost_its_disk_must_catch_up_before_promotion(tmp_path):
     with one_group(tmp_path, ["s1", "s2"]) as db:
         db.put("key", 7)
-        lost = leaders(db["s1"].shards)["g1"]
+        lost = primaries(db["s1"].shards)["g1"]
         (other,) = {"s1", "s2"} - {lost}
         db.stop(lost)
-        wait_until(lambda: leaders(db[other].shards)["g1"] == other, "the other leads")
+        wait_until(lambda: primaries(db[other].shards)["g1"] == other, "the failover")
         disk = db.stop(other)
         db.start(lost)
         shards = db[lost].shards
         wait_until(
-            lambda: any(n["name"] == lost and n["alive"] for n in shards.nodes()), "it is known"
+            lambda: any(n["name"] == lost and n["alive"] for n in shards.nodes()),
+            "the server is registered",
         )
         assert in_sync(shards, "g1") <= {other}
-        assert leaders(shards)["g1"] is None
+        assert primaries(shards)["g1"] is None
         db.start(other, disk)
         assert db.get("key") == 7
-        wait_until(lambda: in_sync(shards, "g1") == {"s1", "s2"}, "it has caught up")
+        wait_until(lambda: in_sync(shards, "g1") == {"s1", "s2"}, "the replica catches up")
         db.stop(other)
         assert db.get("key") == 7

@@ -27,60 +27,60 @@ def fill(client: redis.Redis | redis.RedisCluster) -> None:
 
 
 @contextlib.contextmanager
-def further_group(cluster: ElasticCluster, name: str, *members: str) -> Iterator[None]:
-    """Adds a group for the time of the block. It has no slots at the end."""
-    cluster.add_group(name, members)
+def temporary_group(cluster: ElasticCluster, name: str, *replicas: str) -> Iterator[None]:
+    """Adds a group for the duration of the block, which must leave it without slots."""
+    cluster.add_group(name, replicas)
     yield
     cluster.shards.execute(dissolve=name)
     groups = cluster.shards.groups
-    wait_until(lambda: all(group["name"] != name for group in groups()), "the group's end")
-    for member in members:
-        cluster.servers.pop(member).kill()
+    wait_until(lambda: all(group["name"] != name for group in groups()), "the group is removed")
+    for replica in replicas:
+        cluster.servers.pop(replica).kill()
 
 
-def test_an_emptied_leader_does_not_empty_its_group(elastic: ElasticCluster) -> None:
-    """It returns before its office has run out, and would lead again."""
+def test_primary_with_a_wiped_disk_does_not_wipe_its_group(elastic: ElasticCluster) -> None:
+    """The primary restarts before its lease expires, and must not resume as primary."""
     with elastic.client() as client:
         fill(client)
     elastic.wait_in_sync("g1")
-    leader = elastic.wait_leader("g1")
-    leader.kill()
-    shutil.rmtree(leader.directory / "data")
-    leader.start()
+    primary = elastic.wait_primary("g1")
+    primary.kill()
+    shutil.rmtree(primary.directory / "data")
+    primary.start()
     elastic.wait_in_sync("g1")
     with elastic.client() as client:
         assert [client.get(key) for key in KEYS] == [key.encode() for key in KEYS]
 
 
 @pytest.mark.suite("slow")
-def test_the_member_with_data_leads_a_new_group(elastic: ElasticCluster) -> None:
+def test_replica_with_data_becomes_primary_of_a_new_group(elastic: ElasticCluster) -> None:
     full = Server(elastic.directory / "full", cluster_enabled="no", master_lease_mode="disabled")
     with full.start().client() as client:
         fill(client)
     assert full.stop() == 0
-    full.log.unlink()  # it names the port of this process
-    with further_group(elastic, "g3", "empty", "full"):
-        assert elastic.wait_leader("g3").name == "full"
+    full.log.unlink()  # The log contains the old process's port.
+    with temporary_group(elastic, "g3", "empty", "full"):
+        assert elastic.wait_primary("g3").name == "full"
 
 
 @pytest.mark.suite("slow")
-def test_a_copy_outlives_its_snapshot(elastic: ElasticCluster) -> None:
+def test_slow_copy_spans_several_snapshots(elastic: ElasticCluster) -> None:
     """Keys are sent from several snapshots, with the changes in between."""
     large = [f"{{large}}:text:{number}" for number in range(70)]
-    slot = str(elastic.wait_leader("g1").command("CLUSTER", "KEYSLOT", large[0]))
+    slot = str(elastic.wait_primary("g1").command("CLUSTER", "KEYSLOT", large[0]))
     home = elastic.owner(int(slot))
     elastic.settings["copy_mb_s"] = "1"
-    with further_group(elastic, "g3", "slow"), elastic.client() as client:
+    with temporary_group(elastic, "g3", "slow"), elastic.client() as client:
         del elastic.settings["copy_mb_s"]
-        elastic.finish(elastic.move(slot, "g3"))
+        elastic.finish(elastic.migrate(slot, "g3"))
         for key in large:
             client.set(key, key * 7_000)
         with Counters(elastic, "{large}", 20) as counters:
-            move = elastic.move(slot, home)
+            migration = elastic.migrate(slot, home)
             for key in large[::2]:
                 client.delete(key)
                 counters.work(10)
-            assert elastic.finish(move)["end"] == "done"
+            assert elastic.finish(migration)["end"] == "done"
         counters.check()
         assert not counters.lost
         assert not client.exists(*large[::2])
@@ -88,11 +88,11 @@ def test_a_copy_outlives_its_snapshot(elastic: ElasticCluster) -> None:
         client.delete(*large)
 
 
-def test_replicas_do_not_answer_for_slots_that_have_gone(elastic: ElasticCluster) -> None:
+def test_replicas_do_not_serve_migrated_slots(elastic: ElasticCluster) -> None:
     with elastic.client() as client:
         fill(client)
     stop = threading.Event()
-    answers: set[bool] = set()
+    results: set[bool] = set()
 
     def read(server: Server) -> None:
         with server.client() as client:
@@ -100,22 +100,22 @@ def test_replicas_do_not_answer_for_slots_that_have_gone(elastic: ElasticCluster
             while not stop.is_set():
                 for key in KEYS:
                     with contextlib.suppress(redis.exceptions.MovedError):
-                        answers.add(client.get(key) == key.encode())
+                        results.add(client.get(key) == key.encode())
 
     readers = [threading.Thread(target=read, args=(server,)) for server in elastic.running()]
     for reader in readers:
         reader.start()
     for group in ("g2", "g1"):
-        assert elastic.finish(elastic.move("0-4000", group))["end"] == "done"
+        assert elastic.finish(elastic.migrate("0-4000", group))["end"] == "done"
     stop.set()
     for reader in readers:
         reader.join(LIMIT)
-    assert answers == {True}
+    assert results == {True}
 
 
-def test_a_leader_feeds_only_its_group(elastic: ElasticCluster) -> None:
-    with pytest.raises(redis.ResponseError, match="leads the group 'g1'"):
-        elastic.wait_leader("g1").command("PSYNC", 1, "-", 1, "x", "g2")
+def test_primary_replicates_only_to_its_own_group(elastic: ElasticCluster) -> None:
+    with pytest.raises(redis.ResponseError, match="primary of group 'g1'"):
+        elastic.wait_primary("g1").command("PSYNC", 1, "-", 1, "x", "g2")
 
 
 def test_servers_have_different_ids(elastic: ElasticCluster) -> None:
@@ -124,8 +124,8 @@ def test_servers_have_different_ids(elastic: ElasticCluster) -> None:
         assert server.command("CLUSTER", "MYID") == server.id.encode()
 
 
-def test_an_address_that_nobody_reaches_is_refused(tmp_path: Path) -> None:
+def test_wildcard_bind_requires_an_advertised_address(tmp_path: Path) -> None:
     command = [str(BINARY), "--shards", "yes", "--bind", "0.0.0.0", "--dir", str(tmp_path)]
-    ended = subprocess.run(command, capture_output=True, check=False, timeout=LIMIT)
-    assert ended.returncode == 1
-    assert b"needs shards-address" in ended.stderr
+    result = subprocess.run(command, capture_output=True, check=False, timeout=LIMIT)
+    assert result.returncode == 1
+    assert b"requires --shards-address" in result.stderr

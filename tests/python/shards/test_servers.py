@@ -54,27 +54,27 @@ def load(elastic: ElasticCluster) -> Iterator[list[Counters]]:
     check(elastic, *counters)
 
 
-def test_a_frozen_shard_stops_no_other(elastic: ElasticCluster) -> None:
-    answers: list[int] = []
+def test_fenced_shard_does_not_block_other_shards(elastic: ElasticCluster) -> None:
+    results: list[int] = []
 
     def increment() -> None:
         with elastic.client() as client:
-            answers.append(int(client.incr("{" + MOVED + "}:frozen")))
+            results.append(int(client.incr("{" + MOVED + "}:frozen")))
 
     writers = [threading.Thread(target=increment) for _ in range(20)]
     with Counters(elastic, "{" + STAYS + "}", 10) as others:
-        with elastic.held_in("fence", str(SLOT)) as move:
-            server = elastic.wait_leader(elastic.row(move)["from"])
+        with elastic.held_in("fence", str(SLOT)) as migration:
+            server = elastic.wait_primary(elastic.row(migration)["from"])
             for writer in writers:
                 writer.start()
             wait_until(lambda: server.info("shards")["parked"] >= 20, "parked requests")
             others.work(100)
-            assert elastic.step(move) == "fence"
-            assert not answers
-        elastic.finish(move)
+            assert elastic.step(migration) == "fence"
+            assert not results
+        elastic.finish(migration)
         for writer in writers:
             writer.join(LIMIT)
-    assert sorted(answers) == list(range(1, 21)), "each waited, and none was refused"
+    assert sorted(results) == list(range(1, 21)), "every parked request succeeds"
     assert not others.errors
     check(elastic, others)
 
@@ -88,105 +88,107 @@ def test_a_frozen_shard_stops_no_other(elastic: ElasticCluster) -> None:
         pytest.param("cleanup", marks=pytest.mark.suite("faults")),
     ],
 )
-def test_source_leader_killed_in_each_step(
+def test_source_primary_killed_in_each_step(
     elastic: ElasticCluster, load: list[Counters], step: str
 ) -> None:
-    kill_leader(elastic, load, "from", step)
+    kill_primary(elastic, load, "from", step)
 
 
 @pytest.mark.suite("faults")
 @pytest.mark.parametrize("step", ["copy", "fence", "cleanup"])
-def test_target_leader_killed_in_each_step(
+def test_target_primary_killed_in_each_step(
     elastic: ElasticCluster, load: list[Counters], step: str
 ) -> None:
-    kill_leader(elastic, load, "to", step)
+    kill_primary(elastic, load, "to", step)
 
 
-def kill_leader(elastic: ElasticCluster, load: list[Counters], part: str, step: str) -> None:
-    """Kills a leader while a move is held in a step. Clients write before and after it."""
-    with elastic.held_in(step, str(SLOT)) as move:
-        group = elastic.row(move)[part]
-        killed = elastic.wait_leader(group)
+def kill_primary(elastic: ElasticCluster, load: list[Counters], side: str, step: str) -> None:
+    """Kills the source or target primary while a migration is held in ``step``, under load."""
+    with elastic.held_in(step, str(SLOT)) as migration:
+        group = elastic.row(migration)[side]
+        killed = elastic.wait_primary(group)
         killed.kill()
-    elastic.wait_leader(group, other_than=killed.name)
-    elastic.finish(move)
+    elastic.wait_primary(group, other_than=killed.name)
+    elastic.finish(migration)
     for counters in load:
         counters.work(20)
 
 
-def test_ledger_leader_killed_in_the_pause(
+def test_ledger_leader_killed_during_the_fence_step(
     elastic: ElasticCluster, ledger: Ledger, load: list[Counters]
 ) -> None:
-    with elastic.held_in("fence", str(SLOT)) as move:
+    with elastic.held_in("fence", str(SLOT)) as migration:
         killed = ledger.leader(elastic.operator)
         ledger.kill(killed)
-    elastic.finish(move)
+    elastic.finish(migration)
     for counters in load:
         counters.work(20)
     ledger.start(killed)
 
 
-def test_shard_returns_before_its_clean_up(elastic: ElasticCluster) -> None:
+def test_shard_migrates_back_before_its_cleanup(elastic: ElasticCluster) -> None:
     with Counters(elastic, "{" + MOVED + "}", 20) as moved:
-        with elastic.held_in("cleanup", str(SLOT)) as move:
-            source = elastic.row(move)["from"]
-            back = elastic.move(str(SLOT), source)
-        elastic.finish(move)
+        with elastic.held_in("cleanup", str(SLOT)) as migration:
+            source = elastic.row(migration)["from"]
+            back = elastic.migrate(str(SLOT), source)
+        elastic.finish(migration)
         assert elastic.finish(back)["end"] == "done"
         assert elastic.owner(SLOT) == source
         moved.work(50)
     check(elastic, moved)
-    counted = elastic.wait_leader(source).command("CLUSTER", "COUNTKEYSINSLOT", SLOT)
+    counted = elastic.wait_primary(source).command("CLUSTER", "COUNTKEYSINSLOT", SLOT)
     assert counted >= len(moved.keys)
 
 
-def test_drain_hands_over_without_an_error_to_clients(
+def test_evacuation_hands_over_without_client_errors(
     elastic: ElasticCluster, load: list[Counters]
 ) -> None:
     for _ in range(2):
-        drained = elastic.wait_leader("g1").name
-        elastic.shards.evacuate(drained, timeout=LIMIT)
-        elastic.wait_leader("g1", other_than=drained)
+        evacuated = elastic.wait_primary("g1").name
+        elastic.shards.evacuate(evacuated, timeout=LIMIT)
+        elastic.wait_primary("g1", other_than=evacuated)
         load[0].work(100)
-        elastic.shards.restore(drained)
+        elastic.shards.restore(evacuated)
     assert not load[0].errors + load[1].errors
 
 
 @pytest.mark.suite("slow")
-def test_undrain_half_way(elastic: ElasticCluster, load: list[Counters]) -> None:
-    leader = elastic.wait_leader("g1")
-    (other,) = elastic.members("g1", other_than=leader.name)
+def test_restore_cancels_an_unfinished_evacuation(
+    elastic: ElasticCluster, load: list[Counters]
+) -> None:
+    primary = elastic.wait_primary("g1")
+    (other,) = elastic.replicas("g1", other_than=primary.name)
     other.kill()
-    wait_until(lambda: elastic.in_sync("g1") == {leader.name}, "the exclusion")
+    wait_until(lambda: elastic.in_sync("g1") == {primary.name}, "the replica is out of sync")
     with pytest.raises(tenure.OperationTimeout, match="g1"):
-        elastic.shards.evacuate(leader.name, timeout=0.1)  # there is nobody to hand over to
-    elastic.shards.restore(leader.name)
+        elastic.shards.evacuate(primary.name, timeout=0.1)  # No replica can take over.
+    elastic.shards.restore(primary.name)
     other.start()
     elastic.wait_in_sync("g1")
     load[0].work(20)
-    assert elastic.wait_leader("g1") is leader
+    assert elastic.wait_primary("g1") is primary
 
 
 @pytest.mark.suite("slow")
-def test_dead_node_leaves(elastic: ElasticCluster, load: list[Counters]) -> None:
+def test_dead_node_is_decommissioned(elastic: ElasticCluster, load: list[Counters]) -> None:
     elastic.start("spare")
-    leader = elastic.wait_leader("g1")
-    (dead,) = elastic.members("g1", other_than=leader.name)
+    primary = elastic.wait_primary("g1")
+    (dead,) = elastic.replicas("g1", other_than=primary.name)
     dead.kill()
     elastic.shards.decommission(dead.name, timeout=LIMIT)
-    assert {server.name for server in elastic.members("g1")} == {leader.name, "spare"}
+    assert {server.name for server in elastic.replicas("g1")} == {primary.name, "spare"}
     elastic.wait_in_sync("g1")
-    leader.kill()
-    elastic.wait_leader("g1", other_than=leader.name)
+    primary.kill()
+    elastic.wait_primary("g1", other_than=primary.name)
     load[0].work(20)
 
 
 def test_redis_py_sees_only_moved(elastic: ElasticCluster, load: list[Counters]) -> None:
-    """Clients that know nothing of a move are redirected by MOVED, and by nothing else."""
-    refusals: set[str] = set()
+    """During a migration, MOVED is the only redirection that clients see."""
+    errors: set[str] = set()
     stop = threading.Event()
 
-    def ask(server: Server) -> None:
+    def send_commands(server: Server) -> None:
         with server.client() as client:
             while not stop.wait(0.01):
                 client.execute_command("ASKING")
@@ -194,25 +196,27 @@ def test_redis_py_sees_only_moved(elastic: ElasticCluster, load: list[Counters])
                     try:
                         client.execute_command(*command)
                     except redis.ResponseError as error:
-                        refusals.add(type(error).__name__)
+                        errors.add(type(error).__name__)
 
-    askers = [threading.Thread(target=ask, args=(server,)) for server in elastic.running()]
-    for asker in askers:
-        asker.start()
+    senders = [
+        threading.Thread(target=send_commands, args=(server,)) for server in elastic.running()
+    ]
+    for sender in senders:
+        sender.start()
     for group in ("g2", "g1"):
-        assert elastic.finish(elastic.move(f"{SLOT},0-2000", group))["end"] == "done"
+        assert elastic.finish(elastic.migrate(f"{SLOT},0-2000", group))["end"] == "done"
     load[0].work(20)
     stop.set()
-    for asker in askers:
-        asker.join(LIMIT)
-    assert refusals == {"MovedError"}
+    for sender in senders:
+        sender.join(LIMIT)
+    assert errors == {"MovedError"}
     assert not load[0].errors + load[1].errors
 
 
 def test_redis_cli_sees_no_error(elastic: ElasticCluster) -> None:
     """redis-cli sees consecutive counter values across migrations and an evacuation."""
     key = "{" + MOVED + "}:cli"
-    cli = ["redis-cli", "-c", "-p", str(elastic.wait_leader("g2").port)]
+    cli = ["redis-cli", "-c", "-p", str(elastic.wait_primary("g2").port)]
     with (
         elastic.client() as client,
         subprocess.Popen(
@@ -226,9 +230,9 @@ def test_redis_cli_sees_no_error(elastic: ElasticCluster) -> None:
 
         wait_increments()
         for group in ("g2", "g1"):
-            assert elastic.finish(elastic.move(str(SLOT), group))["end"] == "done"
+            assert elastic.finish(elastic.migrate(str(SLOT), group))["end"] == "done"
             wait_increments()
-        elastic.shards.evacuate(elastic.wait_leader("g1").name, timeout=LIMIT)
+        elastic.shards.evacuate(elastic.wait_primary("g1").name, timeout=LIMIT)
         wait_increments()
         running.terminate()
         assert running.stdout is not None
@@ -244,75 +248,75 @@ def test_redis_benchmark_sees_no_error(elastic: ElasticCluster) -> None:
     It is restarted for the evacuation because it only uses the primaries that it found at startup,
     with any cluster.
     """
-    port = str(elastic.wait_leader("g2").port)
+    port = str(elastic.wait_primary("g2").port)
     command = ["redis-benchmark", "--cluster", "-p", port, "-q", "-t", "set", "-c", "8", "-n"]
     with subprocess.Popen(
         [*command, "1000000000"], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
     ) as running:
         for group in ("g2", "g1"):
-            assert elastic.finish(elastic.move("0-2000", group))["end"] == "done"
-        ended = running.poll()
+            assert elastic.finish(elastic.migrate("0-2000", group))["end"] == "done"
+        exit_code = running.poll()
         running.terminate()
         assert running.stdout is not None
-        said = running.stdout.read()
-    assert ended is None, said
-    assert "rror" not in said, said
-    elastic.shards.evacuate(elastic.wait_leader("g1").name, timeout=LIMIT)
+        output = running.stdout.read()
+    assert exit_code is None, output
+    assert "rror" not in output, output
+    elastic.shards.evacuate(elastic.wait_primary("g1").name, timeout=LIMIT)
     again = subprocess.run([*command, "100"], capture_output=True, text=True, check=False)
     assert again.returncode == 0, again.stderr
     assert "requests per second" in again.stdout
     assert "rror" not in again.stdout
 
 
-def test_moved_slots_are_shown_by_their_owner_only(elastic: ElasticCluster) -> None:
+def test_migrating_slots_are_visible_only_on_their_owner(elastic: ElasticCluster) -> None:
     with elastic.client() as client:
         for number in range(200):
             client.set(f"k{number}", f"k{number}")
         client.hset("hash", mapping={"f": "1", "g": "2"})
         client.rpush("list", "a", "b")
         client.set(MOVED, "1")
-        with elastic.held_in("fence", "0-8191") as move:
+        with elastic.held_in("fence", "0-8191") as migration:
             before = [keys_of(elastic, group) for group in ("g1", "g2")]
             assert not before[0] & before[1]
             assert {*map("k{}".format, range(200)), "hash", "list", MOVED} <= before[0] | before[1]
-            assert elastic.wait_leader("g2").command("CLUSTER", "COUNTKEYSINSLOT", SLOT) == 0
-        assert elastic.finish(move)["end"] == "done"
+            assert elastic.wait_primary("g2").command("CLUSTER", "COUNTKEYSINSLOT", SLOT) == 0
+        assert elastic.finish(migration)["end"] == "done"
         assert {key.decode() for key in client.scan_iter()} == before[0] | before[1]
         assert client.hgetall("hash") == {b"f": b"1", b"g": b"2"}
         assert client.lrange("list", 0, -1) == [b"a", b"b"]
     assert not keys_of(elastic, "g1")
-    leader = elastic.wait_leader("g2")
+    primary = elastic.wait_primary("g2")
     with pytest.raises(redis.exceptions.ClusterCrossSlotError):
-        leader.command("MGET", "a", "b")
-    (replica,) = elastic.members("g2", other_than=leader.name)
+        primary.command("MGET", "a", "b")
+    (replica,) = elastic.replicas("g2", other_than=primary.name)
     with replica.client() as reader:
         reader.readonly()
         wait_until(lambda: reader.get("k1") == b"k1", "the replica")
 
 
 def keys_of(cluster: ElasticCluster, group: str) -> set[str]:
-    """Returns the keys that the leader of a group shows."""
-    server = cluster.wait_leader(group)
+    """Returns the keys that are visible on a group's primary."""
+    server = cluster.wait_primary(group)
     keys = {key.decode() for key in server.command("KEYS", "*")}
     assert server.command("DBSIZE") == len(keys)
     return keys
 
 
 @pytest.mark.suite("slow")
-def test_a_lost_group_stops_writes_only_there(elastic: ElasticCluster) -> None:
-    lost = elastic.members("g1")
+def test_lost_group_blocks_writes_only_to_its_own_slots(elastic: ElasticCluster) -> None:
+    lost = elastic.replicas("g1")
     for server in lost:
         server.kill()
-    with elastic.wait_leader("g2").client() as client:
-        patience = client.config_get("shards-wait-ms")
+    with elastic.wait_primary("g2").client() as client:
+        saved_config = client.config_get("shards-wait-ms")
         client.config_set("shards-wait-ms", "100")
         wait_until(lambda: is_down(client, MOVED), "CLUSTERDOWN")
-        client.config_set("shards-wait-ms", patience["shards-wait-ms"])
+        client.config_set("shards-wait-ms", saved_config["shards-wait-ms"])
     with Counters(elastic, "{" + key_of_second_half() + "}", 5) as counters:
         counters.work(20)
         for server in lost:
             server.start()
-        elastic.wait_leader("g1")
+        elastic.wait_primary("g1")
     check(elastic, counters)
 
 
@@ -323,7 +327,7 @@ def is_down(client: redis.Redis, key: str) -> bool:
     except redis.exceptions.ClusterDownError:
         return True
     except redis.exceptions.MovedError:
-        return False  # the dead leader's office has not run out yet
+        return False  # The dead primary's lease has not expired yet.
     return False
 
 

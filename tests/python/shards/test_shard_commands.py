@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from cluster import Cluster
-from dictdb import HALF, Database, leaders, two_groups
+from dictdb import HALF, Database, primaries, two_groups
 from shell import COMMAND, tenure_command, values
 from waiting import LIMIT, wait_until
 
@@ -23,138 +23,142 @@ def db(tmp_path_factory):
 
 @pytest.fixture
 def run(db):
-    def run(*words):
-        at = [
+    def run(*arguments):
+        options = [
             "--connect",
             ",".join(db.addresses),
             "--set",
             f"request_timeout_ms={LIMIT * 1000:.0f}",
         ]
-        return tenure_command(words[0], *at, *words[1:])
+        return tenure_command(arguments[0], *options, *arguments[1:])
 
     return run
 
 
-def test_shards_are_shown(db, run):
+def test_shards_command_lists_groups(db, run):
     shown = run("shards")
     assert shown.returncode == 0, shown.stderr
     rows = [line.split() for line in shown.stdout.splitlines()[:3]]
-    led = leaders(db["s1"].shards)
+    primary_of = primaries(db["s1"].shards)
     assert rows == [
-        ["GROUP", "LEADER", "MEMBERS", "SHARDS", "RANGES"],
-        ["g1", led["g1"], "s1", "s2", "8192", f"0-{HALF}"],
-        ["g2", led["g2"], "s3", "s4", "8192", f"{HALF + 1}-16383"],
+        ["GROUP", "PRIMARY", "REPLICAS", "SHARDS", "RANGES"],
+        ["g1", primary_of["g1"], "s1", "s2", "8192", f"0-{HALF}"],
+        ["g2", primary_of["g2"], "s3", "s4", "8192", f"{HALF + 1}-16383"],
     ]
     (found,) = values(run("shards", "--json").stdout)
     assert [r["group"] for r in found["ranges"]] == ["g1", "g2"]
     assert sorted(node["name"] for node in found["nodes"]) == ["s1", "s2", "s3", "s4"]
-    assert (found["moves"], found["why"]) == ([], [])
-    assert run("shards", "why").stdout == "nothing waits\n"
-    assert run("shards", "why", "g9").returncode == 64
+    assert (found["migrations"], found["explain"]) == ([], [])
+    assert run("shards", "explain").stdout == "nothing is pending\n"
+    assert run("shards", "explain", "g9").returncode == 64
 
 
-def test_shards_move(db, run):
-    odd = ",".join(map(str, range(0, 120, 2)))
-    moved = run("move", odd, "g2", "--wait")
-    assert (moved.returncode, moved.stdout.splitlines()[-1][-7:]) == (0, "is done"), moved.stderr
+def test_shards_are_migrated(db, run):
+    even_slots = ",".join(map(str, range(0, 120, 2)))
+    moved = run("migrate", even_slots, "g2", "--wait")
+    assert (moved.returncode, moved.stdout.splitlines()[-1][-8:]) == (0, "complete"), moved.stderr
     table = run("shards").stdout
     assert "8132" in table
     assert max(map(len, table.splitlines())) <= 100
-    refused = run("move", f"1,{HALF + 1}", "g2")
-    assert refused.returncode == 64
-    assert "one command per group" in refused.stderr
-    back = run("move", odd, "g1", "--wait", "--json")
-    assert [list(value) for value in values(back.stdout)] == [["move"], ["move", "end"]]
+    rejected = run("migrate", f"1,{HALF + 1}", "g2")
+    assert rejected.returncode == 64
+    assert "one command per group" in rejected.stderr
+    back = run("migrate", even_slots, "g1", "--wait", "--json")
+    assert [list(value) for value in values(back.stdout)] == [["migration"], ["migration", "end"]]
 
 
 def test_switchover_changes_the_primary_of_a_group(db, run):
-    """The order is the one of the shards, which knows who is in sync."""
-    first = leaders(db["s1"].shards)["g1"]
+    """For a group, switchover is a shard command, so it considers only in-sync replicas."""
+    first = primaries(db["s1"].shards)["g1"]
     (other,) = {"s1", "s2"} - {first}
-    led = run("switchover", "tenure/group/g1", "--json")
-    assert led.returncode == 0, led.stderr
-    (value,) = values(led.stdout)
+    switched = run("switchover", "tenure/group/g1", "--json")
+    assert switched.returncode == 0, switched.stderr
+    (value,) = values(switched.stdout)
     assert value["holder"] == other
-    wait_until(lambda: leaders(db["s1"].shards)["g1"] == other, "the shards say so")
+    wait_until(lambda: primaries(db["s1"].shards)["g1"] == other, "the routing table is updated")
     back = run("switchover", "tenure/group/g1", "--to", first)
-    assert back.stdout.startswith(f"{first} leads g1, epoch "), back.stderr
+    assert back.stdout.startswith(f"{first} is the primary of g1, epoch "), back.stderr
     assert int(back.stdout.split()[-1]) > value["epoch"]
-    stranger = run("switchover", "tenure/group/g1", "--to", "s9")
-    assert stranger.returncode != 0
-    assert "not in sync" in stranger.stderr
+    unknown_node = run("switchover", "tenure/group/g1", "--to", "s9")
+    assert unknown_node.returncode != 0
+    assert "not in sync" in unknown_node.stderr
 
 
-def test_a_node_is_drained_and_taken_back(db, run):
-    first = leaders(db["s1"].shards)["g1"]
+def test_node_is_evacuated_and_restored(db, run):
+    first = primaries(db["s1"].shards)["g1"]
     (other,) = {"s1", "s2"} - {first}
-    drained = run("drain", first)
-    assert (drained.returncode, drained.stdout) == (0, f"{first} leads no group\n"), drained.stderr
-    assert f"{first} is draining" in run("shards").stdout
-    wait_until(lambda: leaders(db["s1"].shards)["g1"] == other, "the other one leads")
-    stuck = run("drain", other, "--timeout", "0.1")
+    evacuated = run("evacuate", first)
+    assert (evacuated.returncode, evacuated.stdout) == (0, f"{first} is evacuated\n"), (
+        evacuated.stderr
+    )
+    assert f"{first} is evacuating" in run("shards").stdout
+    wait_until(lambda: primaries(db["s1"].shards)["g1"] == other, "the other replica is primary")
+    stuck = run("evacuate", other, "--timeout", "0.1")
     assert stuck.returncode == 1
     assert "primary of group g1, which has no other in-sync replica" in stuck.stderr
-    assert run("undrain", other).returncode == run("undrain", first).returncode == 0
+    assert run("restore", other).returncode == run("restore", first).returncode == 0
 
 
-def test_leave_names_the_groups_that_need_a_node(run):
-    refused = run("leave", "s1", "s2", "s3")
-    assert (refused.returncode, refused.stdout) == (1, "")
-    assert "g1" in refused.stderr
-    assert "g2" in refused.stderr
+def test_decommission_names_the_groups_that_need_the_node(run):
+    rejected = run("decommission", "s1", "s2", "s3")
+    assert (rejected.returncode, rejected.stdout) == (1, "")
+    assert "g1" in rejected.stderr
+    assert "g2" in rejected.stderr
     planned = run("shards", "plan", '{"decommission": ["s1", "s2", "s3"]}')
     assert planned.returncode == 1
-    assert "forbidden: " in planned.stdout
+    assert "rejected: " in planned.stdout
     assert run("shards", "plan").returncode == 0
 
 
-def test_all_nodes_are_restarted_in_turn(db, run, tmp_path):
-    """The command runs once for each node, while that node leads nothing."""
+def test_roll_restarts_all_nodes_in_turn(db, run, tmp_path):
+    """The command runs once per node, while that node is not the primary of any group."""
     seen = tmp_path / "seen"
-    look = " ".join([*COMMAND, "shards", "--json", "--connect", db.addresses[0]])
+    show_shards = " ".join([*COMMAND, "shards", "--json", "--connect", db.addresses[0]])
     rolled = run(
         *("roll", "--settle", "0.1", "--json"),
-        *("--", "sh", "-c", f"echo '\"{{node}}\"' >> {seen}; {look} >> {seen}"),
+        *("--", "sh", "-c", f"echo '\"{{node}}\"' >> {seen}; {show_shards} >> {seen}"),
     )
     assert rolled.returncode == 0, rolled.stderr
-    told = [json.loads(line) for line in seen.read_text().splitlines()]
-    assert told[::2] == ["s1", "s2", "s3", "s4"]
-    for name, state in zip(told[::2], told[1::2], strict=True):
+    records = [json.loads(line) for line in seen.read_text().splitlines()]
+    assert records[::2] == ["s1", "s2", "s3", "s4"]
+    for name, state in zip(records[::2], records[1::2], strict=True):
         (node,) = [node for node in state["nodes"] if node["name"] == name]
         assert (node["state"], node["primary_of"]) == ("evacuating", [])
-    assert values(rolled.stdout)[-1] == {"node": "s4", "step": "undrained"}
-    wait_until(lambda: {n["state"] for n in db["s1"].shards.nodes()} == {"active"}, "all serve")
+    assert values(rolled.stdout)[-1] == {"node": "s4", "step": "restored"}
+    wait_until(
+        lambda: {n["state"] for n in db["s1"].shards.nodes()} == {"active"}, "all are active"
+    )
 
 
-def test_a_roll_stops_at_the_first_failure(db, run):
-    nobody = run("roll", "--", "true")
-    assert nobody.returncode == 64
-    assert "{node}" in nobody.stderr
+def test_roll_stops_at_the_first_failure(db, run):
+    no_placeholder = run("roll", "--", "true")
+    assert no_placeholder.returncode == 64
+    assert "{node}" in no_placeholder.stderr
     failed = run("roll", "--nodes", "s2,s1", "--", sys.executable, "-c", "exit(3)", "{node}")
     assert failed.returncode == 3
-    assert "s2 stays drained: look after it, then `tenure undrain s2`" in failed.stderr
-    refused = run("roll", "true", "{node}")
-    assert refused.returncode == 64
-    assert "s2 is draining" in refused.stderr
-    assert run("undrain", "s2").returncode == 0
+    assert "s2 remains evacuated: fix it, then run `tenure restore s2`" in failed.stderr
+    rejected = run("roll", "true", "{node}")
+    assert rejected.returncode == 64
+    assert "s2: it is evacuating" in rejected.stderr
+    assert run("restore", "s2").returncode == 0
 
 
-def test_a_cluster_begins_with_commands(tmp_path):
+def test_sharding_is_set_up_from_the_cli(tmp_path):
     with (
         Cluster(tmp_path / "ledger", 1) as cluster,
         Database(cluster.addresses, ["s1"]) as db,
     ):
-        at = ["--connect", cluster.addresses[0]]
-        empty = tenure_command("shards", *at)
-        assert "no groups: see `tenure shards group`" in empty.stdout, empty.stderr
-        assert tenure_command("shards", "define", "16384", *at).returncode == 0
-        assert "no group has 0-16383" in tenure_command("shards", *at).stdout
-        wait_until(db["s1"].shards.nodes, "the server is known")
-        made = tenure_command(
-            "shards", "group", "g1", "--members", "s1", "--shards", "0-16383", *at
+        options = ["--connect", cluster.addresses[0]]
+        empty = tenure_command("shards", *options)
+        assert "no groups; create one with `tenure shards group`" in empty.stdout, empty.stderr
+        assert tenure_command("shards", "define", "16384", *options).returncode == 0
+        assert "unassigned shards: 0-16383" in tenure_command("shards", *options).stdout
+        wait_until(db["s1"].shards.nodes, "the server is registered")
+        created = tenure_command(
+            "shards", "group", "g1", "--replicas", "s1", "--shards", "0-16383", *options
         )
-        assert made.returncode == 0, made.stderr
+        assert created.returncode == 0, created.stderr
         db.put("key", 1)
-        ordered = tenure_command("shards", "order", '{"primary": "s9", "group": "g1"}', *at)
-        assert ordered.returncode == 64
-        assert "replica" in ordered.stderr
+        executed = tenure_command("shards", "execute", '{"primary": "s9", "group": "g1"}', *options)
+        assert executed.returncode == 64
+        assert "replica" in executed.stderr

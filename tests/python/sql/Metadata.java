@@ -7,22 +7,22 @@ import java.sql.ResultSetMetaData;
 import java.sql.Statement;
 import java.util.StringJoiner;
 
-/** Prints what JDBC finds out about a server: one line a row, with the question before it. */
+/** Prints a server's JDBC metadata, one row per line, prefixed with the name of the query. */
 class Metadata {
   public static void main(String[] arguments) throws Exception {
     try (Connection connection = DriverManager.getConnection(arguments[0])) {
-      DatabaseMetaData about = connection.getMetaData();
-      print("catalogs", about.getCatalogs());
-      print("schemas", about.getSchemas());
-      print("tables", about.getTables(null, "tenure", "%", null));
-      print("columns", about.getColumns(null, "tenure", "locks", "%"));
-      print("keys", about.getPrimaryKeys(null, "tenure", "locks"));
-      print("indexes", about.getIndexInfo(null, "tenure", "locks", false, false));
-      print("types", about.getTypeInfo());
-      readAll(connection, about.getTables(null, "tenure", "%", null));
+      DatabaseMetaData metadata = connection.getMetaData();
+      print("catalogs", metadata.getCatalogs());
+      print("schemas", metadata.getSchemas());
+      print("tables", metadata.getTables(null, "tenure", "%", null));
+      print("columns", metadata.getColumns(null, "tenure", "locks", "%"));
+      print("keys", metadata.getPrimaryKeys(null, "tenure", "locks"));
+      print("indexes", metadata.getIndexInfo(null, "tenure", "locks", false, false));
+      print("types", metadata.getTypeInfo());
+      readAll(connection, metadata.getTables(null, "tenure", "%", null));
       String query = "SELECT key, token, waiters FROM tenure.locks WHERE waiters = ?";
       try (PreparedStatement statement = connection.prepareStatement(query)) {
-        // From the fifth time on the driver asks for binary values.
+        // From the fifth execution on, the driver requests binary values.
         for (int i = 0; i < 7; i++) {
           statement.setLong(1, 0);
           print("locks", statement.executeQuery());
@@ -55,11 +55,11 @@ class Metadata {
     }
   }
 
-  private static void print(String question, ResultSet rows) throws Exception {
+  private static void print(String label, ResultSet rows) throws Exception {
     try (rows) {
       ResultSetMetaData columns = rows.getMetaData();
       while (rows.next()) {
-        StringJoiner line = new StringJoiner("\t").add(question);
+        StringJoiner line = new StringJoiner("\t").add(label);
         for (int i = 1; i <= columns.getColumnCount(); i++) {
           line.add(String.valueOf(rows.getObject(i)));
         }

@@ -47,23 +47,23 @@ def server(cluster):
 def test_jdbc_metadata(server):
     link = f"jdbc:postgresql://{server.host}:{server.port}/tenure?user=ada"
     program = Path(__file__).with_name("Metadata.java")
-    done = subprocess.run(
+    result = subprocess.run(
         ["java", "-cp", str(JDBC), str(program), link],
         capture_output=True,
         text=True,
         timeout=4 * LIMIT,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
-    rows = [line.split("\t") for line in done.stdout.splitlines()]
-    answers = {name: [row[1:] for row in rows if row[0] == name] for name, *_ in rows}
-    assert ["tenure"] in [row[:1] for row in answers["schemas"]]
-    assert "locks" in [row[2] for row in answers["tables"]]
+    assert result.returncode == 0, result.stderr
+    rows = [line.split("\t") for line in result.stdout.splitlines()]
+    results = {name: [row[1:] for row in rows if row[0] == name] for name, *_ in rows}
+    assert ["tenure"] in [row[:1] for row in results["schemas"]]
+    assert "locks" in [row[2] for row in results["tables"]]
     columns = {name: str(len(columns)) for name, _, columns in _core.tables()}
-    assert dict(answers["read"]) == columns
-    assert [row[3] for row in answers["columns"]][:3] == ["token", "key", "holder"]
-    assert [row[0] for row in answers["locks"]] == ["orders"] * 7
-    assert len(answers["series"]) == 25
+    assert dict(results["read"]) == columns
+    assert [row[3] for row in results["columns"]][:3] == ["token", "key", "holder"]
+    assert [row[0] for row in results["locks"]] == ["orders"] * 7
+    assert len(results["series"]) == 25
 
 
 async def test_asyncpg(server):
@@ -127,22 +127,22 @@ def test_scram_tls_pgbouncer(cluster, tmp_path):
         try:
             link = {"host": host, "port": int(port), "user": "ada", "prepare_threshold": None}
 
-            def answers() -> bool:
+            def serves_queries() -> bool:
                 try:
                     with server.connect(**link) as connection:
                         return connection.execute("SELECT 1").fetchone() == (1,)
                 except psycopg.OperationalError:
                     return False
 
-            wait_until(answers, "the pooler answers")
+            wait_until(serves_queries, "the pooler serves queries")
         finally:
             pooler.kill()
 
 
-def _not_as_root(folder: Path) -> list[str]:
-    """Returns the option with which pgbouncer leaves root, which it refuses to be."""
-    if folder.stat().st_uid != 0:
+def _not_as_root(directory: Path) -> list[str]:
+    """Returns the option that makes pgbouncer drop root, as which it cannot run."""
+    if directory.stat().st_uid != 0:
         return []
-    for path in (folder, *folder.iterdir()):
+    for path in (directory, *directory.iterdir()):
         shutil.chown(path, "postgres")
     return ["-u", "postgres"]

@@ -14,7 +14,7 @@ import psycopg
 import pytest
 
 import tenure
-from certs import Authority
+from certs import CertificateAuthority
 from cluster import Cluster
 from sqlserver import PASSWORD, PROGRAM, SqlServer, user
 from tenure import _core
@@ -47,29 +47,29 @@ def connection(server):
         yield connection
 
 
-def code(run, *arguments) -> str | None:
+def sqlstate_of(run, *arguments) -> str | None:
     """Returns the SQLSTATE with which a call fails."""
     with pytest.raises(psycopg.Error) as raised:
         run(*arguments)
     return raised.value.sqlstate
 
 
-def test_show_is_select(connection):
+def test_show_is_equivalent_to_select(connection):
     for name, *_ in _core.tables():
         shown = connection.execute(f"SHOW {name}")
         selected = connection.execute(f"SELECT * FROM tenure.{name}")
-        about = [
-            [(column.name, column.type_code) for column in answer.description]
-            for answer in (shown, selected)
+        columns = [
+            [(column.name, column.type_code) for column in cursor.description]
+            for cursor in (shown, selected)
         ]
-        assert about[0] == about[1], name
+        assert columns[0] == columns[1], name
     row = connection.execute("SELECT key, mode, waiters FROM tenure.locks").fetchone()
     assert row == ("orders/it's", "exclusive", 0)
     assert connection.execute("SHOW LOCKS LIKE 'orders/%'").fetchone()[1] == "orders/it's"
     # Gossip is disabled here. A busy member may respond too late, so poll.
     query = "SELECT peer, state, rtt_ms > 0 FROM tenure.peers"
-    answered = [("n0", "alive", True)]
-    wait_until(lambda: connection.execute(query).fetchall() == answered, "the member answers")
+    expected = [("n0", "alive", True)]
+    wait_until(lambda: connection.execute(query).fetchall() == expected, "the member responds")
 
 
 @pytest.mark.parametrize(
@@ -118,12 +118,13 @@ def test_describe_equals_execute_in_binary(connection):
         described = link.describe_prepared(b"one")
         columns = range(described.nfields)
         assert described.nfields > 0, query
-        for form in (0, 1):
-            done = link.exec_prepared(b"one", [], result_format=form)
-            assert done.error_message == b"", query
-            assert [done.ftype(i) for i in columns] == [described.ftype(i) for i in columns]
+        for binary_format in (0, 1):
+            result = link.exec_prepared(b"one", [], result_format=binary_format)
+            assert result.error_message == b"", query
+            assert [result.ftype(i) for i in columns] == [described.ftype(i) for i in columns]
         texts, binary = (
-            connection.cursor(binary=form).execute(query).fetchall() for form in (False, True)
+            connection.cursor(binary=binary_format).execute(query).fetchall()
+            for binary_format in (False, True)
         )
         assert texts == binary, query
         connection.execute("DEALLOCATE one")
@@ -141,30 +142,30 @@ def test_parameters_are_bound(connection):
         assert connection.execute(echo, values).fetchone() == values
 
 
-def test_errors_have_a_code(connection):
+def test_errors_have_a_sqlstate(connection):
     run = connection.execute
-    assert code(run, "SHOW LOKS") == "42P01"
-    assert code(run, "SELECT * FROM tenure.loks") == "42P01"
-    assert code(run, "SELEKT 1") == "42601"
-    assert code(run, "SET tenure.read_consistency = 'linear'") == "22023"
-    assert code(run, "SET tenure.read_consistence = 'eventual'") == "42704"
-    assert code(run, "ABORT MIGRATION") == "42601"
-    assert code(run, "DELETE FROM tenure.locks") == "0A000"
-    assert code(run, "RELEASE LOCK a") == "42501"
+    assert sqlstate_of(run, "SHOW LOKS") == "42P01"
+    assert sqlstate_of(run, "SELECT * FROM tenure.loks") == "42P01"
+    assert sqlstate_of(run, "SELEKT 1") == "42601"
+    assert sqlstate_of(run, "SET tenure.read_consistency = 'linear'") == "22023"
+    assert sqlstate_of(run, "SET tenure.read_consistence = 'eventual'") == "42704"
+    assert sqlstate_of(run, "ABORT MIGRATION") == "42601"
+    assert sqlstate_of(run, "DELETE FROM tenure.locks") == "0A000"
+    assert sqlstate_of(run, "RELEASE LOCK a") == "42501"
 
 
 def test_deallocate_and_close_behave_as_in_postgresql(connection):
     run = connection.execute
     connection.pgconn.prepare(b"one", b"SELECT 1")
-    assert code(run, 'DEALLOCATE "ONE"') == "26000"
-    assert code(run, "DEALLOCATE") == "0A000"
+    assert sqlstate_of(run, 'DEALLOCATE "ONE"') == "26000"
+    assert sqlstate_of(run, "DEALLOCATE") == "0A000"
     run("DEALLOCATE PREPARE ONE")
-    assert code(run, "DEALLOCATE one") == "26000"
+    assert sqlstate_of(run, "DEALLOCATE one") == "26000"
     assert run("DEALLOCATE ALL").statusmessage == "DEALLOCATE ALL"
     assert run("CLOSE ALL").statusmessage == "CLOSE CURSOR ALL"
 
 
-def code_in(result) -> bytes | None:
+def sqlstate_in(result) -> bytes | None:
     """Returns the SQLSTATE of a libpq result."""
     return result.error_field(psycopg.pq.DiagnosticField.SQLSTATE)
 
@@ -174,29 +175,29 @@ def test_unnamed_statement_does_not_outlive_its_replacement(connection):
     for replace in (lambda: link.prepare(b"", b"SELEKT 2"), lambda: link.exec_(b"SELECT 2")):
         link.prepare(b"", b"SELECT 1")
         replace()
-        assert code_in(link.exec_prepared(b"", [])) == b"26000"
+        assert sqlstate_in(link.exec_prepared(b"", [])) == b"26000"
 
 
 def test_failed_block_rejects_session_commands(connection):
     link = connection.pgconn
     link.exec_(b"BEGIN; SELEKT 1")
-    assert code_in(link.exec_(b"CLOSE ALL")) == b"25P02"
-    assert code_in(link.exec_(b"ROLLBACK")) is None
+    assert sqlstate_in(link.exec_(b"CLOSE ALL")) == b"25P02"
+    assert sqlstate_in(link.exec_(b"ROLLBACK")) is None
 
 
 def test_memory_of_prepared_statements_is_bounded(connection):
     link = connection.pgconn
-    codes = [code_in(link.prepare(b"s%d" % n, b"SELECT $20000")) for n in range(40)]
+    codes = [sqlstate_in(link.prepare(b"s%d" % n, b"SELECT $20000")) for n in range(40)]
     assert (codes[0], codes[-1]) == (None, b"54000")
     link.exec_(b"DEALLOCATE ALL")
-    assert code_in(link.prepare(b"s", b"SELECT 1")) is None
+    assert sqlstate_in(link.prepare(b"s", b"SELECT 1")) is None
 
 
 def test_infinite_and_bc_timestamps_are_rejected(connection):
     for microseconds in (2**63 - 1, -(2**63), -(10**17)):
         value = microseconds.to_bytes(8, "big", signed=True)
         result = connection.pgconn.exec_params(b"SELECT $1::timestamptz", [value], None, [1], 1)
-        assert code_in(result) == b"0A000"
+        assert sqlstate_in(result) == b"0A000"
 
 
 def test_zero_byte_in_a_setting_does_not_corrupt_the_protocol(connection):
@@ -208,7 +209,9 @@ def test_cancel_frees_the_worker(server):
     """More queries than may run at once are cancelled, and the next one is served."""
     with ThreadPoolExecutor(6) as pool:
         connections = [server.connect() for _ in range(6)]
-        running = [pool.submit(code, connection.execute, ENDLESS) for connection in connections]
+        running = [
+            pool.submit(sqlstate_of, connection.execute, ENDLESS) for connection in connections
+        ]
 
         def cancelled() -> bool:
             for connection, query in zip(connections, running, strict=True):
@@ -223,7 +226,7 @@ def test_cancel_frees_the_worker(server):
             connection.close()
 
 
-def test_garbage_leaves_others_served(server, connection):
+def test_garbage_input_does_not_affect_other_connections(server, connection):
     starts = [
         b"GET / HTTP/1.1\r\n\r\n",
         b"\x16\x03\x01\x00\x05hello",
@@ -232,15 +235,15 @@ def test_garbage_leaves_others_served(server, connection):
         b"\x00\x00\x00\x10\x04\xd2\x16\x2e\x00\x00\x00\x01\x00\x00\x00\x00",
         b"",
     ]
-    begun = b"\x00\x00\x00\x0f\x00\x03\x00\x00user\x00a\x00\x00"
-    begun = len(begun).to_bytes(4, "big") + begun[4:]
+    startup = b"\x00\x00\x00\x0f\x00\x03\x00\x00user\x00a\x00\x00"
+    startup = len(startup).to_bytes(4, "big") + startup[4:]
     messages = [
         b"Q\x7f\xff\xff\xff",
         b"\x00\x00\x00\x00\x04",
         b"B\x00\x00\x00\x05x",
         b"Q\x00\x00\x00\x03",
     ]
-    for sent in starts + [begun + message for message in messages]:
+    for sent in starts + [startup + message for message in messages]:
         with (
             # A connection is reset if the server closes it with unread input.
             contextlib.suppress(OSError),
@@ -255,29 +258,29 @@ def test_garbage_leaves_others_served(server, connection):
 
 def test_oversized_message_closes_the_connection(server):
     with server.connect() as connection:
-        assert code(connection.execute, "SELECT 1" + " " * (2 << 20)) == "54000"
-        assert code(connection.execute, "SELECT " + "(" * 100_000) == "54001"
+        assert sqlstate_of(connection.execute, "SELECT 1" + " " * (2 << 20)) == "54000"
+        assert sqlstate_of(connection.execute, "SELECT " + "(" * 100_000) == "54001"
         with pytest.raises(psycopg.OperationalError):
             connection.execute("SELECT 1" + " " * (5 << 20))
         assert connection.closed
 
 
-def test_statement_timeout_ends_a_query(connection):
+def test_statement_timeout_cancels_a_query(connection):
     connection.execute("SET statement_timeout = '50ms'")
-    assert code(connection.execute, ENDLESS) == "57014"
+    assert sqlstate_of(connection.execute, ENDLESS) == "57014"
 
 
-def test_too_many_connections_are_refused(server):
+def test_excess_connections_are_rejected(server):
     with (
-        contextlib.ExitStack() as until_end,
+        contextlib.ExitStack() as stack,
         pytest.raises(psycopg.OperationalError, match="32 connections already"),
     ):
         for _ in range(33):
-            until_end.enter_context(server.connect())
-    wait_until(lambda: code_or_none(server) is None, "there is room again")
+            stack.enter_context(server.connect())
+    wait_until(lambda: connect_error(server) is None, "a connection is accepted again")
 
 
-def code_or_none(server) -> str | None:
+def connect_error(server) -> str | None:
     try:
         server.connect().close()
     except psycopg.OperationalError as error:
@@ -285,7 +288,7 @@ def code_or_none(server) -> str | None:
     return None
 
 
-def test_definitions_of_a_block_happen_together(cluster, tmp_path):
+def test_ddl_in_a_transaction_block_is_atomic(cluster, tmp_path):
     users = tmp_path / "users"
     users.write_text(user("ada", "owner") + user("bob", "operator"))
     users.chmod(0o600)
@@ -293,8 +296,8 @@ def test_definitions_of_a_block_happen_together(cluster, tmp_path):
         with server.connect(user="ada", autocommit=False) as ada:
             ada.execute("CREATE COLLECTION orders AS 'a'")
             assert ada.execute("SELECT * FROM tenure.objects").fetchall() == []
-            assert code(ada.execute, "CREATE COLLECTION orders") == "42601"
-            assert code(ada.execute, "SELECT 1") == "25P02"
+            assert sqlstate_of(ada.execute, "CREATE COLLECTION orders") == "42601"
+            assert sqlstate_of(ada.execute, "SELECT 1") == "25P02"
             ada.rollback()
             with ada.transaction():
                 ada.execute("CREATE COLLECTION orders AS 'a'")
@@ -305,8 +308,8 @@ def test_definitions_of_a_block_happen_together(cluster, tmp_path):
             assert names == [("orders",)]
             ada.execute("DROP COLLECTION orders")
         with server.connect(user="bob") as bob:
-            assert code(bob.execute, "CREATE COLLECTION orders AS 'a'") == "42501"
-            assert code(bob.execute, "DRAIN NODE nobody") != "42501"
+            assert sqlstate_of(bob.execute, "CREATE COLLECTION orders AS 'a'") == "42501"
+            assert sqlstate_of(bob.execute, "DRAIN NODE nobody") != "42501"
 
 
 def test_ddl_in_one_query_string_is_atomic(cluster, tmp_path):
@@ -316,10 +319,10 @@ def test_ddl_in_one_query_string_is_atomic(cluster, tmp_path):
     create, names = "CREATE COLLECTION a AS 'a'", "SELECT name FROM tenure.objects"
     with SqlServer(cluster, "--users", users) as server, server.connect(user="ada") as ada:
         ada.execute(f"{create}; ROLLBACK")
-        assert code(ada.execute, f"{create}; SELEKT 1") == "42601"
-        assert code(ada.execute, f"{create}; SELEKT 1; COMMIT") == "42601"
-        assert code(ada.execute, f"{create}; BEGIN; ROLLBACK") == "0A000"
-        assert code(ada.execute, f"BEGIN; COMMIT; {create}; SELEKT 1") == "42601"
+        assert sqlstate_of(ada.execute, f"{create}; SELEKT 1") == "42601"
+        assert sqlstate_of(ada.execute, f"{create}; SELEKT 1; COMMIT") == "42601"
+        assert sqlstate_of(ada.execute, f"{create}; BEGIN; ROLLBACK") == "0A000"
+        assert sqlstate_of(ada.execute, f"BEGIN; COMMIT; {create}; SELEKT 1") == "42601"
         assert ada.execute(names).fetchall() == []
         ada.execute(f"{create}; COMMIT; BEGIN; DROP COLLECTION a; ROLLBACK")
         assert ada.execute(names).fetchall() == [("a",)]
@@ -328,28 +331,28 @@ def test_ddl_in_one_query_string_is_atomic(cluster, tmp_path):
 
 
 def test_scram_and_tls(cluster, tmp_path):
-    authority = Authority(tmp_path / "certs")
-    files = authority.issue("server")
+    ca = CertificateAuthority(tmp_path / "certs")
+    files = ca.issue("server")
     users = tmp_path / "users"
     users.write_text("# who\n" + user("viewer", "viewer"))
     users.chmod(0o600)
     encrypted = ["--tls-cert", files["tls_cert"], "--tls-key", files["tls_key"]]
     with SqlServer(cluster, "--users", users, *encrypted) as server:
-        for how in (
+        for options in (
             {"sslmode": "verify-ca", "sslrootcert": files["tls_ca"]},
             {"sslmode": "require", "channel_binding": "require"},
             {"sslmode": "require", "sslnegotiation": "direct"},
         ):
-            with server.connect(**how) as connection:
+            with server.connect(**options) as connection:
                 assert connection.pgconn.ssl_in_use
                 assert connection.execute("SELECT 1").fetchone() == (1,)
-        for refused, text in (
+        for rejected, text in (
             ({"sslmode": "disable"}, "sslmode=require"),
             ({"password": "wrong"}, "password authentication failed"),
             ({"user": "nobody"}, "password authentication failed"),
         ):
             with pytest.raises(psycopg.OperationalError, match=text):
-                server.connect(**refused)
+                server.connect(**rejected)
         # The file is read for each login.
         users.write_text(users.read_text() + user("late", "viewer"))
         server.connect(user="late").close()
@@ -359,7 +362,7 @@ def test_scram_and_tls(cluster, tmp_path):
         ["--tls-cert", files["tls_ca"], "--tls-key", files["tls_key"]],
         ["--tls-cert", tmp_path / "none", "--tls-key", files["tls_key"]],
     ):
-        with pytest.raises(AssertionError, match="it ended without another line"):
+        with pytest.raises(AssertionError, match="exited without another line"):
             SqlServer(cluster, *arguments)
 
 
@@ -376,10 +379,10 @@ def test_ed25519_certificate_works_without_channel_binding(cluster, tmp_path):
         server.connect(sslmode="require").close()
 
 
-def test_other_machines_need_passwords_and_are_told_of_plain_text(cluster, tmp_path):
-    words = [str(PROGRAM), f"--connect={cluster.addresses[0]}", "--listen=0.0.0.0:0"]
-    refused = subprocess.run(words, capture_output=True, text=True, timeout=LIMIT, check=False)
-    assert "requires authentication" in refused.stderr
+def test_non_loopback_listener_requires_passwords_and_warns_of_plaintext(cluster, tmp_path):
+    arguments = [str(PROGRAM), f"--connect={cluster.addresses[0]}", "--listen=0.0.0.0:0"]
+    rejected = subprocess.run(arguments, capture_output=True, text=True, timeout=LIMIT, check=False)
+    assert "requires authentication" in rejected.stderr
     users = tmp_path / "users"
     users.write_text(user("ada", "viewer"))
     users.chmod(0o600)
@@ -395,11 +398,11 @@ def test_read_consistency_changes_what_is_read(tmp_path):
         server.connect() as connection,
     ):
         sessions = "SELECT * FROM tenure.sessions"
-        wait_until(lambda: code_of(connection, sessions) is None, "a majority answers")
+        wait_until(lambda: query_sqlstate(connection, sessions) is None, "the cluster has a quorum")
         cluster.kill(1 - cluster.leader())
-        wait_until(lambda: code_of(connection, sessions) == "57P03", "there is no majority")
+        wait_until(lambda: query_sqlstate(connection, sessions) == "57P03", "the quorum is lost")
         with server.connect(options="-c tenure.read_consistency=eventual") as stale:
-            wait_until(lambda: code_of(stale, sessions) is None, "a copy answers")
+            wait_until(lambda: query_sqlstate(stale, sessions) is None, "a stale read succeeds")
             assert stale.execute("SHOW tenure.read_consistency").fetchone() == ("eventual",)
         # The write is never sent, so its outcome is known.
         with tenure.connect(cluster.addresses, request_timeout=scaled(1.0)) as client:
@@ -412,7 +415,7 @@ def test_read_consistency_changes_what_is_read(tmp_path):
             wait_until(lambda: "SQLSTATE 57P03" in write_error())
 
 
-def code_of(connection, query: str) -> str | None:
+def query_sqlstate(connection, query: str) -> str | None:
     try:
         connection.execute(query)
     except psycopg.Error as error:
@@ -420,20 +423,20 @@ def code_of(connection, query: str) -> str | None:
     return None
 
 
-def test_a_signal_ends_it_in_good_order(cluster):
+def test_sigterm_shuts_down_gracefully(cluster):
     with SqlServer(cluster) as server, contextlib.closing(server.connect()) as connection:
         waiting = threading.Event()
 
         def run() -> str | None:
             waiting.set()
-            return code(connection.execute, ENDLESS)
+            return sqlstate_of(connection.execute, ENDLESS)
 
         with ThreadPoolExecutor(1) as pool:
             running = pool.submit(run)
             assert waiting.wait(LIMIT)
-            ended = server.stop()
+            exited = server.stop()
             assert running.result(LIMIT) in {"57014", "57P01", None}
-        assert ended.code == 0, ended.err
+        assert exited.code == 0, exited.err
 
 
 @pytest.mark.suite("sql")
@@ -445,16 +448,16 @@ def test_psql_commands(server):
         "SHOW LOCKS",
         *(f"SELECT * FROM tenure.{name}" for name, *_ in _core.tables()),
     ]
-    words = [word for command in commands for word in ("-c", command)]
+    arguments = [word for command in commands for word in ("-c", command)]
     link = f"host={server.host} port={server.port} user=ada dbname=tenure"
-    done = subprocess.run(
-        ["psql", "-X", "-v", "ON_ERROR_STOP=1", link, *words],
+    result = subprocess.run(
+        ["psql", "-X", "-v", "ON_ERROR_STOP=1", link, *arguments],
         capture_output=True,
         text=True,
         timeout=4 * LIMIT,
         check=False,
         env={"PGPASSWORD": PASSWORD, "PATH": "/usr/bin:/bin", "LANG": "C.UTF-8"},
     )
-    assert done.returncode == 0, done.stderr
-    assert "orders/it's" in done.stdout
-    assert "remaining_ms" in done.stdout
+    assert result.returncode == 0, result.stderr
+    assert "orders/it's" in result.stdout
+    assert "remaining_ms" in result.stdout

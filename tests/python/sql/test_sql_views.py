@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import tenure
-from certs import Sealed
+from certs import TlsCluster
 from paths import ROOT
 from shell import LONG_TIMEOUTS, start, tenure_command
 from tenure import sql
@@ -31,12 +31,12 @@ NOWHERE = "127.0.0.1:1"
 
 @pytest.fixture
 def cluster(tmp_path):
-    with Sealed(tmp_path, 1, request_timeout=LIMIT) as cluster:
+    with TlsCluster(tmp_path, 1, request_timeout=LIMIT) as cluster:
         yield cluster
 
 
 @pytest.mark.suite("unit")
-def test_the_script_has_every_table():
+def test_script_defines_every_view():
     text = sql.script({"connect": "it's:1"})
     assert "('connect', 'it''s:1')" in text
     for table in ("locks", "members", "ranges", "waiters"):
@@ -49,8 +49,8 @@ def test_tenure_sql_in_postgresql(cluster):
 
     The server's OS user cannot read the client's private key.
     """
-    admin = {**cluster.authority.client("admin"), "node_id": "admin"}
-    config = cluster.where / "admin.conf"
+    admin = {**cluster.ca.client("admin"), "node_id": "admin"}
+    config = cluster.root / "admin.conf"
     config.write_text("".join(f"{name} = {value}\n" for name, value in admin.items()))
     with tenure.connect(
         cluster.addresses, request_timeout=LIMIT, session_ttl=LIMIT, **admin
@@ -78,42 +78,42 @@ def test_tenure_sql_in_postgresql(cluster):
             "SET ROLE oncall",
             "SELECT json_agg(count) FROM (SELECT count(*) FROM tenure.execute('SHOW LOCKS')) c",
         ]
-        words = [word for query in queries + roles for word in ("-c", query)]
+        arguments = [word for query in queries + roles for word in ("-c", query)]
         at = ("--connect", ",".join(cluster.addresses), "--config", config, *LONG_TIMEOUTS)
-        done = tenure_command(
-            "sql", *at, "-c", r"\pset format unaligned", "-c", r"\pset tuples_only", *words
+        result = tenure_command(
+            "sql", *at, "-c", r"\pset format unaligned", "-c", r"\pset tuples_only", *arguments
         )
-        assert done.returncode == 0, done.stderr
-        rows = [json.loads(line) for line in done.stdout.splitlines() if line[:1] in "[{"]
+        assert result.returncode == 0, result.stderr
+        rows = [json.loads(line) for line in result.stdout.splitlines() if line[:1] in "[{"]
         held = {"token": grant.token, "key": "orders/it's", "mode": "exclusive", "waiters": 0}
         assert rows[:4] == [[held], [1], [0], [{"name": "n0", "leader": True}]]
         assert (rows[4]["token"], rows[5]) == (grant.token, [0])
         assert rows[len(queries + views) :] == [[0]]
-    shown = "SELECT execute('SHOW tenure.read_consistency')"
-    queries = ["SET tenure.read_consistency = 'eventual'", shown, "RESET ALL", shown, r"\d"]
-    done = tenure_command("sql", *at, *(word for query in queries for word in ("-c", query)))
-    levels = [json.loads(line) for line in done.stdout.splitlines() if line[:2] == " {"]
-    assert [list(level.values()) for level in levels] == [["eventual"], ["strong"]], done.stderr
-    assert "tenure | locks " in done.stdout, "psql lists the tables"
-    refused = tenure_command("sql", *at, "-c", "SELECT tenure.execute('DRIAN NODE a')")
-    assert refused.returncode != 0
-    assert refused.stderr.startswith("ERROR:  plpy.Error: unknown statement"), refused.stderr
-    assert "Traceback" not in refused.stderr
+    show = "SELECT execute('SHOW tenure.read_consistency')"
+    queries = ["SET tenure.read_consistency = 'eventual'", show, "RESET ALL", show, r"\d"]
+    result = tenure_command("sql", *at, *(word for query in queries for word in ("-c", query)))
+    levels = [json.loads(line) for line in result.stdout.splitlines() if line[:2] == " {"]
+    assert [list(level.values()) for level in levels] == [["eventual"], ["strong"]], result.stderr
+    assert "tenure | locks " in result.stdout, "psql lists the tables"
+    failed = tenure_command("sql", *at, "-c", "SELECT tenure.execute('DRIAN NODE a')")
+    assert failed.returncode != 0
+    assert failed.stderr.startswith("ERROR:  plpy.Error: unknown statement"), failed.stderr
+    assert "Traceback" not in failed.stderr
 
 
 @needs_postgresql
-def test_a_server_without_pl_python_is_named_with_the_package(tmp_path, monkeypatch):
-    refusal = 'ERROR:  extension "plpython3u" is not available'
-    (tmp_path / "psql").write_text(f"#!/bin/sh\necho '{refusal}' >&2\nexit 3\n")
+def test_missing_plpython_error_names_the_package(tmp_path, monkeypatch):
+    error = 'ERROR:  extension "plpython3u" is not available'
+    (tmp_path / "psql").write_text(f"#!/bin/sh\necho '{error}' >&2\nexit 3\n")
     (tmp_path / "psql").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    refused = tenure_command("sql", "--connect", NOWHERE)
-    assert refused.returncode == 64
-    assert "Debian: postgresql-plpython3" in refused.stderr
+    failed = tenure_command("sql", "--connect", NOWHERE)
+    assert failed.returncode == 64
+    assert "Debian: postgresql-plpython3" in failed.stderr
 
 
 @needs_postgresql
-def test_the_script_keeps_grants_and_views(tmp_path):
+def test_rerunning_the_script_keeps_grants_and_views(tmp_path):
     """A second run extends the views of an older release, and replaces the settings."""
     script = tmp_path / "tenure.sql"
     script.write_text(sql.script({"connect": "new:1"}))
@@ -134,10 +134,10 @@ def test_the_script_keeps_grants_and_views(tmp_path):
         "SELECT 'new', value FROM tenure_private.settings WHERE name = 'connect'",
         "SELECT 'columns', count(key) FROM tenure.locks WHERE false",
     ]
-    words = [word for query in queries for word in ("-c", query)]
-    done = tenure_command("sql", "--connect", NOWHERE, *words)
-    assert (done.returncode, done.stderr) == (0, "")
-    assert done.stdout.splitlines()[-3:] == ["kept|mine|t|t", "new|new:1", "columns|0"]
+    arguments = [word for query in queries for word in ("-c", query)]
+    result = tenure_command("sql", "--connect", NOWHERE, *arguments)
+    assert (result.returncode, result.stderr) == (0, "")
+    assert result.stdout.splitlines()[-3:] == ["kept|mine|t|t", "new|new:1", "columns|0"]
 
 
 SLEEPS = (
@@ -148,19 +148,19 @@ SLEEPS = (
 
 
 @needs_postgresql
-def test_a_killed_command_leaves_nothing():
+def test_killed_command_leaves_no_server_or_directory():
     command = start("sql", "--connect", NOWHERE, *SLEEPS)
-    folder = Path(command.stdout.readline().strip())
-    server = (folder / "data/postmaster.pid").read_text().split()[0]
-    assert _runs(server)
+    directory = Path(command.stdout.readline().strip())
+    server = (directory / "data/postmaster.pid").read_text().split()[0]
+    assert _is_running(server)
     command.kill()
     command.communicate(timeout=LIMIT)
-    wait_until(lambda: not folder.exists(), "the folder is gone")
-    wait_until(lambda: not _runs(server), "the server has ended")
+    wait_until(lambda: not directory.exists(), "the directory is removed")
+    wait_until(lambda: not _is_running(server), "the server has exited")
 
 
-def _runs(pid: str) -> bool:
-    """Returns whether a process runs. One that has ended has no command line."""
+def _is_running(pid: str) -> bool:
+    """Returns whether a process is running. A zombie has an empty command line."""
     try:
         return bool(Path(f"/proc/{pid}/cmdline").read_bytes())
     except (FileNotFoundError, ProcessLookupError):
@@ -168,20 +168,20 @@ def _runs(pid: str) -> bool:
 
 
 @needs_postgresql
-def test_an_interrupt_cancels_the_query():
-    """psql gets it, and ends in its own way."""
+def test_interrupt_cancels_the_query():
+    """SIGINT is forwarded to psql, which determines the exit status."""
     command = start("sql", "--connect", NOWHERE, *SLEEPS)
-    folder = Path(command.stdout.readline().strip())
+    directory = Path(command.stdout.readline().strip())
     running = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
-    ask = ["psql", "-X", "-h", folder, "-U", "postgres", "-At", "-c", running]
-    wait_until(lambda: subprocess.check_output(ask, timeout=LIMIT) == b"1\n", "the query runs")
+    psql = ["psql", "-X", "-h", directory, "-U", "postgres", "-At", "-c", running]
+    wait_until(lambda: subprocess.check_output(psql, timeout=LIMIT) == b"1\n", "the query runs")
     command.send_signal(signal.SIGINT)
     assert "canceling statement due to user request" in command.communicate(timeout=LIMIT)[1]
-    assert (command.returncode, folder.exists()) == (1, False)
+    assert (command.returncode, directory.exists()) == (1, False)
 
 
 @pytest.mark.suite("integration")
-def test_json_is_refused():
-    """psql has no such output."""
-    done = tenure_command("sql", "--json", "--connect", NOWHERE, "-c", "SELECT 1")
-    assert (done.returncode, "row_to_json" in json.loads(done.stderr)["message"]) == (64, True)
+def test_json_option_is_rejected():
+    """psql has no JSON output format."""
+    result = tenure_command("sql", "--json", "--connect", NOWHERE, "-c", "SELECT 1")
+    assert (result.returncode, "row_to_json" in json.loads(result.stderr)["message"]) == (64, True)

@@ -22,7 +22,7 @@ def run_exec(address, *statements):
     return main(["exec", "--connect", address, *LONG_TIMEOUTS, *statements])
 
 
-def test_a_block_belongs_to_one_command(member, capsys):
+def test_transaction_block_is_scoped_to_one_command(member, capsys):
     node, address = member
     create = "CREATE COLLECTION orders AS 'a'"
     assert run_exec(address, "BEGIN", create) == 1
@@ -36,7 +36,7 @@ def test_a_block_belongs_to_one_command(member, capsys):
         node.admin.execute("BEGIN")
 
 
-def test_a_statement_needs_no_quotes(member, capsys):
+def test_statement_needs_no_shell_quotes(member, capsys):
     _, address = member
 
     def show_members():
@@ -47,7 +47,7 @@ def test_a_statement_needs_no_quotes(member, capsys):
     wait_until(lambda: "healthy" in show_members())
 
 
-def test_the_lines_of_the_input_are_executed_one_after_the_other(member, capsys, monkeypatch):
+def test_stdin_lines_are_executed_in_order(member, capsys, monkeypatch):
     node, address = member
     create = "-- of the shop\n\nCREATE COLLECTION orders AS 'a;b';\n  -- indexes\n"
     monkeypatch.setattr(
@@ -56,13 +56,13 @@ def test_the_lines_of_the_input_are_executed_one_after_the_other(member, capsys,
     assert run_exec(address) == 64
     output = capsys.readouterr()
     assert output.out == "CREATE\n"
-    assert "nothing after this statement was executed: DORP COLLECTION orders;" in output.err
+    assert "stopped at this statement: DORP COLLECTION orders;" in output.err
     assert [row["payload"] for row in node.admin.execute("SHOW OBJECTS").dicts()] == ["a;b"]
 
 
-def test_a_long_wait_names_the_hosts_that_are_late(member, monkeypatch):
+def test_long_ddl_wait_names_the_lagging_hosts(member, monkeypatch):
     node, address = member
-    monkeypatch.setattr("tenure.cli.statements.PATIENCE", 0.05)
+    monkeypatch.setattr("tenure.cli.statements.LAG_POLL_INTERVAL", 0.05)
     # Polling capsys would lose output that another thread writes at the same time.
     stderr = io.StringIO()
     monkeypatch.setattr("sys.stderr", stderr)
@@ -79,10 +79,10 @@ def test_a_long_wait_names_the_hosts_that_are_late(member, monkeypatch):
     with node.catalog(kinds=["collection"], apply=apply), futures.ThreadPoolExecutor(1) as pool:
         created = pool.submit(create)
         try:
-            told = wait_until(stderr.getvalue, "the late host is named")
+            message = wait_until(stderr.getvalue, "the lagging host is named")
         finally:
             blocked.set()
-        assert told.startswith("tenure: waits for a to follow a change")
+        assert message.startswith("tenure: waiting for a to apply a catalog change")
         assert created.result(LIMIT) == 0
 
 
@@ -96,7 +96,7 @@ def test_every_table_is_shown(member):
     assert (peer["node"], peer["peer"], peer["address"]) == ("b", "a", address)
 
 
-def test_a_host_that_cannot_apply_a_change_is_named_with_its_error(member):
+def test_host_that_cannot_apply_a_change_is_named_with_its_error(member):
     node, _ = member
 
     def apply(batch):
@@ -108,23 +108,23 @@ def test_a_host_that_cannot_apply_a_change_is_named_with_its_error(member):
         statements.execute("SET tenure.ddl_wait = 0")
         statements.execute("CREATE COLLECTION orders AS '?'")
 
-        def refusal():
+        def error_message():
             try:
                 statements.execute("ALTER COLLECTION orders AS '!'")
             except tenure.errors.NotConvergedError as error:
                 return "no definition" in str(error) and str(error)
 
-        assert "cannot apply a change" in wait_until(refusal, "the host has said why")
+        assert "cannot apply a change" in wait_until(error_message, "the host reports its error")
 
-        def attention():
+        def alerts():
             items = node.admin.execute("SHOW ALERTS").dicts()
             return [item["text"] for item in items if item["id"] == "host_stalled"]
 
-        assert "no definition" in wait_until(attention, "operators see it")[0]
+        assert "no definition" in wait_until(alerts, "the alert is raised")[0]
 
 
 @pytest.mark.parametrize(
-    ("statement", "told"),
+    ("statement", "message"),
     [
         ("RELEASE LOCK orders/mastre", 'did you mean "orders/master"?'),
         ("REVOKE LOCK order/master", 'did you mean "orders/master"?'),
@@ -136,15 +136,15 @@ def test_a_host_that_cannot_apply_a_change_is_named_with_its_error(member):
         ("DROP COLLECTION bils", 'did you mean "bills"?'),
         ("ALTER COLLECTION bill AS 'b'", 'did you mean "bills"?'),
         ("TRANSFER LEADER TO nobody", "nobody is not a member"),
-        ("DRAIN NODE nobody", "none called nobody"),
-        ("UNDRAIN NODE nobody", "none called nobody"),
-        ("DECOMMISSION NODE nobody", "none called nobody"),
-        ("DECOMMISSION NODE nobody DRY RUN", "none called nobody"),
-        ("MOVE SHARD 1 TO nowhere", 'none called "nowhere"'),
+        ("DRAIN NODE nobody", "nobody is not registered"),
+        ("UNDRAIN NODE nobody", "nobody is not registered"),
+        ("DECOMMISSION NODE nobody", "nobody is not registered"),
+        ("DECOMMISSION NODE nobody DRY RUN", "nobody is not registered"),
+        ("MOVE SHARD 1 TO nowhere", '"nowhere" does not exist'),
         ("ABORT MIGRATION 7", "migration does not exist"),
     ],
 )
-def test_a_name_that_does_not_exist_is_an_error(member, capsys, statement, told):
+def test_unknown_name_is_an_error(member, capsys, statement, message):
     node, address = member
     run = '{"tasks": [{"kind": "t"}], "every_ms": 60000, "scope": "singleton"}'
     node.admin.execute("CREATE COLLECTION bills AS 'a'")
@@ -153,11 +153,11 @@ def test_a_name_that_does_not_exist_is_an_error(member, capsys, statement, told)
         shards.define(4)
     with node.lock("orders/master"):
         assert run_exec(address, statement) in (1, 64)
-        assert told in capsys.readouterr().err
+        assert message in capsys.readouterr().err
         assert node.holder("orders/master") is not None
 
 
-def test_what_is_done_already_is_no_error_where_the_statement_says_so(member, capsys):
+def test_if_exists_ignores_missing_objects(member, capsys):
     node, address = member
     for verb in ("RELEASE", "REVOKE"):
         assert run_exec(address, f"{verb} LOCK IF EXISTS gone") == 0

@@ -23,7 +23,7 @@ from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
-ROOT = Path(__file__).parents[2] / "compat"
+FIXTURES = Path(__file__).parents[2] / "compat"
 HOLDER = """
 import json, os, sys, tenure
 node = tenure.Node(**json.loads(sys.argv[1]))
@@ -46,54 +46,54 @@ SETTINGS: dict[str, Any] = {
 }
 
 
-def settings(form: str, where: Path) -> dict[str, Any]:
-    """Returns the settings of a node whose data directory is ``where``."""
+def settings(engine: str, path: Path) -> dict[str, Any]:
+    """Returns the settings of a node with this data directory."""
     address = free_address()
-    cluster = {"listen": address, "peers": f"n0={address}"} if form == "member" else {}
-    return {**SETTINGS, **cluster, "data_dir": str(where)}
+    cluster = {"listen": address, "peers": f"n0={address}"} if engine == "member" else {}
+    return {**SETTINGS, **cluster, "data_dir": str(path)}
 
 
-def record(form: str, where: Path) -> None:
-    given = json.dumps(settings(form, where / "data"))
-    ended = subprocess.run(
-        [sys.executable, "-c", HOLDER, given], capture_output=True, text=True, check=False
+def record(engine: str, path: Path) -> None:
+    encoded = json.dumps(settings(engine, path / "data"))
+    result = subprocess.run(
+        [sys.executable, "-c", HOLDER, encoded], capture_output=True, text=True, check=False
     )
-    assert ended.stdout, ended.stderr
-    folder = ROOT / tenure.__version__.rpartition(".")[0]
-    folder.mkdir(parents=True, exist_ok=True)
-    with tarfile.open(folder / f"{form}.tar.xz", "w:xz") as archive:
-        for path in [*sorted((where / "data").iterdir()), where / ".data.tenure"]:
-            # Without its clock, no time has passed for the node since, wherever it is opened.
-            if path.name != "clock":
-                content = tarfile.TarInfo(str(path.relative_to(where)))
-                content.size = path.stat().st_size
-                archive.addfile(content, io.BytesIO(path.read_bytes()))
-    (folder / f"{form}.token").write_text(ended.stdout)
+    assert result.stdout, result.stderr
+    directory = FIXTURES / tenure.__version__.rpartition(".")[0]
+    directory.mkdir(parents=True, exist_ok=True)
+    with tarfile.open(directory / f"{engine}.tar.xz", "w:xz") as archive:
+        for file_path in [*sorted((path / "data").iterdir()), path / ".data.tenure"]:
+            # Without the clock file, the node assumes on any machine that no time has passed.
+            if file_path.name != "clock":
+                content = tarfile.TarInfo(str(file_path.relative_to(path)))
+                content.size = file_path.stat().st_size
+                archive.addfile(content, io.BytesIO(file_path.read_bytes()))
+    (directory / f"{engine}.token").write_text(result.stdout)
 
 
 @pytest.fixture(scope="module", params=["durable", "member"])
-def form(request, tmp_path_factory):
+def engine(request, tmp_path_factory):
     if "RECORD_COMPAT" in os.environ:
         record(request.param, tmp_path_factory.mktemp(request.param))
     return request.param
 
 
-def test_a_directory_of_an_earlier_release_opens(form, tmp_path):
-    archives = sorted(ROOT.glob(f"*/{form}.tar.xz"))
-    assert archives, "nothing is recorded"
+def test_directory_of_an_earlier_release_opens(engine, tmp_path):
+    archives = sorted(FIXTURES.glob(f"*/{engine}.tar.xz"))
+    assert archives, "no fixtures are recorded"
     for archive in archives:
-        where = tmp_path / archive.parent.name
-        (where / "data").mkdir(parents=True, mode=0o700)
+        path = tmp_path / archive.parent.name
+        (path / "data").mkdir(parents=True, mode=0o700)
         with tarfile.open(archive) as files:
             for file in files:
                 content = files.extractfile(file)
                 assert content is not None
-                (where / file.name).write_bytes(content.read())
-        last = int(archive.with_name(f"{form}.token").read_text())
-        with tenure.Node(**settings(form, where / "data")) as node:
+                (path / file.name).write_bytes(content.read())
+        last = int(archive.with_name(f"{engine}.token").read_text())
+        with tenure.Node(**settings(engine, path / "data")) as node:
             node.wait_ready(timeout=LIMIT)
             assert node.status()["skipped_entries"] == 0
-            held = wait_until(lambda node=node: node.locks("kept-"), "the ledger answers")
+            held = wait_until(lambda node=node: list(node.locks("kept-")), "a successful read")
             assert [lock.key for lock in held] == [b"kept-%d" % i for i in range(10)]
             assert held[-1].holders[0].token == last
             with node.lock("new", timeout=LIMIT) as grant:

@@ -11,24 +11,24 @@ from waiting import LIMIT, wait_until
 
 
 @pytest.fixture
-def where(tmp_path):
+def data_dir(tmp_path):
     return tmp_path / "n"
 
 
-def test_tokens_and_the_name_outlive_the_node(where):
-    with tenure.Node(data_dir=where) as node:
+def test_tokens_and_node_id_survive_a_restart(data_dir):
+    with tenure.Node(data_dir=data_dir) as node:
         assert (node.durable, node.status()["engine"]) == (True, "durable")
         name = node.node_id
         with node.lock("k") as grant:
             first = grant.token
-    with tenure.Node(data_dir=str(where)) as node:
+    with tenure.Node(data_dir=str(data_dir)) as node:
         assert node.node_id == name
-        assert list(node.locks()) == [], "a node that closes gives its locks back"
+        assert list(node.locks()) == [], "closing a node releases its locks"
         with node.lock("k") as grant:
             assert grant.token > first
 
 
-def test_a_killed_nodes_locks_run_out_and_its_tokens_are_never_given_again(where, start):
+def test_killed_nodes_locks_expire_and_its_tokens_are_not_reused(data_dir, start):
     code = (
         "import sys, tenure\n"
         "node = tenure.Node(data_dir=sys.argv[1], session_ttl=600.0)\n"
@@ -36,10 +36,10 @@ def test_a_killed_nodes_locks_run_out_and_its_tokens_are_never_given_again(where
         "print(grants[-1].token, flush=True)\n"
         "sys.stdin.read()\n"
     )
-    holder = start(code, str(where))
+    holder = start(code, str(data_dir))
     last = int(holder.line())
     holder.kill()
-    with tenure.Node(data_dir=where) as node:
+    with tenure.Node(data_dir=data_dir) as node:
         assert len(node.locks()) >= 19, "acknowledged grants survive a kill"
         assert node.holder("k1").token <= last
         assert node.try_acquire("k1") is None
@@ -49,14 +49,14 @@ def test_a_killed_nodes_locks_run_out_and_its_tokens_are_never_given_again(where
         wait_until(lambda: len(node.locks()) == 19)
 
 
-def test_a_directory_in_use_is_refused(where):
-    with tenure.Node(data_dir=where), pytest.raises(tenure.errors.DataLockedError) as refused:
-        tenure.Node(data_dir=where)
-    assert str(where) in str(refused.value)
-    tenure.Node(data_dir=where).close()
+def test_directory_in_use_is_rejected(data_dir):
+    with tenure.Node(data_dir=data_dir), pytest.raises(tenure.errors.DataLockedError) as raised:
+        tenure.Node(data_dir=data_dir)
+    assert str(data_dir) in str(raised.value)
+    tenure.Node(data_dir=data_dir).close()
 
 
-def test_a_forked_child_does_not_keep_the_directory(where, program):
+def test_forked_child_does_not_keep_the_directory_locked(data_dir, program):
     code = (
         "import os, sys, warnings, tenure\n"
         "warnings.simplefilter('ignore', DeprecationWarning)\n"
@@ -71,65 +71,65 @@ def test_a_forked_child_does_not_keep_the_directory(where, program):
         "os.close(leave)\n"
         "assert os.waitpid(child, 0)[1] == 0\n"
     )
-    ended = program(code, str(where))
-    assert (ended.returncode, ended.stdout) == (0, "0\n"), ended.stderr
+    result = program(code, str(data_dir))
+    assert (result.returncode, result.stdout) == (0, "0\n"), result.stderr
 
 
-def test_a_foreign_directory_is_refused(where):
-    tenure.Node(data_dir=where, node_id="a1", cluster_id="one").close()
+def test_foreign_directory_is_rejected(data_dir):
+    tenure.Node(data_dir=data_dir, node_id="a1", cluster_id="one").close()
     for other in ({"node_id": "b1", "cluster_id": "one"}, {"node_id": "a1", "cluster_id": "two"}):
-        with pytest.raises(tenure.errors.DataForeignError) as refused:
-            tenure.Node(data_dir=where, **other)
-        assert str(where) in str(refused.value)
-    tenure.Node(data_dir=where, node_id="a1", cluster_id="one").close()
+        with pytest.raises(tenure.errors.DataForeignError) as raised:
+            tenure.Node(data_dir=data_dir, **other)
+        assert str(data_dir) in str(raised.value)
+    tenure.Node(data_dir=data_dir, node_id="a1", cluster_id="one").close()
 
 
-def test_a_directory_that_has_lost_a_file_is_refused(where):
-    with tenure.Node(data_dir=where) as node:
+def test_directory_with_a_missing_file_is_rejected(data_dir):
+    with tenure.Node(data_dir=data_dir) as node:
         node.acquire("k").release()
-    logs = sorted(where.glob("wal-*"))
-    # The last log file is not removed alone, because it is prepared in advance and still empty.
-    for lost in ([where / "identity"], [where / "state.redb"], logs[:1], logs):
+    logs = sorted(data_dir.glob("wal-*"))
+    # Removing only the last log file loses nothing: it is preallocated and still empty.
+    for lost in ([data_dir / "identity"], [data_dir / "state.redb"], logs[:1], logs):
         kept = {path: path.read_bytes() for path in lost}
         for path in lost:
             path.unlink()
         with pytest.raises(
-            (tenure.errors.DataLostError, tenure.errors.DataCorruptError), match=str(where)
+            (tenure.errors.DataLostError, tenure.errors.DataCorruptError), match=str(data_dir)
         ):
-            tenure.Node(data_dir=where)
-        assert not any(path.exists() for path in lost), "nothing is created in its place"
+            tenure.Node(data_dir=data_dir)
+        assert not any(path.exists() for path in lost), "missing files must not be recreated"
         for path, content in kept.items():
             path.write_bytes(content)
-    with tenure.Node(data_dir=where) as node, node.lock("k") as grant:
+    with tenure.Node(data_dir=data_dir) as node, node.lock("k") as grant:
         assert grant.token > 1
 
 
-def test_nothing_is_created_where_it_should_exist(tmp_path):
-    with pytest.raises(tenure.Error) as refused:
+def test_unusable_data_dir_is_left_untouched(tmp_path):
+    with pytest.raises(tenure.Error) as raised:
         tenure.Node(data_dir=tmp_path / "absent", data_dir_create=False)
-    assert isinstance(refused.value, (tenure.errors.DataLostError, tenure.errors.IoError))
+    assert isinstance(raised.value, (tenure.errors.DataLostError, tenure.errors.IoError))
     assert list(tmp_path.iterdir()) == []
     file = tmp_path / "file"
     file.write_text("not a directory")
     with pytest.raises(
         (tenure.errors.IoError, tenure.errors.DataForeignError, tenure.errors.DataLostError)
-    ) as refused:
+    ) as raised:
         tenure.Node(data_dir=file)
-    assert str(file) in str(refused.value)
+    assert str(file) in str(raised.value)
     assert file.read_text() == "not a directory"
-    strange = tmp_path / "strange"
-    strange.mkdir()
-    (strange / "precious.txt").write_text("somebody's")
+    unrelated = tmp_path / "strange"
+    unrelated.mkdir()
+    (unrelated / "precious.txt").write_text("somebody's")
     with pytest.raises((tenure.errors.DataForeignError, tenure.errors.DataLostError)):
-        tenure.Node(data_dir=strange)
-    assert os.listdir(strange) == ["precious.txt"]
+        tenure.Node(data_dir=unrelated)
+    assert os.listdir(unrelated) == ["precious.txt"]
 
 
-def test_epochs_of_a_gate_outlive_the_node(where):
-    with tenure.Node(data_dir=where) as node, node.gate("w") as gate:
+def test_gate_epoch_survives_a_restart(data_dir):
+    with tenure.Node(data_dir=data_dir) as node, node.gate("w") as gate:
         assert gate.heartbeat(9, ttl=60.0, nonce=gate.next_nonce()).accepted
-    with tenure.Node(data_dir=where) as node, node.gate("w") as gate:
-        assert not gate.check(), "it comes up closed"
+    with tenure.Node(data_dir=data_dir) as node, node.gate("w") as gate:
+        assert not gate.check(), "the gate must start closed"
         with pytest.raises(tenure.FencedError) as fenced:
             gate.heartbeat(8, ttl=60.0, nonce=gate.next_nonce())
         assert fenced.value.token == 9

@@ -21,18 +21,18 @@ TTL = scaled(3.0)
 
 OPEN = """
 import os, sys, time, tenure
-where, listen = sys.argv[1:3]
-settings = dict(data_dir=where)
+data_dir, listen = sys.argv[1:3]
+settings = dict(data_dir=data_dir)
 if listen:
     settings |= dict(node_id="a", listen=listen, peers=f"a={listen}", request_timeout=60.0)
 node = tenure.Node(**settings)
 node.wait_ready(timeout=60)
 """
 
-BEAT = (
+HOLDER = (
     OPEN
     + """
-grant = node.try_acquire("beat", ttl=float(sys.argv[3]))
+grant = node.try_acquire("k", ttl=float(sys.argv[3]))
 print("held" if grant else "busy", flush=True)
 if grant:
     sys.stdin.read()
@@ -42,13 +42,13 @@ os._exit(1)
 )
 
 
-@pytest.fixture(params=["durable", "lone member"])
-def place(request, tmp_path) -> tuple[str, str]:
+@pytest.fixture(params=["durable", "single member"])
+def location(request, tmp_path) -> tuple[str, str]:
     """A data directory, and the node's address if it is a member of a cluster."""
-    return str(tmp_path / "n"), free_address() if request.param == "lone member" else ""
+    return str(tmp_path / "n"), free_address() if request.param == "single member" else ""
 
 
-def killed(program) -> None:
+def kill(program) -> None:
     program.signal(signal.SIGKILL)
     program.process.wait()
 
@@ -60,26 +60,24 @@ def restart_until_not_busy(start, code: str, *arguments: str) -> str:
         program = start(code, *arguments)
         if (line := program.line()) != "busy":
             return line
-        program.end()
+        program.wait()
         return None
 
     return wait_until(attempt, "the killed process's lock expires")
 
 
-def test_what_the_dead_held_is_free_in_its_time_however_often_they_restart(start, place):
-    """I-38: a dead process's lock becomes free after its ttl, however often its successors
-    restart.
-    """
-    began = time.monotonic()
-    first = start(BEAT, *place, str(TTL))
+def test_orphaned_lock_expires_despite_a_crash_loop(start, location):
+    """I-38: restarts do not keep extending the TTL of a dead process's lock."""
+    started = time.monotonic()
+    first = start(HOLDER, *location, str(TTL))
     first.expect("held")
-    killed(first)
-    assert restart_until_not_busy(start, BEAT, *place, str(TTL)) == "held"
-    assert time.monotonic() - began >= TTL, "never before its time"
+    kill(first)
+    assert restart_until_not_busy(start, HOLDER, *location, str(TTL)) == "held"
+    assert time.monotonic() - started >= TTL, "the lock must not expire early"
 
 
 RUN = (
-    OPEN.replace("dict(data_dir=where)", f"dict(data_dir=where, session_ttl={TTL})")
+    OPEN.replace("dict(data_dir=data_dir)", f"dict(data_dir=data_dir, session_ttl={TTL})")
     + f"""
 if sys.argv[3] == "again" and node.holder("tenure/orchestrator/driver"):
     print("busy", flush=True)
@@ -97,25 +95,24 @@ time.sleep(600)
 )
 
 
-def test_a_lost_run_is_begun_again_though_the_processes_after_it_live_for_a_moment(start, place):
-    """A lost run begins again although the processes after it live only for a moment."""
-    first = start(RUN, *place, "first")
+def test_lost_run_is_retried_despite_a_crash_loop(start, location):
+    first = start(RUN, *location, "first")
     lines = [first.line()]
-    killed(first)
-    # The first process loses attempts if the machine stands still for a whole lease.
-    lines += first.end().out.splitlines()
-    line = restart_until_not_busy(start, RUN, *place, "again")
-    attempts = [int(said.removeprefix("attempt ")) for said in [*lines, line]]
+    kill(first)
+    # The first process loses attempts if the machine stalls for a whole lease TTL.
+    lines += first.wait().out.splitlines()
+    line = restart_until_not_busy(start, RUN, *location, "again")
+    attempts = [int(text.removeprefix("attempt ")) for text in [*lines, line]]
     assert attempts == sorted(set(attempts))
 
 
 @pytest.mark.parametrize(
     "listens",
     [False, pytest.param(True, marks=pytest.mark.suite("integration"))],
-    ids=["durable", "lone member"],
+    ids=["durable", "single member"],
 )
-def test_a_directory_is_free_once_close_has_returned(tmp_path, listens):
-    """A closed node frees its directory, even if objects of the node still exist."""
+def test_directory_is_unlocked_when_close_returns(tmp_path, listens):
+    """The directory is unlocked even if the node's objects are still referenced."""
     address = free_address()
     settings = {"node_id": "a", "listen": address, "peers": {"a": address}} if listens else {}
     kept = []
@@ -138,12 +135,13 @@ time.sleep(600)
 )
 
 
-def test_a_killed_process_leaves_nothing_to_the_child_that_it_had_forked(start, place):
-    """A forked child keeps neither the directory nor the port of its killed parent."""
-    first = start("import warnings; warnings.simplefilter('ignore')\n" + FORKS, *place)
+def test_forked_child_keeps_neither_the_directory_nor_the_port_of_its_killed_parent(
+    start, location
+):
+    first = start("import warnings; warnings.simplefilter('ignore')\n" + FORKS, *location)
     child = int(first.line())
-    killed(first)
-    start(OPEN + "print('open', flush=True)", *place).expect("open")
+    kill(first)
+    start(OPEN + "print('open', flush=True)", *location).expect("open")
     os.kill(child, 0)
 
 
@@ -159,24 +157,21 @@ node.close()
 )
 
 
-def test_a_first_start_is_quiet(start, place):
-    """The first start in a new directory logs no warning about an unclean end."""
+def test_first_start_and_clean_restart_log_no_warning(start, location):
     for _ in range(2):
-        ended = start(LOGGED, *place).end()
-        assert ended.code == 0
-        assert [
-            said for said in ("good order", "after a crash", "WARNING") if said in ended.err
-        ] == []
+        result = start(LOGGED, *location).wait()
+        assert result.code == 0
+        assert [text for text in ("not closed cleanly", "WARNING") if text in result.err] == []
 
 
-HOG = (
+EXHAUST_DESCRIPTORS = (
     """
 import resource
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
 """
     + OPEN.replace(
-        "settings = dict(data_dir=where)",
-        "settings = dict(data_dir=where, wal_segment_bytes=65536)",
+        "settings = dict(data_dir=data_dir)",
+        "settings = dict(data_dir=data_dir, wal_segment_bytes=65536)",
     )
     + """
 hog = []
@@ -185,18 +180,17 @@ try:
         hog.append(os.open("/dev/null", os.O_RDONLY))
 except OSError:
     pass
-refused = 0
 for i in range(1500):
     try:
         node.acquire("x" * 200).release()
     except tenure.errors.LimitError:
-        refused += 1
+        pass
 for fd in hog:
     os.close(fd)
 while True:
     try:
         node.acquire("again").release()
-        print("goes on", flush=True)
+        print("recovered", flush=True)
         break
     except tenure.errors.LimitError:
         time.sleep(0.05)
@@ -205,13 +199,12 @@ os._exit(0)
 )
 
 
-def test_a_host_that_is_out_of_descriptors_for_a_moment_goes_on(start, place):
-    """A node goes on after the process had no file descriptors left for a moment."""
-    assert start(HOG, *place).line(3 * LIMIT) == "goes on"
+def test_node_survives_temporary_descriptor_exhaustion(start, location):
+    assert start(EXHAUST_DESCRIPTORS, *location).line(3 * LIMIT) == "recovered"
 
 
 BOOTED = (
-    OPEN.replace("dict(data_dir=where)", "dict(data_dir=where, session_ttl=600.0)")
+    OPEN.replace("dict(data_dir=data_dir)", "dict(data_dir=data_dir, session_ttl=600.0)")
     + """
 print("ready", flush=True)
 """
@@ -219,8 +212,7 @@ print("ready", flush=True)
 
 
 @pytest.mark.suite("faults")
-def test_a_member_is_ready_at_once_on_a_machine_that_has_just_been_started(start, tmp_path):
-    """A member is ready at once, even if the machine has just been started."""
+def test_member_is_ready_immediately_after_machine_boot(start, tmp_path):
     uptime = int(time.clock_gettime(time.CLOCK_BOOTTIME)) - 5
     unshare = ["unshare", "-T", "--boottime", str(-uptime)]
     try:

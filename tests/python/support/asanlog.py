@@ -42,15 +42,15 @@ def faults(report: str) -> list[str]:
     return found
 
 
-def main(folder: Path, minimum: int) -> int:
-    reports = sorted(folder.glob("log.*"))
+def main(directory: Path, minimum: int) -> int:
+    reports = sorted(directory.glob("log.*"))
     found = [
         f"{report.name}: {fault}"
         for report in reports
         for fault in faults(report.read_text(errors="replace"))
     ]
     print(*found, sep="\n")
-    suites = ET.parse(folder / "tests.xml").getroot().iter("testsuite")
+    suites = ET.parse(directory / "tests.xml").getroot().iter("testsuite")
     counts = [
         [int(suite.get(name, 0)) for name in ("tests", "skipped", "failures", "errors")]
         for suite in suites
@@ -62,7 +62,7 @@ def main(folder: Path, minimum: int) -> int:
         f"of {len(reports)} processes"
     )
     if ran < minimum:
-        print(f"there are to be {minimum} tests at least")
+        print(f"expected at least {minimum} tests")
     return int(failed > 0 or bool(found) or ran < minimum)
 
 

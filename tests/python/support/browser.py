@@ -26,12 +26,12 @@ FLAGS = (
 )
 WAIT = """
 const [selector, text, done] = arguments;
-const look = () => {
+const poll = () => {
   const found = [...document.querySelectorAll(selector)];
   if (found.some((element) => element.textContent.includes(text))) done();
-  else setTimeout(look, 50);
+  else setTimeout(poll, 50);
 };
-look();
+poll();
 """
 PROGRAMS = ("chromium", "chromedriver")
 
@@ -57,8 +57,8 @@ class Browser(webdriver.Chrome):
         self.set_script_timeout(LIMIT)
         self.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": "Europe/Berlin"})
 
-    def look(self, *, theme: str = "light", width: int = 1280, height: int = 900) -> None:
-        """Sets the theme and the size of the window."""
+    def set_display(self, *, theme: str = "light", width: int = 1280, height: int = 900) -> None:
+        """Sets the color scheme and the viewport size."""
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
         self.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
         feature = {"name": "prefers-color-scheme", "value": theme}
@@ -82,6 +82,6 @@ class Browser(webdriver.Chrome):
             if event["method"] == "Network.requestWillBeSent"
         ]
 
-    def complaints(self) -> list[dict[str, Any]]:
-        """Returns the errors that the browser has noted since the last call."""
+    def errors(self) -> list[dict[str, Any]]:
+        """Returns the console errors logged since the last call."""
         return [entry for entry in self.get_log("browser") if entry["level"] == "SEVERE"]

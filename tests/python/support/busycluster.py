@@ -9,7 +9,7 @@ from pathlib import Path
 
 import tenure
 from cluster import Member, free_address
-from dictdb import Database, Server, all_led
+from dictdb import Database, Server, both_have_primaries
 from waiting import LIMIT, wait_until
 
 NAMES = ("db-1", "db-2", "db-3")
@@ -31,10 +31,10 @@ class SlowDatabase(Database):
         super().__init__(addresses, ["cache-1", "cache-2"])
         shards = self["cache-1"].shards
         shards.define(24)
-        wait_until(lambda: len(shards.nodes()) == 2, "both servers are known")
+        wait_until(lambda: len(shards.nodes()) == 2, "both servers are registered")
         shards.execute(group="g1", replicas=["cache-1"], shards="0-23")
         shards.execute(group="g2", replicas=["cache-2"])
-        wait_until(lambda: all_led(shards), "both groups are led")
+        wait_until(lambda: both_have_primaries(shards), "both groups have a primary")
         shards.execute(migrate="0-7", to="g2")
 
 
@@ -49,25 +49,25 @@ def wait_for(node: tenure.Node, key: str, metadata: bytes) -> None:
 
 
 @contextlib.contextmanager
-def busy_cluster(where: Path) -> Iterator[tuple[str, Member]]:
-    """Starts it. Returns the address of the page, and the member that can be killed."""
+def busy_cluster(root: Path) -> Iterator[tuple[str, Member]]:
+    """Starts the cluster. Yields the status page's address and the member that can be killed."""
     addresses = {name: free_address() for name in NAMES}
     peers = ",".join(f"{name}={address}" for name, address in addresses.items())
 
     def settings(name: str) -> dict[str, str]:
-        own = {"listen": addresses[name], "data_dir": str(where / name)}
+        own = {"listen": addresses[name], "data_dir": str(root / name)}
         return {"node_id": name, "peers": peers, **own}
 
     page = free_address()
     with contextlib.ExitStack() as stack:
-        victim = Member(settings("db-3"), where / "db-3.log")
+        victim = Member(settings("db-3"), root / "db-3.log")
         stack.callback(victim.kill)
         first = stack.enter_context(tenure.Node(**settings("db-1"), ops_listen=page))
         second = stack.enter_context(tenure.Node(**settings("db-2")))
         for node in (first, second):
             node.wait_ready(timeout=LIMIT)
         for node, name in ((first, "orders/master"), (second, "billing/master")):
-            stack.enter_context(node.gate(name)).hold(f"office/{name}")
+            stack.enter_context(node.gate(name)).hold(f"lease/{name}")
 
         stack.enter_context(first.acquire("schema/orders", metadata=b"ALTER orders ADD region"))
         wait_for(second, "schema/orders", b"CREATE INDEX ON orders(region)")

@@ -10,20 +10,25 @@ from cluster import Cluster, Member
 from waiting import LIMIT
 
 
-def openssl(*words: str, given: str = "") -> None:
+def openssl(*arguments: str, stdin: str = "") -> None:
     subprocess.run(
-        ["openssl", *words], input=given, text=True, check=True, capture_output=True, timeout=LIMIT
+        ["openssl", *arguments],
+        input=stdin,
+        text=True,
+        check=True,
+        capture_output=True,
+        timeout=LIMIT,
     )
 
 
-class Authority:
-    """Certificate authority in a directory, with the certificates that it signs."""
+class CertificateAuthority:
+    """Certificate authority that keeps its files and the certificates it issues in a directory."""
 
-    def __init__(self, where: Path, name: str = "ca") -> None:
-        where.mkdir(parents=True, exist_ok=True)
-        self.where = where
-        self.certificate = where / f"{name}.pem"
-        self._key = where / f"{name}.key"
+    def __init__(self, root: Path, name: str = "ca") -> None:
+        root.mkdir(parents=True, exist_ok=True)
+        self.root = root
+        self.certificate = root / f"{name}.pem"
+        self._key = root / f"{name}.key"
         openssl(
             *(
                 "req",
@@ -44,16 +49,16 @@ class Authority:
 
         Replaces any files issued earlier under ``name``: first the key, then the certificate.
         """
-        key, request, certificate, names = (
-            self.where / f"{name}.{end}" for end in ("key", "csr", "pem", "ext")
+        key, request, certificate, extensions = (
+            self.root / f"{name}.{suffix}" for suffix in ("key", "csr", "pem", "ext")
         )
-        fresh_key, fresh = self.where / f"{name}.key.new", self.where / f"{name}.pem.new"
+        new_key, new_certificate = self.root / f"{name}.key.new", self.root / f"{name}.pem.new"
         alternatives = ",".join(f"URI:{uri}" for uri in uris)
         usage = "extendedKeyUsage = serverAuth, clientAuth\n"
-        names.write_text(usage + (f"subjectAltName = {alternatives}\n" if uris else ""))
+        extensions.write_text(usage + (f"subjectAltName = {alternatives}\n" if uris else ""))
         openssl(
             *("req", "-new", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"),
-            *("-subj", f"/CN={name}", "-keyout", str(fresh_key), "-out", str(request)),
+            *("-subj", f"/CN={name}", "-keyout", str(new_key), "-out", str(request)),
         )
         openssl(
             *(
@@ -67,11 +72,11 @@ class Authority:
                 str(self._key),
                 "-CAcreateserial",
             ),
-            *("-days", str(days), "-extfile", str(names), "-out", str(fresh)),
+            *("-days", str(days), "-extfile", str(extensions), "-out", str(new_certificate)),
         )
-        fresh_key.chmod(0o600)
-        os.replace(fresh_key, key)
-        os.replace(fresh, certificate)
+        new_key.chmod(0o600)
+        os.replace(new_key, key)
+        os.replace(new_certificate, certificate)
         return {"tls_ca": str(self.certificate), "tls_cert": str(certificate), "tls_key": str(key)}
 
     def member(self, node: str, days: int = 30) -> dict[str, str]:
@@ -81,12 +86,12 @@ class Authority:
         return self.issue(f"client-{name}", f"tenure://tenure/client/{name}")
 
 
-class Sealed(Cluster):
-    """Cluster whose members have certificates of one authority."""
+class TlsCluster(Cluster):
+    """Cluster whose members have certificates from one CA."""
 
-    def __init__(self, where: Path, count: int = 3, **settings: object) -> None:
-        super().__init__(where, count, **settings)
-        self.authority = Authority(where / "certs")
+    def __init__(self, root: Path, count: int = 3, **settings: object) -> None:
+        super().__init__(root, count, **settings)
+        self.ca = CertificateAuthority(root / "certs")
 
     def start_member(self, name: str, address: str, **settings: object) -> Member:
-        return super().start_member(name, address, **{**self.authority.member(name), **settings})
+        return super().start_member(name, address, **{**self.ca.member(name), **settings})

@@ -89,11 +89,11 @@ class Member:
                 env={**os.environ, **(env or {})},
             )
         self._lock = threading.Lock()
-        self._numbers = itertools.count(1)
-        self._asked: dict[int, Future[Any]] = {}
-        self._ended = False
+        self._request_ids = itertools.count(1)
+        self._pending: dict[int, Future[Any]] = {}
+        self._exited = False
         self.opened: Future[Any] = Future()
-        self._asked[0] = self.opened
+        self._pending[0] = self.opened
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
 
@@ -112,42 +112,42 @@ class Member:
     def _read(self) -> None:
         assert self.process.stdout is not None
         for line in self.process.stdout:
-            said = json.loads(line)
+            response = json.loads(line)
             with self._lock:
-                asked = self._asked.pop(said["n"], None)
-            if asked is None:
+                future = self._pending.pop(response["n"], None)
+            if future is None:
                 continue
-            if "error" in said:
-                asked.set_exception(
-                    getattr(tenure.errors, said["error"], RuntimeError)(said["message"])
+            if "error" in response:
+                future.set_exception(
+                    getattr(tenure.errors, response["error"], RuntimeError)(response["message"])
                 )
             else:
-                asked.set_result(said["value"])
+                future.set_result(response["value"])
         with self._lock:
-            left, self._asked, self._ended = list(self._asked.values()), {}, True
-        for asked in left:
-            asked.set_exception(EOFError(f"the process of {self.name} has ended: see {self.log}"))
+            unfinished, self._pending, self._exited = list(self._pending.values()), {}, True
+        for future in unfinished:
+            future.set_exception(EOFError(f"the process of {self.name} has exited: see {self.log}"))
 
     def start(self, call: str, *args: Any, **kwargs: Any) -> Future[Any]:
-        """Calls a method of the node. Returns a future of the answer."""
-        answer: Future[Any] = Future()
-        number = next(self._numbers)
+        """Calls a method of the node and returns a future for the result."""
+        result: Future[Any] = Future()
+        number = next(self._request_ids)
         with self._lock:
-            if self._ended:
-                answer.set_exception(EOFError(f"the process of {self.name} has ended"))
-                return answer
-            self._asked[number] = answer
+            if self._exited:
+                result.set_exception(EOFError(f"the process of {self.name} has exited"))
+                return result
+            self._pending[number] = result
         assert self.process.stdin is not None
-        question = {"n": number, "call": call, "args": args, "kwargs": kwargs}
+        request = {"n": number, "call": call, "args": args, "kwargs": kwargs}
         try:
-            self.process.stdin.write(json.dumps(question) + "\n")
+            self.process.stdin.write(json.dumps(request) + "\n")
             self.process.stdin.flush()
         except (OSError, ValueError):
             with self._lock:
-                waiting = self._asked.pop(number, None)
+                waiting = self._pending.pop(number, None)
             if waiting is not None:
-                waiting.set_exception(EOFError(f"the process of {self.name} has ended"))
-        return answer
+                waiting.set_exception(EOFError(f"the process of {self.name} has exited"))
+        return result
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         if name.startswith("_"):
@@ -170,16 +170,16 @@ class Member:
     def kill(self) -> None:
         """Kills the process and waits until it has exited."""
         self.signal(signal.SIGKILL)
-        self._gone()
+        self.reap()
 
-    def end(self) -> None:
-        """Lets the process close its node and end."""
+    def shutdown(self) -> None:
+        """Shuts the process down gracefully by closing its standard input."""
         if self.alive and self.process.stdin is not None:
             self.process.stdin.close()
-        self._gone()
+        self.reap()
 
-    def _gone(self) -> None:
-        """Waits for the end of the process, reads the rest of its output and closes the pipes."""
+    def reap(self) -> None:
+        """Waits for the process to exit, reads its remaining output and closes the pipes."""
         self.process.wait(LIMIT)
         self._reader.join(LIMIT)
         for pipe in (self.process.stdin, self.process.stdout):
@@ -196,13 +196,13 @@ class Cluster:
 
     def __init__(
         self,
-        where: Path,
+        root: Path,
         count: int = 3,
         wait: bool = True,
         timing: dict[str, Any] = TIMING,
         **settings: Any,
     ) -> None:
-        self.where = where
+        self.root = root
         self.names = [f"n{i}" for i in range(count)]
         self.addresses = [free_address() for _ in self.names]
         self.settings = {
@@ -215,16 +215,16 @@ class Cluster:
 
     def start_member(self, name: str, address: str, **settings: Any) -> Member:
         """Starts the process of a member without waiting for it."""
-        given = {
+        merged = {
             **self.settings,
             "node_id": name,
             "listen": address,
-            "data_dir": str(self.where / name),
+            "data_dir": str(self.root / name),
             **settings,
         }
         return Member(
-            {k: v for k, v in given.items() if v is not None},
-            self.where / f"{name}.log",
+            {k: v for k, v in merged.items() if v is not None},
+            self.root / f"{name}.log",
             self.prefix(name),
         )
 
@@ -257,7 +257,7 @@ class Cluster:
             if member.alive:
                 member.signal(signal.SIGKILL)
         for member in self.members:
-            member._gone()
+            member.reap()
             if kind is not None:
                 sys.stderr.write(
                     f"--- {member.name}\n{member.log.read_text(errors='replace')[-4000:]}\n"
@@ -276,16 +276,16 @@ class Cluster:
         return [j for j in range(len(self.members)) if j != i]
 
     def leader(self, among: Sequence[int] | None = None) -> int:
-        """Waits for a leader that a majority of the members agrees on. Returns its index."""
-        asked = [
+        """Waits until a quorum agrees on a leader, and returns the leader's index."""
+        candidates = [
             i
             for i in (range(len(self.members)) if among is None else among)
             if self.members[i].alive
         ]
 
-        def found() -> list[int]:
-            views = {i: self.members[i].view() for i in asked}
-            leaders = [i for i in asked if views[i]["role"] == "leader"]
+        def agreed_leader() -> list[int]:
+            views = {i: self.members[i].view() for i in candidates}
+            leaders = [i for i in candidates if views[i]["role"] == "leader"]
             agreed = [
                 i
                 for i in leaders
@@ -294,29 +294,29 @@ class Cluster:
             ]
             return agreed[:1]
 
-        return int(wait_until(found, f"one of {asked} leads")[0])
+        return int(wait_until(agreed_leader, f"one of {candidates} is the leader")[0])
 
     def kill(self, i: int) -> None:
         """Kills a member."""
         self.members[i].kill()
 
-    def stop(self, i: int) -> None:
-        """Stops a member (SIGSTOP) and waits until its process has stopped."""
+    def pause(self, i: int) -> None:
+        """Pauses a member with SIGSTOP and waits until the signal has taken effect."""
         member = self.members[i]
         member.signal(signal.SIGSTOP)
-        wait_until(lambda: state_of(member.process.pid) == "T", f"{member.name} is stopped")
+        wait_until(lambda: state_of(member.process.pid) == "T", f"{member.name} is paused")
 
-    def cont(self, i: int) -> None:
-        """Lets a stopped member go on."""
+    def resume(self, i: int) -> None:
+        """Resumes a paused member."""
         self.members[i].signal(signal.SIGCONT)
 
     def restart(self, i: int, wait: bool = True, **settings: Any) -> Member:
         """Restarts a member that has exited, with the same data directory and address."""
         old = self.members[i]
-        assert not old.alive, "it still runs"
-        given = {**old.settings, **settings}
+        assert not old.alive, "the member is still running"
+        merged = {**old.settings, **settings}
         self.members[i] = Member(
-            {k: v for k, v in given.items() if v is not None}, old.log, old.prefix
+            {k: v for k, v in merged.items() if v is not None}, old.log, old.prefix
         )
         if wait:
             self.members[i].opened.result(LIMIT)
@@ -330,7 +330,7 @@ class Cluster:
         for member in self.members:
             member.signal(signal.SIGKILL)
         for i, member in enumerate(self.members):
-            member._gone()
+            member.reap()
             self.members[i] = Member(member.settings, member.log, member.prefix)
         for member in self.members:
             member.opened.result(LIMIT)
@@ -338,7 +338,7 @@ class Cluster:
 
     def wipe(self, name: str) -> None:
         """Removes a member's data directory and the marker file beside it."""
-        for path in self.where.iterdir():
+        for path in self.root.iterdir():
             if path.suffix != ".log" and name in path.name:
                 shutil.rmtree(path) if path.is_dir() else path.unlink()
 
@@ -348,19 +348,19 @@ class Cluster:
         Clients may still be writing, so it also suffices that every member has applied all entries
         that existed when the wait began.
         """
-        living = [m for m in self.members if m.alive]
+        running = [m for m in self.members if m.alive]
 
         def logs() -> list[dict[str, int]]:
-            return [m.view()["log"] for m in living]
+            return [m.view()["log"] for m in running]
 
-        goal = max(log["end"] for log in logs())
+        target = max(log["end"] for log in logs())
 
-        def same() -> bool:
+        def caught_up() -> bool:
             now = logs()
             ends = {end for log in now for end in (log["end"], log["applied_end"])}
-            return len(ends) == 1 or all(log["applied_end"] >= goal for log in now)
+            return len(ends) == 1 or all(log["applied_end"] >= target for log in now)
 
-        wait_until(same, f"all members have applied the same, or what is before {goal}")
+        wait_until(caught_up, f"all members have applied the log up to {target}")
 
 
 def state_of(pid: int) -> str:
@@ -446,7 +446,7 @@ def connected(cluster: Cluster, **settings: Any) -> Iterator[tenure.Node]:
 def client_process(cluster: Cluster, name: str, **settings: Any) -> Iterator[Member]:
     """Runs a client in a separate process, which is killed at the end of the block."""
     settings = {"node_id": name, "connect": ",".join(cluster.addresses), **PATIENT, **settings}
-    client = Member(settings, cluster.where / f"{name}.log", cluster.prefix(name))
+    client = Member(settings, cluster.root / f"{name}.log", cluster.prefix(name))
     try:
         client.opened.result(LIMIT)
         client.wait_ready(timeout=LIMIT)

@@ -46,9 +46,9 @@ class Replica:
     """One server's replica of a group."""
 
     epoch: int = 0
-    """Highest office seen."""
-    leader: str = ""
-    """Server that the log is replicated from. Empty at a leader."""
+    """Highest epoch seen."""
+    primary: str = ""
+    """Server that this replica follows. Empty on the primary."""
     position: int = 0
     shards: dict[int, Shard] = dataclasses.field(default_factory=dict)
 
@@ -83,22 +83,22 @@ class Server:
 
     # Shard host callbacks.
 
-    def follow(self, group, leader, address, epoch):
-        assert address == f"{leader}:1"
+    def follow(self, group, primary, address, epoch):
+        assert address == f"{primary}:1"
         with self.db.lock:
-            mine, source = self.replica(group), self.db.living(leader).replica(group)
-            if epoch < mine.epoch:
-                raise tenure.FencedError("an older office", token=mine.epoch)
-            mine.epoch, mine.leader = epoch, leader
-            mine.position, mine.shards = source.position, source.copy()
+            local, source = self.replica(group), self.db.running(primary).replica(group)
+            if epoch < local.epoch:
+                raise tenure.FencedError("stale epoch", token=local.epoch)
+            local.epoch, local.primary = epoch, primary
+            local.position, local.shards = source.position, source.copy()
 
     def lead(self, group, epoch, timeout):
         with self.db.lock:
-            mine = self.replica(group)
-            if epoch < mine.epoch:
-                raise tenure.FencedError("an older office", token=mine.epoch)
-            mine.epoch, mine.leader = epoch, ""
-        if not self.confirmed(group, mine.position):
+            local = self.replica(group)
+            if epoch < local.epoch:
+                raise tenure.FencedError("stale epoch", token=local.epoch)
+            local.epoch, local.primary = epoch, ""
+        if not self.confirmed(group, local.position):
             raise TimeoutError
 
     def position(self, group):
@@ -106,9 +106,9 @@ class Server:
 
     def acked(self, group, node):
         with self.db.lock:
-            theirs = self.db.living(node).replica(group)
-            follows = theirs.leader == self.name and theirs.epoch == self.replica(group).epoch
-            return theirs.position if follows else 0
+            remote = self.db.running(node).replica(group)
+            follows = remote.primary == self.name and remote.epoch == self.replica(group).epoch
+            return remote.position if follows else 0
 
     def copy_begin(self, copy):
         self.send(copy)
@@ -129,7 +129,7 @@ class Server:
 
     def drop_shards(self, group, shards, upto):
         def drop(data: dict[int, Shard]) -> None:
-            for number in [n for n in data if any(n in run for run in shards)]:
+            for number in [n for n in data if any(n in shard_range for shard_range in shards)]:
                 if data[number].origin <= upto:
                     del data[number]
 
@@ -147,25 +147,25 @@ class Server:
     ) -> None:
         """Applies a change on the primary and its replicas, and waits for acknowledgements."""
         with self.db.lock:
-            mine, epoch = self.replica(group), permit.epoch
-            if mine.epoch != epoch or mine.leader:
-                raise tenure.FencedError("another server leads", token=mine.epoch)
+            local, epoch = self.replica(group), permit.epoch
+            if local.epoch != epoch or local.primary:
+                raise tenure.FencedError("another server is the primary", token=local.epoch)
             check()
-            change(mine.shards)
-            mine.position += 1
-            position = mine.position
+            change(local.shards)
+            local.position += 1
+            position = local.position
             for server in self.db.servers.values():
-                theirs = server.replicas.get(group)
-                if theirs and (theirs.leader, theirs.epoch) == (self.name, epoch):
-                    change(theirs.shards)
-                    theirs.position = position
+                remote = server.replicas.get(group)
+                if remote and (remote.primary, remote.epoch) == (self.name, epoch):
+                    change(remote.shards)
+                    remote.position = position
 
-        def settled() -> bool:
+        def acknowledged() -> bool:
             if not permit.precommit():
-                raise tenure.UncertainError("this server leads no more")
+                raise tenure.UncertainError("this server is no longer the primary")
             return self.confirmed(group, position)
 
-        wait_until(settled, f"the members of {group} confirm")
+        wait_until(acknowledged, f"the replicas of {group} acknowledge")
 
     def confirmed(self, group: str, position: int) -> bool:
         """Returns whether all required replicas have acknowledged ``position``."""
@@ -177,19 +177,21 @@ class Server:
         """Sends shards to the primary of the target group."""
         with self.db.lock:
             source = self.replica(copy.source).copy()
-        data = {n: s for n, s in source.items() if any(n in run for run in copy.shards)}
-        self.db.living(copy.target).receive(copy, data)
+        data = {
+            n: s for n, s in source.items() if any(n in shard_range for shard_range in copy.shards)
+        }
+        self.db.running(copy.target).receive(copy, data)
 
     def receive(self, copy: tenure.shards.ShardCopy, data: dict[int, Shard]) -> None:
-        def bring(mine: dict[int, Shard]) -> None:
+        def install(local: dict[int, Shard]) -> None:
             for number in itertools.chain(*copy.shards):
-                mine.pop(number, None)
-            mine.update({n: Shard(dict(s.values), copy.id) for n, s in data.items()})
+                local.pop(number, None)
+            local.update({n: Shard(dict(s.values), copy.id) for n, s in data.items()})
 
         with self.shards.enter_group(copy.to) as permit:
-            # The check and the write are under one lock.
-            may = functools.partial(self.shards.may_copy, copy.id, copy.epoch)
-            self.commit(copy.to, permit, bring, may)
+            # The check and the write must happen under the same lock.
+            may_copy = functools.partial(self.shards.may_copy, copy.id, copy.epoch)
+            self.commit(copy.to, permit, install, may_copy)
 
     def put(self, shard: int, key: str, value: int) -> None:
         """Writes a value. Returning without an exception acknowledges the write."""
@@ -224,10 +226,10 @@ class Database:
         for name in names:
             self.start(name)
 
-    def living(self, name: str) -> Server:
+    def running(self, name: str) -> Server:
         server = self.servers.get(name)
         if server is None:
-            raise ConnectionError(f"{name} is gone")
+            raise ConnectionError(f"{name} is not running")
         return server
 
     def start(self, name: str, disk: dict[str, Replica] | None = None) -> None:
@@ -255,25 +257,25 @@ class Database:
             self.stop(name)
 
     def put(self, key: str, value: int) -> None:
-        """Writes a value, however often that has to be tried."""
-        self._ask(key, lambda server, shard: server.put(shard, key, value))
+        """Writes a value, retrying until it is acknowledged."""
+        self._route(key, lambda server, shard: server.put(shard, key, value))
 
     def get(self, key: str) -> int | None:
-        found: int | None = self._ask(key, lambda server, shard: server.get(shard, key))
+        found: int | None = self._route(key, lambda server, shard: server.get(shard, key))
         return found
 
-    def _ask(self, key: str, call: Any) -> Any:
+    def _route(self, key: str, call: Any) -> Any:
         shard = tenure.shards.key_slot(key)
 
         def attempt() -> list[Any]:
-            asked = next(iter(self.servers.values()))
+            server = next(iter(self.servers.values()))
             try:
-                asked = self.living(asked.shards.locate(shard).node)
-                return [call(asked, shard)]
+                server = self.running(server.shards.locate(shard).node)
+                return [call(server, shard)]
             except tenure.DeniedError as error:
                 if error.reason == "frozen":
-                    with asked.unparked:
-                        asked.unparked.wait(0.05)
+                    with server.unparked:
+                        server.unparked.wait(0.05)
             except (tenure.Error, ConnectionError):
                 pass
             return []
@@ -290,12 +292,12 @@ class Writers:
     def __init__(self, db: Database, names: list[str]) -> None:
         self.db = db
         self.written = dict.fromkeys(names, 0)
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         self._threads = [threading.Thread(target=self._write, args=[name]) for name in names]
 
     def _write(self, name: str) -> None:
         # Without pacing the writers would starve the servers' callbacks of the GIL.
-        while not self._over.wait(0.002):
+        while not self._stopped.wait(0.002):
             self.db.put(name, self.written[name] + 1)
             self.written[name] += 1
 
@@ -305,18 +307,21 @@ class Writers:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._over.set()
+        self._stopped.set()
         for thread in self._threads:
             thread.join(2 * LIMIT)
 
-    def all_go_on(self) -> None:
-        """Waits until each of them has written again."""
+    def wait_for_progress(self) -> None:
+        """Waits until every thread has completed another write."""
         before = dict(self.written)
-        wait_until(lambda: all(self.written[name] > n for name, n in before.items()), "all write")
+        wait_until(
+            lambda: all(self.written[name] > n for name, n in before.items()),
+            "each thread has written",
+        )
 
 
-def leaders(shards: tenure.shards.Shards) -> dict[str, str | None]:
-    """Returns the leaders of the groups by name."""
+def primaries(shards: tenure.shards.Shards) -> dict[str, str | None]:
+    """Returns each group's primary, by group name."""
     return {group["name"]: group["primary"] for group in shards.groups()}
 
 
@@ -327,29 +332,29 @@ def in_sync(shards: tenure.shards.Shards, group: str) -> set[str]:
 
 
 @contextlib.contextmanager
-def two_groups(where: Path) -> Iterator[Database]:
+def two_groups(root: Path) -> Iterator[Database]:
     """Starts four servers in two groups, g1 and g2, each of which has half of the slots."""
     with (
-        Cluster(where / "ledger", 1) as cluster,
+        Cluster(root / "ledger", 1) as cluster,
         Database(cluster.addresses, ["s1", "s2", "s3", "s4"]) as db,
     ):
         shards = db["s1"].shards
         shards.define()
-        wait_until(lambda: len(shards.nodes()) == 4, "all servers are known")
-        for group, members, slots in (
+        wait_until(lambda: len(shards.nodes()) == 4, "all servers are registered")
+        for group, replicas, slots in (
             ("g1", ["s1", "s2"], f"0-{HALF}"),
             ("g2", ["s3", "s4"], f"{HALF + 1}-16383"),
         ):
-            shards.execute(group=group, replicas=members, size=2, min_in_sync=1, shards=slots)
-        # Each server has a copy of the table.
+            shards.execute(group=group, replicas=replicas, size=2, min_in_sync=1, shards=slots)
+        # Each server has its own copy of the routing table.
         for server in db.servers.values():
-            wait_until(lambda s=server.shards: all_led(s), "both groups are led")
+            wait_until(lambda s=server.shards: both_have_primaries(s), "both groups have a primary")
             wait_until(lambda s=server.shards: in_sync(s, "g1") == {"s1", "s2"}, "g1 is in sync")
             wait_until(lambda s=server.shards: in_sync(s, "g2") == {"s3", "s4"}, "g2 is in sync")
         yield db
 
 
-def all_led(shards: tenure.shards.Shards) -> bool:
-    """Returns whether both groups have leaders."""
-    found = leaders(shards)
+def both_have_primaries(shards: tenure.shards.Shards) -> bool:
+    """Returns whether both groups have a primary."""
+    found = primaries(shards)
     return len(found) == 2 and all(found.values())

@@ -16,8 +16,8 @@ from waiting import wait_until
 
 
 @contextlib.contextmanager
-def etcd(where: Path) -> Iterator[str]:
-    """Runs the server during a block and yields its address.
+def etcd(root: Path) -> Iterator[str]:
+    """Runs the server for the duration of the block and yields its address.
 
     Skips the test if etcd is not installed.
     """
@@ -31,7 +31,7 @@ def etcd(where: Path) -> Iterator[str]:
     command = [
         program,
         "--data-dir",
-        str(where / "etcd"),
+        str(root / "etcd"),
         "--listen-client-urls",
         address,
         "--advertise-client-urls",
@@ -45,7 +45,7 @@ def etcd(where: Path) -> Iterator[str]:
         "--initial-cluster",
         f"default={peers}",
     ]
-    with (where / "etcd.log").open("wb") as log:
+    with (root / "etcd.log").open("wb") as log:
         server = subprocess.Popen(command, stdout=log, stderr=log)
     try:
         wait_until(lambda: tenure.Node(etcd=address), "etcd accepts connections").close()

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import tenure
 from cluster import LONG_TTL, Cluster, Member, read_holder
 from waiting import LIMIT, scaled, wait_until
-from workload import Resource, check, check_order, history
+from workload import Resource, check, check_linearizability, history
 
 FAULT_SEEDS = [int(seed) for seed in os.environ.get("FAULT_SEEDS", "1").split(",")]
 """Seeds of the randomised fault tests, for example ``FAULT_SEEDS=7,8``."""
@@ -30,7 +30,7 @@ class FencedWorkload:
         self.cluster = cluster
         self.resource = Resource()
         self.settings = settings
-        self.where = cluster.where
+        self.root = cluster.root
         self.clients = clients
         self.workers: list[Member] = []
         self._number = 0
@@ -45,43 +45,43 @@ class FencedWorkload:
                 **self.settings,
             }
             self.workers.append(
-                Member(settings, self.where / f"w{i}.log", self.cluster.prefix(f"w{i}"))
+                Member(settings, self.root / f"w{i}.log", self.cluster.prefix(f"w{i}"))
             )
         for worker in self.workers:
             worker.opened.result(LIMIT)
-            self.work(worker)
+            self.start_on(worker)
         for member in self.cluster:
-            self.work(member)
+            self.start_on(member)
         return self
 
     def __exit__(self, *_: object) -> None:
         for worker in self.workers:
             if worker.alive:
                 worker.signal(signal.SIGKILL)
-            worker._gone()
+            worker.reap()
         self.resource.__exit__()
 
-    def work(self, process: Member) -> None:
+    def start_on(self, process: Member) -> None:
         self._number += 1
-        record = self.where / f"{process.name}-{self._number}.history"
+        record = self.root / f"{process.name}-{self._number}.history"
         process.work(self._number, self.resource.path, str(record), _KEYS, WORKLOAD_TTL)
 
-    def progress(self, what: str, by: int = 10) -> None:
-        """Waits until the processes have made ``by`` more additions."""
+    def progress(self, phase: str, by: int = 10) -> None:
+        """Waits until the workload has appended ``by`` more elements."""
         before = self.additions()
-        wait_until(lambda: self.additions() >= before + by, f"{by} additions {what}")
+        wait_until(lambda: self.additions() >= before + by, f"{by} additions {phase}")
 
     def additions(self) -> int:
         return sum(len(value) for value in self.resource.values.copy().values())
 
-    def verdict(self) -> dict[str, int]:
-        """Ends the work and checks the recorded history."""
+    def verify(self) -> dict[str, int]:
+        """Stops the workload and checks the recorded history."""
         for process in [*self.workers, *self.cluster]:
             if process.alive:
                 process.work_stop()
-        lines = history(self.where)
+        lines = history(self.root)
         counts = check(lines, self.resource.values)
-        print(counts, check_order(lines, self.where))
+        print(counts, check_linearizability(lines, self.root))
         assert counts["added"] >= 20
         return counts
 

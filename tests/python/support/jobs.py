@@ -57,32 +57,32 @@ class Jobs:
 
     def __init__(self, node: tenure.Node, database: str) -> None:
         self.database = Database(database)
-        self.go = threading.Event()
-        self.told: list[dict[str, Any]] = []
+        self.finish = threading.Event()
+        self.attempts: list[dict[str, Any]] = []
         self.orch = node.orchestrator(ramp_up=0)
         self.orch.task("work")(self.work)
 
     def work(self, task: tenure.orchestrator.Task) -> None:
         self.database.write(task.token)
-        seen: dict[str, Any] = {
+        attempt: dict[str, Any] = {
             "key": task.idempotency_key,
             "run": task.run,
             "attempt": task.attempt,
             "token": task.token,
         }
-        self.told.append(seen)
-        while not self.go.is_set() and not task.wait_cancelled(0.05):
+        self.attempts.append(attempt)
+        while not self.finish.is_set() and not task.wait_cancelled(0.05):
             pass
-        # Even if it was told to stop, the handler tries everything that could be refused.
-        seen["stop"] = task.stop_reason
-        seen["check"] = said(task.check)
-        seen["write"] = said(lambda: self.database.write(task.token))
-        seen["checkpoint"] = said(lambda: task.save_checkpoint(b"mine"))
-        seen["ended"] = True
+        # Even after cancellation, try every operation that fencing must reject.
+        attempt["stop"] = task.stop_reason
+        attempt["check"] = error_name(task.check)
+        attempt["write"] = error_name(lambda: self.database.write(task.token))
+        attempt["checkpoint"] = error_name(lambda: task.save_checkpoint(b"mine"))
+        attempt["ended"] = True
 
 
-def said(call: Callable[[], object]) -> str:
-    """Returns the name of the exception that a call raises. Empty if there is none."""
+def error_name(call: Callable[[], object]) -> str:
+    """Returns the name of the exception that ``call`` raises, or an empty string."""
     try:
         call()
     except tenure.Error as error:

@@ -73,14 +73,14 @@ class Fenced:
             return self.table.take(key, self.node_id, ttl)
 
     def acquire(self, key, ttl, wait):
-        end = time.monotonic() + wait
+        deadline = time.monotonic() + wait
         with self.table.changed:
             while (token := self.table.take(key, self.node_id, ttl)) is None:
                 grant = self.table.live(key)
-                left = min(end, grant[2] if grant else end) - time.monotonic()
-                if time.monotonic() >= end:
+                remaining = min(deadline, grant[2] if grant else deadline) - time.monotonic()
+                if time.monotonic() >= deadline:
                     return None
-                self.table.changed.wait(max(left, 0.001))
+                self.table.changed.wait(max(remaining, 0.001))
             return token
 
     def release(self, key, token, timeout):
@@ -122,8 +122,8 @@ def factory(node_id: str) -> Fenced:
     return Fenced(_shared, node_id)
 
 
-class Forgetful(Fenced):
-    """Lock service with a defect: it grants a lock that is held."""
+class DoubleGranting(Fenced):
+    """Defective lock service that grants locks that are already held."""
 
     def try_acquire(self, key, ttl, timeout):
         with self.table.changed:
@@ -133,8 +133,6 @@ class Forgetful(Fenced):
     acquire = Fenced.acquire
 
 
-def broken(node_id: str) -> Forgetful:
-    """Returns a defective service, in which ``python -m tenure.conformance`` must find the
-    defect.
-    """
-    return Forgetful(_shared, node_id)
+def broken(node_id: str) -> DoubleGranting:
+    """Returns a defective service that ``python -m tenure.conformance`` must reject."""
+    return DoubleGranting(_shared, node_id)

@@ -22,118 +22,129 @@ from waiting import LIMIT, wait_until
 
 CPU = Path("/sys/fs/cgroup/cpu")
 EXT4_IOC_SHUTDOWN = 0x8004587D
-WITHOUT_THE_JOURNAL = 2
-"""Flag for EXT4_IOC_SHUTDOWN: drops everything that is not on the disk, like a power cut."""
+EXT4_GOING_FLAGS_NOLOGFLUSH = 2
+"""EXT4_IOC_SHUTDOWN flag that discards all unsynced data, as a power loss does."""
 
 
-def needs_root(what: str) -> None:
+def needs_root(fault: str) -> None:
     if not sys.platform.startswith("linux") or os.geteuid() != 0:
-        pytest.skip(f"{what}: only for root on Linux")
+        pytest.skip(f"{fault}: requires root on Linux")
 
 
-def run(what: str, *words: str) -> None:
-    """Runs a tool. If that fails, the test is skipped."""
+def run(fault: str, *command: str) -> None:
+    """Runs a tool, and skips the test if it fails."""
     try:
-        done = subprocess.run(words, capture_output=True, text=True, check=False)
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
     except OSError as error:
-        pytest.skip(f"{what}: {error}")
-    if done.returncode != 0:
-        pytest.skip(f"{what}: {done.stderr.strip() or words}")
+        pytest.skip(f"{fault}: {error}")
+    if result.returncode != 0:
+        pytest.skip(f"{fault}: {result.stderr.strip() or command}")
 
 
 @contextlib.contextmanager
-def small_disk(where: Path, megabytes: int) -> Iterator[SmallDisk]:
-    """Mounts a file system of this size in memory."""
+def small_disk(mount_point: Path, megabytes: int) -> Iterator[SmallDisk]:
+    """Mounts a tmpfs of this size."""
     needs_root("a small disk")
-    where.mkdir()
-    run("a small disk", "mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tenure", str(where))
+    mount_point.mkdir()
+    run(
+        "a small disk",
+        "mount",
+        "-t",
+        "tmpfs",
+        "-o",
+        f"size={megabytes}m",
+        "tenure",
+        str(mount_point),
+    )
     try:
-        yield SmallDisk(where)
+        yield SmallDisk(mount_point)
     finally:
-        subprocess.run(["umount", "-l", str(where)], check=False)
+        subprocess.run(["umount", "-l", str(mount_point)], check=False)
 
 
 class SmallDisk:
-    def __init__(self, where: Path) -> None:
-        self.where = where
+    def __init__(self, mount_point: Path) -> None:
+        self.mount_point = mount_point
         self.filled = 0
 
     def fill(self) -> None:
         """Fills the rest of the disk."""
         with (
-            (self.where / "filler").open("ab", buffering=0) as filler,
+            (self.mount_point / "filler").open("ab", buffering=0) as filler,
             contextlib.suppress(OSError),
         ):
             while True:
                 self.filled += filler.write(b"\1" * 4096)
 
     def free(self) -> None:
-        (self.where / "filler").unlink()
+        (self.mount_point / "filler").unlink()
 
 
-class Power:
-    """File system in a file that can lose its power. Data that was not synced is lost then."""
+class PowerLossDisk:
+    """Loop-mounted file system that simulates power loss by discarding unsynced data."""
 
-    def __init__(self, image: Path, where: Path, megabytes: int) -> None:
+    def __init__(self, image: Path, mount_point: Path, megabytes: int) -> None:
         needs_root("a power cut")
-        self.image, self.where = image, where
+        self.image, self.mount_point = image, mount_point
         self.cuts = 0
         with image.open("wb") as disk:
             disk.truncate(megabytes << 20)
         run("a power cut", "mkfs.ext4", "-q", "-F", str(image))
-        where.mkdir()
-        self.on()
+        mount_point.mkdir()
+        self.mount()
 
-    def on(self) -> None:
-        run("a power cut", "mount", "-o", "loop", str(self.image), str(self.where))
+    def mount(self) -> None:
+        run("a power cut", "mount", "-o", "loop", str(self.image), str(self.mount_point))
 
     def cut(self) -> None:
         """Cuts the power: no further write reaches the disk.
 
         ``restore`` uses an unsynced canary file to verify that data was lost.
         """
-        (self.where / "never-synced").write_bytes(b"\1" * 65536)
-        root = os.open(self.where, os.O_RDONLY)
+        (self.mount_point / "never-synced").write_bytes(b"\1" * 65536)
+        descriptor = os.open(self.mount_point, os.O_RDONLY)
         try:
-            fcntl.ioctl(root, EXT4_IOC_SHUTDOWN, struct.pack("I", WITHOUT_THE_JOURNAL))
+            fcntl.ioctl(
+                descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH)
+            )
         except OSError as error:
             pytest.skip(f"a power cut: {error}")
         finally:
-            os.close(root)
+            os.close(descriptor)
 
-    def back(self) -> None:
+    def restore(self) -> None:
         """Restores the power. No process may have a file open on the file system."""
         wait_until(
-            lambda: subprocess.run(["umount", str(self.where)], check=False).returncode == 0,
-            "nothing uses the file system",
+            lambda: subprocess.run(["umount", str(self.mount_point)], check=False).returncode == 0,
+            "the file system is unmounted",
         )
-        # A namespace may still have a copy of the mount. Then the next mount would give the dead
-        # file system.
-        wait_until(lambda: not self.loops(), "the file system is gone")
-        self.on()
-        lost = self.where / "never-synced"
+        # Another namespace may still hold a copy of the mount, in which case mounting again would
+        # return the file system that was shut down.
+        wait_until(lambda: not self.loop_devices(), "the loop device is released")
+        self.mount()
+        lost = self.mount_point / "never-synced"
         assert not lost.exists() or lost.read_bytes() != b"\1" * 65536, (
-            "what was never synced is there: no power was cut"
+            "the unsynced file survived, so the power loss had no effect"
         )
         self.cuts += 1
 
-    def loops(self) -> str:
+    def loop_devices(self) -> str:
         """Returns the loop devices that still use the image."""
         return subprocess.run(
             ["losetup", "-j", str(self.image)], capture_output=True, text=True, check=True
         ).stdout
 
-    def off(self) -> None:
-        subprocess.run(["umount", "-l", str(self.where)], check=False)
+    def remove(self) -> None:
+        subprocess.run(["umount", "-l", str(self.mount_point)], check=False)
         self.image.unlink(missing_ok=True)
 
 
-class Injected:
-    """Makes system calls of a running process fail or take long, with strace."""
+class SyscallFault:
+    """Uses strace to inject errors or delays into the system calls of a running process."""
 
-    def __init__(self, pid: int, calls: str, what: str, log: Path) -> None:
+    def __init__(self, pid: int, calls: str, fault: str, log: Path) -> None:
         self.log = log
-        words = [
+        command = [
             "strace",
             "-f",
             "-qq",
@@ -142,12 +153,12 @@ class Injected:
             "-e",
             f"trace={calls}",
             "-e",
-            f"inject={calls}:{what}",
+            f"inject={calls}:{fault}",
             "-o",
             str(log),
         ]
         try:
-            self.tracer = subprocess.Popen(words, stderr=subprocess.PIPE, text=True)
+            self.tracer = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
         except OSError as error:
             pytest.skip(f"failing system calls: {error}")
 
@@ -165,14 +176,14 @@ class Injected:
                 # A thread exited after the directory was listed.
                 return False
 
-        wait_until(traced, "all its threads are traced")
+        wait_until(traced, "all threads are traced")
 
     @property
     def count(self) -> int:
         text = self.log.read_text()
         return text.count("(INJECTED)") + text.count("(DELAYED)")
 
-    def end(self) -> None:
+    def stop(self) -> None:
         self.tracer.send_signal(signal.SIGINT)
         self.tracer.wait(LIMIT)
         if self.tracer.stderr is not None:
@@ -180,16 +191,16 @@ class Injected:
 
 
 @contextlib.contextmanager
-def injected(pid: int, calls: str, what: str, log: Path) -> Iterator[Injected]:
-    fault = Injected(pid, calls, what, log)
+def injected(pid: int, calls: str, fault: str, log: Path) -> Iterator[SyscallFault]:
+    injection = SyscallFault(pid, calls, fault, log)
     try:
-        yield fault
+        yield injection
     finally:
-        fault.end()
+        injection.stop()
 
 
 @contextlib.contextmanager
-def starved(pid: int, percent: float) -> Iterator[Starved]:
+def starved(pid: int, percent: float) -> Iterator[CpuQuota]:
     """Limits a process to a share of one processor."""
     needs_root("a CPU quota")
     group = CPU / f"tenure-{pid}"
@@ -201,15 +212,15 @@ def starved(pid: int, percent: float) -> Iterator[Starved]:
     except OSError as error:
         pytest.skip(f"a CPU quota: {error}")
     try:
-        yield Starved(group)
+        yield CpuQuota(group)
     finally:
         with contextlib.suppress(ProcessLookupError):
             (CPU / "cgroup.procs").write_text(str(pid))
-        wait_until(lambda: not (group / "cgroup.procs").read_text(), "the group is empty")
+        wait_until(lambda: not (group / "cgroup.procs").read_text(), "the cgroup is empty")
         group.rmdir()
 
 
-class Starved:
+class CpuQuota:
     def __init__(self, group: Path) -> None:
         self.group = group
 
@@ -221,15 +232,15 @@ class Starved:
 
 
 def clock_ahead(seconds: int) -> list[str]:
-    """Returns the prefix of a command whose BOOTTIME and MONOTONIC are ahead by ``seconds``."""
-    needs_root("a clock of its own")
+    """Returns a command prefix that advances BOOTTIME and MONOTONIC by ``seconds``."""
+    needs_root("a time namespace")
     prefix = ["unshare", "-T", "--boottime", str(seconds), "--monotonic", str(seconds)]
-    run("a clock of its own", *prefix, "true")
+    run("a time namespace", *prefix, "true")
     return prefix
 
 
-def clock_of(pid: int) -> int:
-    """Returns the seconds by which the BOOTTIME of a process is ahead."""
+def clock_offset(pid: int) -> int:
+    """Returns the BOOTTIME offset of a process, in seconds."""
     lines = dict(
         line.split()[:2] for line in Path(f"/proc/{pid}/timens_offsets").read_text().splitlines()
     )

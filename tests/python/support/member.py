@@ -29,12 +29,12 @@ import tenure
 if TYPE_CHECKING:
     from workload import Work
 
-_writing = threading.Lock()
+_stdout_lock = threading.Lock()
 
 
-def say(answer: dict[str, Any]) -> None:
-    with _writing:
-        sys.stdout.write(json.dumps(answer) + "\n")
+def respond(response: dict[str, Any]) -> None:
+    with _stdout_lock:
+        sys.stdout.write(json.dumps(response) + "\n")
         sys.stdout.flush()
 
 
@@ -49,7 +49,7 @@ class Calls:
         self.grants: dict[int, tenure.Grant] = {}
         self.events: list[dict[str, Any]] = []
         self.workers: list[Work] = []
-        node.on_event(lambda event: self.events.append(plain(event)))
+        node.on_event(lambda event: self.events.append(to_json(event)))
 
     def keep(self, grant: tenure.Grant | None) -> int | None:
         if grant is None:
@@ -69,10 +69,10 @@ class Calls:
     def remaining(self, token: int) -> float:
         return self.grants[token].remaining
 
-    def campaign(self, office: str, ttl: float) -> None:
-        # The longest leash keeps the gate open while a busy machine runs no thread of the process.
+    def campaign(self, key: str, ttl: float) -> None:
+        # The maximum refresh window keeps the gate open if a busy machine stalls the process.
         self.gate = self.node.gate("gate", refresh_window=10.0)
-        self.gate.hold(office, ttl=ttl)
+        self.gate.hold(key, ttl=ttl)
 
     def epoch(self) -> int | None:
         """Returns the gate's epoch if the gate would admit a write."""
@@ -83,18 +83,18 @@ class Calls:
 
         self.gate.resign_to(node, timeout=LIMIT)
 
-    def govern(self, key: str, ttl: float) -> int:
-        """Makes the node a granter. Raises BusyError if there is another one."""
+    def become_granter(self, key: str, ttl: float) -> int:
+        """Makes the node the granter. Raises BusyError if another node already is."""
         self.granter = self.node.granter(key, ttl=ttl, timeout=0)
         return self.granter.term
 
-    def promote(self, office: str, holder: str) -> int:
-        return self.granter.promote(office, holder)
+    def promote(self, key: str, holder: str) -> int:
+        return self.granter.promote(key, holder)
 
-    def send(self, office: str, ttl: float, nonce: int) -> Any:
-        return self.granter.heartbeat(office, ttl=ttl, nonce=nonce)
+    def granter_heartbeat(self, key: str, ttl: float, nonce: int) -> Any:
+        return self.granter.heartbeat(key, ttl=ttl, nonce=nonce)
 
-    def seen(self) -> list[dict[str, Any]]:
+    def received_events(self) -> list[dict[str, Any]]:
         return list(self.events)
 
     def work(self, *args: Any, **kwargs: Any) -> None:
@@ -113,7 +113,7 @@ class Calls:
         """Forks an idle child, as a server does for a background save. Returns its PID."""
         child = os.fork()
         if child == 0:
-            os.closerange(0, 3)  # The end of the parent's output has to be seen.
+            os.closerange(0, 3)  # Otherwise the test would not see EOF when the parent exits.
             signal.alarm(600)
             while True:
                 signal.pause()
@@ -127,10 +127,10 @@ class Calls:
     def job_schedule(self, schedule_id: str, **fields: Any) -> int:
         return self.jobs.orch.schedule(schedule_id, "work", **fields)
 
-    def job_run(self, schedule_id: str, **how: Any) -> int:
-        return self.jobs.orch.run_now(schedule_id, **how)
+    def job_run(self, schedule_id: str, **options: Any) -> int:
+        return self.jobs.orch.run_now(schedule_id, **options)
 
-    def job_line(self, run: int) -> dict[str, Any]:
+    def job_status(self, run: int) -> dict[str, Any]:
         return {
             name: value
             for name, value in (self.jobs.orch.run(run) or {}).items()
@@ -141,55 +141,55 @@ class Calls:
         counts: dict[str, int] = self.jobs.orch.status()["counts"]
         return counts
 
-    def job_told(self) -> list[dict[str, Any]]:
-        return list(self.jobs.told)
+    def job_attempts(self) -> list[dict[str, Any]]:
+        return list(self.jobs.attempts)
 
-    def job_drives(self) -> bool:
-        """Returns whether this node assigns the runs. ``False`` while no majority answers."""
+    def job_is_driver(self) -> bool:
+        """Returns whether this node assigns runs, or ``False`` without a quorum."""
         with contextlib.suppress(tenure.UnavailableError):
-            return bool(self.jobs.orch.status()["drives"])
+            return bool(self.jobs.orch.status()["is_driver"])
         return False
 
-    def job_go(self) -> None:
-        self.jobs.go.set()
+    def job_finish(self) -> None:
+        self.jobs.finish.set()
 
     def load(self, *args: Any) -> None:
         from soakload import Load
 
-        self.loaded = Load(self.node, *args)
+        self.soak_load = Load(self.node, *args)
 
     def load_report(self) -> dict[str, int]:
-        return self.loaded.report()
+        return self.soak_load.report()
 
     def load_tokens(self) -> dict[str, int]:
-        return self.loaded.tokens()
+        return self.soak_load.tokens()
 
-    def load_rest(self) -> None:
-        self.loaded.rest()
+    def load_stop(self) -> None:
+        self.soak_load.stop()
 
 
-def plain(value: Any) -> Any:
+def to_json(value: Any) -> Any:
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return {f.name: plain(getattr(value, f.name)) for f in dataclasses.fields(value)}
+        return {f.name: to_json(getattr(value, f.name)) for f in dataclasses.fields(value)}
     if isinstance(value, bytes):
         return value.decode("latin-1")
     if isinstance(value, (list, tuple, Iterator)):
-        return [plain(v) for v in value]
+        return [to_json(v) for v in value]
     if value is None or isinstance(value, (str, int, float, bool, dict)):
         return value
     return repr(value)
 
 
-def answer(calls: Calls, question: dict[str, Any]) -> None:
+def handle(calls: Calls, request: dict[str, Any]) -> None:
     try:
-        name = question["call"]
+        name = request["call"]
         call = getattr(
             next(o for o in (calls, calls.node, calls.node.admin) if hasattr(o, name)), name
         )
-        value = call(*question["args"], **question["kwargs"]) if callable(call) else call
-        say({"n": question["n"], "value": plain(value)})
+        value = call(*request["args"], **request["kwargs"]) if callable(call) else call
+        respond({"n": request["n"], "value": to_json(value)})
     except Exception as error:
-        say({"n": question["n"], "error": type(error).__name__, "message": str(error)})
+        respond({"n": request["n"], "error": type(error).__name__, "message": str(error)})
 
 
 def main() -> None:
@@ -199,12 +199,12 @@ def main() -> None:
     try:
         node = tenure.Node(**json.loads(sys.argv[1]))
     except tenure.Error as error:
-        say({"n": 0, "error": type(error).__name__, "message": str(error)})
+        respond({"n": 0, "error": type(error).__name__, "message": str(error)})
         return
     calls = Calls(node)
-    say({"n": 0, "value": node.node_id})
+    respond({"n": 0, "value": node.node_id})
     for line in sys.stdin:
-        threading.Thread(target=answer, args=(calls, json.loads(line)), daemon=True).start()
+        threading.Thread(target=handle, args=(calls, json.loads(line)), daemon=True).start()
     with contextlib.suppress(tenure.OperationTimeout):
         node.close()
 

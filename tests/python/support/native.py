@@ -12,14 +12,14 @@ from paths import DEV_BUILD, ROOT, TARGET
 from waiting import LIMIT
 
 WARNINGS = ["-Wall", "-Wextra", "-Wpedantic", "-Werror"]
-CXX_WITHOUT = ["-fno-exceptions", "-fno-rtti"]
+CXX_NO_EXCEPTIONS = ["-fno-exceptions", "-fno-rtti"]
 
 
 def run(
     command: list[str | Path], seconds: float = 2 * LIMIT, **kwargs: object
 ) -> subprocess.CompletedProcess[str]:
     """Runs a command that must succeed within ``seconds``. A failure shows its output."""
-    done = subprocess.run(
+    result = subprocess.run(
         [str(c) for c in command],
         capture_output=True,
         text=True,
@@ -27,10 +27,10 @@ def run(
         check=False,
         **kwargs,
     )  # type: ignore[call-overload]
-    assert done.returncode == 0, (
-        f"{command} ended with {done.returncode}\n{done.stdout}{done.stderr}"
+    assert result.returncode == 0, (
+        f"{command} exited with {result.returncode}\n{result.stdout}{result.stderr}"
     )
-    return done
+    return result
 
 
 def built(path: Path, target: str) -> Path:

@@ -30,7 +30,7 @@ class Handle(ctypes.Structure):
     _fields_ = (("id", c_uint64),)
 
 
-class Failure(ctypes.Structure):
+class ErrorInfo(ctypes.Structure):
     """The C structure ``tenure_error``."""
 
     _fields_ = (
@@ -103,7 +103,7 @@ class NativeService:
 
     def __init__(self, plugin: ctypes.CDLL, node_id: str, opener: str = "plugin_open") -> None:
         self.plugin, self.node_id = plugin, node_id
-        self.node, self.session, err = Handle(), Handle(), Failure()
+        self.node, self.session, err = Handle(), Handle(), ErrorInfo()
         err.check(getattr(plugin, opener)(node_id.encode(), byref(self.node), byref(err)))
         err.check(plugin.tenure_node_session(self.node, byref(self.session), byref(err)))
         caps = self.status()["lock_service"]
@@ -115,7 +115,7 @@ class NativeService:
         )
 
     def status(self):
-        text, err = ctypes.c_char_p(), Failure()
+        text, err = ctypes.c_char_p(), ErrorInfo()
         err.check(self.plugin.tenure_node_status(self.node, byref(text), None, byref(err)))
         status = json.loads(text.value)
         self.plugin.tenure_free(text)
@@ -125,7 +125,7 @@ class NativeService:
         return Options(ctypes.sizeof(Options), 2, 0, 1, 1, 0, round(ttl * 1000))
 
     def try_acquire(self, key, ttl, timeout):
-        token, err = c_uint64(), Failure()
+        token, err = c_uint64(), ErrorInfo()
         status = self.plugin.tenure_session_try_acquire(
             self.session, Bytes(key, len(key)), byref(self._options(ttl)), byref(token), byref(err)
         )
@@ -135,7 +135,7 @@ class NativeService:
         return token.value
 
     def acquire(self, key, ttl, wait):
-        token, err = c_uint64(), Failure()
+        token, err = c_uint64(), ErrorInfo()
         status = self.plugin.tenure_session_acquire(
             self.session,
             Bytes(key, len(key)),
@@ -150,7 +150,7 @@ class NativeService:
         return token.value
 
     def release(self, key, token, timeout):
-        err = Failure()
+        err = ErrorInfo()
         status = self.plugin.tenure_session_release(
             self.session, Bytes(key, len(key)), c_uint64(token), byref(err)
         )
@@ -160,13 +160,13 @@ class NativeService:
         return True
 
     def renew(self, key, token, ttl, timeout):
-        left, err = c_uint64(), Failure()
+        remaining, err = c_uint64(), ErrorInfo()
         status = self.plugin.tenure_session_renew(
             self.session,
             Bytes(key, len(key)),
             c_uint64(token),
             c_uint64(round(ttl * 1000)),
-            byref(left),
+            byref(remaining),
             byref(err),
         )
         if status == NOT_HOLDER:
@@ -175,7 +175,7 @@ class NativeService:
         return True
 
     def holder(self, key, timeout):
-        found, err = ctypes.POINTER(Holder)(), Failure()
+        found, err = ctypes.POINTER(Holder)(), ErrorInfo()
         call = self.plugin.tenure_session_holder
         err.check(call(self.session, Bytes(key, len(key)), byref(found), byref(err)))
         if not found:
@@ -187,6 +187,6 @@ class NativeService:
         return holder
 
     def close(self) -> None:
-        err = Failure()
+        err = ErrorInfo()
         err.check(self.plugin.tenure_node_close(self.node, c_uint64(5000), byref(err)))
         self.plugin.tenure_node_free(self.node)

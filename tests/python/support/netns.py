@@ -30,8 +30,8 @@ class Network:
             and self._ip("link", "set", f"{self.tag}b", "up")
         ):
             self.missing = f"the bridge has no address in {self.subnet}.0/24"
-        elif self._added("probe") is None:
-            self.missing = "this kernel makes no network namespaces with veth devices"
+        elif self._create("probe") is None:
+            self.missing = "this kernel cannot create network namespaces with veth devices"
 
     @property
     def usable(self) -> bool:
@@ -56,29 +56,29 @@ class Network:
             None
             if works
             else (
-                "one-way cuts and losses need nftables (nft) and a kernel with NF_TABLES and "
+                "one-way partitions and packet loss need nft and a kernel with NF_TABLES and "
                 "NFT_NUMGEN"
             )
         )
 
     @staticmethod
-    def _run(*words: str) -> bool:
+    def _run(*command: str) -> bool:
         with contextlib.suppress(OSError):
-            return subprocess.run(words, capture_output=True, check=False).returncode == 0
+            return subprocess.run(command, capture_output=True, check=False).returncode == 0
         return False
 
-    def _ip(self, *words: str) -> bool:
-        return self._run("ip", *words)
+    def _ip(self, *command: str) -> bool:
+        return self._run("ip", *command)
 
     def _nft(self, name: str, rules: str) -> bool:
         return self._run(*self._inside(name), "nft", rules)
 
-    def _space(self, name: str) -> str:
+    def _namespace(self, name: str) -> str:
         return f"{self.tag}-{name}"
 
     def _inside(self, name: str) -> list[str]:
         # `ip netns exec` would copy all mounts, and so keep the failed disks of other tests in use.
-        return ["nsenter", f"--net=/run/netns/{self._space(name)}"]
+        return ["nsenter", f"--net=/run/netns/{self._namespace(name)}"]
 
     def _outer(self, name: str) -> str:
         return f"{self.tag}o{self.names.index(name)}"
@@ -90,24 +90,24 @@ class Network:
         """Returns the command prefix that enters a namespace, or ``[]`` for an unknown name."""
         return self._inside(name) if name in self.names else []
 
-    def _added(self, name: str) -> str | None:
+    def _create(self, name: str) -> str | None:
         self.names.append(name)
-        space, outer, inner = (
-            self._space(name),
+        namespace, outer, inner = (
+            self._namespace(name),
             self._outer(name),
             f"{self.tag}i{len(self.names) - 1}",
         )
-        made = (
-            self._ip("netns", "add", space)
+        created = (
+            self._ip("netns", "add", namespace)
             and self._ip("link", "add", outer, "type", "veth", "peer", "name", inner)
-            and self._ip("link", "set", inner, "netns", space)
+            and self._ip("link", "set", inner, "netns", namespace)
             and self._ip("link", "set", outer, "master", f"{self.tag}b")
             and self._ip("link", "set", outer, "up")
-            and self._ip("-n", space, "addr", "add", f"{self.address(name)}/24", "dev", inner)
-            and self._ip("-n", space, "link", "set", inner, "up")
-            and self._ip("-n", space, "link", "set", "lo", "up")
+            and self._ip("-n", namespace, "addr", "add", f"{self.address(name)}/24", "dev", inner)
+            and self._ip("-n", namespace, "link", "set", inner, "up")
+            and self._ip("-n", namespace, "link", "set", "lo", "up")
         )
-        return self.address(name) if made else None
+        return self.address(name) if created else None
 
     def add(self, name: str) -> tuple[str, list[str]]:
         """Adds a namespace and returns its address and command prefix.
@@ -116,9 +116,9 @@ class Network:
         """
         if not self.usable:
             return "127.0.0.1", []
-        address = self._added(name)
+        address = self._create(name)
         if address is None:
-            raise RuntimeError("the network namespace could not be made")
+            raise RuntimeError("cannot create the network namespace {name}")
         return address, self.prefix(name)
 
     def cut(self, name: str, cut: bool) -> None:
@@ -136,7 +136,7 @@ class Network:
             chance = "" if percent == 100 else f"numgen random mod 100 < {percent} "
             rules.append(f"add rule inet tenure in ip saddr {self.address(source)} {chance}drop")
         if not self._nft(name, "; ".join(rules)):
-            raise RuntimeError(f"nft refused: {rules}")
+            raise RuntimeError(f"nft rejected the rules: {rules}")
 
     def heal(self) -> None:
         """Reconnects all namespaces and removes all filters."""
@@ -147,5 +147,5 @@ class Network:
     def close(self) -> None:
         for name in self.names:
             self._ip("link", "del", self._outer(name))
-            self._ip("netns", "del", self._space(name))
+            self._ip("netns", "del", self._namespace(name))
         self._ip("link", "del", f"{self.tag}b")

@@ -16,8 +16,8 @@ from waiting import LIMIT
 
 
 @dataclasses.dataclass(frozen=True)
-class Ended:
-    """Exit code of a program, and its output that was not read before."""
+class ExitResult:
+    """A program's exit code and unread output."""
 
     code: int
     """Exit code, or the negated number of the signal that killed the program."""
@@ -67,17 +67,15 @@ class Program:
         try:
             line = self._lines.get(timeout=seconds)
         except queue.Empty:
-            raise AssertionError(
-                f"it printed nothing for {seconds} s: {''.join(self._errors)}"
-            ) from None
-        assert line is not None, f"it ended without another line: {''.join(self._errors)}"
+            raise AssertionError(f"no output for {seconds} s: {''.join(self._errors)}") from None
+        assert line is not None, f"the program exited without another line: {''.join(self._errors)}"
         return line
 
-    def expect(self, wanted: str) -> None:
-        """Waits for the next line. It must be equal to ``wanted``."""
-        assert self.line() == wanted, "".join(self._errors)
+    def expect(self, expected: str) -> None:
+        """Reads the next line and asserts that it equals ``expected``."""
+        assert self.line() == expected, "".join(self._errors)
 
-    def say(self, line: str) -> None:
+    def send(self, line: str) -> None:
         """Writes a line to the program's standard input."""
         assert self.process.stdin is not None
         self.process.stdin.write(line + "\n")
@@ -87,20 +85,20 @@ class Program:
         """Sends a signal to the program but not to its child processes."""
         self.process.send_signal(number)
 
-    def end(self, seconds: float = LIMIT) -> Ended:
-        """Waits until the program ends by itself."""
+    def wait(self, seconds: float = LIMIT) -> ExitResult:
+        """Waits for the program to exit."""
         try:
             code = self.process.wait(seconds)
         except subprocess.TimeoutExpired:
             raise AssertionError(
-                f"it still runs after {seconds} s: {''.join(self._errors)}"
+                f"still running after {seconds} s: {''.join(self._errors)}"
             ) from None
         self.kill()
         lines = []
         while (line := self._lines.get()) is not None:
             lines.append(line + "\n")
         self._lines.put(None)
-        return Ended(code, "".join(lines), "".join(self._errors))
+        return ExitResult(code, "".join(lines), "".join(self._errors))
 
     def kill(self) -> None:
         """Kills the program and its child processes, and reads the rest of its output."""

@@ -34,10 +34,10 @@ class Proxy:
     def disconnect(self) -> None:
         """Closes the current connections, as a restart of the proxy would."""
         closing, self._sockets = self._sockets, []
-        for one in closing:
+        for connection in closing:
             with contextlib.suppress(OSError):
-                one.shutdown(socket.SHUT_RDWR)
-            one.close()
+                connection.shutdown(socket.SHUT_RDWR)
+            connection.close()
 
     def _accept(self) -> None:
         while not self._closed.is_set():
@@ -46,8 +46,8 @@ class Proxy:
                 self._sockets.append(client)
                 server = socket.create_connection(self._upstream)
                 self._sockets.append(server)
-                for ends in ((client, server, False), (server, client, True)):
-                    threading.Thread(target=self._copy, args=ends, daemon=True).start()
+                for direction in ((client, server, False), (server, client, True)):
+                    threading.Thread(target=self._copy, args=direction, daemon=True).start()
 
     def _copy(self, source: socket.socket, sink: socket.socket, is_response: bool) -> None:
         with contextlib.suppress(OSError):

@@ -14,22 +14,22 @@ from pathlib import Path
 from browser import Browser
 from busycluster import busy_cluster
 
-WHOLE = "return document.documentElement.scrollHeight"
+PAGE_HEIGHT = "return document.documentElement.scrollHeight"
 
 
-def take(browser: Browser, theme: str, height: int) -> bytes:
-    """Returns a picture of the upper part of the page, or of all of it if ``height`` is 0."""
-    browser.look(theme=theme, height=height or 900)
+def screenshot(browser: Browser, theme: str, height: int) -> bytes:
+    """Returns a screenshot of the top ``height`` pixels, or of the whole page for 0."""
+    browser.set_display(theme=theme, height=height or 900)
     if not height:
-        browser.look(theme=theme, height=browser.execute_script(WHOLE))
+        browser.set_display(theme=theme, height=browser.execute_script(PAGE_HEIGHT))
     return base64.b64decode(browser.get_screenshot_as_base64())
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("name", type=Path, help="path of the pictures, without -light.png")
-    parser.add_argument("--height", type=int, default=900, help="pixels; 0: the whole page")
-    given = parser.parse_args()
+    parser.add_argument("name", type=Path, help="output path, without -light.png")
+    parser.add_argument("--height", type=int, default=900, help="in pixels; 0 for the whole page")
+    options = parser.parse_args()
     with (
         tempfile.TemporaryDirectory() as name,
         busy_cluster(Path(name)) as (address, victim),
@@ -40,7 +40,9 @@ def main() -> None:
         victim.kill()
         browser.wait(".alerts h2", f"{victim.name} is unreachable")
         for theme in ("light", "dark"):
-            Path(f"{given.name}-{theme}.png").write_bytes(take(browser, theme, given.height))
+            Path(f"{options.name}-{theme}.png").write_bytes(
+                screenshot(browser, theme, options.height)
+            )
 
 
 if __name__ == "__main__":

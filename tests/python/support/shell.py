@@ -15,11 +15,8 @@ from tenure.cli import main
 from waiting import LIMIT, wait_until
 
 COMMAND = [sys.executable, "-m", "tenure"]
-ASK = ["--timeout", LIMIT / 2]
-"""Options for ``status`` and ``members`` with a long timeout.
-
-No member counts as silent then because the machine is busy.
-"""
+STATUS_TIMEOUT = ["--timeout", LIMIT / 2]
+"""Long timeout for ``status`` and ``members``, so that slow members are not shown unreachable."""
 LONG_TIMEOUTS = [
     f"--set={name}_ms={LIMIT * 1000:.0f}" for name in ("request_timeout", "session_ttl")
 ]

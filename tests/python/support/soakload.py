@@ -43,52 +43,52 @@ class Load:
         self._leaked: list[object] = []
         self._stop = threading.Event()
         with ThreadPoolExecutor(32) as pool:
-            held = list(pool.map(self._held, range(sessions)))
+            held = list(pool.map(self._open_and_hold, range(sessions)))
         self.sessions = [session for session, _ in held]
         self.grants = [grant for _, grant in held]
         self.gates = [node.gate(f"gate-{i}") for i in range(gates)]
         for i, gate in enumerate(self.gates):
-            gate.hold(f"office-{name}-{i}", ttl=ttl)
+            gate.hold(f"lease-{name}-{i}", ttl=ttl)
         self._threads = [
             threading.Thread(target=self._run, args=(i,), daemon=True) for i in range(threads)
         ]
         for thread in self._threads:
             thread.start()
 
-    def _held(self, i: int) -> tuple[tenure.Session, tenure.Grant]:
+    def _open_and_hold(self, i: int) -> tuple[tenure.Session, tenure.Grant]:
         session = self.node.session(f"{self.name}-{i}", ttl=self.ttl)
         return session, session.acquire(f"held-{self.name}-{i}", ttl=self.ttl, timeout=LIMIT)
 
     def _run(self, number: int) -> None:
-        turn = number
+        iteration = number
         while not self._stop.is_set():
-            turn += 1
+            iteration += 1
             try:
-                self._turn(number, turn)
+                self._iterate(number, iteration)
             except (tenure.LockTimeout, tenure.UnavailableError):
                 # Leadership changes periodically, which can leave the outcome unknown. The next
                 # iteration tries again.
                 self.done["unavailable"] += 1
-            self._lose()
+            self._leak_resource()
 
-    def _turn(self, number: int, turn: int) -> None:
-        with self.node.acquire(f"shared-{turn % SHARED}", ttl=self.ttl, timeout=scaled(10.0)):
+    def _iterate(self, number: int, iteration: int) -> None:
+        with self.node.acquire(f"shared-{iteration % SHARED}", ttl=self.ttl, timeout=scaled(10.0)):
             self.done["cycles"] += 1
-        if turn % 5 == 0:
+        if iteration % 5 == 0:
             with self.node.session(f"short-{self.name}-{number}", ttl=self.ttl) as session:
                 session.acquire(
                     f"short-{self.name}-{number}", ttl=self.ttl, timeout=scaled(10.0)
                 ).release()
             self.done["sessions"] += 1
-        if turn % 10 == 0:
-            with self.node.watch(f"shared-{turn % SHARED}"):
+        if iteration % 10 == 0:
+            with self.node.watch(f"shared-{iteration % SHARED}"):
                 self.done["watches"] += 1
-        if turn % 20 == 0:
+        if iteration % 20 == 0:
             with self.node.gate(f"short-{number}") as gate:
-                gate.hold(f"short-office-{self.name}-{number}", ttl=self.ttl)
-                self._written(gate)
+                gate.hold(f"short-lease-{self.name}-{number}", ttl=self.ttl)
+                self._write_once(gate)
                 gate.resign()
-        if turn % 50 == 0:
+        if iteration % 50 == 0:
             with tenure.connect(self.addresses, request_timeout=scaled(20.0)) as client:
                 client.acquire(f"visit-{self.name}-{number}", timeout=scaled(20.0)).release()
             del client
@@ -97,8 +97,8 @@ class Load:
             gc.collect()
             self.done["clients"] += 1
 
-    def _written(self, gate: tenure.Gate) -> None:
-        """Does one write once the gate is open. Gives up if that takes too long."""
+    def _write_once(self, gate: tenure.Gate) -> None:
+        """Performs one write once the gate opens, or gives up after about 10 s."""
         for _ in range(1000):
             if gate.check():
                 with gate.write():
@@ -106,7 +106,7 @@ class Load:
                 return
             self._stop.wait(0.01)
 
-    def _lose(self) -> None:
+    def _leak_resource(self) -> None:
         match self.leak:
             case "memory":
                 self._leaked.append(bytearray(1 << 20))
@@ -131,11 +131,9 @@ class Load:
         """Returns every tenth held lock, at least one, with its token."""
         return {str(grant.key): grant.token for grant in self.grants[::10]}
 
-    def rest(self) -> None:
-        """Ends the threads. Locks and gates stay held."""
+    def stop(self) -> None:
+        """Stops the worker threads. The long-lived locks and gates stay held."""
         self._stop.set()
         for thread in self._threads:
             thread.join(LIMIT)
-        assert not any(thread.is_alive() for thread in self._threads), (
-            "a thread of the load is stuck"
-        )
+        assert not any(thread.is_alive() for thread in self._threads), "a worker thread is stuck"

@@ -11,7 +11,7 @@ import psycopg
 
 from cluster import Cluster, host
 from paths import TARGET
-from programs import Ended, Program
+from programs import ExitResult, Program
 from waiting import LIMIT
 
 PROGRAM = TARGET / "debug" / "tenure-sql"
@@ -19,26 +19,26 @@ PASSWORD = "it's a secret"
 
 
 def user(name: str, class_: str) -> str:
-    """Returns the line of a user with the password ``PASSWORD``."""
-    words = [str(PROGRAM), "--add-user", f"{name}:{class_}"]
-    done = subprocess.run(
-        words, input=PASSWORD, text=True, capture_output=True, check=True, timeout=LIMIT
+    """Returns the users file entry for a user with the password ``PASSWORD``."""
+    command = [str(PROGRAM), "--add-user", f"{name}:{class_}"]
+    result = subprocess.run(
+        command, input=PASSWORD, text=True, capture_output=True, check=True, timeout=LIMIT
     )
-    return done.stdout
+    return result.stdout
 
 
 class SqlServer:
     """A running ``tenure-sql``. It is killed at the end of the block."""
 
     def __init__(self, cluster: Cluster, *arguments: object, timeout: float = LIMIT) -> None:
-        words = [
+        command = [
             str(PROGRAM),
             f"--connect={','.join(cluster.addresses)}",
             f"--set=request_timeout_ms={timeout * 1000:.0f}",
             f"--listen={host()}:0",
             *map(str, arguments),
         ]
-        self.program = Program(words)
+        self.program = Program(command)
         try:
             line = self.program.line()
             assert line.startswith("listening on "), line
@@ -50,7 +50,7 @@ class SqlServer:
 
     def connect(self, **options: Any) -> psycopg.Connection[Any]:
         """Connects with autocommit, as psql does."""
-        given = {
+        parameters = {
             "host": self.host,
             "port": self.port,
             "user": "viewer",
@@ -60,12 +60,12 @@ class SqlServer:
             "autocommit": True,
             **options,
         }
-        return psycopg.connect(**given)
+        return psycopg.connect(**parameters)
 
-    def stop(self) -> Ended:
-        """Ends the program in good order."""
+    def stop(self) -> ExitResult:
+        """Shuts the server down gracefully."""
         self.program.signal(signal.SIGTERM)
-        return self.program.end()
+        return self.program.wait()
 
     def __enter__(self) -> SqlServer:
         return self

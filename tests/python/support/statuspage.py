@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from browser import Browser
 
 PAGE = ROOT / "src/ops/page"
-SITUATIONS = ROOT / "tests/python/ops/situations.json"
+SCENARIOS = ROOT / "tests/python/ops/scenarios.json"
 TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
 POLICY = re.findall(r'"(default-src [^"]+)"', (ROOT / "src/ops/page.rs").read_text())[0]
 SETUP_HINT = "run `scripts/setup.sh .venv browser`"
@@ -36,11 +36,11 @@ def open_browser(profile: Path) -> Browser:
     return browser.Browser(profile)
 
 
-def situations() -> dict[str, dict[str, Any]]:
-    """Returns the status of each situation, as ``GET /status?cluster`` gives it."""
+def scenarios() -> dict[str, dict[str, Any]]:
+    """Returns each scenario's response to ``GET /status?cluster``."""
     found: dict[str, dict[str, Any]] = {}
-    for name, own in json.loads(SITUATIONS.read_text()).items():
-        found[name] = {**found.get(own.pop("like", ""), {}), **own}
+    for name, fields in json.loads(SCENARIOS.read_text()).items():
+        found[name] = {**found.get(fields.pop("extends", ""), {}), **fields}
     return found
 
 
@@ -52,11 +52,11 @@ class StatusServer(ThreadingHTTPServer):
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
-        self.statuses = situations()
-        self.found: list[dict[str, Any]] = []
-        """Locks that only a search by prefix finds."""
-        self.silent = False
-        """Whether connections are closed without an answer."""
+        self.statuses = scenarios()
+        self.search_only_locks: list[dict[str, Any]] = []
+        """Locks that only a prefix search returns."""
+        self.unreachable = False
+        """Whether to close connections without responding."""
         self.token = ""
         """Bearer token that status requests require, or empty for none."""
         self._thread = threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True)
@@ -76,7 +76,7 @@ class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_GET(self) -> None:
-        if self.server.silent:
+        if self.server.unreachable:
             self.close_connection = True
             return
         url = urlsplit(self.path)
@@ -85,23 +85,23 @@ class _Handler(BaseHTTPRequestHandler):
         if path.startswith("status"):
             self._status(name, path, parse_qs(url.query, keep_blank_values=True))
         elif file.is_file() and name in self.server.statuses:
-            self._answer(200, TYPES.get(file.suffix, "text/plain"), file.read_bytes())
+            self._respond(200, TYPES.get(file.suffix, "text/plain"), file.read_bytes())
         else:
-            self._answer(404, "text/plain", b"")
+            self._respond(404, "text/plain", b"")
 
     def _status(self, name: str, path: str, query: dict[str, list[str]]) -> None:
-        wanted = f"Bearer {self.server.token}"
-        if self.server.token and self.headers["Authorization"] != wanted:
-            self._answer(401, "text/plain", b"")
+        expected = f"Bearer {self.server.token}"
+        if self.server.token and self.headers["Authorization"] != expected:
+            self._respond(401, "text/plain", b"")
             return
-        answer = self.server.statuses[name]
+        response = self.server.statuses[name]
         if path == "status/locks":
-            locks = [*(answer["locks"] or []), *self.server.found]
+            locks = [*(response["locks"] or []), *self.server.search_only_locks]
             prefix, limit = query["prefix"][0], int(query["limit"][0])
-            answer = {"locks": [lock for lock in locks if lock["key"].startswith(prefix)][:limit]}
-        self._answer(200, "application/json", json.dumps(answer).encode())
+            response = {"locks": [lock for lock in locks if lock["key"].startswith(prefix)][:limit]}
+        self._respond(200, "application/json", json.dumps(response).encode())
 
-    def _answer(self, status: int, kind: str, body: bytes) -> None:
+    def _respond(self, status: int, kind: str, body: bytes) -> None:
         self.send_response(status)
         self.send_header("Content-Type", f"{kind}; charset=utf-8")
         self.send_header("Content-Length", str(len(body)))

@@ -43,7 +43,7 @@ class Resource:
             def handle(self) -> None:
                 for line in self.rfile:
                     self.wfile.write(
-                        json.dumps(resource.answer(**json.loads(line))).encode() + b"\n"
+                        json.dumps(resource.execute(**json.loads(line))).encode() + b"\n"
                     )
 
         class Server(socketserver.ThreadingUnixStreamServer):
@@ -55,8 +55,8 @@ class Resource:
         self._server = Server(self.path, Handler)
         self._thread = threading.Thread(target=self._server.serve_forever, args=(0.05,))
 
-    def answer(self, key: str, token: int, value: list[int] | None = None) -> Any:
-        """Answers a read or a write.
+    def execute(self, key: str, token: int, value: list[int] | None = None) -> Any:
+        """Executes a read, or a write if ``value`` is given.
 
         A read returns the list and a write returns ``True``. Both return ``None`` if a higher token
         has been seen.
@@ -89,8 +89,8 @@ class Remote:
         self._socket.connect(path)
         self._lines = self._socket.makefile("rwb")
 
-    def ask(self, **question: Any) -> Any:
-        self._lines.write(json.dumps(question).encode() + b"\n")
+    def call(self, **request: Any) -> Any:
+        self._lines.write(json.dumps(request).encode() + b"\n")
         self._lines.flush()
         return json.loads(self._lines.readline())
 
@@ -121,70 +121,79 @@ class Work:
         self._thread = threading.Thread(target=self._run, args=(list(keys),), daemon=True)
         self._thread.start()
 
-    def _say(self, what: str, **about: Any) -> None:
-        self._record.write(json.dumps({"what": what, **about}) + "\n")
+    def _log(self, event: str, **fields: Any) -> None:
+        self._record.write(json.dumps({"event": event, **fields}) + "\n")
 
     def _run(self, keys: list[str]) -> None:
         turn = 0
         while not self._stop.is_set():
             turn += 1
             key = keys[turn % len(keys)]
-            asked = time.monotonic()
+            requested = time.monotonic()
             try:
                 grant = self.node.acquire(key, ttl=self.ttl, timeout=scaled(2.0))
             except tenure.LockTimeout:
                 continue
             except tenure.UnavailableError:
-                self._say("lost", key=key, asked=asked)
+                self._log("unknown", key=key, requested=requested)
                 self._stop.wait(0.02)
                 continue
             except tenure.Error as error:
-                self._say("refused", why=repr(error))
+                self._log("rejected", error=repr(error))
                 self._stop.wait(0.1)
                 continue
             granted = time.monotonic()
-            self._say(
-                "granted", key=key, token=grant.token, asked=asked, granted=granted, ttl=self.ttl
+            self._log(
+                "granted",
+                key=key,
+                token=grant.token,
+                requested=requested,
+                granted=granted,
+                ttl=self.ttl,
             )
             self._write(key, grant, granted)
             self._release(key, grant)
             self._stop.wait(0.002)
 
     def _release(self, key: str, grant: tenure.Grant) -> None:
-        # The release is recorded first: a process that is killed in between may have done it.
-        asked = time.monotonic()
-        self._say("releasing", key=key, token=grant.token, asked=asked)
+        # Record first, so that the history includes a release that is followed by a kill.
+        requested = time.monotonic()
+        self._log("releasing", key=key, token=grant.token, requested=requested)
         try:
             grant.release()
         except tenure.NotHolderError:
-            self._say(
-                "stale-release", key=key, token=grant.token, asked=asked, answered=time.monotonic()
+            self._log(
+                "stale-release",
+                key=key,
+                token=grant.token,
+                requested=requested,
+                returned=time.monotonic(),
             )
         except tenure.Error:
             pass
 
     def _write(self, key: str, grant: tenure.Grant, granted: float) -> None:
-        there = self._resource.ask(key=key, token=grant.token)
-        self._held(key, grant, granted)
-        if there is None:
-            self._say("stale", key=key, token=grant.token)
+        current = self._resource.call(key=key, token=grant.token)
+        self._log_held(key, grant, granted)
+        if current is None:
+            self._log("stale", key=key, token=grant.token)
             return
         self._element += 1
-        if self._resource.ask(key=key, token=grant.token, value=[*there, self._element]):
+        if self._resource.call(key=key, token=grant.token, value=[*current, self._element]):
             self.done += 1
-            self._say("added", key=key, token=grant.token, element=self._element)
+            self._log("added", key=key, token=grant.token, element=self._element)
         else:
-            self._say("stale", key=key, token=grant.token)
-        self._held(key, grant, granted)
+            self._log("stale", key=key, token=grant.token)
+        self._log_held(key, grant, granted)
 
-    def _held(self, key: str, grant: tenure.Grant, granted: float) -> None:
-        """Records that the process believed to hold the lock until now.
+    def _log_held(self, key: str, grant: tenure.Grant, granted: float) -> None:
+        """Records that the process still believes that it holds the lock.
 
         The clock is read before the grant is checked, so the belief was true at that timestamp.
         """
         now = time.monotonic()
         if grant.remaining > 0:
-            self._say("held", key=key, token=grant.token, since=granted, to=now)
+            self._log("held", key=key, token=grant.token, since=granted, to=now)
 
     def stop(self) -> None:
         self._stop.set()
@@ -194,15 +203,17 @@ class Work:
         self._resource.close()
 
 
-def history(where: Path) -> list[dict[str, Any]]:
+def history(root: Path) -> list[dict[str, Any]]:
     """Returns the records of all processes, from the files ``*.history``.
 
     A line truncated by a kill is ignored.
     """
     lines = []
-    for path in sorted(where.glob("*.history")):
-        whole = [line for line in path.read_text().splitlines(keepends=True) if line.endswith("\n")]
-        lines += [{**json.loads(line), "by": path.stem} for line in whole]
+    for path in sorted(root.glob("*.history")):
+        complete = [
+            line for line in path.read_text().splitlines(keepends=True) if line.endswith("\n")
+        ]
+        lines += [{**json.loads(line), "by": path.stem} for line in complete]
     return lines
 
 
@@ -213,42 +224,42 @@ def operations(lines: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
         return int(seconds * 1e9)
 
     found = []
-    # For a refused release only the answer counts, not the request.
-    stale = {(line["by"], line["token"]) for line in lines if line["what"] == "stale-release"}
+    # A rejected release is represented by its response alone.
+    stale = {(line["by"], line["token"]) for line in lines if line["event"] == "stale-release"}
     for line in lines:
-        about = {"key": line.get("key"), "by": line["by"], "token": line.get("token")}
-        match line["what"]:
+        fields = {"key": line.get("key"), "by": line["by"], "token": line.get("token")}
+        match line["event"]:
             case "granted":
                 times = {
-                    "call": ns(line["asked"]),
+                    "call": ns(line["requested"]),
                     "ret": ns(line["granted"]),
                     "ttl": ns(line.get("ttl", 0)),
                 }
-                found.append({**about, **times, "op": "acquire", "result": "granted"})
-            case "lost":
+                found.append({**fields, **times, "op": "acquire", "result": "granted"})
+            case "unknown":
                 found.append(
-                    {**about, "call": ns(line["asked"]), "op": "acquire", "result": "unknown"}
+                    {**fields, "call": ns(line["requested"]), "op": "acquire", "result": "unknown"}
                 )
             case "held":
-                found.append({**about, "call": ns(line["to"]), "op": "held", "result": "held"})
+                found.append({**fields, "call": ns(line["to"]), "op": "held", "result": "held"})
             case "releasing" if (line["by"], line["token"]) not in stale:
                 # A release may be acknowledged before it is durable. It is retried if the leader
                 # fails, so it can take effect later.
                 found.append(
-                    {**about, "call": ns(line["asked"]), "op": "release", "result": "unknown"}
+                    {**fields, "call": ns(line["requested"]), "op": "release", "result": "unknown"}
                 )
             case "stale-release":
-                times = {"call": ns(line["asked"]), "ret": ns(line["answered"])}
-                found.append({**about, **times, "op": "release", "result": "stale"})
+                times = {"call": ns(line["requested"]), "ret": ns(line["returned"])}
+                found.append({**fields, **times, "op": "release", "result": "stale"})
     return found
 
 
-def check_order(lines: Sequence[dict[str, Any]], where: Path) -> str:
-    """Asserts that some order of all operations explains every answer (I-17).
+def check_linearizability(lines: Sequence[dict[str, Any]], root: Path) -> str:
+    """Asserts that the history is linearizable (I-17).
 
     Returns the output of the simulator's checker.
     """
-    path = where / "operations.jsonl"
+    path = root / "operations.jsonl"
     path.write_text("".join(json.dumps(operation) + "\n" for operation in operations(lines)))
     run = subprocess.run([history_checker(), path], capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stderr
@@ -256,36 +267,36 @@ def check_order(lines: Sequence[dict[str, Any]], where: Path) -> str:
 
 
 def check(lines: Sequence[dict[str, Any]], stored: dict[str, list[int]]) -> dict[str, int]:
-    """Asserts what must hold for every history. Returns counts of its lines."""
-    grants = [line for line in lines if line["what"] == "granted"]
+    """Asserts the invariants of every history. Returns the number of events of each kind."""
+    grants = [line for line in lines if line["event"] == "granted"]
     tokens = [line["token"] for line in grants]
     assert len(set(tokens)) == len(tokens), (
-        f"given twice: {sorted(t for t in tokens if tokens.count(t) > 1)}"
+        f"tokens issued twice: {sorted(t for t in tokens if tokens.count(t) > 1)}"
     )
     # A request sent after a grant was acknowledged gets a larger token, regardless of the key.
     by_time = sorted(grants, key=lambda g: g["granted"])
-    highest, told = 0, iter(by_time)
-    nearest = next(told, None)
-    for grant in sorted(grants, key=lambda g: g["asked"]):
-        while nearest is not None and nearest["granted"] < grant["asked"]:
+    highest, remaining = 0, iter(by_time)
+    nearest = next(remaining, None)
+    for grant in sorted(grants, key=lambda g: g["requested"]):
+        while nearest is not None and nearest["granted"] < grant["requested"]:
             highest = max(highest, nearest["token"])
-            nearest = next(told, None)
-        assert grant["token"] > highest, f"{grant} was asked for after {highest} had been granted"
+            nearest = next(remaining, None)
+        assert grant["token"] > highest, f"{grant} was requested after {highest} had been granted"
     for key in stored:
         spans: dict[int, tuple[float, float, str]] = {}
         for line in lines:
-            if line["what"] == "held" and line["key"] == key:
+            if line["event"] == "held" and line["key"] == key:
                 spans[line["token"]] = (line["since"], line["to"], line["by"])
         in_order = sorted((since, to, token, by) for token, (since, to, by) in spans.items())
-        for one, other in pairwise(in_order):
-            assert one[1] <= other[0], f"two holders of {key} at once: {one} and {other}"
+        for earlier, later in pairwise(in_order):
+            assert earlier[1] <= later[0], f"two holders of {key} at once: {earlier} and {later}"
         added = [
-            line["element"] for line in lines if line["what"] == "added" and line["key"] == key
+            line["element"] for line in lines if line["event"] == "added" and line["key"] == key
         ]
         lost = set(added) - set(stored[key])
-        assert not lost, f"acknowledged additions to {key} that are gone: {sorted(lost)}"
+        assert not lost, f"acknowledged additions to {key} were lost: {sorted(lost)}"
         assert len(set(stored[key])) == len(stored[key])
     return {
-        what: sum(line["what"] == what for line in lines)
-        for what in ("granted", "held", "added", "stale", "refused")
+        event: sum(line["event"] == event for line in lines)
+        for event in ("granted", "held", "added", "stale", "rejected")
     }

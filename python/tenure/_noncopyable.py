@@ -12,13 +12,13 @@ def public_name(kind: type) -> str:
     return f"{package}.{kind.__qualname__}"
 
 
-class Bound:
+class NonCopyable:
     """Cannot be copied or pickled: a copy would release or close what the original still uses."""
 
     __slots__ = ()
 
     def __reduce_ex__(self, _protocol: object) -> NoReturn:
         raise TypeError(
-            f"a {public_name(type(self))} cannot be copied or pickled: pass on the object "
-            "itself, and open a node of its own in another process"
+            f"cannot copy or pickle a {public_name(type(self))}: pass the object by reference, "
+            "or open a separate node in the other process"
         )

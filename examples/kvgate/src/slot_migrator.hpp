@@ -1,5 +1,5 @@
-// Copies of slots from this server's group to others, and from others to this one. They run only
-// while the server leads its group.
+// Manages outgoing and incoming slot copies. They run only while this server is its group's
+// primary.
 #pragma once
 
 #include <chrono>
@@ -20,28 +20,29 @@ namespace kvgate {
 
 class Server;
 
-class SlotMover {
+class SlotMigrator {
  public:
-  explicit SlotMover(Server& server);
+  explicit SlotMigrator(Server& server);
 
-  // Begins to send slots, or goes on after the target has changed its leader. Returns false unless
-  // this server leads its group.
+  // Starts a copy, or resumes it after the target's primary has changed. Returns false unless this
+  // server is the primary.
   bool begin(const tenure::ShardCopy& copy, const std::string& host, uint16_t port);
-  // Returns the copy to that leader; nullptr when none was begun.
+  // Returns the sender for this copy, or nullptr if it has not started.
   std::shared_ptr<SlotSender> find(const tenure::ShardCopy& copy);
   void cancel(const tenure::ShardCopy& copy);
 
-  // Takes slots from the source at the other end of the socket. Takes ownership of the socket.
+  // Receives slots from the source on this socket. Takes ownership of the socket.
   void attach(int socket, ImportRequest request);
-  // Returns whether this server was sent data of a move. The slots may be its own before it knows.
-  bool receives(uint64_t move);
+  // Returns whether this server has received data of a migration. If so, it may own the slots
+  // before its routing table shows it.
+  bool receives(uint64_t migration);
 
-  // Deletes slots, except for those that a move with a number above `upto` has brought.
+  // Deletes slots, except those imported by a migration with an ID above `upto`.
   WriteOutcome drop(const std::vector<SlotRange>& slots, uint64_t upto);
   // As SlotStore::dropped().
   bool dropped(int slot) const { return store_.dropped(slot); }
 
-  // Ends all copies. Call it after the role has changed, so that none begins after that.
+  // Stops all copies. Call it after the role has changed, so that no new copy can start.
   void stop();
   // Lines for INFO.
   std::string describe();
@@ -50,9 +51,9 @@ class SlotMover {
   Server& server_;
   SlotStore store_;
   std::mutex mutex_;
-  std::map<uint64_t, std::shared_ptr<SlotSender>> senders_;  // by move
+  std::map<uint64_t, std::shared_ptr<SlotSender>> senders_;  // by migration
   std::vector<std::unique_ptr<SlotReceiver>> receivers_;
-  std::set<uint64_t> received_;  // latest moves whose data came here
+  std::set<uint64_t> received_;  // IDs of recent incoming migrations
 };
 
 }  // namespace kvgate
