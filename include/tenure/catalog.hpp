@@ -19,7 +19,7 @@ struct CatalogEffect {
   std::string_view kind;
   std::string_view name;
   std::string_view former_name;
-  /// Empty if the definition is unchanged.
+  /// std::nullopt if the definition is unchanged.
   std::optional<std::string_view> payload;
 };
 
@@ -165,7 +165,7 @@ class Catalog {
     detail::Handle<tenure_catalog_change, tenure_catalog_change_free> handle_;
   };
 
-  /// A transaction's lease. The destructor ends it without a result.
+  /// A transaction's lease. The destructor ends it as for a transaction that was rolled back.
   class Lease {
    public:
     /// Returns an object as of the time the lease was opened. After Status::Replaced, restart the

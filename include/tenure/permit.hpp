@@ -1,8 +1,8 @@
 /// @file
 /// The write path of a gate: GateRef, Permit and Scope.
 ///
-/// This header uses no C++ standard header, so files that only write compile quickly. Nothing here
-/// allocates, throws or blocks.
+/// This header uses no C++ standard header, so files on the write path compile quickly. Nothing
+/// here allocates, throws or blocks.
 #ifndef TENURE_PERMIT_HPP
 #define TENURE_PERMIT_HPP
 
@@ -44,8 +44,8 @@ class Permit {
   /// a write without an epoch, because replicas would reject an old one.
   uint64_t epoch() const noexcept { return raw_.epoch; }
   /// Returns whether an irrevocable step may proceed; call it before each one. Once true, the
-  /// result
-  /// stays true, because stopping would leave a partial transaction. False releases the permit.
+  /// result stays true, because stopping would leave a partial transaction. A false result releases
+  /// the permit.
   bool precommit() noexcept {
     if (!*this || committed_) return bool(*this);
     committed_ = tenure_gate_precommit(&raw_) == TENURE_VERDICT_HELD;
@@ -145,9 +145,9 @@ class GateRef {
 ///       return scope.finish() == tenure::Verdict::Held ? status : unknown_outcome();
 ///     }
 ///
-/// A thread's outermost scope takes the permit, and nested scopes share it or its rejection. The
-/// storage layer can therefore open a scope for every write, which also covers background work and
-/// commands that are not known to write.
+/// A thread's outermost scope takes the permit, and nested scopes share it or its rejection,
+/// whatever their own write class. The storage layer can therefore open a scope for every write,
+/// which also covers background work and commands that are not known to write.
 ///
 /// A scope lives on one thread's stack. Do not keep one while waiting for a client, or in fibers or
 /// coroutines that can change threads; pass a Permit instead.

@@ -14,8 +14,8 @@
 
 namespace tenure {
 
-/// Thread-safe, and callable from a handler. There, stop() does not wait: jobs are signaled to
-/// stop, and resume elsewhere after their leases expire.
+/// Thread-safe, and callable from a handler. In a handler, stop() does not wait: jobs are signaled
+/// to stop, and resume elsewhere after their leases expire.
 class DatabaseMaintenanceOrchestrator {
  public:
   /// The node must outlive this object. With `options.lock_only`, the guarantees are only those of

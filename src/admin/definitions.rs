@@ -90,8 +90,8 @@ impl TransactionBlock {
     /// Rolls back to a savepoint and clears the aborted status. Returns the saved parameters.
     ///
     /// # Errors
-    /// [`SqlState::InvalidSavepoint`] if the savepoint does not exist; [`SqlState::InFailedTransaction`]
-    /// if a `COMMIT` is in doubt, because that cannot be undone.
+    /// [`SqlState::InvalidSavepoint`] if the savepoint does not exist;
+    /// [`SqlState::InFailedTransaction`] if a `COMMIT` is in doubt, because that cannot be undone.
     pub fn rollback_to(
         &mut self,
         name: &str,

@@ -302,8 +302,8 @@ fn sessions(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
     Ok(sessions.collect())
 }
 
-/// Scans the locks whose keys start with `prefix` and converts them to rows with `append_rows`. Stops
-/// after the page that reaches `limit` rows, so the result may exceed `limit`.
+/// Scans the locks whose keys start with `prefix` and converts them to rows with `append_rows`.
+/// Stops after the page that reaches `limit` rows, so the result may exceed `limit`.
 fn scan_locks(
     reader: &LevelReader<'_>,
     prefix: &[u8],

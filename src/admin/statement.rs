@@ -204,7 +204,7 @@ pub enum Statement {
 /// A command that changes the cluster immediately and cannot run inside a transaction block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminStatement {
-    /// `DRAIN NODE n`: the node is not the primary of any group until it is undrained.
+    /// `DRAIN NODE n`: moves all primary roles off the node, until `UNDRAIN NODE`.
     DrainNode(String),
     /// `UNDRAIN NODE n`.
     UndrainNode(String),

@@ -97,7 +97,7 @@ impl<T: FeedItem, S: Default> Default for ChangeFeed<T, S> {
 }
 
 impl<T: FeedItem, S> ChangeFeed<T, S> {
-    /// Runs `mutate` under the queue's lock, then wakes readers. Does nothing if the feed is closed.
+    /// Runs `mutate` under the queue's lock, then wakes readers. Does nothing on a closed feed.
     pub fn update(&self, mutate: impl FnOnce(&mut ChangeQueue<T, S>)) {
         let mut queue = lock(&self.queue);
         if queue.error.is_some() {

@@ -36,7 +36,7 @@ impl Error {
         Error::new(Status::Unsupported, text)
     }
 
-    /// Creates a [`Status::Io`] error that preserves `errno`. `context` names the operation and path.
+    /// Creates a [`Status::Io`] error with the `errno`. `context` names the operation and path.
     pub fn io(context: impl fmt::Display, cause: &std::io::Error) -> Error {
         Error {
             os_errno: cause.raw_os_error().unwrap_or(0),

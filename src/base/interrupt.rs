@@ -91,7 +91,7 @@ pub fn check() -> Result<()> {
     Err(Error::new(Status::Unavailable, "outcome unknown: interrupted before the response arrived"))
 }
 
-/// Returns how long to block before the next [`check`], given the remaining timeout `remaining`.
+/// Returns how long to block before the next [`check`], given the `remaining` timeout.
 pub fn slice(remaining: Duration) -> Duration {
     if matches!(STATE.get(), InterruptState::Disabled) {
         remaining

@@ -39,7 +39,7 @@ pub fn watch_forks() {
     });
 }
 
-/// Checks that `opened` is the current generation, and so was not inherited across a fork.
+/// Checks that `recorded` is the current generation, and so was not inherited across a fork.
 ///
 /// # Errors
 /// [`Status::Forked`].
@@ -48,7 +48,7 @@ pub fn check_generation(opened: u64) -> Result<()> {
     if is_generation(opened) { Ok(()) } else { Err(Status::Forked.into()) }
 }
 
-/// Returns whether `opened` is the current generation.
+/// Returns whether `recorded` is the current generation.
 #[inline]
 pub fn is_generation(opened: u64) -> bool {
     generation() == opened || mutant!("fork-unnoticed")

@@ -25,7 +25,7 @@ struct PoolQueue {
     retired: bool,
 }
 
-/// A FIFO thread pool. Threads start on demand and exit after being idle for [`IDLE`].
+/// A FIFO thread pool. Threads start on demand and exit after being idle for [`IDLE_TIMEOUT`].
 pub struct WorkerPool {
     name: &'static str,
     max_threads: usize,

@@ -458,8 +458,8 @@ impl RequestDispatcher {
             // A concurrent attempt may already have completed this operation.
             let Some(PendingOperation { request, .. }) = &batch[position] else { continue };
             let result = match result.map_err(Error::from) {
-                // For a queued acquire or a release, pass `OutcomeEvicted` through: the session recovers
-                // by cancelling the wait or repeating the release.
+                // For a queued acquire or a release, pass `OutcomeEvicted` through: the session
+                // recovers by cancelling the wait or repeating the release.
                 Ok(Outcome::Rejected(Rejection::OutcomeEvicted))
                     if !may_wait(request) && !matches!(request.op, Op::Release { .. }) =>
                 {

@@ -361,7 +361,7 @@ impl ClusterLink {
         );
     }
 
-    /// Runs `callback` on the link's thread after the delay `delay`, unless the link closes first.
+    /// Runs `callback` on the link's thread after `delay`, unless the link closes first.
     pub fn after(&self, delay: Duration, callback: impl FnOnce() + Send + 'static) {
         drop(self.runtime.spawn(async move {
             tokio::time::sleep(delay).await;

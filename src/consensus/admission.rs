@@ -170,8 +170,8 @@ impl MemberCore {
     /// Slow path of [`MemberCore::admit`], for a node instance that is not the latest one in the
     /// roster. On the leader, also proposes a member's new instance for the roster.
     ///
-    /// `remember` adds the instance to `admitted`. It is false for requests from non-members, so
-    /// that they cannot grow that set.
+    /// `remember` adds the instance to the admitted set. It is false for requests from non-members,
+    /// so that they cannot grow that set.
     fn admit_instance(
         self: &Arc<MemberCore>,
         sender: &SenderIdentity,
@@ -183,7 +183,7 @@ impl MemberCore {
             _ => None,
         };
         let instance_key = (raft_id_of(sender.instance.disk_id), sender.instance.instance_id);
-        // No message counts before it passes this check. So on an instance's first message, the
+        // No message is accepted before this check passes. So on an instance's first message, the
         // match index covers only entries acknowledged before the restart. The sender's log must
         // have contained all of them at startup.
         let acknowledged = match term {

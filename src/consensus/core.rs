@@ -406,7 +406,8 @@ impl MemberCore {
             if reason.status() != Status::Closed {
                 tracing::error!(node = %self.me.name, error = %reason, "member stopped");
             }
-            // First, so that the node's gates are closed before any caller sees the error.
+            // Notify the observer first, so that the node's gates are closed before any caller sees
+            // the error.
             self.shared.observer.stopped(reason);
             self.queue.close(reason);
             self.shared.disk_space.stop();

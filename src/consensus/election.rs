@@ -62,7 +62,7 @@ pub(super) struct ElectionState {
     votes_in_progress: u32,
     /// Estimated time to persist a vote. Reset once a leader is stable.
     vote_latency: Duration,
-    /// This member is the leader, but withholds its heartbeats; see [`must_yield`].
+    /// Whether this member is the leader but withholds its heartbeats; see [`must_yield`].
     is_yielding: bool,
 }
 

@@ -53,7 +53,8 @@ async fn dead_leader(core: &MemberCore) -> Option<MemberIdentity> {
 }
 
 /// Decides another follower's failover pre-vote. Grants it if both follow the leader of `ballot`,
-/// the candidate's log (ending at `last`) is not behind, and the leader is down from here too.
+/// the candidate's log (ending at `last`) is not behind, and the leader is unreachable from this
+/// member too.
 pub(super) async fn confirms_leader_exit(
     core: &MemberCore,
     ballot: StoredVote,

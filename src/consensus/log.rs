@@ -100,8 +100,8 @@ fn to_io(e: &Error) -> io::Error {
 }
 
 impl RaftLog {
-    /// Loads the log and starts its writer thread, which blocks while `disk_space` reports a full disk.
-    /// With `inline`, jobs run on the calling thread instead.
+    /// Loads the log and starts its writer thread, which blocks while `disk_space` reports a full
+    /// disk. With `inline`, jobs run on the calling thread instead.
     pub fn open(
         store: Box<dyn LogStore>,
         disk_space: DiskSpace,
@@ -164,8 +164,8 @@ impl RaftLog {
         self.lock().index.raft_state.vote
     }
 
-    /// Calls `callback` with the records of the existing entries in `start..end`. Reads at most about
-    /// `budget` bytes, but at least one record if there is any.
+    /// Calls `callback` with the records of the existing entries in `start..end`. Reads at most
+    /// about `budget` bytes, but at least one record if there is any.
     fn fetch(&self, start: u64, end: u64, budget: usize, callback: ReadCallback) {
         let mut inner = self.lock();
         let locations = inner.index.find(start, end, budget);
@@ -212,8 +212,8 @@ impl RaftLog {
         records.iter().map(|r| encoding::decode_entry(r).map_err(|e| to_io(&e))).collect()
     }
 
-    /// Applies `change` to the index, writes a state record, and calls `callback` once it is durable.
-    /// With `purge`, also deletes the obsolete records.
+    /// Applies `change` to the index, writes a state record, and calls `callback` once it is
+    /// durable. With `purge`, also deletes the obsolete records.
     fn write_state(
         &self,
         purge: bool,
@@ -310,8 +310,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             committed.map(|at| at.index) >= self.ends().1.map(|at| at.index),
             "the commit index never decreases"
         );
-        // Persisted lazily, with the next state record (see `STATE_RECORD_INTERVAL`). After a restart the
-        // member learns the current commit index from the leader.
+        // Persisted lazily, with the next state record (see `STATE_RECORD_INTERVAL`). After a
+        // restart the member learns the current commit index from the leader.
         self.lock().index.raft_state.committed = committed.map(LogPosition::from);
         Ok(())
     }

@@ -83,7 +83,7 @@ pub struct ConsensusStatus {
     pub rejections: BTreeMap<String, String>,
     /// Number of peer messages that this member has rejected, by reason.
     pub rejected_messages: BTreeMap<&'static str, u64>,
-    /// For each node, the index after the last entry that the roster records as persisted there.
+    /// For each node, the index after the last entry that the roster records as persisted on it.
     pub recorded_progress: BTreeMap<String, u64>,
     /// Number of leaders that this member has seen since startup.
     pub leader_changes: u64,

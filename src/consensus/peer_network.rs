@@ -120,7 +120,7 @@ pub struct PeerNetwork {
 }
 
 impl PeerNetwork {
-    /// Listens on the addresses in `addresses`. `server` handles peer requests, and `clients` handles
+    /// Listens on `addresses`. `server` handles peer requests, and `clients` handles
     /// client requests. Also returns the bound peer address, including the port. Must be called
     /// inside the member's runtime.
     ///

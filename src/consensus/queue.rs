@@ -565,7 +565,7 @@ mod tests {
         let uncertain = submit(&queue, request(1, Op::ReleaseAll), 50);
         queue.requeue(queue.take().unwrap(), true);
         let rejected = submit(&queue, request(2, Op::ReleaseAll), 50);
-        // A later rejection says nothing about the first proposal.
+        // A later rejection does not resolve the first proposal.
         queue.requeue(queue.take().unwrap(), false);
         tokio::time::advance(Duration::from_millis(60)).await;
         queue.expire_overdue();

@@ -29,8 +29,8 @@ use crate::base::{Error, Result, Status};
 use crate::ledger::Params;
 use crate::store::{LogStore, StateStore};
 
-/// Number of distinct token jumps that a recovery picks from at random. If two members are both
-/// recovered by mistake, they are unlikely to issue the same tokens.
+/// Number of distinct fencing token increments that a recovery picks from at random. If two members
+/// are both recovered by mistake, they are unlikely to issue the same tokens.
 const RECOVERY_STEPS: u128 = 128;
 /// Upper bound on the last known token that the operator supplies.
 const KNOWN_TOKEN_MAX: u64 = 1 << 62;
@@ -75,7 +75,7 @@ pub struct SurvivorStatus {
 }
 
 impl Survivor {
-    /// Loads a member's snapshot and replays its whole log. `disk_id` is the data directory's disk ID.
+    /// Loads a member's snapshot and replays its whole log.
     ///
     /// # Errors
     /// [`Status::Misuse`] if the directory holds no cluster state, or any storage error.
@@ -135,8 +135,8 @@ impl Survivor {
         }
     }
 
-    /// Checks that recovery is possible and necessary, and returns this member's identity. `known_token`
-    /// is the highest token known to have been granted.
+    /// Checks that recovery is possible and necessary, and returns this member's identity.
+    /// `known_token` is the highest token known to have been granted.
     ///
     /// # Errors
     /// [`Status::Misuse`] if this node is not a member or is already the sole voter.
@@ -165,8 +165,8 @@ impl Survivor {
     /// Converts the state into a new single-member cluster, and commits it atomically with the
     /// metadata `values`. The new cluster rejects the other members' data directories.
     ///
-    /// `incarnation` is a new random cluster incarnation. See [`crate::ledger::Ledger::recover`] for
-    /// the effect on sessions, locks and tokens.
+    /// `incarnation` is a new random cluster incarnation. See [`crate::ledger::Ledger::recover`]
+    /// for the effect on sessions, locks and tokens.
     ///
     /// # Errors
     /// See [`Survivor::check`]. After a storage error, the store still has the old state.

@@ -8,9 +8,9 @@
 //! if:
 //!
 //! - Its disk was removed from the cluster ([`NodeRejection::Removed`]).
-//! - The roster has another disk ID for its name ([`NodeRejection::DiskMismatch`]). The disk was wiped
-//!   or replaced, so its votes and entries are lost. The node may join as a new member once the old
-//!   member is removed.
+//! - The roster has another disk ID for its name ([`NodeRejection::DiskMismatch`]). The disk was
+//!   wiped or replaced, so its votes and entries are lost. The node may join as a new member once
+//!   the old member is removed.
 //! - Its open count is lower than recorded, or its log lacks an entry that it acknowledged
 //!   ([`NodeRejection::Stale`]). The disk was restored from a backup.
 //! - Its open count matches but its instance ID differs ([`NodeRejection::Cloned`]). One of two
@@ -46,7 +46,7 @@ pub(super) struct NodeInstance {
 pub(super) enum NodeRejection {
     Removed,
     DiskMismatch,
-    /// `actual` is the node's open count or log end, and `required` is the required minimum.
+    /// `actual` is the node's open count or log end, and `required` is the minimum allowed.
     Stale {
         actual: u64,
         required: u64,
@@ -114,9 +114,8 @@ pub(super) enum RosterChange {
     Started { name: String, instance: NodeInstance },
     /// An operator has permanently removed a node's disk from the cluster.
     Retired { name: String, disk_id: u128 },
-    /// The bootstrap command. `incarnation` is the cluster incarnation, which distinguishes clusters of
-    /// the same name. `params` are the ledger parameters for all members. With `tokens`, new nodes
-    /// need a join token.
+    /// The bootstrap command. `incarnation` distinguishes clusters of the same name. `params` are
+    /// the ledger parameters for all members. With `tokens`, new nodes need a join token.
     Bootstrap { incarnation: u128, params: Params, tokens: bool },
     /// Creates a single-use join token for `node`. It expires after `ttl_ms` on the ledger clock.
     TokenCreated { hash: [u8; 32], node: String, ttl_ms: u64 },
@@ -237,8 +236,8 @@ impl Roster {
         }
     }
 
-    /// Starts a new cluster incarnation after quorum loss, with `disk_id` as the only member. Retires
-    /// all other known disks, and those in `disks`.
+    /// Starts a new cluster incarnation after quorum loss, with `disk_id` as the only member.
+    /// Retires all other known disks, and those in `disks`.
     pub fn recover(&mut self, incarnation: u128, disk_id: u128, disks: Vec<u128>) {
         let known = self.known.values().map(|known| known.disk_id);
         let mut to_retire: BTreeSet<u128> =
@@ -340,7 +339,7 @@ impl Roster {
         self.tokens.values().filter(|t| t.used_by.is_none()).map(|t| t.expires_ms).min()
     }
 
-    /// Returns, for each node, the index after the last entry recorded as persisted there.
+    /// Returns, for each node, the index after the last entry recorded as persisted on it.
     pub fn progress(&self) -> BTreeMap<String, u64> {
         self.known.iter().map(|(name, k)| (name.clone(), k.committed_end)).collect()
     }
@@ -563,7 +562,8 @@ mod tests {
         };
         roster.apply(RosterChange::Started { name: "a".into(), instance: before }, 0);
         roster.apply(RosterChange::Progress { ends: vec![("a".into(), 1, 200)] }, 0);
-        // Proposed by a leader that had not applied the `Progress` change when it admitted the node.
+        // Proposed by a leader that had not applied the `Progress` change when it admitted the
+        // node.
         let old = NodeInstance { open_count: 4, instance_id: 101, ..before };
         roster.apply(RosterChange::Started { name: "a".into(), instance: old }, 0);
         assert_eq!(

@@ -198,8 +198,8 @@ pub(super) fn store_with(
     Ok(bytes)
 }
 
-/// Applies the log entries after `state.applied`, up to and including index `upto`. Calls `on_membership`
-/// for each membership entry. Blocks.
+/// Applies the log entries after `state.applied`, up to and including index `upto`. Calls
+/// `on_membership` for each membership entry. Blocks.
 pub(super) fn replay(
     state: &mut ReplicatedState,
     log: &RaftLog,

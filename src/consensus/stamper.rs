@@ -39,8 +39,8 @@ pub struct Stamper {
 }
 
 impl Stamper {
-    /// Creates a stamper whose sum starts at 0. `instance_id` is this process's instance ID, and `marks`
-    /// holds the previous process's clock readings.
+    /// Creates a stamper whose sum starts at 0. `marks` holds the previous process's clock
+    /// readings.
     pub fn new(clock: Arc<dyn Clock>, instance_id: u64, marks: Option<ClockMarkFile>) -> Stamper {
         let (monotonic_ns, raw_ns) = (clock.monotonic_ns(), clock.raw_ns());
         Stamper { clock, instance_id, monotonic_ns, raw_ns, sum_ns: 0, marks, uncounted_ns: 0 }

@@ -16,7 +16,7 @@ use crate::net::Connection;
 struct SessionOwners {
     /// The connection that most recently attached each session. It receives the session's events.
     listeners_by_session: HashMap<SessionId, Connection>,
-    /// Sessions that each connection may use, keyed by connection number.
+    /// Sessions that each connection may use, keyed by connection ID.
     owned: HashMap<u64, HashSet<SessionId>>,
 }
 

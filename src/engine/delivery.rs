@@ -155,8 +155,8 @@ impl OutcomeDelivery {
 }
 
 impl Outbox {
-    /// Pops the next item, or clears `is_flushing` if the outbox is empty. Doing both under one lock
-    /// ensures that no item is added after the last check and left undelivered.
+    /// Pops the next item, or clears `is_flushing` if the outbox is empty. Doing both under one
+    /// lock ensures that no item is added after the last check and left undelivered.
     fn pop(&mut self) -> Option<OutboxItem> {
         let item = self.items.pop_front();
         self.is_flushing = item.is_some();

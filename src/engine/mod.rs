@@ -92,8 +92,8 @@ pub trait EventSink: Send + Sync {
     /// Called when the lock service acknowledges a grant's renewal. The grant is valid for `ttl_ms`
     /// from `sent_at`, the time the renewal was sent.
     ///
-    /// Only engines for which [`Engine::has_per_grant_deadlines`] is true call this. The calls may arrive
-    /// in any order and are not serialized with event delivery.
+    /// Only engines for which [`Engine::has_per_grant_deadlines`] is true call this. The calls may
+    /// arrive in any order and are not serialized with event delivery.
     fn renewed(&self, session: SessionId, token: Token, ttl_ms: u32, sent_at: Moment) {
         let _ = (session, token, ttl_ms, sent_at);
     }

@@ -522,7 +522,7 @@ impl RaftEngine {
         &self.consensus
     }
 
-    /// Returns how stale this replica may be. A standalone node's is always current.
+    /// Returns how stale this replica may be. A standalone node is never stale.
     fn age(&self) -> Duration {
         self.as_cluster().map_or(Duration::ZERO, |_| self.consensus.applied_age())
     }
@@ -561,7 +561,7 @@ impl Backend for RaftEngine {
     fn submit(&self, request: &Request, done: Completion) {
         let Some((op, wait_ms)) = wait_params(request) else {
             return match &request.op {
-                // May be acknowledged before it commits; the session confirms it later. A numbered
+                // May be acknowledged before it commits; the session confirms it later. A sequenced
                 // release may be retried by another process, which could exit before confirming it.
                 Op::Release { .. } if request.seq == 0 => {
                     self.consensus.submit_early(request.clone(), done);

@@ -46,8 +46,7 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns up to `limit` leases whose names start with `prefix`, each with the lease issued to
-    /// its holder, ordered by name.
+    /// Returns up to `limit` issued leases whose lease keys start with `prefix`, ordered by key.
     ///
     /// # Errors
     /// Same as [`LedgerReader::query`].

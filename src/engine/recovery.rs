@@ -92,8 +92,8 @@ pub fn inspect_survivor(path: &Path) -> Result<SurvivorReport> {
 ///
 /// # Errors
 /// [`crate::base::Status::Misuse`] if the member needs no recovery, has already been recovered, or
-/// another member is reachable. [`crate::base::Status::InvalidArgument`] if `known_token` exceeds 2^62.
-/// Also the errors of `pause` and [`inspect_survivor`].
+/// another member is reachable. [`crate::base::Status::InvalidArgument`] if `known_token` exceeds
+/// 2^62. Also the errors of `pause` and [`inspect_survivor`].
 pub fn recover_survivor(
     path: &Path,
     known_token: u64,

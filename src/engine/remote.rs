@@ -136,8 +136,8 @@ impl ClientEngineCore {
         self.delivery.deliver();
     }
 
-    /// Handles the response to a waiting acquire. `connection_count` is the connection count at the time
-    /// the request was submitted.
+    /// Handles the response to a waiting acquire. `connection_count` is the value that the
+    /// counter had when the request was submitted.
     fn on_acquire_response(
         self: &Arc<ClientEngineCore>,
         op: SessionRequestId,

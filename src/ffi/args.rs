@@ -18,7 +18,7 @@ impl tenure_bytes {
 /// Borrows a byte string of at most `max` bytes.
 ///
 /// # Safety
-/// `given` must be `{NULL, 0}` or point to readable memory that remains unchanged for `'a`. The
+/// `input` must be `{NULL, 0}` or point to readable memory that remains unchanged for `'a`. The
 /// length is checked before anything is read.
 #[inline]
 pub(super) unsafe fn bytes<'a>(given: tenure_bytes, name: &str, max: usize) -> Result<&'a [u8]> {
@@ -164,10 +164,10 @@ pub(super) fn ms_up(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
-/// Reads a size-prefixed struct from an older or newer header. Missing fields are zero.
+/// Reads a size-prefixed struct of at least `min_size` bytes. Missing fields are zero.
 ///
 /// # Safety
-/// `given` must be readable for as many bytes as its first field specifies. `T` must be a C struct
+/// `input` must be readable for as many bytes as its first field specifies. `T` must be a C struct
 /// that is valid when zeroed.
 #[inline]
 pub(super) unsafe fn sized<T: Copy>(given: *const T, name: &str, min_size: usize) -> Result<T> {
@@ -176,7 +176,7 @@ pub(super) unsafe fn sized<T: Copy>(given: *const T, name: &str, min_size: usize
     unsafe { sized_in(&mut place, given, name, min_size) }.copied()
 }
 
-/// Like [`sized`], but borrows a struct of the current size. Other sizes are copied to `place`.
+/// Like [`sized`], but borrows a struct of the current size. Other sizes are copied to `target`.
 ///
 /// # Safety
 /// As [`sized`], and the struct must remain unchanged for `'a`.

@@ -131,7 +131,7 @@ pub extern "C" fn tenure_abi_version() -> u32 {
     guard_or(TENURE_ABI_VERSION, || TENURE_ABI_VERSION)
 }
 
-/// Fails unless the caller was compiled with the same `what` as the library.
+/// Fails unless the caller was compiled with the same ABI version or layout as the library.
 pub(super) fn check_abi(what: &str, header: u64, library: u64) -> Result<()> {
     if header == library {
         return Ok(());

@@ -48,7 +48,7 @@ impl<F> HostCallback<F> {
         &self.call
     }
 
-    /// Invokes the callback. `what` names it in messages.
+    /// Invokes the callback. `callback_name` names it in messages.
     ///
     /// # Errors
     /// The callback's status and message. [`Status::ServiceFailed`] for an exception or an unknown

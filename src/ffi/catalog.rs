@@ -164,7 +164,7 @@ pub struct tenure_catalog_object {
 }
 
 /// Registers this process as a catalog host. From then on, a change of an object waits until this
-/// host has applied the previous change and its leases on older versions have result, or until its
+/// host has applied the previous change and its leases on older versions have ended, or until its
 /// session expires.
 ///
 /// @param node Node handle.
@@ -401,7 +401,6 @@ pub unsafe extern "C" fn tenure_catalog_lease_get(
         let out = unsafe { SizedOut::new(out_object, "out_object", OBJECT_MIN_SIZE)? };
         // SAFETY: guaranteed by the caller.
         let (kind, name) =
-            // SAFETY: guaranteed by the caller.
             unsafe { (bytes(kind, "kind", TEXT_MAX)?, bytes(name, "name", TEXT_MAX)?) };
         let object = l.read(lease.id, |lease| Ok(object_to_c(lease.get(kind, name)?.object())))?;
         // SAFETY: guaranteed by the caller.
@@ -435,7 +434,6 @@ pub unsafe extern "C" fn tenure_catalog_lease_child(
         let out = unsafe { SizedOut::new(out_object, "out_object", OBJECT_MIN_SIZE)? };
         // SAFETY: guaranteed by the caller.
         let (kind, name) =
-            // SAFETY: guaranteed by the caller.
             unsafe { (bytes(kind, "kind", TEXT_MAX)?, bytes(name, "name", TEXT_MAX)?) };
         let child = l.read(lease.id, |lease| {
             let parent = lease.get(kind, name)?;
@@ -452,7 +450,7 @@ pub unsafe extern "C" fn tenure_catalog_lease_child(
 }
 
 /// Returns whether an object read through the lease has changed since. The lease stays valid, but
-/// it blocks the next change, so a long transaction may want to end.
+/// it blocks the next change, so a long transaction should finish soon.
 ///
 /// @param lease Catalog lease handle.
 /// @param out_replaced Receives the result.

@@ -120,7 +120,7 @@ pub struct tenure_catalog_batch {
 }
 
 /// Applies a batch. Returns #TENURE_OK once the effects and the position are durable, atomically.
-/// After any other number or an exception, the batch is retried with a backoff from 0.1 s to 10 s,
+/// After any other status or an exception, the batch is retried with a backoff from 0.1 s to 10 s,
 /// and operators see `err->message`.
 ///
 /// Calls are serialized on a library thread. Blocking functions return #TENURE_ERR_WOULD_DEADLOCK
@@ -133,7 +133,7 @@ pub type tenure_catalog_apply_fn = Option<
     ) -> i32,
 >;
 
-/// Validates a change before it is committed. Any number except #TENURE_OK rejects the change, and
+/// Validates a change before it is committed. Any status except #TENURE_OK rejects the change, and
 /// is returned to the committer with `err->message`. An exception counts as
 /// #TENURE_ERR_SERVICE_FAILED.
 ///
@@ -235,7 +235,7 @@ pub(super) unsafe fn read_step(given: &tenure_catalog_step) -> Result<CatalogSte
 // pointers are read before the struct is shared.
 unsafe impl Send for tenure_catalog_opts {}
 
-// SAFETY: guaranteed by the caller.
+// SAFETY: as above.
 unsafe impl Sync for tenure_catalog_opts {}
 
 /// The result borrows from `step`. Returns `None` for a step that concerns no object.
@@ -359,7 +359,7 @@ impl SchemaHost for SchemaFunctions {
     fn check_batch(&self, steps: &[CatalogStep]) -> Result<()> {
         let steps: Vec<_> = steps.iter().filter_map(step_to_c).collect();
         self.0.call("catalog host", |host, user, err| match host.check_batch {
-            // SAFETY: guaranteed by the caller.
+            // SAFETY: the host provides the callback, and the arguments outlive the call.
             Some(function) => unsafe { function(user, steps.as_ptr(), steps.len(), err) },
             None => Status::Ok as i32,
         })

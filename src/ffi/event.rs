@@ -49,7 +49,7 @@ pub enum tenure_event_kind {
     Held = 5,
     /// A watched lock is free or in its lock delay: key.
     Freed = 6,
-    /// A migration was resumed or has result: token (its ID), name ("resumed", "cleaned_up" or
+    /// A migration was resumed or has ended: token (its ID), name ("resumed", "cleaned_up" or
     /// "aborted"), text.
     ShardMigration = 7,
     /// The gate has opened: remaining_ms.
@@ -145,7 +145,7 @@ pub struct tenure_event {
     pub count: u64,
     /// The #tenure_gate_phase after a gate event.
     pub phase: i32,
-    /// The #tenure_reason why the gate rejects writes.
+    /// Why the gate rejects writes: a #tenure_reason.
     pub reason: i32,
     /// A #tenure_loss_reason.
     pub loss_reason: i32,

@@ -32,7 +32,7 @@ struct ForeignCall<F, R> {
 }
 
 extern "C-unwind" fn run<F: FnOnce() -> R, R>(job: *mut c_void) {
-    // SAFETY: `silently` passes its own job, which outlives this call.
+    // SAFETY: `call_without_logging` passes its own job, which outlives this call.
     let job = unsafe { &mut *job.cast::<ForeignCall<F, R>>() };
     job.result = job.function.take().map(|function| function());
 }

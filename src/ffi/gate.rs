@@ -131,7 +131,7 @@ pub struct tenure_heartbeat_reply {
 pub struct tenure_gate_state {
     /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// The #tenure_reason why the gate is not open.
+    /// Why the gate is not open: a #tenure_reason.
     pub reason: i32,
     /// A #tenure_gate_phase.
     pub phase: i32,
@@ -442,7 +442,6 @@ pub unsafe extern "C" fn tenure_gate_hold(
     guard_on(gate.id, err, |g: &GateObject| {
         // SAFETY: guaranteed by the caller.
         let (key, metadata) =
-            // SAFETY: guaranteed by the caller.
             unsafe { (key_from_c(key)?, bytes(metadata, "metadata", METADATA_MAX)?) };
         g.0.hold_as(key, Duration::from_millis(ttl_ms), metadata)
     })

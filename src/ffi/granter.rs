@@ -215,7 +215,7 @@ pub unsafe extern "C" fn tenure_granter_heartbeat(
 ///
 /// @param granter Granter handle.
 /// @param key Lease key.
-/// @param epoch The epoch that has result.
+/// @param epoch The epoch that has ended.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_NOT_HOLDER if the lease has another epoch (`err->token`); #TENURE_ERR_FENCED
 ///   if the granter has lost its lock. Otherwise #TENURE_OK or a common error.

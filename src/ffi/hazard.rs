@@ -51,7 +51,7 @@ macro_rules! shared_words {
 }
 shared_words!(AtomicPtr, AtomicUsize);
 
-/// Loads `source` and publishes the result in the hazard slot `using`, which protects the object
+/// Loads `source` and publishes the result in `hazard_slot`, which protects the object
 /// until [`leave`].
 ///
 /// `fence` is for the model checker, which orders sequentially consistent accesses only at fences.

@@ -81,7 +81,7 @@ pub(super) unsafe fn lock_options(given: *const tenure_lock_opts) -> Result<Lock
 }
 
 /// # Safety
-/// `given` must be NULL or readable for its `struct_size`. It and its metadata must remain
+/// `input` must be NULL or readable for its `struct_size`. It and its metadata must remain
 /// unchanged for `'a`.
 #[inline(always)]
 pub(super) unsafe fn lock_terms<'a>(given: *const tenure_lock_opts) -> Result<LockTerms<'a>> {
@@ -535,7 +535,6 @@ pub unsafe extern "C" fn tenure_session_annotate(
     guard_on(session.id, err, |s: &SessionObject| {
         // SAFETY: guaranteed by the caller.
         let (key, metadata) =
-            // SAFETY: guaranteed by the caller.
             unsafe { (key_from_c(key)?, bytes(metadata, "metadata", METADATA_MAX)?) };
         s.session.annotate(key, Token(token), metadata)
     })

@@ -57,7 +57,7 @@ pub struct tenure_lock_holder {
 ///
 /// Each callback returns #TENURE_OK, a status that it documents, or #TENURE_ERR_UNAVAILABLE if the
 /// outcome is unknown, in which case the library retries. Any other status is passed to the node's
-/// caller. An exception or an unknown number counts as #TENURE_ERR_SERVICE_FAILED. A callback may
+/// caller. An exception or an unknown status counts as #TENURE_ERR_SERVICE_FAILED. A callback may
 /// describe a failure in `err->message`, which is initially empty; the other fields are ignored.
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -187,7 +187,7 @@ pub unsafe extern "C" fn tenure_node_open_with_service_abi(
 // pointers are read before the struct is shared.
 unsafe impl Send for tenure_lock_service {}
 
-// SAFETY: guaranteed by the caller.
+// SAFETY: as above.
 unsafe impl Sync for tenure_lock_service {}
 
 impl HostLockService {

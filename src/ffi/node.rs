@@ -255,7 +255,7 @@ pub unsafe extern "C" fn tenure_node_close(
     })
 }
 
-/// Frees the handle and that of the node's default session, without blocking. If the node is still
+/// Frees the handles of the node and its default session, without blocking. If the node is still
 /// open, a library thread closes it, and its locks are released or expire.
 ///
 /// @param node Handle to free. May be zero or already freed.
@@ -391,7 +391,7 @@ pub unsafe extern "C" fn tenure_node_dispatch(
     })
 }
 
-/// Opens a node and the HTTP listener that `ops_listen_error` configures.
+/// Opens a node and the HTTP listener that `ops_listen` configures.
 pub(super) fn open_serving(config: &Config, open: impl FnOnce() -> Result<Node>) -> Result<Node> {
     #[cfg(feature = "cluster")]
     return crate::ops::open(config, open);

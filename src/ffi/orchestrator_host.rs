@@ -22,7 +22,7 @@ struct TargetCollector {
     error: Option<String>,
 }
 
-/// Decides whether a run may start on this node. Returns #TENURE_OK to allow it. Any other number
+/// Decides whether a run may start on this node. Returns #TENURE_OK to allow it. Any other status
 /// postpones the run, and `err->message` may give the reason. `target` is empty for a singleton.
 ///
 /// The callback runs concurrently on library threads. Throwing or taking more than 5 s postpones
@@ -50,7 +50,7 @@ pub type tenure_target_fn = Option<
 >;
 
 /// Lists the targets of a schedule by calling `add` with `targets` once for each. Returns
-/// #TENURE_OK, or any other number if they are unknown, in which case `err->message` may give the
+/// #TENURE_OK, or any other status if they are unknown, in which case `err->message` may give the
 /// reason.
 ///
 /// The callback runs on a library thread, and an exception counts as a failure. It must not call

@@ -126,7 +126,7 @@ pub type tenure_shard_load_fn =
 ///
 /// A callback returns #TENURE_OK, #TENURE_ERR_TIMEOUT if it is not ready yet, or another status on
 /// failure. Both are retried, but repeated failures abort a migration. Callbacks must be
-/// idempotent: they may be retried after a crash. An exception or an unknown number counts as
+/// idempotent: they may be retried after a crash. An exception or an unknown status counts as
 /// #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which is
 /// initially empty; the other fields are ignored.
 #[repr(C)]
@@ -274,7 +274,7 @@ pub struct tenure_shard_host {
 // pointers are read before the struct is shared.
 unsafe impl Send for tenure_shard_host {}
 
-// SAFETY: guaranteed by the caller.
+// SAFETY: as above.
 unsafe impl Sync for tenure_shard_host {}
 
 impl HostFunctions {

@@ -44,8 +44,8 @@ pub enum tenure_read_decision {
 ///
 /// @param shards Shards handle.
 /// @param level Consistency level: `strong` sees every write acknowledged before the read started,
-///   `bounded_staleness:SECONDS` those acknowledged that much earlier, and `eventual` whatever the
-///   replica has applied.
+///   `bounded_staleness:SECONDS` sees every write acknowledged at least SECONDS earlier, and
+///   `eventual` sees whatever the replica has applied.
 /// @param out_read Receives the read, which needs no cleanup.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.

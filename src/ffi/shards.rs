@@ -240,7 +240,7 @@ pub unsafe extern "C" fn tenure_shards_gate_abi(
     })
 }
 
-/// Waits until this node sees that a migration has result.
+/// Waits until this node sees that a migration has ended.
 ///
 /// @param shards Shards handle.
 /// @param id Migration ID from tenure_shards_execute(). 0 succeeds immediately.
@@ -346,9 +346,9 @@ pub unsafe extern "C" fn tenure_shards_acks(
 /// @param id Migration ID from the source's #tenure_shard_copy.
 /// @param epoch Epoch of the source's primary, from the same struct.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_FENCED for a former primary or a migration that is decided or over: reject
-///   the batch permanently; #TENURE_ERR_TIMEOUT if this node has not seen the migration yet: retry.
-///   Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_FENCED for a former primary or a migration that has committed or aborted:
+///   reject the batch permanently; #TENURE_ERR_TIMEOUT if this node has not seen the migration yet:
+///   retry. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback. Blocks until the routing table is first
 ///   loaded.
 #[unsafe(no_mangle)]

@@ -274,7 +274,7 @@ fn is_type<T: HandleObject>(handle: u64) -> bool {
     (handle >> SLOT_BITS) as u8 == T::TYPE && handle >> (SLOT_BITS + TYPE_BITS) != 0
 }
 
-/// One thread's hazard slots. Records are never freed; a new thread reuses that of an exited one.
+/// One thread's hazard slots. Records are never freed; a new thread reuses an exited thread's.
 struct HazardRecord {
     using: [AtomicPtr<ObjectHeader>; DEPTH],
     depth: Cell<usize>,

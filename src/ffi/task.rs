@@ -225,7 +225,7 @@ pub unsafe extern "C" fn tenure_task_get_info(
     })
 }
 
-/// Returns whether the handler must stop, and reason.
+/// Returns whether the handler must stop, and why.
 ///
 /// @param task Task handle.
 /// @param timeout_ms Maximum time to wait for a reason, in ms. 0 does not wait.
@@ -260,7 +260,7 @@ pub unsafe extern "C" fn tenure_task_stop_reason(
 /// @param out_remaining_ms Receives the time until the lease expires. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_EXPIRED, with the attempt's token in `err->token`, if the lease may have
-///   expired or the run has result. Otherwise #TENURE_OK or a common error.
+///   expired or the run has ended. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_task_check(
@@ -372,7 +372,7 @@ pub unsafe extern "C" fn tenure_task_pace(
 /// Finishes a deferred task. Only the first call has an effect. The handle must still be freed.
 ///
 /// @param task Task handle.
-/// @param status #TENURE_OK for success, or any other number for failure.
+/// @param status #TENURE_OK for success, or any other status for failure.
 /// @param message Reason for a failure, at most 4096 bytes.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.

@@ -66,7 +66,6 @@ pub unsafe extern "C" fn tenure_themis_replace(
         check_may_block()?;
         // SAFETY: guaranteed by the caller.
         let (schedule, entry) =
-            // SAFETY: guaranteed by the caller.
             unsafe { (schedule_id(schedule)?, text(entry, "entry", JSON_MAX)?) };
         let revision = o.0.replace_themis(schedule, entry)?;
         // SAFETY: guaranteed by the caller.

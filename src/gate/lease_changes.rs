@@ -35,12 +35,11 @@ impl Publisher {
         self.apply_grant(epoch, ttl_ns, sent, now, events)
     }
 
-    /// Processes a controller heartbeat that arrived at `received`. A TTL above the maximum is
-    /// clamped.
+    /// Processes a controller heartbeat that arrived at `received`.
     ///
     /// # Errors
-    /// Same as [`Publisher::grant`]. Also [`Status::InvalidArgument`] if the TTL is below the
-    /// minimum or the epoch increase exceeds the maximum.
+    /// Same as [`Publisher::grant`]. Also [`Status::InvalidArgument`] if the TTL is out of
+    /// range or the epoch increase exceeds the maximum.
     pub fn heartbeat(
         &mut self,
         heartbeat: &Heartbeat,

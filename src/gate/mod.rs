@@ -18,7 +18,7 @@
 //! switchover, a drain stops admission and waits for all outstanding permits.
 //!
 //! # Why it is safe
-//! - The holder starts its TTL timer before the granter does, and shortens the TTL by the maximum
+//! - The holder starts its TTL timer before the issuer does, and shortens the TTL by the maximum
 //!   clock drift. The lease therefore expires on the holder first.
 //! - Writers read the clock themselves, so expiry does not depend on another thread running.
 //! - A published deadline is never more than one refresh window (`gate.refresh_window_ms`) ahead.

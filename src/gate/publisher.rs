@@ -204,7 +204,7 @@ impl Publisher {
         }
     }
 
-    /// Installs or extends a lease that expires at `end`. The caller has validated `epoch`.
+    /// Installs or extends a lease that expires at `expiry`. The caller has validated `epoch`.
     pub(super) fn install_lease(
         &mut self,
         epoch: u64,

@@ -270,7 +270,7 @@ impl RoutePublisher {
         self.routes
     }
 
-    /// Registers `gate` at index `number`. Do not replace a gate while any entry refers to it.
+    /// Registers `gate` at `index`. Do not replace a gate while any entry refers to it.
     ///
     /// # Errors
     /// [`Status::Limit`] if `number` is [`ROUTED_GATES`] or more.

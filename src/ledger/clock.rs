@@ -21,7 +21,7 @@ use crate::base::mutant::mutant;
 
 /// Rounding margin added to every TTL, in ms. Stamps are truncated to whole milliseconds, so the
 /// difference between two stamps can exceed the real interval by up to 1 ms. A grant issued at
-/// ledger time `c` with TTL `t` expires at `c + t + HIDDEN_MS`.
+/// ledger time `c` with TTL `t` expires at `c + t + ROUNDING_MARGIN_MS`.
 pub(super) const ROUNDING_MARGIN_MS: u64 = 1;
 
 /// A timestamp from the proposer's clock, which drives the ledger clock ([`ReplicatedClock`]).

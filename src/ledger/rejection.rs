@@ -31,7 +31,7 @@ pub enum InvalidField {
     Ttl,
     /// The lock-delay is out of range.
     LockDelay,
-    /// The semaphore count is 0 or exceeds the limit, or the limit is too large.
+    /// The number of semaphore units is 0 or exceeds the limit, or the limit is too large.
     Units,
     /// The semaphore is in use with a different limit.
     SemaphoreLimit,

@@ -28,8 +28,8 @@ pub enum OwnListing {
 pub(super) struct DepartedPeer {
     forget_ms: u64,
     peer: PeerIndex,
-    /// The peer's [`KnownPeer::last_listed`] at departure. It changes if the peer is listed again, even
-    /// with the same session.
+    /// The peer's [`KnownPeer::last_listed`] at departure. It changes if the peer is listed again,
+    /// even with the same session.
     last_listed: u64,
 }
 
@@ -143,7 +143,7 @@ impl Detector {
         }
     }
 
-    /// Sets `is_behind` once peers have had a newer directory for a full probe interval.
+    /// Sets `is_directory_stale` once peers have had a newer directory for a full probe interval.
     pub(super) fn check_directory_lag(&mut self) {
         if self.behind_since_ms.is_some_and(|ms| ms + self.options.interval_ms <= self.now_ms) {
             self.behind_since_ms = None;

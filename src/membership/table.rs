@@ -263,7 +263,8 @@ impl PeerTable {
         self.dead.get(rng.below(self.dead.len() as u64) as usize).copied()
     }
 
-    /// Picks up to `count` random listed peers with a state no worse than `worst`, excluding `excluded`.
+    /// Picks up to `count` random listed peers, other than `excluded`, whose state is no worse than
+    /// `worst`.
     pub(super) fn sample(
         &self,
         count: usize,

@@ -99,7 +99,7 @@ pub trait ConnectionHandler: Send + Sync + 'static {
         let _ = connection;
     }
 
-    /// Called after a connection closes, with the reason in `reason`.
+    /// Called after a connection closes.
     fn closed(&self, connection: &Connection, reason: &Error) {
         let _ = (connection, reason);
     }
@@ -242,7 +242,7 @@ impl ConnectionCore {
         self.buffered.load(Relaxed) + self.response_bytes.load(Relaxed)
     }
 
-    /// Updates the budget charge to the buffers in `state` plus the driver's `driver_bytes` buffered bytes.
+    /// Sets the budget charge to the size of the buffers in `state` plus `driver_bytes`.
     pub fn update_charge(&self, state: &ConnectionState, driver_bytes: usize) {
         let Some(budget) = &self.budget else { return };
         let charge = if state.close_reason.is_some() {
@@ -361,7 +361,7 @@ impl ConnectionCore {
         {
             breaker.record_failure();
         }
-        // Dropping the senders wakes the callers, which read the error from `state.ended`.
+        // Dropping the senders wakes the callers, which read the error from `state.close_reason`.
         drop(outstanding);
         serving.into_values().for_each(|task| task.abort());
         self.closed.send_replace(true);

@@ -182,7 +182,7 @@ impl ConnectionDriver {
                 }
             }
         }
-        // More input may be available. Yield to other tasks, but ask to be polled again.
+        // More input may be available. Yield to other tasks, but schedule another poll.
         cx.waker().wake_by_ref();
         Ok(())
     }

@@ -178,8 +178,8 @@ fn check_certificate(
     }
 }
 
-/// Runs the dialler's side of the handshake on `stream`. If `expected` is set, the peer must be that
-/// node.
+/// Runs the dialler's side of the handshake on `stream`. If `expected` is set, the peer must be
+/// that node.
 pub(super) async fn dial(
     shared: &NetCore,
     stream: Box<dyn Duplex>,

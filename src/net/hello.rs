@@ -290,7 +290,8 @@ impl ConnectionRejection {
         codec::encode(EnvelopeKind::NetRejection, self).unwrap_or_default()
     }
 
-    /// Decodes the frame. An undecodable frame yields a [`ConnectionRejectionReason::Malformed`] rejection.
+    /// Decodes the frame. An undecodable frame yields a [`ConnectionRejectionReason::Malformed`]
+    /// rejection.
     pub fn decode(bytes: &[u8]) -> ConnectionRejection {
         let read: Result<ConnectionRejection> =
             codec::decode_extensible(EnvelopeKind::NetRejection, bytes, HELLO_MAX);
@@ -307,7 +308,8 @@ impl ConnectionRejection {
     }
 
     /// Converts the rejection to an error for the call that needed the connection:
-    /// [`Status::Unavailable`] for [`ConnectionRejectionReason::Busy`], otherwise [`Status::Refused`].
+    /// [`Status::Unavailable`] for [`ConnectionRejectionReason::Busy`], otherwise
+    /// [`Status::Refused`].
     pub fn error(&self) -> Error {
         let status = if self.reason == ConnectionRejectionReason::Busy {
             Status::Unavailable

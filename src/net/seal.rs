@@ -5,7 +5,7 @@
 //! version u8 = 1 | key id u32 | instance ID u64 | counter u64 | sealed message | tag (16 bytes)
 //! ```
 //! Integers are little-endian. The cipher is AES-256-GCM. Each sender derives its own key with
-//! HKDF-SHA256 from the cluster key and `instance_id`, a random ID of the sending process. The nonce is
+//! HKDF-SHA256 from the cluster key and the sender's random instance ID. The nonce is
 //! the sender's counter, a single sequence for all receivers, so no nonce repeats under a derived
 //! key. The associated data is the cleartext header, the cluster name and the receiver's name, so a
 //! datagram cannot be redirected. Receivers detect replays with a sliding window per sender.
@@ -70,7 +70,7 @@ struct KnownSender {
     window: ReplayWindow,
     /// ID of the cluster key that the sender last used, and the key derived from it.
     key: Option<(u32, LessSafeKey)>,
-    /// Value of `opened` at the sender's latest datagram, for LRU eviction.
+    /// Value of `opened_count` at the sender's latest datagram, for LRU eviction.
     last_used: u64,
 }
 
@@ -83,7 +83,7 @@ pub struct DatagramSealer {
     keys: Vec<(u32, [u8; 32])>,
     /// ID of the active cluster key, and the encryption key derived from it.
     sealing_key: Option<(u32, LessSafeKey)>,
-    /// Keyed by the sender's `instance_id` ID.
+    /// Keyed by the sender's instance ID.
     senders: HashMap<u64, KnownSender>,
     opened: u64,
 }
@@ -102,8 +102,8 @@ fn nonce(counter: u64) -> Nonce {
 }
 
 impl DatagramSealer {
-    /// Creates a sealer for the process named `own`. `instance_id` must be random: two processes with the
-    /// same value would derive the same key and reuse nonces.
+    /// Creates a sealer for the process named `own`. `instance_id` must be random: two processes
+    /// with the same value would derive the same key and reuse nonces.
     pub fn new(cluster: &str, own: &str, instance_id: u64) -> DatagramSealer {
         DatagramSealer {
             cluster: cluster.to_owned(),
@@ -127,8 +127,8 @@ impl DatagramSealer {
         self.senders.values_mut().for_each(|sender| sender.key = None);
     }
 
-    /// Switches to a new random `instance_id` ID. Call this after the machine is restored from a snapshot,
-    /// which may have rolled back the counter and would cause nonce reuse.
+    /// Switches to a new random instance ID. Call this after the machine is restored from a
+    /// snapshot, which may have rolled back the counter and would cause nonce reuse.
     pub fn set_instance_id(&mut self, instance_id: u64) {
         self.instance_id = instance_id;
         self.sealing_key =

@@ -64,8 +64,8 @@ impl Secret {
         message
     }
 
-    /// Builds the proof frame for the peer's nonce `challenge`. `hello` is this side's encoded hello,
-    /// and `nonce` is this side's nonce for the peer's proof.
+    /// Builds the proof frame for `challenge`, the peer's nonce. `hello` is this side's encoded
+    /// hello, and `nonce` is this side's nonce for the peer's proof.
     ///
     /// # Errors
     /// Same as [`codec::encode`].
@@ -82,7 +82,7 @@ impl Secret {
         codec::encode(EnvelopeKind::NetProof, &Proof { nonce, mac })
     }
 
-    /// Verifies the `proof` of side `prover` against that side's `hello` and our nonce `challenge`.
+    /// Verifies the `proof` of side `prover` against that side's `hello` and our `challenge`.
     pub(super) fn verify(
         &self,
         prover: Prover,

@@ -51,7 +51,7 @@ pub(super) struct NodeContext {
     pub(super) has_shard_host: AtomicBool,
     /// Set while the node is drained or closing. Gates do not campaign.
     pub(super) draining: AtomicBool,
-    /// Why the `ops_listen_error` endpoint is not serving probes, if it has failed.
+    /// Why the `ops_listen` endpoint is not serving probes, if it has failed.
     pub(super) ops_listen_error: OnceLock<Arc<Mutex<Option<String>>>>,
     /// This node's state in the routing table, if it runs a shard host.
     pub(super) shard_node_state: Mutex<Option<NodeState>>,
@@ -175,7 +175,7 @@ impl NodeContext {
         self.lifecycle.swap(CLOSED, SeqCst) != CLOSED
     }
 
-    /// Marks the node as poisoned with the cause `reason`. Returns false and changes nothing unless
+    /// Marks the node as poisoned. Returns false and changes nothing unless
     /// the node was running.
     pub(super) fn begin_poison(&self, reason: &str) -> bool {
         let first = self.lifecycle.compare_exchange(RUNNING, POISONED, SeqCst, SeqCst).is_ok();

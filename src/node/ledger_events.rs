@@ -24,7 +24,7 @@ pub struct LedgerEvent {
     /// Time of the event, in Unix ms. The ledger clock pauses while there is no quorum, so an event
     /// that preceded an outage appears later than it was.
     pub at_ms: u64,
-    /// `lock_lost`, `run_failed`, `switchover_requested`, `last_transfer_at` or `switchover_failed`.
+    /// `lock_lost`, `run_failed`, `switchover_requested`, `handed_over` or `switchover_failed`.
     pub kind: &'static str,
     /// Name of the lock or of the schedule.
     pub name: String,

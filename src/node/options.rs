@@ -45,7 +45,8 @@ pub struct LockOptions {
     ///
     /// While this owner holds the lock, its further acquisitions succeed immediately and return the
     /// same token. They share the grant, so the first acquisition's options stay in effect. Each
-    /// acquisition needs its own release. Other owners wait like any other contender.
+    /// acquisition needs its own release. Other owners wait like any other contender. Calls for
+    /// one owner must not overlap.
     pub owner: u64,
     /// Up to [`METADATA_MAX`] bytes that are visible to holder queries and watches.
     pub metadata: Vec<u8>,

@@ -55,7 +55,7 @@ pub struct NodeReport {
     pub fsync_p99_us: Option<u64>,
     /// Set while the disk has too little space for new sessions and locks.
     pub disk_full: bool,
-    /// Why the `ops_listen_error` endpoint is not serving probes, if it has failed.
+    /// Why the `ops_listen` endpoint is not serving probes, if it has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ops_listen_error: Option<String>,
     /// Catalog objects for which the host's change validation is taking longer than half of
@@ -231,7 +231,7 @@ pub(super) fn handle_call(core: &NodeCore, origin: &CallOrigin) -> Result<Vec<u8
 
 /// Operator reports.
 impl Node {
-    /// Registers the slot in which the `ops_listen_error` server records its failure.
+    /// Registers the slot in which the `ops_listen` server records its failure.
     pub(crate) fn report_ops_listen(&self, failure: Arc<Mutex<Option<String>>>) {
         let _ = self.0.context.ops_listen_error.set(failure);
     }

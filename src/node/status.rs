@@ -25,7 +25,7 @@ pub struct NodeStatus {
     pub node_id: String,
     /// Engine type: `memory`, `durable`, `raft` (cluster member), `client` or `lock_service`.
     pub engine: &'static str,
-    /// `running`, `poisoned`, `closed` or `is_forked`.
+    /// `running`, `poisoned`, `closed` or `forked`.
     pub state: &'static str,
     /// Cause of the poisoning; empty for a node that was not poisoned.
     pub poisoned: String,

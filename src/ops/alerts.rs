@@ -130,7 +130,7 @@ pub fn active_alerts(status: &StatusView) -> Vec<Alert> {
     RULES.iter().flat_map(evaluate_rule).collect()
 }
 
-/// Returns the number of reachable voters, the quorum size and the total number of voters.
+/// Returns the number of healthy voters, the quorum size and the total number of voters.
 pub(super) fn voter_counts(status: &StatusView) -> (usize, usize, usize) {
     let voters = status.members.iter().filter(|member| member.role != "learner");
     let all = voters.clone().count();

@@ -38,7 +38,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Interval between attempts to bind an address that is in use.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Opens a node by calling `open`. If `ops_listen_error` is set to an address, the operations endpoint is
+/// Opens a node by calling `open`. If `ops_listen` is set to an address, the operations endpoint is
 /// served there from before `open` is called until the node is closed.
 ///
 /// If the address is in use, binding is retried in the background, so that a port conflict does not
@@ -76,7 +76,7 @@ struct OpsListener {
 }
 
 impl OpsListener {
-    /// Starts the listener. Returns `None` if `ops_listen_error` is `off`.
+    /// Starts the listener. Returns `None` if `ops_listen` is `off`.
     fn start(config: &Config) -> Result<Option<OpsListener>> {
         let address = config.get("ops_listen")?;
         if address == "off" {

@@ -1,7 +1,7 @@
 //! Operations endpoint: HTTP routes for probes, load balancers and operators.
 //!
 //! [`handle`] maps a request to a response and is independent of the transport. Requests come from
-//! the built-in listener, which [`open`] starts on `ops_listen_error`, or from the host's own HTTP server
+//! the built-in listener, which [`open`] starts on `ops_listen`, or from the host's own HTTP server
 //! (`tenure_node_ops` in C, `Node.ops` in Python). `docs/probes.md` lists the routes.
 //!
 //! | module | purpose |

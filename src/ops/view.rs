@@ -105,7 +105,7 @@ pub struct MemberRow {
     pub fsync_p99_us: Option<u64>,
     /// Whether the member's disk is too full to accept new sessions and locks.
     pub disk_full: bool,
-    /// Why the member cannot listen on its `ops_listen_error` address.
+    /// Why the member cannot listen on its `ops_listen` address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ops_listen_error: Option<String>,
     /// See [`crate::node::NodeReport::hung_checks`].
@@ -167,7 +167,7 @@ pub struct GateRow {
     pub rejected_1h: Option<u64>,
     /// Writes rejected in the last one to two minutes.
     pub rejected_recent: u64,
-    /// Writes admitted through a closed gate in the last one to two minutes.
+    /// Writes admitted without a lease (log-only mode) in the last one to two minutes.
     pub passed_recent: u64,
     /// Minimum remaining lease time at renewal over the last one to two minutes, in milliseconds.
     pub min_remaining_ms: Option<u64>,
@@ -303,7 +303,7 @@ pub struct MigrationRow {
     pub from: String,
     /// Destination group or node.
     pub to: String,
-    /// Current step: 0 plan, 1 add learner, 2 copy, 3 promote, 4 fence old owner, 5 cut over,
+    /// Current step: 0 plan, 1 add learner, 2 copy, 3 promote, 4 fence source, 5 cut over,
     /// 6 clean up.
     pub step: u32,
     /// Progress of the step, from 0 to 1.

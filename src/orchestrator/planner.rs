@@ -1,4 +1,4 @@
-//! The planner: computes the proposals of the driver, the node that dispatches work.
+//! The planner: computes the proposals of the driver, which is the node that dispatches runs.
 //!
 //! The planner keeps an incrementally updated cache of the ledger's schedules, and a timer queue
 //! with the next evaluation time of each schedule. It proposes the starts that are due.

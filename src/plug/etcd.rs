@@ -428,8 +428,8 @@ impl Etcd {
     }
 }
 
-/// Runs `work` on the runtime thread. After `timeout`, the future is dropped, which revokes any lease
-/// that it has not kept.
+/// Runs `work` on the runtime thread. After `timeout`, the future is dropped, which revokes any
+/// lease that it has not kept.
 fn run<T: Send + 'static>(
     runtime: &Handle,
     timeout: Duration,

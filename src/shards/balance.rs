@@ -9,8 +9,8 @@
 //! 3. Add replicas to groups that are below their target size.
 //! 4. If automatic balancing is enabled, spread the load: see [`super::spread`].
 //!
-//! A later stage skips the groups that an earlier stage changes. `balance_max_migrations` limits the
-//! concurrent migrations per node.
+//! A later stage skips the groups that an earlier stage changes. `balance_max_migrations` limits
+//! the concurrent migrations per node.
 //!
 //! Safety does not depend on the plan. It consists of the same commands that an operator can issue,
 //! and the ledger validates each one against the current table.

@@ -532,8 +532,8 @@ impl ShardDriver {
             let is_registered = self.registered_session == self.session
                 && node.is_some_and(|node| node.session == self.session)
                 && local.all(|replica| replica.session == self.session);
-            // Activate a new replica only after the data of its predecessor on this node is
-            // deleted.
+            // Activate a new replica only after the data of the group's previous replica on this
+            // node is deleted.
             let is_dropping =
                 |machine: &ReplicaMachine| machine.is_dropping_previous_replica(&self.name, table);
             if !is_registered && !self.groups.values().any(is_dropping) {

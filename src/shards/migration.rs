@@ -14,11 +14,11 @@
 //!    (an RCU grace period), reads its log position, and waits for the target to acknowledge that
 //!    position.
 //! 3. Cutover. One ledger operation transfers ownership to the target.
-//! 4. Clean. The source deletes its copy.
+//! 4. Cleanup. The source deletes its copy.
 //!
 //! If step 2 exceeds its pause budget, the primary lifts the fence and returns to step 1. The
-//! budget doubles every `ATTEMPTS_PER_DOUBLING` attempts, up to `pause_max_ms`. After `MAX_ATTEMPTS` attempts the
-//! migration is aborted.
+//! budget doubles every `ATTEMPTS_PER_DOUBLING` attempts, up to `pause_max_ms`. After
+//! `MAX_ATTEMPTS` attempts the migration is aborted.
 //!
 //! # Why it is safe
 //! - The position is read after the grace period, so it covers every write that the source has
@@ -54,7 +54,7 @@ const CAUGHT_UP_POLLS: u32 = 3;
 /// If the lag has not reached a new minimum for this long, fence anyway, provided that the
 /// remainder can be copied within the maximum pause.
 const LAG_PLATEAU_US: u64 = 30_000_000;
-/// Number of failed cutover attempts after which the migration is aborted as too hot.
+/// Number of failed cutover attempts after which the migration is aborted with `PauseExceeded`.
 const MAX_ATTEMPTS: u32 = 12;
 /// The pause budget doubles after this many attempts.
 const ATTEMPTS_PER_DOUBLING: u32 = 3;

@@ -1,5 +1,4 @@
-//! Sharding logic of a node: `failover`, shard `migration`, rebalancing
-//! (`balance`) and reads on replicas (`reads`).
+//! Sharding logic of a node: failover, shard migration, rebalancing and reads on replicas.
 //!
 //! This module has no threads, clocks or I/O. [`ShardDriver`] takes routing table rows, call
 //! results and the time as inputs, and returns commands. The same code therefore runs in a real

@@ -91,7 +91,7 @@ impl ShardOptions {
         self.pause_max_ms.max(self.pause_ms)
     }
 
-    /// Returns the cooldown.
+    /// Returns the rebalancing cooldown, in ms.
     pub(super) fn cooldown_ms(&self) -> u64 {
         u64::from(self.balance_cooldown) * self.balance_ms
     }

@@ -45,7 +45,7 @@ type Action = Box<dyn FnOnce(&mut CatalogSim)>;
 /// Identifies a process by host index and start count.
 type HostPid = (usize, u32);
 
-/// A catalog host. `paused_until_us` and `partitioned_until_us` are the end times of a pause and a partition.
+/// A catalog host.
 struct CatalogMachine {
     /// Clock rate, in thousandths of real time.
     clock_rate: u64,

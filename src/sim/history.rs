@@ -20,7 +20,7 @@
 //! | `acquire` | `granted`, `rejected` (immediately, due to contention), `unknown` |
 //! | `release` | `released`, `stale`, `unknown` |
 //! | `renew` | `held`, `stale` |
-//! | `holder` | `parse`: a read of the first holder |
+//! | `holder` | `read`: a read of the first holder |
 //! | `held` | `held`: the holder considered the grant valid at time `call` |
 
 use std::collections::BTreeMap;

@@ -6,8 +6,8 @@
 //! - The ledger clock is monotonic and never runs faster than the fastest machine clock (I-12).
 //! - Replicas have the same state hash at the same log index (I-13).
 //!
-//! The lease invariants assume bounded clock error, so they are checked only if `World::bounded_drift` is
-//! set:
+//! The lease invariants assume bounded clock error, so they are checked only if
+//! `World::bounded_drift` is set:
 //!
 //! - The epochs of acknowledged writes never decrease (I-01).
 //! - No write is acknowledged after any replica has granted the lease to a successor (I-02).

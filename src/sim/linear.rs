@@ -417,7 +417,7 @@ impl Search {
         Verdict::Linearizable
     }
 
-    /// Updates `pending_uses` when a step is undone (`is_undo` is true) or taken (`is_undo` is false).
+    /// Updates `pending_uses` when a step is taken or undone.
     fn update_pending_uses(&mut self, index: usize, is_undo: bool) {
         if let Some(pending_uses) =
             self.required_token(index).and_then(|token| self.pending_uses.get_mut(&token))

@@ -381,7 +381,8 @@ impl PeerTransport for SimTransport {
         Box::pin(async move {
             let links = [net.link(&me, &address), net.link(&address, &me)];
             sleep(net.random_delay(links[0].delay)).await;
-            // Whatever cuts a link may also reject connections, so a live peer can appear dead.
+            // A firewall that cuts a link may also reject connections, so a live peer can appear
+            // dead.
             links.iter().all(|link| link.is_cut)
                 || !net.state.lock().unwrap().endpoints.contains_key(&address)
         })

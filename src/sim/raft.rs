@@ -188,7 +188,7 @@ impl RaftChecker {
         self.members.insert(host.to_owned(), Member::new());
     }
 
-    /// Records that a process has started. `raft_id` is its Raft ID.
+    /// Records that a process has started.
     pub fn on_start(&mut self, process: &str, raft_id: u64, log: Log) {
         if let Some(member) = self.members.get_mut(member_of(process)) {
             (member.storage, member.raft_id) = (StorageState::Log(log), raft_id);
@@ -335,7 +335,8 @@ impl RaftChecker {
 
     /// Returns whether the entry is on a quorum of a membership that the leader may have proposed
     /// but that is not on any disk yet: the new voter set of a committed joint configuration.
-    /// [`RaftChecker::check_log_matching`] checks that the leader's next membership entry contains exactly that set.
+    /// [`RaftChecker::check_log_matching`] checks that the leader's next membership entry contains
+    /// exactly that set.
     fn is_on_proposed_quorum(&mut self, at: ObservedPosition) -> bool {
         let leader = (at.term, at.leader);
         // An earlier leader may have proposed the joint configuration and failed before leaving it.
@@ -371,7 +372,7 @@ impl RaftChecker {
         changes.find(|(at, _)| at.1 != leader && in_log(at)).map(|(_, voters)| voters)
     }
 
-    /// Checks an entry that a process considers committed. `latest_leader` is the latest leader that may have
+    /// Checks an entry that a process considers committed. No leader after `latest_leader` can have
     /// committed it.
     fn check_commit(&mut self, process: &str, at: ObservedPosition, latest_leader: LeaderId) {
         if let Some((known, _)) = self.committed.get(&at.index) {
@@ -644,7 +645,7 @@ impl MachineObserver for CheckerObserver {
     }
 }
 
-/// Returns an observer that reports process `process`'s applied entries and installed snapshots to the
+/// Returns an observer that reports a process's applied entries and installed snapshots to the
 /// checker in `world`.
 pub fn observer(world: &Arc<World>, process: &str) -> Arc<dyn MachineObserver> {
     Arc::new(CheckerObserver { world: Arc::downgrade(world), process: process.to_owned() })

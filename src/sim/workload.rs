@@ -276,7 +276,8 @@ impl Client {
         timeout(REQUEST_TIMEOUT + ms(500), receiver).await.ok()?.ok()
     }
 
-    /// Sends a request with a fixed sequence number until it gets a response, up to `max_attempts` times.
+    /// Sends a request with a fixed sequence number until it gets a response, up to `max_attempts`
+    /// times.
     async fn send_with_retries(&mut self, max_attempts: u32, seq: u64, op: Op) -> Option<Outcome> {
         for _ in 0..max_attempts {
             if let Some(Ok(outcome)) = self.send_once(seq, &op).await {

@@ -114,8 +114,8 @@ impl World {
         );
     }
 
-    /// Fails the run if [`World::check_drained`] has panicked. That panic happens in an event listener
-    /// and does not propagate, but it poisons the mutex.
+    /// Fails the run if [`World::check_drained`] has panicked. That panic happens in an event
+    /// listener and does not propagate, but it poisons the mutex.
     pub fn check_listeners(&self) {
         assert!(!self.in_flight.is_poisoned(), "a gate event violated an invariant");
     }

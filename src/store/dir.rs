@@ -1,18 +1,18 @@
 //! Data directory identity, locking and loss detection.
 //!
 //! A node that restarts with a wiped, rolled-back or foreign directory has lost state that it
-//! already acknowledged. It must refuse to start, but a first start must still be able to create
-//! the directory. Two records distinguish these cases:
+//! already acknowledged. It must not start, but a first start must still be able to create the
+//! directory. Two records distinguish these cases:
 //!
-//! - The *identity file* holds the cluster name, the node ID, a random disk ID, which identifies
-//!   this directory, and a count of how often it was opened (the open count). Creation writes it
-//!   first, then creates the other files, and finally sets its `complete` flag. An incomplete
-//!   identity therefore means that creation was interrupted and can safely restart. Data files
-//!   without an identity mean data loss. The log and the state store also record the disk ID, so
-//!   files from another directory are detected.
+//! - The *identity file* holds the cluster name, the node ID, a random *disk ID* that identifies
+//!   this directory, and the *open count*, which is the number of times it was opened. Creation
+//!   writes it first, then creates the other files, and finally sets its `complete` flag. An
+//!   incomplete identity therefore means that creation was interrupted and can safely restart. Data
+//!   files without an identity mean data loss. The log and the state store also record the disk ID,
+//!   so files from another directory are detected.
 //! - The *marker* is a copy of the identity in the parent directory (`.NAME.tenure`), where it
 //!   survives a wipe or restore of the directory itself. If the marker exists, the directory is
-//!   rejected when it is missing or empty, has a different ID, or has a lower open count.
+//!   rejected when it is missing or empty, has a different disk ID, or has a lower open count.
 //!
 //! Each open increments the count and atomically replaces the identity file, then the marker. After
 //! a crash the marker's count can be lower than the identity file's but never higher, so a crash is
@@ -131,12 +131,12 @@ pub struct DirectoryOwner<'a> {
     pub create: bool,
 }
 
-/// Creates the initial files of a new data directory, given its disk and its random ID.
+/// Creates the initial files of a new data directory, given its disk and its disk ID.
 pub type DirectoryCreationHook<'a> = &'a mut dyn FnMut(&Arc<dyn Disk>, u128) -> Result<()>;
 
 impl DataDir {
     /// Opens and locks the data directory at `path`. If the directory has never existed and
-    /// `owner.create` is set, creates it and calls `populate` to populate it.
+    /// `owner.create` is set, creates it and calls `populate` to create its initial files.
     ///
     /// # Errors
     /// - [`Status::DataLost`], [`Status::DataCorrupt`], [`Status::DataForeign`] or
@@ -209,8 +209,8 @@ impl DataDir {
         Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
-    /// Implements [`DataDir::open`] for a directory that already exists and is locked. `parent_dir` is
-    /// the parent directory, which holds the marker.
+    /// Implements [`DataDir::open`] for a directory that already exists and is locked. `parent_dir`
+    /// holds the marker.
     pub(super) fn open_on(
         disk: Arc<dyn Disk>,
         parent_dir: &dyn Disk,

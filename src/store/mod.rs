@@ -114,7 +114,7 @@ pub trait LogStore: Send {
 pub struct SnapshotHead {
     /// Index of the last log entry that the snapshot includes.
     pub index: u64,
-    /// Replicated clock at that index, in milliseconds.
+    /// Ledger clock at that index, in milliseconds.
     pub clock_ms: u64,
 }
 

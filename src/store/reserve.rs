@@ -1,8 +1,8 @@
 //! Disk space reserve, and admission control that rejects new sessions and locks when space is low.
 //!
-//! The reserve is the file `has_ballast`, which is deleted when the log needs the space. Existing
-//! sessions and locks keep working while space is low: renewals and releases need little space, and
-//! the log recycles its segments after each snapshot.
+//! The reserve is a ballast file, which is deleted when the log needs the space. Existing sessions
+//! and locks keep working while space is low: renewals and releases need little space, and the log
+//! recycles its segments after each snapshot.
 
 use std::sync::Arc;
 
@@ -127,8 +127,8 @@ impl SpaceReserve {
         .with_errno(errno)
     }
 
-    /// Records the shortage `shortage` and deletes the ballast file to free its space. Returns `false`
-    /// if there is no ballast file, or if the exhausted resource is not disk space.
+    /// Records `shortage` and deletes the ballast file to free its space. Returns `false` if there
+    /// is no ballast file, or if the exhausted resource is not disk space.
     ///
     /// # Errors
     /// [`Status::Io`].

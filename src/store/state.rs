@@ -22,7 +22,8 @@ const SNAPSHOT: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("snapshot
 /// Key of the snapshot manifest. It sorts after every chunk key.
 const MANIFEST_KEY: u64 = u64::MAX;
 const DISK_ID: &str = "disk_id";
-/// Key of the version and feature level that last opened the state store, such as `0.1.0 1`.
+/// Key that stores the version and feature level of the release that last opened the file, such as
+/// `0.1.0 1`.
 const RELEASE: &str = "release";
 /// redb cache size, in bytes. redb's default is a gigabyte.
 const CACHE_BYTES: usize = 2 << 20;
@@ -181,8 +182,8 @@ impl RedbState {
         }
     }
 
-    /// Runs `body` on the state store, reopening it if necessary. An I/O error poisons the store,
-    /// but a full disk does not.
+    /// Runs `body` on the database, reopening it if necessary. An I/O error poisons the store, but
+    /// a full disk does not.
     fn with_database<T>(&self, body: impl FnOnce(&Database) -> Result<T>) -> Result<T> {
         let mut inner = lock(&self.inner);
         if matches!(*inner, DatabaseState::NeedsReopen) {
@@ -420,8 +421,8 @@ impl StateStore for RedbState {
         let closed = DatabaseState::Poisoned(Error::new(Status::Closed, "already closed"));
         let before = std::mem::replace(&mut *lock(&self.inner), closed);
         if let DatabaseState::Open(db) = before {
-            // Dropping the state store writes to it, which needs a large stack. If no thread can be
-            // spawned, the destructor runs on the current thread.
+            // Dropping the database writes to the file, which needs a large stack. If no thread can
+            // be spawned, the destructor runs on the current thread.
             let _ = process::with_enough_stack(move || drop(db));
         }
     }

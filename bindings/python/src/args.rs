@@ -101,7 +101,7 @@ fn count(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<u32> {
     value.extract().map_err(|_| invalid(value.py(), argument, "must be 0 to 4294967295"))
 }
 
-/// Parses lock options. `more` holds the keyword arguments other than the TTL. `owner` identifies
+/// Parses lock options. `kwargs` holds the keyword arguments other than the TTL. `owner` identifies
 /// the calling thread or task, and is used only for a re-entrant lock.
 pub fn lock_options(
     ttl: &Bound<'_, PyAny>,

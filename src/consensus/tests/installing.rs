@@ -35,7 +35,7 @@ enum PowerLossOutcome {
     Torn,
 }
 
-/// How far the member had got when the power failed.
+/// The stage that the member had reached when the power failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum InstallStage {
     /// No snapshot was stored.

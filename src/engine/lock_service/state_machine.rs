@@ -223,8 +223,8 @@ impl ServiceLocks {
         }
     }
 
-    /// Removes and returns the queued requests that match `should_remove`. Abandons a blocking acquire that
-    /// is in flight for one of them.
+    /// Removes and returns the queued requests that match `should_remove`. Abandons a blocking
+    /// acquire that is in flight for one of them.
     pub(super) fn take_requests(
         &mut self,
         key: &Key,
@@ -379,8 +379,8 @@ impl ServiceLocks {
         is_wanted
     }
 
-    /// Handles the response to a call sent at `sent_at`. Returns false if the call is unknown, which
-    /// happens after the engine closes.
+    /// Handles the response to a call sent at `sent_at`. Returns false if the call is unknown,
+    /// which happens after the engine closes.
     pub(super) fn on_response(
         &mut self,
         id: u64,

@@ -10,7 +10,7 @@ use crate::base::worker_pool::{PoolJob, WorkerPool};
 /// Each kind of call has its own pool, so that hung calls of one kind cannot starve the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallKind {
-    /// Acquisitions, releases and queries.
+    /// Non-blocking acquires, releases and queries.
     Calls,
     Renewals,
     /// Blocking acquires.

@@ -15,7 +15,7 @@ pub struct Handle(u64);
 #[repr(C)]
 pub struct Read(u64, u64);
 
-/// Defines a function that takes these parameters and `err`, and returns `TENURE_UNSUPPORTED`.
+/// Defines a function that takes these parameters and `err`, and returns `TENURE_ERR_UNSUPPORTED`.
 macro_rules! unsupported {
     ($name:ident($($parameter:ty),*)) => {
         #[unsafe(no_mangle)]

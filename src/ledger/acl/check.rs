@@ -302,7 +302,7 @@ fn forbidden(client: Option<&str>, reason: &str) -> Error {
 }
 
 /// Returns the schedule that an operation targets. Returns the empty name, which denotes all
-/// schedules, for global operations and for those that only workers or the planner issue.
+/// schedules, for global operations and for those that only workers or the driver issue.
 fn schedule(op: &OrchOp) -> &str {
     match op {
         OrchOp::Define { schedule, .. } => &schedule.id,

@@ -10,7 +10,7 @@ pub enum AclOp {
     Set(String),
 }
 
-/// The outcome of a [`AclOp`].
+/// The outcome of an [`AclOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AclOutcome {
     /// The ACL was replaced.
@@ -26,7 +26,7 @@ pub enum AclQuery {
     Usage,
 }
 
-/// The result of a [`AclQuery`]. The variant matches that of the query.
+/// The result of an [`AclQuery`]. The variant matches that of the query.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AclQueryResult {
     /// The ACL text; empty if none is set.

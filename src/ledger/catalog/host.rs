@@ -32,7 +32,8 @@ pub struct CatalogHost {
     /// Ledger time at which `old_versions` became non-empty, in ms.
     pub(super) old_since: u64,
     pub(super) error: String,
-    /// True if the host checks changes and is reachable through the cluster member named `name`.
+    /// True if the host validates proposed changes and is reachable through the cluster member
+    /// named `name`.
     pub(super) checks: bool,
 }
 

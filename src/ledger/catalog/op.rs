@@ -24,8 +24,8 @@ pub enum CatalogOp {
         position: Option<CatalogPosition>,
         /// Random value that becomes the catalog's incarnation if it has none yet.
         seed: u128,
-        /// True if the host checks changes and is reachable through the cluster member that has the
-        /// session's name.
+        /// True if the host validates proposed changes and is reachable through the cluster member
+        /// that has the session's name.
         checks: bool,
     },
     /// Reports the host's progress.
@@ -293,7 +293,7 @@ pub enum CatalogQuery {
     Changes(u64),
     /// The position of a fully up-to-date host.
     Position,
-    /// Names of the cluster members whose hosts check changes.
+    /// Names of the cluster members whose hosts validate proposed changes.
     Checkers,
 }
 

@@ -202,7 +202,7 @@ impl CatalogState {
         Ok(CatalogOutcome::Opened { version, reset })
     }
 
-    /// Returns the host if registration `registration` is current and open.
+    /// Returns the session's host if it is open and `registration` is its current registration.
     fn host(
         &mut self,
         session: SessionId,
@@ -258,8 +258,8 @@ impl CatalogState {
         Ok(CatalogOutcome::Recorded)
     }
 
-    /// Returns the schema version returned for batch `id`; `None` if the batch is not in the
-    /// deduplication window.
+    /// Returns the schema version at which batch `id` was committed; `None` if the batch is not in
+    /// the deduplication window.
     fn committed_version(&self, id: u128) -> Option<u64> {
         self.committed.iter().rev().find(|(known, _)| *known == id).map(|(_, version)| *version)
     }
@@ -417,8 +417,8 @@ impl CatalogState {
     }
 }
 
-/// Returns the leading items that fit in [`PAGE_BYTES`], but at least one, and whether they are all
-/// the items.
+/// Returns the leading items that fit in [`PAGE_BYTES`] (at least one), and whether this is the
+/// last page.
 fn page<'a, T: Encode + 'a>(items: impl Iterator<Item = &'a Arc<T>>) -> (Vec<Arc<T>>, bool) {
     let (mut page, mut length) = (Vec::new(), 0);
     for item in items {

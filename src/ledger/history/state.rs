@@ -13,13 +13,14 @@ use crate::base::text::truncated;
 
 /// Maximum number of retained events.
 const ENTRIES_MAX: usize = 1_000;
-/// Maximum total size of the retained events, in bytes. They all fit into one client response.
+/// Maximum total size of the retained events, in bytes. All of them must fit into one client
+/// response.
 const BYTES_MAX: usize = 256 << 10;
 /// Notes are truncated to this many bytes.
 const NOTE_BYTES: usize = 256;
 /// Number of lock losses in a burst that get their own entries. Further losses are only counted.
 const BURST_ENTRIES_MAX: usize = 8;
-/// One holder's lock losses within this window form a burst, in ms.
+/// The window within which one holder's lock losses form a burst, in ms.
 const BURST_MS: u64 = 1_000;
 /// Maximum number of entries in one snapshot part.
 const PART_ITEMS: usize = 512;
@@ -63,8 +64,8 @@ impl History {
         self.entries.push_back(entry);
     }
 
-    /// Returns whether `event` continues a burst: the last [`BURST_ENTRIES_MAX`] entries are recent lock
-    /// losses with the same holder and reason.
+    /// Returns whether `event` continues a burst: the last [`BURST_ENTRIES_MAX`] entries are recent
+    /// lock losses with the same holder and reason.
     fn continues_burst(&self, event: &HistoryEvent, now: u64) -> bool {
         let same = |entry: &HistoryEntry| {
             entry.event.kind == event.kind

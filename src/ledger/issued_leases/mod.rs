@@ -6,10 +6,10 @@
 //!
 //! The ledger acts as a write-ahead log for these leases:
 //!
-//! 1. The granter commits [`IssuedLeaseOp::Extend`] *before* it sends a lease. The ledger records the
-//!    latest time at which the lease can expire, including a margin for clock drift.
-//! 2. [`IssuedLeaseOp::Promote`] installs a new holder with a higher epoch. It is rejected until the
-//!    recorded expiry has passed or [`IssuedLeaseOp::Acknowledge`] confirms that the holder has
+//! 1. The granter commits [`IssuedLeaseOp::Extend`] *before* it sends a lease. The ledger records
+//!    the latest time at which the lease can expire, including a margin for clock drift.
+//! 2. [`IssuedLeaseOp::Promote`] installs a new holder with a higher epoch. It is rejected until
+//!    the recorded expiry has passed or [`IssuedLeaseOp::Acknowledge`] confirms that the holder has
 //!    stopped.
 //! 3. Every operation carries the granter's lock and fencing token. A granter that has lost the
 //!    lock cannot record anything further, but its earlier records remain valid.

@@ -3,7 +3,8 @@
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, Token};
 
-/// The lock that authorizes a session to act as the granter, with its fencing token.
+/// A lock that the requesting session must hold for an operation to be accepted: the granter's
+/// lock, a replica group's lock or the rebalancer's lock.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct GranterLock {
     /// The lock.
@@ -48,7 +49,7 @@ pub enum IssuedLeaseOp {
     },
 }
 
-/// The outcome of a [`IssuedLeaseOp`].
+/// The outcome of an [`IssuedLeaseOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum IssuedLeaseOutcome {
     /// The lease has a new holder.

@@ -231,9 +231,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         self.stripes.stripe(stripe_index).acquire(&mut self.cx, &hashed, origin, spec, wait)
     }
 
-    /// Reserves capacity for `n` records in stripe `stripe_index`, reclaiming unused reservations
-    /// from the other stripes if necessary. Returns false if the whole ledger has room for fewer
-    /// than `n`.
+    /// Reserves capacity for `n` records in a stripe, reclaiming unused reservations from the other
+    /// stripes if necessary. Returns false if the whole ledger has capacity for fewer than `n`.
     fn reserve_capacity(&mut self, stripe_index: usize, n: u64) -> bool {
         if self.stripes.stripe(stripe_index).reserve(&self.cx, n) {
             return true;

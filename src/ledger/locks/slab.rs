@@ -445,8 +445,8 @@ impl<'a> GrantTerms<'a> {
     }
 }
 
-/// A key as stored in the lock table. Short keys are stored as words, because loading a word that
-/// was just written as bytes causes a store-forwarding stall.
+/// A key as stored in the lock table. Short keys are stored as `u64` words, because loading a word
+/// that was just written as bytes causes a store-forwarding stall.
 #[derive(Default)]
 pub(crate) enum PackedKey {
     #[default]

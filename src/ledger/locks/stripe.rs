@@ -171,7 +171,8 @@ impl Stripe {
         (at <= now).then_some((at, reason))
     }
 
-    /// Returns a grant's remaining TTL as reported to its holder, in ms. Excludes [`ROUNDING_MARGIN_MS`].
+    /// Returns a grant's remaining TTL as reported to its holder, in ms. Excludes
+    /// [`ROUNDING_MARGIN_MS`].
     pub(crate) fn remaining(&self, cx: &OpContext<'_>, record: u32, now: u64) -> u64 {
         self.slot_of(cx, record).map_or(0, |slot| {
             Self::deadline(&self.records[record], slot).0.saturating_sub(now + ROUNDING_MARGIN_MS)
@@ -314,7 +315,7 @@ impl Stripe {
         }
     }
 
-    /// Moves a record to the end of its session's list, because its id is now the largest.
+    /// Moves a record to the end of its session's list, because its ID is now the largest.
     pub(crate) fn move_to_list_end(&mut self, record: u32) {
         self.unlink_from_session(record);
         let list = self.records[record].list;

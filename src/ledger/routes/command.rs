@@ -110,7 +110,7 @@ impl RouteChange<'_> {
     }
 
     /// Assigns shards to the group that has their data, after a forced recovery. Aborts their
-    /// migrations, because the table may not show how far they really got.
+    /// migrations, because the table may not show their actual progress.
     fn assign(&mut self, ranges: &[ShardRange], to: &str) -> RouteOpResult {
         let group = self.find_group(to)?.number;
         if ranges.iter().any(|range| range.last >= self.table().settings.shards) {

@@ -7,7 +7,8 @@ use super::row::{AbortReason, PageCursor, RouteRow, ShardRange};
 use crate::base::codec::{Decode, Encode};
 use crate::base::{SessionId, Token};
 
-/// Of the groups in which a node is in sync, those whose data its host still has.
+/// The groups whose data is still on a node's disk. Only the groups in which the node is in sync
+/// matter.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RetainedData {
     /// No groups.

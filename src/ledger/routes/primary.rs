@@ -14,7 +14,7 @@ use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
 
 impl RouteChange<'_> {
-    /// Applies an operation from `name`, the primary that holds the group lock `lock`. For a
+    /// Applies an operation from a group's primary: the node `name`, which holds `lock`. For a
     /// cutover, `target` is the current primary of the target group.
     pub(super) fn apply_primary_op(
         &mut self,

@@ -67,7 +67,7 @@ impl RoutesFixture {
         self.join_with(name, RetainedData::AllExcept(vec![]));
     }
 
-    /// Like [`RoutesFixture::register`], for a node whose disk holds `data`.
+    /// Like [`RoutesFixture::join`], for a node whose disk holds `data`.
     fn join_with(&mut self, name: &str, data: RetainedData) {
         let labels = BTreeMap::from([("zone".to_owned(), format!("z{name}"))]);
         let join = RouteOp::Join {

@@ -221,8 +221,8 @@ impl Routes {
         (result, group_locks.into_iter().collect())
     }
 
-    /// Clears the sessions that have ended, and deletes their nodes if they are active and have no
-    /// replicas.
+    /// Clears references to terminated sessions. Deletes such a session's node if it is active and
+    /// has no replicas.
     fn remove_dead_sessions(&mut self, is_alive: &dyn Fn(SessionId) -> bool, now: u64) {
         let dead = |node: &&NodeRow| node.session.0 != 0 && !is_alive(node.session);
         let dead: Vec<NodeRow> = self.table.nodes.values().filter(dead).cloned().collect();

@@ -54,8 +54,7 @@ impl RouteTable {
         self.groups.get(&number).map_or("-", |group| &group.name)
     }
 
-    /// Returns the shards from `from` onwards as maximal ranges with one owner, each with that
-    /// owner.
+    /// Returns the maximal single-owner ranges, starting at shard `from`, as (range, owner).
     pub fn ranges(&self, from: u32) -> impl Iterator<Item = (ShardRange, u32)> {
         self.parts_of(ShardRange { first: from, last: u32::MAX })
     }
@@ -72,8 +71,7 @@ impl RouteTable {
         })
     }
 
-    /// Splits `ranges` into ranges with one owner, each with that owner. Skips shards that do not
-    /// exist.
+    /// Splits `ranges` into single-owner ranges, as (range, owner). Skips shards that do not exist.
     pub fn parts(&self, ranges: &[ShardRange]) -> impl Iterator<Item = (ShardRange, u32)> {
         ranges.iter().flat_map(|range| self.parts_of(*range))
     }

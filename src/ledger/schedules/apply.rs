@@ -1,5 +1,5 @@
-//! Applies orchestrator commands. The result is deterministic: it depends only on the state, the
-//! ledger clock and the command.
+//! Applies orchestrator operations. The result is deterministic: it depends only on the state, the
+//! ledger clock and the operation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub fn truncate_message(text: &str) -> String {
 }
 
 impl OrchestratorState {
-    /// Applies an operation and returns its response.
+    /// Applies an operation and returns its outcome.
     pub(in crate::ledger) fn execute(
         &mut self,
         op: &OrchOp,

@@ -1,4 +1,4 @@
-//! Size limits for the fields of orchestrator commands.
+//! Size limits for the fields of orchestrator operations.
 
 use crate::base::Result;
 use crate::base::mutant::mutant;

@@ -297,7 +297,7 @@ impl OrchestratorState {
         OrchOutcome::Claimed { run, token, attempt, lease_ms }
     }
 
-    /// Builds the response to a duplicate claim, including the tick's run if it is still on record.
+    /// Builds the outcome of a duplicate claim, including the tick's run if it is still on record.
     fn existing_claim(&self, schedule: &str, target: &str, tick_ms: i64) -> OrchOutcome {
         let none =
             OrchOutcome::AlreadyClaimed { run: 0, token: Token(0), by: SessionId(0), since_ms: 0 };

@@ -1,4 +1,4 @@
-//! Orchestrator commands and their responses.
+//! Orchestrator operations and their outcomes.
 
 use std::collections::BTreeMap;
 
@@ -120,7 +120,7 @@ pub enum AttemptOutcome {
     Skipped,
 }
 
-/// An orchestrator command. Every `now_ms` is the proposer's wall clock, in Unix ms.
+/// An orchestrator operation. Every `now_ms` is the proposer's wall clock, in Unix ms.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum OrchOp {
     /// Creates or replaces a schedule. An identical definition keeps the current revision.
@@ -309,7 +309,7 @@ impl OrchOp {
     }
 
     /// Returns whether the operation is idempotent: a retry leaves the same state and returns a
-    /// valid response.
+    /// valid outcome.
     pub(crate) fn is_idempotent(&self) -> bool {
         match self {
             OrchOp::Define { expected, .. } => return expected.is_none(),
@@ -349,7 +349,7 @@ pub enum OrchInvalidReason {
     Worker,
 }
 
-/// Response to an [`OrchOp`].
+/// The outcome of an [`OrchOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum OrchOutcome {
     /// The attempt was assigned to the worker.

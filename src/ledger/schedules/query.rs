@@ -167,7 +167,7 @@ pub struct OrchestratorStatus {
     pub clocks: BTreeMap<String, i64>,
     /// Schedules with a watermark far in the future, and that watermark, in Unix ms.
     pub future_watermarks: BTreeMap<String, i64>,
-    /// Digest of the journal, in hexadecimal.
+    /// Order-sensitive digest of all run starts and outcomes, in hexadecimal.
     pub journal: String,
 }
 

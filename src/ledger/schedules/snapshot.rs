@@ -19,7 +19,7 @@ const PART_ITEMS: usize = 64;
 pub enum OrchImage {
     /// Scalar fields.
     Common {
-        /// `version`, `revisions`, `last_run`, `journal` and `common`, in this order.
+        /// `version`, `last_revision`, `last_run`, `journal` and `common_version`, in this order.
         numbers: [u64; 5],
         /// Latest wall time at which the driver dispatched work, in Unix ms.
         nominal_ms: i64,

@@ -412,7 +412,7 @@ impl OrchestratorState {
         self.definition_bytes
     }
 
-    /// Returns whether `additional` additional bytes fit within [`DEFINITION_BYTES_MAX`].
+    /// Returns whether `additional` bytes still fit within [`DEFINITION_BYTES_MAX`].
     pub(super) fn has_capacity(&self, additional: u64) -> bool {
         self.definition_bytes.saturating_add(additional) <= DEFINITION_BYTES_MAX
     }

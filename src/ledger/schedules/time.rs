@@ -6,8 +6,8 @@
 //! Each node that runs an orchestrator reports its wall clock, and the ledger stores each report as
 //! an offset from the ledger clock. Cluster time is the ledger clock plus the median offset, so one
 //! wrong clock out of three has no effect. With an even number of reports, the middle offset closer
-//! to the previous one is used. A proposer's timestamp is accepted if it is within [`MAX_SKEW_MS`] of
-//! cluster time, and replaced by cluster time otherwise.
+//! to the previous one is used. A proposer's timestamp is accepted if it is within [`MAX_SKEW_MS`]
+//! of cluster time, and replaced by cluster time otherwise.
 //!
 //! Cluster time can step backward, after a clock correction or on the first report. Watermarks that
 //! are then in the future are rewound, so that ticks skipped under the wrong time become due again.
@@ -26,7 +26,7 @@ use super::state::{HISTORY_MAX, OrchestratorState, ScheduleEntry};
 
 /// Maximum accepted skew between a proposer's clock and cluster time, in ms.
 pub const MAX_SKEW_MS: i64 = 5_000;
-/// Cluster time adjustments up to this size do not increment the state version, in ms.
+/// Largest cluster time adjustment that does not increment the state version, in ms.
 const MINOR_ADJUSTMENT_MS: i64 = 1_000;
 /// Upper bound for reported times, in Unix ms: the year 9000.
 const LATEST_MS: i64 = 221_845_392_000_000;
@@ -331,8 +331,8 @@ impl OrchestratorState {
         OrchOutcome::Done
     }
 
-    /// Returns the schedules with a watermark further in the future than the tolerated clock skew
-    /// explains, each with its highest watermark, in Unix ms.
+    /// Returns the schedules with a watermark too far in the future to be explained by the
+    /// tolerated clock skew, each with its highest watermark, in Unix ms.
     pub(super) fn future_watermarks(&self, clock: u64) -> BTreeMap<String, i64> {
         let Some(current_ms) = self.time.at(clock) else { return BTreeMap::new() };
         let last = |entry: &ScheduleEntry| {

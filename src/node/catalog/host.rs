@@ -55,9 +55,9 @@ pub trait SchemaHost: Send + Sync {
         Ok(())
     }
 
-    /// Called when a batch supersedes a family version that `leases` leases still use. They block
-    /// the next change to the family, so the host may want to abort long transactions. `object` is
-    /// the family's root object at the superseded version.
+    /// Called when a batch supersedes a family version that is still leased; `leases` is the number
+    /// of leases. They block the next change to the family, so the host may want to abort long
+    /// transactions. `object` is the family's root object at the superseded version.
     fn replaced(&self, _object: &Arc<CatalogObject>, _leases: u64) {}
 }
 

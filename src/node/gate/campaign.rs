@@ -35,7 +35,7 @@ enum CampaignPhase {
     Idle { retry_ns: u64 },
     /// The request is queued for the lock. Its ID is `None` until the submitting call returns.
     Waiting(Option<AcquireId>),
-    /// The lock is granted. `assumed` is set once the gate has opened under this grant.
+    /// The lock is granted. `activated` is set once the gate has opened under this grant.
     Held { lease: GateLeaseEntry, activated: bool },
 }
 

@@ -587,7 +587,8 @@ impl GateState {
         }
     }
 
-    /// Closes the gate if the revoked grant is its lease. [`GateState::release_idle_leases`] releases it.
+    /// Closes the gate if the revoked grant is its lease. [`GateState::release_idle_leases`]
+    /// releases the lease.
     pub(super) fn close_revoked(&self, token: Token) {
         let mut slot = lock(&self.campaign);
         let Some(revoked) = slot.as_mut().and_then(|campaign| campaign.detach(token)) else {
@@ -622,8 +623,8 @@ impl GateState {
         self.disarm();
     }
 
-    /// Closes the gate until the next campaign or heartbeat. [`GateState::release_idle_leases`] releases
-    /// its lease.
+    /// Closes the gate until the next campaign or heartbeat. [`GateState::release_idle_leases`]
+    /// releases its lease.
     pub(super) fn withdraw(&self) {
         self.stop_campaign(|publisher, events| {
             if let Err(error) = publisher.reset(events) {
@@ -643,7 +644,8 @@ impl GateState {
         lock(&self.pending_releases).extend(campaign.take().map(|campaign| (campaign, until_ns)));
     }
 
-    /// Releases the leases in `pending_releases` once no write is in flight or their deadline has passed.
+    /// Releases the leases in `pending_releases` once no write is in flight or their deadline has
+    /// passed.
     pub(super) fn release_idle_leases(&self) {
         let now_ns = self.context.clock.boottime_ns();
         let releasable: Vec<_> = {

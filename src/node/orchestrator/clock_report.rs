@@ -34,7 +34,7 @@ pub(super) struct WallClockReport {
     /// How far this node's clock is ahead of cluster time, in ms; 0 if within `MAX_SKEW_MS`.
     /// Deliberately overestimated, so that ticks start late rather than early.
     ahead_ms: i64,
-    /// The [`ClockPeriod`] (uninterrupted period of the ledger clock) in which that report was made;
+    /// The uninterrupted period of the ledger clock in which that report was made;
     /// `None` while a newer report is in flight. `ahead_ms` is updated only within this period: an
     /// unknown time passes between periods, and other nodes' reports may already include it.
     run: Option<ClockPeriod>,
@@ -57,7 +57,7 @@ struct AckedReport {
     wall_ms: i64,
     /// When the report was sent, in BOOTTIME ms.
     local_ms: i64,
-    /// The [`ClockPeriod`] before the report was sent. If it is unchanged afterwards, the report was
+    /// The clock period before the report was sent. If it is unchanged afterwards, the report was
     /// applied within that period.
     run: ClockPeriod,
 }

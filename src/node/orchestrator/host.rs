@@ -154,7 +154,7 @@ fn first_rejection(
     })
 }
 
-/// One of the [`MAX_CONCURRENT_CHECKS`] slots. Dropping it frees the slot, even if the check never ran.
+/// One of [`MAX_CONCURRENT_CHECKS`] slots. Dropping it frees the slot, even if the check never ran.
 struct CheckSlot(Arc<AtomicU32>);
 
 impl Drop for CheckSlot {

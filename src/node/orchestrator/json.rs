@@ -100,8 +100,7 @@ impl Orchestrator {
 
     /// Returns the status of this orchestrator and of all schedules as JSON. It contains the fields
     /// of [`crate::ledger::schedules::OrchestratorStatus`], plus:
-    /// - `node`, `is_driver`, `running` (its number of attempts)
-    ///   and `closed`.
+    /// - `node`, `is_driver`, `closed` and `running` (the number of attempts on this node).
     /// - `metrics`: this node's metrics.
     /// - `start_lag`, `claim_latency` and `run_duration`, each with the suffixes `_p50_ms` and
     ///   `_p99_ms`: this node's quantiles, rounded up to a histogram bucket boundary.

@@ -64,8 +64,8 @@ const MAX_SLEEP: Duration = Duration::from_secs(1);
 /// Host callback that returns a schedule's shards, each with the names of the nodes that hold it,
 /// or an error message.
 pub type HostTopology = dyn Fn(&Schedule) -> std::result::Result<ShardList, String> + Send + Sync;
-/// Host precondition for starting a run. Receives the schedule and the
-/// target. Returns `None` to allow the start, or the reason to postpone it.
+/// Host precondition for starting a run. Receives the schedule and the target. Returns `None` to
+/// allow the start, or the reason to postpone it.
 pub type Precondition = dyn Fn(&Schedule, &str) -> Option<String> + Send + Sync;
 
 /// Advances a virtual clock by the given duration, stopping early once the condition is true.
@@ -403,7 +403,7 @@ impl OrchestratorCore {
         self.engine().is_client()
     }
 
-    /// Returns the raw wall clock, in Unix ms. Scheduling uses [`OrchestratorCore::cluster_time_ms`].
+    /// Returns the raw wall clock, in Unix ms. Scheduling uses [`Self::cluster_time_ms`].
     fn wall_ms(&self) -> i64 {
         let now_ms = i64::try_from(self.clock().realtime_ns() / NS_PER_MS).unwrap_or(i64::MAX);
         now_ms.saturating_add(self.options.wall_offset_ms)

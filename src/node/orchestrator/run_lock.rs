@@ -67,7 +67,7 @@ impl RunLockService {
         u64::try_from(self.caps.ttl_max.as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Acquires a lock for the duration `duration`, starting at `now_ns`. If that exceeds the
+    /// Acquires a lock for `duration`, starting at `now_ns`. If that exceeds the
     /// service's maximum TTL, `RunLockGuard::renew_if_due` renews the lock during the run.
     pub(super) fn acquire(
         self: &Arc<Self>,

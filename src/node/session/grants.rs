@@ -40,7 +40,7 @@ struct TrackedGrant {
     expired: bool,
 }
 
-/// Maps a key and an owner to the reentrant grant that the owner holds. Locked after the stripes.
+/// Maps a key and an owner to the reentrant grant that the owner holds. Lock it after a stripe.
 type OwnerIndex = Mutex<HashMap<(Key, u64), Token>>;
 
 /// State of a reentrant grant. Dropping it removes the grant from the index, however it ends.
@@ -76,7 +76,7 @@ pub(super) enum LeaseStart {
 
 /// Percentage of its TTL that a new grant must have left when it is returned. I-37 guarantees half,
 /// and the excess covers delivery to the caller. The excess is small so that a lock with a 10 s TTL
-/// can still be acquired when the disk takes 4 s.
+/// can still be acquired when an fsync takes 4 s.
 const FRESH_PERCENT: u64 = 55;
 
 impl LeaseStart {
@@ -166,7 +166,7 @@ pub(in crate::node) struct Grants {
     /// stripe locked, and cleared with all stripes locked.
     has_grants: AtomicBool,
     /// Shortest TTL of the automatically renewed grants, or 0 if there are none. Only decreases
-    /// until all grants are gone. Same locking rules as `any`.
+    /// until all grants are gone. Same locking rules as `has_grants`.
     min_ttl_ns: AtomicU64,
     /// The session TTL, which bounds every grant. `u64::MAX` if grants do not depend on a session.
     session_ttl_ns: u64,
@@ -199,7 +199,8 @@ impl Grants {
         (self.stripes.iter().map(|p| lock(&p.0)).collect(), lock(&self.renewed))
     }
 
-    /// Clears `any` and `min_ttl_ns` if there are no grants. The caller has locked all stripes.
+    /// Clears `has_grants` and `min_ttl_ns` if there are no grants. The caller has locked all
+    /// stripes.
     fn reset_if_empty(&self, stripes: &[MutexGuard<'_, GrantTable>]) {
         if stripes.iter().all(|p| p.grants.is_empty()) {
             self.has_grants.store(false, SeqCst);
@@ -207,8 +208,8 @@ impl Grants {
         }
     }
 
-    /// Starts tracking a grant. `auto_renewed` means that the node renews it and warns the host if it is at
-    /// risk. Returns false and changes nothing if the grant is already lost.
+    /// Starts tracking a grant. If `auto_renewed`, the node renews it and warns the host when it is
+    /// at risk. Returns false and changes nothing if the grant is already lost.
     pub(super) fn add(
         &self,
         key: Key,
@@ -373,8 +374,8 @@ impl Grants {
         stripe.grants.get(&token).map(|g| self.remaining(g, renewed, now))
     }
 
-    /// Returns whether a new grant whose lease starts at `start` has enough time left to be returned
-    /// to the caller (I-37).
+    /// Returns whether a new grant whose lease starts at `start` has enough time left to be
+    /// returned to the caller (I-37).
     pub(super) fn is_fresh(&self, ttl_ns: u64, start: LeaseStart, now: Moment) -> bool {
         let renewed = *lock(&self.renewed);
         // The grant may have expired before the session's last renewal, while its notification was

@@ -14,8 +14,8 @@ use crate::node::watch::Watch;
 
 impl Session {
     /// Requests that the holder of `token`, or every holder if `None`, release the lock. Each
-    /// receives [`crate::node::Event::RevokeRequested`] with this session's name and the reason
-    /// `reason` (at most 256 bytes). Returns the number of holders notified.
+    /// receives [`crate::node::Event::RevokeRequested`] with this session's name and `reason` (at
+    /// most 256 bytes). Returns the number of holders notified.
     ///
     /// With `force_after`, grants still held after that time on the ledger clock are revoked and
     /// the lock-delay starts. A later request can shorten this deadline but not extend it.
@@ -66,7 +66,7 @@ impl Session {
     }
 
     /// Reads a lock's holder from the local ledger replica, or on a client from the connected
-    /// member's. No other node is contacted, so the result may be stale. It includes its age.
+    /// member's. No other node is contacted, so the result may be stale; it includes its age.
     ///
     /// # Errors
     /// The common errors; see [`crate::node::Node`].

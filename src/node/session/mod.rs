@@ -180,8 +180,8 @@ impl Session {
         self.finish_release(token, receive(&receiver).and_then(|result| result))
     }
 
-    /// Handles the releases that send no request: those of a nested acquisition, and of a gate's
-    /// lease, which the gate releases once it has drained.
+    /// Returns true if the release needs no request: it undoes a nested acquisition, or it concerns
+    /// a gate's lease, which the gate releases once it has drained.
     #[inline]
     fn release_locally(&self, key: &[u8], token: Token) -> bool {
         self.state.grants.release_nested(key, token) || self.state.release_through_gate(token)
@@ -215,7 +215,8 @@ impl Session {
     ///
     /// # Errors
     /// See [`Session::release`]. [`Status::InvalidArgument`] if the lock is not exclusive;
-    /// [`Status::Misuse`] if it is a gate's lease.
+    /// [`Status::Misuse`] if it is a gate's lease. After [`Status::Unavailable`], the lock is
+    /// either transferred or released.
     pub fn hand_over(&self, key: &[u8], token: Token, to: &str) -> Result<bool> {
         let session = self.ready()?;
         if self.state.is_gate_lease(token) {

@@ -25,8 +25,8 @@ use crate::node::convert::unexpected;
 use crate::node::event::{Event, LossReason};
 use crate::node::wake::Deadline;
 
-/// Value of `period_start_ns` that makes a renewal due immediately, even just after boot, when BOOTTIME is
-/// still less than one renewal period.
+/// Value of `period_start_ns` that makes a renewal due immediately, even just after boot, when
+/// BOOTTIME is still less than one renewal period.
 const NEVER_NS: i64 = i64::MIN / 2;
 /// Minimum delay after a failed attempt to open the session.
 const REOPEN_DELAY_NS: u64 = 100 * NS_PER_MS;
@@ -405,7 +405,7 @@ impl SessionState {
         self.record_loss(session, key, token, reason);
     }
 
-    /// Logs the `index` (zero-based) of a batch of simultaneous losses. A session may hold many
+    /// Logs one of several simultaneous losses; `index` is zero-based. A session may hold many
     /// grants, so only the first [`LOSSES_LOGGED_MAX`] are logged individually.
     fn log_loss(&self, index: usize, key: &Key, token: Token, reason: LossReason) {
         match index {
@@ -551,7 +551,7 @@ impl SessionState {
             self.notify(|node| node.session_ended(id));
             self.context.engine.submit_op(id, Op::CloseSession, Box::new(|_| {}));
         }
-        // Pass through the mutex, so that a waiter cannot miss the notification between checking
+        // Lock and unlock the mutex, so that a waiter cannot miss the notification between checking
         // the ID and blocking.
         drop(lock(&self.opened_signal.0));
         self.opened_signal.1.notify_all();

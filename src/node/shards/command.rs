@@ -24,7 +24,7 @@ pub enum ShardCommand {
 /// Result of a dry run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardPlan {
-    /// Reasons for which the command would be rejected; empty if it would be accepted.
+    /// Reasons why the command would be rejected; empty if it would be accepted.
     pub rejections: Vec<String>,
     /// Changes that the rebalancer would make after the command.
     pub changes: Vec<RouteCommand>,

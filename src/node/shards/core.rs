@@ -2,7 +2,7 @@
 //! publishes the lock-free routing entries that writers read, and executes the driver's commands.
 //!
 //! One thread, `tenure-shards`, runs [`ShardsCore::round`]. Calls that may block run on the
-//! `tenure-move` worker pool, and wake that thread when they complete.
+//! `tenure-migrate` worker pool, and wake that thread when they complete.
 
 use std::collections::{BTreeMap, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -47,8 +47,8 @@ fn named_group(command: &RouteCommand) -> Option<&str> {
     }
 }
 
-/// Converts a rejection into an error. `command` is the rejected command, if the operation was a
-/// command. `details` describes the groups that it would leave with too few nodes.
+/// Converts a rejection into an error. `command` is the rejected command, if any. `details`
+/// describes the groups that the command would leave with too few nodes.
 pub(super) fn rejection_error(
     reason: RouteRejection,
     command: Option<&RouteCommand>,

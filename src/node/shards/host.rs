@@ -9,7 +9,7 @@ use crate::shards::{CopyProgress, LoadWeights, NodeLoad, ShardCopy, ShardOptions
 
 /// A database that stores shards and replicates them within their groups.
 ///
-/// Callbacks run on the `tenure-move` threads, with no library lock held.
+/// Callbacks run on the `tenure-migrate` threads, with no library lock held.
 /// [`super::Shards::read_index_respond`] also calls [`ShardHost::position`] on its caller's thread.
 ///
 /// Calls are serialized per migration and per group, with two exceptions. [`ShardHost::position`],
@@ -21,7 +21,7 @@ use crate::shards::{CopyProgress, LoadWeights, NodeLoad, ShardCopy, ShardOptions
 /// retried too, but repeated errors abort a migration. Callbacks must be idempotent: they may be
 /// retried after a crash.
 pub trait ShardHost: Send + Sync {
-    /// Starts replicating a group from its primary, `primary`, and discards log entries that the
+    /// Starts replicating a group from `primary`, and discards log entries that the
     /// primary does not have. Must reject an epoch below the highest one seen.
     ///
     /// # Errors

@@ -43,7 +43,7 @@ use crate::ledger::routes::{
 };
 use crate::shards::BalancePlan;
 
-/// Rounds up to this duration are not followed by a pause.
+/// A round no longer than this is not followed by a pause.
 const SHORT_ROUND: Duration = Duration::from_millis(5);
 /// Maximum pause after a longer round.
 const MAX_ROUND_PAUSE: Duration = Duration::from_millis(20);

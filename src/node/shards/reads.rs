@@ -102,7 +102,8 @@ impl Shards {
     /// Builds a read-index request for all groups that this node replicates from the primary
     /// `peer`. Returns no bytes if there are no such groups.
     ///
-    /// Send a request every 200 ms, and an extra one when a strong read gets [`ReadDecision::Request`].
+    /// Send a request every 200 ms, and an extra one when a strong read gets
+    /// [`ReadDecision::Request`].
     ///
     /// # Errors
     /// The common errors.
@@ -122,8 +123,8 @@ impl Shards {
         codec::encode(EnvelopeKind::ShardReads, &ReadIndexRequest { sent_us, groups })
     }
 
-    /// On the primary, builds the response to a request from [`Shards::read_index_request`]. Calls the host
-    /// for the log positions. Omits groups whose primary is not this node.
+    /// On the primary, builds the response to a request from [`Shards::read_index_request`]. Calls
+    /// the host for the log positions. Omits groups whose primary is not this node.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] for a malformed request; any error from the host.

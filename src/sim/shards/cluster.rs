@@ -179,14 +179,15 @@ impl Cluster {
         true
     }
 
-    /// Advances virtual time by `duration_us` microseconds.
+    /// Advances virtual time by `duration_us`.
     pub fn run_for(&mut self, duration_us: u64) {
         let end_us = self.now_us + duration_us;
         while self.step(end_us) {}
         self.now_us = end_us;
     }
 
-    /// Runs until a condition holds, and returns the elapsed microseconds. Panics after `timeout_us`.
+    /// Runs until a condition holds, and returns the elapsed microseconds. Panics after
+    /// `timeout_us`.
     pub fn run_until(
         &mut self,
         description: &str,

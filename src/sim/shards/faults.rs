@@ -31,7 +31,7 @@ fn step_name(step: MigrationStep) -> &'static str {
 }
 
 impl Cluster {
-    /// Injects faults and commands for `duration_us` microseconds, then heals the faults and waits for
+    /// Injects faults and commands for `duration_us`, then heals the faults and waits for
     /// convergence.
     pub fn run_with_faults(&mut self, duration_us: u64) {
         self.is_injecting_faults = true;

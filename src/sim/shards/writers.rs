@@ -90,8 +90,8 @@ impl Cluster {
         }
     }
 
-    /// Tries to admit a write at a process. Parks it if the shard is fenced, and retries it if the
-    /// process is not the primary.
+    /// Tries to admit a write through a gate. Parks it if the shard is fenced, and retries it if
+    /// the process is not the primary.
     fn enter(&mut self, pid: Pid, write: Write) {
         let now_us = self.now_us;
         let Some(process) = self.process_mut(pid) else { return };

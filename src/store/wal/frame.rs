@@ -3,7 +3,7 @@
 //! ```text
 //! segment: magic u64 | version u32 | crc u32 | number u64 | salt u64 | disk u128 | size u64
 //!          | zeros up to 4096
-//! frame:   length u32 | crc u32 | kind u8 | zero u8 x3 | group u32 | round u64 | index u64
+//! frame:   length u32 | crc u32 | kind u8 | zero u8 x3 | round_start u32 | round u64 | index u64
 //!          | body | zeros to a multiple of 8
 //! ```
 //! Integers are little-endian. A frame's checksum also covers the frame's offset and the segment's
@@ -11,9 +11,9 @@
 //! misdirected writes therefore fail validation.
 //!
 //! The frames written between two syncs form a *round*. `round` is the sequence number of the sync
-//! that makes the frame durable, and `group` is the offset of the round's first frame. These fields
-//! distinguish a torn write from corruption: a crash may lose any subset of the last round's
-//! frames, but a valid frame proves that everything before its `group` offset was synced.
+//! that makes the frame durable, and `round_start` is the offset of the round's first frame. These
+//! fields distinguish a torn write from corruption: a crash may lose any subset of the last round's
+//! frames, but a valid frame proves that everything before its `round_start` offset was synced.
 //!
 //! Each sync is followed by a sync marker ([`WalFrameKind::Synced`]), which provides that proof for
 //! the last round. The marker is not synced itself, so it survives a process crash but may be lost

@@ -205,8 +205,9 @@ impl Wal {
             .ok_or_else(|| Error::new(Status::Internal, format!("entry {index} is not in the log")))
     }
 
-    /// Reads a prefix of `range` into `bytes`, limited to one segment and about [`READ_CHUNK_BYTES`]
-    /// bytes. Returns the segment, the offset of `bytes` within it, and the index range read.
+    /// Reads a prefix of `range` into `bytes`, limited to one segment and about
+    /// [`READ_CHUNK_BYTES`] bytes. Returns the segment, the offset of `bytes` within it, and the
+    /// index range read.
     fn read_chunk(
         &self,
         range: RangeInclusive<u64>,

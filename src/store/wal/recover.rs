@@ -119,8 +119,9 @@ struct SegmentScan {
     group: usize,
 }
 
-/// Replays the frames of `segment` into `replay`. `offset` is the segment's number relative to the
-/// first segment, and `previous_round` is the highest round in the earlier segments.
+/// Replays the frames of `segment` into `replay`. `relative_number` is the segment's number
+/// relative to the first segment, and `previous_round` is the highest round in the earlier
+/// segments.
 fn scan(
     bytes: &[u8],
     segment: &mut Segment,
