@@ -53,7 +53,7 @@ const KINDS: &[RecordedKind] = &[
 ];
 
 fn entry(request: Request) -> LogEntry {
-    LogEntry { stamp: Stamp { term: 1, instance: 2, ticks_ms: 3 }, ops: vec![request] }
+    LogEntry { stamp: Stamp { term: 1, instance_id: 2, ticks_ms: 3 }, ops: vec![request] }
 }
 
 /// Returns setup requests, followed by every operation that has a variable-length field.
@@ -144,8 +144,8 @@ fn is_frame(bytes: &[u8]) -> bool {
     })
 }
 
-fn sealer(own: &str, boot: u64) -> DatagramSealer {
-    let mut sealer = DatagramSealer::new("c", own, boot);
+fn sealer(node_name: &str, instance_id: u64) -> DatagramSealer {
+    let mut sealer = DatagramSealer::new("c", node_name, instance_id);
     sealer.set_keys(&[(1, [7; 32])], 1);
     sealer
 }
@@ -183,7 +183,7 @@ fn record() {
 }
 
 #[test]
-fn what_earlier_releases_wrote_is_read() {
+fn samples_from_earlier_releases_are_readable() {
     if std::env::var_os("RECORD_COMPAT").is_some() {
         record();
     }
@@ -200,12 +200,12 @@ fn what_earlier_releases_wrote_is_read() {
             let kind = KINDS.iter().find(|kind| kind.name == name).unwrap();
             assert!(
                 (kind.reads)(&bytes),
-                "{}:{number}: this build cannot read what that release wrote. See docs/upgrade.md",
+                "{}:{number}: cannot read this sample from an earlier release; see docs/upgrade.md",
                 path.display()
             );
             seen.insert(name.to_owned());
         }
         assert!(seen.len() >= 8, "{}: only {seen:?}", path.display());
     }
-    assert!(releases > 0, "nothing is recorded");
+    assert!(releases > 0, "no release is recorded in tests/compat");
 }

@@ -262,16 +262,16 @@ fn entry(data: &[u8]) {
     };
     let mut ledgers =
         [Ledger::with_stripes(small_params(), 1), Ledger::with_stripes(small_params(), 8)];
-    let open = |nonce| Request {
+    let open = |secret| Request {
         session: SessionId(0),
         seq: 0,
-        op: Op::OpenSession { secret: nonce, name: "s".into(), ttl_ms: 500 },
+        op: Op::OpenSession { secret, name: "s".into(), ttl_ms: 500 },
     };
     apply(
         &mut ledgers,
         1,
         &LogEntry {
-            stamp: Stamp { term: 1, instance: 1, ticks_ms: 1 },
+            stamp: Stamp { term: 1, instance_id: 1, ticks_ms: 1 },
             ops: vec![open(1), open(2)],
         },
     );
@@ -285,7 +285,7 @@ fn entry_seeds() -> Vec<Vec<u8>> {
     vec![
         body(
             EnvelopeKind::Entry,
-            &LogEntry { stamp: Stamp { term: 1, instance: 1, ticks_ms: 700 }, ops },
+            &LogEntry { stamp: Stamp { term: 1, instance_id: 1, ticks_ms: 700 }, ops },
         ),
         body(EnvelopeKind::Entry, &LogEntry::default()),
     ]
@@ -342,7 +342,7 @@ fn program(data: &[u8]) {
     let mut ticks_ms = 0;
     for (index, step) in data.chunks_exact(6).take(400).enumerate() {
         ticks_ms += u64::from(step[5]) * 3;
-        let stamp = Stamp { term: 1, instance: 1, ticks_ms };
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms };
         apply(&mut ledgers, index as u64 + 1, &LogEntry { stamp, ops: vec![operation(step)] });
     }
     check_determinism(&ledgers);
@@ -383,7 +383,7 @@ fn snapshot(data: &[u8]) {
 fn snapshot_seeds() -> Vec<Vec<u8>> {
     let mut ledger = Ledger::new(small_params());
     for (index, step) in program_seeds()[0].chunks_exact(6).enumerate() {
-        let stamp = Stamp { term: 1, instance: 1, ticks_ms: index as u64 };
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: index as u64 };
         ledger.apply(
             LogId { term: 1, index: index as u64 + 1 },
             &LogEntry { stamp, ops: vec![operation(step)] },

@@ -150,7 +150,7 @@ class [[nodiscard]] Result {
   }
   T& operator*() & noexcept { return *value_; }
   const T& operator*() const& noexcept { return *value_; }
-  T&& operator*() && noexcept { return std::move(*value_); }
+  T operator*() && { return std::move(*value_); }
   T* operator->() noexcept { return &*value_; }
   const T* operator->() const noexcept { return &*value_; }
   const Error& error() const noexcept { return *error_; }
@@ -159,7 +159,12 @@ class [[nodiscard]] Result {
     if (!value_) detail::bad_access(*error_);
     return *value_;
   }
-  T&& value() && { return std::move(value()); }
+  const T& value() const& {
+    if (!value_) detail::bad_access(*error_);
+    return *value_;
+  }
+  /// Returns by value, so that `for (auto& x : f().value())` does not dangle.
+  T value() && { return std::move(value()); }
 
  private:
   std::optional<T> value_;

@@ -55,9 +55,8 @@ class Granter {
   Result<LeaseGrant> heartbeat(std::string_view key, milliseconds ttl,
                                std::optional<uint64_t> nonce) {
     detail::Owned<tenure_lease_grant> out;
-    const auto done =
-        detail::call(tenure_granter_heartbeat, get(), key, ttl, nonce ? &*nonce : nullptr,
-            &out.data);
+    const auto done = detail::call(
+        tenure_granter_heartbeat, get(), key, ttl, nonce ? &*nonce : nullptr, &out.data);
     if (!done) return done.error();
     return LeaseGrant{detail::copy(out.data->holder), {out.data->heartbeat.epoch, ttl, nonce}};
   }

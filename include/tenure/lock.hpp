@@ -59,10 +59,10 @@ class Grant {
   /// Returns the time for which the holder can rely on the grant; zero if it is lost or its state
   /// is unknown. For a manually renewed grant this queries the ledger, which blocks in a cluster.
   milliseconds remaining() const noexcept {
-    uint64_t left = 0;
-    if (token_ != 0) tenure_session_remaining(session_, detail::bytes(key_), token_, &left,
-        nullptr);
-    return detail::from_ms(left);
+    uint64_t remaining_ms = 0;
+    if (token_ != 0)
+      tenure_session_remaining(session_, detail::bytes(key_), token_, &remaining_ms, nullptr);
+    return detail::from_ms(remaining_ms);
   }
   bool lost() const noexcept { return remaining() == milliseconds::zero(); }
   /// Returns the remaining time, or Status::Expired if it is below `minimum`. Does not block.
@@ -168,9 +168,8 @@ class Session {
     std::vector<tenure_bytes> raw;
     for (const auto key : keys) raw.push_back(detail::bytes(key));
     std::vector<uint64_t> tokens(count);
-    const auto done =
-        detail::call(tenure_session_acquire_all, get(), raw.data(), count, &o, timeout,
-            tokens.data());
+    const auto done = detail::call(
+        tenure_session_acquire_all, get(), raw.data(), count, &o, timeout, tokens.data());
     if (!done) return done.error();
     std::vector<Grant> grants;
     for (size_t i = 0; i < count; i++) grants.emplace_back(get(), std::string(keys[i]), tokens[i]);

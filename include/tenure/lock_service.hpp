@@ -148,6 +148,7 @@ auto with_service(std::shared_ptr<LockService> service, F install) {
 /// callback has returned.
 inline Result<Node> open_with_service(std::shared_ptr<LockService> service,
                                       const Settings& settings = {}, std::string_view config = {}) {
+  if (!service) return Error(Status::InvalidArgument, "cannot open the node: the service is null");
   return detail::with_node_opts(settings, config, [&](const tenure_node_opts* opts) {
     return detail::with_service(std::move(service), [&](const tenure_lock_service* table) {
       return detail::get<Node, tenure_node>(

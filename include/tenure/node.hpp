@@ -80,10 +80,12 @@ class Subscription {
  public:
   Subscription(Subscription&&) noexcept = default;
   Subscription& operator=(Subscription&& other) noexcept {
-    std::swap(node_, other.node_);
-    std::swap(id_, other.id_);
-    std::swap(cancel_, other.cancel_);
-    std::swap(listener_, other.listener_);
+    // The destructor of `taken` cancels the subscription that this one replaces.
+    Subscription taken(std::move(other));
+    std::swap(node_, taken.node_);
+    std::swap(id_, taken.id_);
+    std::swap(cancel_, taken.cancel_);
+    std::swap(listener_, taken.listener_);
     return *this;
   }
   ~Subscription() {
@@ -256,7 +258,7 @@ inline Result<void> replace_log(LogLevel level, tenure_log_fn deliver, std::shar
 template <class F>
 Result<void> set_log(LogLevel level, F f) {
   const tenure_log_fn deliver = [](void* user, int32_t raw, tenure_bytes target,
-      tenure_bytes text) {
+                                   tenure_bytes text) {
     detail::Listener<F>::invoke(user, static_cast<LogLevel>(raw), detail::view(target),
                                 detail::view(text));
   };

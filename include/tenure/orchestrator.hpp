@@ -51,7 +51,7 @@ class Task {
   /// Reports the run's progress, from 0 to 1.
   Result<void> progress(double fraction) const {
     if (!(fraction >= 0 && fraction <= 1))
-      return Error(Status::InvalidArgument, "cannot report progress: it is not in 0 to 1");
+      return Error(Status::InvalidArgument, "cannot report progress: it must be from 0 to 1");
     return detail::call(tenure_task_progress, task_, static_cast<uint32_t>(fraction * 1000));
   }
   /// Returns the latest checkpoint from any attempt.
@@ -134,15 +134,14 @@ class Orchestrator {
   /// Adds a precondition that is checked before each attempt on this node.
   Result<void> add_precondition(Precondition precondition) {
     return transfer(std::move(precondition), [&](Precondition* user) {
-      return detail::call(
-          tenure_orchestrator_add_precondition, get(), &check_precondition, user,
-              &detail::destroy<Precondition>);
+      return detail::call(tenure_orchestrator_add_precondition, get(), &check_precondition, user,
+                          &detail::destroy<Precondition>);
     });
   }
   /// Sets the callback for schedules with RunScope::EachTarget. An empty function removes it.
   Result<void> set_topology(Topology topology) {
-    if (!topology) return detail::call(
-        tenure_orchestrator_set_topology, get(), nullptr, nullptr, nullptr);
+    if (!topology)
+      return detail::call(tenure_orchestrator_set_topology, get(), nullptr, nullptr, nullptr);
     return transfer(std::move(topology), [&](Topology* user) {
       return detail::call(
           tenure_orchestrator_set_topology, get(), &list_targets, user, &detail::destroy<Topology>);
@@ -248,9 +247,8 @@ class Orchestrator {
   }
   Result<void> add_handler(std::string_view kind, TaskHandler handler, uint32_t flags) {
     return transfer(std::move(handler), [&](TaskHandler* user) {
-      return detail::call(
-          tenure_orchestrator_register, get(), kind, &run_task, user,
-              &detail::destroy<TaskHandler>, flags);
+      return detail::call(tenure_orchestrator_register, get(), kind, &run_task, user,
+                          &detail::destroy<TaskHandler>, flags);
     });
   }
   static int32_t run_task(void* user, tenure_task task, tenure_error* err) noexcept {

@@ -140,9 +140,8 @@ class DatabaseMaintenanceOrchestrator {
   }
   template <class F, class... Args>
   Result<std::string> write(std::string_view id, F function, const Args&... args) const {
-    const auto written =
-        with_running([&](Orchestrator& o) { return detail::call(function, o.get(), args...,
-            nullptr); });
+    const auto written = with_running(
+        [&](Orchestrator& o) { return detail::call(function, o.get(), args..., nullptr); });
     if (!written) return written.error();
     return getSchedule(id);
   }

@@ -69,7 +69,7 @@ pub(super) fn execute_command(node: &Node, statement: &AdminStatement) -> Result
                 true => shards()?.plan(Some(change.into()))?,
                 false => execute(change).map(|_| ShardPlan::default())?,
             };
-            decommission(name, &plan)
+            decommission_rows(name, &plan)
         }
         AdminStatement::ReleaseLock(lock) => {
             let holders = holders(node, &lock.key)?;
@@ -103,8 +103,8 @@ pub(super) fn execute_command(node: &Node, statement: &AdminStatement) -> Result
 
 /// Formats a planned rebalancing step as a row.
 fn planned_row(change: &RouteCommand) -> Row {
-    let (shards, source, target) = if let RouteCommand::Migrate { ranges: runs, to, .. } = change {
-        (format_ranges(runs), "", to.as_str())
+    let (shards, source, target) = if let RouteCommand::Migrate { ranges, to, .. } = change {
+        (format_ranges(ranges), "", to.as_str())
     } else if let RouteCommand::ChangeReplica { node, replaces, .. } = change {
         (String::new(), replaces.as_str(), node.as_str())
     } else {
@@ -116,13 +116,13 @@ fn planned_row(change: &RouteCommand) -> Row {
 
 /// Returns the migrations in progress that match `is_wanted`.
 fn migration_rows(node: &Node, is_wanted: impl Fn(&MigrationOverview) -> bool) -> Result<Vec<Row>> {
-    let row = |moved: MigrationOverview| {
+    let row = |migration: MigrationOverview| {
         vec![
-            SqlValue::integer(moved.id),
-            SqlValue::text(moved.shards),
-            SqlValue::text(moved.from),
-            SqlValue::text(moved.to),
-            SqlValue::text(moved.step),
+            SqlValue::integer(migration.id),
+            SqlValue::text(migration.shards),
+            SqlValue::text(migration.from),
+            SqlValue::text(migration.to),
+            SqlValue::text(migration.step),
         ]
     };
     Ok(node
@@ -134,7 +134,7 @@ fn migration_rows(node: &Node, is_wanted: impl Fn(&MigrationOverview) -> bool) -
         .collect())
 }
 
-fn decommission(name: &str, plan: &ShardPlan) -> Vec<Row> {
+fn decommission_rows(name: &str, plan: &ShardPlan) -> Vec<Row> {
     let allowed = plan.rejections.is_empty();
     let row = |group: &str, step: String, reason: &str| {
         let step = SqlValue::Text(step);
@@ -152,10 +152,14 @@ fn decommission(name: &str, plan: &ShardPlan) -> Vec<Row> {
         if let RouteCommand::Switchover { group, node } = change {
             rows.push(row(group, format!("{node} becomes primary"), ""));
         } else if let RouteCommand::ChangeReplica { group, node, replaces } = change {
-            let [new, old] = [node, replaces].map(|n| if n.is_empty() { "nobody" } else { n });
-            rows.push(row(group, format!("{new} replaces {old}"), ""));
-        } else if let RouteCommand::Migrate { ranges: runs, to, .. } = change {
-            rows.push(row(to, format!("{to} receives shards {}", format_ranges(runs)), ""));
+            let action = match (node.as_str(), replaces.as_str()) {
+                ("", old) => format!("{old} is removed"),
+                (new, "") => format!("{new} is added"),
+                (new, old) => format!("{new} replaces {old}"),
+            };
+            rows.push(row(group, action, ""));
+        } else if let RouteCommand::Migrate { ranges, to, .. } = change {
+            rows.push(row(to, format!("{to} receives shards {}", format_ranges(ranges)), ""));
         } else if let RouteCommand::Abort(id) = change {
             rows.push(row("", format!("migration {id} is aborted"), ""));
         }

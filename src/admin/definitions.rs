@@ -68,7 +68,8 @@ impl TransactionBlock {
     ) -> std::result::Result<(), StatementError> {
         if self.savepoints.len() >= MAX_SAVEPOINTS {
             let text = format!(
-                "cannot create savepoint: the limit is {MAX_SAVEPOINTS} per transaction; RELEASE one"
+                "cannot create savepoint: the limit is {MAX_SAVEPOINTS} per transaction; \
+                 RELEASE one"
             );
             return Err(StatementError::new(SqlState::ProgramLimitExceeded, text));
         }
@@ -201,12 +202,12 @@ pub(super) fn commit(
         return Err(error.into());
     }
     let committed = change.commit(wait);
-    let CommittedChange { converged: settled, pending_hosts, .. } =
+    let CommittedChange { converged, pending_hosts, .. } =
         committed.map_err(|error| match change.may_have_committed() {
             true => StatementError { sqlstate: SqlState::StatementCompletionUnknown, error },
             false => error.into(),
         })?;
-    if settled {
+    if converged {
         let unvalidated = creates && node.catalog_hosts().is_ok_and(|hosts| hosts.is_empty());
         let text = "committed, but no host is running to validate this object kind";
         return Ok(unvalidated.then(|| text.to_owned()));

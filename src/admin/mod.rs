@@ -243,8 +243,8 @@ impl Statements {
         if class > self.class {
             let (required, actual) = (class.as_str(), self.class.as_str());
             let text = format!(
-                "permission denied: {tag} requires the user class {required}, but this user has the \
-                 class {actual}; classes are assigned in the --users file"
+                "permission denied: {tag} requires the user class {required}, but this user has \
+                 the class {actual}; classes are assigned in the --users file"
             );
             return Err(StatementError::new(SqlState::InsufficientPrivilege, text));
         }

@@ -189,18 +189,18 @@ pub(super) fn schema_version(node: &Node) -> Result<Vec<Row>> {
 }
 
 fn alerts(node: &Node) -> Vec<Row> {
-    let items = &ops::status::view(node, true).alerts;
-    let row = |item: &ops::alerts::Alert| {
+    let alerts = &ops::status::view(node, true).alerts;
+    let row = |alert: &ops::alerts::Alert| {
         vec![
-            SqlValue::text(item.id),
-            SqlValue::text(item.level.as_str()),
-            SqlValue::text(&item.title),
-            SqlValue::text(&item.text),
-            item.since.map_or(SqlValue::Null, |since| SqlValue::Timestamp(since as i64)),
-            SqlValue::text(&item.fix),
+            SqlValue::text(alert.id),
+            SqlValue::text(alert.level.as_str()),
+            SqlValue::text(&alert.title),
+            SqlValue::text(&alert.text),
+            alert.since.map_or(SqlValue::Null, |since| SqlValue::Timestamp(since as i64)),
+            SqlValue::text(&alert.fix),
         ]
     };
-    items.iter().map(row).collect()
+    alerts.iter().map(row).collect()
 }
 
 fn gates(node: &Node) -> Vec<Row> {
@@ -332,7 +332,7 @@ fn holder_rows(lock: &LockView, rows: &mut Vec<Row>) {
             SqlValue::Text(match holder.mode {
                 LockMode::Exclusive => "exclusive".to_owned(),
                 LockMode::Shared => "shared".to_owned(),
-                LockMode::Semaphore { units: count, limit } => format!("{count} of {limit}"),
+                LockMode::Semaphore { units, limit } => format!("{units} of {limit}"),
             }),
             SqlValue::integer(holder.held_ms),
             SqlValue::integer(holder.remaining_ms),
@@ -437,10 +437,10 @@ mod tests {
 
     /// The test vectors come from the Redis Cluster specification.
     #[test]
-    fn slots_are_those_of_redis() {
+    fn slots_match_redis_cluster() {
         assert_eq!(redis_slot(b"123456789"), 0x31c3);
         assert_eq!(redis_slot(b"{user1000}.following"), redis_slot(b"{user1000}.followers"));
-        assert_eq!(redis_slot(b"foo{}{bar}"), redis_slot(b"foo{}{bar}"));
+        assert_eq!(redis_slot(b"foo{}{bar}"), 8363);
         assert_ne!(redis_slot(b"foo{}{bar}"), redis_slot(b"bar"));
         assert_eq!(redis_slot(b"foo{{bar}}zap"), redis_slot(b"{bar"));
     }

@@ -96,24 +96,24 @@ pub struct Column {
     pub description: &'static str,
 }
 
-const fn boolean(name: &'static str, text: &'static str) -> Column {
-    Column { name, column_type: ColumnType::Boolean, description: text }
+const fn boolean(name: &'static str, description: &'static str) -> Column {
+    Column { name, column_type: ColumnType::Boolean, description }
 }
 
-const fn integer(name: &'static str, text: &'static str) -> Column {
-    Column { name, column_type: ColumnType::Integer, description: text }
+const fn integer(name: &'static str, description: &'static str) -> Column {
+    Column { name, column_type: ColumnType::Integer, description }
 }
 
-const fn real(name: &'static str, text: &'static str) -> Column {
-    Column { name, column_type: ColumnType::Real, description: text }
+const fn real(name: &'static str, description: &'static str) -> Column {
+    Column { name, column_type: ColumnType::Real, description }
 }
 
-pub(super) const fn text(name: &'static str, text: &'static str) -> Column {
-    Column { name, column_type: ColumnType::Text, description: text }
+pub(super) const fn text(name: &'static str, description: &'static str) -> Column {
+    Column { name, column_type: ColumnType::Text, description }
 }
 
-const fn timestamp(name: &'static str, text: &'static str) -> Column {
-    Column { name, column_type: ColumnType::Timestamp, description: text }
+const fn timestamp(name: &'static str, description: &'static str) -> Column {
+    Column { name, column_type: ColumnType::Timestamp, description }
 }
 
 /// A system table that `SHOW` can read.

@@ -195,7 +195,7 @@ fn parameter_persists_until_reset() {
 
 /// Rewrites the tables in docs/statements.md if `UPDATE_GENERATED` is set.
 #[test]
-fn the_guide_has_every_table_and_column() {
+fn docs_list_every_table_and_column() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/statements.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (begin, _) = page.split_once("\n### ").unwrap_or((&page, ""));
@@ -204,8 +204,8 @@ fn the_guide_has_every_table_and_column() {
         let name = table.name();
         expected += &format!("\n### {name}\n\n{}.\n\n", table.description());
         expected += "| column | type | meaning |\n|---|---|---|\n";
-        for Column { name, column_type, description: text } in table.columns() {
-            expected += &format!("| `{name}` | {} | {text} |\n", column_type.as_str());
+        for Column { name, column_type, description } in table.columns() {
+            expected += &format!("| `{name}` | {} | {description} |\n", column_type.as_str());
         }
     }
     if std::env::var_os("UPDATE_GENERATED").is_some() {
@@ -269,8 +269,8 @@ fn failed_and_in_doubt_transactions_reject_statements() {
     assert_eq!(run("COMMIT").unwrap().tag, "ROLLBACK");
     assert!(run("SHOW OBJECTS").unwrap().rows.is_empty());
 
-    let sent = node.catalog_change().unwrap();
-    let mut block = TransactionBlock::new(sent, ParameterValues::default());
+    let change = node.catalog_change().unwrap();
+    let mut block = TransactionBlock::new(change, ParameterValues::default());
     block.savepoint("a", &ParameterValues::default()).unwrap();
     block.state = TransactionState::InDoubt;
     lock(&statements.state).block = Some(block);
@@ -387,7 +387,10 @@ fn user_class_and_read_only_mode_reject_writes() {
     assert_eq!(code(UserClass::Viewer, &["SHOW LOCKS", release]), Some("42501"));
     assert_eq!(code(UserClass::Operator, &[create]), Some("42501"));
     assert_eq!(code(UserClass::Owner, &["BEGIN READ ONLY", create]), Some("25006"));
-    let later = "SET SESSION CHARACTERISTICS AS TRANSACTION READ ONLY";
-    assert_eq!(code(UserClass::Owner, &[later, create]), Some("25006"));
-    assert_eq!(code(UserClass::Owner, &[later, "BEGIN READ WRITE", create, "COMMIT"]), None);
+    let set_read_only = "SET SESSION CHARACTERISTICS AS TRANSACTION READ ONLY";
+    assert_eq!(code(UserClass::Owner, &[set_read_only, create]), Some("25006"));
+    assert_eq!(
+        code(UserClass::Owner, &[set_read_only, "BEGIN READ WRITE", create, "COMMIT"]),
+        None
+    );
 }

@@ -103,9 +103,9 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
         if queue.error.is_some() {
             return;
         }
-        let empty = queue.items.is_empty();
+        let was_empty = queue.items.is_empty();
         mutate(&mut queue);
-        let ready = if empty && (!queue.items.is_empty() || queue.error.is_some()) {
+        let ready = if was_empty && (!queue.items.is_empty() || queue.error.is_some()) {
             queue.ready.clone()
         } else {
             None

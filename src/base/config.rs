@@ -47,117 +47,120 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Text("path"),
         default: "",
         description: "File that contains this member's ACL for clients. It applies only while the \
-               cluster has no ACL of its own (`tenure acl`).",
+                      cluster has no ACL of its own (`tenure acl`).",
     },
     Setting {
         name: "advertise",
         value_type: SettingType::Text("host:port"),
         default: "",
-        description: "Address that other members use to reach this member. Defaults to this node's entry \
-               in `peers`, or to the `listen` address.",
+        description: "Address that other members use to reach this member. Defaults to this node's \
+                      entry in `peers`, or to the `listen` address.",
     },
     Setting {
         name: "advertise_clients",
         value_type: SettingType::Text("host:port"),
         default: "",
         description: "Address that clients use to reach this member when `listen_clients` is set. \
-               Defaults to the `listen_clients` address.",
+                      Defaults to the `listen_clients` address.",
     },
     Setting {
         name: "boot_id_path",
         value_type: SettingType::Text("path"),
         default: "/proc/sys/kernel/random/boot_id",
         description: "File that contains the kernel's boot ID. If the ID changes while the node is \
-               running, the process has been moved to another machine, and its gates close.",
+                      running, the process has been moved to another machine, and its gates close.",
     },
     Setting {
         name: "breaker_cooldown_ms",
         value_type: SettingType::Number(10, 60_000),
         default: "1000",
-        description: "How long an open circuit breaker blocks requests to a member before it allows one \
-               trial request, with 25% jitter. Each failed trial doubles the cooldown, up to ten \
-               times this value.",
+        description: "How long an open circuit breaker blocks requests to a member before it \
+                      allows one trial request, with 25% jitter. Each failed trial doubles the \
+                      cooldown, up to ten times this value.",
     },
     Setting {
         name: "breaker_failures",
         value_type: SettingType::Number(1, 100),
         default: "5",
-        description: "Number of consecutive requests or connection attempts without a response that \
-               opens a member's circuit breaker. The member then receives no requests until it \
-               responds again. Raft elections and replication bypass the breaker. The status \
-               lists these members in `net.unreachable`.",
+        description: "Number of consecutive requests or connection attempts without a response \
+                      that opens a member's circuit breaker. The member then receives no requests \
+                      until it responds again. Raft elections and replication bypass the breaker. \
+                      The status lists these members in `net.unreachable`.",
     },
     Setting {
         name: "breaker_probe_interval_ms",
         value_type: SettingType::Number(10, 60_000),
         default: "1000",
-        description: "Interval between pings to members whose circuit breaker is open, so that requests \
-               resume soon after they recover.",
+        description: "Interval between pings to members whose circuit breaker is open, so that \
+                      requests resume soon after they recover.",
     },
     Setting {
         name: "breaker_probe_peers",
         value_type: SettingType::Number(1, 1_024),
         default: "16",
-        description: "Maximum number of members pinged per `breaker_probe_interval_ms`, in round-robin \
-               order.",
+        description: "Maximum number of members pinged per `breaker_probe_interval_ms`, in \
+                      round-robin order.",
     },
     Setting {
         name: "cluster_id",
         value_type: SettingType::Text("name"),
         default: "tenure",
-        description: "Name of the cluster. A data directory that belongs to another cluster is rejected.",
+        description: "Name of the cluster. A data directory that belongs to another cluster is \
+                      rejected.",
     },
     Setting {
         name: "connect",
         value_type: SettingType::Text("host:port,..."),
         default: "",
-        description: "Member addresses of the cluster to connect to as a client. A client is not a Raft \
-               member and stores nothing on disk.",
+        description: "Member addresses of the cluster to connect to as a client. A client is not a \
+                      Raft member and stores nothing on disk.",
     },
     Setting {
         name: "data_dir",
         value_type: SettingType::Text("path"),
         default: "",
-        description: "Directory for durable state. If unset, the node runs in memory and loses all state \
-               when it closes.",
+        description: "Directory for durable state. If unset, the node runs in memory and loses all \
+                      state when it closes.",
     },
     Setting {
         name: "data_dir_create",
         value_type: BOOL,
         default: "true",
-        description: "Whether the node may initialize a data directory that is missing, or is empty and \
-               unmarked. A directory that has lost its files is always rejected.",
+        description: "Whether the node may initialize a data directory that is missing, or is \
+                      empty and unmarked. A directory that has lost its files is always rejected.",
     },
     Setting {
         name: "delivery",
         value_type: SettingType::Choice(&["thread", "fd"]),
         default: "thread",
-        description: "Where completion and event callbacks run: on the library's thread (`thread`), or \
-               inside the host's dispatch call once the event file descriptor is readable (`fd`).",
+        description: "Where completion and event callbacks run: on the library's thread \
+                      (`thread`), or inside the host's dispatch call once the event file \
+                      descriptor is readable (`fd`).",
     },
     Setting {
         name: "election_max_ms",
         value_type: SettingType::Number(50, 60_000),
         default: "260",
-        description: "Maximum election timeout. A member starts an election when it has had no leader \
-               contact for this long, plus a random time between `election_min_ms` and this \
-               value, plus the measured round-trip times. On a LAN, an unreachable leader is \
-               replaced after 1.5 to 2 times this value. Must be at least three times \
-               `heartbeat_ms`.",
+        description: "Maximum election timeout. A member starts an election when it has had no \
+                      leader contact for this long, plus a random time between `election_min_ms` \
+                      and this value, plus the measured round-trip times. On a LAN, an unreachable \
+                      leader is replaced after 1.5 to 2 times this value. Must be at least three \
+                      times `heartbeat_ms`.",
     },
     Setting {
         name: "election_min_ms",
         value_type: SettingType::Number(30, 60_000),
         default: "120",
         description: "Minimum election timeout; see `election_max_ms`. Must be greater than \
-               `heartbeat_ms`.",
+                      `heartbeat_ms`.",
     },
     Setting {
         name: "etcd",
         value_type: SettingType::Text("http://host:port,..."),
         default: "",
-        description: "Endpoints of an etcd cluster that stores this node's locks. https:// endpoints use \
-               `tls_ca`, `tls_cert` and `tls_key`. Requires the cargo feature `etcd`.",
+        description: "Endpoints of an etcd cluster that stores this node's locks. https:// \
+                      endpoints use `tls_ca`, `tls_cert` and `tls_key`. Requires the cargo feature \
+                      `etcd`.",
     },
     Setting {
         name: "etcd_prefix",
@@ -169,108 +172,111 @@ pub const SETTINGS: &[Setting] = &[
         name: "first_token",
         value_type: SettingType::Number(0, 1 << 62),
         default: "0",
-        description: "For disaster recovery: the last known fencing token of a cluster that has lost all \
-               its data directories. The newly bootstrapped cluster issues tokens from this value \
-               plus 4294967296, so fenced resources accept them. 0 means there was no previous \
-               cluster. Must be the same on all initial members.",
+        description: "For disaster recovery: the last known fencing token of a cluster that has \
+                      lost all its data directories. The newly bootstrapped cluster issues tokens \
+                      from this value plus 4294967296, so fenced resources accept them. 0 means \
+                      there was no previous cluster. Must be the same on all initial members.",
     },
     Setting {
         name: "gate.clock",
         value_type: SettingType::Choice(&["boottime", "tsc"]),
         default: "boottime",
-        description: "Clock source for deadline checks on the write path. `tsc` is an unsafe option: it \
-               requires an invariant TSC, does not itself count time spent suspended, and falls \
-               back to `boottime` if the two clocks disagree.",
+        description: "Clock source for deadline checks on the write path. `tsc` is an unsafe \
+                      option: it requires an invariant TSC, does not itself count time spent \
+                      suspended, and falls back to `boottime` if the two clocks disagree.",
     },
     Setting {
         name: "gate.drain_budget_ms",
         value_type: SettingType::Number(0, 60_000),
         default: "0",
         description: "How long before lease expiry the gate starts to reject new writes, so that \
-               in-flight writes can finish. 0 means a tenth of the lease TTL.",
+                      in-flight writes can finish. 0 means a tenth of the lease TTL.",
     },
     Setting {
         name: "gate.epoch_jump_max",
         value_type: SettingType::Number(1, 1 << 62),
         default: "1099511627776",
-        description: "Maximum epoch increase in one heartbeat. A larger increase is rejected with an \
-               error. `tenure recover` raises epochs by up to 549755813888.",
+        description: "Maximum epoch increase in one heartbeat. A larger increase is rejected with \
+                      an error. `tenure recover` raises epochs by up to 549755813888.",
     },
     Setting {
         name: "gate.mode",
         value_type: SettingType::Choice(&["disabled", "log-only", "block-write"]),
         default: "block-write",
         description: "How a closed gate treats writes. `block-write` rejects them. `disabled` and \
-               `log-only` are unsafe options that admit every write.",
+                      `log-only` are unsafe options that admit every write.",
     },
     Setting {
         name: "gate.on_expiry",
         value_type: SettingType::Choice(&["none", "abort", "abort-always"]),
         default: "none",
-        description: "Action when a lease expires without a switchover. `abort` terminates the process \
-               with SIGABRT if writes are in flight; `abort-always` does so unconditionally.",
+        description: "Action when a lease expires without a switchover. `abort` terminates the \
+                      process with SIGABRT if writes are in flight; `abort-always` does so \
+                      unconditionally.",
     },
     Setting {
         name: "gate.refresh_window_ms",
         value_type: SettingType::Number(20, 10_000),
         default: "1000",
-        description: "The gate closes if the background thread does not refresh its deadline within this \
-               time.",
+        description: "The gate closes if the background thread does not refresh its deadline \
+                      within this time.",
     },
     Setting {
         name: "gate.start_open",
         value_type: BOOL,
         default: "false",
-        description: "Unsafe option: the gate admits writes from its creation until its first lease \
-               grant.",
+        description: "Unsafe option: the gate admits writes from its creation until its first \
+                      lease grant.",
     },
     Setting {
         name: "gate.trust_receipt",
         value_type: BOOL,
         default: "false",
         description: "Unsafe option: accept heartbeats without a nonce, and count their TTL from \
-               receipt. A delayed heartbeat then extends the lease too far.",
+                      receipt. A delayed heartbeat then extends the lease too far.",
     },
     Setting {
         name: "gate.ttl_max_ms",
         value_type: SettingType::Number(100, 86_400_000),
         default: "300000",
-        description: "Longest lease that a heartbeat may give; a longer one is rejected.",
+        description: "Maximum lease TTL in a heartbeat. A heartbeat with a longer TTL is rejected.",
     },
     Setting {
         name: "gate.ttl_min_ms",
         value_type: SettingType::Number(20, 86_400_000),
         default: "100",
-        description: "Minimum lease TTL in a heartbeat. A heartbeat with a shorter TTL is rejected.",
+        description: "Minimum lease TTL in a heartbeat. A heartbeat with a shorter TTL is \
+                      rejected.",
     },
     Setting {
         name: "gate.watchdog_device",
         value_type: SettingType::Text("path"),
         default: "",
-        description: "Hardware watchdog device, such as /dev/watchdog. The background thread feeds it \
-               while the gate is open, and disarms it once the gate is closed and no write is in \
-               flight. Empty disables it.",
+        description: "Hardware watchdog device, such as /dev/watchdog. The background thread feeds \
+                      it while the gate is open, and disarms it once the gate is closed and no \
+                      write is in flight. Empty disables it.",
     },
     Setting {
         name: "gate.watchdog_timeout_ms",
         value_type: SettingType::Number(0, 3_600_000),
         default: "0",
-        description: "Maximum interval between the host's watchdog pings (`ping_watchdog`). If it is \
-               exceeded, the gate closes and its lease is not renewed. 0 disables the check.",
+        description: "Maximum interval between the host's watchdog pings (`ping_watchdog`). If it \
+                      is exceeded, the gate closes and its lease is not renewed. 0 disables the \
+                      check.",
     },
     Setting {
         name: "gossip_advertise",
         value_type: SettingType::Text("host:port"),
         default: "",
         description: "UDP address that other processes use to reach this process. Defaults to the \
-               `gossip_listen` address.",
+                      `gossip_listen` address.",
     },
     Setting {
         name: "gossip_direct_ms",
         value_type: SettingType::Number(5, 60_000),
         default: "300",
-        description: "Timeout of a direct probe, after which indirect probes start. The sum of this and \
-               `gossip_indirect_ms` must be less than `gossip_interval_ms`.",
+        description: "Timeout of a direct probe, after which indirect probes start. The sum of \
+                      this and `gossip_indirect_ms` must be less than `gossip_interval_ms`.",
     },
     Setting {
         name: "gossip_indirect_ms",
@@ -282,7 +288,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "gossip_indirect_probes",
         value_type: SettingType::Number(0, 8),
         default: "3",
-        description: "Number of peers that probe a process indirectly after a direct probe times out.",
+        description: "Number of peers that probe a process indirectly after a direct probe times \
+                      out.",
     },
     Setting {
         name: "gossip_interval_ms",
@@ -295,31 +302,31 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Text("host:port"),
         default: "",
         description: "UDP address for gossip failure detection. Gossip results are only hints; see \
-               `docs/membership.md`. Requires `listen` or `connect`. If unset, gossip is \
-               disabled.",
+                      `docs/membership.md`. Requires `listen` or `connect`. If unset, gossip is \
+                      disabled.",
     },
     Setting {
         name: "gossip_suspicion",
         value_type: SettingType::Number(1, 20),
         default: "4",
-        description: "Suspicion timeout, in probe intervals. A suspected process that does not refute \
-               the suspicion in time is declared dead. The timeout is scaled up in clusters of \
-               more than 10 processes.",
+        description: "Suspicion timeout, in probe intervals. A suspected process that does not \
+                      refute the suspicion in time is declared dead. The timeout is scaled up in \
+                      clusters of more than 10 processes.",
     },
     Setting {
         name: "gossip_suspicion_min_ms",
         value_type: SettingType::Number(10, 600_000),
         default: "2000",
-        description: "Minimum suspicion timeout. Must be at least the sum of `gossip_direct_ms` and \
-               `gossip_indirect_ms`.",
+        description: "Minimum suspicion timeout. Must be at least the sum of `gossip_direct_ms` \
+                      and `gossip_indirect_ms`.",
     },
     Setting {
         name: "granter_trust_receipt",
         value_type: BOOL,
         default: "false",
-        description: "Unsafe option: a granter may issue leases without a nonce, whose TTL the holder \
-               counts from receipt. The holder's lease can then outlast the granter's record of \
-               it by the message delay.",
+        description: "Unsafe option: a granter may issue leases without a nonce, whose TTL the \
+                      holder counts from receipt. The holder's lease can then outlast the \
+                      granter's record of it by the message delay.",
     },
     Setting {
         name: "heartbeat_ms",
@@ -331,45 +338,46 @@ pub const SETTINGS: &[Setting] = &[
         name: "insecure",
         value_type: BOOL,
         default: "false",
-        description: "Unsafe option: allow unencrypted connections, including to other machines. Anyone \
-               who can reach the port has full access.",
+        description: "Unsafe option: allow unencrypted connections, including to other machines. \
+                      Anyone who can reach the port has full access.",
     },
     Setting {
         name: "join_token",
         value_type: SettingType::Text("token"),
         default: "",
         description: "One-time token that a node presents when it joins through `seeds`. It never \
-               appears in logs or status output.",
+                      appears in logs or status output.",
     },
     Setting {
         name: "join_tokens",
         value_type: SettingType::Choice(&["auto", "off", "required"]),
         default: "auto",
-        description: "Whether new members need a one-time join token. Takes effect at bootstrap and is \
-               then stored in the cluster. `auto` requires a token unless the members communicate \
-               unencrypted over loopback. Outside that case, `off` is an unsafe option.",
+        description: "Whether new members need a one-time join token. Takes effect at bootstrap \
+                      and is then stored in the cluster. `auto` requires a token unless the \
+                      members communicate unencrypted over loopback. Outside that case, `off` is \
+                      an unsafe option.",
     },
     Setting {
         name: "listen",
         value_type: SettingType::Text("host:port"),
         default: "",
-        description: "Address on which this node accepts connections from members and clients. Requires \
-               `peers` or `seeds`, which make the node a cluster member. If unset, the node does \
-               not listen.",
+        description: "Address on which this node accepts connections from members and clients. \
+                      Requires `peers` or `seeds`, which make the node a cluster member. If unset, \
+                      the node does not listen.",
     },
     Setting {
         name: "listen_clients",
         value_type: SettingType::Text("host:port"),
         default: "",
-        description: "Separate address for client connections. If set, `listen` accepts only members; \
-               otherwise it accepts clients too.",
+        description: "Separate address for client connections. If set, `listen` accepts only \
+                      members; otherwise it accepts clients too.",
     },
     Setting {
         name: "max_connections",
         value_type: SettingType::Number(16, 1 << 20),
         default: "20480",
         description: "Maximum number of connections to one member. Set the file descriptor limit \
-               (`ulimit -n`) to at least this value plus 192.",
+                      (`ulimit -n`) to at least this value plus 192.",
     },
     Setting {
         name: "max_locks",
@@ -393,147 +401,152 @@ pub const SETTINGS: &[Setting] = &[
         name: "memory_stripes",
         value_type: SettingType::Number(0, 65_536),
         default: "0",
-        description: "Number of stripes in an in-memory node's lock table, rounded up to a power of two. \
-               More stripes reduce contention between threads but use more CPU cache. 0 means 512 \
-               per CPU.",
+        description: "Number of stripes in an in-memory node's lock table, rounded up to a power \
+                      of two. More stripes reduce contention between threads but use more CPU \
+                      cache. 0 means 512 per CPU.",
     },
     Setting {
         name: "net_bytes",
         value_type: SettingType::Number(1 << 20, 1 << 40),
         default: "67108864",
-        description: "Maximum number of bytes that a member buffers for all clients together: requests, \
-               responses and undelivered events. Above the limit, the client with the most \
-               buffered data is disconnected.",
+        description: "Maximum number of bytes that a member buffers for all clients together: \
+                      requests, responses and undelivered events. Above the limit, the client with \
+                      the most buffered data is disconnected.",
     },
     Setting {
         name: "node_id",
         value_type: SettingType::NodeId,
         default: "",
-        description: "Name of this node, unique in the cluster. Defaults to a random name, which is \
-               stored in the data directory if there is one.",
+        description: "Name of this node, unique in the cluster. Defaults to a random name, which \
+                      is stored in the data directory if there is one.",
     },
     Setting {
         name: "ops_listen",
         value_type: SettingType::Text("host:port or off"),
         default: "off",
         description: "HTTP address for health probes, load balancers and monitoring; see \
-               `docs/probes.md`. If the address is in use, the node starts anyway, logs a warning \
-               and retries every second. For `tenure node`, the default is 127.0.0.1:7080.",
+                      `docs/probes.md`. If the address is in use, the node starts anyway, logs a \
+                      warning and retries every second. For `tenure node`, the default is \
+                      127.0.0.1:7080.",
     },
     Setting {
         name: "ops_token_file",
         value_type: SettingType::Text("path"),
         default: "",
-        description: "File that contains the bearer token for `ops_listen`: at least 16 bytes, mode \
-               0600. The token is required for /health/drain, and for remote access to anything \
-               but health checks and metrics. The file is read on each such request.",
+        description: "File that contains the bearer token for `ops_listen`: at least 16 bytes, \
+                      mode 0600. The token is required for /health/drain, and for remote access to \
+                      anything but health checks and metrics. The file is read on each such \
+                      request.",
     },
     Setting {
         name: "peers",
         value_type: SettingType::Text("name=host:port,..."),
         default: "",
-        description: "Initial members of the cluster, including this node. The list must be the same on \
-               all of them.",
+        description: "Initial members of the cluster, including this node. The list must be the \
+                      same on all of them.",
     },
     Setting {
         name: "request_timeout_ms",
         value_type: SettingType::Number(100, 600_000),
         default: "3000",
-        description: "Request timeout, excluding time spent waiting for a lock. A request that cannot \
-               reach a quorum in this time fails with Unavailable. With an external lock service, \
-               a call that takes longer is abandoned.",
+        description: "Request timeout, excluding time spent waiting for a lock. A request that \
+                      cannot reach a quorum in this time fails with Unavailable. With an external \
+                      lock service, a call that takes longer is abandoned.",
     },
     Setting {
         name: "secret_file",
         value_type: SettingType::Text("path"),
         default: "",
-        description: "File that contains a secret shared by all members and clients: at least 16 bytes, \
-               mode 0600. Without TLS, it prevents other users on the machine from connecting.",
+        description: "File that contains a secret shared by all members and clients: at least 16 \
+                      bytes, mode 0600. Without TLS, it prevents other users on the machine from \
+                      connecting.",
     },
     Setting {
         name: "seeds",
         value_type: SettingType::Text("host:port,..."),
         default: "",
-        description: "Addresses of members to join through. Nodes that start at the same time with the \
-               same seeds, including their own addresses, form one cluster.",
+        description: "Addresses of members to join through. Nodes that start at the same time with \
+                      the same seeds, including their own addresses, form one cluster.",
     },
     Setting {
         name: "service_poll_ms",
         value_type: SettingType::Number(1, 60_000),
         default: "100",
         description: "Interval between acquisition attempts, with 25% jitter, for an external lock \
-               service that cannot block until a lock is free.",
+                      service that cannot block until a lock is free.",
     },
     Setting {
         name: "service_unfenced_gates",
         value_type: BOOL,
         default: "false",
         description: "Unsafe option: gates may hold leases from a lock service that has no fencing \
-               tokens. Their epochs then come from a counter in this process and provide no \
-               fencing.",
+                      tokens. Their epochs then come from a counter in this process and provide no \
+                      fencing.",
     },
     Setting {
         name: "session_ttl_ms",
         value_type: SettingType::Number(100, 86_400_000),
         default: "10000",
-        description: "TTL of the node's own session. The session is renewed every third of its TTL.",
+        description: "TTL of the node's default session. The session is renewed every third of its \
+                      TTL.",
     },
     Setting {
         name: "snapshot_bytes",
         // Must fit the journal's 12 MiB cache, so that a snapshot need not read the log from disk.
         value_type: SettingType::Number(1 << 16, 8 << 20),
         default: "8388608",
-        description: "Log growth, in bytes, after which a durable node writes a snapshot and truncates \
-               its log. If the previous snapshot is larger than this value, its size is the \
-               threshold instead. A node that is low on disk space writes a snapshot earlier.",
+        description: "Log growth, in bytes, after which a durable node writes a snapshot and \
+                      truncates its log. If the previous snapshot is larger than this value, its \
+                      size is the threshold instead. A node that is low on disk space writes a \
+                      snapshot earlier.",
     },
     Setting {
         name: "take_over",
         value_type: SettingType::Choice(&["off", "release", "keep"]),
         default: "off",
         description: "What a durable node does with the session left by its crashed predecessor, \
-               provided that the predecessor also ran with this setting. `off`: the session \
-               expires normally. `release`: its locks are lost immediately, and become available \
-               after their lock delays. `keep`: this process takes over each lock when it \
-               requests it, with a new fencing token. After a reboot, or in a copy of the \
-               directory, the old process cannot be proven dead, so its gate leases stay \
-               unavailable for one TTL.",
+                      provided that the predecessor also ran with this setting. `off`: the session \
+                      expires normally. `release`: its locks are lost immediately, and become \
+                      available after their lock delays. `keep`: this process takes over each lock \
+                      when it requests it, with a new fencing token. After a reboot, or in a copy \
+                      of the directory, the old process cannot be proven dead, so its gate leases \
+                      stay unavailable for one TTL.",
     },
     Setting {
         name: "tls_ca",
         value_type: SettingType::Text("path"),
         default: "",
         description: "PEM file with the cluster's CA certificates. Together with `tls_cert` and \
-               `tls_key`, it enables mutual TLS 1.3.",
+                      `tls_key`, it enables mutual TLS 1.3.",
     },
     Setting {
         name: "tls_cert",
         value_type: SettingType::Text("path"),
         default: "",
         description: "PEM file with this node's certificate, whose only URI SAN must be \
-               `tenure://cluster_id/node_id`. Changed files are reloaded without a restart.",
+                      `tenure://cluster_id/node_id`. Changed files are reloaded without a restart.",
     },
     Setting {
         name: "tls_key",
         value_type: SettingType::Text("path"),
         default: "",
-        description: "PEM file with the private key for `tls_cert`. It must be readable only by its \
-               owner and group.",
+        description: "PEM file with the private key for `tls_cert`. It must be readable only by \
+                      its owner and group.",
     },
     Setting {
         name: "tls_revoked",
         value_type: SettingType::Text("path"),
         default: "",
-        description: "File with the SHA-256 fingerprints of revoked certificates, one per line. It is \
-               reloaded when it changes.",
+        description: "File with the SHA-256 fingerprints of revoked certificates, one per line. It \
+                      is reloaded when it changes.",
     },
     Setting {
         name: "vmgenid_path",
         value_type: SettingType::Text("path"),
         default: "/sys/firmware/qemu_fw_cfg/by_name/etc/vmgenid_guid/raw",
-        description: "File that contains the VM generation ID, if the hypervisor provides one. A change \
-               means that the machine was restored or cloned: gates close, and only a higher \
-               epoch reopens them.",
+        description: "File that contains the VM generation ID, if the hypervisor provides one. A \
+                      change means that the machine was restored or cloned: gates close, and only \
+                      a higher epoch reopens them.",
     },
     Setting {
         name: "wal_segment_bytes",

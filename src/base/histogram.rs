@@ -69,13 +69,13 @@ impl DurationSummary {
     /// Returns the upper bound of the bucket containing the `nth` smallest sample, or the lower
     /// bound for the last bucket. Returns `None` if there are too few samples.
     pub fn nth_s(&self, nth: u64) -> Option<f64> {
-        let (mut seen, mut below) = (0, 0.0);
+        let (mut cumulative, mut lower_bound) = (0, 0.0);
         for (bound, count) in &self.buckets {
-            seen += count;
-            if seen >= nth && seen > 0 {
-                return Some(if bound.is_finite() { *bound } else { below });
+            cumulative += count;
+            if cumulative >= nth && cumulative > 0 {
+                return Some(if bound.is_finite() { *bound } else { lower_bound });
             }
-            below = *bound;
+            lower_bound = *bound;
         }
         None
     }

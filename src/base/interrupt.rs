@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use super::{Error, Result, Status};
 
 /// How often a blocked call polls for interruption.
-const INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Result of the interrupt poll callback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub fn is_interrupted() -> bool {
     match STATE.get() {
         InterruptState::Disabled => false,
         InterruptState::Interrupted => true,
-        InterruptState::Polling(_, Some(at)) if at.elapsed() < INTERVAL => false,
+        InterruptState::Polling(_, Some(at)) if at.elapsed() < POLL_INTERVAL => false,
         InterruptState::Polling(poll, _) => {
             let result = poll();
             STATE.set(match result {
@@ -96,7 +96,7 @@ pub fn slice(remaining: Duration) -> Duration {
     if matches!(STATE.get(), InterruptState::Disabled) {
         remaining
     } else {
-        remaining.min(INTERVAL)
+        remaining.min(POLL_INTERVAL)
     }
 }
 
@@ -183,6 +183,6 @@ mod tests {
             || InterruptPoll::Uninterruptible,
             || (slice(LONG), check().is_ok(), slice(LONG)),
         );
-        assert_eq!(slices, (INTERVAL, true, LONG));
+        assert_eq!(slices, (POLL_INTERVAL, true, LONG));
     }
 }

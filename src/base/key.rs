@@ -95,11 +95,11 @@ impl Key {
 
     #[inline]
     fn check_length(len: usize) -> Result<()> {
-        if len == 0 || len > KEY_MAX { Err(Key::wrong_length(len)) } else { Ok(()) }
+        if len == 0 || len > KEY_MAX { Err(Key::length_error(len)) } else { Ok(()) }
     }
 
     #[cold]
-    fn wrong_length(len: usize) -> Error {
+    fn length_error(len: usize) -> Error {
         Error::invalid("key", format_args!("length {len} is not in 1..={KEY_MAX} bytes"))
     }
 

@@ -44,14 +44,14 @@ pub fn watch_forks() {
 /// # Errors
 /// [`Status::Forked`].
 #[inline]
-pub fn check_generation(opened: u64) -> Result<()> {
-    if is_generation(opened) { Ok(()) } else { Err(Status::Forked.into()) }
+pub fn check_generation(recorded: u64) -> Result<()> {
+    if is_generation(recorded) { Ok(()) } else { Err(Status::Forked.into()) }
 }
 
 /// Returns whether `recorded` is the current generation.
 #[inline]
-pub fn is_generation(opened: u64) -> bool {
-    generation() == opened || mutant!("fork-unnoticed")
+pub fn is_generation(recorded: u64) -> bool {
+    generation() == recorded || mutant!("fork-unnoticed")
 }
 
 /// Returns freed memory to the OS after a large operation. Otherwise glibc keeps it in the arena of
@@ -135,10 +135,10 @@ fn start<T>(name: &'static str, spawn: impl FnOnce(Builder) -> std::io::Result<T
         libc::sigfillset(all.as_mut_ptr());
         libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), old.as_mut_ptr());
     }
-    let started = spawn(Builder::new().name(name.to_owned()).stack_size(STACK));
+    let spawned = spawn(Builder::new().name(name.to_owned()).stack_size(STACK));
     // SAFETY: `old` was written by the call above.
     unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, old.as_ptr(), std::ptr::null_mut()) };
-    started.map_err(|e| Error::io(format_args!("cannot start thread {name}"), &e))
+    spawned.map_err(|e| Error::io(format_args!("cannot start thread {name}"), &e))
 }
 
 #[cfg(test)]

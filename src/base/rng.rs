@@ -22,7 +22,7 @@ pub trait Rng: Send {
 /// The operating system's generator, read through `getrandom(2)`.
 #[derive(Debug)]
 pub struct SystemRng {
-    state: SeededRng,
+    fallback: SeededRng,
 }
 
 impl SystemRng {
@@ -33,7 +33,7 @@ impl SystemRng {
     pub fn new() -> Result<SystemRng> {
         let mut seed = [0u8; 8];
         fill(&mut seed)?;
-        Ok(SystemRng { state: SeededRng::new(u64::from_ne_bytes(seed)) })
+        Ok(SystemRng { fallback: SeededRng::new(u64::from_ne_bytes(seed)) })
     }
 }
 
@@ -43,7 +43,7 @@ impl Rng for SystemRng {
         match fill(&mut bytes) {
             Ok(()) => u64::from_ne_bytes(bytes),
             // getrandom worked at construction. If it fails later, IDs must still be distinct.
-            Err(_) => self.state.next_u64(),
+            Err(_) => self.fallback.next_u64(),
         }
     }
 }

@@ -13,7 +13,7 @@ use super::sync::lock;
 pub type PoolJob = Box<dyn FnOnce() + Send>;
 
 /// Idle time after which a thread exits.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 struct PoolQueue {
@@ -106,7 +106,7 @@ impl WorkerPool {
             let is_idle = |q: &mut PoolQueue| q.jobs.is_empty() && !q.stopped && !q.retired;
             let (woken, slept) = self
                 .changed
-                .wait_timeout_while(queue, IDLE, is_idle)
+                .wait_timeout_while(queue, IDLE_TIMEOUT, is_idle)
                 .unwrap_or_else(PoisonError::into_inner);
             queue = woken;
             queue.idle -= 1;

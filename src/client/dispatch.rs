@@ -224,8 +224,9 @@ impl RequestDispatcher {
         if self.ready.load(SeqCst) != connection.id() {
             // Attach in a separate task. The caller drops this future if an earlier attempt
             // succeeds, and a half-finished attach would lose the events of both connections.
-            let (shared, connection) = (self.clone(), connection.clone());
-            let attached = tokio::spawn(async move { shared.attach(target, &connection).await });
+            let (dispatcher, connection) = (self.clone(), connection.clone());
+            let attached =
+                tokio::spawn(async move { dispatcher.attach(target, &connection).await });
             attached.await.map_err(|_| ConnectError::transient("the client is closing"))??;
         }
         Ok((target, connection))
@@ -237,19 +238,22 @@ impl RequestDispatcher {
         if self.is_reconnecting.swap(true, SeqCst) {
             return;
         }
-        let shared = self.clone();
+        let dispatcher = self.clone();
         drop(tokio::spawn(async move {
             let is_detached =
-                || shared.attached.load(SeqCst) == 0 || shared.ready.load(SeqCst) == 0;
-            while shared.queue().close_error.is_none() && is_detached() {
-                if let Err(failed) = shared.connection().await {
-                    failed.target.into_iter().for_each(|target| shared.targets().fail_over(target));
+                || dispatcher.attached.load(SeqCst) == 0 || dispatcher.ready.load(SeqCst) == 0;
+            while dispatcher.queue().close_error.is_none() && is_detached() {
+                if let Err(failed) = dispatcher.connection().await {
+                    failed
+                        .target
+                        .into_iter()
+                        .for_each(|target| dispatcher.targets().fail_over(target));
                 }
                 if is_detached() {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
-            shared.is_reconnecting.store(false, SeqCst);
+            dispatcher.is_reconnecting.store(false, SeqCst);
         }));
     }
 
@@ -317,10 +321,10 @@ impl RequestDispatcher {
 
     /// Refreshes the cached term and member list in the background.
     fn refresh_members(self: &Arc<RequestDispatcher>, connection: Connection) {
-        let shared = self.clone();
+        let dispatcher = self.clone();
         drop(tokio::spawn(async move {
-            let response = shared
-                .send(&connection, &ClientRequest::Query(ClientQuery::Members), shared.timeout)
+            let response = dispatcher
+                .send(&connection, &ClientRequest::Query(ClientQuery::Members), dispatcher.timeout)
                 .await;
             if let Ok(ClientResponse {
                 query_result: Some(ClientQueryResult::Members(term, members)),
@@ -328,11 +332,11 @@ impl RequestDispatcher {
             }) = response
             {
                 if !members.is_empty() {
-                    shared
+                    dispatcher
                         .targets()
                         .set_members(members.iter().map(|m| m.address.clone()).collect());
                 }
-                *lock(&shared.members) = (term, members);
+                *lock(&dispatcher.members) = (term, members);
             }
         }));
     }
@@ -554,9 +558,9 @@ impl RequestDispatcher {
             while !self.queue().waiting.is_empty() {
                 let slot = self.next_slot().await;
                 let batch = self.take_batch();
-                let shared = self.clone();
+                let dispatcher = self.clone();
                 drop(tokio::spawn(async move {
-                    shared.send_batch(batch).await;
+                    dispatcher.send_batch(batch).await;
                     drop(slot);
                 }));
             }

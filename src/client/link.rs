@@ -81,21 +81,21 @@ impl ConnectionHandler for EventHandler {
     }
 
     fn event(&self, from: &Connection, method: Method, body: Bytes) {
-        let Some(shared) = self.0.upgrade() else { return };
-        if method != EVENTS || from.id() != shared.attached.load(SeqCst) {
+        let Some(dispatcher) = self.0.upgrade() else { return };
+        if method != EVENTS || from.id() != dispatcher.attached.load(SeqCst) {
             return;
         }
         match wire::decode_events(&body) {
-            Ok(events) => shared.listener.events(events),
+            Ok(events) => dispatcher.listener.events(events),
             Err(error) => from.close(error),
         }
     }
 
     fn closed(&self, connection: &Connection, _reason: &Error) {
-        let Some(shared) = self.0.upgrade() else { return };
-        shared.listener.disconnected(&peer_name(connection));
-        if shared.attached.compare_exchange(connection.id(), 0, SeqCst, SeqCst).is_ok() {
-            shared.reconnect();
+        let Some(dispatcher) = self.0.upgrade() else { return };
+        dispatcher.listener.disconnected(&peer_name(connection));
+        if dispatcher.attached.compare_exchange(connection.id(), 0, SeqCst, SeqCst).is_ok() {
+            dispatcher.reconnect();
         }
     }
 }
@@ -114,7 +114,7 @@ impl Admission for MemberAdmission {
     }
 }
 
-fn open_net(options: ClusterLinkOptions, shared: &Arc<RequestDispatcher>) -> Result<Net> {
+fn open_net(options: ClusterLinkOptions, dispatcher: &Arc<RequestDispatcher>) -> Result<Net> {
     let hello = Hello {
         protocol: net::PROTOCOL,
         protocol_min: net::PROTOCOL_MIN,
@@ -135,14 +135,14 @@ fn open_net(options: ClusterLinkOptions, shared: &Arc<RequestDispatcher>) -> Res
         breaker: options.breaker,
         ..net::NetSettings::default()
     };
-    let service = Arc::new(EventHandler(Arc::downgrade(shared)));
+    let service = Arc::new(EventHandler(Arc::downgrade(dispatcher)));
     let (transport, security, rng) = (options.transport, options.security, options.rng);
     Net::new(net::NetSetup {
         transport,
         security,
         hello,
         settings,
-        service,
+        handler: service,
         admission: Arc::new(MemberAdmission),
         rng,
     })
@@ -151,7 +151,7 @@ fn open_net(options: ClusterLinkOptions, shared: &Arc<RequestDispatcher>) -> Res
 /// A client's link to its cluster. Thread-safe, but blocking methods must not be called from the
 /// link's own thread.
 pub struct ClusterLink {
-    shared: Arc<RequestDispatcher>,
+    dispatcher: Arc<RequestDispatcher>,
     runtime: Handle,
     stop: Mutex<Option<oneshot::Sender<()>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -161,7 +161,7 @@ pub struct ClusterLink {
 impl std::fmt::Debug for ClusterLink {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ClusterLink")
-            .field("addresses", &self.shared.targets().addresses())
+            .field("addresses", &self.dispatcher.targets().addresses())
             .finish_non_exhaustive()
     }
 }
@@ -175,7 +175,7 @@ impl ClusterLink {
         options: ClusterLinkOptions,
         listener: Arc<dyn SessionListener>,
     ) -> Result<ClusterLink> {
-        let shared = Arc::new(RequestDispatcher {
+        let dispatcher = Arc::new(RequestDispatcher {
             timeout: options.timeout,
             listener,
             queue: Mutex::default(),
@@ -193,7 +193,7 @@ impl ClusterLink {
         });
         let (sender, receiver) = mpsc::channel();
         let (stop, stopped) = oneshot::channel();
-        let dispatcher = shared.clone();
+        let thread_dispatcher = dispatcher.clone();
         let thread = process::spawn("tenure-client", move || {
             let runtime = match tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -208,16 +208,16 @@ impl ClusterLink {
                 }
             };
             runtime.block_on(async {
-                match open_net(options, &dispatcher) {
+                match open_net(options, &thread_dispatcher) {
                     Err(error) => drop(sender.send(Err(error))),
                     Ok(net) => {
-                        drop(dispatcher.net.set(net.clone()));
-                        drop(tokio::spawn(dispatcher.clone().run()));
+                        drop(thread_dispatcher.net.set(net.clone()));
+                        drop(tokio::spawn(thread_dispatcher.clone().run()));
                         drop(sender.send(Ok(Handle::current())));
                         let _timekeeping = TimingCriticalGuard::enter();
                         // Wait until `ClusterLink::close` is called or the sender is dropped.
                         drop(stopped.await);
-                        dispatcher.close(&Status::Closed.into());
+                        thread_dispatcher.close(&Status::Closed.into());
                         net.close().await;
                     }
                 }
@@ -228,7 +228,7 @@ impl ClusterLink {
             .recv()
             .unwrap_or_else(|_| Err(Error::new(Status::Panic, "the client thread panicked")))?;
         Ok(ClusterLink {
-            shared,
+            dispatcher,
             runtime,
             stop: Mutex::new(Some(stop)),
             thread: Mutex::new(Some(thread)),
@@ -245,7 +245,7 @@ impl ClusterLink {
         if let Err(error) = request.admit() {
             return done(request, Err(error));
         }
-        let mut queue = self.shared.queue();
+        let mut queue = self.dispatcher.queue();
         let rejection = match &queue.close_error {
             Some(error) => error.clone(),
             None if queue.waiting.len() >= QUEUED_MAX && request.op != Op::RenewSession => {
@@ -260,7 +260,7 @@ impl ClusterLink {
             None => {
                 queue.assign_seq(&mut request);
                 let is_renewal = request.op == Op::RenewSession;
-                let deadline = now() + self.shared.timeout;
+                let deadline = now() + self.dispatcher.timeout;
                 let pending = PendingOperation { request, deadline, done };
                 if is_renewal {
                     // Renewals jump the queue, so that a backlog cannot make leases expire.
@@ -269,7 +269,7 @@ impl ClusterLink {
                     queue.waiting.push_back(pending);
                 }
                 drop(queue);
-                return self.shared.submitted.notify_one();
+                return self.dispatcher.submitted.notify_one();
             }
         };
         drop(queue);
@@ -278,7 +278,7 @@ impl ClusterLink {
 
     /// Discards the sequence counter of a session that has closed or expired.
     pub fn forget_session(&self, session: SessionId) {
-        self.shared.queue().last_seq.remove(&session);
+        self.dispatcher.queue().last_seq.remove(&session);
     }
 
     /// Runs a query and blocks for the result. A [`ClientQuery::Ledger`] result is at least as
@@ -300,8 +300,8 @@ impl ClusterLink {
         query: ClientQuery,
         done: impl FnOnce(Result<ClientQueryResult>) + Send + 'static,
     ) {
-        let shared = self.shared.clone();
-        drop(self.runtime.spawn(async move { done(shared.query(query).await) }));
+        let dispatcher = self.dispatcher.clone();
+        drop(self.runtime.spawn(async move { done(dispatcher.query(query).await) }));
     }
 
     /// Queries every member individually, with a timeout of `timeout` each, and returns the reports
@@ -316,10 +316,10 @@ impl ClusterLink {
         timeout: Duration,
     ) -> Result<Vec<(String, Result<MemberReport>)>> {
         let (sender, receiver) = mpsc::sync_channel(1);
-        let shared = self.shared.clone();
+        let dispatcher = self.dispatcher.clone();
         drop(
             self.runtime
-                .spawn(async move { drop(sender.send(shared.survey(payload, timeout).await)) }),
+                .spawn(async move { drop(sender.send(dispatcher.survey(payload, timeout).await)) }),
         );
         receive(&receiver)
     }
@@ -354,10 +354,10 @@ impl ClusterLink {
         request: ClientRequest,
         done: impl FnOnce(Result<()>) + Send + 'static,
     ) {
-        let shared = self.shared.clone();
+        let dispatcher = self.dispatcher.clone();
         drop(
             self.runtime
-                .spawn(async move { done(shared.send_with_retries(request).await.map(drop)) }),
+                .spawn(async move { done(dispatcher.send_with_retries(request).await.map(drop)) }),
         );
     }
 
@@ -371,18 +371,18 @@ impl ClusterLink {
 
     /// Returns the cached Raft term and member list, as last reported by a member.
     pub fn members(&self) -> (u64, Vec<Member>) {
-        lock(&self.shared.members).clone()
+        lock(&self.dispatcher.members).clone()
     }
 
     /// Returns each unreachable address with its last connection error.
     pub fn failures(&self) -> Vec<(String, Error)> {
-        self.shared.targets().failures()
+        self.dispatcher.targets().failures()
     }
 
     /// Returns the connection to which the sessions are attached.
     fn attached(&self) -> Option<Connection> {
-        let attached = self.shared.attached.load(SeqCst);
-        self.shared.net.get()?.connections().into_iter().find(|c| c.id() == attached)
+        let attached = self.dispatcher.attached.load(SeqCst);
+        self.dispatcher.net.get()?.connections().into_iter().find(|c| c.id() == attached)
     }
 
     /// Returns the name of the current member, or `None` if disconnected.
@@ -393,24 +393,24 @@ impl ClusterLink {
     /// Fails over if the current member is `name`, which the caller suspects is unreachable.
     /// In-flight requests are retried as they would be after a broken connection.
     pub fn fail_over_from(&self, name: &str) {
-        if let Some(net) = self.shared.net.get()
+        if let Some(net) = self.dispatcher.net.get()
             && let Some(connection) = self.attached().filter(|c| peer_name(c) == name)
         {
-            self.shared.targets().fail_over_from_connection(net, &connection);
+            self.dispatcher.targets().fail_over_from_connection(net, &connection);
             connection.close(unavailable(format!("other members report {name} as unreachable")));
         }
     }
 
     /// Returns the link's status.
     pub fn status(&self) -> Option<ClusterLinkStatus> {
-        let net = self.shared.net.get()?;
+        let net = self.dispatcher.net.get()?;
         let member = self.attached().map(|c| (peer_name(&c), c.remote().address.clone()));
-        let queue = self.shared.queue();
+        let queue = self.dispatcher.queue();
         let (waiting, in_flight) = (queue.waiting.len(), queue.in_flight);
         drop(queue);
         Some(ClusterLinkStatus {
             member,
-            addresses: self.shared.targets().addresses(),
+            addresses: self.dispatcher.targets().addresses(),
             waiting,
             in_flight,
             net: net.status(),
@@ -429,7 +429,7 @@ impl ClusterLink {
         if self.closed.swap(true, SeqCst) {
             return;
         }
-        self.shared.close(&Status::Closed.into());
+        self.dispatcher.close(&Status::Closed.into());
         if let Some(stop) = lock(&self.stop).take() {
             // This fails only if the thread has already exited.
             let _ = stop.send(());

@@ -142,7 +142,7 @@ async fn start_member_at_level(
         security: TransportSecurity::Loopback,
         hello,
         settings: NetSettings::default(),
-        service: Arc::new(ScriptedService(script.clone())),
+        handler: Arc::new(ScriptedService(script.clone())),
         admission: Arc::new(OpenAdmission),
         rng: Box::new(SystemRng::new().unwrap()),
     });

@@ -25,4 +25,6 @@ pub use wire::{
     encode_response, event_batches,
 };
 #[cfg(any(test, tenure_fuzz))]
-pub(crate) use wire::{encode_attach, encode_run, first_error, fuzz_decoders, samples, token};
+pub(crate) use wire::{
+    encode_attach, encode_run, encode_token_request, first_error, fuzz_decoders, samples,
+};

@@ -30,27 +30,27 @@ pub struct MemberReport {
 }
 
 /// Queries a member for the Raft term and the member list.
-async fn list(
-    shared: &RequestDispatcher,
+async fn members(
+    dispatcher: &RequestDispatcher,
     connection: &Connection,
     timeout: Duration,
 ) -> Result<(u64, Vec<Member>)> {
-    match shared.send(connection, &ClientRequest::Query(ClientQuery::Members), timeout).await? {
-        ClientResponse { query_result: Some(ClientQueryResult::Members(term, list)), .. } => {
-            Ok((term, list))
-        }
+    match dispatcher.send(connection, &ClientRequest::Query(ClientQuery::Members), timeout).await? {
+        ClientResponse {
+            query_result: Some(ClientQueryResult::Members(term, members)), ..
+        } => Ok((term, members)),
         _ => Err(Error::new(Status::Internal, "the member's response has no member list")),
     }
 }
 
 async fn call(
-    shared: &RequestDispatcher,
+    dispatcher: &RequestDispatcher,
     connection: &Connection,
     payload: Vec<u8>,
     timeout: Duration,
 ) -> Option<Vec<u8>> {
     let request = ClientRequest::Query(ClientQuery::Call(payload));
-    match shared.send(connection, &request, timeout).await.ok()?.query_result {
+    match dispatcher.send(connection, &request, timeout).await.ok()?.query_result {
         Some(ClientQueryResult::Call(response)) => Some(response),
         _ => None,
     }
@@ -59,7 +59,7 @@ async fn call(
 /// Surveys one member. Each query has its own timeout, taken from the remaining time, so a member
 /// without a quorum is still reported as reachable.
 async fn survey_member(
-    shared: Arc<RequestDispatcher>,
+    dispatcher: Arc<RequestDispatcher>,
     peer: Peer,
     payload: Vec<u8>,
     timeout: Duration,
@@ -68,11 +68,11 @@ async fn survey_member(
     let remaining = || deadline.saturating_duration_since(now()).max(Duration::from_millis(1));
     let connection = peer.connection(ConnectionClass::Client, timeout).await?;
     let start = now();
-    let mut membership = list(&shared, &connection, remaining()).await?;
+    let mut membership = members(&dispatcher, &connection, remaining()).await?;
     let round_trip = start.elapsed();
     // Make the call first: without a quorum, the counts query uses up all the remaining time.
-    let report = call(&shared, &connection, payload, remaining() / 2).await;
-    let counts = match shared
+    let report = call(&dispatcher, &connection, payload, remaining() / 2).await;
+    let counts = match dispatcher
         .send(&connection, &ClientRequest::Query(ClientQuery::Ledger(Query::Counts)), remaining())
         .await
     {
@@ -86,7 +86,7 @@ async fn survey_member(
     // A leader may have been elected since the first response.
     if counts.is_ok()
         && !membership.1.iter().any(|member| member.leader)
-        && let Ok(latest) = list(&shared, &connection, remaining()).await
+        && let Ok(latest) = members(&dispatcher, &connection, remaining()).await
     {
         membership = latest;
     }

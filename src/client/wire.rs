@@ -314,7 +314,7 @@ pub(crate) fn encode_attach(session: SessionId, secret: u128) -> Vec<u8> {
 /// Encodes a request to create a join token.
 #[cfg(any(test, tenure_fuzz))]
 #[allow(clippy::unwrap_used)]
-pub(crate) fn token(node: String) -> Vec<u8> {
+pub(crate) fn encode_token_request(node: String) -> Vec<u8> {
     encode_request(&ClientRequest::Admin(AdminCommand::CreateJoinToken {
         hash: [7; 32],
         node,

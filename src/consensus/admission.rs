@@ -62,8 +62,8 @@ impl MemberCore {
         let (sender, response) =
             self.send_request_unverified(to, lane, request, records, timeout).await?;
         // Disk ID 0 denotes a seed or an initial member whose disk ID is not known yet.
-        let expected = to.disk_id == 0 || sender.instance.disk_id == to.disk_id;
-        if !expected && !mutant!("any-voter-counts") {
+        let is_expected_disk = to.disk_id == 0 || sender.instance.disk_id == to.disk_id;
+        if !is_expected_disk && !mutant!("any-voter-counts") {
             return Err(NodeRejection::DiskMismatch.error(&sender.name));
         }
         Ok(response)
@@ -145,7 +145,7 @@ impl MemberCore {
         });
         match (members, self.options.initial_members.len()) {
             (0, 0) => self.options.seeds.len(),
-            (0, initial_members) => initial_members - 1,
+            (0, initial_count) => initial_count - 1,
             (members, _) => members - 1,
         }
     }

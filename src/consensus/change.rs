@@ -14,9 +14,9 @@ use crate::ledger::{self, Event, Ledger, Outcome, Params};
 const ENTRY_CAP: usize = 8 << 20;
 const ROSTER_CHANGE_CAP: usize = 64 << 10;
 /// Tag byte of a command that contains a ledger entry.
-const OPERATIONS: u8 = 0;
+const OPERATIONS_TAG: u8 = 0;
 /// Tag byte of a command that contains a [`RosterChange`].
-const ROSTER_CHANGE: u8 = 1;
+const ROSTER_CHANGE_TAG: u8 = 1;
 
 /// A validated command that every member can decode. This node proposes only such commands.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl RaftProposal {
     /// See [`ledger::LogEntry::encode_into`].
     pub fn operations(entry: &ledger::LogEntry) -> Result<RaftProposal> {
         let mut out = Vec::with_capacity(256);
-        out.push(OPERATIONS);
+        out.push(OPERATIONS_TAG);
         entry.encode_into(&mut out)?;
         Ok(RaftProposal(out.into()))
     }
@@ -42,7 +42,7 @@ impl RaftProposal {
     pub fn roster_change(change: &RosterChange) -> Result<RaftProposal> {
         change.check()?;
         let mut out = Vec::with_capacity(256);
-        out.push(ROSTER_CHANGE);
+        out.push(ROSTER_CHANGE_TAG);
         codec::encode_into(EnvelopeKind::Meta, change, &mut out)?;
         // Decode under the limit that applies on replicas, which would otherwise skip the command.
         match codec::decode::<RosterChange>(EnvelopeKind::Meta, &out[1..], ROSTER_CHANGE_CAP) {
@@ -92,7 +92,7 @@ impl ReplicatedState {
         events: &mut Vec<Event>,
     ) -> Result<bool> {
         let decoded = match command.split_first() {
-            Some((&OPERATIONS, body)) => {
+            Some((&OPERATIONS_TAG, body)) => {
                 codec::decode_logged::<ledger::LogEntry>(EnvelopeKind::Entry, body, ENTRY_CAP)?.map(
                     |entry| {
                         self.ledger.apply(
@@ -104,7 +104,7 @@ impl ReplicatedState {
                     },
                 )
             }
-            Some((&ROSTER_CHANGE, body)) => {
+            Some((&ROSTER_CHANGE_TAG, body)) => {
                 codec::decode_logged(EnvelopeKind::Meta, body, ROSTER_CHANGE_CAP)?
                     .map(|change| self.apply_roster_change(change))
             }

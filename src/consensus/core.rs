@@ -112,11 +112,11 @@ pub(super) struct MemberCore {
     pub pending_instances: Mutex<BTreeSet<(String, u64)>>,
     /// Why this member stopped; `None` while it is running.
     stopped: watch::Sender<Option<Error>>,
-    pub incoming: tokio::sync::Mutex<Option<IncomingSnapshot>>,
+    pub incoming_snapshot: tokio::sync::Mutex<Option<IncomingSnapshot>>,
     /// Admission state for nodes outside the local membership.
     pub admission: AdmissionState,
     /// Counter that makes snapshot transfer IDs unique.
-    pub transfers: AtomicU64,
+    pub next_transfer_id: AtomicU64,
     /// Number of leaders that this member has seen since startup.
     pub leader_changes: AtomicU64,
 }
@@ -160,9 +160,9 @@ impl MemberCore {
             proposing_bootstrap: AtomicBool::new(false),
             pending_instances: Mutex::default(),
             stopped: watch::Sender::new(None),
-            incoming: tokio::sync::Mutex::default(),
+            incoming_snapshot: tokio::sync::Mutex::default(),
             admission: AdmissionState::default(),
-            transfers: AtomicU64::new(1),
+            next_transfer_id: AtomicU64::new(1),
             leader_changes: AtomicU64::new(0),
             options,
         }
@@ -247,7 +247,7 @@ impl MemberCore {
         let live = self.shared.live();
         let ledger = &live.state.ledger;
         // A request that repeats a sequence number is not applied, so it frees nothing.
-        let frees = ledger.frees(key, request.session, *token)
+        let frees = ledger.owns_grant(key, request.session, *token)
             && !ledger.has_seen_seq(request.session, request.seq);
         frees.then_some(release)
     }

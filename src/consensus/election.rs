@@ -267,7 +267,7 @@ pub(super) async fn run(core: Arc<MemberCore>) {
             }
             timer.next_attempt(&core)
         };
-        core.shared.maintenance.notify_one();
+        core.shared.monitor_wakeup.notify_one();
         tokio::select! {
             biased;
             _ = stopped.changed() => {}

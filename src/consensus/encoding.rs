@@ -54,8 +54,8 @@ impl From<&Vote> for StoredVote {
 }
 
 impl From<StoredVote> for Vote {
-    fn from(b: StoredVote) -> Vote {
-        Vote::from_leader_id(LeaderId { term: b.term, node_id: b.node }, b.elected)
+    fn from(vote: StoredVote) -> Vote {
+        Vote::from_leader_id(LeaderId { term: vote.term, node_id: vote.node }, vote.elected)
     }
 }
 
@@ -82,7 +82,7 @@ impl TryFrom<EncodedMembership> for Membership {
             return Ok(Membership::default());
         }
         Membership::new(m.configs, m.nodes)
-            .map_err(|e| Error::new(Status::DataCorrupt, format!("membership: {e}")))
+            .map_err(|e| Error::new(Status::DataCorrupt, format!("invalid membership: {e}")))
     }
 }
 

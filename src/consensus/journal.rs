@@ -47,13 +47,13 @@ struct IndexedEntry {
 pub(super) struct JournalIndex {
     /// Content of the next state record. `end` is filled in when the record is encoded.
     pub raft_state: StoredRaftState,
-    slots: VecDeque<IndexedEntry>,
+    entries: VecDeque<IndexedEntry>,
     /// Log index of the first slot.
     first: u64,
     /// Next journal record number.
     next_record: u64,
     /// Total size of the cached records, in bytes.
-    cached: usize,
+    cached_bytes: usize,
     /// Offset of the first cached slot. All later slots are cached too.
     first_cached: usize,
 }
@@ -70,10 +70,10 @@ impl JournalIndex {
     pub fn load(store: &dyn LogStore) -> Result<JournalIndex> {
         let mut index = JournalIndex {
             raft_state: StoredRaftState::default(),
-            slots: VecDeque::new(),
+            entries: VecDeque::new(),
             first: 0,
             next_record: store.last_index() + 1,
-            cached: 0,
+            cached_bytes: 0,
             first_cached: 0,
         };
         if store.first_index() > store.last_index() {
@@ -90,7 +90,7 @@ impl JournalIndex {
             // Purged entries stay in the journal until their segment is deleted, so the first
             // entry may have any index.
             let expected = index.end();
-            if index.slots.is_empty()
+            if index.entries.is_empty()
                 && index.raft_state.purged.is_none()
                 && index.raft_state.vote.is_none()
                 && expected == 0
@@ -105,16 +105,16 @@ impl JournalIndex {
                     ),
                 ));
             }
-            index.slots.push_back(IndexedEntry {
+            index.entries.push_back(IndexedEntry {
                 number,
                 term: position.term,
                 leader: position.leader,
                 record: None,
             });
-            index.first_cached = index.slots.len();
+            index.first_cached = index.entries.len();
             Ok(())
         })?;
-        if index.slots.front().is_some()
+        if index.entries.front().is_some()
             && index.first != index.raft_state.purged.map_or(0, |p| p.index + 1)
         {
             return Err(Error::new(
@@ -137,14 +137,14 @@ impl JournalIndex {
 
     /// Index after the last entry.
     pub fn end(&self) -> u64 {
-        self.first + self.slots.len() as u64
+        self.first + self.entries.len() as u64
     }
 
     /// Position of the last entry, even if that entry is purged.
     pub fn last(&self) -> Option<LogPosition> {
-        match self.slots.back() {
-            Some(slot) => {
-                Some(LogPosition { term: slot.term, leader: slot.leader, index: self.end() - 1 })
+        match self.entries.back() {
+            Some(entry) => {
+                Some(LogPosition { term: entry.term, leader: entry.leader, index: self.end() - 1 })
             }
             None => self.raft_state.purged,
         }
@@ -152,7 +152,7 @@ impl JournalIndex {
 
     /// Appends an entry, which must directly follow the last one.
     pub fn push(&mut self, position: LogPosition, record: Bytes) -> Result<()> {
-        if self.slots.is_empty() && self.raft_state.purged.is_none() {
+        if self.entries.is_empty() && self.raft_state.purged.is_none() {
             self.first = position.index;
         }
         if position.index != self.end() {
@@ -161,16 +161,17 @@ impl JournalIndex {
                 format!("cannot append entry {}: the log ends at {}", position.index, self.end()),
             ));
         }
-        self.cached += record.len();
-        self.slots.push_back(IndexedEntry {
+        self.cached_bytes += record.len();
+        self.entries.push_back(IndexedEntry {
             number: self.next_record,
             term: position.term,
             leader: position.leader,
             record: Some(record),
         });
         self.next_record += 1;
-        while self.cached > CACHE_BYTES && self.first_cached + 1 < self.slots.len() {
-            self.cached -= self.slots[self.first_cached].record.take().map_or(0, |r| r.len());
+        while self.cached_bytes > CACHE_BYTES && self.first_cached + 1 < self.entries.len() {
+            self.cached_bytes -=
+                self.entries[self.first_cached].record.take().map_or(0, |r| r.len());
             self.first_cached += 1;
         }
         Ok(())
@@ -178,20 +179,20 @@ impl JournalIndex {
 
     fn drop_after(&mut self, end: u64) {
         while self.end() > end.max(self.first) {
-            if let Some(slot) = self.slots.pop_back() {
-                self.cached -= slot.record.map_or(0, |r| r.len());
+            if let Some(entry) = self.entries.pop_back() {
+                self.cached_bytes -= entry.record.map_or(0, |r| r.len());
             }
         }
-        self.first_cached = self.first_cached.min(self.slots.len());
+        self.first_cached = self.first_cached.min(self.entries.len());
     }
 
     fn drop_before(&mut self, start: u64) {
         while self.first < start {
             self.first += 1;
-            if let Some(slot) = self.slots.pop_front() {
-                self.cached -= slot.record.map_or(0, |r| r.len());
+            if let Some(entry) = self.entries.pop_front() {
+                self.cached_bytes -= entry.record.map_or(0, |r| r.len());
             }
-            if self.slots.is_empty() {
+            if self.entries.is_empty() {
                 self.first = start;
             }
             self.first_cached = self.first_cached.saturating_sub(1);
@@ -213,7 +214,10 @@ impl JournalIndex {
             self.raft_state.purged = Some(upto);
         }
         self.drop_before(upto.index + 1);
-        debug_assert!(!self.slots.is_empty() || self.cached == 0, "the cache is accounted for");
+        debug_assert!(
+            !self.entries.is_empty() || self.cached_bytes == 0,
+            "the cache is accounted for"
+        );
     }
 
     /// Encodes the next state record. Also returns the highest record number that may be deleted
@@ -225,7 +229,7 @@ impl JournalIndex {
         out.put_slice(&codec::encode(EnvelopeKind::Meta, &self.raft_state)?);
         let number = self.next_record;
         self.next_record += 1;
-        let needed = self.slots.front().map_or(number, |s| s.number);
+        let needed = self.entries.front().map_or(number, |s| s.number);
         Ok((out.freeze(), needed.saturating_sub(1)))
     }
 
@@ -237,21 +241,22 @@ impl JournalIndex {
             if bytes > budget {
                 break;
             }
-            let slot = &self.slots[(at - self.first) as usize];
+            let entry = &self.entries[(at - self.first) as usize];
             // The index does not store the size of an uncached record, so assume a typical one.
-            bytes += slot.record.as_ref().map_or(4096, Bytes::len);
+            bytes += entry.record.as_ref().map_or(4096, Bytes::len);
             locations.push(
-                slot.record
+                entry
+                    .record
                     .clone()
-                    .map_or(RecordLocation::Stored(slot.number), RecordLocation::Cached),
+                    .map_or(RecordLocation::Stored(entry.number), RecordLocation::Cached),
             );
         }
         locations
     }
 
     #[cfg(test)]
-    fn cached(&self) -> usize {
-        self.cached
+    fn cached_bytes(&self) -> usize {
+        self.cached_bytes
     }
 }
 
@@ -260,8 +265,8 @@ impl JournalIndex {
 impl JournalIndex {
     /// Returns the position of the entry at `index`, if the log contains it.
     pub fn position(&self, index: u64) -> Option<LogPosition> {
-        let slot = self.slots.get(index.checked_sub(self.first)? as usize)?;
-        Some(LogPosition { term: slot.term, leader: slot.leader, index })
+        let entry = self.entries.get(index.checked_sub(self.first)? as usize)?;
+        Some(LogPosition { term: entry.term, leader: entry.leader, index })
     }
 
     /// Index of the first entry.
@@ -272,7 +277,7 @@ impl JournalIndex {
     /// Index after the last entry whose record number is at most `number`.
     #[cfg(test)]
     pub fn end_upto(&self, number: u64) -> u64 {
-        self.first + self.slots.partition_point(|slot| slot.number <= number) as u64
+        self.first + self.entries.partition_point(|entry| entry.number <= number) as u64
     }
 }
 
@@ -366,7 +371,7 @@ mod tests {
             let position = LogPosition { term: 1, leader: 2, index: i };
             index.push(position, Bytes::from(vec![0; CACHE_BYTES / 2])).unwrap();
         }
-        assert!(index.cached() <= CACHE_BYTES);
+        assert!(index.cached_bytes() <= CACHE_BYTES);
         assert!(matches!(index.find(0, 1, 1)[..], [RecordLocation::Stored(1)]));
         assert!(matches!(index.find(4, 5, 1)[..], [RecordLocation::Cached(_)]));
         assert_eq!(index.find(0, 5, 1).len(), 1, "returns one entry even if it exceeds the budget");

@@ -88,7 +88,7 @@ pub(super) struct RaftLog(Arc<Mutex<RaftLogState>>);
 
 impl Debug for RaftLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Log").field("last", &self.lock().index.last()).finish_non_exhaustive()
+        f.debug_struct("RaftLog").field("last", &self.lock().index.last()).finish_non_exhaustive()
     }
 }
 
@@ -171,12 +171,14 @@ impl RaftLog {
         let locations = inner.index.find(start, end, budget);
         let numbers: Vec<u64> = locations
             .iter()
-            .filter_map(|f| if let RecordLocation::Stored(n) = f { Some(*n) } else { None })
+            .filter_map(
+                |location| if let RecordLocation::Stored(n) = location { Some(*n) } else { None },
+            )
             .collect();
         let merge = move |stored: Result<Vec<Bytes>>| {
             stored.map(|stored| {
                 let mut stored = stored.into_iter();
-                let take = |f| match f {
+                let take = |location| match location {
                     RecordLocation::Cached(bytes) => Some(bytes),
                     RecordLocation::Stored(_) => stored.next(),
                 };

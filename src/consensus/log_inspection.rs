@@ -50,15 +50,15 @@ impl RaftLog {
     }
 }
 
-/// Wraps `callback` so that it runs after the delay `time`.
-pub(super) fn delay_callback(time: Duration, callback: WriteCallback) -> WriteCallback {
-    if time.is_zero() {
+/// Wraps `callback` so that it runs after `delay`.
+pub(super) fn delay_callback(delay: Duration, callback: WriteCallback) -> WriteCallback {
+    if delay.is_zero() {
         return callback;
     }
     Box::new(move |result| {
         let result = result.clone();
         drop(spawn(async move {
-            tokio::time::sleep(time).await;
+            tokio::time::sleep(delay).await;
             callback(&result);
         }));
     })
@@ -108,8 +108,8 @@ pub(crate) struct ObservedVote {
 }
 
 impl ObservedVote {
-    fn of(b: encoding::StoredVote) -> ObservedVote {
-        ObservedVote { term: b.term, node: b.node, elected: b.elected }
+    fn of(vote: encoding::StoredVote) -> ObservedVote {
+        ObservedVote { term: vote.term, node: vote.node, elected: vote.elected }
     }
 }
 

@@ -447,8 +447,8 @@ async fn check_token(
     member: &MemberIdentity,
     token: Option<[u8; 32]>,
 ) -> Result<()> {
-    let reject = |what: &str| {
-        Err(Error::new(Status::Refused, format!("cannot admit node {}: {what}", member.name)))
+    let reject = |reason: &str| {
+        Err(Error::new(Status::Refused, format!("cannot admit node {}: {reason}", member.name)))
     };
     if !core.shared.live().state.roster.tokens_required() {
         return Ok(());
@@ -490,7 +490,8 @@ pub(super) async fn execute_admin(core: &Arc<MemberCore>, command: AdminCommand)
                 return Err(Error::new(
                     Status::Limit,
                     format!(
-                        "cannot remove the member: the limit of {max_retired} removed members is reached"
+                        "cannot remove the member: the limit of {max_retired} removed members \
+                         is reached"
                     ),
                 ));
             }

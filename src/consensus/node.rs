@@ -137,9 +137,11 @@ impl RunningMember {
     pub async fn start(options: ConsensusOptions, parts: ConsensusParts) -> Result<RunningMember> {
         let (log, log_thread) = RaftLog::open(parts.log, parts.disk_space.clone(), options.inline)?;
         let workers = (!options.inline).then(|| WorkerPool::unbounded("tenure-snapshot"));
-        let base = parts.state.clone();
-        let live = match snapshot::run_on_thread(&workers, move || snapshot::load(base.as_ref()))
-            .await?
+        let store = parts.state.clone();
+        let applied = match snapshot::run_on_thread(&workers, move || {
+            snapshot::load(store.as_ref())
+        })
+        .await?
         {
             Some((header, state)) => {
                 AppliedState { state, membership: header.membership.try_into()?, applied_at: now() }
@@ -151,7 +153,7 @@ impl RunningMember {
             },
         };
         let end = |last: Option<LogPosition>| last.map_or(0, |last| last.index + 1);
-        let (state_end, log_start) = (end(live.state.applied), end(log.purged()));
+        let (state_end, log_start) = (end(applied.state.applied), end(log.purged()));
         if state_end < log_start {
             return Err(Error::new(
                 Code::DataLost,
@@ -174,7 +176,7 @@ impl RunningMember {
         };
         let stamper = Stamper::new(parts.clock, options.instance_id, parts.clock_marks);
         let shared = StateMachineContext::new(
-            live,
+            applied,
             parts.state,
             parts.observer,
             log.clone(),
@@ -284,7 +286,8 @@ async fn monitor(core: Arc<MemberCore>) {
         if stopped.borrow_and_update().is_some() {
             return;
         }
-        let log_growth = core.shared.since_snapshot.load(std::sync::atomic::Ordering::Relaxed);
+        let log_growth =
+            core.shared.bytes_since_snapshot.load(std::sync::atomic::Ordering::Relaxed);
         let threshold = core
             .options
             .snapshot_threshold_bytes
@@ -304,7 +307,7 @@ async fn monitor(core: Arc<MemberCore>) {
                 core.stop(&reason.map_or_else(unknown, fatal));
             },
             _ = stopped.changed() => {}
-            () = core.shared.maintenance.notified() => {}
+            () = core.shared.monitor_wakeup.notified() => {}
         }
     }
 }
@@ -399,10 +402,10 @@ impl Consensus {
         self.core.submit_early(request, timeout, Forwarding::EarlyRelease, done);
     }
 
-    /// Runs `body` on the consensus thread after the delay `time`, unless the member closes first.
-    pub fn run_after(&self, time: Duration, body: impl FnOnce() + Send + 'static) {
+    /// Runs `body` on the consensus thread after `delay`, unless the member closes first.
+    pub fn run_after(&self, delay: Duration, body: impl FnOnce() + Send + 'static) {
         drop(spawn_on(&self.runtime, async move {
-            tokio::time::sleep(time).await;
+            tokio::time::sleep(delay).await;
             body();
         }));
     }
@@ -472,7 +475,7 @@ impl Consensus {
 
     /// Returns the number of undecodable log entries skipped since startup.
     pub fn skipped_entries(&self) -> u64 {
-        self.core.shared.skipped.load(std::sync::atomic::Ordering::Relaxed)
+        self.core.shared.skipped_entries.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Returns whether free disk space is too low for new sessions and locks.

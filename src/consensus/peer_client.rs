@@ -165,7 +165,8 @@ impl PeerClient {
         let SnapshotContent::Stored(store) = snapshot.snapshot else {
             return Err(Error::new(Status::Internal, "cannot send a snapshot that is not stored"));
         };
-        let id = self.core.options.instance_id ^ (self.core.transfers.fetch_add(1, Relaxed) << 32);
+        let id = self.core.options.instance_id
+            ^ (self.core.next_transfer_id.fetch_add(1, Relaxed) << 32);
         let mut stored = parts(store, &self.core.shared.workers)?;
         let truncated = || Error::new(Status::Internal, "the stored snapshot is truncated");
         let header = stored.recv().await.ok_or_else(truncated)??;

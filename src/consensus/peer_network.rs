@@ -160,7 +160,7 @@ impl PeerNetwork {
             security,
             hello,
             settings,
-            service,
+            handler: service,
             admission,
             rng,
         })?;

@@ -29,7 +29,7 @@ use crate::ledger::{LogEntry, Op, Request};
 use crate::net::AdminCommand;
 
 /// Normal number of entries in flight. Further operations accumulate for the next entry.
-const DEPTH: usize = 2;
+const PROPOSE_DEPTH: usize = 2;
 /// Maximum number of times that the proposer yields to let a batch fill.
 const MAX_BATCHING_YIELDS: usize = 100;
 /// Normal number of forwarded batches in flight.
@@ -110,7 +110,7 @@ pub(super) async fn run(core: Arc<MemberCore>) {
             RaftRole::Leader { .. } if !core.is_bootstrapped() => {
                 super::members::propose_bootstrap(&core)
             }
-            _ if backoff_end.is_some() => wake = backoff_end.map_or(wake, |h| wake.min(h)),
+            _ if backoff_end.is_some() => wake = backoff_end.map_or(wake, |end| wake.min(end)),
             // Catch up before proposing any operation: downtime that preceded a grant must not
             // count against its TTL.
             RaftRole::Leader { term } if clock != ClockCatchUp::Done => {
@@ -125,7 +125,7 @@ pub(super) async fn run(core: Arc<MemberCore>) {
             RaftRole::Leader { term } => {
                 if let Some(until) = renewals.hold_until(&core) {
                     wake = wake.min(until);
-                } else if may_start_batch(&core.queue, DEPTH, &mut wake) {
+                } else if may_start_batch(&core.queue, PROPOSE_DEPTH, &mut wake) {
                     fill_batch(&core.queue).await;
                     if let Some(batch) = core.queue.take() {
                         renewals.record_proposed(&batch.requests);
@@ -229,12 +229,18 @@ async fn catch_up(core: &Arc<MemberCore>, term: u64, clock: ClockCatchUp) -> Opt
 fn tick_due(core: &MemberCore, term: u64) -> Option<Duration> {
     let live = core.shared.live();
     let clock = live.state.ledger.clock_ms();
-    let token = live.state.roster.next_deadline().filter(|at| *at > clock);
-    let remaining_ms =
-        live.state.ledger.next_deadline().into_iter().chain(token).min()?.saturating_sub(clock);
+    let token_deadline = live.state.roster.next_deadline().filter(|at| *at > clock);
+    let remaining_ms = live
+        .state
+        .ledger
+        .next_deadline()
+        .into_iter()
+        .chain(token_deadline)
+        .min()?
+        .saturating_sub(clock);
     let anchor = live.state.ledger.anchor();
     drop(live);
-    if (anchor.term, anchor.instance) != (term, core.options.instance_id) {
+    if (anchor.term, anchor.instance_id) != (term, core.options.instance_id) {
         // The ledger clock does not advance until the first stamp of this term and process is
         // applied.
         return Some(Duration::ZERO);
@@ -299,17 +305,17 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
     };
     let batch_id = core.queue.track_in_flight(batch);
     let command = proposal.command();
-    let member = core.clone();
+    let responder_core = core.clone();
     let reply = ProposalResponder::new(move |result: ClientWriteResult<TypeConfig>| {
-        let Some(batch) = member.queue.take_in_flight(batch_id) else { return };
+        let Some(batch) = responder_core.queue.take_in_flight(batch_id) else { return };
         match result {
             Ok(response) => batch.complete(response.data.into_iter().map(Ok)),
             // Nothing was appended, so every operation can be retried: this node has lost its
             // leadership or its quorum.
-            Err(ClientWriteError::ForwardToLeader(_)) => member.queue.requeue(batch, false),
+            Err(ClientWriteError::ForwardToLeader(_)) => responder_core.queue.requeue(batch, false),
             // The entry was appended and then discarded locally, so its outcome is unknown.
             Err(ClientWriteError::LogEntryDiscarded(_)) => {
-                member.queue.requeue(batch, !mutant!("replaced-entry-repeated"))
+                responder_core.queue.requeue(batch, !mutant!("replaced-entry-repeated"))
             }
             Err(other) => batch.fail(&unavailable(other.to_string())),
         }
@@ -365,7 +371,7 @@ async fn leader_replaced(core: &MemberCore, leader: u64) {
     loop {
         match core.role() {
             RaftRole::Leader { .. } => return,
-            RaftRole::Follower { leader: now } if now != leader => return,
+            RaftRole::Follower { leader: current } if current != leader => return,
             _ => {}
         }
         if roles.changed().await.is_err() {

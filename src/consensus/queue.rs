@@ -76,9 +76,9 @@ impl OperationBatch {
     /// Completes each operation with its result.
     pub fn complete(self, results: impl IntoIterator<Item = Result<Outcome>>) {
         let mut results = results.into_iter();
-        for waiting in self.waiters {
+        for waiter in self.waiters {
             let result = results.next();
-            if let Some(ProposalWaiter { done, .. }) = waiting {
+            if let Some(ProposalWaiter { done, .. }) = waiter {
                 done(result.unwrap_or_else(|| {
                     Err(Error::new(Status::Internal, "the applied operation has no result"))
                 }));
@@ -87,8 +87,8 @@ impl OperationBatch {
     }
 
     pub fn fail(self, error: &Error) {
-        for waiting in self.waiters.into_iter().flatten() {
-            (waiting.done)(Err(error.clone()));
+        for waiter in self.waiters.into_iter().flatten() {
+            (waiter.done)(Err(error.clone()));
         }
     }
 
@@ -123,21 +123,21 @@ impl OperationBatch {
     }
 
     fn drop_forwarded(&mut self) {
-        let (requests, waiting) =
+        let (requests, waiters) =
             (std::mem::take(&mut self.requests), std::mem::take(&mut self.waiters));
         let stays = |waiter: &Option<ProposalWaiter>| {
             waiter.as_ref().is_none_or(|w| w.forwarding != Forwarding::Dropped)
         };
         (self.requests, self.waiters) =
-            requests.into_iter().zip(waiting).filter(|(_, waiter)| stays(waiter)).unzip();
+            requests.into_iter().zip(waiters).filter(|(_, waiter)| stays(waiter)).unzip();
     }
 
     fn fail_expired(&mut self, now: Instant, error: &Error) {
-        for waiting in &mut self.waiters {
-            if waiting.as_ref().is_some_and(|w| w.deadline <= now)
-                && let Some(waiting) = waiting.take()
+        for waiter in &mut self.waiters {
+            if waiter.as_ref().is_some_and(|w| w.deadline <= now)
+                && let Some(waiter) = waiter.take()
             {
-                (waiting.done)(Err(error.clone()));
+                (waiter.done)(Err(error.clone()));
             }
         }
     }
@@ -253,8 +253,8 @@ impl ProposalQueue {
                 _ => inner.queued.len(),
             };
             let deadline = now() + timeout;
-            let waiting = ProposalWaiter { deadline, forwarding, done, maybe_applied: false };
-            inner.queued.insert(position, QueuedProposal { request, bytes, waiter: waiting });
+            let waiter = ProposalWaiter { deadline, forwarding, done, maybe_applied: false };
+            inner.queued.insert(position, QueuedProposal { request, bytes, waiter });
             drop(inner);
             if first {
                 self.wakeup.notify_one();
@@ -267,7 +267,7 @@ impl ProposalQueue {
 
     /// Returns the end of the retry backoff, if it is still in the future.
     pub fn backoff_end(&self) -> Option<Instant> {
-        self.lock().backoff_end.filter(|h| *h > now())
+        self.lock().backoff_end.filter(|end| *end > now())
     }
 
     /// Returns the number of batches in flight.
@@ -370,16 +370,16 @@ impl ProposalQueue {
             "each request has one waiter slot"
         );
         let pairs: Vec<_> = batch.requests.into_iter().zip(batch.waiters).collect();
-        for (request, waiting) in pairs.into_iter().rev() {
-            let Some(mut waiting) = waiting else { continue };
-            waiting.maybe_applied |= maybe_applied;
+        for (request, waiter) in pairs.into_iter().rev() {
+            let Some(mut waiter) = waiter else { continue };
+            waiter.maybe_applied |= maybe_applied;
             if closed.is_some() || (maybe_applied && !request.is_idempotent()) {
-                lost.push(waiting.done);
+                lost.push(waiter.done);
                 continue;
             }
             let bytes = request.encoded_len();
             inner.bytes += bytes;
-            inner.queued.push_front(QueuedProposal { request, bytes, waiter: waiting });
+            inner.queued.push_front(QueuedProposal { request, bytes, waiter });
         }
         drop(inner);
         let error = closed.unwrap_or_else(|| unavailable("outcome unknown: the leader changed"));
@@ -419,8 +419,8 @@ impl ProposalQueue {
         drop(inner);
         let unsent = unavailable("timed out waiting for a leader; the operation was not applied");
         let error = unavailable("outcome unknown: timed out waiting for a quorum");
-        for QueuedProposal { waiter: waiting, .. } in expired {
-            (waiting.done)(Err(if waiting.maybe_applied { &error } else { &unsent }.clone()));
+        for QueuedProposal { waiter, .. } in expired {
+            (waiter.done)(Err(if waiter.maybe_applied { &error } else { &unsent }.clone()));
         }
         for (_, batch) in &mut overdue_batches {
             batch.fail_expired(now, &error);
@@ -444,14 +444,14 @@ impl ProposalQueue {
     pub fn close(&self, error: &Error) {
         let mut inner = self.lock();
         inner.closed.get_or_insert_with(|| error.clone());
-        let (waiting, in_flight) =
+        let (queued, in_flight) =
             (std::mem::take(&mut inner.queued), std::mem::take(&mut inner.in_flight));
         inner.bytes = 0;
         drop(inner);
         for batch in in_flight.into_values() {
             batch.fail(error);
         }
-        for pending in waiting {
+        for pending in queued {
             (pending.waiter.done)(Err(error.clone()));
         }
         self.wakeup.notify_one();

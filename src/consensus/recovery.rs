@@ -190,7 +190,7 @@ impl Survivor {
             vec![BTreeSet::from([own_raft_id])],
             BTreeMap::from([(own_raft_id, member)]),
         )
-        .map_err(|e| Error::new(Status::Internal, format!("membership: {e}")))?;
+        .map_err(|e| Error::new(Status::Internal, format!("invalid membership: {e}")))?;
         self.membership =
             StoredMembership::new(Some(RaftEntryId::from(self.last)), sole_membership);
         let membership = LoggedMembership::from(&self.membership);

@@ -174,20 +174,23 @@ impl Roster {
         match change {
             RosterChange::Started { name, mut instance } => {
                 let known = self.known.get(&name);
-                let newer = known.is_none_or(|k| {
-                    k.disk_id == instance.disk_id && k.open_count < instance.open_count
+                let newer = known.is_none_or(|known_instance| {
+                    known_instance.disk_id == instance.disk_id
+                        && known_instance.open_count < instance.open_count
                 });
                 // Recheck the log end: a new leader may have proposed this before it applied all
                 // `Progress` changes.
-                let log_is_complete = known.is_none_or(|k| instance.log_end >= k.committed_end);
+                let log_is_complete = known
+                    .is_none_or(|known_instance| instance.log_end >= known_instance.committed_end);
                 let has_capacity = known.is_some() || self.known.len() < NODES_MAX;
                 if newer
                     && log_is_complete
                     && has_capacity
                     && !self.retired.contains(&instance.disk_id)
                 {
-                    instance.committed_end =
-                        instance.committed_end.max(known.map_or(0, |k| k.committed_end));
+                    instance.committed_end = instance
+                        .committed_end
+                        .max(known.map_or(0, |known_instance| known_instance.committed_end));
                     self.known.insert(name, instance);
                 }
             }
@@ -221,7 +224,10 @@ impl Roster {
             }
             RosterChange::Progress { ends } => {
                 for (name, disk_id, end) in ends {
-                    if let Some(known) = self.known.get_mut(&name).filter(|k| k.disk_id == disk_id)
+                    if let Some(known) = self
+                        .known
+                        .get_mut(&name)
+                        .filter(|known_instance| known_instance.disk_id == disk_id)
                     {
                         known.committed_end = known.committed_end.max(end);
                     }
@@ -229,7 +235,11 @@ impl Roster {
             }
             RosterChange::Retired { name, disk_id } => {
                 self.retired.insert(disk_id);
-                if self.known.get(&name).is_some_and(|k| k.disk_id == disk_id) {
+                if self
+                    .known
+                    .get(&name)
+                    .is_some_and(|known_instance| known_instance.disk_id == disk_id)
+                {
                     self.known.remove(&name);
                 }
             }
@@ -264,29 +274,32 @@ impl Roster {
     pub fn check(
         &self,
         name: &str,
-        s: &NodeInstance,
+        instance: &NodeInstance,
         acknowledged: u64,
     ) -> Result<(), NodeRejection> {
-        if self.retired.contains(&s.disk_id) {
+        if self.retired.contains(&instance.disk_id) {
             return Err(NodeRejection::Removed);
         }
-        let Some(k) = self.known.get(name) else { return Ok(()) };
-        if k.disk_id != s.disk_id {
+        let Some(known_instance) = self.known.get(name) else { return Ok(()) };
+        if known_instance.disk_id != instance.disk_id {
             return Err(NodeRejection::DiskMismatch);
         }
-        if s.open_count < k.open_count {
-            return Err(NodeRejection::Stale { actual: s.open_count, required: k.open_count });
+        if instance.open_count < known_instance.open_count {
+            return Err(NodeRejection::Stale {
+                actual: instance.open_count,
+                required: known_instance.open_count,
+            });
         }
-        if s.open_count == k.open_count {
-            return if s.instance_id == k.instance_id {
+        if instance.open_count == known_instance.open_count {
+            return if instance.instance_id == known_instance.instance_id {
                 Ok(())
             } else {
                 Err(NodeRejection::Cloned)
             };
         }
-        let required = acknowledged.max(k.committed_end);
-        if s.log_end < required {
-            Err(NodeRejection::Stale { actual: s.log_end, required })
+        let required = acknowledged.max(known_instance.committed_end);
+        if instance.log_end < required {
+            Err(NodeRejection::Stale { actual: instance.log_end, required })
         } else {
             Ok(())
         }
@@ -303,15 +316,19 @@ impl Roster {
     }
 
     /// Returns whether this is the node's latest recorded instance.
-    pub fn is_latest_instance(&self, name: &str, s: &NodeInstance) -> bool {
-        self.known.get(name).is_some_and(|k| {
-            (k.disk_id, k.open_count, k.instance_id) == (s.disk_id, s.open_count, s.instance_id)
-        }) && !self.retired.contains(&s.disk_id)
+    pub fn is_latest_instance(&self, name: &str, instance: &NodeInstance) -> bool {
+        self.known.get(name).is_some_and(|known_instance| {
+            (known_instance.disk_id, known_instance.open_count, known_instance.instance_id)
+                == (instance.disk_id, instance.open_count, instance.instance_id)
+        }) && !self.retired.contains(&instance.disk_id)
     }
 
     /// Returns whether the roster records this instance of the node or a later one.
-    pub fn has_instance_or_later(&self, name: &str, s: &NodeInstance) -> bool {
-        self.known.get(name).is_some_and(|k| k.disk_id == s.disk_id && k.open_count >= s.open_count)
+    pub fn has_instance_or_later(&self, name: &str, instance: &NodeInstance) -> bool {
+        self.known.get(name).is_some_and(|known_instance| {
+            known_instance.disk_id == instance.disk_id
+                && known_instance.open_count >= instance.open_count
+        })
     }
 
     /// Returns the cluster incarnation; 0 before bootstrap.
@@ -341,18 +358,24 @@ impl Roster {
 
     /// Returns, for each node, the index after the last entry recorded as persisted on it.
     pub fn progress(&self) -> BTreeMap<String, u64> {
-        self.known.iter().map(|(name, k)| (name.clone(), k.committed_end)).collect()
+        self.known
+            .iter()
+            .map(|(name, known_instance)| (name.clone(), known_instance.committed_end))
+            .collect()
     }
 
     /// Returns the recorded disk ID of a node, member or not.
     pub fn disk_of(&self, name: &str) -> Option<u128> {
-        self.known.get(name).map(|k| k.disk_id)
+        self.known.get(name).map(|known_instance| known_instance.disk_id)
     }
 
     /// Returns the index after the last entry recorded as persisted on this node. Returns `None` if
     /// the roster does not have the node with this disk ID.
     pub fn progress_of(&self, name: &str, disk_id: u128) -> Option<u64> {
-        self.known.get(name).filter(|k| k.disk_id == disk_id).map(|k| k.committed_end)
+        self.known
+            .get(name)
+            .filter(|known_instance| known_instance.disk_id == disk_id)
+            .map(|known_instance| known_instance.committed_end)
     }
 
     /// Returns whether this disk was removed from the cluster.
@@ -570,9 +593,8 @@ mod tests {
             roster.check("a", &old, 0),
             Err(NodeRejection::Stale { actual: 50, required: 200 })
         );
-        let log_is_complete =
-            NodeInstance { open_count: 4, instance_id: 102, log_end: 200, ..before };
-        roster.apply(RosterChange::Started { name: "a".into(), instance: log_is_complete }, 0);
-        assert!(roster.check("a", &log_is_complete, 0).is_ok());
+        let complete = NodeInstance { open_count: 4, instance_id: 102, log_end: 200, ..before };
+        roster.apply(RosterChange::Started { name: "a".into(), instance: complete }, 0);
+        assert!(roster.check("a", &complete, 0).is_ok());
     }
 }

@@ -209,11 +209,11 @@ async fn handle_request(
             let mut incoming = IncomingSnapshot::start(id, &core.shared.workers)?;
             incoming.push(header).await?;
             // A new transfer supersedes any unfinished one.
-            *core.incoming.lock().await = Some(incoming);
+            *core.incoming_snapshot.lock().await = Some(incoming);
             PeerResponse::Done
         }
         PeerRequest::SnapshotPart { id, number, bytes } => {
-            let mut slot = core.incoming.lock().await;
+            let mut slot = core.incoming_snapshot.lock().await;
             let pushed = match slot.as_mut() {
                 // The header was part 0, so the sender's part `n` is part `n + 1` here.
                 Some(incoming) if incoming.id == id && incoming.next == number + 1 => {
@@ -229,7 +229,7 @@ async fn handle_request(
         }
         PeerRequest::SnapshotEnd { id, parts, ballot } => {
             let incoming =
-                core.incoming.lock().await.take_if(|i| i.id == id && i.next == parts + 1);
+                core.incoming_snapshot.lock().await.take_if(|i| i.id == id && i.next == parts + 1);
             let Some(incoming) = incoming else {
                 return Err(unavailable("unknown snapshot transfer, or a part is missing"));
             };
@@ -326,7 +326,7 @@ async fn append(
         tokio::time::sleep(core.options.timing.heartbeat / 4).await;
         let on_disk = raft.watch_log_progress().get();
         on_disk.is_some_and(|progress| progress.vote == vote && progress.last_log_id >= prev_log_id)
-            && raft.with_raft_state(move |now| *now.vote_ref() == vote).await.unwrap_or(false)
+            && raft.with_raft_state(move |state| *state.vote_ref() == vote).await.unwrap_or(false)
     };
     tokio::select! {
         // Submit the request to openraft before querying its state.

@@ -188,8 +188,8 @@ pub(super) fn store_with(
         .ok_or_else(|| Error::new(Status::Internal, "cannot snapshot an empty state"))?;
     let header = ClusterSnapshotHeader { last, membership, roster: state.roster.clone() };
     let mut parts = vec![codec::encode(EnvelopeKind::Meta, &header)?];
-    state.ledger.snapshot(&mut |piece| {
-        parts.push(piece.to_vec());
+    state.ledger.snapshot(&mut |part| {
+        parts.push(part.to_vec());
         Ok(())
     })?;
     let bytes = parts.iter().map(|p| p.len() as u64).sum();
@@ -284,13 +284,13 @@ pub(super) fn rebuild(
 
 /// Streams the parts of the stored snapshot. A worker thread reads them, with backpressure.
 pub(super) fn parts(
-    base: Arc<dyn StateStore>,
+    store: Arc<dyn StateStore>,
     workers: &SnapshotWorkers,
 ) -> Result<mpsc::Receiver<Result<Vec<u8>>>> {
     let cancelled = || Error::from(Status::Cancelled);
     let Some(workers) = workers else {
         let mut all = Vec::new();
-        base.load_snapshot(&mut |part| {
+        store.load_snapshot(&mut |part| {
             all.push(Ok(part.to_vec()));
             Ok(())
         })?;
@@ -302,7 +302,7 @@ pub(super) fn parts(
     };
     let (parts_tx, parts_rx) = mpsc::channel(BUFFERED_PARTS);
     workers.submit(Box::new(move || {
-        let result = base.load_snapshot(&mut |part| {
+        let result = store.load_snapshot(&mut |part| {
             parts_tx.blocking_send(Ok(part.to_vec())).map_err(|_| cancelled())
         });
         if let Err(error) = result {

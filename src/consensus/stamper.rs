@@ -57,7 +57,7 @@ impl Stamper {
 
     /// Returns a stamp for an entry proposed in `term`.
     pub fn stamp(&mut self, term: u64) -> Stamp {
-        Stamp { term, instance: self.instance_id, ticks_ms: self.ticks_ms() }
+        Stamp { term, instance_id: self.instance_id, ticks_ms: self.ticks_ms() }
     }
 
     /// Like [`Stamper::stamp`], for a sole voter. Also saves the clock readings, from which the
@@ -67,7 +67,7 @@ impl Stamper {
         if let Some(marks) = &self.marks {
             marks.write(&ClockMark {
                 boot_id: self.clock.origin_id(),
-                instance: self.instance_id,
+                instance_id: self.instance_id,
                 sum_ns: self.sum_ns,
                 // Carried over to the next process if this one exits before it has logged the time.
                 uncounted_ns: self.uncounted_ns,
@@ -88,7 +88,7 @@ impl Stamper {
         // An entry stamped in an older term does not advance the ledger clock. If the last entry is
         // such an entry, the anchor is not the latest stamp, so no time may be added.
         let counted = ledger.applied().term == anchor.term;
-        let Some(mark) = self.marks.as_mut().and_then(|marks| marks.mark_of(anchor.instance))
+        let Some(mark) = self.marks.as_mut().and_then(|marks| marks.mark_of(anchor.instance_id))
         else {
             return false;
         };
@@ -96,7 +96,7 @@ impl Stamper {
         let same_boot = mark.boot_id != 0 && mark.boot_id == self.clock.origin_id();
         if !same_boot
             || !counted
-            || anchor.instance == self.instance_id
+            || anchor.instance_id == self.instance_id
             || mutant!("restart-stops-the-clock")
         {
             return false;
@@ -156,7 +156,7 @@ mod tests {
         let clock = VirtualClock::new(50);
         let mut stamper = Stamper::new(Arc::new(clock.clone()), 7, None);
         clock.advance(3_000_000);
-        assert_eq!(stamper.stamp(2), Stamp { term: 2, instance: 7, ticks_ms: 3 });
+        assert_eq!(stamper.stamp(2), Stamp { term: 2, instance_id: 7, ticks_ms: 3 });
         clock.slew(10_000_000, 4_000_000);
         assert_eq!(stamper.ticks_ms(), 7);
         clock.slew(1_000_000, 9_000_000);

@@ -49,7 +49,7 @@ pub trait ConsensusObserver: Send + Sync {
 
     /// Called after this member installs a snapshot, and so has missed events. `start` returns the
     /// state from which a watch resumes.
-    fn skipped(&self, start: &dyn Fn(&KeyPattern) -> WatchStart);
+    fn missed_events(&self, start: &dyn Fn(&KeyPattern) -> WatchStart);
 
     /// Called when this member stops. It stays out of the cluster until it is reopened.
     fn stopped(&self, reason: &Error);
@@ -93,13 +93,13 @@ pub(super) struct StateMachineContext {
     pub disk_space: DiskSpace,
     pub workers: SnapshotWorkers,
     /// Bytes of commands applied since the last snapshot started.
-    pub since_snapshot: Arc<AtomicU64>,
+    pub bytes_since_snapshot: Arc<AtomicU64>,
     /// Size of the last snapshot, in bytes.
     pub snapshot_bytes: Arc<AtomicU64>,
     /// Number of undecodable entries that were skipped.
-    pub skipped: Arc<AtomicU64>,
-    /// Wakes the maintenance task on each heartbeat or election timer wakeup, and after bootstrap.
-    pub maintenance: Arc<Notify>,
+    pub skipped_entries: Arc<AtomicU64>,
+    /// Wakes the monitor task on each heartbeat or election timer wakeup, and after bootstrap.
+    pub monitor_wakeup: Arc<Notify>,
     /// Serializes snapshot writes: openraft may build one snapshot while it installs another.
     saving: Arc<Mutex<()>>,
 }
@@ -121,10 +121,10 @@ impl StateMachineContext {
             log,
             disk_space,
             workers,
-            since_snapshot: Arc::default(),
+            bytes_since_snapshot: Arc::default(),
             snapshot_bytes: Arc::default(),
-            skipped: Arc::default(),
-            maintenance: Arc::default(),
+            skipped_entries: Arc::default(),
+            monitor_wakeup: Arc::default(),
             saving: Arc::default(),
         }
     }
@@ -165,7 +165,7 @@ impl LedgerStateMachine {
             match entry.payload {
                 EntryPayload::Blank => live.state.applied = Some(at),
                 EntryPayload::Normal(command) => {
-                    self.shared.since_snapshot.fetch_add(command.bytes.len() as u64, Relaxed);
+                    self.shared.bytes_since_snapshot.fetch_add(command.bytes.len() as u64, Relaxed);
                     let state = &mut live.state;
                     let is_bootstrapped = state.roster.incarnation() != 0;
                     let decoded = catch_unwind(AssertUnwindSafe(|| {
@@ -178,10 +178,10 @@ impl LedgerStateMachine {
                         ))
                     })?;
                     if !is_bootstrapped && state.roster.incarnation() != 0 {
-                        self.shared.maintenance.notify_one();
+                        self.shared.monitor_wakeup.notify_one();
                     }
                     if !decoded {
-                        self.shared.skipped.fetch_add(1, Relaxed);
+                        self.shared.skipped_entries.fetch_add(1, Relaxed);
                         tracing::error!(
                             entry = at.index,
                             bytes = command.bytes.len(),
@@ -240,7 +240,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
 
     async fn get_snapshot_builder(&mut self) -> LedgerSnapshotBuilder {
         let live = self.shared.live();
-        self.shared.since_snapshot.store(0, Relaxed);
+        self.shared.bytes_since_snapshot.store(0, Relaxed);
         LedgerSnapshotBuilder {
             shared: self.shared.clone(),
             upto: live.state.applied,
@@ -283,10 +283,10 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         *live = AppliedState { state, membership, applied_at: now() };
         drop(live);
         self.shared.snapshot_bytes.store(bytes, Relaxed);
-        self.shared.since_snapshot.store(0, Relaxed);
+        self.shared.bytes_since_snapshot.store(0, Relaxed);
         self.shared
             .observer
-            .skipped(&|pattern| self.shared.live().state.ledger.watch_start(pattern));
+            .missed_events(&|pattern| self.shared.live().state.ledger.watch_start(pattern));
         Ok(())
     }
 

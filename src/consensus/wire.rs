@@ -272,8 +272,8 @@ pub(crate) fn is_message(bytes: &[u8]) -> bool {
     let whole = || Bytes::copy_from_slice(bytes);
     let again = [
         decode_request(whole())
-            .and_then(|(by, request, records)| encode_request(&by, &request, &records)),
-        decode_response(whole()).and_then(|(by, response)| encode_response(&by, &response)),
+            .and_then(|(sender, request, records)| encode_request(&sender, &request, &records)),
+        decode_response(whole()).and_then(|(sender, response)| encode_response(&sender, &response)),
     ];
     again.iter().any(|again| again.as_deref().is_ok_and(|again| again == bytes))
 }
@@ -305,8 +305,11 @@ pub(crate) fn sample_messages() -> Vec<Vec<u8>> {
         PeerResponse::Call(vec![4, 5]),
         PeerResponse::Failed((&Error::new(Status::InvalidArgument, "no such member")).into()),
     ];
-    let encoded_requests = requests.iter().map(|a| encode_request(&sender, a, &[]).unwrap());
-    encoded_requests.chain(responses.iter().map(|a| encode_response(&sender, a).unwrap())).collect()
+    let encoded_requests =
+        requests.iter().map(|message| encode_request(&sender, message, &[]).unwrap());
+    encoded_requests
+        .chain(responses.iter().map(|message| encode_response(&sender, message).unwrap()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -349,7 +352,7 @@ mod tests {
             let _ = decode_request(bytes.clone().into());
             let records = [Bytes::from(bytes)];
             let good = encode_request(&sender(), &PeerRequest::Probe, &records).unwrap();
-            let _ = decode_request(Bytes::from(good).slice(..).split_to(truncated.min(4)));
+            let _ = decode_request(Bytes::copy_from_slice(&good[..truncated.min(good.len())]));
         }
     }
 }

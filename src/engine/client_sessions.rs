@@ -139,10 +139,10 @@ pub(super) fn check_names(op: &Op) -> Result<()> {
 /// Converts the secrets in a client's request to the form stored in the ledger.
 pub(super) fn hash_secrets(connection: &Connection, request: &mut Request) {
     match &mut request.op {
-        Op::OpenSession { secret: nonce, .. } => *nonce = stored_secret(connection, *nonce),
-        Op::TakeOver { old_secret: old, secret: nonce, .. } => {
-            *old = stored_secret(connection, *old);
-            *nonce = stored_secret(connection, *nonce);
+        Op::OpenSession { secret, .. } => *secret = stored_secret(connection, *secret),
+        Op::TakeOver { old_secret, secret, .. } => {
+            *old_secret = stored_secret(connection, *old_secret);
+            *secret = stored_secret(connection, *secret);
         }
         _ => {}
     }

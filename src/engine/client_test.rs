@@ -54,8 +54,8 @@ fn connect_to(addresses: Vec<String>, name: &str) -> ConnectedClient {
 }
 
 impl TestClient {
-    pub(super) fn new((engine, events): ConnectedClient, nonce: u128) -> TestClient {
-        let op = Op::OpenSession { secret: nonce, name: format!("c{nonce}"), ttl_ms: 600_000 };
+    pub(super) fn new((engine, events): ConnectedClient, secret: u128) -> TestClient {
+        let op = Op::OpenSession { secret, name: format!("c{secret}"), ttl_ms: 600_000 };
         let Outcome::Session { id, .. } =
             engine.execute(&Request { session: SessionId(0), seq: 0, op }).unwrap()
         else {

@@ -48,8 +48,8 @@ impl ClientWatch {
         let changes = self.drain(INITIAL_KEYS_MAX + 1);
         if changes.len() > INITIAL_KEYS_MAX {
             let text = format!(
-                "cannot watch the prefix from a client: more than {INITIAL_KEYS_MAX} matching locks \
-                 are held; watch a longer prefix"
+                "cannot watch the prefix from a client: more than {INITIAL_KEYS_MAX} matching \
+                 locks are held; watch a longer prefix"
             );
             return Err(Error::new(Status::Limit, text));
         }

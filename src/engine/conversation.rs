@@ -131,11 +131,11 @@ struct RawConnection {
 
 /// Returns the handshake message of a client or a non-member node.
 fn non_member_hello(role: PartyRole) -> Hello {
-    let (name, disk) = (NON_MEMBER.0.to_owned(), NON_MEMBER.1);
-    let (party, disk) = if role == PartyRole::Client {
+    let (name, disk_id) = (NON_MEMBER.0.to_owned(), NON_MEMBER.1);
+    let (party, disk_id) = if role == PartyRole::Client {
         (Party::Client(name), 0)
     } else {
-        (Party::Node(name), disk)
+        (Party::Node(name), disk_id)
     };
     Hello {
         protocol: PROTOCOL,
@@ -144,7 +144,7 @@ fn non_member_hello(role: PartyRole) -> Hello {
         incarnation: 0,
         party,
         role,
-        disk_id: disk,
+        disk_id,
         instance_id: 3,
         class: ConnectionClass::Client,
         to: None,
@@ -299,7 +299,7 @@ fn execute_step(
         ConversationStep::Token(length) => {
             let name = "n".repeat(length);
             let failure = match role {
-                PartyRole::Client => client_call(&client::token(name)).err(),
+                PartyRole::Client => client_call(&client::encode_token_request(name)).err(),
                 _ => member
                     .engine
                     .consensus()

@@ -54,8 +54,8 @@ fn request(session: SessionId, op: Op) -> Request {
     Request { session, seq: 0, op }
 }
 
-fn open(engine: &MemoryEngine, nonce: u128, ttl_ms: u32) -> SessionId {
-    let op = Op::OpenSession { secret: nonce, name: format!("s{nonce}"), ttl_ms };
+fn open(engine: &MemoryEngine, secret: u128, ttl_ms: u32) -> SessionId {
+    let op = Op::OpenSession { secret, name: format!("s{secret}"), ttl_ms };
     match engine.execute(&request(SessionId(0), op)).unwrap() {
         Outcome::Session { id, .. } => id,
         other => panic!("{other:?}"),
@@ -76,9 +76,8 @@ fn waiter_blocks_until_release() {
     let (engine, _, _) = engine(64);
     let (a, b) = (open(&engine, 1, 10_000), open(&engine, 2, 10_000));
     let held = token(engine.try_acquire(a, &key("k"), &Spec::default(), 1).unwrap());
-    assert!(
-        matches!(engine.try_acquire(b, &key("k"), &Spec::default(), 1).unwrap(), Outcome::Held(o) if o.token == held && o.session == a)
-    );
+    let conflict = engine.try_acquire(b, &key("k"), &Spec::default(), 1).unwrap();
+    assert!(matches!(conflict, Outcome::Held(o) if o.token == held && o.session == a));
     let waiter = {
         let engine = engine.clone();
         thread::spawn(move || {
@@ -382,8 +381,8 @@ fn concurrent_expiry_leaves_the_ledger_empty() {
         let (submitted, completed) = (submitted.clone(), completed.clone());
         thread::spawn(move || {
             let mut rng = SeededRng::new(0x5eed + number);
-            let mut nonce = u128::from(number) << 64;
-            let mut session = open(&engine, nonce, 200);
+            let mut secret = u128::from(number) << 64;
+            let mut session = open(&engine, secret, 200);
             let mut held: Vec<(Key, Token)> = Vec::new();
             for req in 0..ROUNDS {
                 // Advance the clock per request, so that leases expire regardless of machine speed.
@@ -438,8 +437,8 @@ fn concurrent_expiry_leaves_the_ledger_empty() {
                         held.push((key, token))
                     }
                     (Ok(Outcome::Closed | Outcome::Rejected(Rejection::NoSession)), _) => {
-                        nonce += 1;
-                        session = open(&engine, nonce, 200);
+                        secret += 1;
+                        session = open(&engine, secret, 200);
                         held.clear();
                     }
                     _ => {}

@@ -100,7 +100,7 @@ pub struct MemberOptions {
 struct MemberDisk {
     disk: Arc<dyn Disk>,
     /// Random ID of the data directory.
-    id: u128,
+    disk_id: u128,
     /// Number of times the directory has been opened, including this time.
     open_count: u64,
 }
@@ -184,7 +184,7 @@ impl ConsensusObserver for RaftEngineCore {
         self.store(REMOVED, reason.message().as_bytes().to_vec());
     }
 
-    fn skipped(&self, start: &dyn Fn(&KeyPattern) -> WatchStart) {
+    fn missed_events(&self, start: &dyn Fn(&KeyPattern) -> WatchStart) {
         self.clients.close_listeners("this member fell behind and may have missed events");
         self.delivery.watches().restart(start);
         self.delivery.sink().missed_events();
@@ -213,7 +213,7 @@ impl ConsensusObserver for RaftEngineCore {
         self.delivery.close(reason);
         self.delivery.deliver();
         if reason.status() != Status::Closed {
-            self.clients.close_listeners("this member has left the cluster");
+            self.clients.close_listeners("this member has stopped");
             self.delivery.sink().stopped(reason);
         }
     }
@@ -292,7 +292,7 @@ impl RaftEngine {
         let identity = dir.identity();
         let files = MemberDisk {
             disk: dir.disk().clone(),
-            id: identity.disk_id,
+            disk_id: identity.disk_id,
             open_count: identity.open_count,
         };
         RaftEngine::open_on(files, Some(dir), options, clock, sink)
@@ -308,21 +308,24 @@ impl RaftEngine {
         let mut rng = SystemRng::new()?;
         let (log, recovery) = Wal::open(
             files.disk.clone(),
-            files.id,
+            files.disk_id,
             options.segment_bytes,
             Box::new(SystemRng::new()?),
         )?;
         if !recovery.clean && crate::store::LogStore::last_index(&log) > 0 {
-            tracing::info!(node = %options.node, "the log was not closed cleanly; its last write may be lost");
+            tracing::info!(
+                node = %options.node,
+                "the log was not closed cleanly; its last write may be lost"
+            );
         }
-        let state = Arc::new(RedbState::open(files.disk.as_ref(), files.id, !recovery.clean)?);
+        let state = Arc::new(RedbState::open(files.disk.as_ref(), files.disk_id, !recovery.clean)?);
         let disk_space = if dir.is_some() {
             DiskSpace::new(files.disk.clone(), options.segment_bytes)
         } else {
             DiskSpace::default()
         };
         let (sync_times, path) = (log.sync_times().clone(), files.disk.path().to_owned());
-        let marks = ClockMarkFile::open(files.disk.as_ref());
+        let clock_marks = ClockMarkFile::open(files.disk.as_ref());
         let (kind, access) = match &options.member {
             Some(member) => (
                 EngineKind::Member,
@@ -355,11 +358,11 @@ impl RaftEngine {
         let (instance_id, timeout, observer) = (rng.next_u128() | 1, options.timeout, core.clone());
         let consensus = Consensus::open(kind == EngineKind::Member, move || async move {
             let (name, server) = (options.node.as_str().to_owned(), PeerServer::default());
-            let mut raft = ConsensusOptions {
+            let mut consensus_options = ConsensusOptions {
                 initial_members: vec![(name.clone(), String::new())],
                 name,
                 address: String::new(),
-                disk_id: files.id,
+                disk_id: files.disk_id,
                 open_count: files.open_count,
                 instance_id: instance_id as u64,
                 seeds: Vec::new(),
@@ -379,7 +382,7 @@ impl RaftEngine {
                 let identity = LocalIdentity {
                     cluster: options.cluster,
                     name: options.node,
-                    disk_id: files.id,
+                    disk_id: files.disk_id,
                     instance_id,
                     incarnation,
                 };
@@ -394,19 +397,22 @@ impl RaftEngine {
                 );
                 let (network, bound) = network.await?;
                 transport = opened.get_or_init(|| Arc::new(network)).clone();
-                raft.address = if member.advertise.is_empty() { bound } else { member.advertise };
-                (raft.initial_members, raft.seeds) = (member.initial_members, member.seeds);
-                raft.join_token = member.join_token.as_deref().map(consensus::token_digest);
-                raft.tokens_required = member.tokens_required;
+                consensus_options.address =
+                    if member.advertise.is_empty() { bound } else { member.advertise };
+                (consensus_options.initial_members, consensus_options.seeds) =
+                    (member.initial_members, member.seeds);
+                consensus_options.join_token =
+                    member.join_token.as_deref().map(consensus::token_digest);
+                consensus_options.tokens_required = member.tokens_required;
             }
             let log = Box::new(log);
             Ok((
-                raft,
+                consensus_options,
                 ConsensusParts {
                     log,
                     state,
                     clock,
-                    clock_marks: marks,
+                    clock_marks,
                     disk_space,
                     transport,
                     observer,
@@ -471,7 +477,7 @@ impl RaftEngine {
             crate::store::create_files(&shared, id, options.segment_bytes)?;
         }
         RaftEngine::open_on(
-            MemberDisk { disk: shared, id, open_count },
+            MemberDisk { disk: shared, disk_id: id, open_count },
             None,
             options,
             Arc::new(crate::base::SystemClock),
@@ -483,7 +489,7 @@ impl RaftEngine {
     #[cfg(test)]
     pub(crate) async fn open_simulated(
         options: ConsensusOptions,
-        (log, state, marks): (Wal, RedbState, Option<ClockMarkFile>),
+        (log, state, clock_marks): (Wal, RedbState, Option<ClockMarkFile>),
         clock: Arc<dyn Clock>,
         transport: Arc<dyn PeerTransport>,
         server: PeerServer,
@@ -497,7 +503,7 @@ impl RaftEngine {
             log: Box::new(log),
             state,
             clock,
-            clock_marks: marks,
+            clock_marks,
             disk_space: DiskSpace::default(),
             transport,
             observer,

@@ -43,7 +43,7 @@ use crate::net::AdminCommand;
 /// Delay before retrying a resent acquire or a grant check while the cluster is unavailable.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed watch registration.
-const WATCH_RETRY: Duration = Duration::from_millis(100);
+const WATCH_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of locks per response.
 const PAGE_SIZE: usize = 1_024;
 
@@ -99,8 +99,8 @@ impl ClientEngineState {
         match (outcome, &request.op) {
             (
                 Outcome::Session { id, .. } | Outcome::TakenOver { id, .. },
-                Op::OpenSession { secret: nonce, .. } | Op::TakeOver { secret: nonce, .. },
-            ) => self.sessions.entry(*id).or_default().secret = *nonce,
+                Op::OpenSession { secret, .. } | Op::TakeOver { secret, .. },
+            ) => self.sessions.entry(*id).or_default().secret = *secret,
             (Outcome::Granted { token, .. }, _) => self.record_grant(request, *token),
             (Outcome::Released | Outcome::NotHolder { .. }, Op::Release { token, .. }) => {
                 if let Some(OwnedSession { held, .. }) = self.sessions.get_mut(&request.session) {
@@ -307,7 +307,7 @@ impl ClientEngineCore {
                         tracing::info!(?pattern, %error, "cannot register a watch; retrying");
                     }
                     if let Some(link) = core.link.get().and_then(Weak::upgrade) {
-                        link.after(WATCH_RETRY, move || core.send_watch_state(pattern, true));
+                        link.after(WATCH_RETRY_DELAY, move || core.send_watch_state(pattern, true));
                     }
                     return;
                 }
@@ -536,13 +536,13 @@ impl Backend for ClientEngine {
     fn submit(&self, request: &Request, done: Completion) {
         let core = self.core.clone();
         let Some((op, wait_ms)) = wait_params(request) else {
-            let note = move |request: Request, result: Result<Outcome>| {
+            let on_result = move |request: Request, result: Result<Outcome>| {
                 if let Ok(outcome) = &result {
                     core.state().record_outcome(&request, outcome);
                 }
                 done(result);
             };
-            return self.link.submit(request.clone(), Box::new(note));
+            return self.link.submit(request.clone(), Box::new(on_result));
         };
         core.delivery.park(op, done);
         let connection_count = core.state().connection_count;
@@ -566,18 +566,18 @@ impl Backend for ClientEngine {
     }
 
     fn query_local(&self, query: &Query) -> Result<LocalRead<QueryResult>> {
-        let (mut oldest, mut longest) = (u64::MAX, Duration::ZERO);
+        let (mut min_applied, mut max_age) = (u64::MAX, Duration::ZERO);
         let value = read_in_pages(query.clone(), |query| {
             match self.link.query_timed(ClientQuery::LocalLedger(query))? {
                 (ClientQueryResult::LocalLedger(value, applied, age_ms), elapsed) => {
-                    oldest = oldest.min(applied);
-                    longest = longest.max(elapsed + Duration::from_millis(age_ms));
+                    min_applied = min_applied.min(applied);
+                    max_age = max_age.max(elapsed + Duration::from_millis(age_ms));
                     Ok(value)
                 }
                 (other, _) => Err(unexpected(&other)),
             }
         })?;
-        Ok(LocalRead { value, applied: oldest, age: longest })
+        Ok(LocalRead { value, applied: min_applied, age: max_age })
     }
 
     fn lock_local(&self, key: &Key) -> Result<LocalRead<Option<LockView>>> {

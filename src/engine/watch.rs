@@ -115,7 +115,7 @@ type UnwatchedCallback = Box<dyn Fn(&KeyPattern) + Send + Sync>;
 /// Registry of an engine's open watches.
 #[derive(Default)]
 pub(crate) struct KeyWatches {
-    watched: RwLock<Arc<WatchRegistry>>,
+    registry: RwLock<Arc<WatchRegistry>>,
     /// Feeds by pattern, and within a pattern by serial number.
     feeds: RwLock<PatternMap<BTreeMap<u64, Arc<WatchFeed>>>>,
     last_serial: AtomicU64,
@@ -133,12 +133,12 @@ impl KeyWatches {
 
     /// Sets the ledger's watch registry, which determines the keys for which the ledger emits
     /// changes. Call once, before the first watch is opened.
-    pub(crate) fn connect(&self, watched: &Arc<WatchRegistry>) {
-        *self.watched.write().unwrap_or_else(PoisonError::into_inner) = watched.clone();
+    pub(crate) fn connect(&self, registry: &Arc<WatchRegistry>) {
+        *self.registry.write().unwrap_or_else(PoisonError::into_inner) = registry.clone();
     }
 
-    fn watched(&self) -> Arc<WatchRegistry> {
-        self.watched.read().unwrap_or_else(PoisonError::into_inner).clone()
+    fn registry(&self) -> Arc<WatchRegistry> {
+        self.registry.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns whether any watch is open.
@@ -222,7 +222,7 @@ impl KeyWatches {
         start: impl FnOnce(&KeyPattern) -> Result<WatchStart>,
     ) -> Result<KeyWatch> {
         let feed = Arc::new(WatchFeed { pattern, changes: ChangeFeed::default() });
-        self.watched().add(&feed.pattern);
+        self.registry().add(&feed.pattern);
         let serial = self.last_serial.fetch_add(1, Relaxed);
         let mut feeds = self.feeds.write().unwrap_or_else(PoisonError::into_inner);
         feeds.get_or_default(&feed.pattern).insert(serial, feed.clone());
@@ -297,7 +297,7 @@ impl KeyWatch {
         if !was_open {
             return;
         }
-        watches.watched().remove(pattern);
+        watches.registry().remove(pattern);
         if let Some(callback) = watches.on_unwatched.get().filter(|_| was_last) {
             callback(pattern);
         }

@@ -312,7 +312,7 @@ pub struct FenceGuard {
 
 impl std::fmt::Debug for FenceGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("FencePass")
+        f.debug_struct("FenceGuard")
             .field("resource", &self.resource)
             .field("epoch", &self.epoch)
             .finish_non_exhaustive()

@@ -21,27 +21,27 @@ impl tenure_bytes {
 /// `input` must be `{NULL, 0}` or point to readable memory that remains unchanged for `'a`. The
 /// length is checked before anything is read.
 #[inline]
-pub(super) unsafe fn bytes<'a>(given: tenure_bytes, name: &str, max: usize) -> Result<&'a [u8]> {
-    if given.len > max {
-        return Err(too_long(name, given.len, max));
+pub(super) unsafe fn bytes<'a>(input: tenure_bytes, name: &str, max: usize) -> Result<&'a [u8]> {
+    if input.len > max {
+        return Err(too_long(name, input.len, max));
     }
-    if given.len == 0 {
+    if input.len == 0 {
         return Ok(&[]);
     }
-    if given.ptr.is_null() {
+    if input.ptr.is_null() {
         return Err(invalid(name, "ptr is NULL and len is not 0"));
     }
     // SAFETY: guaranteed by the caller; `max` is far below isize::MAX.
-    Ok(unsafe { std::slice::from_raw_parts(given.ptr.cast::<u8>(), given.len) })
+    Ok(unsafe { std::slice::from_raw_parts(input.ptr.cast::<u8>(), input.len) })
 }
 
 /// Like [`bytes`], for UTF-8.
 ///
 /// # Safety
 /// As [`bytes`].
-pub(super) unsafe fn text<'a>(given: tenure_bytes, name: &str, max: usize) -> Result<&'a str> {
+pub(super) unsafe fn text<'a>(input: tenure_bytes, name: &str, max: usize) -> Result<&'a str> {
     // SAFETY: guaranteed by the caller.
-    let bytes = unsafe { bytes(given, name, max)? };
+    let bytes = unsafe { bytes(input, name, max)? };
     std::str::from_utf8(bytes).map_err(|e| Error::invalid(name, e))
 }
 
@@ -65,10 +65,10 @@ pub(super) unsafe fn array<'a, T>(first: *const T, count: usize, name: &str) -> 
 /// Reads an options struct, or returns `None` for NULL.
 ///
 /// # Safety
-/// `given` must be NULL or satisfy [`sized`], and everything it points to must be readable.
-pub(super) unsafe fn options<T: Copy>(given: *const T, name: &str) -> Result<Option<T>> {
+/// `input` must be NULL or satisfy [`sized`], and everything it points to must be readable.
+pub(super) unsafe fn options<T: Copy>(input: *const T, name: &str) -> Result<Option<T>> {
     // SAFETY: guaranteed by the caller.
-    (!given.is_null()).then(|| unsafe { sized(given, name, size_of::<T>()) }).transpose()
+    (!input.is_null()).then(|| unsafe { sized(input, name, size_of::<T>()) }).transpose()
 }
 
 /// Returns `count` if it is in `1..=max`.
@@ -92,19 +92,19 @@ unsafe impl<T: Send> Send for OutParameter<T> {}
 
 impl<T> OutParameter<T> {
     #[inline]
-    pub(super) fn required(place: *mut T, name: &str) -> Result<OutParameter<T>> {
-        if place.is_null() {
+    pub(super) fn required(target: *mut T, name: &str) -> Result<OutParameter<T>> {
+        if target.is_null() {
             return Err(invalid(name, "is NULL"));
         }
-        OutParameter::optional(place, name)
+        OutParameter::optional(target, name)
     }
 
     #[inline]
-    pub(super) fn optional(place: *mut T, name: &str) -> Result<OutParameter<T>> {
-        if !place.is_aligned() {
+    pub(super) fn optional(target: *mut T, name: &str) -> Result<OutParameter<T>> {
+        if !target.is_aligned() {
             return Err(invalid(name, "is misaligned"));
         }
-        Ok(OutParameter(place))
+        Ok(OutParameter(target))
     }
 
     /// Returns the value at the pointer; `None` for NULL.
@@ -170,10 +170,10 @@ pub(super) fn ms_up(time: Duration) -> u64 {
 /// `input` must be readable for as many bytes as its first field specifies. `T` must be a C struct
 /// that is valid when zeroed.
 #[inline]
-pub(super) unsafe fn sized<T: Copy>(given: *const T, name: &str, min_size: usize) -> Result<T> {
-    let mut place = MaybeUninit::uninit();
+pub(super) unsafe fn sized<T: Copy>(input: *const T, name: &str, min_size: usize) -> Result<T> {
+    let mut target = MaybeUninit::uninit();
     // SAFETY: guaranteed by the caller.
-    unsafe { sized_in(&mut place, given, name, min_size) }.copied()
+    unsafe { sized_in(&mut target, input, name, min_size) }.copied()
 }
 
 /// Like [`sized`], but borrows a struct of the current size. Other sizes are copied to `target`.
@@ -182,30 +182,30 @@ pub(super) unsafe fn sized<T: Copy>(given: *const T, name: &str, min_size: usize
 /// As [`sized`], and the struct must remain unchanged for `'a`.
 #[inline]
 pub(super) unsafe fn sized_in<'a, T: Copy>(
-    place: &'a mut MaybeUninit<T>,
-    given: *const T,
+    target: &'a mut MaybeUninit<T>,
+    input: *const T,
     name: &str,
     min_size: usize,
 ) -> Result<&'a T> {
-    if !given.is_aligned() {
+    if !input.is_aligned() {
         return Err(invalid(name, "is misaligned"));
     }
     // SAFETY: guaranteed by the caller.
-    let size = unsafe { given.cast::<u32>().read() } as usize;
+    let size = unsafe { input.cast::<u32>().read() } as usize;
     if size == size_of::<T>() {
         // SAFETY: guaranteed by the caller.
-        return Ok(unsafe { &*given });
+        return Ok(unsafe { &*input });
     }
     // SAFETY: guaranteed by the caller.
-    let copy = unsafe { copy_resized(given, size, name, min_size) }?;
-    Ok(place.write(copy))
+    let copy = unsafe { copy_resized(input, size, name, min_size) }?;
+    Ok(target.write(copy))
 }
 
 /// # Safety
 /// As [`sized`].
 #[cold]
 unsafe fn copy_resized<T: Copy>(
-    given: *const T,
+    input: *const T,
     size: usize,
     name: &str,
     min_size: usize,
@@ -216,11 +216,11 @@ unsafe fn copy_resized<T: Copy>(
     let mut copy: T = unsafe { std::mem::zeroed() };
     // SAFETY: both sides have `known` bytes, and `T` is plain data.
     unsafe {
-        std::ptr::copy_nonoverlapping(given.cast::<u8>(), (&raw mut copy).cast::<u8>(), known)
+        std::ptr::copy_nonoverlapping(input.cast::<u8>(), (&raw mut copy).cast::<u8>(), known)
     };
     // SAFETY: guaranteed by the caller.
-    let rest = unsafe { std::slice::from_raw_parts(given.cast::<u8>().add(known), size - known) };
-    if rest.iter().any(|b| *b != 0) {
+    let extra = unsafe { std::slice::from_raw_parts(input.cast::<u8>().add(known), size - known) };
+    if extra.iter().any(|b| *b != 0) {
         return Err(Error::invalid(
             name,
             "sets a field that this library version does not support",
@@ -231,21 +231,21 @@ unsafe fn copy_resized<T: Copy>(
 
 /// A size-prefixed output struct. No more than the caller's `struct_size` is written.
 pub(super) struct SizedOut<T> {
-    place: *mut T,
+    target: *mut T,
     size: usize,
 }
 
 impl<T: Copy> SizedOut<T> {
     /// # Safety
-    /// `place` must be NULL, or writable for as many bytes as its first field specifies.
-    pub unsafe fn new(place: *mut T, name: &str, min_size: usize) -> Result<SizedOut<T>> {
-        if place.is_null() || !place.is_aligned() {
+    /// `target` must be NULL, or writable for as many bytes as its first field specifies.
+    pub unsafe fn new(target: *mut T, name: &str, min_size: usize) -> Result<SizedOut<T>> {
+        if target.is_null() || !target.is_aligned() {
             return Err(invalid(name, "is NULL or misaligned"));
         }
         // SAFETY: guaranteed by the caller.
-        let size = unsafe { place.cast::<u32>().read() } as usize;
+        let size = unsafe { target.cast::<u32>().read() } as usize;
         check_struct_size(size, name, min_size)?;
-        Ok(SizedOut { place, size })
+        Ok(SizedOut { target, size })
     }
 
     /// # Safety
@@ -257,7 +257,7 @@ impl<T: Copy> SizedOut<T> {
             (&raw mut value).cast::<u32>().write(known as u32);
             std::ptr::copy_nonoverlapping(
                 (&raw const value).cast::<u8>(),
-                self.place.cast::<u8>(),
+                self.target.cast::<u8>(),
                 known,
             );
         }

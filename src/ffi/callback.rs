@@ -55,12 +55,14 @@ impl<F> HostCallback<F> {
     /// status.
     pub(super) fn call(
         &self,
-        what: &str,
+        callback_name: &str,
         run: impl FnOnce(&F, *mut c_void, *mut tenure_error) -> i32,
     ) -> Result<()> {
         let mut err = error_to_c(&Ok(()));
-        let Some(code) = foreign::call(what, || run(&self.call, self.user.get(), &mut err)) else {
-            let text = format!("the {what} threw an exception");
+        let Some(code) =
+            foreign::call(callback_name, || run(&self.call, self.user.get(), &mut err))
+        else {
+            let text = format!("the {callback_name} threw an exception");
             return Err(Error::new(Status::ServiceFailed, text));
         };
         if code == Status::Ok as i32 {
@@ -71,11 +73,11 @@ impl<F> HostCallback<F> {
         let message = String::from_utf8_lossy(&message).into_owned();
         Err(match Status::from_code(code) {
             Some(status) if message.is_empty() => {
-                Error::new(status, format!("the {what}: {}", status.spec().text))
+                Error::new(status, format!("the {callback_name}: {}", status.spec().text))
             }
             Some(status) => Error::new(status, message),
             None if message.is_empty() => {
-                let text = format!("the {what} returned the unknown status {code}");
+                let text = format!("the {callback_name} returned the unknown status {code}");
                 Error::new(Status::ServiceFailed, text)
             }
             None => Error::new(Status::ServiceFailed, message),
@@ -85,11 +87,11 @@ impl<F> HostCallback<F> {
     /// Like [`HostCallback::call`], but returns only the error message.
     pub(super) fn call_for_message(
         &self,
-        what: &str,
+        callback_name: &str,
         run: impl FnOnce(&F, *mut c_void, *mut tenure_error) -> i32,
     ) -> std::result::Result<(), String> {
         inject::callback();
-        self.call(what, run).map_err(|error| error.message().to_owned())
+        self.call(callback_name, run).map_err(|error| error.message().to_owned())
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::args::{OutParameter, SizedOut, bytes, sized, text};
 use super::base::{tenure_bytes, tenure_error};
 use super::catalog_host::{
-    CATALOG_OPTS_MIN_SIZE, SchemaFunctions, TEXT_MAX, read_step, tenure_catalog_opts,
+    CATALOG_OPTS_MIN_SIZE, CatalogCallbacks, TEXT_MAX, read_step, tenure_catalog_opts,
     tenure_catalog_step,
 };
 use super::guard::{guard_blocking, guard_clone, guard_free, guard_on, guard_or};
@@ -74,7 +74,7 @@ impl LeaseHandle {
     #[inline]
     fn read<T>(&self, handle: u64, f: impl FnOnce(&mut CatalogLease) -> Result<T>) -> Result<T> {
         match &mut *lock(&self.0) {
-            Some((of, lease)) if *of == handle => f(lease),
+            Some((lease_handle, lease)) if *lease_handle == handle => f(lease),
             _ => Err(finished_concurrently()),
         }
     }
@@ -83,7 +83,7 @@ impl LeaseHandle {
     #[inline]
     fn take(&self, handle: u64) -> Option<CatalogLease> {
         let mut slot = lock(&self.0);
-        let matches = slot.as_ref().is_some_and(|(of, _)| *of == handle);
+        let matches = slot.as_ref().is_some_and(|(lease_handle, _)| *lease_handle == handle);
         if matches { slot.take().map(|(_, lease)| lease) } else { None }
     }
 }
@@ -199,7 +199,7 @@ pub unsafe extern "C" fn tenure_catalog_open(
         };
         let kinds = kinds.split(',').filter(|kind| !kind.is_empty()).map(str::to_owned).collect();
         let options = CatalogOptions { position: CatalogPosition::from_bytes(position)?, kinds };
-        let host = SchemaFunctions::new(opts)?;
+        let host = CatalogCallbacks::new(opts)?;
         host.0.register(|| {
             let object = CatalogHandle(n.node.catalog_open(&options, Arc::new(host.clone()))?);
             let id = table::insert(object.clone())
@@ -314,12 +314,12 @@ pub unsafe extern "C" fn tenure_catalog_change_commit(
         let out = unsafe { SizedOut::new(out_committed, "out_committed", COMMITTED_MIN_SIZE)? };
         check_may_block()?;
         let mut state = lock(&c.0);
-        let done = state.change.commit(Duration::from_millis(wait_ms))?;
-        state.pending_hosts = done.pending_hosts.join("\n");
+        let result = state.change.commit(Duration::from_millis(wait_ms))?;
+        state.pending_hosts = result.pending_hosts.join("\n");
         let committed = tenure_catalog_committed {
             struct_size: 0,
-            converged: i32::from(done.converged),
-            position: done.position.to_bytes(),
+            converged: i32::from(result.converged),
+            position: result.position.to_bytes(),
             pending_hosts: tenure_bytes::of(state.pending_hosts.as_bytes()),
         };
         // SAFETY: guaranteed by the caller.
@@ -437,8 +437,8 @@ pub unsafe extern "C" fn tenure_catalog_lease_child(
             unsafe { (bytes(kind, "kind", TEXT_MAX)?, bytes(name, "name", TEXT_MAX)?) };
         let child = l.read(lease.id, |lease| {
             let parent = lease.get(kind, name)?;
-            let found = parent.children().nth(index).map(|child| object_to_c(child));
-            found.ok_or_else(|| {
+            let requested_child = parent.children().nth(index).map(|child| object_to_c(child));
+            requested_child.ok_or_else(|| {
                 let name = &parent.object().name;
                 Error::new(Status::NotFound, format!("{name} has no child at index {index}"))
             })
@@ -517,8 +517,8 @@ pub extern "C" fn tenure_catalog_lease_free(lease: tenure_catalog_lease) {
 #[inline]
 fn insert_lease(lease: CatalogLease) -> Result<u64> {
     let spare = SPARE.try_with(|spare| spare.0.replace(0)).unwrap_or(0);
-    let found = if spare == 0 { None } else { table::pin::<LeaseHandle>(spare).ok() };
-    if let Some(handle) = found {
+    let pinned = if spare == 0 { None } else { table::pin::<LeaseHandle>(spare).ok() };
+    if let Some(handle) = pinned {
         *lock(&handle.0) = Some((spare, lease));
         return Ok(spare);
     }

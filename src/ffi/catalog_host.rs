@@ -29,7 +29,7 @@ const DROP: i32 = tenure_catalog_action::Drop as i32;
 
 /// Adapts the C callbacks to [`SchemaHost`].
 #[derive(Clone)]
-pub(super) struct SchemaFunctions(pub(super) Arc<HostCallback<tenure_catalog_opts>>);
+pub(super) struct CatalogCallbacks(pub(super) Arc<HostCallback<tenure_catalog_opts>>);
 
 /// Action of a step or an effect.
 #[repr(i32)]
@@ -184,23 +184,23 @@ pub struct tenure_catalog_opts {
 ///
 /// # Safety
 /// All strings of the step must satisfy [`text`].
-pub(super) unsafe fn read_step(given: &tenure_catalog_step) -> Result<CatalogStep> {
-    reserved("step", &given.reserved)?;
+pub(super) unsafe fn read_step(input: &tenure_catalog_step) -> Result<CatalogStep> {
+    reserved("step", &input.reserved)?;
     // SAFETY: guaranteed by the caller.
-    let read = |given, argument| unsafe { text(given, argument, TEXT_MAX) };
-    let name = ObjectName::new(read(given.kind, "kind")?, read(given.name, "name")?);
-    let (kind, parent) = (read(given.parent_kind, "parent_kind")?, read(given.parent, "parent")?);
-    let new_name = read(given.new_name, "new_name")?;
+    let read = |input, argument| unsafe { text(input, argument, TEXT_MAX) };
+    let name = ObjectName::new(read(input.kind, "kind")?, read(input.name, "name")?);
+    let (kind, parent) = (read(input.parent_kind, "parent_kind")?, read(input.parent, "parent")?);
+    let new_name = read(input.new_name, "new_name")?;
     // SAFETY: guaranteed by the caller.
-    let payload = unsafe { bytes(given.payload, "payload", DEFINITION_MAX)? };
-    let cascade = given.flags & TENURE_CATALOG_CASCADE != 0;
-    let is_conditional = given.flags & TENURE_CATALOG_CONDITIONAL != 0;
+    let payload = unsafe { bytes(input.payload, "payload", DEFINITION_MAX)? };
+    let cascade = input.flags & TENURE_CATALOG_CASCADE != 0;
+    let is_conditional = input.flags & TENURE_CATALOG_CONDITIONAL != 0;
     let known =
-        TENURE_CATALOG_CONDITIONAL | if given.action == DROP { TENURE_CATALOG_CASCADE } else { 0 };
-    if given.flags & !known != 0 {
-        return Err(Error::invalid("step", format_args!("flags {:#x} are unknown", given.flags)));
+        TENURE_CATALOG_CONDITIONAL | if input.action == DROP { TENURE_CATALOG_CASCADE } else { 0 };
+    if input.flags & !known != 0 {
+        return Err(Error::invalid("step", format_args!("flags {:#x} are unknown", input.flags)));
     }
-    let uses = |actions: &[i32]| actions.contains(&given.action);
+    let uses = |actions: &[i32]| actions.contains(&input.action);
     reject_unused(
         "the action",
         &[
@@ -208,10 +208,10 @@ pub(super) unsafe fn read_step(given: &tenure_catalog_step) -> Result<CatalogSte
             ("parent_kind", parent.is_empty() && !kind.is_empty()),
             ("payload", !uses(&[CREATE, ALTER]) && !payload.is_empty()),
             ("new_name", !uses(&[RENAME]) && !new_name.is_empty()),
-            ("expected", !uses(&[ALTER, RENAME]) && given.expected != 0),
+            ("expected", !uses(&[ALTER, RENAME]) && input.expected != 0),
         ],
     )?;
-    let edit = match given.action {
+    let edit = match input.action {
         CREATE => {
             let parent = (!parent.is_empty()).then(|| ObjectName::new(kind, parent));
             let payload = payload.into();
@@ -227,7 +227,7 @@ pub(super) unsafe fn read_step(given: &tenure_catalog_step) -> Result<CatalogSte
         RENAME => ObjectEdit::Rename(new_name.to_owned()),
         other => return Err(out_of_range("step.action", other.into())),
     };
-    let expected = (given.expected != 0).then_some(given.expected);
+    let expected = (input.expected != 0).then_some(input.expected);
     Ok(CatalogStep::Alter { name, edit, expected, if_exists: is_conditional })
 }
 
@@ -323,18 +323,18 @@ fn effect_to_c(effect: &CatalogEffect) -> tenure_catalog_effect {
     }
 }
 
-impl SchemaFunctions {
-    pub(super) fn new(given: tenure_catalog_opts) -> Result<SchemaFunctions> {
-        reserved("opts", &given.reserved)?;
-        reserved("opts", &[u64::from(given.reserved0)])?;
-        if given.apply_batch.is_none() {
+impl CatalogCallbacks {
+    pub(super) fn new(input: tenure_catalog_opts) -> Result<CatalogCallbacks> {
+        reserved("opts", &input.reserved)?;
+        reserved("opts", &[u64::from(input.reserved0)])?;
+        if input.apply_batch.is_none() {
             return Err(Error::invalid("opts", "apply_batch is NULL"));
         }
-        Ok(SchemaFunctions(HostCallback::new(given, given.user, given.free)))
+        Ok(CatalogCallbacks(HostCallback::new(input, input.user, input.free)))
     }
 }
 
-impl SchemaHost for SchemaFunctions {
+impl SchemaHost for CatalogCallbacks {
     fn apply_batch(&self, batch: &CatalogBatch) -> Result<()> {
         let position = batch.position.to_bytes();
         let effects: Vec<_> = batch.effects.iter().map(effect_to_c).collect();

@@ -270,11 +270,11 @@ pub unsafe extern "C" fn tenure_node_switchover(
         // SAFETY: guaranteed by the caller.
         let (gate, to) = unsafe { (bytes(gate, "gate", KEY_MAX)?, text(to, "to", NODE_ID_MAX)?) };
         let to = Some(to).filter(|name| !name.is_empty());
-        let done = n.node.switchover(gate, to, Duration::from_millis(timeout_ms))?;
+        let result = n.node.switchover(gate, to, Duration::from_millis(timeout_ms))?;
         // SAFETY: guaranteed by the caller.
         unsafe {
-            epoch.set(done.epoch);
-            downtime_us.set(u64::try_from(done.downtime.as_micros()).unwrap_or(u64::MAX));
+            epoch.set(result.epoch);
+            downtime_us.set(u64::try_from(result.downtime.as_micros()).unwrap_or(u64::MAX));
         }
         Ok(())
     })

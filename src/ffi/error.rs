@@ -84,12 +84,12 @@ pub(super) fn report(err: *mut tenure_error, result: Result<()>) -> i32 {
             fill(err, Status::Ok, 0, 0, "");
             Status::Ok as i32
         }
-        Err(e) => failed(err, &e),
+        Err(e) => report_error(err, &e),
     }
 }
 
 #[cold]
-pub(super) fn failed(err: *mut tenure_error, e: &Error) -> i32 {
+pub(super) fn report_error(err: *mut tenure_error, e: &Error) -> i32 {
     fill(err, e.status(), e.os_errno(), e.token(), e.message());
     if e.retry_after_ms() != 0 && !err.is_null() && err.is_aligned() {
         // SAFETY: as in `fill`.

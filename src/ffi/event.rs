@@ -251,10 +251,10 @@ pub unsafe extern "C" fn tenure_node_watch(
             // SAFETY: the host provides the callback, and the arguments outlive the call.
             foreign::call("watch callback", || unsafe { call(user.get(), &event) });
         });
-        let number =
+        let watch_id =
             n.add_watch(n.node.watch_with(name, flags & TENURE_WATCH_PREFIX != 0, listener)?);
         // SAFETY: guaranteed by the caller.
-        unsafe { out.set(number) };
+        unsafe { out.set(watch_id) };
         Ok(())
     })
 }
@@ -327,11 +327,11 @@ fn with_event(event: &Event, call: impl FnOnce(&tenure_event)) {
                 (loss_reason_to_c(*reason) as i32, borrow(reason.as_str()));
             tenure_event_kind::Lost
         }
-        Event::RevokeRequested { session, key, token, by, reason: why, force_after } => {
+        Event::RevokeRequested { session, key, token, by, reason, force_after } => {
             (out.session, out.token, out.key) =
                 (session.0, token.0, tenure_bytes::of(key.as_bytes()));
             out.remaining_ms = force_after.map_or(TENURE_FOREVER, |t| t.as_millis() as u64);
-            (out.name, out.text) = (borrow(by), borrow(why));
+            (out.name, out.text) = (borrow(by), borrow(reason));
             tenure_event_kind::RevokeRequested
         }
         Event::Gate { name, event, phase, reason, epoch } => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::args::{OutParameter, bytes, text};
 use super::base::{check_abi_version, tenure_bytes, tenure_error};
 use super::guard::{guard, guard_clone, guard_free, guard_on};
-use super::log::check_may_block;
+use super::log::{check_may_block, install_panic_hook};
 use super::table;
 use super::table::HandleObject;
 use crate::base::{Error, Result};
@@ -25,7 +25,7 @@ struct FenceObject(EpochFence);
 impl HandleObject for FenceObject {
     const TYPE: u8 = 20;
     const NAME: &'static str = "epoch fence";
-    fn poison(&self, _why: &str) {}
+    fn poison(&self, _reason: &str) {}
 }
 
 struct PassObject(#[allow(dead_code)] FenceGuard);
@@ -33,7 +33,7 @@ struct PassObject(#[allow(dead_code)] FenceGuard);
 impl HandleObject for PassObject {
     const TYPE: u8 = 21;
     const NAME: &'static str = "epoch pass";
-    fn poison(&self, _why: &str) {}
+    fn poison(&self, _reason: &str) {}
 }
 
 /// A file that stores the highest epoch of each resource.
@@ -158,6 +158,7 @@ pub unsafe extern "C" fn tenure_epoch_fence_open_abi(
     err: *mut tenure_error,
 ) -> i32 {
     guard(err, || {
+        install_panic_hook();
         check_abi_version(abi_version)?;
         let out = OutParameter::required(out_fence, "out_fence")?;
         check_may_block()?;
@@ -257,9 +258,9 @@ pub extern "C" fn tenure_epoch_fence_free(fence: tenure_epoch_fence) {
 
 /// # Safety
 /// As [`bytes`].
-unsafe fn path<'a>(given: tenure_bytes) -> Result<&'a Path> {
+unsafe fn path<'a>(input: tenure_bytes) -> Result<&'a Path> {
     // SAFETY: guaranteed by the caller.
-    let bytes = unsafe { bytes(given, "path", PATH_MAX)? };
+    let bytes = unsafe { bytes(input, "path", PATH_MAX)? };
     if bytes.is_empty() || bytes.contains(&0) {
         return Err(Error::invalid("path", "is empty or contains a NUL"));
     }

@@ -8,16 +8,16 @@
 use std::ffi::{CStr, c_int, c_void};
 
 /// Runs a host callback. If it throws, logs the exception and returns `None`.
-pub(super) fn call<R>(what: &str, function: impl FnOnce() -> R) -> Option<R> {
-    let result = silently(function);
+pub(super) fn call<R>(callback_name: &str, function: impl FnOnce() -> R) -> Option<R> {
+    let result = call_without_logging(function);
     if result.is_none() {
-        tracing::error!("ignoring an exception thrown by the host's {what}");
+        tracing::error!("ignoring an exception thrown by the host's {callback_name}");
     }
     result
 }
 
 /// Like [`call`], but without logging. Used for the log callback itself.
-pub(super) fn silently<F: FnOnce() -> R, R>(function: F) -> Option<R> {
+pub(super) fn call_without_logging<F: FnOnce() -> R, R>(function: F) -> Option<R> {
     let mut job = ForeignCall { function: Some(function), result: None };
     let thrown = frame::enter(run::<F, R>, (&raw mut job).cast());
     if !thrown.is_null() {

@@ -5,7 +5,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::base::tenure_error;
-use super::error::{failed, report};
+use super::error::{report, report_error};
 use super::table::{self, HandleObject};
 use super::{inject, log};
 use crate::base::{Error, Result, Status};
@@ -17,7 +17,8 @@ pub(super) fn guard(err: *mut tenure_error, body: impl FnOnce() -> Result<()>) -
         inject::call();
         report(err, body())
     };
-    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|payload| failed(err, &panicked(payload)))
+    catch_unwind(AssertUnwindSafe(run))
+        .unwrap_or_else(|payload| report_error(err, &panicked(payload)))
 }
 
 /// Runs a body on the object behind `handle`. A panic poisons the object's node.
@@ -30,7 +31,7 @@ pub(super) fn guard_on<T: HandleObject>(
     // The lookup cannot panic, so one `catch_unwind` covers the whole call.
     let object = match table::pin::<T>(handle) {
         Ok(object) => object,
-        Err(e) => return failed(err, &e),
+        Err(e) => return report_error(err, &e),
     };
     // Return the status, because moving the large `Result` would cost more than the rest of this
     // function.
@@ -50,7 +51,7 @@ pub(super) fn guard_clone<T: HandleObject + Clone>(
 ) -> i32 {
     let object = match table::pin::<T>(handle) {
         Ok(object) => object.clone(),
-        Err(e) => return failed(err, &e),
+        Err(e) => return report_error(err, &e),
     };
     let used = object.clone();
     let run = || {
@@ -60,7 +61,7 @@ pub(super) fn guard_clone<T: HandleObject + Clone>(
     let status = catch_unwind(AssertUnwindSafe(run))
         .unwrap_or_else(|payload| poisoned(&object, payload, err));
     // If the handle was freed meanwhile, this drop runs the object's destructor.
-    contained(|| drop(object));
+    catch_and_discard(|| drop(object));
     status
 }
 
@@ -90,7 +91,7 @@ pub(super) fn guard_or<R>(fallback: R, body: impl FnOnce() -> R) -> R {
 }
 
 /// Runs `body` and discards any panic.
-pub(super) fn contained(body: impl FnOnce()) {
+pub(super) fn catch_and_discard(body: impl FnOnce()) {
     if let Err(payload) = catch_unwind(AssertUnwindSafe(body)) {
         discard(payload);
     }
@@ -104,8 +105,8 @@ fn poisoned<T: HandleObject>(
 ) -> i32 {
     let error = panicked(payload);
     // A second panic leaves the node partly poisoned.
-    contained(|| object.poison(error.message()));
-    failed(err, &error)
+    catch_and_discard(|| object.poison(error.message()));
+    report_error(err, &error)
 }
 
 #[cold]

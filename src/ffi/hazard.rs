@@ -16,7 +16,7 @@ pub(super) trait Pointer<T> {
 pub(super) trait Count {
     fn load(&self, order: Ordering) -> usize;
     fn add(&self, objects: usize);
-    fn take(&self, objects: usize);
+    fn subtract(&self, objects: usize);
 }
 
 macro_rules! shared_words {
@@ -43,7 +43,7 @@ macro_rules! shared_words {
             fn add(&self, objects: usize) {
                 self.fetch_add(objects, SeqCst);
             }
-            fn take(&self, objects: usize) {
+            fn subtract(&self, objects: usize) {
                 self.fetch_sub(objects, SeqCst);
             }
         }
@@ -58,13 +58,13 @@ shared_words!(AtomicPtr, AtomicUsize);
 #[inline(always)]
 pub(super) fn protect<T>(
     source: &impl Pointer<T>,
-    using: &impl Pointer<T>,
+    hazard_slot: &impl Pointer<T>,
     fence: impl Fn(),
 ) -> *mut T {
     let mut object = source.load(Acquire);
     loop {
         // The swap is a full fence, so the hazard pointer is visible before `source` is reread.
-        using.swap(object, SeqCst);
+        hazard_slot.swap(object, SeqCst);
         fence();
         let now = source.load(SeqCst);
         if now == object {
@@ -79,23 +79,31 @@ pub(super) fn protect<T>(
 ///
 /// `light` is the cheap side of an asymmetric barrier. The other side is `heavy` in [`collect`].
 #[inline(always)]
-pub(super) fn leave<T>(using: &impl Pointer<T>, waiting: &impl Count, light: impl Fn()) -> bool {
-    using.store(null_mut(), Release);
+pub(super) fn leave<T>(
+    hazard_slot: &impl Pointer<T>,
+    retired_count: &impl Count,
+    light: impl Fn(),
+) -> bool {
+    hazard_slot.store(null_mut(), Release);
     light();
-    waiting.load(Relaxed) != 0
+    retired_count.load(Relaxed) != 0
 }
 
 /// Retires the object in `source`.
-pub(super) fn unlink<T>(source: &impl Pointer<T>, retired: &mut Vec<*mut T>, waiting: &impl Count) {
+pub(super) fn unlink<T>(
+    source: &impl Pointer<T>,
+    retired: &mut Vec<*mut T>,
+    retired_count: &impl Count,
+) {
     retired.push(source.load(Relaxed));
     source.store(null_mut(), SeqCst);
-    waiting.add(1);
+    retired_count.add(1);
 }
 
 /// Removes and returns the retired objects that have no reader. The caller destroys them.
 pub(super) fn collect<T>(
     retired: &mut Vec<*mut T>,
-    waiting: &impl Count,
+    retired_count: &impl Count,
     used: impl Fn(*mut T) -> bool,
     fence: impl Fn(),
     heavy: impl Fn(),
@@ -108,7 +116,7 @@ pub(super) fn collect<T>(
         heavy();
         free.extend(retired.extract_if(.., |o| !used(*o)));
     }
-    waiting.take(free.len());
+    retired_count.subtract(free.len());
     free
 }
 

@@ -29,9 +29,9 @@ struct Object(UnsafeCell<bool>);
 
 struct HazardModel<const MUTANT: u8> {
     source: AtomicPtr<Object>,
-    using: Vec<AtomicPtr<Object>>,
+    hazards: Vec<AtomicPtr<Object>>,
     retired: Mutex<Vec<*mut Object>>,
-    waiting: AtomicUsize,
+    retired_count: AtomicUsize,
     destroyed: AtomicUsize,
     object: Box<Object>,
 }
@@ -46,16 +46,16 @@ impl<const MUTANT: u8> HazardModel<MUTANT> {
         let mut object = Box::new(Object(UnsafeCell::new(true)));
         Arc::new(HazardModel {
             source: AtomicPtr::new(&raw mut *object),
-            using: (0..readers).map(|_| AtomicPtr::new(null_mut())).collect(),
+            hazards: (0..readers).map(|_| AtomicPtr::new(null_mut())).collect(),
             retired: Mutex::new(Vec::new()),
-            waiting: AtomicUsize::new(0),
+            retired_count: AtomicUsize::new(0),
             destroyed: AtomicUsize::new(0),
             object,
         })
     }
 
     fn reclaim(&self) {
-        let used = |o| self.using.iter().any(|u| u.load(SeqCst) == o);
+        let used = |o| self.hazards.iter().any(|u| u.load(SeqCst) == o);
         let heavy = || {
             if MUTANT != NO_HEAVY_BARRIER {
                 fence(SeqCst)
@@ -63,8 +63,8 @@ impl<const MUTANT: u8> HazardModel<MUTANT> {
         };
         let mut retired = self.retired.lock().unwrap();
         let free = match MUTANT {
-            NO_HEAVY_BARRIER => collect(&mut retired, &self.waiting, used, || {}, heavy),
-            _ => collect(&mut retired, &self.waiting, used, || fence(SeqCst), heavy),
+            NO_HEAVY_BARRIER => collect(&mut retired, &self.retired_count, used, || {}, heavy),
+            _ => collect(&mut retired, &self.retired_count, used, || fence(SeqCst), heavy),
         };
         drop(retired);
         for _ in free {
@@ -74,14 +74,14 @@ impl<const MUTANT: u8> HazardModel<MUTANT> {
     }
 
     fn reader(&self, number: usize) {
-        let using = &self.using[number];
+        let hazard_slot = &self.hazards[number];
         let object = match MUTANT {
             NO_REREAD => {
                 let object = self.source.load(Acquire);
-                using.swap(object, SeqCst);
+                hazard_slot.swap(object, SeqCst);
                 object
             }
-            _ => protect(&self.source, using, || fence(SeqCst)),
+            _ => protect(&self.source, hazard_slot, || fence(SeqCst)),
         };
         if !object.is_null() {
             self.object.0.with(|alive| assert!(unsafe { *alive }, "use after free"));
@@ -91,13 +91,13 @@ impl<const MUTANT: u8> HazardModel<MUTANT> {
                 fence(SeqCst)
             }
         };
-        if leave(using, &self.waiting, light) {
+        if leave(hazard_slot, &self.retired_count, light) {
             self.reclaim();
         }
     }
 
     fn free(&self) {
-        unlink(&self.source, &mut self.retired.lock().unwrap(), &self.waiting);
+        unlink(&self.source, &mut self.retired.lock().unwrap(), &self.retired_count);
         self.reclaim();
     }
 }
@@ -107,17 +107,17 @@ fn check_reclamation<const MUTANT: u8>(readers: usize) {
     // With three threads, an unbounded check takes minutes.
     builder.preemption_bound = (readers > 1).then_some(2);
     builder.check(move || {
-        let world = HazardModel::<MUTANT>::new(readers);
+        let model = HazardModel::<MUTANT>::new(readers);
         let threads: Vec<_> = (0..readers)
             .map(|number| {
-                let world = world.clone();
-                thread::spawn(move || world.reader(number))
+                let model = model.clone();
+                thread::spawn(move || model.reader(number))
             })
             .collect();
-        world.free();
+        model.free();
         threads.into_iter().for_each(|t| t.join().unwrap());
-        assert_eq!(world.destroyed.load(SeqCst), 1, "must be destroyed exactly once");
-        assert_eq!(world.waiting.load(Relaxed), 0);
+        assert_eq!(model.destroyed.load(SeqCst), 1, "must be destroyed exactly once");
+        assert_eq!(model.retired_count.load(Relaxed), 0);
     });
 }
 
@@ -133,8 +133,8 @@ fn sound_with_two_readers() {
 
 #[test]
 fn every_mutant_is_detected() {
-    let found = |run: fn(usize)| catch_unwind(AssertUnwindSafe(|| run(1))).is_err();
-    assert!(found(check_reclamation::<NO_REREAD>), "no reread");
-    assert!(found(check_reclamation::<NO_LIGHT_BARRIER>), "no light barrier");
-    assert!(found(check_reclamation::<NO_HEAVY_BARRIER>), "no heavy barrier");
+    let is_detected = |run: fn(usize)| catch_unwind(AssertUnwindSafe(|| run(1))).is_err();
+    assert!(is_detected(check_reclamation::<NO_REREAD>), "no reread");
+    assert!(is_detected(check_reclamation::<NO_LIGHT_BARRIER>), "no light barrier");
+    assert!(is_detected(check_reclamation::<NO_HEAVY_BARRIER>), "no heavy barrier");
 }

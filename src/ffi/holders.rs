@@ -144,15 +144,15 @@ pub unsafe extern "C" fn tenure_session_contenders(
         let out = OwnedOut::object(out_contenders, "out_contenders")?;
         // SAFETY: guaranteed by the caller.
         unsafe {
-            out.put([s.session.contenders(key_from_c(key)?)?], |arena, found| {
-                let (holders, holder_count) = arena.list(found.holders, holder_to_c);
-                let (waiters, waiter_count) = arena.list(found.waiters, waiter_to_c);
+            out.put([s.session.contenders(key_from_c(key)?)?], |arena, contenders| {
+                let (holders, holder_count) = arena.list(contenders.holders, holder_to_c);
+                let (waiters, waiter_count) = arena.list(contenders.waiters, waiter_to_c);
                 tenure_contenders {
                     holders,
                     holder_count,
                     waiters,
                     waiter_count,
-                    delay_ms: ms_up(found.delay),
+                    delay_ms: ms_up(contenders.delay),
                 }
             })
         }
@@ -229,8 +229,6 @@ fn mode_to_c(mode: LockMode) -> (i32, u32, u32) {
     match mode {
         LockMode::Exclusive => (tenure_lock_mode::Exclusive as i32, 1, 1),
         LockMode::Shared => (tenure_lock_mode::Shared as i32, 1, 1),
-        LockMode::Semaphore { units: count, limit } => {
-            (tenure_lock_mode::Semaphore as i32, count, limit)
-        }
+        LockMode::Semaphore { units, limit } => (tenure_lock_mode::Semaphore as i32, units, limit),
     }
 }

@@ -75,22 +75,22 @@ pub struct tenure_lock_opts {
 
 /// # Safety
 /// As [`lock_terms`].
-pub(super) unsafe fn lock_options(given: *const tenure_lock_opts) -> Result<LockOptions> {
+pub(super) unsafe fn lock_options(input: *const tenure_lock_opts) -> Result<LockOptions> {
     // SAFETY: guaranteed by the caller.
-    unsafe { lock_terms(given) }.map(LockOptions::from)
+    unsafe { lock_terms(input) }.map(LockOptions::from)
 }
 
 /// # Safety
 /// `input` must be NULL or readable for its `struct_size`. It and its metadata must remain
 /// unchanged for `'a`.
 #[inline(always)]
-pub(super) unsafe fn lock_terms<'a>(given: *const tenure_lock_opts) -> Result<LockTerms<'a>> {
-    if given.is_null() {
+pub(super) unsafe fn lock_terms<'a>(input: *const tenure_lock_opts) -> Result<LockTerms<'a>> {
+    if input.is_null() {
         return Ok(LockTerms::default());
     }
-    let mut place = MaybeUninit::uninit();
+    let mut buffer = MaybeUninit::uninit();
     // SAFETY: guaranteed by the caller.
-    let o = unsafe { sized_in(&mut place, given, "opts", size_of::<tenure_lock_opts>())? };
+    let o = unsafe { sized_in(&mut buffer, input, "opts", size_of::<tenure_lock_opts>())? };
     if o.flags & !TENURE_LOCK_MANUAL != 0 {
         return Err(out_of_range("opts.flags", o.flags.into()));
     }
@@ -215,8 +215,8 @@ pub unsafe extern "C" fn tenure_session_acquire_all(
         check_may_block()?;
         // SAFETY: guaranteed by the caller.
         let (keys, options) = unsafe {
-            let given = std::slice::from_raw_parts(keys, count);
-            (given.iter().map(|k| key_from_c(*k)).collect::<Result<Vec<_>>>()?, lock_options(opts)?)
+            let input = std::slice::from_raw_parts(keys, count);
+            (input.iter().map(|k| key_from_c(*k)).collect::<Result<Vec<_>>>()?, lock_options(opts)?)
         };
         let tokens = s.session.acquire_all_tokens(&keys, &options, timeout(timeout_ms))?;
         for (i, token) in tokens.iter().take(count).enumerate() {

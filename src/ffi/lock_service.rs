@@ -195,44 +195,44 @@ impl HostLockService {
 
     /// # Safety
     /// Everything that the arguments point to must be readable.
-    pub(super) unsafe fn new(given: &tenure_lock_service) -> Result<HostLockService> {
+    pub(super) unsafe fn new(input: &tenure_lock_service) -> Result<HostLockService> {
         let known = TENURE_LOCK_SERVICE_FENCING
             | TENURE_LOCK_SERVICE_FAIR
             | TENURE_LOCK_SERVICE_LINEARIZABLE_READS;
-        if given.capabilities & !known != 0 {
+        if input.capabilities & !known != 0 {
             return Err(Error::invalid(
                 "service",
-                format_args!("unknown capabilities {:#x}", given.capabilities & !known),
+                format_args!("unknown capabilities {:#x}", input.capabilities & !known),
             ));
         }
-        reserved("service", &given.reserved)?;
+        reserved("service", &input.reserved)?;
         let required = [
-            ("try_acquire", given.try_acquire.is_some()),
-            ("release", given.release.is_some()),
-            ("holder", given.holder.is_some()),
+            ("try_acquire", input.try_acquire.is_some()),
+            ("release", input.release.is_some()),
+            ("holder", input.holder.is_some()),
         ];
         require_functions("service", &required)?;
-        let has = |flag| given.capabilities & flag != 0;
+        let has = |flag| input.capabilities & flag != 0;
         let defaults = Capabilities::default();
         let caps = Capabilities {
             fencing: has(TENURE_LOCK_SERVICE_FENCING),
-            renew: given.renew.is_some(),
-            wait: given.acquire.is_some(),
+            renew: input.renew.is_some(),
+            wait: input.acquire.is_some(),
             fair: has(TENURE_LOCK_SERVICE_FAIR),
             linearizable_reads: has(TENURE_LOCK_SERVICE_LINEARIZABLE_READS),
-            ttl_granularity: Duration::from_millis(given.ttl_granularity_ms.max(1)),
-            ttl_min: Duration::from_millis(given.ttl_min_ms.max(1)),
-            ttl_max: match given.ttl_max_ms {
+            ttl_granularity: Duration::from_millis(input.ttl_granularity_ms.max(1)),
+            ttl_min: Duration::from_millis(input.ttl_min_ms.max(1)),
+            ttl_max: match input.ttl_max_ms {
                 0 => defaults.ttl_max,
                 ms => Duration::from_millis(ms),
             },
         };
         // SAFETY: guaranteed by the caller.
-        let node_id = unsafe { text(given.node_id, "service.node_id", NODE_ID_MAX)? }.to_owned();
+        let node_id = unsafe { text(input.node_id, "service.node_id", NODE_ID_MAX)? }.to_owned();
         Ok(HostLockService {
             node_id,
             caps,
-            host: HostCallback::new(*given, given.user, given.free),
+            host: HostCallback::new(*input, input.user, input.free),
         })
     }
 }
@@ -263,21 +263,21 @@ impl LockService for HostLockService {
         self.caps
     }
 
-    fn try_acquire(&self, key: &[u8], ttl: Duration, limit: Duration) -> Result<AcquireOutcome> {
+    fn try_acquire(&self, key: &[u8], ttl: Duration, timeout: Duration) -> Result<AcquireOutcome> {
         let (key, mut token) = (tenure_bytes::of(key), 0);
-        let result = host_call!(self.try_acquire(key, ms_up(ttl), ms_up(limit), &mut token));
+        let result = host_call!(self.try_acquire(key, ms_up(ttl), ms_up(timeout), &mut token));
         acquire_outcome(result, token)
     }
 
-    fn release(&self, key: &[u8], token: u64, limit: Duration) -> Result<bool> {
-        had_holder(host_call!(self.release(tenure_bytes::of(key), token, ms_up(limit))))
+    fn release(&self, key: &[u8], token: u64, timeout: Duration) -> Result<bool> {
+        had_holder(host_call!(self.release(tenure_bytes::of(key), token, ms_up(timeout))))
     }
 
-    fn renew(&self, key: &[u8], token: u64, ttl: Duration, limit: Duration) -> Result<bool> {
-        had_holder(host_call!(self.renew(tenure_bytes::of(key), token, ms_up(ttl), ms_up(limit))))
+    fn renew(&self, key: &[u8], token: u64, ttl: Duration, timeout: Duration) -> Result<bool> {
+        had_holder(host_call!(self.renew(tenure_bytes::of(key), token, ms_up(ttl), ms_up(timeout))))
     }
 
-    fn holder(&self, key: &[u8], limit: Duration) -> Result<Option<ReportedHolder>> {
+    fn holder(&self, key: &[u8], timeout: Duration) -> Result<Option<ReportedHolder>> {
         let key = tenure_bytes::of(key);
         let struct_size = size_of::<tenure_lock_holder>() as u32;
         let mut out = tenure_lock_holder {
@@ -287,7 +287,7 @@ impl LockService for HostLockService {
             remaining_ms: TENURE_FOREVER,
             node: [0; 72],
         };
-        if !had_holder(host_call!(self.holder(key, ms_up(limit), &mut out)))? {
+        if !had_holder(host_call!(self.holder(key, ms_up(timeout), &mut out)))? {
             return Ok(None);
         }
         let node: Vec<u8> = out.node.iter().map(|c| *c as u8).take_while(|b| *b != 0).collect();

@@ -27,7 +27,7 @@ use crate::base::{Error, Result, Status};
 use crate::node;
 
 /// Queue capacity. Further lines are dropped and counted.
-const WAITING_MAX: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 
 struct LogLine {
     level: i32,
@@ -45,7 +45,7 @@ struct LogCallback {
 struct LogQueue {
     lines: VecDeque<LogLine>,
     dropped: u64,
-    receiver: Option<LogCallback>,
+    callback: Option<LogCallback>,
     /// Most verbose level to deliver.
     level: i32,
     started: bool,
@@ -124,14 +124,14 @@ pub unsafe extern "C" fn tenure_log_set(
             return Err(Error::invalid("level", format_args!("{level} is not a tenure_log_level")));
         }
         let log = log();
-        let receiver = on_line.map(|call| LogCallback { call, user: UserPointer(user) });
-        if receiver.is_some() {
+        let callback = on_line.map(|call| LogCallback { call, user: UserPointer(user) });
+        if callback.is_some() {
             start(log)?;
         }
         {
             let mut queue = lock(&log.queue);
-            queue.receiver = receiver;
-            queue.level = if receiver.is_some() { level } else { 0 };
+            queue.callback = callback;
+            queue.level = if callback.is_some() { level } else { 0 };
             queue.lines.clear();
         }
         if !IN_LOG_CALLBACK.get() {
@@ -230,30 +230,35 @@ fn run(log: &'static ProcessLog) {
         // one.
         let _running = lock(&log.running);
         let mut queue = lock(&log.queue);
-        let (line, dropped, receiver) =
-            (queue.lines.pop_front(), std::mem::take(&mut queue.dropped), queue.receiver);
+        let (line, dropped, callback) =
+            (queue.lines.pop_front(), std::mem::take(&mut queue.dropped), queue.callback);
         drop(queue);
-        let (Some(line), Some(receiver)) = (line, receiver) else { continue };
+        let (Some(line), Some(callback)) = (line, callback) else { continue };
         IN_LOG_CALLBACK.set(true);
+        let mut current = Some(callback);
         if dropped > 0 {
             let text = format!("dropped {dropped} log lines");
             deliver(
-                receiver,
+                callback,
                 &LogLine { level: tenure_log_level::Warn as i32, target: "tenure::log", text },
             );
+            // The callback may have replaced itself and freed its `user`.
+            current = lock(&log.queue).callback;
         }
-        deliver(receiver, &line);
+        if let Some(current) = current {
+            deliver(current, &line);
+        }
         IN_LOG_CALLBACK.set(false);
     }
 }
 
-fn deliver(receiver: LogCallback, line: &LogLine) {
+fn deliver(callback: LogCallback, line: &LogLine) {
     let call = std::panic::AssertUnwindSafe(|| {
         inject::callback();
         let (target, text) = (borrow(line.target), borrow(&line.text));
         // SAFETY: the host provides the callback, and the arguments outlive the call.
-        foreign::silently(|| unsafe {
-            (receiver.call)(receiver.user.get(), line.level, target, text)
+        foreign::call_without_logging(|| unsafe {
+            (callback.call)(callback.user.get(), line.level, target, text)
         });
     });
     // The panic hook has already logged the panic.
@@ -266,7 +271,7 @@ fn push(line: LogLine) {
     if line.level > queue.level {
         return;
     }
-    if queue.lines.len() >= WAITING_MAX {
+    if queue.lines.len() >= QUEUE_CAPACITY {
         queue.dropped += 1;
         return;
     }
@@ -275,7 +280,7 @@ fn push(line: LogLine) {
     log.filled.notify_one();
 }
 
-fn number(level: &Level) -> i32 {
+fn level_to_c(level: &Level) -> i32 {
     let level = match *level {
         Level::ERROR => tenure_log_level::Error,
         Level::WARN => tenure_log_level::Warn,
@@ -298,16 +303,16 @@ impl Subscriber for LogSubscriber {
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && number(&record_level(metadata)) <= LogSubscriber::level()
+        metadata.is_event() && level_to_c(&record_level(metadata)) <= LogSubscriber::level()
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        let wanted = LogSubscriber::level();
+        let max_level = LogSubscriber::level();
         let levels = [Level::TRACE, Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
         Some(
             levels
                 .into_iter()
-                .find(|l| number(l) <= wanted)
+                .find(|l| level_to_c(l) <= max_level)
                 .map_or(LevelFilter::OFF, LevelFilter::from_level),
         )
     }
@@ -316,7 +321,7 @@ impl Subscriber for LogSubscriber {
         let metadata = event.metadata();
 
         push(LogLine {
-            level: number(&record_level(metadata)),
+            level: level_to_c(&record_level(metadata)),
             target: metadata.target(),
             text: record_text(event).replace('\n', " "),
         });

@@ -52,13 +52,13 @@ impl NodeObject {
     }
 
     pub(super) fn add_watch(&self, watch: impl OpenWatch + 'static) -> u64 {
-        let number = self.shared.next_watch.fetch_add(1, SeqCst) + 1;
-        lock(&self.shared.watches).insert(number, Box::new(watch));
-        number
+        let watch_id = self.shared.next_watch.fetch_add(1, SeqCst) + 1;
+        lock(&self.shared.watches).insert(watch_id, Box::new(watch));
+        watch_id
     }
 
-    pub(super) fn take_watch(&self, number: u64) -> Option<Box<dyn OpenWatch>> {
-        lock(&self.shared.watches).remove(&number)
+    pub(super) fn take_watch(&self, watch_id: u64) -> Option<Box<dyn OpenWatch>> {
+        lock(&self.shared.watches).remove(&watch_id)
     }
 }
 

@@ -112,9 +112,7 @@ pub unsafe extern "C" fn tenure_orchestrator_open(
         let out = OutParameter::required(out_orchestrator, "out_orchestrator")?;
         check_may_block()?;
         // SAFETY: guaranteed by the caller.
-        let options =
-            // SAFETY: guaranteed by the caller.
-            unsafe { options_from_c(opts)? };
+        let options = unsafe { options_from_c(opts)? };
         let object = OrchestratorObject(n.node.orchestrator(options)?);
         let id = table::insert(object)?;
         // SAFETY: guaranteed by the caller.
@@ -659,9 +657,9 @@ pub unsafe extern "C" fn tenure_orchestrator_handlers(
 
 /// # Safety
 /// As [`text`].
-pub(super) unsafe fn schedule_id<'a>(given: tenure_bytes) -> Result<&'a str> {
+pub(super) unsafe fn schedule_id<'a>(input: tenure_bytes) -> Result<&'a str> {
     // SAFETY: guaranteed by the caller.
-    unsafe { text(given, "schedule", NAME_MAX) }
+    unsafe { text(input, "schedule", NAME_MAX) }
 }
 
 pub(super) fn expected_revision(expected: u64) -> Option<u64> {

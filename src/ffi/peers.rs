@@ -114,9 +114,9 @@ pub unsafe extern "C" fn tenure_node_watch_peers(
             // SAFETY: the host provides the callback, and the arguments outlive the call.
             foreign::call("peer callback", || unsafe { call(user.get(), &converted) });
         });
-        let number = n.add_watch(n.node.watch_peers_with(listener)?);
+        let watch_id = n.add_watch(n.node.watch_peers_with(listener)?);
         // SAFETY: guaranteed by the caller.
-        unsafe { out.set(number) };
+        unsafe { out.set(watch_id) };
         Ok(())
     })
 }
@@ -178,9 +178,9 @@ pub unsafe extern "C" fn tenure_node_gossip_key(
     guard_clone(node.id, err, |n: NodeObject| {
         let out = OutParameter::optional(out_key, "out_key")?;
         check_may_block()?;
-        let number = n.node.gossip_key(key_change(action, key)?)?;
+        let key_id = n.node.gossip_key(key_change(action, key)?)?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.set(number) };
+        unsafe { out.set(key_id) };
         Ok(())
     })
 }

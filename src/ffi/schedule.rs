@@ -275,9 +275,9 @@ const STRING_MAX: usize = 1 << 20;
 
 /// # Safety
 /// As [`text`].
-pub(super) unsafe fn string_from_c(given: tenure_bytes, name: &str) -> Result<String> {
+pub(super) unsafe fn string_from_c(input: tenure_bytes, name: &str) -> Result<String> {
     // SAFETY: guaranteed by the caller.
-    unsafe { text(given, name, STRING_MAX) }.map(str::to_owned)
+    unsafe { text(input, name, STRING_MAX) }.map(str::to_owned)
 }
 
 /// # Safety
@@ -323,16 +323,16 @@ fn unique<V>(
     Ok(map)
 }
 
-/// Returns the value that is paired with the enumerator `given`.
-fn choose<T, const N: usize>(name: &str, given: i32, choices: [(i32, T); N]) -> Result<T> {
-    let found = choices.into_iter().find(|(code, _)| *code == given);
-    found.map(|(_, value)| value).ok_or_else(|| out_of_range(name, given.into()))
+/// Returns the value that is paired with the enumerator `input`.
+fn choose<T, const N: usize>(name: &str, input: i32, choices: [(i32, T); N]) -> Result<T> {
+    let found = choices.into_iter().find(|(code, _)| *code == input);
+    found.map(|(_, value)| value).ok_or_else(|| out_of_range(name, input.into()))
 }
 
 /// Converts a count for which -1 selects the default.
-fn optional_count(name: &str, given: i32) -> Result<Option<u32>> {
-    (given != -1)
-        .then(|| u32::try_from(given).map_err(|_| out_of_range(name, given.into())))
+fn optional_count(name: &str, input: i32) -> Result<Option<u32>> {
+    (input != -1)
+        .then(|| u32::try_from(input).map_err(|_| out_of_range(name, input.into())))
         .transpose()
 }
 
@@ -490,14 +490,14 @@ fn policies_from_c(s: &tenure_schedule) -> Result<Schedule> {
 
 /// # Safety
 /// As [`options`].
-pub(super) unsafe fn schedule_from_c(given: *const tenure_schedule) -> Result<Schedule> {
+pub(super) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Schedule> {
     let throttle = |t: &tenure_throttle_window| ThrottleWindow {
         window: window_from_c(&t.window),
         throttle: Throttle { intensity: t.intensity, bytes_per_s: t.bytes_per_s },
     };
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let s = options(given, "schedule")?.ok_or_else(|| Error::invalid("schedule", "is NULL"))?;
+        let s = options(input, "schedule")?.ok_or_else(|| Error::invalid("schedule", "is NULL"))?;
         let zone = string_from_c(s.zone, "zone")?;
         let tasks = array(s.tasks, s.task_count, "tasks")?.iter().map(|task| task_from_c(task));
         let budget = |b: &tenure_budget| Ok((string_from_c(b.name, "budgets")?, b.units));

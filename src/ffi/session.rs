@@ -253,7 +253,7 @@ pub unsafe extern "C" fn tenure_session_inherited(
 /// # Safety
 /// As [`bytes`].
 #[inline]
-pub(super) unsafe fn key_from_c<'a>(given: tenure_bytes) -> Result<&'a [u8]> {
+pub(super) unsafe fn key_from_c<'a>(input: tenure_bytes) -> Result<&'a [u8]> {
     // SAFETY: guaranteed by the caller.
-    unsafe { bytes(given, "key", KEY_MAX) }
+    unsafe { bytes(input, "key", KEY_MAX) }
 }

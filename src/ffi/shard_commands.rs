@@ -141,10 +141,10 @@ pub unsafe extern "C" fn tenure_shards_plan(
 
 /// # Safety
 /// As [`options`].
-unsafe fn command_from_c(given: *const tenure_shard_command) -> Result<Option<ShardCommand>> {
+unsafe fn command_from_c(input: *const tenure_shard_command) -> Result<Option<ShardCommand>> {
     use tenure_shard_action as Action;
     // SAFETY: guaranteed by the caller.
-    let Some(c) = (unsafe { options(given, "command")? }) else { return Ok(None) };
+    let Some(c) = (unsafe { options(input, "command")? }) else { return Ok(None) };
     // SAFETY: guaranteed by the caller.
     let (group, node, replaces, ranges, nodes) = unsafe {
         (
@@ -179,14 +179,14 @@ unsafe fn command_from_c(given: *const tenure_shard_command) -> Result<Option<Sh
     let (used, change): (&[&str], _) = match c.action {
         _ if is(Action::Define) => (&["count"], RouteCommand::DefineShards(c.count)),
         _ if is(Action::CreateGroup) => {
-            let runs = if ranges.is_empty() { Vec::new() } else { parse()? };
+            let parsed_ranges = if ranges.is_empty() { Vec::new() } else { parse()? };
             let group = GroupSpec {
                 name: group,
                 replicas: nodes,
                 size: c.count,
                 min_in_sync: c.min_in_sync,
                 durable: c.durable,
-                ranges: runs,
+                ranges: parsed_ranges,
             };
             (
                 &["group", "nodes", "count", "min_in_sync", "durable", "shards"],

@@ -16,7 +16,7 @@ pub(super) const SHARD_HOST_MIN_SIZE: usize = size_of::<tenure_shard_host>();
 
 /// Adapts the C callbacks to [`ShardHost`].
 #[derive(Clone)]
-pub(super) struct HostFunctions {
+pub(super) struct ShardCallbacks {
     pub(super) host: Arc<HostCallback<tenure_shard_host>>,
 }
 
@@ -59,13 +59,13 @@ pub struct tenure_shard_copy {
 }
 
 /// Converts a copy. The result borrows from both arguments.
-fn copy_to_c(copy: &ShardCopy, runs: &[tenure_shard_range]) -> tenure_shard_copy {
+fn copy_to_c(copy: &ShardCopy, ranges: &[tenure_shard_range]) -> tenure_shard_copy {
     tenure_shard_copy {
         struct_size: size_of::<tenure_shard_copy>() as u32,
         reserved0: 0,
         id: copy.id,
-        ranges: runs.as_ptr(),
-        range_count: runs.len(),
+        ranges: ranges.as_ptr(),
+        range_count: ranges.len(),
         from: borrow(&copy.from),
         epoch: copy.epoch.0,
         to: borrow(&copy.to),
@@ -277,32 +277,32 @@ unsafe impl Send for tenure_shard_host {}
 // SAFETY: as above.
 unsafe impl Sync for tenure_shard_host {}
 
-impl HostFunctions {
+impl ShardCallbacks {
     const NAME: &str = "shard host";
 
-    pub(super) fn new(given: tenure_shard_host) -> Result<HostFunctions> {
-        reserved("host", &given.reserved)?;
-        reserved("host", &[u64::from(given.reserved0)])?;
+    pub(super) fn new(input: tenure_shard_host) -> Result<ShardCallbacks> {
+        reserved("host", &input.reserved)?;
+        reserved("host", &[u64::from(input.reserved0)])?;
         let functions = [
-            ("follow", given.follow.is_some()),
-            ("lead", given.lead.is_some()),
-            ("position", given.position.is_some()),
-            ("acked", given.acked.is_some()),
-            ("copy_begin", given.copy_begin.is_some()),
-            ("copy_poll", given.copy_poll.is_some()),
-            ("copy_finish", given.copy_finish.is_some()),
-            ("copy_cancel", given.copy_cancel.is_some()),
-            ("unpark", given.unpark.is_some()),
-            ("drop_shards", given.drop_shards.is_some()),
-            ("drop_group", given.drop_group.is_some()),
+            ("follow", input.follow.is_some()),
+            ("lead", input.lead.is_some()),
+            ("position", input.position.is_some()),
+            ("acked", input.acked.is_some()),
+            ("copy_begin", input.copy_begin.is_some()),
+            ("copy_poll", input.copy_poll.is_some()),
+            ("copy_finish", input.copy_finish.is_some()),
+            ("copy_cancel", input.copy_cancel.is_some()),
+            ("unpark", input.unpark.is_some()),
+            ("drop_shards", input.drop_shards.is_some()),
+            ("drop_group", input.drop_group.is_some()),
         ];
         require_functions("host", &functions)?;
-        Ok(HostFunctions { host: HostCallback::new(given, given.user, given.free) })
+        Ok(ShardCallbacks { host: HostCallback::new(input, input.user, input.free) })
     }
 }
 
-fn runs_to_c(runs: &[ShardRange]) -> Vec<tenure_shard_range> {
-    runs.iter().map(|run| tenure_shard_range { first: run.first, last: run.last }).collect()
+fn ranges_to_c(ranges: &[ShardRange]) -> Vec<tenure_shard_range> {
+    ranges.iter().map(|range| tenure_shard_range { first: range.first, last: range.last }).collect()
 }
 
 /// # Safety
@@ -320,9 +320,9 @@ unsafe extern "C" fn add(loads: *mut c_void, shard: u32, bytes: u64, requests: u
     Status::Ok as i32
 }
 
-impl ShardHost for HostFunctions {
-    fn follow(&self, group: &str, leader: &str, address: &str, epoch: u64) -> Result<()> {
-        host_call!(self.follow(borrow(group), borrow(leader), borrow(address), epoch))
+impl ShardHost for ShardCallbacks {
+    fn follow(&self, group: &str, primary: &str, address: &str, epoch: u64) -> Result<()> {
+        host_call!(self.follow(borrow(group), borrow(primary), borrow(address), epoch))
     }
 
     fn lead(&self, group: &str, epoch: u64, timeout: Duration) -> Result<()> {
@@ -342,37 +342,37 @@ impl ShardHost for HostFunctions {
     }
 
     fn copy_begin(&self, copy: &ShardCopy) -> Result<()> {
-        let runs = runs_to_c(&copy.ranges);
-        host_call!(self.copy_begin(&copy_to_c(copy, &runs)))
+        let ranges = ranges_to_c(&copy.ranges);
+        host_call!(self.copy_begin(&copy_to_c(copy, &ranges)))
     }
 
     fn copy_poll(&self, copy: &ShardCopy) -> Result<CopyProgress> {
-        let runs = runs_to_c(&copy.ranges);
+        let ranges = ranges_to_c(&copy.ranges);
         let struct_size = size_of::<tenure_copy_progress>() as u32;
         let mut out = tenure_copy_progress { struct_size, ..Default::default() };
-        host_call!(self.copy_poll(&copy_to_c(copy, &runs), &mut out))?;
+        host_call!(self.copy_poll(&copy_to_c(copy, &ranges), &mut out))?;
         let tenure_copy_progress { reachable, done, total, lag, .. } = out;
         Ok(CopyProgress { done, total, lag, reachable: reachable != 0 })
     }
 
     fn copy_finish(&self, copy: &ShardCopy, position: u64, timeout: Duration) -> Result<()> {
-        let runs = runs_to_c(&copy.ranges);
-        host_call!(self.copy_finish(&copy_to_c(copy, &runs), position, ms_up(timeout)))
+        let ranges = ranges_to_c(&copy.ranges);
+        host_call!(self.copy_finish(&copy_to_c(copy, &ranges), position, ms_up(timeout)))
     }
 
     fn copy_cancel(&self, copy: &ShardCopy) -> Result<()> {
-        let runs = runs_to_c(&copy.ranges);
-        host_call!(self.copy_cancel(&copy_to_c(copy, &runs)))
+        let ranges = ranges_to_c(&copy.ranges);
+        host_call!(self.copy_cancel(&copy_to_c(copy, &ranges)))
     }
 
     fn unpark(&self, shards: &[ShardRange]) -> Result<()> {
-        let runs = runs_to_c(shards);
-        host_call!(self.unpark(runs.as_ptr(), runs.len()))
+        let ranges = ranges_to_c(shards);
+        host_call!(self.unpark(ranges.as_ptr(), ranges.len()))
     }
 
     fn drop_shards(&self, group: &str, shards: &[ShardRange], upto: u64) -> Result<()> {
-        let runs = runs_to_c(shards);
-        host_call!(self.drop_shards(borrow(group), runs.as_ptr(), runs.len(), upto))
+        let ranges = ranges_to_c(shards);
+        host_call!(self.drop_shards(borrow(group), ranges.as_ptr(), ranges.len(), upto))
     }
 
     fn drop_group(&self, group: &str) -> Result<()> {

@@ -92,7 +92,7 @@ pub unsafe extern "C" fn tenure_shards_may_read(
     guard_clone(shards.id, err, |s: ShardsObject| {
         let decision = OutParameter::required(out_decision, "out_decision")?;
         let position = OutParameter::optional(out_position, "out_position")?;
-        let (decided, until) = match s.0.may_read(&read.into(), shard, applied)? {
+        let (outcome, until) = match s.0.may_read(&read.into(), shard, applied)? {
             ReadDecision::Serve => (tenure_read_decision::Serve, 0),
             ReadDecision::Wait(position) => (tenure_read_decision::Wait, position),
             ReadDecision::Request => (tenure_read_decision::Request, 0),
@@ -100,7 +100,7 @@ pub unsafe extern "C" fn tenure_shards_may_read(
         };
         // SAFETY: guaranteed by the caller.
         unsafe {
-            decision.set(decided as i32);
+            decision.set(outcome as i32);
             position.set(until);
         }
         Ok(())

@@ -16,7 +16,7 @@ use super::log::check_may_block;
 use super::node::{NodeObject, tenure_node};
 use super::owned::{OwnedOut, TextOut};
 use super::schedule::{map_from_c, string_from_c, strings_from_c};
-use super::shard_host::{HostFunctions, SHARD_HOST_MIN_SIZE, tenure_shard_host};
+use super::shard_host::{SHARD_HOST_MIN_SIZE, ShardCallbacks, tenure_shard_host};
 use super::table;
 use super::table::HandleObject;
 use crate::base::Result;
@@ -145,7 +145,7 @@ pub unsafe extern "C" fn tenure_shards_open(
         }
         // SAFETY: guaranteed by the caller.
         let host = unsafe { sized(host, "host", SHARD_HOST_MIN_SIZE)? };
-        let functions = HostFunctions::new(host)?;
+        let functions = ShardCallbacks::new(host)?;
         functions.host.register(|| open(Some(Arc::new(functions.clone()))))
     })
 }
@@ -554,7 +554,7 @@ unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ShardOptions
 
 /// # Safety
 /// As [`text`].
-unsafe fn name<'a>(given: tenure_bytes, argument: &str) -> Result<&'a str> {
+unsafe fn name<'a>(input: tenure_bytes, argument: &str) -> Result<&'a str> {
     // SAFETY: guaranteed by the caller.
-    unsafe { text(given, argument, NAME_MAX) }
+    unsafe { text(input, argument, NAME_MAX) }
 }

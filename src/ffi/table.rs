@@ -18,7 +18,7 @@ use std::sync::Once;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize, compiler_fence, fence};
 
-use super::guard::contained;
+use super::guard::catch_and_discard;
 use super::hazard;
 use crate::base::{Error, Result, Status, process};
 use crate::gate::{process_barrier, register_barrier};
@@ -206,12 +206,12 @@ fn new_slot(list: &mut FreeList) -> Result<usize> {
             format!("cannot create a handle: the limit of {SLOTS_MAX} is reached"),
         )
     };
-    let place = CHUNK_LIST.get(at / CHUNK).ok_or_else(full)?;
-    if place.load(Acquire).is_null() {
+    let chunk_slot = CHUNK_LIST.get(at / CHUNK).ok_or_else(full)?;
+    if chunk_slot.load(Acquire).is_null() {
         let chunk = Box::new(SlotChunk(
             [const { HandleSlot { object: AtomicPtr::new(null_mut()) } }; CHUNK],
         ));
-        place.store(Box::into_raw(chunk), Release);
+        chunk_slot.store(Box::into_raw(chunk), Release);
     }
     list.generations.push(0);
     Ok(at)
@@ -276,7 +276,7 @@ fn is_type<T: HandleObject>(handle: u64) -> bool {
 
 /// One thread's hazard slots. Records are never freed; a new thread reuses an exited thread's.
 struct HazardRecord {
-    using: [AtomicPtr<ObjectHeader>; DEPTH],
+    hazards: [AtomicPtr<ObjectHeader>; DEPTH],
     depth: Cell<usize>,
     claimed: AtomicBool,
     next: AtomicPtr<HazardRecord>,
@@ -298,7 +298,7 @@ fn records() -> impl Iterator<Item = &'static HazardRecord> {
 }
 
 fn is_used(object: *mut ObjectHeader) -> bool {
-    records().any(|r| r.using.iter().any(|u| u.load(SeqCst) == object))
+    records().any(|r| r.hazards.iter().any(|u| u.load(SeqCst) == object))
 }
 
 thread_local! {
@@ -323,7 +323,7 @@ fn claim() -> &'static HazardRecord {
         records().find(|r| r.claimed.compare_exchange(false, true, Acquire, Relaxed).is_ok());
     let record = free.unwrap_or_else(|| {
         let record: &'static HazardRecord = Box::leak(Box::new(HazardRecord {
-            using: [const { AtomicPtr::new(null_mut()) }; DEPTH],
+            hazards: [const { AtomicPtr::new(null_mut()) }; DEPTH],
             depth: Cell::new(0),
             claimed: AtomicBool::new(true),
             next: AtomicPtr::new(null_mut()),
@@ -368,8 +368,8 @@ pub(super) fn pin<T: HandleObject>(handle: u64) -> Result<ObjectGuard<T>> {
         slot(slot_of(handle)).filter(|_| is_type::<T>(handle)).ok_or_else(bad_handle::<T>)?;
     let record = THREAD_RECORD.get().unwrap_or_else(claim);
     let at = record.depth.get();
-    let using = record.using.get(at).ok_or_else(too_deep)?;
-    let object = hazard::protect(&slot.object, using, || {});
+    let hazard_slot = record.hazards.get(at).ok_or_else(too_deep)?;
+    let object = hazard::protect(&slot.object, hazard_slot, || {});
     record.depth.set(at + 1);
     let pin = ObjectGuard {
         object: object.cast_const().cast::<ObjectEntry<T>>(),
@@ -423,15 +423,13 @@ impl<T> Deref for ObjectGuard<T> {
 impl<T> Drop for ObjectGuard<T> {
     #[inline]
     fn drop(&mut self) {
-        let has_retired = self
-            .record
-            .using
-            .get(self.at)
-            .is_some_and(|using| hazard::leave(using, &RETIRED, || compiler_fence(SeqCst)));
+        let has_retired = self.record.hazards.get(self.at).is_some_and(|hazard_slot| {
+            hazard::leave(hazard_slot, &RETIRED, || compiler_fence(SeqCst))
+        });
         self.record.depth.set(self.at);
         if has_retired {
             // Destructors of objects may run here, and may panic.
-            contained(reclaim);
+            catch_and_discard(reclaim);
         }
     }
 }
@@ -442,15 +440,15 @@ mod tests {
     use super::*;
     use std::sync::Arc;
 
-    struct Thing(Arc<AtomicU64>, u64);
+    struct TestObject(Arc<AtomicU64>, u64);
 
-    impl HandleObject for Thing {
+    impl HandleObject for TestObject {
         const TYPE: u8 = 200;
         const NAME: &'static str = "thing";
         fn poison(&self, _: &str) {}
     }
 
-    impl Drop for Thing {
+    impl Drop for TestObject {
         fn drop(&mut self) {
             self.0.fetch_add(1, SeqCst);
         }
@@ -471,31 +469,31 @@ mod tests {
     #[test]
     fn only_the_issued_handle_is_valid() {
         let drops = Arc::default();
-        let h = insert(Thing(Arc::clone(&drops), 7)).unwrap();
-        assert_eq!(pin::<Thing>(h).unwrap().1, 7);
+        let h = insert(TestObject(Arc::clone(&drops), 7)).unwrap();
+        assert_eq!(pin::<TestObject>(h).unwrap().1, 7);
         for bit in 0..64 {
-            assert_eq!(status::<Thing>(h ^ (1 << bit)), Status::BadHandle, "bit {bit}");
+            assert_eq!(status::<TestObject>(h ^ (1 << bit)), Status::BadHandle, "bit {bit}");
         }
         for forged in [0, u64::MAX, SLOTS_MAX as u64] {
-            assert_eq!(status::<Thing>(forged), Status::BadHandle);
+            assert_eq!(status::<TestObject>(forged), Status::BadHandle);
         }
         assert_eq!(status::<Other>(h), Status::BadHandle);
         assert!(!remove::<Other>(h));
-        assert!(remove::<Thing>(h));
-        assert!(!remove::<Thing>(h));
-        assert_eq!((status::<Thing>(h), drops.load(SeqCst)), (Status::BadHandle, 1));
-        let again = insert(Thing(Arc::clone(&drops), 8)).unwrap();
+        assert!(remove::<TestObject>(h));
+        assert!(!remove::<TestObject>(h));
+        assert_eq!((status::<TestObject>(h), drops.load(SeqCst)), (Status::BadHandle, 1));
+        let again = insert(TestObject(Arc::clone(&drops), 8)).unwrap();
         assert_ne!(again, h);
-        assert_eq!(status::<Thing>(h), Status::BadHandle);
-        assert!(remove::<Thing>(again));
+        assert_eq!(status::<TestObject>(h), Status::BadHandle);
+        assert!(remove::<TestObject>(again));
     }
 
     #[test]
     fn pinned_object_outlives_its_handle() {
         let drops = Arc::default();
-        let h = insert(Thing(Arc::clone(&drops), 1)).unwrap();
-        let pinned = pin::<Thing>(h).unwrap();
-        assert!(std::thread::spawn(move || remove::<Thing>(h)).join().unwrap());
+        let h = insert(TestObject(Arc::clone(&drops), 1)).unwrap();
+        let pinned = pin::<TestObject>(h).unwrap();
+        assert!(std::thread::spawn(move || remove::<TestObject>(h)).join().unwrap());
         assert_eq!((drops.load(SeqCst), pinned.1), (0, 1));
         drop(pinned);
         assert_eq!(drops.load(SeqCst), 1);
@@ -504,20 +502,20 @@ mod tests {
     #[test]
     fn rename_invalidates_the_old_handle() {
         let drops: Arc<AtomicU64> = Arc::default();
-        let former = insert(Thing(Arc::clone(&drops), 7)).unwrap();
-        let h = rename::<Thing>(former).unwrap();
-        assert_eq!(status::<Thing>(former), Status::BadHandle);
-        assert!(rename::<Thing>(former).is_none() && !remove::<Thing>(former));
+        let former = insert(TestObject(Arc::clone(&drops), 7)).unwrap();
+        let h = rename::<TestObject>(former).unwrap();
+        assert_eq!(status::<TestObject>(former), Status::BadHandle);
+        assert!(rename::<TestObject>(former).is_none() && !remove::<TestObject>(former));
         assert!(rename::<Other>(h).is_none());
-        assert_eq!(pin::<Thing>(h).unwrap().1, 7);
+        assert_eq!(pin::<TestObject>(h).unwrap().1, 7);
         assert_eq!(drops.load(SeqCst), 0);
-        assert!(remove::<Thing>(h));
+        assert!(remove::<TestObject>(h));
     }
 
     #[test]
     fn concurrent_free_and_lookup() {
         let drops: Arc<AtomicU64> = Arc::default();
-        let current = Arc::new(AtomicU64::new(insert(Thing(Arc::clone(&drops), 0)).unwrap()));
+        let current = Arc::new(AtomicU64::new(insert(TestObject(Arc::clone(&drops), 0)).unwrap()));
         let rounds = 2_000u64;
         let users: Vec<_> = (0..3)
             .map(|_| {
@@ -529,7 +527,7 @@ mod tests {
                         if h == 0 {
                             return found;
                         }
-                        if let Ok(thing) = pin::<Thing>(h) {
+                        if let Ok(thing) = pin::<TestObject>(h) {
                             // A pinned object must be intact.
                             assert!(thing.1 <= rounds);
                             found += 1;
@@ -539,11 +537,11 @@ mod tests {
             })
             .collect();
         for n in 1..=rounds {
-            let next = insert(Thing(Arc::clone(&drops), n)).unwrap();
+            let next = insert(TestObject(Arc::clone(&drops), n)).unwrap();
             let old = current.swap(next, SeqCst);
-            assert!(remove::<Thing>(old));
+            assert!(remove::<TestObject>(old));
         }
-        assert!(remove::<Thing>(current.swap(0, SeqCst)));
+        assert!(remove::<TestObject>(current.swap(0, SeqCst)));
         for user in users {
             user.join().unwrap();
         }
@@ -553,12 +551,13 @@ mod tests {
 
     #[test]
     fn lookup_in_a_forked_child_fails() {
-        let h = insert(Thing(Arc::default(), 1)).unwrap();
+        let h = insert(TestObject(Arc::default(), 1)).unwrap();
         // SAFETY: the child uses no lock that another thread of the parent could hold.
         let child = unsafe { libc::fork() };
         if child == 0 {
-            let passed =
-                status::<Thing>(h) == Status::Forked && insert(Other).is_ok() && remove::<Thing>(h);
+            let passed = status::<TestObject>(h) == Status::Forked
+                && insert(Other).is_ok()
+                && remove::<TestObject>(h);
             // SAFETY: `_exit` runs no handlers of the test process.
             unsafe { libc::_exit(i32::from(!passed)) };
         }
@@ -566,6 +565,6 @@ mod tests {
         // SAFETY: `code` is writable.
         unsafe { libc::waitpid(child, &mut code, 0) };
         assert_eq!(code, 0);
-        assert!(remove::<Thing>(h));
+        assert!(remove::<TestObject>(h));
     }
 }

@@ -196,11 +196,14 @@ pub unsafe extern "C" fn tenure_task_get_info(
     guard_on(task.id, err, |t: &TaskObject| {
         let out = OutParameter::required(out_info, "out_info")?;
         // SAFETY: guaranteed by the caller.
-        let given = unsafe { out_info.cast::<u32>().read() } as usize;
-        if given < size_of::<tenure_task_info>() {
+        let caller_size = unsafe { out_info.cast::<u32>().read() } as usize;
+        if caller_size < size_of::<tenure_task_info>() {
             return Err(Error::invalid(
                 "out_info",
-                format_args!("struct_size {given} is below {}", size_of::<tenure_task_info>()),
+                format_args!(
+                    "struct_size {caller_size} is below {}",
+                    size_of::<tenure_task_info>()
+                ),
             ));
         }
         let c = &t.context;
@@ -240,10 +243,10 @@ pub unsafe extern "C" fn tenure_task_stop_reason(
     out_stop: *mut i32,
     err: *mut tenure_error,
 ) -> i32 {
-    let waits = timeout_ms > 0;
+    let may_block = timeout_ms > 0;
     on_task(task, err, |context| {
         let out = OutParameter::required(out_stop, "out_stop")?;
-        if waits {
+        if may_block {
             context.wait_stop(Duration::from_millis(timeout_ms));
         }
         let reason = context.stop();
@@ -270,10 +273,10 @@ pub unsafe extern "C" fn tenure_task_check(
 ) -> i32 {
     guard_on(task.id, err, |t: &TaskObject| {
         let out = OutParameter::optional(out_remaining_ms, "out_remaining_ms")?;
-        let left = t.context.remaining();
+        let remaining = t.context.remaining();
         t.context.check()?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.set(ms_up(left)) };
+        unsafe { out.set(ms_up(remaining)) };
         Ok(())
     })
 }

@@ -253,9 +253,9 @@ mod tests {
         let clock = crate::base::SystemClock;
         let mut c = TscCalibration::default();
         let start = clock.boottime_ns();
-        let passed = || clock.boottime_ns() - start;
+        let elapsed_ns = || clock.boottime_ns() - start;
         // If this thread is paused, the normal period may yield no usable sample.
-        while passed() < 2 * BASELINE_NS || (c.rate == 0 && passed() < 600 * BASELINE_NS) {
+        while elapsed_ns() < 2 * BASELINE_NS || (c.rate == 0 && elapsed_ns() < 600 * BASELINE_NS) {
             c.observe(&ClockReading::now(&clock, true));
         }
         assert!(!c.failed() && c.rate > 0, "{c:?}");

@@ -142,7 +142,9 @@ impl Publisher {
         sent: Moment,
         now: Moment,
     ) -> Option<HeartbeatRejection> {
-        if self.draining.is_some_and(|(_, draining)| draining != epoch) || epoch == self.retired {
+        if self.draining.is_some_and(|(_, draining)| draining != epoch)
+            || epoch == self.retired_epoch
+        {
             return Some(HeartbeatRejection::Draining);
         }
         let expiry = Publisher::lease_expiry(sent, ttl_ns);
@@ -226,7 +228,7 @@ impl Publisher {
         self.nonces.clear();
         self.counters.forced_closes += 1;
         if reason == DenialReason::Restored {
-            self.retired = self.retired.max(self.epoch_seen);
+            self.retired_epoch = self.retired_epoch.max(self.epoch_seen);
         }
         self.drop_lease(reason, events);
         Ok(())
@@ -336,7 +338,7 @@ impl Publisher {
         protocol::retract(self.cell.shared());
         self.draining = None;
         self.lease = None;
-        self.retired = self.retired.max(epoch);
+        self.retired_epoch = self.retired_epoch.max(epoch);
         self.counters.drains += 1;
         events.push(GateEvent::Drained { epoch, took_ns: since.elapsed_ns(now) });
         Ok(())
@@ -366,7 +368,7 @@ impl Publisher {
     /// Returns a snapshot of the gate's state and counters.
     pub fn status(&self, now: Moment) -> GateStatus {
         let rejections = stats::rejections(self.cell);
-        let (rejected, count, now_ns) = (rejections.total(), &self.counters, now.boottime_ns);
+        let (rejected, counters, now_ns) = (rejections.total(), &self.counters, now.boottime_ns);
         GateStatus {
             name: self.name.clone(),
             mode: self.mode,
@@ -382,7 +384,7 @@ impl Publisher {
                 (_, true) => "tsc",
                 _ => "boottime",
             },
-            barrier: if self.fenced { "fence" } else { "membarrier" },
+            barrier: if self.needs_memory_fence { "fence" } else { "membarrier" },
             start_open: self.options.start_open,
             trust_receipt: self.options.trust_receipt,
             grants: self.counters.grants,
@@ -395,15 +397,15 @@ impl Publisher {
             forced_closes: self.counters.forced_closes,
             permits: stats::permits(self.cell),
             in_flight: stats::in_flight(self.cell),
-            rejected_recent: count.recent_rejections.within(1, rejected, now_ns),
-            rejected_1h: count.recent_rejections.within(60, rejected, now_ns),
+            rejected_recent: counters.recent_rejections.within(1, rejected, now_ns),
+            rejected_1h: counters.recent_rejections.within(60, rejected, now_ns),
             rejected: rejections.by_reason,
             passed: rejections.passed,
-            passed_recent: count.recent_passed.within(1, rejections.passed, now_ns),
+            passed_recent: counters.recent_passed.within(1, rejections.passed, now_ns),
             uncertain: rejections.uncertain,
             round_trip_us: self.counters.round_trip_ns.map(|ns| ns / 1_000),
             min_remaining_us: self.counters.min_remaining_ns.map(|ns| ns / 1_000),
-            recent_min_remaining_us: count.recent_remaining_ns.get(now_ns).map(|ns| ns / 1_000),
+            recent_min_remaining_us: counters.recent_remaining_ns.get(now_ns).map(|ns| ns / 1_000),
             min_margin_us: stats::min_margin(self.cell).map(|ns| ns / 1_000),
             longest_gap_us: self.counters.longest_gap_ns / 1_000,
         }

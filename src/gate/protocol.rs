@@ -77,7 +77,7 @@ impl<P: Platform> SlotAccess<'_, P> {
 }
 
 #[inline(always)]
-fn open<P: Platform>(window: &DeadlineWindow<P>, deadline: u64, now: u64) -> Option<u64> {
+fn margin_until<P: Platform>(window: &DeadlineWindow<P>, deadline: u64, now: u64) -> Option<u64> {
     // An expired deadline wraps to a huge margin, and so does `NEVER`. See `DeadlineWindow`.
     let margin = deadline.wrapping_sub(now);
     (margin < window.limit.load(Relaxed)).then_some(margin)
@@ -90,7 +90,7 @@ pub(super) fn admit<P: Platform>(
     cell: &GateCell<P>,
     window: &DeadlineWindow<P>,
     slot: SlotAccess<'_, P>,
-    fenced: bool,
+    needs_memory_fence: bool,
     clock: impl FnOnce() -> u64,
 ) -> Option<u64> {
     if P::is_enabled(GateMutant::CountLate) {
@@ -104,7 +104,7 @@ pub(super) fn admit<P: Platform>(
     }
     slot.enter();
     // The increment must be ordered before the deadline load, or a drain could miss this write.
-    if fenced {
+    if needs_memory_fence {
         P::full_fence();
     } else {
         P::light_barrier();
@@ -125,7 +125,7 @@ pub(super) fn peek<P: Platform>(
 ) -> Option<u64> {
     let epoch = cell.epoch.load(Acquire);
     let soft = window.soft.load(Acquire);
-    open(window, soft, clock()).map(|_| epoch)
+    margin_until(window, soft, clock()).map(|_| epoch)
 }
 
 /// Returns the time left to acknowledge a write admitted under `epoch`, or `None` if the deadline
@@ -146,7 +146,7 @@ pub(super) fn verdict<P: Platform>(
         (last, cell.epoch.load(Acquire))
     };
     let same = current == epoch || P::is_enabled(GateMutant::EpochIgnored);
-    open(window, last, clock()).filter(|_| same)
+    margin_until(window, last, clock()).filter(|_| same)
 }
 
 /// Computes the verdict, then counts the write as finished. In the opposite order, a drain could

@@ -77,7 +77,7 @@ pub struct Publisher {
     /// Highest epoch known to be durable.
     epoch_stored: u64,
     pub(super) mode: GateMode,
-    pub(super) fenced: bool,
+    pub(super) needs_memory_fence: bool,
     pub(super) injected: bool,
     pub(super) calibration: TscCalibration,
     pub(super) tsc_live: bool,
@@ -93,7 +93,7 @@ pub struct Publisher {
     pub(super) draining: Option<(Moment, u64)>,
     /// Highest epoch that was drained or may be held by another copy of this process. A grant with
     /// this epoch is rejected.
-    pub(super) retired: u64,
+    pub(super) retired_epoch: u64,
     /// Time and epoch of the last lease loss, kept while its writes may still be in flight.
     pub(super) lost_epoch: Option<(Moment, u64)>,
     pub(super) epoch_seen: u64,
@@ -120,10 +120,10 @@ impl Publisher {
     ) -> Result<Publisher> {
         let epoch_seen = setup.epochs.load(&setup.name)?.unwrap_or(0);
         let cell = region::map()?;
-        let fenced = !platform::register_barrier();
+        let needs_memory_fence = !platform::register_barrier();
         let shared = cell.shared();
         shared.clock.store(region::vdso_clock(), Relaxed);
-        shared.fenced.store(u32::from(fenced), Relaxed);
+        shared.fenced.store(u32::from(needs_memory_fence), Relaxed);
         shared.epoch_seen.store(epoch_seen, Relaxed);
         shared.boottime.limit.store(setup.options.refresh_window_ns.saturating_add(MS), Relaxed);
         let injected = setup.injected.is_some();
@@ -140,7 +140,7 @@ impl Publisher {
             epochs: setup.epochs,
             epoch_stored: epoch_seen,
             mode: setup.options.mode,
-            fenced,
+            needs_memory_fence,
             injected,
             calibration,
             tsc_live: false,
@@ -151,7 +151,7 @@ impl Publisher {
             reason: DenialReason::NeverGranted,
             draining: None,
             lost_epoch: None,
-            retired: 0,
+            retired_epoch: 0,
             epoch_seen,
             other_holder: None,
             nonces: Nonces::default(),
@@ -208,7 +208,7 @@ impl Publisher {
     pub(super) fn install_lease(
         &mut self,
         epoch: u64,
-        end: Moment,
+        expiry: Moment,
         ttl_ns: u64,
         now: &ClockReading,
         events: &mut Vec<GateEvent>,
@@ -222,10 +222,10 @@ impl Publisher {
             self.counters.recent_remaining_ns.record(remaining, now.moment.boottime_ns);
         }
         let budget_ns = self.options.drain_budget_ns.unwrap_or(ttl_ns / 10).min(ttl_ns);
-        let end = held
+        let expiry = held
             .filter(|_| !mutant!("late-heartbeat-shortens"))
-            .map_or(end, |lease| later(lease.expiry, end));
-        self.lease = Some(Lease { epoch, expiry: end, ttl_ns, budget_ns, at_risk_reported: false });
+            .map_or(expiry, |lease| later(lease.expiry, expiry));
+        self.lease = Some(Lease { epoch, expiry, ttl_ns, budget_ns, at_risk_reported: false });
         let was_open = self.open && held.is_some();
         self.counters.renewals += u64::from(was_open);
         self.counters.grants += u64::from(!was_open);
@@ -324,34 +324,34 @@ impl Publisher {
         self.lease = Some(lease);
         let guarded = |ns: u64| ns - ns / SLEW_DIVISOR;
         let capped = |ns: u64| ns.min(self.options.refresh_window_ns);
-        let (soft, hard) = (guarded(admission), guarded(remaining));
+        let (admit_ns, confirm_ns) = (guarded(admission), guarded(remaining));
         // The TSC safety margin can close the gate slightly early. Subtract it here too, so that
         // lease expiry is reported as `expired` instead of `clock`.
-        let lease_end = now.moment.boottime_ns.saturating_add(soft.saturating_sub(soft / 256 + MS));
+        let lease_end =
+            now.moment.boottime_ns.saturating_add(admit_ns.saturating_sub(admit_ns / 256 + MS));
         self.cell.shared().lease_end.store(lease_end, Relaxed);
-        let soft = if self.open { capped(soft) } else { 0 };
-        self.publish_windows(now.moment, soft, capped(hard), tsc);
+        let admit_ns = if self.open { capped(admit_ns) } else { 0 };
+        self.publish_windows(now.moment, admit_ns, capped(confirm_ns), tsc);
     }
 
-    /// Publishes deadlines that admit writes for `soft` ns and confirm them for `hard` ns from
-    /// `now`. The `hard` argument sets the completion deadline (`DeadlineWindow::last`), not the
-    /// earlier fast-path deadline (`DeadlineWindow::hard`).
-    fn publish_windows(&mut self, now: Moment, soft: u64, hard: u64, tsc: Option<u64>) {
+    /// Publishes deadlines that admit writes for `admit_ns` and confirm them for `confirm_ns` from
+    /// `now`.
+    fn publish_windows(&mut self, now: Moment, admit_ns: u64, confirm_ns: u64, tsc: Option<u64>) {
         let shared = self.cell.shared();
         let until =
             |from: u64, span: u64| if span == 0 { NEVER } else { from.saturating_add(span - 1) };
-        let early = hard - hard / SLOW_PATH_DIVISOR;
+        let fast_path_ns = confirm_ns - confirm_ns / SLOW_PATH_DIVISOR;
         let deadlines = |from: u64, unit: &dyn Fn(u64) -> u64| {
-            [soft, early, hard].map(|span| until(from, unit(span)))
+            [admit_ns, fast_path_ns, confirm_ns].map(|span| until(from, unit(span)))
         };
-        let [soft_at, early_at, last_at] = deadlines(now.boottime_ns, &|ns| ns);
-        protocol::extend(&shared.boottime, soft_at, early_at, last_at);
+        let [soft_at, hard_at, last_at] = deadlines(now.boottime_ns, &|ns| ns);
+        protocol::extend(&shared.boottime, soft_at, hard_at, last_at);
         if let Some(ticks) = tsc {
             let limit = self.calibration.ticks(self.options.refresh_window_ns.saturating_add(MS));
             shared.tsc.limit.store(limit, Release);
-            let [soft_at, early_at, last_at] =
+            let [soft_at, hard_at, last_at] =
                 deadlines(ticks, &|ns| self.calibration.ticks_within(ns));
-            protocol::extend(&shared.tsc, soft_at, early_at, last_at);
+            protocol::extend(&shared.tsc, soft_at, hard_at, last_at);
         }
         // Without a new TSC sample, keep the previous TSC deadlines. If those are cleared, use
         // BOOTTIME until the next sample.
@@ -397,7 +397,7 @@ impl Publisher {
             (_, GateMode::LogOnly) => mode::LOG_ONLY,
             // `start_open` permits have epoch 0, so the inline fast path could not distinguish
             // their gate from wiped memory.
-            _ if self.fenced || self.injected || self.start_open => mode::LIBRARY,
+            _ if self.needs_memory_fence || self.injected || self.start_open => mode::LIBRARY,
             _ if self.tsc_live => mode::TSC,
             _ => mode::BOOTTIME,
         };
@@ -454,9 +454,9 @@ impl Publisher {
     }
 
     /// Checks that `epoch` is in range and not below the highest seen. If it came from an external
-    /// message (`pushed`), also limits the increase, so that one bogus epoch cannot fence out every
-    /// legitimate holder.
-    pub(super) fn check_epoch(&self, epoch: u64, pushed: bool) -> Result<()> {
+    /// message (`is_external`), also limits the increase, so that one bogus epoch cannot fence out
+    /// every legitimate holder.
+    pub(super) fn check_epoch(&self, epoch: u64, is_external: bool) -> Result<()> {
         let seen = self.epoch_seen;
         if epoch == 0 || epoch >= EPOCH_END {
             return Err(Error::invalid("epoch", format_args!("{epoch} is not in 1..2^63")));
@@ -465,7 +465,7 @@ impl Publisher {
             let text = format!("election version mismatch: local={seen}, received={epoch}");
             return Err(Error::new(Status::Fenced, text).with_token(seen));
         }
-        if pushed && epoch - seen > self.options.epoch_jump_max {
+        if is_external && epoch - seen > self.options.epoch_jump_max {
             let max_jump = self.options.epoch_jump_max;
             return Err(Error::invalid(
                 "epoch",

@@ -158,9 +158,9 @@ impl RouteRef {
             3 => return Err(RouteDenial::Frozen),
             _ => return Err(RouteDenial::Unknown),
         }
-        let number = (word & GATE_MASK) as usize % ROUTED_GATES;
+        let index = (word & GATE_MASK) as usize % ROUTED_GATES;
         // SAFETY: `gates` has `ROUTED_GATES` items, each of which is NULL or a gate's cell.
-        let gate = unsafe { (*self.cells().gates.add(number)).load(Acquire) };
+        let gate = unsafe { (*self.cells().gates.add(index)).load(Acquire) };
         // SAFETY: as above.
         unsafe { GateRef::from_raw(gate) }.ok_or(RouteDenial::Away)
     }
@@ -273,15 +273,15 @@ impl RoutePublisher {
     /// Registers `gate` at `index`. Do not replace a gate while any entry refers to it.
     ///
     /// # Errors
-    /// [`Status::Limit`] if `number` is [`ROUTED_GATES`] or more.
-    pub fn set_gate(&mut self, number: u32, gate: GateRef) -> Result<()> {
-        if number as usize >= ROUTED_GATES {
+    /// [`Status::Limit`] if `index` is [`ROUTED_GATES`] or more.
+    pub fn set_gate(&mut self, index: u32, gate: GateRef) -> Result<()> {
+        if index as usize >= ROUTED_GATES {
             let text =
                 format!("cannot add a group: the limit is {ROUTED_GATES} groups per process");
             return Err(Error::new(Status::Limit, text));
         }
-        // SAFETY: `number` was checked against the length of `gates`.
-        let slot = unsafe { &*self.routes.cells().gates.add(number as usize) };
+        // SAFETY: `index` was checked against the length of `gates`.
+        let slot = unsafe { &*self.routes.cells().gates.add(index as usize) };
         slot.store(gate.as_ptr().cast_mut(), Release);
         Ok(())
     }

@@ -55,12 +55,16 @@ pub fn enter_slow(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialR
         return enter_exempt(cell, class, cell_mode);
     }
     let offset = region::offset_of(threads::thread_index()) + shared.phase.load(Relaxed);
-    let fenced = shared.fenced.load(Relaxed) != 0;
+    let needs_memory_fence = shared.fenced.load(Relaxed) != 0;
     loop {
         let (window, clock, kind) = active_clock(shared);
-        if let Some(epoch) =
-            protocol::admit(shared, window, slot_access(cell, offset, true), fenced, &clock)
-        {
+        if let Some(epoch) = protocol::admit(
+            shared,
+            window,
+            slot_access(cell, offset, true),
+            needs_memory_fence,
+            &clock,
+        ) {
             // Releasing a shared slot needs an atomic increment, which the inline fast path lacks.
             let mode = if region::is_owned(offset) { cell_mode } else { mode::LIBRARY };
             return Ok(RawPermit::counted(cell, epoch, offset, mode));

@@ -15,7 +15,7 @@ use super::command::{Op, REVOKE_REASON_MAX, Request, Spec};
 use super::components::ComponentOp;
 use super::gates::{GateOp, SWITCHOVER_FAILURE_MAX, SwitchoverResult};
 use super::gossip::{GOSSIP_ADDRESS_MAX, GossipOp, GossipSecret};
-use super::issued_leases::{GranterLock, IssuedLeaseOp};
+use super::issued_leases::{IssuedLeaseOp, RequiredLock};
 use super::routes::{
     COMMAND_NODES_MAX, GROUP_NAME_MAX, GroupSpec, MISSING_MAX, NODE_LABELS_MAX, NODE_TEXT_MAX,
     NOTE_MAX, PrimaryOp, RANGES_MAX, REPLICAS_MAX, RetainedData, RouteCommand, RouteOp, ShardRange,
@@ -171,15 +171,15 @@ pub(super) fn route_command(command: RouteCommand) -> Op {
 }
 
 pub(super) fn primary_op(step: PrimaryOp) -> Op {
-    routes(RouteOp::Primary { lock: GranterLock { key: key(0), term: LOCK }, step })
+    routes(RouteOp::Primary { lock: RequiredLock { key: key(0), token: LOCK }, step })
 }
 
 pub(super) fn gates(op: GateOp) -> Op {
     Op::Component(ComponentOp::Gates(op))
 }
 
-fn switchover_report(end: SwitchoverResult) -> Op {
-    gates(GateOp::Report { lease_key: key(0), command_id: 1, result: end })
+fn switchover_report(result: SwitchoverResult) -> Op {
+    gates(GateOp::Report { lease_key: key(0), command_id: 1, result })
 }
 
 pub(super) fn catalog(op: CatalogOp) -> Op {
@@ -279,7 +279,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         max: NODE_ID_MAX,
         op: |n| {
             Op::from(IssuedLeaseOp::Promote {
-                by: GranterLock { key: key(0), term: LOCK },
+                by: RequiredLock { key: key(0), token: LOCK },
                 lease_key: key(n),
                 holder: text(n),
                 epoch: 0,

@@ -21,7 +21,7 @@ fn propose(ledger: &mut Ledger, request: Request, field_name: &str) -> bool {
     }
     let index = ledger.applied().index + 1;
     let entry =
-        LogEntry { stamp: Stamp { term: 1, instance: 1, ticks_ms: index }, ops: vec![request] };
+        LogEntry { stamp: Stamp { term: 1, instance_id: 1, ticks_ms: index }, ops: vec![request] };
     let mut logged = Vec::new();
     entry.encode_into(&mut logged).unwrap();
     let decoded: LogEntry =
@@ -94,7 +94,9 @@ proptest! {
 
     // I-13, I-14.
     #[test]
-    fn admitted_operations_survive_log_and_snapshot(chosen in prop::collection::vec((0..FIELDS.len(), 0..6usize), 1..40)) {
+    fn admitted_operations_survive_log_and_snapshot(
+        chosen in prop::collection::vec((0..FIELDS.len(), 0..6usize), 1..40)
+    ) {
         let mut ledger = prepared_ledger();
         for (at, offset) in chosen {
             let field = &FIELDS[at];
@@ -107,6 +109,7 @@ proptest! {
             assert!(part.len() <= PART_BYTES + 64, "a part of {} bytes", part.len());
             restore.push(part)
         }).unwrap();
-        prop_assert_eq!(restore.finish().unwrap().state_hash().unwrap(), ledger.state_hash().unwrap());
+        let restored = restore.finish().unwrap();
+        prop_assert_eq!(restored.state_hash().unwrap(), ledger.state_hash().unwrap());
     }
 }

@@ -33,7 +33,7 @@ pub struct Stamp {
     /// The Raft term in which the stamp was taken.
     pub term: u64,
     /// Random ID of the proposing process. Stamps from different processes are not comparable.
-    pub instance: u64,
+    pub instance_id: u64,
     /// The running sum, in ms.
     pub ticks_ms: u64,
 }
@@ -52,7 +52,7 @@ pub struct LedgerTime {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockPeriod {
     term: u64,
-    instance: u64,
+    instance_id: u64,
     clamped: u64,
 }
 
@@ -75,13 +75,13 @@ impl ReplicatedClock {
 
     pub(super) fn reading(&self) -> LedgerTime {
         let period =
-            ClockPeriod { term: self.term, instance: self.instance_id, clamped: self.clamped };
+            ClockPeriod { term: self.term, instance_id: self.instance_id, clamped: self.clamped };
         LedgerTime { now_ms: self.now, period }
     }
 
     /// Returns the stamp from which the next step is measured.
     pub(super) fn anchor(&self) -> Stamp {
-        Stamp { term: self.term, instance: self.instance_id, ticks_ms: self.last_ticks }
+        Stamp { term: self.term, instance_id: self.instance_id, ticks_ms: self.last_ticks }
     }
 
     /// Discards the anchor. The next stamp sets a new anchor and does not advance the clock.
@@ -101,10 +101,10 @@ impl ReplicatedClock {
         }
         // The term alone does not identify a clock: the proposer may have restarted within it.
         if stamp.term != self.term
-            || (stamp.instance != self.instance_id && !mutant!("clock-anchored-by-term"))
+            || (stamp.instance_id != self.instance_id && !mutant!("clock-anchored-by-term"))
         {
             (self.term, self.instance_id, self.last_ticks) =
-                (stamp.term, stamp.instance, stamp.ticks_ms);
+                (stamp.term, stamp.instance_id, stamp.ticks_ms);
             return;
         }
         let elapsed = stamp.ticks_ms.saturating_sub(self.last_ticks);
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     fn stamp(term: u64, instance_id: u64, ticks_ms: u64) -> Stamp {
-        Stamp { term, instance: instance_id, ticks_ms }
+        Stamp { term, instance_id, ticks_ms }
     }
 
     // I-12.

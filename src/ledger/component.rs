@@ -11,7 +11,7 @@ use crate::base::{FeatureLevel, Key, Result, SessionId, Token};
 
 use super::acl::ClientUsage;
 use super::history::HistoryEvent;
-use super::issued_leases::GranterLock;
+use super::issued_leases::RequiredLock;
 use super::params::Params;
 use super::rejection::Rejection;
 use super::schedules::OrchestratorState;
@@ -77,7 +77,7 @@ pub trait Component: Send {
 
     /// Returns the lock that the requesting session must hold for this operation. The ledger checks
     /// the lock and passes the result in the context.
-    fn required_lock(_op: &Self::Op) -> Option<&GranterLock>
+    fn required_lock(_op: &Self::Op) -> Option<&RequiredLock>
     where
         Self: Sized,
     {
@@ -119,7 +119,7 @@ pub trait Component: Send {
         Self: Sized;
 
     /// Loads one part written by [`Component::write_snapshot`].
-    fn load_snapshot_part(&mut self, write_snapshot: Self::Image)
+    fn load_snapshot_part(&mut self, image: Self::Image)
     where
         Self: Sized;
 

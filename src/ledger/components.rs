@@ -88,7 +88,8 @@ macro_rules! components {
                 &self,
                 out: &mut dyn FnMut(ComponentImage) -> Result<()>,
             ) -> Result<()> {
-                $(lock(&self.$field).write_snapshot(&mut |part| out(ComponentImage::$name(part)))?;)*
+                $(lock(&self.$field)
+                    .write_snapshot(&mut |part| out(ComponentImage::$name(part)))?;)*
                 Ok(())
             }
 

@@ -34,8 +34,8 @@ fn acquire(name: impl AsRef<[u8]>, mode: LockMode, wait_ms: WaitLimit, req: u64)
     Op::Acquire { key: key(name), spec: spec(mode), wait_ms, req }
 }
 
-fn open(nonce: u64) -> Op {
-    Op::OpenSession { secret: nonce.into(), name: format!("client-{nonce}"), ttl_ms: TTL_MS }
+fn open(secret: u64) -> Op {
+    Op::OpenSession { secret: secret.into(), name: format!("client-{secret}"), ttl_ms: TTL_MS }
 }
 
 /// A ledger in which [`SESSION`] holds N exclusive locks, N shared grants of one lock, and N
@@ -45,18 +45,18 @@ struct ScaledLedger {
     size: u64,
     index: u64,
     last_secret: u64,
-    granter: GranterLock,
+    granter: RequiredLock,
 }
 
 impl ScaledLedger {
     fn new(size: u64) -> ScaledLedger {
         let ledger = Ledger::new(Params { expiry_batch_size: 16, ..Params::default() });
-        let granter = GranterLock { key: key("granter"), term: Token(0) };
+        let granter = RequiredLock { key: key("granter"), token: Token(0) };
         let mut fixture = ScaledLedger { ledger, size, index: 0, last_secret: 1_000, granter };
         for request in probe::setup_requests() {
             fixture.apply(request.session, request.op);
         }
-        fixture.granter.term = fixture.hold("granter", LockMode::Exclusive);
+        fixture.granter.token = fixture.hold("granter", LockMode::Exclusive);
         fixture.ledger.watch_registry().add(&KeyPattern::Key(key("shared")));
         let waiter = fixture.new_session();
         for n in 0..size {
@@ -79,20 +79,20 @@ impl ScaledLedger {
 
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         self.index += 1;
-        let stamp = Stamp { term: 1, instance: 1, ticks_ms: 0 };
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: 0 };
         let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
         let (at, mut outcomes) = (LogId { term: 1, index: self.index }, Vec::new());
         self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
         outcomes[0]
     }
 
-    fn nonce(&mut self) -> u64 {
+    fn next_secret(&mut self) -> u64 {
         self.last_secret += 1;
         self.last_secret
     }
 
     fn new_session(&mut self) -> SessionId {
-        let op = open(self.nonce());
+        let op = open(self.next_secret());
         match self.apply(SessionId(0), op) {
             Outcome::Session { id, .. } => id,
             other => unreachable!("{other:?}"),
@@ -157,7 +157,7 @@ fn operations() -> Vec<CostRow<Op>> {
         "s".into()
     }
     rows! { Op, f;
-        Op::OpenSession { .. } => open(f.nonce());
+        Op::OpenSession { .. } => open(f.next_secret());
         Op::RenewSession => Op::RenewSession;
         Op::CloseSession => Op::CloseSession;
         Op::TakeOver { .. } => Op::TakeOver {
@@ -179,7 +179,8 @@ fn operations() -> Vec<CostRow<Op>> {
         Op::ForceRelease { .. } =>
             Op::ForceRelease { key: key("shared"), token: Some(f.shared()), delay_ms: None };
         Op::Revoke { .. } => Op::Revoke {
-            key: key("shared"), token: Some(f.shared()), reason: text(), force_after_ms: Some(1_000),
+            key: key("shared"), token: Some(f.shared()), reason: text(),
+            force_after_ms: Some(1_000),
         };
         Op::Annotate { .. } =>
             Op::Annotate { key: key("shared"), token: f.shared(), metadata: vec![1] };
@@ -194,10 +195,13 @@ fn operations() -> Vec<CostRow<Op>> {
             by: f.granter.clone(), lease_key: key("new"), epoch: 1, ttl_ms: 1_000,
         });
         Component(C::IssuedLeases(IssuedLeaseOp::Acknowledge { .. })) =>
-            Op::from(IssuedLeaseOp::Acknowledge { by: f.granter.clone(), lease_key: key("new"), epoch: 1 });
+            Op::from(IssuedLeaseOp::Acknowledge {
+                by: f.granter.clone(), lease_key: key("new"), epoch: 1,
+            });
 
         Component(C::Schedules(OrchOp::Define { .. })) =>
-            probe::define_schedule(probe::schedule("t")), probe::define_schedule(probe::schedule("u"));
+            probe::define_schedule(probe::schedule("t")),
+            probe::define_schedule(probe::schedule("u"));
         Component(C::Schedules(OrchOp::Remove { .. })) =>
             Op::from(OrchOp::Remove { schedule: "u".into(), expected: None });
         Component(C::Schedules(OrchOp::Join { .. })) =>
@@ -214,8 +218,8 @@ fn operations() -> Vec<CostRow<Op>> {
             Op::from(OrchOp::Renew { run: 1, token: Token(2), progress: 1 });
         Component(C::Schedules(OrchOp::Checkpoint { .. })) =>
             Op::from(OrchOp::Checkpoint { run: 1, token: Token(2), task: 0, data: vec![1] });
-        Component(C::Schedules(OrchOp::TaskEnd { .. })) =>
-            Op::from(OrchOp::TaskEnd { run: 1, token: Token(2), task: 0, ok: true });
+        Component(C::Schedules(OrchOp::FinishTask { .. })) =>
+            Op::from(OrchOp::FinishTask { run: 1, token: Token(2), task: 0, ok: true });
         Component(C::Schedules(OrchOp::Finish { .. })) => Op::from(OrchOp::Finish {
             run: 1, token: Token(2), end: AttemptOutcome::Succeeded, message: text(), now_ms: 1,
         });
@@ -237,8 +241,10 @@ fn operations() -> Vec<CostRow<Op>> {
 
         Component(C::Routes(RouteOp::Join { .. })) =>
             probe::routes(probe::join_routes("h:1".into(), BTreeMap::new()));
-        Component(C::Routes(RouteOp::Command { .. })) => probe::route_command(RouteCommand::DefineShards(16));
-        Component(C::Routes(RouteOp::Primary { .. })) => probe::primary_op(PrimaryOp::ClearSuccessor);
+        Component(C::Routes(RouteOp::Command { .. })) =>
+            probe::route_command(RouteCommand::DefineShards(16));
+        Component(C::Routes(RouteOp::Primary { .. })) =>
+            probe::primary_op(PrimaryOp::ClearSuccessor);
         Component(C::Routes(RouteOp::Rebalance { .. })) => probe::routes(RouteOp::Rebalance {
             lock: f.granter.clone(), command: RouteCommand::Confirm, expected: 0,
         });
@@ -319,7 +325,8 @@ fn queries() -> Vec<CostRow<Query>> {
 
         Component(C::Gates(GateQuery::Leases { .. })) =>
             Component(C::Gates(GateQuery::Leases { name: Vec::new(), after: None, limit: 10 }));
-        Component(C::Gates(GateQuery::Command(_))) => Component(C::Gates(GateQuery::Command(key("k"))));
+        Component(C::Gates(GateQuery::Command(_))) =>
+            Component(C::Gates(GateQuery::Command(key("k"))));
         Component(C::Gates(GateQuery::CommandsFor(_))) =>
             Component(C::Gates(GateQuery::CommandsFor(SESSION)));
 
@@ -328,8 +335,8 @@ fn queries() -> Vec<CostRow<Query>> {
         Component(C::Catalog(CatalogQuery::Objects(_))) =>
             Component(C::Catalog(CatalogQuery::Objects(0)));
         Component(C::Catalog(CatalogQuery::Kinds)) => Component(C::Catalog(CatalogQuery::Kinds));
-        Component(C::Catalog(CatalogQuery::WaitsFor { .. })) =>
-            Component(C::Catalog(CatalogQuery::WaitsFor { version: 1, family: 1 }));
+        Component(C::Catalog(CatalogQuery::PendingHosts { .. })) =>
+            Component(C::Catalog(CatalogQuery::PendingHosts { version: 1, family: 1 }));
         Component(C::Catalog(CatalogQuery::Hosts)) => Component(C::Catalog(CatalogQuery::Hosts));
         Component(C::Catalog(CatalogQuery::Checkers)) =>
             Component(C::Catalog(CatalogQuery::Checkers));

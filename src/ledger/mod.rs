@@ -68,7 +68,7 @@ pub use history::{
     HISTORY_WATCH_KEY, HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage,
 };
 pub use issued_leases::{
-    GranterLock, IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery,
+    IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery, RequiredLock,
 };
 pub(crate) use key_range::KeyRange;
 pub(crate) use locks::all_stripes::{AllStripes, StripeSet, stripe_of};

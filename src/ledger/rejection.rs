@@ -102,7 +102,9 @@ impl From<Rejection> for Error {
                     InvalidField::SemaphoreLimit => {
                         "limit: the semaphore is in use with a different limit"
                     }
-                    InvalidField::Keys => "keys: must be non-empty and free of duplicates",
+                    InvalidField::Keys => {
+                        "keys: must be non-empty and free of duplicates and of ranked leases"
+                    }
                     InvalidField::Name => "name: must be 1 to 64 bytes",
                     InvalidField::Reason => "reason: exceeds the limit of 256 bytes",
                     InvalidField::ForceAfter => "force_after: out of range",

@@ -42,7 +42,7 @@ fn snapshot_records_its_feature_level() {
     let key = Key::new(b"k").unwrap();
     let op = Op::Annotate { key, token: crate::base::Token(1), metadata };
     let entry = LogEntry {
-        stamp: Stamp { term: 1, instance: 1, ticks_ms: 1 },
+        stamp: Stamp { term: 1, instance_id: 1, ticks_ms: 1 },
         ops: vec![Request { session: SessionId(0), seq: 0, op }],
     };
     ledger.apply(LogId { term: 1, index: 1 }, &entry, &mut Vec::new(), &mut Vec::new());
@@ -55,8 +55,10 @@ fn snapshot_records_its_feature_level() {
 fn ledger_with(requests: impl Iterator<Item = Request>) -> Ledger {
     let mut ledger = Ledger::new(Params::default());
     for (request, index) in requests.zip(1..) {
-        let entry =
-            LogEntry { stamp: Stamp { term: 1, instance: 1, ticks_ms: index }, ops: vec![request] };
+        let entry = LogEntry {
+            stamp: Stamp { term: 1, instance_id: 1, ticks_ms: index },
+            ops: vec![request],
+        };
         ledger.apply(LogId { term: 1, index }, &entry, &mut Vec::new(), &mut Vec::new());
     }
     ledger
@@ -98,7 +100,7 @@ fn budgets_are_split_into_parts() {
 // has none. The two must not diverge.
 #[test]
 fn workers_of_terminated_sessions_are_removed_on_all_replicas() {
-    let open = |nonce, ttl_ms| Op::OpenSession { secret: nonce, name: format!("n{nonce}"), ttl_ms };
+    let open = |secret, ttl_ms| Op::OpenSession { secret, name: format!("n{secret}"), ttl_ms };
     let join = || OrchOp::Join {
         kinds: vec!["t".into()],
         labels: Default::default(),
@@ -133,7 +135,7 @@ fn workers_of_terminated_sessions_are_removed_on_all_replicas() {
         let mut restored = restore.finish().unwrap();
         for index in 7..10 {
             let entry = LogEntry {
-                stamp: Stamp { term: 1, instance: 1, ticks_ms: index * 1_000 },
+                stamp: Stamp { term: 1, instance_id: 1, ticks_ms: index * 1_000 },
                 ops: vec![request(SessionId(0), Op::Tick)],
             };
             for replica in [&mut ledger, &mut restored] {
@@ -205,10 +207,10 @@ fn total_size_of_schedules_and_runs_is_limited() {
     }
     let more = large_schedules(101).last().unwrap().op;
     assert_eq!(apply(&mut ledger, more.clone()), limit);
-    let text = |ledger: &Ledger| ledger.with_orchestrator(|state| state.definition_bytes());
+    let total_bytes = |ledger: &Ledger| ledger.with_orchestrator(|state| state.definition_bytes());
     let mut restore = Restore::new();
     ledger.snapshot(&mut |part| restore.push(part)).unwrap();
-    assert_eq!(text(&restore.finish().unwrap()), text(&ledger));
+    assert_eq!(total_bytes(&restore.finish().unwrap()), total_bytes(&ledger));
 
     let remove = Op::from(OrchOp::Remove { schedule: "s0".into(), expected: None });
     apply(&mut ledger, remove);

@@ -32,9 +32,9 @@ use super::{HashedKey, schedules};
 
 /// How far a forced recovery advances the token counter. This exceeds the number of tokens that
 /// the lost log entries can have issued.
-const RECOVERY_STEP: u64 = 1 << 32;
+const RECOVERY_TOKEN_GAP: u64 = 1 << 32;
 /// How far a forced recovery advances the session serial number, for the same reason.
-const RECOVERY_SESSIONS: u64 = 1 << 28;
+const RECOVERY_SESSION_GAP: u64 = 1 << 28;
 
 /// The position of an entry in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -282,9 +282,10 @@ impl Ledger {
     /// - Catalog hosts and gossip participants must reload their cached state.
     pub fn recover(&mut self, last_known_token: u64, steps: u64) {
         self.generation += 1;
-        self.common
-            .set_last_token(self.common.last_token().max(last_known_token) + steps * RECOVERY_STEP);
-        self.common.sessions.index().serial += RECOVERY_SESSIONS;
+        self.common.set_last_token(
+            self.common.last_token().max(last_known_token) + steps * RECOVERY_TOKEN_GAP,
+        );
+        self.common.sessions.index().serial += RECOVERY_SESSION_GAP;
         // The time of the last renewals is unknown, so assume that they have just happened.
         self.clock.reset_anchor();
         let mut all_stripes = AllStripes {
@@ -306,7 +307,7 @@ impl Ledger {
     /// the last known token of that ledger. Call this before granting anything.
     pub(crate) fn skip_lost_tokens(&self, last: u64) {
         // The cap leaves headroom below 2^63, the upper bound on tokens.
-        self.advance_tokens_past(Token(last.min(1 << 62) + RECOVERY_STEP));
+        self.advance_tokens_past(Token(last.min(1 << 62) + RECOVERY_TOKEN_GAP));
     }
 
     /// Returns the longest time that any lease can outlive its last renewal, in ms. This is the
@@ -342,11 +343,11 @@ impl Ledger {
         Token(self.common.last_token())
     }
 
-    /// Returns whether a release is certain to remove this grant, which is the case if `session`
-    /// owns it. Expiry is not checked, because an expired grant does not block the lock either.
-    pub fn frees(&self, key: &Key, session: SessionId, token: Token) -> bool {
+    /// Returns whether `session` owns this grant, in which case a release is certain to remove it.
+    /// Expiry is not checked, because an expired grant does not block the lock either.
+    pub fn owns_grant(&self, key: &Key, session: SessionId, token: Token) -> bool {
         let (stripe, hashed) = self.locate(key);
-        stripe.frees(&self.cx(), &hashed, session, token)
+        stripe.owns_grant(&self.cx(), &hashed, session, token)
     }
 
     /// Returns whether the request is a retry, which will not be applied again.

@@ -90,7 +90,7 @@ pub struct GossipOutputs {
     pub unreachable: Vec<Arc<str>>,
     /// Peers have had a newer directory for a full probe interval. The caller should fetch it from
     /// the ledger.
-    pub is_behind: bool,
+    pub is_directory_stale: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -347,7 +347,7 @@ impl Detector {
             GossipTimer::IndirectTimeout(seq) => self.on_indirect_timeout(seq),
             GossipTimer::RelayTimeout(seq) => self.on_relay_timeout(seq),
             GossipTimer::ExtraProbe(peer) => self.send_extra_probe(peer),
-            GossipTimer::Suspicion(peer, seq) => self.on_suspicion_timeout(peer, seq),
+            GossipTimer::Suspicion(peer, id) => self.on_suspicion_timeout(peer, id),
         }
     }
 

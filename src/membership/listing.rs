@@ -147,7 +147,7 @@ impl Detector {
     pub(super) fn check_directory_lag(&mut self) {
         if self.behind_since_ms.is_some_and(|ms| ms + self.options.interval_ms <= self.now_ms) {
             self.behind_since_ms = None;
-            self.out.is_behind = true;
+            self.out.is_directory_stale = true;
         }
     }
 }

@@ -50,12 +50,12 @@ impl PendingProbes {
     }
 
     fn take(&mut self, seq: u32) -> Option<PendingProbe> {
-        let index = self.own.iter().position(|ping| ping.seq == seq)?;
+        let index = self.own.iter().position(|probe| probe.seq == seq)?;
         Some(self.own.swap_remove(index))
     }
 
     fn take_relayed(&mut self, seq: u32) -> Option<RelayedProbe> {
-        let index = self.relayed.iter().position(|ping| ping.seq == seq)?;
+        let index = self.relayed.iter().position(|probe| probe.seq == seq)?;
         Some(self.relayed.swap_remove(index))
     }
 }
@@ -97,7 +97,7 @@ impl Detector {
 
     /// Sends the extra probe, unless the peer is already known to be unreachable.
     pub(super) fn send_extra_probe(&mut self, peer: PeerIndex) {
-        let extra_probes = self.probes.own.iter().filter(|ping| ping.is_extra).count();
+        let extra_probes = self.probes.own.iter().filter(|probe| probe.is_extra).count();
         let known = &self.table[peer];
         let is_reachable = known.is_listed && known.unreachable_since_ms.is_none();
         if is_reachable && self.is_listed() && extra_probes < EXTRA_PROBES_MAX {
@@ -107,44 +107,44 @@ impl Detector {
 
     /// Handles a direct probe timeout by requesting indirect probes.
     pub(super) fn on_direct_timeout(&mut self, seq: u32) {
-        let Some(mut ping) = self.probes.take(seq) else { return };
-        if ping.is_extra {
-            return self.fail_probe(ping);
+        let Some(mut probe) = self.probes.take(seq) else { return };
+        if probe.is_extra {
+            return self.fail_probe(probe);
         }
         let count = self.options.indirect_probes;
-        let relays = self.table.sample(count, ping.peer, PeerState::Alive, &mut self.rng);
+        let relays = self.table.sample(count, probe.peer, PeerState::Alive, &mut self.rng);
         for relay in &relays {
-            self.send(*relay, MessageKind::PingRequest, seq, ping.peer);
+            self.send(*relay, MessageKind::PingRequest, seq, probe.peer);
         }
-        ping.pending_relays = relays;
-        self.probes.own.push(ping);
+        probe.pending_relays = relays;
+        self.probes.own.push(probe);
         let delay_ms = self.options.indirect_timeout_ms * (self.health() + 1);
         self.schedule(delay_ms, GossipTimer::IndirectTimeout(seq));
     }
 
     /// Handles an indirect probe timeout by suspecting the peer, unless an ack has arrived.
     pub(super) fn on_indirect_timeout(&mut self, seq: u32) {
-        if let Some(ping) = self.probes.take(seq) {
-            self.fail_probe(ping);
+        if let Some(probe) = self.probes.take(seq) {
+            self.fail_probe(probe);
         }
     }
 
-    fn fail_probe(&mut self, ping: PendingProbe) {
-        if !ping.is_extra {
+    fn fail_probe(&mut self, probe: PendingProbe) {
+        if !probe.is_extra {
             // Missing nacks suggest a local fault, so each worsens the health score (Lifeguard).
-            let is_alone = ping.pending_relays.is_empty() && !ping.has_nack;
-            self.adjust_health(if is_alone { 1 } else { ping.pending_relays.len() as i64 });
+            let is_alone = probe.pending_relays.is_empty() && !probe.has_nack;
+            self.adjust_health(if is_alone { 1 } else { probe.pending_relays.len() as i64 });
         }
-        if self.table[ping.peer].is_listed {
-            self.suspect(ping.peer, ping.incarnation);
-            let accused = &self.table[ping.peer];
-            if accused.state != PeerState::Alive && accused.incarnation == ping.incarnation {
-                self.mark_unreachable(ping.peer);
+        if self.table[probe.peer].is_listed {
+            self.suspect(probe.peer, probe.incarnation);
+            let accused = &self.table[probe.peer];
+            if accused.state != PeerState::Alive && accused.incarnation == probe.incarnation {
+                self.mark_unreachable(probe.peer);
             }
         }
-        if ping.has_nack {
+        if probe.has_nack {
             // This process is reachable, so the unresponsive relays may have crashed too.
-            for relay in ping.pending_relays {
+            for relay in probe.pending_relays {
                 if self.table[relay].is_listed && self.table[relay].state == PeerState::Alive {
                     self.probe(relay, false);
                 }
@@ -154,18 +154,18 @@ impl Detector {
 
     /// Completes a local probe, or forwards the ack of a relayed probe to its origin.
     pub(super) fn on_ack(&mut self, seq: u32) {
-        if let Some(ping) = self.probes.take_relayed(seq) {
-            self.send(ping.origin, MessageKind::Ack, ping.origin_seq, LOCAL);
-        } else if self.probes.take(seq).is_some_and(|ping| !ping.is_extra) {
+        if let Some(probe) = self.probes.take_relayed(seq) {
+            self.send(probe.origin, MessageKind::Ack, probe.origin_seq, LOCAL);
+        } else if self.probes.take(seq).is_some_and(|probe| !probe.is_extra) {
             self.adjust_health(-1);
         }
     }
 
     /// Records that a relay got no ack from the target.
     pub(super) fn on_nack(&mut self, relay: PeerIndex, seq: u32) {
-        if let Some(ping) = self.probes.own.iter_mut().find(|ping| ping.seq == seq) {
-            ping.pending_relays.retain(|pending| *pending != relay);
-            ping.has_nack = true;
+        if let Some(probe) = self.probes.own.iter_mut().find(|probe| probe.seq == seq) {
+            probe.pending_relays.retain(|pending| *pending != relay);
+            probe.has_nack = true;
         }
     }
 
@@ -187,8 +187,8 @@ impl Detector {
 
     /// Sends a nack to the origin if the relayed probe is still outstanding.
     pub(super) fn on_relay_timeout(&mut self, seq: u32) {
-        if let Some(ping) = self.probes.take_relayed(seq) {
-            self.send(ping.origin, MessageKind::Nack, ping.origin_seq, LOCAL);
+        if let Some(probe) = self.probes.take_relayed(seq) {
+            self.send(probe.origin, MessageKind::Nack, probe.origin_seq, LOCAL);
         }
     }
 }

@@ -191,17 +191,13 @@ impl PeerTable {
         self.round.swap(at, last);
     }
 
-    /// Delists and returns the peers that were absent from directory update number `last_listed`.
-    pub(super) fn delist_missing(&mut self, last_listed: u64) -> Vec<PeerIndex> {
+    /// Delists and returns the peers that were absent from directory update number `update`.
+    pub(super) fn delist_missing(&mut self, update: u64) -> Vec<PeerIndex> {
         let peers = &self.peers;
-        let missing: Vec<_> = self
-            .round
-            .iter()
-            .copied()
-            .filter(|peer| peers[*peer].last_listed != last_listed)
-            .collect();
+        let missing: Vec<_> =
+            self.round.iter().copied().filter(|peer| peers[*peer].last_listed != update).collect();
         if !missing.is_empty() {
-            self.round.retain(|peer| peers[*peer].last_listed == last_listed);
+            self.round.retain(|peer| peers[*peer].last_listed == update);
         }
         for peer in &missing {
             self.uncount(*peer);

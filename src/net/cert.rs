@@ -207,7 +207,8 @@ mod tests {
             let key = rcgen::KeyPair::generate().unwrap();
             let mut params = rcgen::CertificateParams::default();
             params.not_after = rcgen::date_time_ymd(2031, 5, 6);
-            params.subject_alt_names = vec![rcgen::SanType::URI("tenure://c/n".try_into().unwrap())];
+            let uri = rcgen::SanType::URI("tenure://c/n".try_into().unwrap());
+            params.subject_alt_names = vec![uri];
             let mut der = params.self_signed(&key).unwrap().der().to_vec();
             prop_assert_eq!(not_after(&der), Some(1_935_792_000));
             let at = at % der.len();

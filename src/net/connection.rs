@@ -119,7 +119,7 @@ pub struct IncomingRequest {
 impl IncomingRequest {
     pub(super) fn new(core: &Arc<ConnectionCore>, method: Method, body: Bytes) -> IncomingRequest {
         let bytes = body.len();
-        core.state().unread += bytes;
+        core.state().request_bytes += bytes;
         IncomingRequest { method, body, _charge: UnreadBytesGuard { core: core.clone(), bytes } }
     }
 }
@@ -172,8 +172,8 @@ pub(super) struct ConnectionState {
     pub last_id: u64,
     pub outstanding: BTreeMap<u64, OutstandingCall>,
     pub serving: BTreeMap<u64, AbortHandle>,
-    pub unread: usize,
-    pub stalled: bool,
+    pub request_bytes: usize,
+    pub is_read_paused: bool,
     pub close_reason: Option<Error>,
 }
 
@@ -183,7 +183,7 @@ pub(super) struct ConnectionCore {
     pub class: ConnectionClass,
     pub remote: RemoteIdentity,
     pub limits: ConnectionLimits,
-    pub service: Arc<dyn ConnectionHandler>,
+    pub handler: Arc<dyn ConnectionHandler>,
     /// The client memory budget, or `None` if this connection is exempt from it.
     budget: Option<Arc<MemoryBudget>>,
     /// The circuit breaker to notify of received data and failures, if the link has one.
@@ -210,7 +210,7 @@ impl ConnectionCore {
         side: ConnectionSide,
         remote: RemoteIdentity,
         limits: ConnectionLimits,
-        service: Arc<dyn ConnectionHandler>,
+        handler: Arc<dyn ConnectionHandler>,
         budget: Option<Arc<MemoryBudget>>,
         breaker: Option<Arc<CircuitBreaker>>,
     ) -> Arc<ConnectionCore> {
@@ -222,7 +222,7 @@ impl ConnectionCore {
             class: remote.hello.class,
             remote,
             limits,
-            service,
+            handler,
             budget,
             breaker,
             buffered,
@@ -248,7 +248,7 @@ impl ConnectionCore {
         let charge = if state.close_reason.is_some() {
             0
         } else {
-            driver_bytes + state.out.len() + state.unread
+            driver_bytes + state.out.len() + state.request_bytes
         };
         budget.change(self.buffered.swap(charge, Relaxed), charge);
     }
@@ -272,9 +272,9 @@ impl ConnectionCore {
     /// is back within the limit.
     pub fn release_request_bytes(&self, bytes: usize) {
         let mut state = self.state();
-        state.unread = state.unread.saturating_sub(bytes);
-        if state.stalled && state.unread <= self.limits.in_bytes {
-            state.stalled = false;
+        state.request_bytes = state.request_bytes.saturating_sub(bytes);
+        if state.is_read_paused && state.request_bytes <= self.limits.in_bytes {
+            state.is_read_paused = false;
             wake(state.driver.as_ref());
         }
     }
@@ -365,7 +365,7 @@ impl ConnectionCore {
         drop(outstanding);
         serving.into_values().for_each(|task| task.abort());
         self.closed.send_replace(true);
-        self.service.closed(&Connection(self.clone()), &reason);
+        self.handler.closed(&Connection(self.clone()), &reason);
     }
 
     /// Waits until the send buffer has space for `bytes` more bytes.

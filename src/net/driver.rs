@@ -148,8 +148,8 @@ impl ConnectionDriver {
         for _ in 0..if self.core.is_budgeted() { 2 } else { READS_PER_POLL } {
             {
                 let mut state = self.core.state();
-                if state.unread > self.core.limits.in_bytes {
-                    state.stalled = true;
+                if state.request_bytes > self.core.limits.in_bytes {
+                    state.is_read_paused = true;
                     return Ok(());
                 }
             }
@@ -191,7 +191,7 @@ impl ConnectionDriver {
         while self.timer.as_mut().poll(cx).is_ready() {
             let idle = self.last_received.elapsed();
             let limits = &self.core.limits;
-            if self.core.state().stalled {
+            if self.core.state().is_read_paused {
                 // This side has paused reading, so the lack of input is not the peer's fault.
                 self.last_received = now();
             } else if idle >= limits.dead_after {
@@ -253,7 +253,7 @@ fn cap(core: &ConnectionCore, kind: EnvelopeKind, id: u64, method: Method) -> us
         EnvelopeKind::NetResponse | EnvelopeKind::NetResponsePart => {
             core.state().outstanding.get(&id).map_or(core.class.payload_cap(), |call| call.cap)
         }
-        _ => core.service.cap(core.class, method).min(core.class.payload_cap()),
+        _ => core.handler.cap(core.class, method).min(core.class.payload_cap()),
     }
 }
 
@@ -324,7 +324,7 @@ fn dispatch_frame(core: &Arc<ConnectionCore>, frame: Frame) -> Result<()> {
             }
         }
         (EnvelopeKind::NetEvent, _) => {
-            core.service.event(&Connection(core.clone()), method, payload)
+            core.handler.event(&Connection(core.clone()), method, payload)
         }
         (EnvelopeKind::NetPing, _) => {
             core.send_control(&mut core.state(), EnvelopeKind::NetPong, 0, &[])
@@ -391,13 +391,13 @@ async fn send_chunks(core: &ConnectionCore, id: u64, body: &mut Bytes) -> Result
 
 fn serve(core: &Arc<ConnectionCore>, id: u64, request: IncomingRequest) {
     let from = Connection(core.clone());
-    let reply = core.service.handle(from, request);
-    let serving = RequestGuard { core: core.clone(), id, responded: false };
-    // Hold the lock until the task is registered in `serving`, so that it cannot finish first.
+    let reply = core.handler.handle(from, request);
+    let guard = RequestGuard { core: core.clone(), id, responded: false };
+    // Hold the lock until the task is registered in `guard`, so that it cannot finish first.
     let mut state = core.state();
     let task = tokio::spawn(async move {
         let mut response = reply.await;
-        let core = serving.core.clone();
+        let core = guard.core.clone();
         if let Ok(body) = &mut response {
             let _charge = core.charge_response(body.len());
             if send_chunks(&core, id, body).await.is_err()
@@ -434,7 +434,7 @@ fn serve(core: &Arc<ConnectionCore>, id: u64, request: IncomingRequest) {
             ),
         }
         drop(state);
-        serving.done();
+        guard.done();
     });
     state.serving.insert(id, task.abort_handle());
 }

@@ -212,7 +212,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_decode_across_any_split(payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..6000), 1..5), step in 1usize..5000) {
+        fn frames_decode_across_any_split(
+            payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..6000), 1..5),
+            step in 1usize..5000,
+        ) {
             let mut wire = Vec::new();
             for (i, p) in payloads.iter().enumerate() {
                 encode_into(EnvelopeKind::NetEvent, i as u64, Method(1), p, &mut wire).unwrap();
@@ -248,7 +251,8 @@ mod tests {
             let mut bytes = encode_one(EnvelopeKind::NetEvent, &payload);
             let bit = bit % (bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(!matches!(decode(&mut BytesMut::from(&bytes[..]), |_, _, _| 1 << 20), Ok(Some(_))));
+            let decoded = decode(&mut BytesMut::from(&bytes[..]), |_, _, _| 1 << 20);
+            prop_assert!(!matches!(decoded, Ok(Some(_))));
         }
     }
 }

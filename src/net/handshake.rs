@@ -423,14 +423,14 @@ fn validate_hello(
         ));
     }
     // Members are exempt from the resource limits, so that clients cannot lock them out.
-    let is_known = shared.admission.is_member(&hello);
-    if !is_known && low_on_fds {
+    let is_member = shared.admission.is_member(&hello);
+    if !is_member && low_on_fds {
         return Err(ConnectionRejection::new(
             ConnectionRejectionReason::Busy,
             format!("{} is low on file descriptors; raise its limit (ulimit -n)", own.party),
         ));
     }
-    if !is_known && shared.is_full() {
+    if !is_member && shared.is_full() {
         return Err(ConnectionRejection::new(
             ConnectionRejectionReason::Busy,
             format!(
@@ -447,7 +447,7 @@ fn validate_hello(
     }
     shared.admission.admit(&hello)?;
     if let (Party::Client(name), Some(_)) = (&hello.party, certificate) {
-        shared.service.admit_client(name)?;
+        shared.handler.admit_client(name)?;
     }
     Ok((hello, own))
 }

@@ -458,7 +458,8 @@ pub(super) mod tests {
 
         #[test]
         fn round_trip(incarnation: u128, instance_id: u128, to: Option<String>) {
-            let sent = Hello { incarnation, instance_id, to: to.map(|t| t.chars().take(200).collect()), ..hello("n") };
+            let to = to.map(|t| t.chars().take(200).collect());
+            let sent = Hello { incarnation, instance_id, to, ..hello("n") };
             let bytes = sent.encode(EnvelopeKind::NetWelcome).unwrap();
             prop_assert_eq!(Hello::decode(EnvelopeKind::NetWelcome, &bytes).unwrap(), sent);
         }

@@ -103,7 +103,7 @@ pub struct NetSettings {
     /// or a handshake after this long, although that step continues in the background.
     pub connect_timeout: Duration,
     /// Handshake timeout, for both incoming and outgoing connections.
-    pub accept_timeout: Duration,
+    pub handshake_timeout: Duration,
     /// Maximum number of concurrent incoming handshakes per listen address. At the limit, a new
     /// connection evicts the oldest handshake if that has run for at least [`HANDSHAKE_MIN`].
     /// Otherwise the new connection is closed immediately.
@@ -134,7 +134,7 @@ impl Default for NetSettings {
     fn default() -> NetSettings {
         NetSettings {
             connect_timeout: Duration::from_secs(2),
-            accept_timeout: Duration::from_secs(5),
+            handshake_timeout: Duration::from_secs(5),
             max_handshakes: 128,
             max_connections: 4096,
             backoff_min: Duration::from_millis(25),
@@ -171,7 +171,7 @@ pub struct NetSetup {
     /// Timeouts and resource limits.
     pub settings: NetSettings,
     /// Handles incoming requests and events.
-    pub service: Arc<dyn ConnectionHandler>,
+    pub handler: Arc<dyn ConnectionHandler>,
     /// Decides which peers may connect.
     pub admission: Arc<dyn Admission>,
     /// Source of backoff jitter and authentication nonces.
@@ -207,7 +207,7 @@ pub(crate) struct NetCore {
     /// other values.
     former_incarnations: Mutex<BTreeSet<u128>>,
     settings: NetSettings,
-    service: Arc<dyn ConnectionHandler>,
+    handler: Arc<dyn ConnectionHandler>,
     admission: Arc<dyn Admission>,
     rng: Mutex<Box<dyn Rng>>,
     runtime: Handle,
@@ -340,7 +340,8 @@ impl NetCore {
         *count += 1;
         if *count == 1 || now.duration_since(*logged) >= LOG_INTERVAL {
             *logged = now;
-            tracing::warn!(reason = ?rejection.reason, address, count = *count, "{action}: {}", rejection.message);
+            let ConnectionRejection { reason, message } = rejection;
+            tracing::warn!(?reason, address, count = *count, "{action}: {message}");
         }
     }
 
@@ -368,7 +369,7 @@ impl NetCore {
             side,
             remote,
             limits,
-            self.service.clone(),
+            self.handler.clone(),
             budget,
             breaker,
         );
@@ -383,14 +384,17 @@ impl NetCore {
         let (shared, task_connection) = (self.clone(), connection.clone());
         self.runtime.spawn(async move {
             let _entry = entry;
-            shared.service.opened(&task_connection);
+            shared.handler.opened(&task_connection);
             let driver = driver::ConnectionDriver::new(core, stream, BytesMut::new()).run();
             let Some(age) = age else { return driver.await };
             let mut driver = std::pin::pin!(driver);
             tokio::select! {
                 biased;
                 () = &mut driver => return,
-                () = sleep(age) => task_connection.close(Error::new(Status::Unavailable, "the connection has reached its maximum age")),
+                () = sleep(age) => {
+                    let reason = "the connection has reached its maximum age";
+                    task_connection.close(Error::new(Status::Unavailable, reason));
+                }
             }
             driver.await;
         });
@@ -438,7 +442,7 @@ impl Net {
             former_incarnations: Mutex::default(),
             budget: Arc::new(MemoryBudget::new(setup.settings.client_bytes)),
             settings: setup.settings,
-            service: setup.service,
+            handler: setup.handler,
             admission: setup.admission,
             rng: Mutex::new(setup.rng),
             runtime,
@@ -606,17 +610,17 @@ async fn reload(shared: Weak<NetCore>, tls: Arc<Tls>, interval: Duration) {
         sleep(interval).await;
         let Some(shared) = shared.upgrade() else { return };
         let outcome = tls.reload();
-        let mut known = lock(&shared.reload_error);
+        let mut last_error = lock(&shared.reload_error);
         if let Err(error) = &outcome
-            && known.as_ref() != Some(error)
+            && last_error.as_ref() != Some(error)
         {
             tracing::warn!(
                 "cannot reload the TLS files; keeping the current certificates: {}",
                 error.message()
             );
         }
-        *known = outcome.err();
-        drop(known);
+        *last_error = outcome.err();
+        drop(last_error);
         let open: Vec<Connection> = lock(&shared.connections).values().cloned().collect();
         for connection in open {
             if connection.remote().certificate.as_ref().is_some_and(|c| tls.is_revoked(c)) {
@@ -647,7 +651,7 @@ struct HandshakeGuard {
 
 impl Drop for HandshakeGuard {
     fn drop(&mut self) {
-        lock(&self.handshakes).retain(|waiting| waiting.id != self.id);
+        lock(&self.handshakes).retain(|pending| pending.id != self.id);
     }
 }
 
@@ -690,22 +694,22 @@ fn start_handshake(
     address: String,
     (allowed, low_on_fds): (AllowedParties, bool),
 ) {
-    let mut waiting = lock(handshakes);
-    if waiting.len() >= shared.settings.max_handshakes {
-        match waiting.front() {
+    let mut pending = lock(handshakes);
+    if pending.len() >= shared.settings.max_handshakes {
+        match pending.front() {
             // The task takes this lock when it exits, but `abort` does not wait, so this cannot
             // deadlock.
             Some(oldest) if oldest.since.elapsed() >= HANDSHAKE_MIN => oldest.task.abort(),
             _ => return,
         }
-        waiting.pop_front();
+        pending.pop_front();
     }
     let id = shared.accepted.fetch_add(1, Relaxed);
     let handshake = HandshakeGuard { handshakes: handshakes.clone(), id };
     let shared = shared.clone();
     let task = shared.runtime.clone().spawn(async move {
         let handshaking = handshake::accept(&shared, stream, &address, (allowed, low_on_fds));
-        let result = tokio::time::timeout(shared.settings.accept_timeout, handshaking).await;
+        let result = tokio::time::timeout(shared.settings.handshake_timeout, handshaking).await;
         drop(handshake);
         match result {
             Ok(Ok((stream, remote))) => {
@@ -724,7 +728,7 @@ fn start_handshake(
             Err(_) => tracing::debug!(address, "the handshake timed out"),
         }
     });
-    waiting.push_back(PendingHandshake { id, since: now(), task: task.abort_handle() });
+    pending.push_back(PendingHandshake { id, since: now(), task: task.abort_handle() });
 }
 
 #[cfg(test)]

@@ -274,7 +274,7 @@ async fn attempt(
     let handshake = handshake::dial(shared, stream, address, target.node.as_ref(), link.class);
     let step_name = format!("the handshake with {address}");
     let (stream, remote) =
-        slow_step(shared, link, &step_name, settings.accept_timeout, handshake).await??;
+        slow_step(shared, link, &step_name, settings.handshake_timeout, handshake).await??;
     Ok(shared.establish(stream, remote, super::ConnectionSide::Dialler, link.breaker.clone()))
 }
 

@@ -52,8 +52,8 @@ impl ReplayWindow {
     fn record(&mut self, counter: u64) {
         if counter > self.highest {
             // Clear the bits that the window reuses as it advances.
-            let passed = (counter - self.highest).min(WINDOW);
-            for skipped in counter + 1 - passed..=counter {
+            let advance = (counter - self.highest).min(WINDOW);
+            for skipped in counter + 1 - advance..=counter {
                 let (word, bit) = ReplayWindow::bit(skipped);
                 self.seen[word] &= !bit;
             }
@@ -85,7 +85,7 @@ pub struct DatagramSealer {
     sealing_key: Option<(u32, LessSafeKey)>,
     /// Keyed by the sender's instance ID.
     senders: HashMap<u64, KnownSender>,
-    opened: u64,
+    opened_count: u64,
 }
 
 fn derive(key: &[u8; 32], instance_id: u64) -> Option<LessSafeKey> {
@@ -113,7 +113,7 @@ impl DatagramSealer {
             keys: Vec::new(),
             sealing_key: None,
             senders: HashMap::new(),
-            opened: 0,
+            opened_count: 0,
         }
     }
 
@@ -225,10 +225,10 @@ impl DatagramSealer {
                 self.senders.remove(&oldest);
             }
         }
-        self.opened += 1;
+        self.opened_count += 1;
         let sender = self.senders.entry(instance_id).or_default();
         sender.window.record(counter);
-        sender.last_used = self.opened;
+        sender.last_used = self.opened_count;
         sender.key = derived.or(sender.key.take());
     }
 }

@@ -94,7 +94,7 @@ pub(super) fn datagram_socket(address: SocketAddr) -> Result<UdpSocket> {
 
 fn set(fd: RawFd, level: i32, option: i32, value: i32, what: &str) -> Result<()> {
     // SAFETY: the pointer and length describe a live `i32`, and the descriptor is open.
-    let failed = unsafe {
+    let result = unsafe {
         libc::setsockopt(
             fd,
             level,
@@ -103,7 +103,7 @@ fn set(fd: RawFd, level: i32, option: i32, value: i32, what: &str) -> Result<()>
             size_of::<i32>() as libc::socklen_t,
         )
     };
-    if failed == 0 { Ok(()) } else { Err(os_error(&format!("cannot set {what}"))) }
+    if result == 0 { Ok(()) } else { Err(os_error(&format!("cannot set {what}"))) }
 }
 
 /// Applies `options` to a connected socket, and moves it off descriptors 0 to 2 if necessary.

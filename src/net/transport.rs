@@ -82,9 +82,9 @@ async fn resolve(address: &str) -> Result<Vec<SocketAddr>> {
 
 impl Tcp {
     async fn connect(&self, addresses: &[String]) -> Result<TcpConnection> {
-        let none = || Error::new(Status::Unavailable, "the DNS lookup returned no address");
+        let no_address = || Error::new(Status::Unavailable, "the DNS lookup returned no address");
         let stream = connect_any(addresses.iter().filter_map(|at| at.parse().ok()).collect()).await;
-        let stream = stream.map_err(|last| last.unwrap_or_else(none))?;
+        let stream = stream.map_err(|last| last.unwrap_or_else(no_address))?;
         socket::prepare(stream, &self.0).map(TcpConnection::new)
     }
 }

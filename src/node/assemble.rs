@@ -101,7 +101,7 @@ fn open_durable_or_cluster(
 #[cfg(not(feature = "cluster"))]
 fn open_durable_or_cluster(
     config: &Config,
-    named: Option<&NodeId>,
+    configured_id: Option<&NodeId>,
     env: &mut Env,
     sink: Arc<dyn EventSink>,
 ) -> Result<Option<(Engine, NodeId)>> {
@@ -114,7 +114,7 @@ fn open_durable_or_cluster(
     if config.get("data_dir")?.is_empty() {
         return Ok(None);
     }
-    let (dir, id) = data_dir(config, named, env)?;
+    let (dir, id) = data_dir(config, configured_id, env)?;
     let engine = crate::engine::EpochsOnlyEngine::open(dir, open_memory(config, env, sink)?)?;
     Ok(Some((Engine::boxed(engine), id)))
 }

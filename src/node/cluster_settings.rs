@@ -304,7 +304,8 @@ pub(super) fn options(
             return Err(Error::invalid(
                 "listen",
                 format_args!(
-                    "{listen}: the port must not be 0, because other members connect to {own_address}"
+                    "{listen}: the port must not be 0, because other members connect to \
+                     {own_address}"
                 ),
             ));
         }

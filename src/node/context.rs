@@ -238,9 +238,9 @@ impl NodeContext {
 
     /// Persists the default session's secret if `take_over` is enabled, so that the next process
     /// can take the session over. Must be called before the session is opened with that secret.
-    pub(super) fn persist_secret(&self, session: &str, nonce: u128) -> Result<()> {
+    pub(super) fn persist_secret(&self, session: &str, secret: u128) -> Result<()> {
         match &self.secrets {
-            Some(secrets) if self.stores_secret_of(session) => secrets.put(nonce),
+            Some(secrets) if self.stores_secret_of(session) => secrets.put(secret),
             _ => Ok(()),
         }
     }

@@ -20,7 +20,7 @@ use super::session::Session;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, NodeId, Result, SessionId, Status, Token};
 use crate::ledger::{
-    self, ComponentOutcome, GranterLock, IssuedLeaseOp, IssuedLeaseOutcome, Outcome,
+    self, ComponentOutcome, IssuedLeaseOp, IssuedLeaseOutcome, Outcome, RequiredLock,
 };
 
 /// A lease grant to send to the holder, which passes it to [`super::Gate::heartbeat`].
@@ -78,7 +78,7 @@ fn serialize_ms<S: serde::Serializer>(
 #[derive(Clone)]
 pub struct Granter {
     session: Session,
-    granter_lock: GranterLock,
+    granter_lock: RequiredLock,
     /// Cached epoch and holder of each lease. Only this granter can change them while it holds its
     /// lock.
     lease_cache: Arc<Mutex<HashMap<Key, (u64, String)>>>,
@@ -99,7 +99,7 @@ impl Granter {
         };
         Ok(Granter {
             session,
-            granter_lock: GranterLock { key: Key::new(key)?, term },
+            granter_lock: RequiredLock { key: Key::new(key)?, token: term },
             lease_cache: Arc::default(),
         })
     }
@@ -111,12 +111,12 @@ impl Granter {
 
     /// Returns the fencing token of the granter's lock. A later granter has a higher token.
     pub fn term(&self) -> Token {
-        self.granter_lock.term
+        self.granter_lock.token
     }
 
     /// Returns whether the granter still holds its lock, in the holder's view.
     pub fn is_leader(&self) -> bool {
-        self.session.is_held(self.granter_lock.key.as_bytes(), self.granter_lock.term)
+        self.session.is_held(self.granter_lock.key.as_bytes(), self.granter_lock.token)
     }
 
     fn execute(&self, op: IssuedLeaseOp) -> Result<IssuedLeaseOutcome> {
@@ -143,7 +143,7 @@ impl Granter {
     fn fenced_error(&self, current: Token) -> Error {
         let message = format!(
             "the granter of term {} is no longer the leader: it has lost its lock",
-            self.granter_lock.term
+            self.granter_lock.token
         );
         Error::new(Status::Fenced, message).with_token(current.0)
     }
@@ -220,9 +220,9 @@ impl Granter {
             Some(cached) => cached,
             None => {
                 let issued = self.issued_lease(key)?.ok_or_else(|| {
-                    let serialize_key =
+                    let message =
                         format!("cannot extend lease {lease_key}: no holder has been promoted");
-                    Error::new(Status::NotHolder, serialize_key)
+                    Error::new(Status::NotHolder, message)
                 })?;
                 self.lease_cache().insert(lease_key.clone(), (issued.epoch, issued.holder.clone()));
                 (issued.epoch, issued.holder)
@@ -289,12 +289,12 @@ impl Granter {
     /// # Errors
     /// [`Status::NotHolder`] if the lock was already lost, and the common errors.
     pub fn resign(&self) -> Result<()> {
-        self.session.release(self.granter_lock.key.as_bytes(), self.granter_lock.term)
+        self.session.release(self.granter_lock.key.as_bytes(), self.granter_lock.token)
     }
 
     /// Like [`Granter::resign`], but does not block or report errors. For use in destructors.
     pub fn resign_later(&self) {
-        self.session.release_later(self.granter_lock.key.as_bytes(), self.granter_lock.term);
+        self.session.release_later(self.granter_lock.key.as_bytes(), self.granter_lock.token);
     }
 }
 
@@ -316,7 +316,7 @@ pub(super) fn issued_leases(
         holder: lease.holder,
         remaining: Duration::from_millis(lease.remaining_ms),
         acknowledged: lease.acknowledged,
-        term: lease.term,
+        term: lease.granter_token,
     };
     Ok(leases.into_iter().map(convert).collect())
 }

@@ -325,7 +325,7 @@ impl Node {
                         "cannot be combined with a host-provided lock service",
                     ));
                 }
-                (passed, configured_id) => passed.or(configured_id),
+                (passed, configured) => passed.or(configured),
             };
             match service {
                 Some(service) => {

@@ -90,12 +90,18 @@ impl LevelReader<'_> {
             |first: u32, last: u32| shard.is_none_or(|shard| (first..=last).contains(&shard));
         let mut primaries: BTreeMap<u32, Option<(String, Token)>> = BTreeMap::new();
         let mut ranges = Vec::new();
-        for (run, owner) in table.ranges(0).filter(|(run, _)| contains(run.first, run.last)) {
-            let mut range =
-                RangeOverview { first: run.first, last: run.last, ..Default::default() };
+        for (shard_range, owner) in
+            table.ranges(0).filter(|(shard_range, _)| contains(shard_range.first, shard_range.last))
+        {
+            let mut range = RangeOverview {
+                first: shard_range.first,
+                last: shard_range.last,
+                ..Default::default()
+            };
             if let Some(group) = table.groups.get(&owner) {
                 range.group = group.name.clone();
-                range.replicas = group.replicas.iter().map(|member| member.node.clone()).collect();
+                range.replicas =
+                    group.replicas.iter().map(|replica| replica.node.clone()).collect();
                 if let Entry::Vacant(vacant) = primaries.entry(owner) {
                     let lock = group_lock_key(&group.name)
                         .map(|lease_key| self.lock(&lease_key))

@@ -330,7 +330,7 @@ impl Node {
         let groups = table.groups.values().take(OVERVIEW_GROUPS_MAX).map(|group| GroupOverview {
             name: group.name.clone(),
             primary: primary(&group.name),
-            replicas: group.replicas.iter().map(|member| member.node.clone()).collect(),
+            replicas: group.replicas.iter().map(|replica| replica.node.clone()).collect(),
             size: group.size,
             shards: table.owned(group.number),
         });
@@ -460,9 +460,9 @@ pub(super) fn migration_overview(
     clock_ms: u64,
 ) -> MigrationOverview {
     let (shards, from, to) = match &row.kind {
-        MigrationKind::Shards { ranges: runs, from, to } => {
+        MigrationKind::Shards { ranges, from, to } => {
             let name = |group: &u32| table.group_name(*group).to_owned();
-            (format_ranges(runs), name(from), name(to))
+            (format_ranges(ranges), name(from), name(to))
         }
         MigrationKind::Replica { node, replaces, .. } => {
             (String::new(), replaces.clone(), node.clone())

@@ -23,7 +23,7 @@ const LOCATION: &str = "session.location";
 
 impl SessionSecretStore {
     /// Returns a takeover request for the previous process's session, if a secret is stored.
-    pub(super) fn takeover(&self, keep: bool) -> Result<Option<Takeover>> {
+    pub(super) fn takeover(&self, keep_locks: bool) -> Result<Option<Takeover>> {
         let Some(stored) = self.values.get_meta(SECRET)? else { return Ok(None) };
         let Ok(bytes) = stored.try_into() else {
             let message =
@@ -34,11 +34,7 @@ impl SessionSecretStore {
         // only if it used the same directory, not a copy, during the same boot.
         let predecessor_exited = !self.location.is_empty()
             && self.values.get_meta(LOCATION)?.as_ref() == Some(&self.location);
-        Ok(Some(Takeover {
-            secret: u128::from_le_bytes(bytes),
-            keep_locks: keep,
-            predecessor_exited,
-        }))
+        Ok(Some(Takeover { secret: u128::from_le_bytes(bytes), keep_locks, predecessor_exited }))
     }
 
     pub(super) fn put(&self, secret: u128) -> Result<()> {

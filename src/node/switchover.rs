@@ -187,7 +187,7 @@ impl Node {
             timeout_ms,
             nonce,
         };
-        let number = match execute_gate_op(&session, op)? {
+        let command_id = match execute_gate_op(&session, op)? {
             GateOutcome::Issued { command_id: command } => command,
             GateOutcome::Rejected(GateRejection::InProgress) => {
                 let message = format!("another switchover of {lease_key} is in progress");
@@ -199,7 +199,7 @@ impl Node {
         let deadline = Deadline::after(timeout.saturating_add(session.request_timeout() * 2));
         loop {
             let entries = commands(&context.engine, GateQuery::Command(lease_key.clone()))?;
-            let command = entries.into_iter().find(|command| command.id == number);
+            let command = entries.into_iter().find(|command| command.id == command_id);
             match command {
                 Some(SwitchoverCommand { result: Some(result), .. }) => return Ok(result),
                 Some(SwitchoverCommand { is_accepted: false, remaining_ms: 0, .. }) => {

@@ -133,8 +133,8 @@ pub fn active_alerts(status: &StatusView) -> Vec<Alert> {
 /// Returns the number of healthy voters, the quorum size and the total number of voters.
 pub(super) fn voter_counts(status: &StatusView) -> (usize, usize, usize) {
     let voters = status.members.iter().filter(|member| member.role != "learner");
-    let all = voters.clone().count();
-    (voters.filter(|member| member.is_healthy()).count(), all / 2 + 1, all)
+    let total = voters.clone().count();
+    (voters.filter(|member| member.is_healthy()).count(), total / 2 + 1, total)
 }
 
 /// Returns the command that diagnoses the connection to a member.
@@ -153,15 +153,15 @@ fn no_quorum(status: &StatusView) -> Vec<Finding> {
     if status.leader.is_some() || !matches!(status.engine.as_str(), "raft" | "client") {
         return Vec::new();
     }
-    let (up, quorum, all) = voter_counts(status);
+    let (healthy, quorum, total) = voter_counts(status);
     let addresses = status.members.iter().map(|member| member.address.as_str());
     let addresses: Vec<&str> = addresses.filter(|address| address.contains(':')).collect();
-    let (title, text) = if status.whole_cluster && up < quorum {
+    let (title, text) = if status.whole_cluster && healthy < quorum {
         let text = format!(
             "A quorum requires {quorum}. Start the other members with their existing data \
              directories. Do not wipe a directory: a member that has lost its state is rejected."
         );
-        (format!("No quorum: {}", healthy_members(up, all)), text)
+        (format!("No quorum: {}", healthy_members(healthy, total)), text)
     } else {
         let text = "Locks and leases cannot be acquired or renewed. An election takes a second or \
              two; if the alert persists, check the members.";
@@ -270,18 +270,18 @@ fn disk_full(status: &StatusView) -> Vec<Finding> {
 }
 
 fn no_fault_tolerance(status: &StatusView) -> Vec<Finding> {
-    let (up, quorum, all) = voter_counts(status);
-    if !status.whole_cluster || status.leader.is_none() || all < 2 || up > quorum {
+    let (healthy, quorum, total) = voter_counts(status);
+    if !status.whole_cluster || status.leader.is_none() || total < 2 || healthy > quorum {
         return Vec::new();
     }
     vec![Finding {
         subject: String::new(),
         title: "The cluster cannot tolerate a member failure".to_owned(),
         text: format!(
-            "{up} of {all} voters are healthy, and a quorum requires {quorum}. One more failure \
+            "{healthy} of {total} voters are healthy, and a quorum requires {quorum}. One more failure \
              makes the cluster unavailable."
         ),
-        fix: if up == all { "tenure members --join-token NAME" } else { "tenure members" }
+        fix: if healthy == total { "tenure members --join-token NAME" } else { "tenure members" }
             .to_owned(),
     }]
 }
@@ -506,11 +506,11 @@ fn version_skew(status: &StatusView) -> Vec<Finding> {
 fn unsafe_option(status: &StatusView) -> Vec<Finding> {
     let member_findings = |member: &MemberRow| {
         let name = member.name.clone();
-        let finding = move |mode: &String| Finding {
-            subject: format!("{name} {mode}"),
+        let finding = move |option: &String| Finding {
+            subject: format!("{name} {option}"),
             title: format!("{name} has an unsafe option enabled"),
-            text: format!("{mode}."),
-            fix: safe_setting(mode),
+            text: format!("{option}."),
+            fix: safe_setting(option),
         };
         member.unsafe_options.iter().map(finding).collect::<Vec<_>>()
     };
@@ -518,8 +518,8 @@ fn unsafe_option(status: &StatusView) -> Vec<Finding> {
 }
 
 /// Returns the setting change that disables an unsafe option.
-fn safe_setting(mode: &str) -> String {
-    let setting = mode.split([' ', ':']).find_map(|word| word.split_once('='));
+fn safe_setting(option: &str) -> String {
+    let setting = option.split([' ', ':']).find_map(|word| word.split_once('='));
     match setting {
         Some(("gate.mode", _)) => "gate.mode = block-write".to_owned(),
         Some(("gate.clock", _)) => "gate.clock = boottime".to_owned(),

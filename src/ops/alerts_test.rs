@@ -66,7 +66,7 @@ fn healthy() -> StatusView {
 }
 
 fn ids(status: &StatusView) -> Vec<&'static str> {
-    active_alerts(status).into_iter().map(|item| item.id).collect()
+    active_alerts(status).into_iter().map(|alert| alert.id).collect()
 }
 
 /// A change to the healthy status, and the IDs of the alerts that it must raise.
@@ -115,15 +115,15 @@ fn each_alert_fires_only_on_its_condition() {
         let mut status = healthy();
         change(&mut status);
         assert_eq!(ids(&status), *expected, "case {number}");
-        for item in active_alerts(&status) {
-            assert!(!item.title.is_empty() && !item.title.ends_with('.'), "{item:?}");
-            assert!(!item.text.is_empty() && !item.fix.is_empty(), "{item:?}");
+        for alert in active_alerts(&status) {
+            assert!(!alert.title.is_empty() && !alert.title.ends_with('.'), "{alert:?}");
+            assert!(!alert.text.is_empty() && !alert.fix.is_empty(), "{alert:?}");
         }
     }
     let covered: BTreeSet<&str> = CASES.iter().flat_map(|(_, ids)| ids.iter().copied()).collect();
-    let rows: BTreeSet<&str> = RULES.iter().map(|rule| rule.id).collect();
-    assert_eq!(covered, rows, "every rule has a test case");
-    assert_eq!(rows.len(), RULES.len());
+    let rule_ids: BTreeSet<&str> = RULES.iter().map(|rule| rule.id).collect();
+    assert_eq!(covered, rule_ids, "every rule has a test case");
+    assert_eq!(rule_ids.len(), RULES.len());
 }
 
 #[test]
@@ -149,10 +149,10 @@ fn quorum_loss_reports_member_counts() {
     status.leader = None;
     status.members[1].state = "unreachable".to_owned();
     status.members[2].state = "unreachable".to_owned();
-    let items = active_alerts(&status);
-    assert_eq!(items[0].title, "No quorum: 1 of 3 members healthy");
-    assert_eq!(items[1].title, "b and c are unreachable");
-    assert_eq!(items[1].fix, "tenure doctor --connect b.example:7001");
+    let alerts = active_alerts(&status);
+    assert_eq!(alerts[0].title, "No quorum: 1 of 3 members healthy");
+    assert_eq!(alerts[1].title, "b and c are unreachable");
+    assert_eq!(alerts[1].fix, "tenure doctor --connect b.example:7001");
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn unsafe_option_suggests_the_safe_setting() {
         ("granter_trust_receipt=true: leases", "granter_trust_receipt = false"),
         ("data_dir: unmarked", "tenure doctor"),
     ];
-    for (mode, remedy) in remedies {
-        assert_eq!(safe_setting(mode), remedy);
+    for (option, remedy) in remedies {
+        assert_eq!(safe_setting(option), remedy);
     }
 }

@@ -33,9 +33,9 @@ pub(super) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Formats the number of reachable members out of the total.
-pub(super) fn healthy_members(up: usize, all: usize) -> String {
-    format!("{up} of {all} members healthy")
+/// Formats the number of healthy members out of the total.
+pub(super) fn healthy_members(healthy: usize, total: usize) -> String {
+    format!("{healthy} of {total} members healthy")
 }
 
 /// Quotes a shell argument if needed, so that a name cannot inject into a suggested command.

@@ -52,7 +52,7 @@ pub fn open(config: &Config, open: impl FnOnce() -> Result<Node>) -> Result<Node
     let node = open()?;
     if let Some(listener) = listener {
         let _ = listener.served.node.set(node.downgrade());
-        node.report_ops_listen(listener.failure.clone());
+        node.report_ops_listen(listener.bind_error.clone());
         node.attach(Box::new(listener));
     }
     Ok(node)
@@ -69,7 +69,7 @@ struct ServedNode {
 struct OpsListener {
     served: Arc<ServedNode>,
     /// The bind error, for as long as the address is unavailable.
-    failure: Arc<Mutex<Option<String>>>,
+    bind_error: Arc<Mutex<Option<String>>>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
     generation: u64,
@@ -113,7 +113,7 @@ impl OpsListener {
         })?;
         let generation = process::generation();
         let (stop, thread) = (Some(stop), Some(thread));
-        Ok(Some(OpsListener { served, failure, stop, thread, generation }))
+        Ok(Some(OpsListener { served, bind_error: failure, stop, thread, generation }))
     }
 }
 
@@ -125,11 +125,11 @@ fn bind(addresses: &[SocketAddr]) -> std::io::Result<TcpListener> {
 }
 
 /// Retries binding until it succeeds.
-async fn retry_bind(addresses: &[SocketAddr], failure: &Mutex<Option<String>>) -> TcpListener {
+async fn retry_bind(addresses: &[SocketAddr], bind_error: &Mutex<Option<String>>) -> TcpListener {
     loop {
         tokio::time::sleep(BIND_RETRY_INTERVAL).await;
         if let Ok(listener) = bind(addresses) {
-            *lock(failure) = None;
+            *lock(bind_error) = None;
             tracing::info!("ops_listen address bound; serving requests");
             return listener;
         }

@@ -129,9 +129,9 @@ fn to_text_format(open_metrics: &str) -> String {
         };
         let is_counter = |line: &str| line.starts_with("# TYPE ") && line.ends_with(" counter");
         // A `HELP` line precedes its `TYPE` line, so look ahead for the type.
-        let counts = is_counter(line)
+        let needs_suffix = is_counter(line)
             || line.starts_with("# HELP ") && lines.peek().is_some_and(|next| is_counter(next));
-        let line = match metric_name(line).filter(|_| counts) {
+        let line = match metric_name(line).filter(|_| needs_suffix) {
             Some(name) => line.replacen(&name, &format!("{name}_total"), 1),
             None => line.to_owned(),
         };
@@ -199,14 +199,15 @@ fn table(report: &ReportedNode, cluster: &StatusView, node_metrics: NodeMetrics)
         "Time until this process's certificate expires.",
         net.and_then(|net| net.certificate_expires_s).map(|remaining| remaining as f64),
     );
-    let mut modes: Vec<&str> = status.unsafe_options.iter().map(|mode| option_name(mode)).collect();
-    modes.sort_unstable();
-    modes.dedup();
-    let modes = modes.into_iter().map(|name| (vec![("name", name.to_owned())], 1.0));
-    table.gauges("unsafe_option", "1 for each unsafe option that is enabled.", modes.collect());
+    let mut options: Vec<&str> =
+        status.unsafe_options.iter().map(|option| option_name(option)).collect();
+    options.sort_unstable();
+    options.dedup();
+    let options = options.into_iter().map(|name| (vec![("name", name.to_owned())], 1.0));
+    table.gauges("unsafe_option", "1 for each unsafe option that is enabled.", options.collect());
     let alerts = RULES.iter().map(|rule| {
-        let items = cluster.alerts.iter().filter(|item| item.id == rule.id).count();
-        (vec![("id", rule.id.to_owned())], items as f64)
+        let active = cluster.alerts.iter().filter(|alert| alert.id == rule.id).count();
+        (vec![("id", rule.id.to_owned())], active as f64)
     });
     table.gauges(
         "alerts",
@@ -261,10 +262,10 @@ fn add_gate_metrics(table: &mut MetricTable, report: &ReportedNode) {
 }
 
 /// Extracts an unsafe option's name, without the gate name and the explanation.
-fn option_name(mode: &str) -> &str {
-    match mode.rsplit_once(": gate.") {
-        Some((gate, _)) => &mode[gate.len() + 2..],
-        None => mode.split(": ").next().unwrap_or(mode),
+fn option_name(option: &str) -> &str {
+    match option.rsplit_once(": gate.") {
+        Some((gate, _)) => &option[gate.len() + 2..],
+        None => option.split(": ").next().unwrap_or(option),
     }
 }
 

@@ -41,7 +41,7 @@ fn unsafe_option_labels_have_low_cardinality() {
         ("data_dir: unmarked, so a wiped directory looks new", "data_dir"),
         ("service_unfenced_gates=true", "service_unfenced_gates=true"),
     ];
-    for (mode, name) in names {
-        assert_eq!(option_name(mode), name);
+    for (option, name) in names {
+        assert_eq!(option_name(option), name);
     }
 }

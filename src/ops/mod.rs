@@ -203,14 +203,14 @@ fn json(value: &serde_json::Value) -> OpsResponse {
 /// Serves metrics as OpenMetrics if the request accepts it, and in Prometheus text format
 /// otherwise.
 fn metrics_page(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
-    let is_open =
+    let open_metrics =
         request.accept.is_some_and(|types| types.contains("application/openmetrics-text"));
-    let content_type = if is_open {
+    let content_type = if open_metrics {
         "application/openmetrics-text; version=1.0.0; charset=utf-8"
     } else {
         "text/plain; version=0.0.4; charset=utf-8"
     };
-    OpsResponse::new(200, content_type, metrics::metrics(node, is_open))
+    OpsResponse::new(200, content_type, metrics::metrics(node, open_metrics))
 }
 
 /// Serves up to `limit` locks whose names start with the `prefix` parameter.

@@ -110,10 +110,10 @@ fn build(node: &Node, whole_cluster: bool, history: &mut StatusHistory) -> Statu
     }
     status.alerts = alerts::active_alerts(&status);
     let before = std::mem::take(&mut history.since);
-    for item in &mut status.alerts {
-        let subject = (item.id, item.subject.clone());
+    for alert in &mut status.alerts {
+        let subject = (alert.id, alert.subject.clone());
         let since = before.get(&subject).copied().unwrap_or(status.now_ms);
-        item.since = Some(since);
+        alert.since = Some(since);
         history.since.insert(subject, since);
     }
     status.health = health(&status);
@@ -350,14 +350,14 @@ fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
         last_token: Some(overview.last_token),
     };
     if let Some(counts) = overview.orchestrator.map(|orchestrator| orchestrator.counts) {
-        let ends = [
+        let final_states = [
             (RunState::Succeeded, counts.succeeded),
             (RunState::Failed, counts.failed),
             (RunState::Cancelled, counts.cancelled),
             (RunState::Skipped, counts.skipped),
             (RunState::Missed, counts.missed),
         ];
-        status.runs = ends.map(|(end, count)| (end.as_str().to_owned(), count)).into();
+        status.runs = final_states.map(|(state, count)| (state.as_str().to_owned(), count)).into();
     }
     status.locks = overview.busiest.iter().map(lock_row).collect();
     status.hosts = overview.hosts;
@@ -390,11 +390,11 @@ fn lock_row(busy: &BusyLock) -> LockRow {
             LockMode::Exclusive => "exclusive".to_owned(),
             LockMode::Shared => format!("shared by {}", holders.len()),
             LockMode::Semaphore { limit, .. } => {
-                let permits = holders.iter().map(|holder| match holder.mode {
-                    LockMode::Semaphore { units: count, .. } => count,
+                let units = holders.iter().map(|holder| match holder.mode {
+                    LockMode::Semaphore { units, .. } => units,
                     LockMode::Exclusive | LockMode::Shared => 1,
                 });
-                format!("semaphore {} of {limit}", permits.sum::<u32>())
+                format!("semaphore {} of {limit}", units.sum::<u32>())
             }
         },
         remaining_ms: ms(first.remaining),
@@ -405,7 +405,7 @@ fn lock_row(busy: &BusyLock) -> LockRow {
 }
 
 fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
-    let ScheduleOverview { state, records, next_ticks: next, blocked_reason: unable } = overview;
+    let ScheduleOverview { state, records, next_ticks: next, blocked_reason } = overview;
     let definition = state.definition;
     let fires = match (definition.cron.as_str(), definition.every_ms) {
         ("", 0) => "on demand".to_owned(),
@@ -450,7 +450,7 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
             format!("{state}{on}{}: {}", record.target, record.reason)
         }),
         last_state: last.map(|record| record.state.as_str().to_owned()).unwrap_or_default(),
-        blocked_reason: unable,
+        blocked_reason,
         id: definition.id,
     }
 }
@@ -522,12 +522,12 @@ fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
     for row in routes.migrations.iter().filter(|row| !row.shards.is_empty()) {
         let to = routes.groups.iter().find(|group| group.name == row.to);
         let Some(to) = to.and_then(|group| index_of(group.primary.as_ref()?)) else { continue };
-        let is_moved =
-            |column: &String| row.shards.split(',').any(|run| range_contains(run, column));
-        let moved = columns.iter().enumerate().filter(|(_, column)| {
-            if routes.owners.is_empty() { **column == row.from } else { is_moved(column) }
+        let is_migrating =
+            |column: &String| row.shards.split(',').any(|range| range_contains(range, column));
+        let migrating = columns.iter().enumerate().filter(|(_, column)| {
+            if routes.owners.is_empty() { **column == row.from } else { is_migrating(column) }
         });
-        moving.extend(moved.map(|(at, _)| (at, to)));
+        moving.extend(migrating.map(|(at, _)| (at, to)));
     }
     let unreachable: Vec<&MemberRow> = members.iter().filter(|m| m.is_unreachable()).collect();
     ShardMap {
@@ -543,8 +543,8 @@ fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
 }
 
 /// Returns whether a shard range such as `7` or `0-4095` contains `shard`.
-fn range_contains(run: &str, shard: &str) -> bool {
-    let (first, last) = run.split_once('-').unwrap_or((run, run));
+fn range_contains(range: &str, shard: &str) -> bool {
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
     match (first.parse::<u32>(), last.parse::<u32>(), shard.parse::<u32>()) {
         (Ok(first), Ok(last), Ok(shard)) => (first..=last).contains(&shard),
         _ => false,
@@ -553,18 +553,18 @@ fn range_contains(run: &str, shard: &str) -> bool {
 
 /// Builds the human-readable health summary.
 fn health(status: &StatusView) -> HealthRow {
-    let (up, quorum, all) = voter_counts(status);
-    let has = |id: &str| status.alerts.iter().any(|item| item.id == id);
+    let (healthy, quorum, total) = voter_counts(status);
+    let has = |id: &str| status.alerts.iter().any(|alert| alert.id == id);
     let open = status.gates.iter().filter(|gate| gate.is_open()).count();
-    let urgent = status.alerts.iter().filter(|item| item.level >= AlertLevel::Warning);
+    let urgent = status.alerts.iter().filter(|alert| alert.level >= AlertLevel::Warning);
     let row =
         |level, headline: &str, text| HealthRow { level, headline: headline.to_owned(), text };
     if has("no_quorum") {
-        let quorum_lost = status.whole_cluster && up < quorum;
+        let quorum_lost = status.whole_cluster && healthy < quorum;
         let text = if quorum_lost {
             format!(
                 "{}; a quorum requires {quorum}. Acknowledged data is safe.",
-                healthy_members(up, all)
+                healthy_members(healthy, total)
             )
         } else {
             "The cluster has no leader. Acknowledged data is safe.".to_owned()
@@ -599,24 +599,24 @@ fn health(status: &StatusView) -> HealthRow {
 }
 
 fn describe_members(status: &StatusView) -> String {
-    let (up, quorum, all) = voter_counts(status);
+    let (healthy, quorum, total) = voter_counts(status);
     match (status.engine.as_str(), &status.leader) {
         ("memory", _) => "Standalone, in memory. State is lost when the process exits.".to_owned(),
         ("durable", _) => "Standalone, on disk.".to_owned(),
         ("lock_service", _) => "Locks are stored in an external lock service.".to_owned(),
-        (_, Some(leader)) if all == 1 => format!("{leader} is the only member."),
+        (_, Some(leader)) if total == 1 => format!("{leader} is the only member."),
         (_, Some(leader)) if !status.whole_cluster => format!("{leader} is the leader."),
-        (_, Some(leader)) if up <= quorum => {
+        (_, Some(leader)) if healthy <= quorum => {
             format!(
                 "{leader} is the leader. {}; a quorum requires all of them.",
-                healthy_members(up, all)
+                healthy_members(healthy, total)
             )
         }
         (_, Some(leader)) => {
-            let spare = count((up - quorum) as u64, "more failure");
+            let spare = count((healthy - quorum) as u64, "more failure");
             format!(
                 "{leader} is the leader. {}; the cluster can tolerate {spare}.",
-                healthy_members(up, all)
+                healthy_members(healthy, total)
             )
         }
         (_, None) => String::new(),

@@ -248,7 +248,7 @@ impl ProposalBacklog {
                 MissingResource::Worker => {
                     let mut free_slots = capacity.free_slots.clone();
                     for (rank, proposal) in waiting {
-                        if free_slots.iter().all(|r| *r == 0) {
+                        if free_slots.iter().all(|slots| *slots == 0) {
                             break;
                         }
                         if let Some(index) = capacity.place(proposal, &free_slots) {

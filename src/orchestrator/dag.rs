@@ -95,10 +95,17 @@ mod tests {
     use super::*;
     use crate::ledger::schedules::TaskDependency;
 
-    fn schedule(edges: &[(&str, &[(&str, bool)])], width: u32, halt: bool) -> Schedule {
+    fn schedule(
+        edges: &[(&str, &[(&str, bool)])],
+        max_parallel_tasks: u32,
+        halt: bool,
+    ) -> Schedule {
         let after = |list: &[(&str, bool)]| {
             list.iter()
-                .map(|(t, done)| TaskDependency { task: (*t).to_owned(), allow_failure: *done })
+                .map(|(t, allow_failure)| TaskDependency {
+                    task: (*t).to_owned(),
+                    allow_failure: *allow_failure,
+                })
                 .collect()
         };
         let tasks = edges
@@ -109,7 +116,7 @@ mod tests {
                 ..Task::default()
             })
             .collect();
-        Schedule { tasks, max_parallel_tasks: width, halt_on_failure: halt, ..Schedule::default() }
+        Schedule { tasks, max_parallel_tasks, halt_on_failure: halt, ..Schedule::default() }
     }
 
     #[test]
@@ -136,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn width_and_halt_limit_task_starts() {
+    fn parallelism_and_halt_limit_task_starts() {
         let s = schedule(&[("a", &[]), ("b", &[]), ("c", &[])], 2, true);
         let mut stages = vec![TaskStage::Waiting; 3];
         assert_eq!(advance(&s, &mut stages, false), DagDecision::Start(vec![0, 1]));

@@ -174,11 +174,5 @@ mod tests {
         assert!(
             starts.iter().zip(1..).map(|(s, n)| s - n * MIN).filter(|d| *d < MIN / 2).count() > 400
         );
-        assert_eq!(
-            starts[0] - MIN,
-            evaluate(schedule, 0, 2 * MIN - 1)
-                .next_check_ms
-                .map_or(starts[0] - MIN, |_| starts[0] - MIN)
-        );
     }
 }

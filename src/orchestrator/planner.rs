@@ -154,13 +154,13 @@ impl Planner {
             let id = cached.definition.id.clone();
             let old = self.schedules.remove(&id);
             self.unindex_runs(old.as_ref());
-            let (calendar, waited) = match old {
+            let (calendar, waiting_since) = match old {
                 Some(old) => {
                     ((old.revision == cached.revision).then_some(old.calendar), old.waiting_since)
                 }
                 None => (None, BTreeMap::new()),
             };
-            cached.waiting_since = waited;
+            cached.waiting_since = waiting_since;
             // The definition may come from a node with different time zone data and fail to parse
             // here. Its ticks then wait for a driver that can parse it.
             cached.calendar =
@@ -219,7 +219,7 @@ impl Planner {
 
     /// Runs a planning round. `wall_ms` is the caller's wall clock, in Unix ms. `local_ms` must
     /// come from the same clock as in [`LedgerChanges::read`].
-    pub fn plan(&mut self, wall_ms: i64, local_ms: u64, topology: ShardLookup<'_>) -> Plan {
+    pub fn plan(&mut self, wall_ms: i64, local_ms: u64, shard_lookup: ShardLookup<'_>) -> Plan {
         let now_ms = self.now_ms(wall_ms);
         let mut capacity = AvailableCapacity::new(
             std::mem::take(&mut self.workers),
@@ -241,7 +241,8 @@ impl Planner {
                 if !seen.insert(id.clone()) {
                     continue;
                 }
-                let evaluated = self.evaluate(&id, &capacity.workers, (now_ms, local_ms), topology);
+                let evaluated =
+                    self.evaluate(&id, &capacity.workers, (now_ms, local_ms), shard_lookup);
                 if let Some(check_ms) = evaluated.next_check_ms {
                     self.set_timer(&id, check_ms.max(now_ms + 1));
                 }
@@ -295,13 +296,13 @@ impl Planner {
         id: &str,
         workers: &[Worker],
         now: (i64, u64),
-        topology: ShardLookup<'_>,
+        shard_lookup: ShardLookup<'_>,
     ) -> ScheduleProposals {
         self.backlog.remove(id);
         let global_pause_ms = self.paused.as_ref().map(|p| p.until_ms);
         self.schedules
             .get_mut(id)
-            .map(|cached| schedule_proposals(cached, workers, global_pause_ms, now, topology))
+            .map(|cached| schedule_proposals(cached, workers, global_pause_ms, now, shard_lookup))
             .unwrap_or_default()
     }
 

@@ -189,7 +189,7 @@ pub(super) fn schedule_proposals(
     workers: &[Worker],
     global_pause_ms: Option<i64>,
     (now_ms, local_ms): (i64, u64),
-    topology: ShardLookup<'_>,
+    shard_lookup: ShardLookup<'_>,
 ) -> ScheduleProposals {
     let mut proposals = ScheduleProposals::default();
     let Some(calendar) = cached.calendar.clone() else { return proposals };
@@ -209,7 +209,7 @@ pub(super) fn schedule_proposals(
     }
     cached.backoff_until_ms = i64::MIN;
     let window = calendar.window_status(now_ms);
-    let Some(targets) = targets(&cached.definition, workers, topology) else {
+    let Some(targets) = targets(&cached.definition, workers, shard_lookup) else {
         proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
         return proposals;
     };
@@ -434,7 +434,7 @@ struct ScheduleTarget {
 fn targets(
     definition: &Schedule,
     workers: &[Worker],
-    topology: ShardLookup<'_>,
+    shard_lookup: ShardLookup<'_>,
 ) -> Option<Vec<ScheduleTarget>> {
     Some(match definition.scope {
         Some(RunScope::EachNode { .. }) => {
@@ -449,7 +449,7 @@ fn targets(
             };
             nodes.into_iter().map(target).collect()
         }
-        Some(RunScope::EachShard { .. }) => topology(definition)?
+        Some(RunScope::EachShard { .. }) => shard_lookup(definition)?
             .into_iter()
             .map(|(name, nodes)| ScheduleTarget {
                 name,

@@ -111,7 +111,7 @@ impl Drop for EtcdLease {
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(async move {
                 if let Err(error) = client.lease_revoke(id).await {
-                    tracing::debug!(%error, "cannot revoke an etcd lease; it will expire with its TTL");
+                    tracing::debug!(%error, "cannot revoke an etcd lease; it will expire");
                 }
             });
         }
@@ -236,28 +236,28 @@ impl EtcdOperations {
         let keep_alive_interval =
             Duration::from_secs(u64::try_from(lease.ttl).unwrap_or(1).max(1)) / 3;
         loop {
-            let before = GetOptions::new()
+            let query = GetOptions::new()
                 .with_prefix()
                 .with_max_create_revision(revision - 1)
                 .with_sort(SortTarget::Create, SortOrder::Descend)
                 .with_limit(1);
             let response = self
                 .client
-                .get(key_prefix.clone(), Some(before))
+                .get(key_prefix.clone(), Some(query))
                 .await
                 .map_err(|e| etcd_error("get", &e))?;
-            let Some(before) = response.kvs().first().cloned() else { break };
+            let Some(predecessor) = response.kvs().first().cloned() else { break };
             let read_revision = response.header().map_or(0, etcd_client::ResponseHeader::revision);
             // Watch from the revision after the read, so that a deletion in between is not missed.
             let options = WatchOptions::new().with_start_revision(read_revision + 1);
             let mut watch = self
                 .client
-                .watch(before.key(), Some(options))
+                .watch(predecessor.key(), Some(options))
                 .await
                 .map_err(|e| etcd_error("watch", &e))?;
             loop {
                 tokio::select! {
-                    () = &mut timeout => return Ok(AcquireOutcome::Held { token: token(&before) }),
+                    () = &mut timeout => return Ok(AcquireOutcome::Held { token: token(&predecessor) }),
                     () = tokio::time::sleep(keep_alive_interval) => {
                         if !self.keep_alive(lease.id).await? {
                             let message = "etcd: the lease expired during the wait";
@@ -300,21 +300,21 @@ impl EtcdOperations {
     }
 
     async fn renew(mut self, token: u64, ttl: i64) -> Result<bool> {
-        let Some(held) = self.held().get(&token).cloned() else { return Ok(false) };
-        if ttl > held.ttl {
-            return self.extend(token, held, ttl).await;
+        let Some(grant) = self.held().get(&token).cloned() else { return Ok(false) };
+        if ttl > grant.ttl {
+            return self.extend(token, grant, ttl).await;
         }
-        if !self.keep_alive(held.lease).await? {
+        if !self.keep_alive(grant.lease).await? {
             return Ok(false);
         }
         // The lease exists, but an operator may have deleted the key.
-        let check = Txn::new().when([is_current(&held.name, token)]);
+        let check = Txn::new().when([is_current(&grant.name, token)]);
         Ok(self.client.txn(check).await.map_err(|e| etcd_error("txn", &e))?.succeeded())
     }
 
     /// Attaches the key to a new lease, because the TTL of an etcd lease cannot be changed. The key
     /// keeps its name and create revision.
-    async fn extend(&mut self, token: u64, held: EtcdGrant, ttl: i64) -> Result<bool> {
+    async fn extend(&mut self, token: u64, grant: EtcdGrant, ttl: i64) -> Result<bool> {
         let granted =
             self.client.lease_grant(ttl, None).await.map_err(|e| etcd_error("lease", &e))?;
         let mut lease = EtcdLease {
@@ -324,29 +324,39 @@ impl EtcdOperations {
             kept: false,
         };
         let put = TxnOp::put(
-            held.name.clone(),
+            grant.name.clone(),
             self.node.clone(),
             Some(PutOptions::new().with_lease(lease.id)),
         );
-        let txn = Txn::new().when([is_current(&held.name, token)]).and_then([put]);
+        let txn = Txn::new().when([is_current(&grant.name, token)]).and_then([put]);
         if !self.client.txn(txn).await.map_err(|e| etcd_error("txn", &e))?.succeeded() {
             return Ok(false);
         }
         lease.kept = true;
         // Dropping the guard revokes the old lease.
-        drop(EtcdLease { client: self.client.clone(), id: held.lease, ttl: held.ttl, kept: false });
-        self.held().insert(token, EtcdGrant { name: held.name, lease: lease.id, ttl: lease.ttl });
+        drop(EtcdLease {
+            client: self.client.clone(),
+            id: grant.lease,
+            ttl: grant.ttl,
+            kept: false,
+        });
+        self.held().insert(token, EtcdGrant { name: grant.name, lease: lease.id, ttl: lease.ttl });
         Ok(true)
     }
 
     async fn release(mut self, token: u64) -> Result<bool> {
-        let Some(held) = self.held().get(&token).cloned() else { return Ok(false) };
+        let Some(grant) = self.held().get(&token).cloned() else { return Ok(false) };
         let txn = Txn::new()
-            .when([is_current(&held.name, token)])
-            .and_then([TxnOp::delete(held.name.clone(), None)]);
+            .when([is_current(&grant.name, token)])
+            .and_then([TxnOp::delete(grant.name.clone(), None)]);
         let deleted = self.client.txn(txn).await.map_err(|e| etcd_error("txn", &e))?.succeeded();
         self.held().remove(&token);
-        drop(EtcdLease { client: self.client.clone(), id: held.lease, ttl: held.ttl, kept: false });
+        drop(EtcdLease {
+            client: self.client.clone(),
+            id: grant.lease,
+            ttl: grant.ttl,
+            kept: false,
+        });
         Ok(deleted)
     }
 

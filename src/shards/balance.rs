@@ -142,8 +142,8 @@ impl<'a> BalanceRound<'a> {
         }
         self.copies.add(None, to);
         self.busy.insert(group.number);
-        let Replacement { group, replaces: removed, node } = change;
-        self.plan.commands.push(RouteCommand::ChangeReplica { group, node, replaces: removed });
+        let Replacement { group, replaces, node } = change;
+        self.plan.commands.push(RouteCommand::ChangeReplica { group, node, replaces });
     }
 }
 
@@ -233,7 +233,7 @@ impl Balancer {
         };
         round.plan.notes.extend(unplaceable.into_iter().map(note));
         for group in under_replicated {
-            let existing: Vec<&str> = group.replicas.iter().map(|m| m.node.as_str()).collect();
+            let existing: Vec<&str> = group.replicas.iter().map(|r| r.node.as_str()).collect();
             if round.may_replace(group)
                 && let Some(node) = placement.choose(group, &existing)
             {

@@ -133,7 +133,7 @@ impl BalanceModel {
     fn finish(&mut self, row: Migration) {
         match &row.kind {
             MigrationKind::Shards { ranges, to, .. } => {
-                ranges.iter().for_each(|run| self.table.set_owner(*run, *to));
+                ranges.iter().for_each(|range| self.table.set_owner(*range, *to));
             }
             MigrationKind::Replica { group, node, replaces } => {
                 let group = self.table.groups.get_mut(group).unwrap();
@@ -148,8 +148,8 @@ impl BalanceModel {
                     (replica.session, replica.in_sync) =
                         (self.table.nodes[&replica.node].session, true);
                 }
-                let left = self.table.groups_of(replaces).next().is_none();
-                if left
+                let has_no_replicas = self.table.groups_of(replaces).next().is_none();
+                if has_no_replicas
                     && !replaces.is_empty()
                     && self.node(replaces).state == NodeState::Decommissioning
                 {
@@ -296,7 +296,7 @@ fn hot_shards_in_one_group_are_separated() {
     model.group(2, &[2], 8..16);
     for _ in 0..20 {
         for (node, group) in [("n1", 1), ("n2", 2)] {
-            let shards = model.table.ranges_of(group).into_iter().flat_map(|run| run.shards());
+            let shards = model.table.ranges_of(group).into_iter().flat_map(|range| range.shards());
             let load =
                 |shard| ShardLoad { shard, bytes: 10, requests: if shard < 2 { 900 } else { 1 } };
             let hottest = shards.map(load).collect();

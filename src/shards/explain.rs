@@ -38,7 +38,7 @@ pub fn explain(
             let is_primary =
                 primaries.get(&group.name).is_some_and(|primary| primary.node == node.name);
             let reason = if is_primary {
-                let others = group.replicas.iter().filter(|m| m.node != node.name);
+                let others = group.replicas.iter().filter(|r| r.node != node.name);
                 match others.filter(|replica| table.is_primary_candidate(replica)).count() {
                     0 => format!(
                         "primary of group {}, which has no other in-sync replica",
@@ -68,8 +68,8 @@ fn explain_group(
     let mut reasons = Vec::new();
     if !primaries.contains_key(&group.name) {
         let in_sync: Vec<&str> =
-            group.replicas.iter().filter(|m| m.in_sync).map(|m| m.node.as_str()).collect();
-        let alive = group.replicas.iter().any(|m| m.in_sync && m.session.0 != 0);
+            group.replicas.iter().filter(|r| r.in_sync).map(|r| r.node.as_str()).collect();
+        let alive = group.replicas.iter().any(|r| r.in_sync && r.session.0 != 0);
         reasons.push(if in_sync.is_empty() {
             "no primary: no replica is known to have every write; run the accept_loss command"
                 .to_owned()
@@ -102,7 +102,7 @@ fn explain_decommission(table: &RouteTable, group: &GroupRow, node: &str) -> Str
         }
         None => {
             let remaining: Vec<&str> =
-                group.replicas.iter().map(|m| m.node.as_str()).filter(|n| *n != node).collect();
+                group.replicas.iter().map(|r| r.node.as_str()).filter(|n| *n != node).collect();
             match Placement::new(table, [node]).choose(group, &remaining) {
                 Some(next) => {
                     format!("its replica of group {} will migrate to {}", group.name, next.name)

@@ -327,10 +327,13 @@ impl ReplicaMachine {
             // The successor may not be campaigning, for example because an operator drained its
             // gate.
             (GroupCall::Switchover(successor), _) => {
-                let is_recent =
-                    |u: &FailedSwitchover| now_us < u.since_us + SUCCESSOR_BACKOFF_US.end;
-                let existing =
-                    self.failed_switchover.take().filter(|u| u.node == *successor && is_recent(u));
+                let is_recent = |failure: &FailedSwitchover| {
+                    now_us < failure.since_us + SUCCESSOR_BACKOFF_US.end
+                };
+                let existing = self
+                    .failed_switchover
+                    .take()
+                    .filter(|failure| failure.node == *successor && is_recent(failure));
                 let new_failure = || FailedSwitchover { node: successor.clone(), since_us: now_us };
                 self.failed_switchover = Some(existing.unwrap_or_else(new_failure));
             }
@@ -370,7 +373,7 @@ impl ReplicaMachine {
         self.is_table_suspect = false;
         if !self.is_campaigning {
             let has_other_primary =
-                context.primaries.get(&self.name).is_some_and(|l| l.node != context.name);
+                context.primaries.get(&self.name).is_some_and(|p| p.node != context.name);
             if has_other_primary || context.now_us >= self.next_campaign_us {
                 self.is_campaigning = true;
                 context.commands.push(DriverCommand::Campaign { group: self.name.clone() });
@@ -427,7 +430,7 @@ impl ReplicaMachine {
     }
 
     fn follow(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
-        let Some(primary) = context.primaries.get(&group.name).filter(|l| l.node != context.name)
+        let Some(primary) = context.primaries.get(&group.name).filter(|p| p.node != context.name)
         else {
             return;
         };
@@ -502,7 +505,7 @@ impl ReplicaMachine {
             context.wake_at(self.next_poll_us);
             return false;
         }
-        let others = group.replicas.iter().filter(|m| m.node != context.name && m.session.0 != 0);
+        let others = group.replicas.iter().filter(|r| r.node != context.name && r.session.0 != 0);
         let replicas: Vec<String> = others.map(|replica| replica.node.clone()).collect();
         if replicas.is_empty() {
             return false;
@@ -530,7 +533,7 @@ impl ReplicaMachine {
             0 => u32::MAX,
             _ => self.acks.get(&replica.node).map_or(0, |tracker| tracker.missed_polls),
         };
-        let others = group.replicas.iter().filter(|m| m.node != context.name && m.in_sync);
+        let others = group.replicas.iter().filter(|r| r.node != context.name && r.in_sync);
         let worst = others.max_by_key(|replica| missed_polls(replica));
         let Some(replica) = worst.filter(|replica| missed_polls(replica) > max_missed_polls) else {
             return false;
@@ -582,7 +585,7 @@ impl ReplicaMachine {
                 self.switch_over_to_any(group, context)
             };
         }
-        let remaining = group.replicas.iter().filter(|m| m.in_sync && m.node != *removed).count();
+        let remaining = group.replicas.iter().filter(|r| r.in_sync && r.node != *removed).count();
         if remaining < group.min_in_sync as usize {
             return false;
         }
@@ -626,7 +629,7 @@ impl ReplicaMachine {
     /// Starts a switchover to the eligible replica that is primary of the fewest groups.
     fn switch_over_to_any(&mut self, group: &GroupRow, context: &mut PollContext<'_>) -> bool {
         let others =
-            group.replicas.iter().filter(|m| self.is_eligible_successor(group, &m.node, context));
+            group.replicas.iter().filter(|r| self.is_eligible_successor(group, &r.node, context));
         let Some(successor) = others.min_by_key(|replica| context.primary_count(&replica.node))
         else {
             return false;
@@ -671,7 +674,7 @@ impl ReplicaMachine {
             let tracker = self.acks.get(&replica.node);
             !replica.in_sync
                 && replica.session.0 != 0
-                && tracker.is_some_and(|w| w.missed_polls == 0)
+                && tracker.is_some_and(|t| t.missed_polls == 0)
         };
         let learner = group.replicas.iter().find(is_caught_up).cloned();
         self.admission = learner.map(|replica| LearnerAdmission {
@@ -697,12 +700,12 @@ impl ReplicaMachine {
             }
         }
         self.incoming.retain(|id, ranges| {
-            let open =
+            let is_copying =
                 table.migrations.get(id).is_some_and(|row| row.step != MigrationStep::Cleanup);
-            if !open {
+            if !is_copying {
                 self.orphaned.append(ranges);
             }
-            open
+            is_copying
         });
         // Skip unassigned shards: their data may predate the groups.
         let foreign = table.parts(&self.orphaned).filter(|(_, o)| *o != group.number && *o != 0);
@@ -732,7 +735,7 @@ impl ReplicaMachine {
             .as_ref()
             .filter(|failed_switchover| failed_switchover.node == node);
         let since_failure_us =
-            since_failure_us.map_or(0, |u| context.now_us.saturating_sub(u.since_us));
+            since_failure_us.map_or(0, |failure| context.now_us.saturating_sub(failure.since_us));
         node != context.name
             && !SUCCESSOR_BACKOFF_US.contains(&since_failure_us)
             && group

@@ -385,7 +385,7 @@ impl MigrationMachine {
                 self.step_copy(row, ranges, *to, context);
             }
             MigrationStep::Fence => self.step_fence(row, context),
-            _ => self.step_clean(row, ranges, context),
+            _ => self.step_cleanup(row, ranges, context),
         }
     }
 
@@ -404,8 +404,8 @@ impl MigrationMachine {
             // The next primary resumes the migration and reports its outcome.
             return;
         }
-        let ended = context.table.history.iter().find(|ended| ended.row.id == self.id);
-        match ended.map(|ended| (ended.end, ended.row.note.as_str())) {
+        let finished = context.table.history.iter().find(|finished| finished.row.id == self.id);
+        match finished.map(|finished| (finished.end, finished.row.note.as_str())) {
             Some((MigrationOutcome::Aborted(reason), note)) => {
                 self.report(MigrationEvent::Aborted(reason), note, context);
             }
@@ -461,7 +461,7 @@ impl MigrationMachine {
             );
             AbortReason::PauseExceeded
         } else if idle_ms >= options.abort_after_ms {
-            let tracker = self.copy.as_ref().filter(|w| w.progress.done > w.min_lag.0.done);
+            let tracker = self.copy.as_ref().filter(|t| t.progress.done > t.min_lag.0.done);
             let state =
                 tracker.map_or_else(String::new, |tracker| format!(": {}", tracker.describe()));
             self.note = format!("no progress for {} s{state}", idle_ms / 1_000);
@@ -525,7 +525,7 @@ impl MigrationMachine {
                     address: address.unwrap_or_default(),
                     target_epoch: primary.epoch,
                 };
-                let existing = self.copy.take().filter(|w| w.copy.target_epoch == primary.epoch);
+                let existing = self.copy.take().filter(|t| t.copy.target_epoch == primary.epoch);
                 self.copy = Some(existing.unwrap_or_else(|| CopyTracker::new(copy.clone())));
                 return context.call_host(
                     &mut self.pacer,
@@ -615,7 +615,7 @@ impl MigrationMachine {
     }
 
     /// Deletes the source's copy after the cutover.
-    fn step_clean(
+    fn step_cleanup(
         &mut self,
         row: &Migration,
         ranges: &[ShardRange],

@@ -119,11 +119,11 @@ impl LoadSpreader {
     /// migrations started by an operator.
     fn update_cooldowns(&mut self, options: &ShardOptions, round: &BalanceRound<'_>) {
         let (table, now_ms, cooldown_ms) = (round.table, round.now_ms, options.cooldown_ms());
-        let ended = table.history.iter().filter(|ended| ended.row.rev > self.rev);
-        let ended = ended.map(|ended| (&ended.row, ended.ended_ms + cooldown_ms));
+        let finished = table.history.iter().filter(|finished| finished.row.rev > self.rev);
+        let finished = finished.map(|finished| (&finished.row, finished.ended_ms + cooldown_ms));
         let active = table.migrations.values().map(|row| (row, now_ms + cooldown_ms));
         self.shard_cooldowns.resize(table.settings.shards as usize, 0);
-        for (row, until_ms) in ended.chain(active) {
+        for (row, until_ms) in finished.chain(active) {
             for shard in row.ranges().iter().flat_map(|range| range.shards()) {
                 if let Some(expiry_ms) = self.shard_cooldowns.get_mut(shard as usize) {
                     *expiry_ms = until_ms.max(*expiry_ms);

@@ -193,7 +193,7 @@ impl CatalogSim {
 
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         let log_id = LogId { term: 1, index: self.ledger.applied().index + 1 };
-        let stamp = Stamp { term: 1, instance: 1, ticks_ms: self.now_us / 1_000 };
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.now_us / 1_000 };
         let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
         let (mut outcomes, mut replica_outcomes) = (Vec::new(), Vec::new());
         self.ledger.apply(log_id, &entry, &mut outcomes, &mut Vec::new());
@@ -450,7 +450,7 @@ impl CatalogSim {
             self.run_for(SESSION_TTL_US + 3_500_000);
             assert!(self.counts["commit"] > commits, "K7: a dead host delays a change");
         }
-        let pending_hosts = CatalogQuery::WaitsFor { version: 0, family: 0 };
+        let pending_hosts = CatalogQuery::PendingHosts { version: 0, family: 0 };
         let pending_hosts = CatalogSim::query(&self.ledger, pending_hosts);
         assert_eq!(
             pending_hosts,

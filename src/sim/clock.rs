@@ -23,7 +23,7 @@ struct ClockState {
     /// BOOTTIME, RAW, MONOTONIC and REALTIME, in nanoseconds.
     readings: [u64; 4],
     /// Identifies the machine that the clocks belong to.
-    run_id: u64,
+    origin_id: u64,
     /// Clock rate, in millionths of real time.
     rate: u64,
     mode: ClockMode,
@@ -39,7 +39,7 @@ impl HostClock {
         let state = ClockState {
             updated_at: Instant::now(),
             readings: [uptime_ns, uptime_ns, uptime_ns, wall_ns],
-            run_id: uptime_ns,
+            origin_id: uptime_ns,
             rate: 1_000_000,
             mode: ClockMode::Running,
         };
@@ -95,7 +95,7 @@ impl Clock for HostClock {
         self.advance().readings[3]
     }
     fn origin_id(&self) -> u64 {
-        self.advance().run_id
+        self.advance().origin_id
     }
 }
 

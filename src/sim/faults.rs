@@ -72,7 +72,7 @@ impl FaultInjector {
     pub async fn boot(&mut self, i: usize) {
         let (world, host) = (self.world.clone(), &mut self.hosts[i]);
         world.trace.record(format_args!("boot {}", host.name));
-        let booted = timeout(START_TIMEOUT, host.instance_id(&self.names, &self.net, &world)).await;
+        let booted = timeout(START_TIMEOUT, host.boot(&self.names, &self.net, &world)).await;
         match booted.unwrap_or_else(|_| Err(Status::Timeout.into())) {
             Ok(process) => {
                 world.counts.record("started");
@@ -179,9 +179,9 @@ impl FaultInjector {
     /// Otherwise no schedule tick would be due until the clocks reached that time again.
     fn synchronize_wall_clocks(&mut self) {
         let latest_ms = {
-            let mut ticks = self.world.schedule_checker.lock().unwrap();
-            self.hosts.iter().for_each(|host| ticks.observe_wall_clock(wall_ms(&host.clock)));
-            ticks.latest_ms()
+            let mut checker = self.world.schedule_checker.lock().unwrap();
+            self.hosts.iter().for_each(|host| checker.observe_wall_clock(wall_ms(&host.clock)));
+            checker.latest_ms()
         };
         for host in &self.hosts {
             host.clock
@@ -256,10 +256,10 @@ impl FaultInjector {
                 // have no schedule ticks for that hour.
                 let max_step_ms = if self.rng.below(4) == 0 { 3_600_000 } else { 2_000 };
                 let clock = &self.hosts[i].clock;
-                let mut ticks = self.world.schedule_checker.lock().unwrap();
-                ticks.observe_wall_clock(wall_ms(clock));
+                let mut checker = self.world.schedule_checker.lock().unwrap();
+                checker.observe_wall_clock(wall_ms(clock));
                 clock.step_wall_clock(self.rng.below(2 * max_step_ms) as i64 - max_step_ms as i64);
-                ticks.observe_wall_clock(wall_ms(clock));
+                checker.observe_wall_clock(wall_ms(clock));
                 counts.record_fault(Fault::WallClockStep);
             }
             11 | 12 => {
@@ -518,8 +518,7 @@ impl FaultInjector {
             return;
         }
         let mut cloned = self.hosts[i].clone_with_disk(copy, self.world.wall_ms());
-        let booted =
-            timeout(START_TIMEOUT, cloned.instance_id(&self.names, &self.net, &self.world)).await;
+        let booted = timeout(START_TIMEOUT, cloned.boot(&self.names, &self.net, &self.world)).await;
         if let Ok(Ok(process)) = booted
             && timeout(PROPAGATION_TIMEOUT, async {
                 while process.is_alive() {

@@ -198,7 +198,7 @@ impl Host {
 
     /// Starts a real node on the simulated disk, clocks and network. On the machine's first disk,
     /// the node bootstraps the cluster with the other initial members. On later disks, it joins.
-    pub async fn instance_id(
+    pub async fn boot(
         &mut self,
         initial_members: &[String],
         net: &Net,

@@ -62,7 +62,7 @@ impl Cluster {
         let mut members = Vec::new();
         for host in &mut hosts {
             host.timeouts = Timeouts { request: DEFAULT_REQUEST_TIMEOUT, session_ttl: ttl };
-            let process = host.instance_id(&names, &net, &world).await.unwrap();
+            let process = host.boot(&names, &net, &world).await.unwrap();
             let gate = process.node.gate("own", &Config::new()).unwrap();
             gate.hold(host.name.as_bytes(), ttl).unwrap();
             let watch = process.node.watch(WATCHED_KEY).unwrap();

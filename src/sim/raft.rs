@@ -170,13 +170,13 @@ fn member_of(process: &str) -> &str {
 impl RaftChecker {
     pub fn new(names: impl IntoIterator<Item = String>, counts: Counts) -> RaftChecker {
         let members = names.into_iter().map(|name| (name, Member::new())).collect();
-        let (entries, committed, changes, proposed, leaders, last_seen) = Default::default();
+        let (entries, committed, memberships, proposed, leaders, last_seen) = Default::default();
         RaftChecker {
             counts,
             members,
             entries,
             committed,
-            memberships: changes,
+            memberships,
             proposed,
             leaders,
             last_seen,
@@ -184,8 +184,8 @@ impl RaftChecker {
     }
 
     /// Adds a member with an empty disk.
-    pub fn add_member(&mut self, host: &str) {
-        self.members.insert(host.to_owned(), Member::new());
+    pub fn add_member(&mut self, name: &str) {
+        self.members.insert(name.to_owned(), Member::new());
     }
 
     /// Records that a process has started.
@@ -197,54 +197,54 @@ impl RaftChecker {
 
     /// Records that a machine's disk was corrupted. It may have lost any data, and may fail to
     /// start.
-    pub fn on_corruption(&mut self, host: &str) {
-        let raft_id = self.members.get(host).map_or(0, |member| member.raft_id);
+    pub fn on_corruption(&mut self, name: &str) {
+        let raft_id = self.members.get(name).map_or(0, |member| member.raft_id);
         self.members.insert(
-            host.to_owned(),
+            name.to_owned(),
             Member { storage: StorageState::Corrupted, raft_id, ..Member::new() },
         );
     }
 
     /// Checks the log and snapshot that a dead process left on disk.
-    pub fn on_crash(&mut self, host: &str, log: Log, snapshot: u64) {
+    pub fn on_crash(&mut self, name: &str, log: Log, snapshot: u64) {
         let (durable, start) = (log.durable_state(), log.first_index());
-        let Some(member) = self.members.get_mut(host) else { return };
+        let Some(member) = self.members.get_mut(name) else { return };
         if matches!(member.storage, StorageState::Corrupted) {
             return;
         }
         member.storage = StorageState::Log(log.clone());
         assert!(
             durable.vote >= member.vote,
-            "I-15: {host} persisted vote {:?}, but its disk has {:?}",
+            "I-15: {name} persisted vote {:?}, but its disk has {:?}",
             member.vote,
             durable.vote
         );
         assert!(
             durable.purged >= member.purged,
-            "I-15: {host} purged up to {}, but its disk has {}",
+            "I-15: {name} purged up to {}, but its disk has {}",
             member.purged,
             durable.purged
         );
         assert!(
             snapshot >= member.snapshot,
-            "I-15: {host} had a snapshot up to {}, but its disk has {snapshot}",
+            "I-15: {name} had a snapshot up to {}, but its disk has {snapshot}",
             member.snapshot
         );
         assert!(
             durable.purged <= snapshot,
-            "I-15: {host} purged up to {}, beyond its snapshot at {snapshot}",
+            "I-15: {name} purged up to {}, beyond its snapshot at {snapshot}",
             durable.purged
         );
-        self.check_no_committed_entry_lost(host);
+        self.check_no_committed_entry_lost(name);
         if let Some(entries) = log.entries(start) {
-            self.check_log_matching(host, None, &entries);
+            self.check_log_matching(name, None, &entries);
         }
         self.counts.record("crashed disk checked");
     }
 
     /// Checks that a member has not lost any committed entry that it had persisted.
-    fn check_no_committed_entry_lost(&self, host: &str) {
-        let Some(member) = self.members.get(host) else { return };
+    fn check_no_committed_entry_lost(&self, name: &str) {
+        let Some(member) = self.members.get(name) else { return };
         if let Some((at, _)) =
             member.committed_end.checked_sub(1).and_then(|index| self.committed.get(&index))
         {
@@ -257,7 +257,7 @@ impl RaftChecker {
             };
             assert!(
                 member.has_persisted(*at),
-                "I-15: {host} lost committed entry {at:?} after persisting it: {log_state:?}"
+                "I-15: {name} lost committed entry {at:?} after persisting it: {log_state:?}"
             );
         }
     }
@@ -401,8 +401,8 @@ impl RaftChecker {
     }
 
     /// Returns the latest leader from which a member may have learned of commits.
-    fn latest_known_leader(&self, host: &str) -> LeaderId {
-        match self.members.get(host).map(|m| &m.storage) {
+    fn latest_known_leader(&self, name: &str) -> LeaderId {
+        match self.members.get(name).map(|m| &m.storage) {
             Some(StorageState::Log(log)) => leader_id(log.durable_state().vote),
             _ => (u64::MAX, u64::MAX),
         }

@@ -87,10 +87,10 @@ impl RaftFixture {
             log.put(0, 0..1);
             log.put(1, 1..10);
             log.set_vote(1);
-            let s = &mut fixture.observed[i];
-            (s.raft_id, s.term, s.vote, s.is_leader) =
+            let member = &mut fixture.observed[i];
+            (member.raft_id, member.term, member.vote, member.is_leader) =
                 (i as u64, 1, *log.vote.lock().unwrap(), i == 1);
-            (s.applied, s.committed, s.end) = (5, 6, 10);
+            (member.applied, member.committed, member.end) = (5, 6, 10);
             fixture.raft.on_start(&format!("{}#1", NAMES[i]), i as u64, log.clone());
         }
         fixture.check_all();
@@ -109,9 +109,10 @@ impl RaftFixture {
 
     /// Makes `c` (node 2) the leader of the next term.
     fn elect_next_leader(&mut self) {
-        for (log, s) in self.logs.iter().zip(&mut self.observed) {
+        for (log, member) in self.logs.iter().zip(&mut self.observed) {
             log.set_vote(2);
-            (s.term, s.vote, s.is_leader) = (2, *log.vote.lock().unwrap(), s.raft_id == 2);
+            (member.term, member.vote, member.is_leader) =
+                (2, *log.vote.lock().unwrap(), member.raft_id == 2);
         }
     }
 }
@@ -128,8 +129,8 @@ fn valid_history_passes() {
     fixture.check_all();
     fixture.logs[1].truncate(10);
     fixture.logs.iter().for_each(|log| log.put(2, 10..11));
-    for s in &mut fixture.observed {
-        (s.applied, s.committed, s.end) = (10, 11, 11);
+    for member in &mut fixture.observed {
+        (member.applied, member.committed, member.end) = (10, 11, 11);
     }
     fixture.check_all();
     // One machine dies with its log fully synced. Another takes a snapshot and purges its log.
@@ -301,8 +302,8 @@ fn membership_changes_pass() {
     let changes: [&[&[u64]]; 2] = [&[&[0, 1, 2], &[1, 2]], &[&[1, 2]]];
     for voters in changes {
         fixture.logs.iter().for_each(|log| log.append_membership(1, voters));
-        for s in &mut fixture.observed {
-            (s.committed, s.end) = (s.committed.max(10) + 1, s.end + 1);
+        for member in &mut fixture.observed {
+            (member.committed, member.end) = (member.committed.max(10) + 1, member.end + 1);
         }
         fixture.check_all();
     }

@@ -133,10 +133,10 @@ impl ScheduleChecker {
 
     /// Records that a try has finished.
     pub fn on_try_finish(&mut self, context: &TaskContext) {
-        let same = |w: &RunningTry| {
-            w.context.token() == context.token() && w.context.try_number() == context.try_number()
+        let same = |t: &RunningTry| {
+            t.context.token() == context.token() && t.context.try_number() == context.try_number()
         };
-        self.running.retain(|w| !same(w));
+        self.running.retain(|t| !same(t));
     }
 
     /// Checks the response to a trigger: the same idempotency key must always return the same run.
@@ -149,7 +149,7 @@ impl ScheduleChecker {
     /// Checks all processes. If `check_ledger` is set, also checks the run records in the ledger.
     pub fn check(&mut self, world: &World, check_ledger: bool) {
         self.observe_wall_clocks(world);
-        self.running.retain(|w| !w.process.machine.is_dead());
+        self.running.retain(|t| !t.process.machine.is_dead());
         if world.bounded_drift {
             self.check_claims(world);
         }
@@ -164,11 +164,11 @@ impl ScheduleChecker {
     /// G2, analogous to I-03: if a worker considers its claim valid, every replica that has issued
     /// the claim's token must still show that claim.
     fn check_claims(&self, world: &World) {
-        for w in &self.running {
-            let (run, token) = (w.context.run(), w.context.token());
-            if !w.process.is_alive()
-                || !w.process.machine.is_running()
-                || w.context.check().is_err()
+        for running_try in &self.running {
+            let (run, token) = (running_try.context.run(), running_try.context.token());
+            if !running_try.process.is_alive()
+                || !running_try.process.machine.is_running()
+                || running_try.context.check().is_err()
             {
                 continue;
             }
@@ -179,7 +179,7 @@ impl ScheduleChecker {
                 assert!(
                     ledger_token == Some(token) || ledger.counts().last_token < token.0,
                     "G2: {} still claims run {run} with {token:?}, but {} has {ledger_token:?}",
-                    w.process.name,
+                    running_try.process.name,
                     process.name
                 );
             });
@@ -215,8 +215,8 @@ impl ScheduleChecker {
                     "I-26: {id} exceeds max_parallel: {active_runs:?}"
                 );
             }
-            for line in entry.history.iter().filter(|line| line.run != 0) {
-                self.check_unique_run(id, &line.target, line.tick_ms, line.run);
+            for record in entry.history.iter().filter(|record| record.run != 0) {
+                self.check_unique_run(id, &record.target, record.tick_ms, record.run);
             }
             if id == WINDOWED {
                 check_window(world, entry, state);
@@ -263,8 +263,8 @@ impl ScheduleChecker {
                     _ => Some(i64::MIN),
                 };
                 let tick_records = tick_records(entry, state, target);
-                let needs_check = since_ms.map(|since_ms| since_ms.max(entry.created_ms));
-                check_target_coverage(entry, target, &tick_records, needs_check);
+                let start_ms = since_ms.map(|since_ms| since_ms.max(entry.created_ms));
+                check_target_coverage(entry, target, &tick_records, start_ms);
                 world.counts.record_many(
                     "ticks accounted for",
                     tick_records.iter().map(|(_, count)| count).sum(),
@@ -302,10 +302,10 @@ fn check_target_coverage(
     entry: &ScheduleEntry,
     target: &str,
     tick_records: &[(i64, u64)],
-    needs_check: Option<i64>,
+    start_ms: Option<i64>,
 ) {
     let (id, every_ms) = (&entry.definition.id, entry.definition.every_ms as i64);
-    let mut previous = needs_check;
+    let mut previous = start_ms;
     for (tick, count) in tick_records {
         assert_eq!(tick % every_ms, 0, "I-27: {id}/{target}: {tick} is not a tick time");
         if let Some(previous) = previous {

@@ -33,7 +33,7 @@ use crate::ledger::routes::{
     AbortReason, FinishedMigration, MigrationKind, MigrationOutcome, MigrationStep, PrimaryOp,
     RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteRow, ShardRange, group_lock_key,
 };
-use crate::ledger::{ComponentOutcome, GranterLock, Outcome};
+use crate::ledger::{ComponentOutcome, Outcome, RequiredLock};
 use crate::shards::{MigrationEvent, ShardOptions};
 
 /// Minimum number of crash points that the seeds of `make sim` must cover in total.
@@ -181,7 +181,7 @@ fn cutover_and_unfence_are_mutually_exclusive() {
         c.run_for(seed * 150);
         let (primary, key) = (c.primary_of("g1").unwrap(), group_lock_key("g1").unwrap());
         let session = c.machines[primary].process.as_ref().unwrap().session;
-        let lease_lock = GranterLock { key, term: c.primaries["g1"].epoch };
+        let lease_lock = RequiredLock { key, token: c.primaries["g1"].epoch };
         let step = PrimaryOp::Unfence { id, attempt: 0, note: String::new() };
         let outcome =
             c.apply_route_op(session, RouteOp::Primary { lock: lease_lock.clone(), step });
@@ -227,7 +227,7 @@ fn successor_keeps_the_fence() {
         c.run_until("a successor", 10_000_000, |c| c.primary_of("g1").is_some());
         assert_eq!(step_of(&c, id), Some(MigrationStep::Fence));
         let successor = c.machines[c.primary_of("g1").unwrap()].process.as_ref().unwrap();
-        assert_eq!(successor.shard_access(0), ShardAccess::Frozen);
+        assert_eq!(successor.shard_access(0), ShardAccess::Fenced);
         assert_eq!(successor.shard_access(1), ShardAccess::Open("g1"));
         c.run_until("migrations finished", 10_000_000, |c| c.table.migrations.is_empty());
         assert_eq!(finished_migration(&c, id).end, MigrationOutcome::Done);
@@ -250,7 +250,7 @@ fn lost_cutover_response_creates_no_second_owner() {
     c.run_until("the cutover", 1_000_000, |c| step_of(c, id) == Some(MigrationStep::Cleanup));
     let cutover_us = c.now_us;
     c.run_until("a write at the target", 1_000_000, |c| c.checks.last_ack_us[0] > cutover_us);
-    assert_eq!(c.machines[source].process.as_ref().unwrap().shard_access(0), ShardAccess::Frozen);
+    assert_eq!(c.machines[source].process.as_ref().unwrap().shard_access(0), ShardAccess::Fenced);
     c.drops_responses = false;
     c.run_until("migrations finished", 10_000_000, |c| c.table.migrations.is_empty());
     assert_eq!(finished_migration(&c, id).end, MigrationOutcome::Done);
@@ -264,7 +264,7 @@ fn abort_leaves_no_learner_and_no_data() {
     c.start_writers(20_000);
     c.host_params.copy_us = 3_000_000;
     let (group, node, replaces) = ("g1".into(), "n5".into(), "n2".into());
-    let shards = c.execute(migrate("g2", 0, 1)).unwrap();
+    let shard_migration = c.execute(migrate("g2", 0, 1)).unwrap();
     let replica_migration =
         c.execute(RouteCommand::ChangeReplica { group, node, replaces }).unwrap();
     let has_data = |c: &Cluster| {
@@ -273,7 +273,7 @@ fn abort_leaves_no_learner_and_no_data() {
             && c.machines[4].disks.contains_key("g1")
     };
     c.run_until("data on both targets", 1_000_000, has_data);
-    c.execute(RouteCommand::Abort(shards)).unwrap();
+    c.execute(RouteCommand::Abort(shard_migration)).unwrap();
     c.execute(RouteCommand::Abort(replica_migration)).unwrap();
     assert!(c.table.migrations.is_empty() && c.table.group("g1").unwrap().replica("n5").is_none());
     c.run_until("cleanup", 3_000_000, |c| c.convergence_blocker().is_none());

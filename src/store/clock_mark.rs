@@ -24,7 +24,7 @@ pub struct ClockMark {
     /// Identifies the current boot of the machine. See [`crate::base::Clock::origin_id`].
     pub boot_id: u64,
     /// Random ID of the process. Its log timestamps carry the same ID.
-    pub instance: u64,
+    pub instance_id: u64,
     /// Elapsed time counted since the process started, in nanoseconds. Its log timestamps carry the
     /// same total in milliseconds.
     pub sum_ns: u64,
@@ -42,7 +42,7 @@ impl ClockMark {
         let mut bytes = [0; SIZE];
         let fields = [
             self.boot_id,
-            self.instance,
+            self.instance_id,
             self.sum_ns,
             self.uncounted_ns,
             self.monotonic_ns,
@@ -62,7 +62,7 @@ impl ClockMark {
         let mut next = || fields.next();
         let mark = ClockMark {
             boot_id: next()?,
-            instance: next()?,
+            instance_id: next()?,
             sum_ns: next()?,
             uncounted_ns: next()?,
             monotonic_ns: next()?,
@@ -96,9 +96,9 @@ impl ClockMarkFile {
     /// Returns the last mark written by the process with the ID `instance_id`. Later calls to
     /// [`ClockMarkFile::write`] use the other slot, which preserves that mark.
     pub fn mark_of(&mut self, instance_id: u64) -> Option<ClockMark> {
-        let (slot, mark) = (0..)
-            .zip(self.marks)
-            .find_map(|(slot, mark)| Some((slot, mark.filter(|m| m.instance == instance_id)?)))?;
+        let (slot, mark) = (0..).zip(self.marks).find_map(|(slot, mark)| {
+            Some((slot, mark.filter(|m| m.instance_id == instance_id)?))
+        })?;
         self.slot = SLOTS - 1 - slot;
         Some(mark)
     }
@@ -117,14 +117,7 @@ mod tests {
     use crate::store::crash_disk::CrashDisk;
 
     fn mark(instance_id: u64, sum_ns: u64) -> ClockMark {
-        ClockMark {
-            boot_id: 3,
-            instance: instance_id,
-            sum_ns,
-            uncounted_ns: 4,
-            monotonic_ns: 5,
-            raw_ns: 6,
-        }
+        ClockMark { boot_id: 3, instance_id, sum_ns, uncounted_ns: 4, monotonic_ns: 5, raw_ns: 6 }
     }
 
     #[test]

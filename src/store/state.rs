@@ -339,20 +339,20 @@ impl StateStore for RedbState {
                 Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
                 Err(e) => return Err(error(e)),
             };
-            let Some(head) = table.get(MANIFEST_KEY).map_err(error)? else {
+            let Some(manifest) = table.get(MANIFEST_KEY).map_err(error)? else {
                 return Err(Error::new(Status::DataCorrupt, "the snapshot manifest is missing"));
             };
-            let head: SnapshotManifest = codec::decode(
+            let manifest: SnapshotManifest = codec::decode(
                 codec::EnvelopeKind::Snapshot,
-                verify("snapshot", &MANIFEST_KEY.to_le_bytes(), head.value())?,
+                verify("snapshot", &MANIFEST_KEY.to_le_bytes(), manifest.value())?,
                 MANIFEST_CAP,
             )?;
             let (mut bytes, mut crc) = (0u64, 0u32);
-            for part in 0..head.parts {
+            for part in 0..manifest.parts {
                 let Some(stored) = table.get(part).map_err(error)? else {
                     return Err(Error::new(
                         Status::DataCorrupt,
-                        format!("snapshot part {part} of {} is missing", head.parts),
+                        format!("snapshot part {part} of {} is missing", manifest.parts),
                     ));
                 };
                 let value = verify("snapshot", &part.to_le_bytes(), stored.value())?;
@@ -360,10 +360,10 @@ impl StateStore for RedbState {
                 crc = crc32c::crc32c_append(crc, value);
                 visit(value)?;
             }
-            if (bytes, crc) != (head.bytes, head.checksum) {
+            if (bytes, crc) != (manifest.bytes, manifest.checksum) {
                 return Err(Error::new(Status::DataCorrupt, "snapshot checksum mismatch"));
             }
-            Ok(Some(SnapshotHead { index: head.index, clock_ms: head.clock_ms }))
+            Ok(Some(SnapshotHead { index: manifest.index, clock_ms: manifest.clock_ms }))
         })
     }
 

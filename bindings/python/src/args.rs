@@ -13,9 +13,9 @@ use tenure::node::{LockMode, LockOptions, Renew};
 
 use crate::errors::{invalid, raise};
 
-fn wrong_type(argument: &str, wanted: &str, found: &Bound<'_, PyAny>) -> PyErr {
-    let found = found.get_type().name().map(|n| n.to_string()).unwrap_or_default();
-    PyTypeError::new_err(format!("{argument}: expected {wanted}, not {found}"))
+fn wrong_type(argument: &str, expected: &str, actual: &Bound<'_, PyAny>) -> PyErr {
+    let actual = actual.get_type().name().map(|n| n.to_string()).unwrap_or_default();
+    PyTypeError::new_err(format!("{argument}: expected {expected}, not {actual}"))
 }
 
 /// Borrows the contents of a `bytes` object, or the UTF-8 encoding of a `str`.
@@ -32,9 +32,9 @@ pub fn bytes<'a>(argument: &str, value: &'a Bound<'_, PyAny>) -> PyResult<&'a [u
 /// Borrows a `str` as UTF-8.
 pub fn utf8<'a>(argument: &str, value: &'a Bound<'_, PyAny>) -> PyResult<&'a str> {
     match value.cast::<PyString>() {
-        Ok(text) => text.to_str().map_err(|_| {
-            invalid(value.py(), argument, "cannot encode a lone surrogate as UTF-8")
-        }),
+        Ok(text) => text
+            .to_str()
+            .map_err(|_| invalid(value.py(), argument, "cannot encode a lone surrogate as UTF-8")),
         Err(_) => Err(wrong_type(argument, "str", value)),
     }
 }
@@ -71,7 +71,7 @@ pub fn duration(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> 
         return Err(wrong_type(argument, "seconds or a timedelta", value));
     }
     if value.is_instance_of::<PyFloat>() || value.is_instance_of::<PyInt>() {
-        let shown = || {
+        let repr = || {
             value
                 .repr()
                 .map(|r| r.to_string().chars().take(40).collect::<String>())
@@ -80,7 +80,7 @@ pub fn duration(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> 
         // An int that overflows a float is also out of range for a duration.
         let seconds = value.extract::<f64>().unwrap_or(f64::INFINITY);
         return Duration::try_from_secs_f64(seconds).map_err(|_| {
-            invalid(py, argument, format_args!("{} is not a valid duration in seconds", shown()))
+            invalid(py, argument, format_args!("{} is not a valid duration in seconds", repr()))
         });
     }
     if value.is_instance_of::<PyDelta>() {
@@ -105,17 +105,17 @@ fn count(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<u32> {
 /// the calling thread or task, and is used only for a re-entrant lock.
 pub fn lock_options(
     ttl: &Bound<'_, PyAny>,
-    more: &Bound<'_, PyDict>,
+    kwargs: &Bound<'_, PyDict>,
     owner: u64,
 ) -> PyResult<LockOptions> {
     let py = ttl.py();
     let mut options = LockOptions { ttl: duration("ttl", ttl)?, ..LockOptions::default() };
-    if more.is_empty() {
+    if kwargs.is_empty() {
         return Ok(options);
     }
     let mut mode = String::from("exclusive");
     let (mut units, mut limit) = (None, None);
-    for (name, value) in more.iter() {
+    for (name, value) in kwargs.iter() {
         match utf8("keyword", &name)? {
             "mode" => mode = utf8("mode", &value)?.to_owned(),
             "units" => units = Some(count("units", &value)?),

@@ -38,13 +38,13 @@ impl Drop for PythonSchemaHost {
     }
 }
 
-fn gone() -> Result<()> {
+fn workers_exited() -> Result<()> {
     Err(Error::new(Status::Unavailable, "the catalog host's worker threads have exited"))
 }
 
 impl SchemaHost for PythonSchemaHost {
     fn apply_batch(&self, batch: &CatalogBatch) -> Result<()> {
-        self.batches.call(batch.clone()).unwrap_or_else(gone)
+        self.batches.call(batch.clone()).unwrap_or_else(workers_exited)
     }
 
     fn has_check(&self) -> bool {
@@ -53,7 +53,7 @@ impl SchemaHost for PythonSchemaHost {
 
     fn check_batch(&self, steps: &[CatalogStep]) -> Result<()> {
         let Some(checks) = &self.checks else { return Ok(()) };
-        checks.call(steps.to_vec()).unwrap_or_else(gone)
+        checks.call(steps.to_vec()).unwrap_or_else(workers_exited)
     }
 }
 
@@ -96,22 +96,22 @@ impl CatalogPlug {
     /// Waits for the next batch. Returns `None` when the worker thread should exit.
     fn take<'py>(&self, py: Python<'py>, idle: f64) -> PyResult<Option<BatchFields<'py>>> {
         node::set_in_callback(false);
-        let Some((number, batch, more)) = self.0.take(py, idle)? else { return Ok(None) };
+        let Some((number, batch, needs_worker)) = self.0.take(py, idle)? else { return Ok(None) };
         // A core thread is blocked on this worker, so the restrictions on callbacks apply here.
         node::set_in_callback(true);
         let position = PyBytes::new(py, &batch.position.to_bytes());
         let effects = batch.effects.into_iter().map(|effect| effect_fields(py, effect)).collect();
-        Ok(Some((number, position, batch.is_reset, effects, more)))
+        Ok(Some((number, position, batch.is_reset, effects, needs_worker)))
     }
 
     /// Reports that a batch is durable.
     fn done(&self, number: u64) {
-        self.0.answer(number, Ok(()));
+        self.0.respond(number, Ok(()));
     }
 
     /// Reports that a batch was not applied and must be retried.
     fn failed(&self, number: u64, message: HostText) {
-        self.0.answer(number, Err(Error::new(Status::ServiceFailed, message.0)));
+        self.0.respond(number, Err(Error::new(Status::ServiceFailed, message.0)));
     }
 
     /// Fails all pending and future calls.
@@ -163,20 +163,20 @@ impl CheckPlug {
         idle: f64,
     ) -> PyResult<Option<(u64, Vec<StepFields<'py>>, bool)>> {
         node::set_in_callback(false);
-        let Some((number, steps, more)) = self.0.take(py, idle)? else { return Ok(None) };
+        let Some((number, steps, needs_worker)) = self.0.take(py, idle)? else { return Ok(None) };
         node::set_in_callback(true);
         let steps = steps.into_iter().filter_map(|step| step_fields(py, step)).collect();
-        Ok(Some((number, steps, more)))
+        Ok(Some((number, steps, needs_worker)))
     }
 
     /// Reports that the host accepts the change.
     fn done(&self, number: u64) {
-        self.0.answer(number, Ok(()));
+        self.0.respond(number, Ok(()));
     }
 
     /// Reports that the host rejects the change. `code` is a status code.
     fn failed(&self, number: u64, code: i32, message: HostText) {
-        self.0.answer(number, Err(host_error(code, message.0)));
+        self.0.respond(number, Err(host_error(code, message.0)));
     }
 
     /// Fails all pending and future calls.
@@ -203,7 +203,7 @@ impl Catalog {
         let (batches, checks) = (plug.0.clone(), checks.map(|checks| checks.0.clone()));
         let host = Arc::new(PythonSchemaHost { batches, checks });
         let open = || py.detach(|| node.catalog_open(&options, host));
-        guard(py, |why| node.poison(why), open).map(|catalog| Catalog(ForkSafe::new(catalog)))
+        guard(py, |reason| node.poison(reason), open).map(|catalog| Catalog(ForkSafe::new(catalog)))
     }
 
     fn call<T: Send>(
@@ -212,7 +212,7 @@ impl Catalog {
         f: impl FnOnce(&catalog::Catalog) -> Result<T> + Send,
     ) -> PyResult<T> {
         let catalog = self.0.get(py)?;
-        guard(py, |why| catalog.poison_node(why), || py.detach(|| f(catalog)))
+        guard(py, |reason| catalog.poison_node(reason), || py.detach(|| f(catalog)))
     }
 }
 
@@ -262,7 +262,7 @@ impl CatalogChange {
         f: impl FnOnce(&mut catalog::CatalogChange) -> Result<T> + Send,
     ) -> PyResult<T> {
         let change = self.0.get(py)?;
-        let poison = |why: &str| py.detach(|| lock(change).poison_node(why));
+        let poison = |reason: &str| py.detach(|| lock(change).poison_node(reason));
         guard(py, poison, || py.detach(|| f(&mut lock(change))))
     }
 }
@@ -346,8 +346,12 @@ impl CatalogChange {
             }
             change.commit(wait)
         };
-        let done = self.call(py, commit)?;
-        Ok((PyBytes::new(py, &done.position.to_bytes()), done.converged, done.pending_hosts))
+        let committed = self.call(py, commit)?;
+        Ok((
+            PyBytes::new(py, &committed.position.to_bytes()),
+            committed.converged,
+            committed.pending_hosts,
+        ))
     }
 }
 
@@ -367,13 +371,14 @@ impl CatalogLease {
         f: impl FnOnce(&mut catalog::CatalogLease) -> Result<T>,
     ) -> PyResult<T> {
         let lease = self.0.get(py)?;
-        let ended = || Err(Error::new(Status::Misuse, "the catalog lease is already finished"));
-        let poison = |why: &str| {
+        let already_finished =
+            || Err(Error::new(Status::Misuse, "the catalog lease is already finished"));
+        let poison = |reason: &str| {
             if let Some(lease) = &*lock(lease) {
-                lease.poison_node(why);
+                lease.poison_node(reason);
             }
         };
-        guard(py, poison, || lock(lease).as_mut().map_or_else(ended, f))
+        guard(py, poison, || lock(lease).as_mut().map_or_else(already_finished, f))
     }
 
     fn take(&self, py: Python<'_>) -> PyResult<Option<catalog::CatalogLease>> {
@@ -390,7 +395,7 @@ impl CatalogLease {
     ) -> PyResult<CatalogObject> {
         let (kind, name) = key;
         let leased = self.read(py, |lease| lease.get(&*kind, &*name).cloned())?;
-        Ok(CatalogObject { object: leased.object().clone(), family: Some(leased) })
+        Ok(CatalogObject { object: leased.object().clone(), leased: Some(leased) })
     }
 
     /// Whether an object read through this lease has since changed.
@@ -401,8 +406,9 @@ impl CatalogLease {
 
     /// Releases the lease. Call it after the transaction takes effect and before acknowledging it.
     fn finish(&self, py: Python<'_>) -> PyResult<()> {
-        let ended = || Err(Error::new(Status::Misuse, "the catalog lease is already finished"));
-        let finished = self.take(py)?.map_or_else(ended, catalog::CatalogLease::finish);
+        let already_finished =
+            || Err(Error::new(Status::Misuse, "the catalog lease is already finished"));
+        let finished = self.take(py)?.map_or_else(already_finished, catalog::CatalogLease::finish);
         finished.map_err(|e| raise(py, &e))
     }
 
@@ -429,7 +435,7 @@ impl CatalogLease {
 pub struct CatalogObject {
     object: Arc<catalog::CatalogObject>,
     /// Provides the children. `None` if this object was itself obtained as a child.
-    family: Option<LeasedObject>,
+    leased: Option<LeasedObject>,
 }
 
 #[pymethods]
@@ -467,8 +473,8 @@ impl CatalogObject {
     /// Child objects.
     #[getter]
     fn children<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
-        let children = self.family.iter().flat_map(LeasedObject::children);
-        let children = children.map(|child| CatalogObject { object: child.clone(), family: None });
+        let children = self.leased.iter().flat_map(LeasedObject::children);
+        let children = children.map(|child| CatalogObject { object: child.clone(), leased: None });
         PyTuple::new(py, children.collect::<Vec<_>>())
     }
 

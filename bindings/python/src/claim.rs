@@ -39,7 +39,7 @@ impl Drop for UnclaimedGrants {
 }
 
 /// Assigns tokens to `Grant` objects, which own the locks from then on.
-pub fn give(grants: &Bound<'_, PyAny>, first: u64) -> PyResult<()> {
+pub fn assign_tokens(grants: &Bound<'_, PyAny>, first: u64) -> PyResult<()> {
     for (grant, token) in grants.try_iter()?.zip(first..) {
         grant?.setattr(intern!(grants.py(), "_token"), token)?;
     }
@@ -66,7 +66,7 @@ impl Claim {
     fn assign(&self, grants: &Bound<'_, PyAny>) -> PyResult<()> {
         self.0.get(grants.py())?;
         let Some(unclaimed) = self.take() else { return Ok(()) };
-        give(grants, unclaimed.first.0)?;
+        assign_tokens(grants, unclaimed.first.0)?;
         unclaimed.take();
         Ok(())
     }
@@ -129,7 +129,7 @@ impl ReleasingMethod {
         }
         method.call(arguments, named).inspect_err(|error| {
             // Without a traceback the method never started, because its arguments are invalid.
-            if error.traceback(py).is_some() && !is_own(py, error) {
+            if error.traceback(py).is_some() && !is_tenure_error(py, error) {
                 // There is no way to report a second error.
                 drop(release(&holder));
             }
@@ -147,7 +147,7 @@ fn pop_and_exit<'py>(
 ) -> PyResult<Bound<'py, PyAny>> {
     let py = pop.py();
     let grant = pop.call1((lock,)).inspect_err(|error| {
-        if !is_own(py, error)
+        if !is_tenure_error(py, error)
             && let Some(grant) = (0..POP_RETRIES).find_map(|_| pop.call1((lock,)).ok())
         {
             drop(release(&grant));
@@ -158,7 +158,7 @@ fn pop_and_exit<'py>(
 
 /// Returns whether `error` is a `tenure.Error`. Such an error is the method's own result, not an
 /// interruption, so no cleanup is needed.
-fn is_own(py: Python<'_>, error: &PyErr) -> bool {
+fn is_tenure_error(py: Python<'_>, error: &PyErr) -> bool {
     let class = py.import("tenure.errors").and_then(|module| module.getattr("Error"));
     class.is_ok_and(|class| error.is_instance(py, &class))
 }

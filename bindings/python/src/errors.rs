@@ -13,12 +13,12 @@ static FROM_STATUS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 /// Builds the Python exception for an error of the core.
 pub fn raise(py: Python<'_>, error: &Error) -> PyErr {
-    raise_because(py, error, "")
+    raise_with_reason(py, error, "")
 }
 
 /// Like [`raise`], but also sets the exception's `reason` attribute.
-pub fn raise_because(py: Python<'_>, error: &Error, reason: &str) -> PyErr {
-    let made = FROM_STATUS
+pub fn raise_with_reason(py: Python<'_>, error: &Error, reason: &str) -> PyErr {
+    let built = FROM_STATUS
         .get_or_try_init(py, || Ok(py.import("tenure.errors")?.getattr("from_status")?.unbind()))
         .and_then(|f| {
             f.call1(
@@ -33,20 +33,20 @@ pub fn raise_because(py: Python<'_>, error: &Error, reason: &str) -> PyErr {
                 ),
             )
         });
-    match made {
+    match built {
         Ok(exception) => PyErr::from_value(exception.into_bound(py)),
         Err(error) => error,
     }
 }
 
 /// Builds an `InvalidArgumentError` that names the argument and the reason.
-pub fn invalid(py: Python<'_>, argument: &str, why: impl std::fmt::Display) -> PyErr {
-    raise(py, &Error::invalid(argument, why))
+pub fn invalid(py: Python<'_>, argument: &str, reason: impl std::fmt::Display) -> PyErr {
+    raise(py, &Error::invalid(argument, reason))
 }
 
 thread_local! {
     /// The exception that a signal handler raised during the current call, if any.
-    static RAISED: RefCell<Option<PyErr>> = const { RefCell::new(None) };
+    static SIGNAL_ERROR: RefCell<Option<PyErr>> = const { RefCell::new(None) };
 }
 
 /// Runs pending signal handlers, and aborts the current call if one raises (as on Ctrl-C). Python
@@ -55,8 +55,8 @@ fn run_signal_handlers() -> InterruptPoll {
     Python::try_attach(|py| match py.check_signals().and_then(|()| gets_signals(py)) {
         Ok(true) => InterruptPoll::Continue,
         Ok(false) => InterruptPoll::Uninterruptible,
-        Err(raised) => {
-            RAISED.set(Some(raised));
+        Err(signal_error) => {
+            SIGNAL_ERROR.set(Some(signal_error));
             InterruptPoll::Stop
         }
     })
@@ -77,9 +77,9 @@ pub fn guard<T>(
     call: impl FnOnce() -> Result<T>,
 ) -> PyResult<T> {
     let result = catch_unwind(AssertUnwindSafe(|| interruptible(run_signal_handlers, call)));
-    let raised = RAISED.take();
+    let signal_error = SIGNAL_ERROR.take();
     match result {
-        Ok(result) => raised.map_or_else(|| result.map_err(|error| raise(py, &error)), Err),
+        Ok(result) => signal_error.map_or_else(|| result.map_err(|error| raise(py, &error)), Err),
         Err(panic) => {
             let text = panic
                 .downcast_ref::<String>()
@@ -87,13 +87,7 @@ pub fn guard<T>(
                 .or_else(|| panic.downcast_ref::<&str>().copied());
             let text = text.unwrap_or("no panic message");
             poison(text);
-            Err(raise(
-                py,
-                &Error::new(
-                    Status::Panic,
-                    format!("the library panicked: {text}"),
-                ),
-            ))
+            Err(raise(py, &Error::new(Status::Panic, format!("the library panicked: {text}"))))
         }
     }
 }

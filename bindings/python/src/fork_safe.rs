@@ -64,6 +64,6 @@ impl<T: Sync> NodeBound<T> {
         f: impl FnOnce(&T) -> Result<R> + Send,
     ) -> PyResult<R> {
         let object = self.object.get(py)?;
-        guard(py, |why| self.node.poison(why), || py.detach(|| f(object)))
+        guard(py, |reason| self.node.poison(reason), || py.detach(|| f(object)))
     }
 }

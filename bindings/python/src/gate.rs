@@ -10,7 +10,7 @@ use tenure::gate::{self, DenialReason, GateEvent, GateMode, WriteClass};
 use tenure::node;
 
 use crate::args;
-use crate::errors::{invalid, raise, raise_because};
+use crate::errors::{invalid, raise, raise_with_reason};
 use crate::fork_safe::NodeBound;
 use crate::json::to_json;
 
@@ -28,7 +28,11 @@ pub fn denied(py: Python<'_>, reason: DenialReason) -> PyErr {
         DenialReason::Poisoned => Status::Poisoned,
         _ => Status::Denied,
     };
-    raise_because(py, &Error::new(status, format!("the gate is closed: {reason}")), reason.name())
+    raise_with_reason(
+        py,
+        &Error::new(status, format!("the gate is closed: {reason}")),
+        reason.name(),
+    )
 }
 
 /// The fields of `HeartbeatReply`, in declaration order.
@@ -306,8 +310,7 @@ impl Permit {
         match permit.finish() {
             gate::Verdict::Held => Ok(()),
             gate::Verdict::Uncertain => {
-                let message =
-                    "the write outlived its lease or epoch; do not acknowledge it";
+                let message = "the write outlived its lease or epoch; do not acknowledge it";
                 Err(raise(py, &Error::new(Status::Uncertain, message).with_token(self.epoch)))
             }
         }
@@ -340,13 +343,13 @@ pub fn event_fields(fields: &Bound<'_, PyDict>, name: &str, event: &GateEvent) -
         GateEvent::ClockFallback => fields.set_item("kind", "gate_clock_fallback"),
         GateEvent::Rejected(counts) => {
             fields.set_item("kind", "gate_rejected")?;
-            let refused = PyDict::new(fields.py());
+            let rejected = PyDict::new(fields.py());
             for (reason, count) in &counts.by_reason {
-                refused.set_item(reason.name(), count)?;
+                rejected.set_item(reason.name(), count)?;
             }
-            refused.set_item("passed", counts.passed)?;
-            refused.set_item("uncertain", counts.uncertain)?;
-            fields.set_item("rejected", refused)
+            rejected.set_item("passed", counts.passed)?;
+            rejected.set_item("uncertain", counts.uncertain)?;
+            fields.set_item("rejected", rejected)
         }
     }
 }

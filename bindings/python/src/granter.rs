@@ -13,18 +13,18 @@ use crate::fork_safe::NodeBound;
 pub struct Granter(pub NodeBound<node::Granter>);
 
 /// The fields of `tenure.granter.LeaseGrant`, in declaration order.
-type OrderFields = (u64, f64, Option<u64>, String, f64);
+type LeaseGrantFields = (u64, f64, Option<u64>, String, f64);
 /// The fields of `tenure.granter.IssuedLease`, in declaration order.
-pub type PromiseFields = (Vec<u8>, u64, String, f64, bool, u64);
+pub type IssuedLeaseFields = (Vec<u8>, u64, String, f64, bool, u64);
 
-pub fn promise_fields(p: node::IssuedLease) -> PromiseFields {
+pub fn issued_lease_fields(lease: node::IssuedLease) -> IssuedLeaseFields {
     (
-        p.key.as_bytes().to_vec(),
-        p.epoch,
-        p.holder,
-        p.remaining.as_secs_f64(),
-        p.acknowledged,
-        p.term.0,
+        lease.key.as_bytes().to_vec(),
+        lease.epoch,
+        lease.holder,
+        lease.remaining.as_secs_f64(),
+        lease.acknowledged,
+        lease.term.0,
     )
 }
 
@@ -60,10 +60,16 @@ impl Granter {
         key: &Bound<'_, PyAny>,
         ttl: &Bound<'_, PyAny>,
         nonce: Option<u64>,
-    ) -> PyResult<OrderFields> {
+    ) -> PyResult<LeaseGrantFields> {
         let (key, ttl): (_, Duration) = (args::bytes("key", key)?, args::duration("ttl", ttl)?);
-        let o = self.0.call(py, |g| g.heartbeat(key, ttl, nonce))?;
-        Ok((o.epoch, o.ttl.as_secs_f64(), o.nonce, o.holder, o.reserved.as_secs_f64()))
+        let grant = self.0.call(py, |g| g.heartbeat(key, ttl, nonce))?;
+        Ok((
+            grant.epoch,
+            grant.ttl.as_secs_f64(),
+            grant.nonce,
+            grant.holder,
+            grant.reserved.as_secs_f64(),
+        ))
     }
 
     /// Records that the holder has stepped down.
@@ -77,9 +83,9 @@ impl Granter {
         &self,
         py: Python<'_>,
         key: &Bound<'_, PyAny>,
-    ) -> PyResult<Option<PromiseFields>> {
+    ) -> PyResult<Option<IssuedLeaseFields>> {
         let key = args::bytes("key", key)?;
-        Ok(self.0.call(py, |g| g.issued_lease(key))?.map(promise_fields))
+        Ok(self.0.call(py, |g| g.issued_lease(key))?.map(issued_lease_fields))
     }
 
     /// Releases the granter's lock.

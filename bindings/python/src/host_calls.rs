@@ -15,7 +15,7 @@ use crate::errors::invalid;
 use tenure::base::sync::lock;
 
 struct CallQueue<C, A> {
-    waiting: VecDeque<(u64, C)>,
+    pending: VecDeque<(u64, C)>,
     reply_senders: HashMap<u64, SyncSender<A>>,
     next: u64,
     /// Number of worker threads that are waiting for a call.
@@ -32,7 +32,7 @@ pub struct HostCalls<C, A> {
 impl<C, A> Default for HostCalls<C, A> {
     fn default() -> HostCalls<C, A> {
         let queue = CallQueue {
-            waiting: VecDeque::new(),
+            pending: VecDeque::new(),
             reply_senders: HashMap::new(),
             next: 0,
             idle: 0,
@@ -54,7 +54,7 @@ impl<C: Send, A: Send> HostCalls<C, A> {
             queue.next += 1;
             let id = queue.next;
             queue.reply_senders.insert(id, tx);
-            queue.waiting.push_back((id, call));
+            queue.pending.push_back((id, call));
         }
         self.changed.notify_one();
         rx.recv().ok()
@@ -64,35 +64,35 @@ impl<C: Send, A: Send> HostCalls<C, A> {
     /// needed for later calls. Returns `None` when this thread should exit: the queue is closed, or
     /// no call arrived for `idle` seconds and another worker is also idle.
     pub fn take(&self, py: Python<'_>, idle: f64) -> PyResult<Option<(u64, C, bool)>> {
-        let idle =
-            Duration::try_from_secs_f64(idle).map_err(|_| invalid(py, "idle", "invalid duration"))?;
+        let idle = Duration::try_from_secs_f64(idle)
+            .map_err(|_| invalid(py, "idle", "invalid duration"))?;
         Ok(py.detach(|| {
             let mut queue = lock(&self.queue);
             queue.idle += 1;
-            let nothing = |q: &mut CallQueue<C, A>| q.waiting.is_empty() && !q.closed;
+            let is_empty = |q: &mut CallQueue<C, A>| q.pending.is_empty() && !q.closed;
             loop {
-                let late;
-                (queue, late) = self
+                let wait_result;
+                (queue, wait_result) = self
                     .changed
-                    .wait_timeout_while(queue, idle, nothing)
+                    .wait_timeout_while(queue, idle, is_empty)
                     .unwrap_or_else(PoisonError::into_inner);
                 // Busy workers may hang in Python code, so the last idle worker must not exit.
-                if !late.timed_out() || queue.idle > 1 {
+                if !wait_result.timed_out() || queue.idle > 1 {
                     break;
                 }
             }
             queue.idle -= 1;
-            let (id, call) = queue.waiting.pop_front()?;
-            Some((id, call, queue.idle <= queue.waiting.len()))
+            let (id, call) = queue.pending.pop_front()?;
+            Some((id, call, queue.idle <= queue.pending.len()))
         }))
     }
 
     /// Delivers the response to a call.
-    pub fn answer(&self, id: u64, answer: A) {
+    pub fn respond(&self, id: u64, response: A) {
         let tx = lock(&self.queue).reply_senders.remove(&id);
         if let Some(tx) = tx {
             // This fails only if the caller has stopped waiting.
-            let _ = tx.send(answer);
+            let _ = tx.send(response);
         }
     }
 
@@ -101,7 +101,7 @@ impl<C: Send, A: Send> HostCalls<C, A> {
         let dropped = {
             let mut queue = lock(&self.queue);
             queue.closed = true;
-            (std::mem::take(&mut queue.waiting), std::mem::take(&mut queue.reply_senders))
+            (std::mem::take(&mut queue.pending), std::mem::take(&mut queue.reply_senders))
         };
         drop(dropped);
         self.changed.notify_all();

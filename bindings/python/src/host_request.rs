@@ -7,10 +7,10 @@ use tenure::node::orchestrator::ShardList;
 
 use crate::args::HostText;
 
-pub enum HostAnswer {
+pub enum HostResponse {
     /// The reason why the run may not start, or `None` if it may.
-    Gate(Option<String>),
-    Shards(std::result::Result<ShardList, String>),
+    Precondition(Option<String>),
+    Targets(std::result::Result<ShardList, String>),
 }
 
 /// A request to a host callback. A core thread blocks until the request is completed or dropped.
@@ -21,14 +21,14 @@ pub struct HostRequest {
     schedule: String,
     #[pyo3(get)]
     target: String,
-    answer: mpsc::SyncSender<HostAnswer>,
+    sender: mpsc::SyncSender<HostResponse>,
 }
 
 impl HostRequest {
     /// Returns a request and the channel that receives its response.
-    pub fn new(schedule: &str, target: &str) -> (HostRequest, mpsc::Receiver<HostAnswer>) {
-        let (answer, receiver) = mpsc::sync_channel(1);
-        (HostRequest { schedule: schedule.to_owned(), target: target.to_owned(), answer }, receiver)
+    pub fn new(schedule: &str, target: &str) -> (HostRequest, mpsc::Receiver<HostResponse>) {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        (HostRequest { schedule: schedule.to_owned(), target: target.to_owned(), sender }, receiver)
     }
 }
 
@@ -36,16 +36,16 @@ impl HostRequest {
 impl HostRequest {
     /// Completes a precondition request with the reason to postpone the run, or `None` to allow it.
     fn precondition(&self, reason: Option<HostText>) {
-        let _ = self.answer.try_send(HostAnswer::Gate(reason.map(|reason| reason.0)));
+        let _ = self.sender.try_send(HostResponse::Precondition(reason.map(|reason| reason.0)));
     }
 
     /// Completes a topology request with each target and its nodes.
     fn targets(&self, targets: ShardList) {
-        let _ = self.answer.try_send(HostAnswer::Shards(Ok(targets)));
+        let _ = self.sender.try_send(HostResponse::Targets(Ok(targets)));
     }
 
     /// Completes a topology request with an error.
     fn failed(&self, reason: HostText) {
-        let _ = self.answer.try_send(HostAnswer::Shards(Err(reason.0)));
+        let _ = self.sender.try_send(HostResponse::Targets(Err(reason.0)));
     }
 }

@@ -22,10 +22,10 @@ use tenure::node::Event;
 use tenure::node::orchestrator::TaskContext;
 
 use crate::claim::UnclaimedGrants;
-use crate::question::HostRequest;
+use crate::host_request::HostRequest;
 
 /// Capacity of the log queue. Further records are dropped and counted.
-const LOGS_MAX: usize = 10_000;
+const LOG_CAPACITY: usize = 10_000;
 
 /// Result of a submitted operation.
 pub enum OperationOutcome {
@@ -37,7 +37,7 @@ pub enum OperationOutcome {
 pub enum InboxItem {
     Done {
         tag: u64,
-        answer: OperationOutcome,
+        outcome: OperationOutcome,
     },
     Event {
         node: u64,
@@ -52,9 +52,9 @@ pub enum InboxItem {
         context: TaskContext,
     },
     /// A call to a precondition or topology callback. The orchestrator waits for the response.
-    Question {
+    Request {
         tag: u64,
-        question: HostRequest,
+        request: HostRequest,
     },
 }
 
@@ -86,15 +86,15 @@ impl<T> Default for Mailbox<T> {
 }
 
 impl<T> Mailbox<T> {
-    /// Enqueues an item. Returns false if the queue already has `most` items.
-    fn push(&self, item: T, most: usize) -> bool {
+    /// Enqueues an item. Returns false if the queue already has `capacity` items.
+    fn push(&self, item: T, capacity: usize) -> bool {
         let mut queue = lock(&self.queue);
         if queue.closed {
             // Unlock first, because dropping the item may call into the core to release a lock.
             drop(queue);
             return true;
         }
-        if queue.items.len() >= most {
+        if queue.items.len() >= capacity {
             return false;
         }
         queue.items.push_back(item);
@@ -178,7 +178,7 @@ pub fn push(item: InboxItem) {
 /// Enqueues a log record, or counts it as dropped if the queue is full.
 pub fn log(record: LogRecord) {
     if let Some(inbox) = current()
-        && !inbox.log.push(record, LOGS_MAX)
+        && !inbox.log.push(record, LOG_CAPACITY)
     {
         inbox.dropped.fetch_add(1, SeqCst);
     }
@@ -196,9 +196,7 @@ impl Inbox {
         let mut records = self.log.take(timeout)?;
         let dropped = self.dropped.swap(0, SeqCst);
         if dropped > 0 {
-            let text = format!(
-                "{dropped} log records were dropped because the log queue was full"
-            );
+            let text = format!("{dropped} log records were dropped because the log queue was full");
             records.push_back(LogRecord { level: 30, target: "tenure".to_owned(), text });
         }
         Some(records)

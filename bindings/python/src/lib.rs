@@ -13,13 +13,13 @@ mod fork_safe;
 mod gate;
 mod granter;
 mod host_calls;
+mod host_request;
 mod inbox;
 mod json;
 mod log;
 mod node;
 mod orchestrator;
 mod plug;
-mod question;
 mod recovery;
 mod session;
 mod shards;
@@ -53,13 +53,13 @@ mod _core {
     #[pymodule_export]
     use super::granter::Granter;
     #[pymodule_export]
+    use super::host_request::HostRequest;
+    #[pymodule_export]
     use super::node::Node;
     #[pymodule_export]
     use super::orchestrator::{Orchestrator, Simulation, Task, due_tick};
     #[pymodule_export]
     use super::plug::Plug;
-    #[pymodule_export]
-    use super::question::HostRequest;
     #[pymodule_export]
     use super::recovery::{inspect_member, recover_member};
     #[pymodule_export]
@@ -120,9 +120,9 @@ fn inbox_take(py: Python<'_>, timeout: f64) -> PyResult<Option<Vec<Bound<'_, PyT
 
 fn convert(py: Python<'_>, item: InboxItem) -> PyResult<Bound<'_, PyTuple>> {
     match item {
-        InboxItem::Done { tag, answer } => match answer {
-            OperationOutcome::Granted(untaken) => {
-                ("done", tag, claim::Claim::new(untaken), py.None()).into_pyobject(py)
+        InboxItem::Done { tag, outcome } => match outcome {
+            OperationOutcome::Granted(unclaimed) => {
+                ("done", tag, claim::Claim::new(unclaimed), py.None()).into_pyobject(py)
             }
             OperationOutcome::Released => ("done", tag, py.None(), py.None()).into_pyobject(py),
             OperationOutcome::Failed(error) => {
@@ -136,7 +136,7 @@ fn convert(py: Python<'_>, item: InboxItem) -> PyResult<Bound<'_, PyTuple>> {
         InboxItem::Task { orchestrator, context } => {
             ("task", orchestrator, orchestrator::Task::new(context)).into_pyobject(py)
         }
-        InboxItem::Question { tag, question } => ("request", tag, question).into_pyobject(py),
+        InboxItem::Request { tag, request } => ("request", tag, request).into_pyobject(py),
     }
 }
 
@@ -167,7 +167,7 @@ fn inbox_close() {
 /// Enqueues a barrier: a "done" item without a claim, which is delivered after all current items.
 #[pyfunction]
 fn inbox_mark(tag: u64) {
-    inbox::push(InboxItem::Done { tag, answer: OperationOutcome::Released });
+    inbox::push(InboxItem::Done { tag, outcome: OperationOutcome::Released });
 }
 
 /// Installs an empty inbox in a forked child.

@@ -26,7 +26,7 @@ pub fn install() {
     }));
 }
 
-fn number(level: Level) -> u32 {
+fn python_level(level: Level) -> u32 {
     match level {
         Level::ERROR => 40,
         Level::WARN => 30,
@@ -40,7 +40,7 @@ struct PythonLogSubscriber;
 
 impl Subscriber for PythonLogSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        number(record_level(metadata)) >= LEVEL.load(Relaxed)
+        python_level(record_level(metadata)) >= LEVEL.load(Relaxed)
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
@@ -53,7 +53,7 @@ impl Subscriber for PythonLogSubscriber {
 
     fn event(&self, event: &Event<'_>) {
         let target = event.metadata().target().replace("::", ".");
-        let level = number(record_level(event.metadata()));
+        let level = python_level(record_level(event.metadata()));
         inbox::log(LogRecord { level, target, text: record_text(event) });
     }
 

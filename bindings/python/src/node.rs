@@ -14,7 +14,7 @@ use crate::catalog::{Catalog, CatalogPlug, CheckPlug};
 use crate::errors::{guard, invalid, raise};
 use crate::fork_safe::{ForkSafe, NodeBound};
 use crate::gate::Gate;
-use crate::granter::{Granter, PromiseFields, promise_fields};
+use crate::granter::{Granter, IssuedLeaseFields, issued_lease_fields};
 use crate::inbox::{self, InboxItem};
 use crate::json::to_json;
 use crate::orchestrator::Orchestrator;
@@ -25,7 +25,7 @@ use crate::statements::Statements;
 use crate::watch::{PeerWatch, Watch};
 
 /// Timeout for closing a garbage-collected node.
-const DROPPED_LIMIT: Duration = Duration::from_secs(1);
+const DROP_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Status, headers and body of an HTTP response.
 type ResponseFields = (u16, Vec<(&'static str, String)>, String);
@@ -38,7 +38,7 @@ type JobTickFields = (Vec<u8>, i64, u64, String, u64);
 pub struct Node {
     inner: ForkSafe<node::Node>,
     number: u64,
-    form: &'static str,
+    engine: &'static str,
     watched: AtomicBool,
 }
 
@@ -59,7 +59,7 @@ impl Node {
         f: impl FnOnce(&node::Node) -> tenure::base::Result<T> + Send,
     ) -> PyResult<T> {
         let node = self.inner.get(py)?;
-        guard(py, |why| node.poison(why), || py.detach(|| f(node)))
+        guard(py, |reason| node.poison(reason), || py.detach(|| f(node)))
     }
 }
 
@@ -75,11 +75,7 @@ impl Node {
     ) -> PyResult<Node> {
         let config = config(py, settings)?;
         if config.get("delivery").map_err(|e| raise(py, &e))? != "thread" {
-            return Err(invalid(
-                py,
-                "delivery",
-                "Python supports only \"thread\" delivery",
-            ));
+            return Err(invalid(py, "delivery", "Python supports only \"thread\" delivery"));
         }
         let service = plug.map(Plug::service);
         let open = || match service {
@@ -88,8 +84,8 @@ impl Node {
         };
         let open = || ops::open(&config, open);
         let node = guard(py, |_| (), || py.detach(open))?;
-        let form = node.status().engine;
-        Ok(Node { inner: ForkSafe::new(node), number, form, watched: AtomicBool::new(false) })
+        let engine = node.status().engine;
+        Ok(Node { inner: ForkSafe::new(node), number, engine, watched: AtomicBool::new(false) })
     }
 
     /// The node ID.
@@ -101,14 +97,14 @@ impl Node {
     /// Whether the node persists its locks in a data directory.
     #[getter]
     fn durable(&self) -> bool {
-        matches!(self.form, "durable" | "raft")
+        matches!(self.engine, "durable" | "raft")
     }
 
     /// Whether calls may block and must therefore release the GIL. Only an in-memory node never
     /// blocks.
     #[getter]
     fn may_block(&self) -> bool {
-        self.form != "memory"
+        self.engine != "memory"
     }
 
     /// Returns the node's default session.
@@ -132,8 +128,8 @@ impl Node {
     /// Queries each member directly and returns the responses as JSON. For client nodes.
     fn survey(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<String> {
         let timeout = args::duration("timeout", timeout)?;
-        let surveyed = self.call(py, |n| n.survey(timeout))?;
-        to_json(py, &surveyed)
+        let survey = self.call(py, |n| n.survey(timeout))?;
+        to_json(py, &survey)
     }
 
     /// Returns recent cluster events as JSON. Includes ledger events only if their number is above
@@ -146,8 +142,8 @@ impl Node {
 
     /// Returns the leases that gates campaign for, as JSON.
     fn gate_leases(&self, py: Python<'_>) -> PyResult<String> {
-        let offices = self.call(py, |n| n.gate_leases())?;
-        to_json(py, &offices)
+        let leases = self.call(py, |n| n.gate_leases())?;
+        to_json(py, &leases)
     }
 
     /// Transfers a gate's lease. Returns the lease key, the new holder, the epoch, and the write
@@ -160,9 +156,9 @@ impl Node {
         timeout: &Bound<'py, PyAny>,
     ) -> PyResult<(Bound<'py, PyBytes>, String, u64, f64)> {
         let (gate, timeout) = (args::bytes("gate", gate)?, args::duration("timeout", timeout)?);
-        let done = self.call(py, |n| n.switchover(gate, to.as_deref(), timeout))?;
-        let office = PyBytes::new(py, done.key.as_bytes());
-        Ok((office, done.holder, done.epoch, done.downtime.as_secs_f64()))
+        let result = self.call(py, |n| n.switchover(gate, to.as_deref(), timeout))?;
+        let key = PyBytes::new(py, result.key.as_bytes());
+        Ok((key, result.holder, result.epoch, result.downtime.as_secs_f64()))
     }
 
     /// Transfers Raft leadership to another member.
@@ -246,8 +242,8 @@ impl Node {
         settings: &Bound<'_, PyDict>,
     ) -> PyResult<Gate> {
         let name = args::utf8("name", name)?;
-        let over = config(py, settings)?;
-        let gate = self.call(py, |n| n.gate(name, &over))?;
+        let overrides = config(py, settings)?;
+        let gate = self.call(py, |n| n.gate(name, &overrides))?;
         Ok(Gate(NodeBound::new(gate, self.inner.get(py)?.clone())))
     }
 
@@ -270,12 +266,12 @@ impl Node {
         &self,
         py: Python<'_>,
         prefix: &Bound<'_, PyAny>,
-    ) -> PyResult<Vec<PromiseFields>> {
+    ) -> PyResult<Vec<IssuedLeaseFields>> {
         let prefix = args::bytes("prefix", prefix)?;
         Ok(self
             .call(py, |n| n.issued_leases(prefix, usize::MAX))?
             .into_iter()
-            .map(promise_fields)
+            .map(issued_lease_fields)
             .collect())
     }
 
@@ -308,12 +304,12 @@ impl Node {
     ) -> PyResult<Vec<(Bound<'py, PyBytes>, Vec<HolderFields<'py>>)>> {
         let prefix = args::bytes("prefix", prefix)?;
         let after = after.map(args::key).transpose()?;
-        let found = self.call(py, |n| n.locks_after(prefix, after.as_ref(), limit))?;
+        let locks = self.call(py, |n| n.locks_after(prefix, after.as_ref(), limit))?;
         let row = |info: node::LockInfo| {
             let holders = info.holders.into_iter().map(|h| holder_fields(py, h)).collect();
             (PyBytes::new(py, info.key.as_bytes()), holders)
         };
-        Ok(found.into_iter().map(row).collect())
+        Ok(locks.into_iter().map(row).collect())
     }
 
     /// Watches one key or, if `prefix` is true, all keys that start with `name`.
@@ -422,11 +418,11 @@ impl Node {
     fn close_dropped(&self, py: Python<'_>) {
         let Ok(node) = self.inner.get(py) else { return };
         let close = |node: &node::Node| {
-            if let Err(error) = node.close(DROPPED_LIMIT) {
+            if let Err(error) = node.close(DROP_CLOSE_TIMEOUT) {
                 tracing::warn!(node = %node.id(), %error, "cannot close a garbage-collected node");
             }
         };
-        if matches!(self.form, "memory" | "durable") {
+        if matches!(self.engine, "memory" | "durable") {
             py.detach(|| close(node));
             return;
         }
@@ -459,10 +455,10 @@ pub fn event_fields<'py>(py: Python<'py>, event: &Event) -> PyResult<Bound<'py, 
             set_grant("lost", session, key, token)?;
             fields.set_item("reason", reason.as_str())?;
         }
-        Event::RevokeRequested { session, key, token, by, reason: why, force_after } => {
+        Event::RevokeRequested { session, key, token, by, reason, force_after } => {
             set_grant("revoke_requested", session, key, token)?;
             fields.set_item("by", by)?;
-            fields.set_item("reason", why)?;
+            fields.set_item("reason", reason)?;
             fields.set_item("remaining", force_after.map(|t| t.as_secs_f64()))?;
         }
         Event::Gate { name, event, phase, reason, epoch } => {

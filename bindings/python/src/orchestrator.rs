@@ -15,9 +15,9 @@ use tenure::orchestrator::calendar::Calendar;
 use crate::args::{self, HostText};
 use crate::errors::{guard, raise};
 use crate::fork_safe::ForkSafe;
+use crate::host_request::{HostRequest, HostResponse};
 use crate::inbox::{self, InboxItem};
 use crate::plug::Plug;
-use crate::question::{HostAnswer, HostRequest};
 use crate::session::Session;
 
 /// Returns the tick that is due at `at_ms`, if any. Times are UTC ms. The schedule is `cron`, or
@@ -30,8 +30,8 @@ pub fn due_tick(
     every_ms: u64,
     at_ms: i64,
 ) -> PyResult<Option<i64>> {
-    let timetable = Schedule { cron, zone, every_ms, ..Schedule::default() };
-    let calendar = Calendar::new_strict(&timetable).map_err(|e| raise(py, &e))?;
+    let schedule = Schedule { cron, zone, every_ms, ..Schedule::default() };
+    let calendar = Calendar::new_strict(&schedule).map_err(|e| raise(py, &e))?;
     Ok(calendar.due(at_ms))
 }
 
@@ -54,7 +54,7 @@ impl Orchestrator {
         let options = OrchestratorOptions::from_json(options).map_err(|e| raise(py, &e))?;
         let inner = guard(
             py,
-            |why| node.poison(why),
+            |reason| node.poison(reason),
             || py.detach(|| session.orchestrator(options, false)),
         )?;
         Ok(Orchestrator {
@@ -70,7 +70,7 @@ impl Orchestrator {
         f: impl FnOnce(&Core) -> Result<T> + Send,
     ) -> PyResult<T> {
         let core = self.inner.get(py)?;
-        let poison = |why: &str| self.node.iter().for_each(|n| n.poison(why));
+        let poison = |reason: &str| self.node.iter().for_each(|n| n.poison(reason));
         guard(py, poison, || py.detach(|| f(core)))
     }
 }
@@ -108,29 +108,29 @@ impl Orchestrator {
         plug: Option<&Plug>,
         session: Option<&Session>,
     ) -> PyResult<()> {
-        let own = session.map(|session| session.lock_service(py)).transpose()?;
-        let service = plug.map(Plug::service).or(own);
+        let session_service = session.map(|session| session.lock_service(py)).transpose()?;
+        let service = plug.map(Plug::service).or(session_service);
         self.call(py, |o| o.set_distributed_lock(service))
     }
 
     /// Adds a precondition. Its requests are delivered to the inbox with `tag`.
     fn add_precondition(&self, py: Python<'_>, tag: u64) -> PyResult<()> {
-        let ask = move |schedule: &Schedule, target: &str| match ask_host(tag, &schedule.id, target)
-        {
-            Some(HostAnswer::Gate(said)) => said,
-            _ => Some("the precondition returned no result".to_owned()),
-        };
-        self.call(py, |o| o.add_precondition(Arc::new(ask)))
+        let callback =
+            move |schedule: &Schedule, target: &str| match call_host(tag, &schedule.id, target) {
+                Some(HostResponse::Precondition(result)) => result,
+                _ => Some("the precondition returned no result".to_owned()),
+            };
+        self.call(py, |o| o.add_precondition(Arc::new(callback)))
     }
 
     /// Sets or clears the topology callback. Its requests are delivered to the inbox with `tag`.
     fn set_topology(&self, py: Python<'_>, tag: Option<u64>) -> PyResult<()> {
         let topology = tag.map(|tag| {
-            let ask = move |schedule: &Schedule| match ask_host(tag, &schedule.id, "") {
-                Some(HostAnswer::Shards(said)) => said,
+            let callback = move |schedule: &Schedule| match call_host(tag, &schedule.id, "") {
+                Some(HostResponse::Targets(result)) => result,
                 _ => Err("the topology callback returned no result".to_owned()),
             };
-            Arc::new(ask) as Arc<HostTopology>
+            Arc::new(callback) as Arc<HostTopology>
         });
         self.call(py, |o| o.set_topology(topology))
     }
@@ -162,8 +162,8 @@ impl Orchestrator {
         tick_ms: Option<i64>,
         params: Option<String>,
     ) -> PyResult<u64> {
-        let how = RunNow { target, key, force, tick_ms, params };
-        self.call(py, |o| o.run_now(schedule, &how))
+        let request = RunNow { target, key, force, tick_ms, params };
+        self.call(py, |o| o.run_now(schedule, &request))
     }
 
     /// Requests a run for each tick in a range, and returns the run IDs.
@@ -342,18 +342,18 @@ impl Task {
     /// Completes the task. `failure` is the error message if it failed.
     fn finish(&self, py: Python<'_>, failure: Option<HostText>) -> PyResult<()> {
         self.call(py, |t| {
-            t.finish(failure.map_or(Ok(()), |why| Err(why.0)));
+            t.finish(failure.map_or(Ok(()), |reason| Err(reason.0)));
             Ok(())
         })
     }
 }
 
 /// Sends a request to Python through the inbox and waits for the response.
-fn ask_host(tag: u64, schedule: &str, target: &str) -> Option<HostAnswer> {
-    let (question, answer) = HostRequest::new(schedule, target);
-    inbox::push(InboxItem::Question { tag, question });
+fn call_host(tag: u64, schedule: &str, target: &str) -> Option<HostResponse> {
+    let (request, receiver) = HostRequest::new(schedule, target);
+    inbox::push(InboxItem::Request { tag, request });
     // This wait needs no timeout: the orchestrator continues without the response after 5 s.
-    answer.recv().ok()
+    receiver.recv().ok()
 }
 
 /// A node and its orchestrator in virtual time.

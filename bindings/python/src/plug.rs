@@ -12,16 +12,16 @@ use crate::args::{self, HostText};
 use crate::errors::{host_error, invalid};
 use crate::host_calls::HostCalls;
 
-enum ServiceAnswer {
+enum ServiceResponse {
     Token(u64),
     Held(u64),
     Done(bool),
-    Holding(Option<ReportedHolder>),
+    Holder(Option<ReportedHolder>),
     Failed(Error),
 }
 
 struct ServiceCall {
-    verb: &'static str,
+    method: &'static str,
     key: Vec<u8>,
     token: u64,
     ttl: f64,
@@ -31,47 +31,47 @@ struct ServiceCall {
 struct ServiceBridge {
     node_id: String,
     caps: Capabilities,
-    calls: HostCalls<ServiceCall, ServiceAnswer>,
+    calls: HostCalls<ServiceCall, ServiceResponse>,
 }
 
-fn gone() -> Error {
+fn workers_exited() -> Error {
     Error::new(Status::Unavailable, "the lock service's worker threads have exited")
 }
 
-fn confused() -> Error {
+fn unexpected_response() -> Error {
     Error::new(Status::ServiceFailed, "the lock service returned the wrong type of response")
 }
 
 impl ServiceBridge {
     fn call(
         &self,
-        verb: &'static str,
+        method: &'static str,
         key: &[u8],
         token: u64,
         ttl: Duration,
         timeout: Duration,
-    ) -> Result<ServiceAnswer> {
+    ) -> Result<ServiceResponse> {
         let (ttl, timeout) = (ttl.as_secs_f64(), timeout.as_secs_f64());
-        let call = ServiceCall { verb, key: key.to_vec(), token, ttl, timeout };
-        match self.calls.call(call).ok_or_else(gone)? {
-            ServiceAnswer::Failed(error) => Err(error),
-            answer => Ok(answer),
+        let call = ServiceCall { method, key: key.to_vec(), token, ttl, timeout };
+        match self.calls.call(call).ok_or_else(workers_exited)? {
+            ServiceResponse::Failed(error) => Err(error),
+            response => Ok(response),
         }
     }
 }
 
-fn attempt(answer: ServiceAnswer) -> Result<AcquireOutcome> {
-    match answer {
-        ServiceAnswer::Token(token) => Ok(AcquireOutcome::Acquired { token }),
-        ServiceAnswer::Held(token) => Ok(AcquireOutcome::Held { token }),
-        _ => Err(confused()),
+fn acquire_outcome(response: ServiceResponse) -> Result<AcquireOutcome> {
+    match response {
+        ServiceResponse::Token(token) => Ok(AcquireOutcome::Acquired { token }),
+        ServiceResponse::Held(token) => Ok(AcquireOutcome::Held { token }),
+        _ => Err(unexpected_response()),
     }
 }
 
-fn done(answer: ServiceAnswer) -> Result<bool> {
-    match answer {
-        ServiceAnswer::Done(done) => Ok(done),
-        _ => Err(confused()),
+fn done(response: ServiceResponse) -> Result<bool> {
+    match response {
+        ServiceResponse::Done(done) => Ok(done),
+        _ => Err(unexpected_response()),
     }
 }
 
@@ -94,27 +94,27 @@ impl LockService for PythonLockService {
         self.0.caps
     }
 
-    fn try_acquire(&self, key: &[u8], ttl: Duration, limit: Duration) -> Result<AcquireOutcome> {
-        self.0.call("try_acquire", key, 0, ttl, limit).and_then(attempt)
+    fn try_acquire(&self, key: &[u8], ttl: Duration, timeout: Duration) -> Result<AcquireOutcome> {
+        self.0.call("try_acquire", key, 0, ttl, timeout).and_then(acquire_outcome)
     }
 
-    fn release(&self, key: &[u8], token: u64, limit: Duration) -> Result<bool> {
-        self.0.call("release", key, token, Duration::ZERO, limit).and_then(done)
+    fn release(&self, key: &[u8], token: u64, timeout: Duration) -> Result<bool> {
+        self.0.call("release", key, token, Duration::ZERO, timeout).and_then(done)
     }
 
-    fn renew(&self, key: &[u8], token: u64, ttl: Duration, limit: Duration) -> Result<bool> {
-        self.0.call("renew", key, token, ttl, limit).and_then(done)
+    fn renew(&self, key: &[u8], token: u64, ttl: Duration, timeout: Duration) -> Result<bool> {
+        self.0.call("renew", key, token, ttl, timeout).and_then(done)
     }
 
-    fn holder(&self, key: &[u8], limit: Duration) -> Result<Option<ReportedHolder>> {
-        match self.0.call("holder", key, 0, Duration::ZERO, limit)? {
-            ServiceAnswer::Holding(holding) => Ok(holding),
-            _ => Err(confused()),
+    fn holder(&self, key: &[u8], timeout: Duration) -> Result<Option<ReportedHolder>> {
+        match self.0.call("holder", key, 0, Duration::ZERO, timeout)? {
+            ServiceResponse::Holder(holder) => Ok(holder),
+            _ => Err(unexpected_response()),
         }
     }
 
     fn acquire(&self, key: &[u8], ttl: Duration, wait: Duration) -> Result<AcquireOutcome> {
-        self.0.call("acquire", key, 0, ttl, wait).and_then(attempt)
+        self.0.call("acquire", key, 0, ttl, wait).and_then(acquire_outcome)
     }
 }
 
@@ -128,8 +128,8 @@ impl Plug {
         Arc::new(PythonLockService(self.0.clone()))
     }
 
-    fn answer(&self, id: u64, answer: ServiceAnswer) {
-        self.0.calls.answer(id, answer);
+    fn respond(&self, id: u64, response: ServiceResponse) {
+        self.0.calls.respond(id, response);
     }
 }
 
@@ -171,24 +171,24 @@ impl Plug {
         idle: f64,
     ) -> PyResult<Option<(u64, &'static str, Bound<'py, PyBytes>, u64, f64, f64, bool)>> {
         let taken = self.0.calls.take(py, idle)?;
-        Ok(taken.map(|(id, c, more)| {
-            (id, c.verb, PyBytes::new(py, &c.key), c.token, c.ttl, c.timeout, more)
+        Ok(taken.map(|(id, c, needs_worker)| {
+            (id, c.method, PyBytes::new(py, &c.key), c.token, c.ttl, c.timeout, needs_worker)
         }))
     }
 
     /// Completes an acquire call: the lock was acquired.
     fn acquired(&self, number: u64, token: u64) {
-        self.answer(number, ServiceAnswer::Token(token));
+        self.respond(number, ServiceResponse::Token(token));
     }
 
     /// Completes an acquire call: the lock is busy. `token` is the holder's token, or 0 if unknown.
     fn held(&self, number: u64, token: u64) {
-        self.answer(number, ServiceAnswer::Held(token));
+        self.respond(number, ServiceResponse::Held(token));
     }
 
     /// Completes a release or renew call. `done` is false if the grant no longer existed.
     fn done(&self, number: u64, done: bool) {
-        self.answer(number, ServiceAnswer::Done(done));
+        self.respond(number, ServiceResponse::Done(done));
     }
 
     /// Completes a `holder` call. `node` is `None` if the lock is free.
@@ -202,19 +202,21 @@ impl Plug {
     ) -> PyResult<()> {
         let remaining = match remaining.map(Duration::try_from_secs_f64) {
             None => None,
-            Some(Ok(left)) => Some(left),
-            Some(Err(_)) => return Err(invalid(py, "remaining", "not a valid duration in seconds")),
+            Some(Ok(duration)) => Some(duration),
+            Some(Err(_)) => {
+                return Err(invalid(py, "remaining", "not a valid duration in seconds"));
+            }
         };
-        self.answer(
+        self.respond(
             number,
-            ServiceAnswer::Holding(node.map(|node| ReportedHolder { node, token, remaining })),
+            ServiceResponse::Holder(node.map(|node| ReportedHolder { node, token, remaining })),
         );
         Ok(())
     }
 
     /// Completes a call with an error.
     fn failed(&self, number: u64, code: i32, message: HostText) {
-        self.answer(number, ServiceAnswer::Failed(host_error(code, message.0)));
+        self.respond(number, ServiceResponse::Failed(host_error(code, message.0)));
     }
 
     /// Fails all pending and future calls.

@@ -11,17 +11,17 @@ use tenure::node::{self, LockMode, LockOptions};
 use tenure::plug::LockService;
 
 use crate::args;
-use crate::claim::{UnclaimedGrants, give};
+use crate::claim::{UnclaimedGrants, assign_tokens};
 use crate::errors::{gets_signals, guard, raise};
 use crate::fork_safe::ForkSafe;
 use crate::inbox::{self, InboxItem, OperationOutcome};
 
 /// Interval at which a waiting call checks for signals, such as Ctrl-C.
-pub const SIGNAL_CHECK: Duration = Duration::from_millis(50);
+pub const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum duration of one wait on a thread that does not run signal handlers.
-pub const UNDISTURBED: Duration = Duration::from_secs(3600);
+pub const MAX_WAIT_SLICE: Duration = Duration::from_secs(3600);
 /// Minimum duration of one wait. It applies after the timeout, while a response is in flight.
-const TURN_MIN: Duration = Duration::from_millis(1);
+const MIN_WAIT_SLICE: Duration = Duration::from_millis(1);
 
 /// A session of a node.
 #[pyclass(frozen, module = "tenure._core")]
@@ -29,12 +29,12 @@ pub struct Session {
     inner: ForkSafe<node::Session>,
     node: ForkSafe<node::Node>,
     /// Whether calls may block.
-    waits: bool,
+    may_block: bool,
 }
 
 impl Session {
-    pub fn new(inner: node::Session, node: node::Node, waits: bool) -> Session {
-        Session { inner: ForkSafe::new(inner), node: ForkSafe::new(node), waits }
+    pub fn new(inner: node::Session, node: node::Node, may_block: bool) -> Session {
+        Session { inner: ForkSafe::new(inner), node: ForkSafe::new(node), may_block }
     }
 
     /// Exposes the session as a lock service, which can guard an orchestrator's runs.
@@ -50,8 +50,8 @@ impl Session {
         f: impl FnOnce(&node::Session) -> Result<T> + Send,
     ) -> PyResult<T> {
         let session = self.inner.get(py)?;
-        let poison = |why: &str| self.node.poison(why);
-        if self.waits {
+        let poison = |reason: &str| self.node.poison(reason);
+        if self.may_block {
             guard(py, poison, || py.detach(|| f(session)))
         } else {
             guard(py, poison, || f(session))
@@ -71,8 +71,8 @@ impl Session {
     }
 
     /// Waits up to the request timeout for the session to open. The next call reports any error.
-    fn opened(&self, py: Python<'_>) -> PyResult<()> {
-        if !self.waits || self.inner.get(py)?.id().0 != 0 {
+    fn wait_until_open(&self, py: Python<'_>) -> PyResult<()> {
+        if !self.may_block || self.inner.get(py)?.id().0 != 0 {
             return Ok(());
         }
         self.call(py, |s| {
@@ -91,7 +91,7 @@ impl Session {
         timeout: Option<Duration>,
         grant: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<u64> {
-        self.opened(py)?;
+        self.wait_until_open(py)?;
         let session = self.inner.get(py)?;
         let slot = Arc::new(GrantSlot::default());
         let (set, owner, names) = (slot.clone(), session.clone(), keys.clone());
@@ -110,16 +110,17 @@ impl Session {
         }
         let timeout =
             timeout.map(|t| if t.is_zero() { t } else { t.max(session.min_response_wait()) });
-        let mut look = SIGNAL_CHECK;
+        let mut max_slice = SIGNAL_CHECK_INTERVAL;
         loop {
-            let left =
-                timeout.map_or(look, |t| t.saturating_sub(started.elapsed()).clamp(TURN_MIN, look));
-            let result = py.detach(|| slot.wait(left));
+            let slice = timeout.map_or(max_slice, |t| {
+                t.saturating_sub(started.elapsed()).clamp(MIN_WAIT_SLICE, max_slice)
+            });
+            let result = py.detach(|| slot.wait(slice));
             // Check signals before claiming the result. If Ctrl-C interrupts the caller, dropping
             // the unclaimed result releases the locks.
             let checked = py.check_signals().and_then(|()| {
                 if result.is_none() && !gets_signals(py)? {
-                    look = UNDISTURBED;
+                    max_slice = MAX_WAIT_SLICE;
                 }
                 Ok(())
             });
@@ -152,17 +153,17 @@ impl Session {
         timeout: Option<Duration>,
         grant: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<u64> {
-        if self.waits {
+        if self.may_block {
             // Use a single request, which Ctrl-C can cancel.
             return self.wait(py, vec![key], options, timeout, grant);
         }
         // Fast path: most locks are free, and acquiring one involves no other thread.
-        let refused = self.call(py, |s| match s.try_acquire_token(key.as_bytes(), options) {
+        let attempt = self.call(py, |s| match s.try_acquire_token(key.as_bytes(), options) {
             Ok(token) => Ok(Ok(token.0)),
             Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => Ok(Err(e)),
             Err(e) => Err(e),
         })?;
-        match refused {
+        match attempt {
             Ok(token) => Ok(token),
             Err(e) if timeout == Some(Duration::ZERO) => Err(self.not_acquired(py, &[key], e)),
             Err(_) => self.wait(py, vec![key], options, timeout, grant),
@@ -215,7 +216,7 @@ impl Session {
             Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => Ok(0),
             Err(e) => Err(e),
         })?;
-        if self.waits
+        if self.may_block
             && token != 0
             && let Err(signal) = py.check_signals()
         {
@@ -260,7 +261,7 @@ impl Session {
         let py = ttl.py();
         let (keys, options, timeout) =
             (args::keys(keys)?, args::lock_options(ttl, options, owner)?, args::timeout(timeout)?);
-        give(grants, self.wait(py, keys, &options, timeout, None)?)
+        assign_tokens(grants, self.wait(py, keys, &options, timeout, None)?)
     }
 
     /// Builds the timeout exception for `keys`, without querying their holders.
@@ -275,7 +276,7 @@ impl Session {
 
     /// Waits up to the request timeout for the session to open.
     fn ready(&self, py: Python<'_>) -> PyResult<()> {
-        self.opened(py)
+        self.wait_until_open(py)
     }
 
     /// Requests locks without blocking. The result is delivered to the inbox with `tag`. Returns a
@@ -294,13 +295,13 @@ impl Session {
             (args::keys(keys)?, args::lock_options(ttl, options, owner)?, args::timeout(timeout)?);
         let (session, names) = (self.inner.get(py)?.clone(), keys.clone());
         let done: TokenCallback = Box::new(move |result| {
-            let answer = match result {
+            let outcome = match result {
                 Ok(first) => {
                     OperationOutcome::Granted(UnclaimedGrants { session, keys: names, first })
                 }
                 Err(e) => OperationOutcome::Failed(e),
             };
-            inbox::push(InboxItem::Done { tag, answer });
+            inbox::push(InboxItem::Done { tag, outcome });
         });
         Ok(self.submit(py, &keys, &options, timeout, done)?.0)
     }
@@ -315,9 +316,9 @@ impl Session {
     ) -> PyResult<()> {
         let key = args::key(key)?;
         let done = Box::new(move |result: Result<()>| {
-            let answer =
+            let outcome =
                 result.map_or_else(OperationOutcome::Failed, |()| OperationOutcome::Released);
-            inbox::push(InboxItem::Done { tag, answer });
+            inbox::push(InboxItem::Done { tag, outcome });
         });
         self.call(py, |s| s.submit_release(key.as_bytes(), Token(token), done).map(|_| ()))
     }
@@ -373,7 +374,7 @@ impl Session {
         ttl: &Bound<'_, PyAny>,
     ) -> PyResult<f64> {
         let (name, ttl) = (args::bytes("key", key)?, args::duration("ttl", ttl)?);
-        self.call(py, |s| s.renew(name, Token(token), ttl).map(|left| left.as_secs_f64()))
+        self.call(py, |s| s.renew(name, Token(token), ttl).map(|remaining| remaining.as_secs_f64()))
     }
 
     /// Releases all locks of the session and returns their number.
@@ -430,8 +431,8 @@ impl Session {
         token: u64,
         minimum: &Bound<'_, PyAny>,
     ) -> PyResult<f64> {
-        let (name, left) = (args::bytes("key", key)?, args::duration("minimum", minimum)?);
-        self.call(py, |s| s.require_ttl(name, Token(token), left).map(|left| left.as_secs_f64()))
+        let (name, ttl) = (args::bytes("key", key)?, args::duration("minimum", minimum)?);
+        self.call(py, |s| s.require_ttl(name, Token(token), ttl).map(|ttl| ttl.as_secs_f64()))
     }
 
     /// Returns the reason why a grant was lost, or `None` while it is held.
@@ -447,21 +448,25 @@ impl Session {
         key: &Bound<'py, PyAny>,
     ) -> PyResult<(Vec<HolderFields<'py>>, Vec<WaiterFields<'py>>, f64)> {
         let name = args::bytes("key", key)?;
-        let found = self.call(py, |s| s.contenders(name))?;
+        let contenders = self.call(py, |s| s.contenders(name))?;
         let waiter = |w: node::Waiter| {
-            let (mode, permits, limit) = mode_fields(w.mode);
+            let (mode, units, limit) = mode_fields(w.mode);
             (
                 w.node,
                 w.session.0,
                 w.waited.as_secs_f64(),
                 mode,
-                permits,
+                units,
                 limit,
                 PyBytes::new(py, &w.metadata),
             )
         };
-        let holders = found.holders.into_iter().map(|h| holder_fields(py, h)).collect();
-        Ok((holders, found.waiters.into_iter().map(waiter).collect(), found.delay.as_secs_f64()))
+        let holders = contenders.holders.into_iter().map(|h| holder_fields(py, h)).collect();
+        Ok((
+            holders,
+            contenders.waiters.into_iter().map(waiter).collect(),
+            contenders.delay.as_secs_f64(),
+        ))
     }
 
     /// Reads a lock's holder from local state, which may be stale. Returns the holder's fields, the
@@ -484,8 +489,8 @@ impl Session {
 
     /// Returns the keys and tokens of the locks inherited from the session that this one replaced.
     fn inherited<'py>(&self, py: Python<'py>) -> PyResult<Vec<(Bound<'py, PyBytes>, u64)>> {
-        let found = self.call(py, node::Session::inherited)?;
-        Ok(found
+        let grants = self.call(py, node::Session::inherited)?;
+        Ok(grants
             .into_iter()
             .map(|(key, token)| (PyBytes::new(py, key.as_bytes()), token.0))
             .collect())
@@ -548,7 +553,7 @@ pub type HolderFields<'py> =
     (String, u64, u64, f64, f64, &'static str, u32, u32, Bound<'py, PyBytes>, u32);
 
 pub fn holder_fields(py: Python<'_>, h: node::Holder) -> HolderFields<'_> {
-    let (mode, permits, limit) = mode_fields(h.mode);
+    let (mode, units, limit) = mode_fields(h.mode);
     let metadata = PyBytes::new(py, &h.metadata);
     (
         h.node,
@@ -557,7 +562,7 @@ pub fn holder_fields(py: Python<'_>, h: node::Holder) -> HolderFields<'_> {
         h.remaining.as_secs_f64(),
         h.held_for.as_secs_f64(),
         mode,
-        permits,
+        units,
         limit,
         metadata,
         h.waiters,

@@ -15,7 +15,7 @@ use tenure::node::shards::{
 };
 
 use crate::args::{self, HostText};
-use crate::errors::{guard, host_error, raise, raise_because};
+use crate::errors::{guard, host_error, raise, raise_with_reason};
 use crate::fork_safe::NodeBound;
 use crate::gate::{self, Permit, denied};
 use crate::host_calls::HostCalls;
@@ -29,16 +29,16 @@ enum HostReply {
 }
 
 /// The name of a host method, and its arguments as a JSON array.
-type HostQuestion = (&'static str, Value);
-type HostQuestions = HostCalls<HostQuestion, HostReply>;
+type ShardHostCall = (&'static str, Value);
+type ShardHostCalls = HostCalls<ShardHostCall, HostReply>;
 
-fn confused() -> Error {
+fn unexpected_response() -> Error {
     Error::new(Status::ServiceFailed, "the shard host returned the wrong type of response")
 }
 
 /// Forwards the core's shard host callbacks to Python. The core drops it once the shard service is
 /// closed and no callback is in progress.
-struct PythonShardHost(Arc<HostQuestions>);
+struct PythonShardHost(Arc<ShardHostCalls>);
 
 impl Drop for PythonShardHost {
     fn drop(&mut self) {
@@ -47,26 +47,26 @@ impl Drop for PythonShardHost {
 }
 
 impl PythonShardHost {
-    fn ask(&self, method: &'static str, arguments: Value) -> Result<HostReply> {
-        let gone =
+    fn call(&self, method: &'static str, arguments: Value) -> Result<HostReply> {
+        let workers_exited =
             || Error::new(Status::Unavailable, "the shard host's worker threads have exited");
-        match self.0.call((method, arguments)).ok_or_else(gone)? {
+        match self.0.call((method, arguments)).ok_or_else(workers_exited)? {
             HostReply::Failed(error) => Err(error),
             reply => Ok(reply),
         }
     }
 
     fn done(&self, method: &'static str, arguments: Value) -> Result<()> {
-        match self.ask(method, arguments)? {
+        match self.call(method, arguments)? {
             HostReply::Done => Ok(()),
-            _ => Err(confused()),
+            _ => Err(unexpected_response()),
         }
     }
 
     fn number(&self, method: &'static str, arguments: Value) -> Result<u64> {
-        match self.ask(method, arguments)? {
+        match self.call(method, arguments)? {
             HostReply::Position(position) => Ok(position),
-            _ => Err(confused()),
+            _ => Err(unexpected_response()),
         }
     }
 }
@@ -74,19 +74,19 @@ impl PythonShardHost {
 /// The fields of `ShardCopy`.
 fn copy_fields(copy: &ShardCopy) -> Value {
     json!({
-        "id": copy.id, "shards": run_pairs(&copy.ranges), "source": copy.from, "epoch": copy.epoch.0,
+        "id": copy.id, "shards": range_pairs(&copy.ranges), "source": copy.from, "epoch": copy.epoch.0,
         "to": copy.to, "target": copy.target, "address": copy.address,
         "target_epoch": copy.target_epoch.0,
     })
 }
 
-fn run_pairs(runs: &[ShardRange]) -> Value {
-    runs.iter().map(|run| json!([run.first, run.last])).collect()
+fn range_pairs(ranges: &[ShardRange]) -> Value {
+    ranges.iter().map(|range| json!([range.first, range.last])).collect()
 }
 
 impl ShardHost for PythonShardHost {
-    fn follow(&self, group: &str, leader: &str, address: &str, epoch: u64) -> Result<()> {
-        self.done("follow", json!([group, leader, address, epoch]))
+    fn follow(&self, group: &str, primary: &str, address: &str, epoch: u64) -> Result<()> {
+        self.done("follow", json!([group, primary, address, epoch]))
     }
 
     fn lead(&self, group: &str, epoch: u64, timeout: Duration) -> Result<()> {
@@ -106,9 +106,9 @@ impl ShardHost for PythonShardHost {
     }
 
     fn copy_poll(&self, copy: &ShardCopy) -> Result<CopyProgress> {
-        match self.ask("copy_poll", json!([copy_fields(copy)]))? {
+        match self.call("copy_poll", json!([copy_fields(copy)]))? {
             HostReply::Progress(progress) => Ok(progress),
-            _ => Err(confused()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -121,11 +121,11 @@ impl ShardHost for PythonShardHost {
     }
 
     fn unpark(&self, shards: &[ShardRange]) -> Result<()> {
-        self.done("unpark", json!([run_pairs(shards)]))
+        self.done("unpark", json!([range_pairs(shards)]))
     }
 
     fn drop_shards(&self, group: &str, shards: &[ShardRange], upto: u64) -> Result<()> {
-        self.done("drop_shards", json!([group, run_pairs(shards), upto]))
+        self.done("drop_shards", json!([group, range_pairs(shards), upto]))
     }
 
     fn drop_group(&self, group: &str) -> Result<()> {
@@ -133,16 +133,16 @@ impl ShardHost for PythonShardHost {
     }
 
     fn load(&self) -> Result<Option<NodeLoad>> {
-        match self.ask("load", json!([]))? {
+        match self.call("load", json!([]))? {
             HostReply::Load(load) => Ok(load),
-            _ => Err(confused()),
+            _ => Err(unexpected_response()),
         }
     }
 }
 
 /// Queue of shard host calls, which Python worker threads execute.
 #[pyclass(frozen, module = "tenure._core")]
-pub struct ShardPlug(Arc<HostQuestions>);
+pub struct ShardPlug(Arc<ShardHostCalls>);
 
 #[pymethods]
 impl ShardPlug {
@@ -159,23 +159,25 @@ impl ShardPlug {
         idle: f64,
     ) -> PyResult<Option<(u64, &'static str, String, bool)>> {
         let taken = self.0.take(py, idle)?;
-        Ok(taken.map(|(id, (method, arguments), more)| (id, method, arguments.to_string(), more)))
+        Ok(taken.map(|(id, (method, arguments), needs_worker)| {
+            (id, method, arguments.to_string(), needs_worker)
+        }))
     }
 
     /// Completes a call that has no result.
     fn done(&self, number: u64) {
-        self.0.answer(number, HostReply::Done);
+        self.0.respond(number, HostReply::Done);
     }
 
     /// Completes a `position` or `acked` call.
     fn position(&self, number: u64, position: u64) {
-        self.0.answer(number, HostReply::Position(position));
+        self.0.respond(number, HostReply::Position(position));
     }
 
     /// Completes a `copy_poll` call.
     fn progress(&self, number: u64, done: u64, total: u64, lag: u64, reachable: bool) {
         let progress = CopyProgress { done, total, lag, reachable };
-        self.0.answer(number, HostReply::Progress(progress));
+        self.0.respond(number, HostReply::Progress(progress));
     }
 
     /// Completes a `load` call. Each shard is given as its number, bytes and requests per second.
@@ -190,17 +192,17 @@ impl ShardPlug {
         let shard = |(shard, bytes, requests)| ShardLoad { shard, bytes, requests };
         let shards = shards.into_iter().map(shard).collect();
         let load = NodeLoad { cpu, p95_us, bytes: size, shards };
-        self.0.answer(number, HostReply::Load(Some(load)));
+        self.0.respond(number, HostReply::Load(Some(load)));
     }
 
     /// Completes a `load` call when the load is unknown.
     fn no_load(&self, number: u64) {
-        self.0.answer(number, HostReply::Load(None));
+        self.0.respond(number, HostReply::Load(None));
     }
 
     /// Completes a call with an error.
     fn failed(&self, number: u64, code: i32, message: HostText) {
-        self.0.answer(number, HostReply::Failed(host_error(code, message.0)));
+        self.0.respond(number, HostReply::Failed(host_error(code, message.0)));
     }
 
     /// Fails all pending and future calls.
@@ -219,14 +221,14 @@ pub struct Shards {
 
 /// Builds the exception for a rejected shard access.
 #[cold]
-fn refused(py: Python<'_>, shard: u32, why: RouteDenial) -> PyErr {
+fn route_denied(py: Python<'_>, shard: u32, why: RouteDenial) -> PyErr {
     let text = match why {
         RouteDenial::Gate(reason) => return denied(py, reason),
         RouteDenial::Away => "owned by another group; call locate() to find its primary",
         RouteDenial::Frozen => "frozen for a handover; retry after the host's unpark callback",
         RouteDenial::Unknown => "no such shard, or the routing table is not loaded yet",
     };
-    raise_because(py, &Error::new(Status::Denied, format!("shard {shard}: {text}")), why.name())
+    raise_with_reason(py, &Error::new(Status::Denied, format!("shard {shard}: {text}")), why.name())
 }
 
 impl Shards {
@@ -239,7 +241,7 @@ impl Shards {
         let options = ShardOptions::from_json(options).map_err(|e| raise(py, &e))?;
         let host = plug.map(|p| Arc::new(PythonShardHost(p.0.clone())) as Arc<dyn ShardHost>);
         let open = || py.detach(|| node.shards(host, &options));
-        let inner = guard(py, |why| node.poison(why), open)?;
+        let inner = guard(py, |reason| node.poison(reason), open)?;
         let routes = inner.routes().ok();
         Ok(Shards { inner: NodeBound::new(inner, node.clone()), routes })
     }
@@ -285,8 +287,8 @@ impl Shards {
 
     /// Returns where to send requests for a shard, as the fields of `ShardLocation`.
     fn locate(&self, py: Python<'_>, shard: u32) -> PyResult<(String, String, String, u64)> {
-        let found = self.inner.call(py, |s| s.locate(shard))?;
-        Ok((found.group, found.node, found.address, found.epoch))
+        let location = self.inner.call(py, |s| s.locate(shard))?;
+        Ok((location.group, location.node, location.address, location.epoch))
     }
 
     /// Returns the replicas that must acknowledge a write to a group.
@@ -301,9 +303,10 @@ impl Shards {
 
     /// Admits a write to shards of one group and returns the gate's permit.
     fn enter(&self, py: Python<'_>, shard: u32, others: Vec<u32>) -> PyResult<Permit> {
-        let permit = self.routes(py)?.enter(shard).map_err(|reason| refused(py, shard, reason))?;
+        let permit =
+            self.routes(py)?.enter(shard).map_err(|reason| route_denied(py, shard, reason))?;
         for other in others {
-            permit.extend(other).map_err(|reason| refused(py, other, reason))?;
+            permit.extend(other).map_err(|reason| route_denied(py, other, reason))?;
         }
         Ok(Permit::new(permit.into_gate_permit()))
     }
@@ -322,7 +325,7 @@ impl Shards {
 
     /// Checks that this node may serve reads of a shard now, and returns its routing table entry.
     fn check(&self, py: Python<'_>, shard: u32) -> PyResult<u64> {
-        self.routes(py)?.check(shard).map_err(|reason| refused(py, shard, reason))
+        self.routes(py)?.check(shard).map_err(|reason| route_denied(py, shard, reason))
     }
 
     /// Validates a consistency level and returns the read's start time in µs on the local clock.
@@ -339,11 +342,11 @@ impl Shards {
         shard: u32,
         applied: u64,
     ) -> PyResult<(&'static str, u64)> {
-        let decided = self.inner.call(py, |s| {
+        let decision = self.inner.call(py, |s| {
             let read = ReadTicket { started_us, level: ReadLevel::parse(level)? };
             s.may_read(&read, shard, applied)
         })?;
-        Ok(match decided {
+        Ok(match decision {
             ReadDecision::Serve => ("serve", 0),
             ReadDecision::Wait(position) => ("wait", position),
             ReadDecision::Request => ("request", 0),
@@ -353,14 +356,14 @@ impl Shards {
 
     /// Builds a read-index request for the primary `peer`.
     fn read_index_request(&self, py: Python<'_>, peer: &str) -> PyResult<Py<PyBytes>> {
-        let question = self.inner.call(py, |s| s.read_index_request(peer))?;
-        Ok(PyBytes::new(py, &question).unbind())
+        let request = self.inner.call(py, |s| s.read_index_request(peer))?;
+        Ok(PyBytes::new(py, &request).unbind())
     }
 
     /// Builds a primary's response to a read-index request.
     fn read_index_respond(&self, py: Python<'_>, request: &[u8]) -> PyResult<Py<PyBytes>> {
-        let answer = self.inner.call(py, |s| s.read_index_respond(request))?;
-        Ok(PyBytes::new(py, &answer).unbind())
+        let response = self.inner.call(py, |s| s.read_index_respond(request))?;
+        Ok(PyBytes::new(py, &response).unbind())
     }
 
     /// Records a primary's read-index response.

@@ -39,7 +39,7 @@ impl Statements {
     fn execute(&self, py: Python<'_>, statement: &str) -> PyResult<String> {
         let statements = self.0.get(py)?;
         let execute = || statements.execute(statement).map_err(Error::from);
-        let result = guard(py, |why| statements.poison_node(why), || py.detach(execute))?;
+        let result = guard(py, |reason| statements.poison_node(reason), || py.detach(execute))?;
         to_json(py, &result.to_json())
     }
 }

@@ -10,7 +10,7 @@ use tenure::node::{self, PeerChange, WatchEvent};
 use crate::errors::gets_signals;
 use crate::fork_safe::NodeBound;
 use crate::inbox::{self, InboxItem};
-use crate::session::{SIGNAL_CHECK, UNDISTURBED};
+use crate::session::{MAX_WAIT_SLICE, SIGNAL_CHECK_INTERVAL};
 
 /// The implementation shared by both kinds of watch.
 struct BaseWatch<E: 'static>(NodeBound<node::Watch<E>>);
@@ -21,19 +21,19 @@ impl<E: Send + 'static> BaseWatch<E> {
     fn next(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<Option<E>> {
         let timeout = crate::args::timeout(timeout)?;
         let started = Instant::now();
-        let mut look = SIGNAL_CHECK;
+        let mut max_slice = SIGNAL_CHECK_INTERVAL;
         loop {
-            let left = timeout.map(|t| t.saturating_sub(started.elapsed()));
-            if left == Some(Duration::ZERO) {
+            let remaining = timeout.map(|t| t.saturating_sub(started.elapsed()));
+            if remaining == Some(Duration::ZERO) {
                 return self.0.call(py, node::Watch::try_next);
             }
-            let turn = left.map_or(look, |l| l.min(look));
-            if let Some(told) = self.0.call(py, |w| w.next(Some(turn)))? {
-                return Ok(Some(told));
+            let slice = remaining.map_or(max_slice, |l| l.min(max_slice));
+            if let Some(event) = self.0.call(py, |w| w.next(Some(slice)))? {
+                return Ok(Some(event));
             }
             py.check_signals()?;
             if !gets_signals(py)? {
-                look = UNDISTURBED;
+                max_slice = MAX_WAIT_SLICE;
             }
         }
     }
@@ -66,11 +66,11 @@ impl Watch {
 type WatchEventFields<'py> =
     (Bound<'py, PyBytes>, Option<(String, u64, u64, Bound<'py, PyBytes>, u32)>);
 
-fn fields(py: Python<'_>, told: WatchEvent) -> WatchEventFields<'_> {
-    let holder = told
+fn fields(py: Python<'_>, event: WatchEvent) -> WatchEventFields<'_> {
+    let holder = event
         .holder
         .map(|h| (h.node, h.session.0, h.token.0, PyBytes::new(py, &h.metadata), h.holders));
-    (PyBytes::new(py, told.key.as_bytes()), holder)
+    (PyBytes::new(py, event.key.as_bytes()), holder)
 }
 
 #[pymethods]
@@ -81,7 +81,7 @@ impl Watch {
         py: Python<'py>,
         timeout: &Bound<'py, PyAny>,
     ) -> PyResult<Option<WatchEventFields<'py>>> {
-        Ok(self.0.next(py, timeout)?.map(|told| fields(py, told)))
+        Ok(self.0.next(py, timeout)?.map(|event| fields(py, event)))
     }
 
     /// See `BaseWatch::notify_inbox`.

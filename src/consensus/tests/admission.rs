@@ -140,7 +140,7 @@ async fn returning_member_follows_a_leader_added_in_its_absence() {
     let online = (offline + 1) % 3;
     rig.kill(offline).await;
     let new = rig.add("d");
-    rig.boot_with_seeds(new, vec![rig.hosts[online].name.clone()]).await.unwrap();
+    rig.boot_with_seeds(new, vec![rig.machines[online].name.clone()]).await.unwrap();
     let votes = |rig: &ClusterRig| {
         super::super::node::status(rig.core(online))
             .members
@@ -154,7 +154,7 @@ async fn returning_member_follows_a_leader_added_in_its_absence() {
     let session = rig.open_session(new, 60_000).await;
     let token = rig.acquire(new, session, "k").await.unwrap();
     rig.boot(offline).await.unwrap();
-    wait_until_virtual("it has caught up", || {
+    wait_until_virtual("the member has caught up", || {
         rig.core(offline)
             .shared
             .live()
@@ -181,7 +181,7 @@ async fn add_member(rig: &mut ClusterRig, name: &str, seed: &str) -> usize {
 
 /// Removes a member from the cluster, and kills its process.
 async fn remove_member(rig: &mut ClusterRig, member: usize, by: usize) {
-    let command = AdminCommand::RemoveMember(rig.hosts[member].name.clone());
+    let command = AdminCommand::RemoveMember(rig.machines[member].name.clone());
     members::admin(rig.core(by).clone(), command).await.unwrap();
     rig.kill(member).await;
 }
@@ -208,16 +208,16 @@ async fn removal_that_would_lose_the_quorum_is_rejected() {
     let (needed, unreachable) = ((leader + 1) % 3, (leader + 2) % 3);
     rig.kill(unreachable).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let command = |member: usize| AdminCommand::RemoveMember(rig.hosts[member].name.clone());
+    let command = |member: usize| AdminCommand::RemoveMember(rig.machines[member].name.clone());
     let rejected = members::admin(rig.core(leader).clone(), command(needed)).await.unwrap_err();
     assert!(rejected.message().contains("only 1 of the other 2"), "{rejected:?}");
-    let to_unreachable = AdminCommand::TransferLeader(Some(rig.hosts[unreachable].name.clone()));
+    let to_unreachable = AdminCommand::TransferLeader(Some(rig.machines[unreachable].name.clone()));
     let rejected = members::admin(rig.core(leader).clone(), to_unreachable).await.unwrap_err();
     assert!(rejected.message().contains("is unreachable"), "{rejected:?}");
     members::admin(rig.core(leader).clone(), command(unreachable)).await.unwrap();
     rig.kill(needed).await;
     // Without a quorum the leader cannot confirm its leadership.
-    let to_itself = AdminCommand::TransferLeader(Some(rig.hosts[leader].name.clone()));
+    let to_itself = AdminCommand::TransferLeader(Some(rig.machines[leader].name.clone()));
     members::admin(rig.core(leader).clone(), to_itself).await.unwrap_err();
 }
 
@@ -234,7 +234,7 @@ async fn returning_member_uses_seeds_after_all_peers_were_replaced() {
     let session = rig.open_session(d, 60_000).await;
     rig.acquire(d, session, "k").await.unwrap();
     rig.boot_with_seeds(2, vec!["d".into(), "e".into()]).await.unwrap();
-    wait_until_virtual("it has caught up", || {
+    wait_until_virtual("the member has caught up", || {
         rig.core(2).shared.live().state.ledger.lock(&super::rig::key("k")).is_some()
     })
     .await;
@@ -256,7 +256,7 @@ async fn returning_member_follows_a_leader_with_a_replaced_disk() {
     let session = rig.open_session(new, 60_000).await;
     rig.acquire(new, session, "k").await.unwrap();
     rig.boot(2).await.unwrap();
-    wait_until_virtual("it has caught up", || {
+    wait_until_virtual("the member has caught up", || {
         rig.core(2).shared.live().state.ledger.lock(&super::rig::key("k")).is_some()
     })
     .await;

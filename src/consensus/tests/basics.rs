@@ -82,8 +82,8 @@ async fn minority_is_unavailable_while_the_quorum_keeps_serving() {
     let session = rig.open_session(0, 60_000).await;
     let old = rig.leader().await;
     let others: Vec<usize> = (0..3).filter(|i| *i != old).collect();
-    let names: Vec<&str> = others.iter().map(|i| rig.hosts[*i].name.as_str()).collect();
-    rig.net.partition(&[&rig.hosts[old].name], &names);
+    let names: Vec<&str> = others.iter().map(|i| rig.machines[*i].name.as_str()).collect();
+    rig.net.partition(&[&rig.machines[old].name], &names);
     let start = Instant::now();
     let minority_write = rig.submit(old, session, 0, acquire("k", None, 1));
     let new = rig.leader_among(&others).await;
@@ -111,20 +111,21 @@ async fn minority_is_unavailable_while_the_quorum_keeps_serving() {
 async fn partitioned_follower_does_not_depose_the_leader() {
     let rig = ClusterRig::start(3, 4).await;
     let leader = rig.leader().await;
-    let term = rig.core(leader).role();
+    let role = rig.core(leader).role();
     let (isolated, near) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (a, l, n) = (&rig.hosts[isolated].name, &rig.hosts[leader].name, &rig.hosts[near].name);
+    let (a, l, n) =
+        (&rig.machines[isolated].name, &rig.machines[leader].name, &rig.machines[near].name);
     rig.net.partition(&[a], &[l, n]);
     tokio::time::sleep(Duration::from_secs(6)).await;
     rig.net.heal();
     rig.converge().await;
-    assert_eq!(rig.core(leader).role(), term, "the same leader in the same term");
+    assert_eq!(rig.core(leader).role(), role, "the same leader in the same term");
     // Asymmetric partition: only messages from the leader to the follower are dropped.
     rig.net.partition_one_way(l, a);
     tokio::time::sleep(Duration::from_secs(6)).await;
     rig.net.heal();
     rig.converge().await;
-    assert_eq!(rig.core(leader).role(), term);
+    assert_eq!(rig.core(leader).role(), role);
 }
 
 #[tokio::test(start_paused = true)]
@@ -144,7 +145,7 @@ async fn every_member_reports_a_grant_to_a_waiter() {
             _ => false,
         };
         wait_until_virtual("the grant is seen", || {
-            rig.hosts[i].recorded.events.lock().unwrap().iter().any(granted)
+            rig.machines[i].recorded.events.lock().unwrap().iter().any(granted)
         })
         .await;
     }
@@ -201,7 +202,7 @@ async fn lagging_follower_receives_a_snapshot() {
     rig.boot(behind).await.unwrap();
     rig.converge().await;
     assert_eq!(
-        *rig.hosts[behind].recorded.skipped.lock().unwrap(),
+        *rig.machines[behind].recorded.snapshots_installed.lock().unwrap(),
         1,
         "the observer is notified of missed events"
     );
@@ -217,14 +218,14 @@ async fn lagging_follower_receives_a_snapshot() {
 async fn blocked_appends_do_not_delay_heartbeats() {
     let rig = ClusterRig::start(3, 22).await;
     let (leader, session) = (rig.leader().await, rig.open_session(0, 60_000).await);
-    let term = rig.core(leader).role();
+    let role = rig.core(leader).role();
     let behind = (leader + 1) % 3;
-    rig.net.block_lane(&rig.hosts[behind].name, MessageLane::Bulk);
+    rig.net.block_lane(&rig.machines[behind].name, MessageLane::Bulk);
     for i in 0..20 {
         rig.acquire(leader, session, &format!("k{i}")).await.unwrap();
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    assert_eq!(rig.core(leader).role(), term, "the lagging member still receives heartbeats");
+    assert_eq!(rig.core(leader).role(), role, "the lagging member still receives heartbeats");
     rig.net.heal();
     rig.converge().await;
 }
@@ -247,13 +248,13 @@ async fn blocked_snapshot_does_not_delay_heartbeats() {
         super::super::node::status(rig.core(leader)).purged_end > 256
     })
     .await;
-    let term = rig.core(leader).role();
-    rig.net.block_lane(&rig.hosts[behind].name, MessageLane::Snapshot);
+    let role = rig.core(leader).role();
+    rig.net.block_lane(&rig.machines[behind].name, MessageLane::Snapshot);
     rig.boot(behind).await.unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
     let applied = rig.core(behind).shared.live().state.applied.map_or(0, |last| last.index);
     assert!(applied < 256, "applied {applied} without the snapshot");
-    assert_eq!(rig.core(leader).role(), term, "the lagging member still receives heartbeats");
+    assert_eq!(rig.core(leader).role(), role, "the lagging member still receives heartbeats");
     rig.net.heal();
     rig.converge().await;
 }
@@ -265,7 +266,7 @@ async fn leadership_can_be_transferred() {
     for _ in 0..6 {
         let old = rig.leader().await;
         let to = (old + 1) % 3;
-        let command = AdminCommand::TransferLeader(Some(rig.hosts[to].name.clone()));
+        let command = AdminCommand::TransferLeader(Some(rig.machines[to].name.clone()));
         let start = Instant::now();
         super::super::members::admin(rig.core((old + 2) % 3).clone(), command).await.unwrap();
         let token = rig.acquire(to, session, "k").await.unwrap();
@@ -282,7 +283,7 @@ async fn disk_failure_stops_only_the_leader() {
     let rig = ClusterRig::start(3, 9).await;
     let session = rig.open_session(0, 60_000).await;
     let leader = rig.leader().await;
-    rig.hosts[leader].log.inject_failure();
+    rig.machines[leader].log.inject_failure();
     let forwarded = rig.submit((leader + 1) % 3, session, 0, acquire("other", None, 2));
     let failed = rig.execute(leader, session, acquire("k", None, 1)).await.unwrap_err();
     assert!(failed.status().is(crate::base::status::MAYBE_APPLIED), "{failed}");
@@ -293,7 +294,7 @@ async fn disk_failure_stops_only_the_leader() {
         "the outcome is unknown, and the forwarding member is healthy: {failed}"
     );
     wait_until_virtual("the leader stops", || {
-        rig.hosts[leader].recorded.stop_reason.lock().unwrap().is_some()
+        rig.machines[leader].recorded.stop_reason.lock().unwrap().is_some()
     })
     .await;
     // The command is first sent to the failed leader, and then executed by its successor.
@@ -334,7 +335,7 @@ async fn members_can_be_added_and_removed() {
     // A removed node cannot rejoin with its old disk.
     rig.kill(0).await;
     rig.boot(0).await.unwrap();
-    let stop_reason = &rig.hosts[0].recorded.stop_reason;
+    let stop_reason = &rig.machines[0].recorded.stop_reason;
     wait_until_virtual("the removed node stops", || stop_reason.lock().unwrap().is_some()).await;
     assert_eq!(stop_reason.lock().unwrap().as_ref().unwrap().status(), Status::DataForeign);
     let session2 = rig.open_session(1, 50_000).await;
@@ -350,28 +351,28 @@ async fn restored_cloned_or_wiped_disk_is_rejected() {
     let leader = rig.leader().await;
     let victim = (leader + 1) % 3;
     let assert_rejected = async |rig: &ClusterRig, expected: Status| {
-        wait_until_virtual("it is rejected", || {
-            rig.hosts[victim].recorded.stop_reason.lock().unwrap().is_some()
+        wait_until_virtual("the member is rejected", || {
+            rig.machines[victim].recorded.stop_reason.lock().unwrap().is_some()
         })
         .await;
-        let reason = rig.hosts[victim].recorded.stop_reason.lock().unwrap().clone().unwrap();
+        let reason = rig.machines[victim].recorded.stop_reason.lock().unwrap().clone().unwrap();
         assert_eq!(reason.status(), expected, "{reason}");
     };
     // Back up the running member's disk, and restore it after the member has acknowledged more
     // entries.
-    let copy = rig.hosts[victim].log.copy();
-    let open_count = rig.hosts[victim].open_count;
+    let copy = rig.machines[victim].log.copy();
+    let open_count = rig.machines[victim].open_count;
     for i in 0..20 {
         rig.acquire(0, session, &format!("more{i}")).await.unwrap();
     }
     rig.converge().await;
     rig.kill(victim).await;
-    let good = std::mem::replace(&mut rig.hosts[victim].log, copy);
+    let good = std::mem::replace(&mut rig.machines[victim].log, copy);
     rig.boot(victim).await.unwrap();
     assert_rejected(&rig, Status::DataLost).await;
     rig.kill(victim).await;
     // With its original disk the member is admitted again.
-    rig.hosts[victim].log = good;
+    rig.machines[victim].log = good;
     rig.boot(victim).await.unwrap();
     wait_until_virtual("the roster records the instance", || {
         let me = &rig.core(victim).me;
@@ -382,15 +383,15 @@ async fn restored_cloned_or_wiped_disk_is_rejected() {
     .await;
     // A cloned disk: same open count, different instance ID.
     rig.kill(victim).await;
-    rig.hosts[victim].open_count -= 1;
+    rig.machines[victim].open_count -= 1;
     rig.boot(victim).await.unwrap();
     assert_rejected(&rig, Status::DataLocked).await;
     rig.kill(victim).await;
-    assert!(rig.hosts[victim].open_count > open_count);
+    assert!(rig.machines[victim].open_count > open_count);
     // A wiped disk: the old name with a new disk.
-    let name = rig.hosts[victim].name.clone();
+    let name = rig.machines[victim].name.clone();
     let wiped = rig.add(&name);
-    rig.hosts.swap(victim, wiped);
+    rig.machines.swap(victim, wiped);
     rig.boot(victim).await.unwrap();
     assert_rejected(&rig, Status::DataForeign).await;
     // The remaining members keep serving.
@@ -404,17 +405,17 @@ async fn wiped_node_is_rejected_after_receiving_messages_for_its_old_disk() {
     let leader = rig.leader().await;
     let victim = (leader + 1) % 3;
     rig.kill(victim).await;
-    let name = rig.hosts[victim].name.clone();
+    let name = rig.machines[victim].name.clone();
     let wiped = rig.add(&name);
-    rig.hosts.swap(victim, wiped);
-    for other in rig.hosts.iter().filter(|other| other.name != name) {
+    rig.machines.swap(victim, wiped);
+    for other in rig.machines.iter().filter(|other| other.name != name) {
         rig.net.partition_one_way(&name, &other.name);
     }
     rig.boot(victim).await.unwrap();
     wait_until_virtual("the node receives a leader message", || rig.core(victim).term() > 0).await;
     rig.net.heal();
-    let stop_reason = || rig.hosts[victim].recorded.stop_reason.lock().unwrap().clone();
-    wait_until_virtual("it is rejected", || stop_reason().is_some()).await;
+    let stop_reason = || rig.machines[victim].recorded.stop_reason.lock().unwrap().clone();
+    wait_until_virtual("the member is rejected", || stop_reason().is_some()).await;
     assert_eq!(stop_reason().unwrap().status(), Status::DataForeign);
 }
 
@@ -427,12 +428,12 @@ async fn restored_disk_is_rejected_after_a_full_cluster_restart() {
         let session = rig.open_session(0, 60_000).await;
         let leader = rig.leader().await;
         let (old, other) = ((leader + 1) % 3, (leader + 2) % 3);
-        let copy = rig.hosts[old].log.copy();
+        let copy = rig.machines[old].log.copy();
         for i in 0..100 {
             rig.acquire(0, session, &format!("k{i}")).await.unwrap();
         }
-        let name = rig.hosts[old].name.clone();
-        wait_until_virtual("its progress is in the log", || {
+        let name = rig.machines[old].name.clone();
+        wait_until_virtual("the member's progress is recorded", || {
             let live = rig.core(other).shared.live();
             live.state.roster.progress().get(&name).is_some_and(|end| *end > 100)
         })
@@ -440,15 +441,15 @@ async fn restored_disk_is_rejected_after_a_full_cluster_restart() {
         for i in 0..3 {
             rig.kill(i).await;
         }
-        rig.hosts[old].log = copy;
+        rig.machines[old].log = copy;
         for i in 0..3 {
             rig.boot(i).await.unwrap();
         }
-        wait_until_virtual("it is rejected", || {
-            rig.hosts[old].recorded.stop_reason.lock().unwrap().is_some()
+        wait_until_virtual("the member is rejected", || {
+            rig.machines[old].recorded.stop_reason.lock().unwrap().is_some()
         })
         .await;
-        let reason = rig.hosts[old].recorded.stop_reason.lock().unwrap().clone().unwrap();
+        let reason = rig.machines[old].recorded.stop_reason.lock().unwrap().clone().unwrap();
         assert_eq!(reason.status(), Status::DataLost, "{reason}");
         rig.acquire(leader, session, "after").await.unwrap();
         for i in 0..3 {

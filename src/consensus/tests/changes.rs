@@ -40,7 +40,7 @@ async fn duplicate_votes_from_one_voter_count_once() {
         rig.kill(i).await;
     }
     // One of the two survivors also responds at a dead member's address.
-    rig.net.serve_at(&rig.hosts[third].name, rig.server(other));
+    rig.net.serve_at(&rig.machines[third].name, rig.server(other));
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(10) {
         assert!(!rig.is_leader(one) && !rig.is_leader(other), "elected by two of five");
@@ -59,7 +59,7 @@ async fn join_survives_a_leader_crash() {
     // Block replication to the new node, so that the leader stalls after adding it as a learner.
     rig.net.block_lane("d", MessageLane::Bulk);
     rig.boot_with_seeds(d, initial_members()).await.unwrap();
-    wait_until_virtual("the first step", || {
+    wait_until_virtual("the learner is added", || {
         status(rig.core(survivor)).members.iter().any(|m| m.name == "d" && !m.voter)
     })
     .await;
@@ -106,10 +106,12 @@ async fn next_leader_completes_a_joint_configuration() {
         let others = [(leader + 1) % 3, (leader + 2) % 3];
         let d = rig.add("d");
         rig.boot_with_seeds(d, initial_members()).await.unwrap();
-        wait_until_virtual("the first step", || others.iter().any(|i| voters(&rig, *i).len() == 2))
-            .await;
-        let names = others.map(|i| rig.hosts[i].name.as_str());
-        rig.net.partition(&[&rig.hosts[leader].name], &[names[0], names[1], "d"]);
+        wait_until_virtual("joint consensus", || {
+            others.iter().any(|i| voters(&rig, *i).len() == 2)
+        })
+        .await;
+        let names = others.map(|i| rig.machines[i].name.as_str());
+        rig.net.partition(&[&rig.machines[leader].name], &[names[0], names[1], "d"]);
         rig.kill(leader).await;
         rig.net.heal();
         let next = rig.leader_among(&[others[0], others[1], d]).await;
@@ -136,8 +138,8 @@ async fn overwritten_entry_fails_its_operations() {
     let session = rig.open_session(old, 60_000).await;
     rig.converge().await;
     let others = [(old + 1) % 3, (old + 2) % 3];
-    let names = others.map(|i| rig.hosts[i].name.as_str());
-    rig.net.partition(&[&rig.hosts[old].name], &names);
+    let names = others.map(|i| rig.machines[i].name.as_str());
+    rig.net.partition(&[&rig.machines[old].name], &names);
     let end = |i: usize| rig.core(i).shared.log.ends().0.map_or(0, |last| last.index);
     let (start, mut lost) = (Instant::now(), Vec::new());
     for name in ["one", "two"] {

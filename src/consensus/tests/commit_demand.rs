@@ -19,7 +19,7 @@ const IMMEDIATE: Duration = Duration::from_millis(12);
 async fn idle_followers(seed: u64) -> (ClusterRig, usize, usize) {
     let rig = ClusterRig::start(3, seed).await;
     let leader = rig.leader().await;
-    rig.hosts.iter().for_each(|host| host.recorded.is_idle.store(true, SeqCst));
+    rig.machines.iter().for_each(|host| host.recorded.is_idle.store(true, SeqCst));
     tokio::time::sleep(Duration::from_secs(3)).await;
     (rig, leader, (leader + 1) % 3)
 }
@@ -36,7 +36,7 @@ async fn idle_follower_learns_of_commits_by_the_next_heartbeat() {
     for round in 0..10 {
         let token = rig.acquire(leader, session, &format!("k{round}")).await.unwrap();
         let start = Instant::now();
-        wait_until_virtual("it is applied", || applied(&rig, follower) >= token).await;
+        wait_until_virtual("the grant is applied", || applied(&rig, follower) >= token).await;
         assert!(start.elapsed() <= Duration::from_millis(90), "{:?}", start.elapsed());
         late += u32::from(start.elapsed() > IMMEDIATE);
     }
@@ -58,7 +58,7 @@ async fn waiter_on_an_idle_follower_is_granted_immediately() {
         let start = Instant::now();
         let granted = |e: &Event| matches!(e, Event::Granted { token: t, .. } if *t > token);
         wait_until_virtual("the grant is seen", || {
-            rig.hosts[follower].recorded.events.lock().unwrap().iter().any(granted)
+            rig.machines[follower].recorded.events.lock().unwrap().iter().any(granted)
         })
         .await;
         assert!(start.elapsed() <= IMMEDIATE, "round {round}: {:?}", start.elapsed());
@@ -70,14 +70,14 @@ async fn first_watch_on_an_idle_follower_sees_changes_immediately() {
     let (rig, leader, follower) = idle_followers(54).await;
     let session = rig.open_session(leader, 60_000).await;
     for round in 0..10 {
-        rig.hosts[follower].recorded.is_idle.store(true, SeqCst);
+        rig.machines[follower].recorded.is_idle.store(true, SeqCst);
         // Long enough for the follower to count as idle again.
         tokio::time::sleep(Duration::from_millis(2_500)).await;
-        rig.hosts[follower].recorded.is_idle.store(false, SeqCst);
+        rig.machines[follower].recorded.is_idle.store(false, SeqCst);
         expect_commits(rig.core(follower).clone()).await;
         let token = rig.acquire(leader, session, &format!("k{round}")).await.unwrap();
         let start = Instant::now();
-        wait_until_virtual("it is applied", || applied(&rig, follower) >= token).await;
+        wait_until_virtual("the grant is applied", || applied(&rig, follower) >= token).await;
         assert!(start.elapsed() <= IMMEDIATE, "round {round}: {:?}", start.elapsed());
     }
 }
@@ -106,10 +106,10 @@ async fn reelected_leader_ignores_stale_idle_state() {
         raft.trigger().transfer_leader(rig.core(to).raft_id).await.unwrap();
         wait_until_virtual("the transfer completes", || rig.is_leader(to) && !rig.is_leader(from))
             .await;
-        rig.hosts[follower].recorded.is_idle.store(false, SeqCst);
+        rig.machines[follower].recorded.is_idle.store(false, SeqCst);
     }
     let token = rig.acquire(leader, session, "k").await.unwrap();
     let start = Instant::now();
-    wait_until_virtual("it is applied", || applied(&rig, follower) >= token).await;
+    wait_until_virtual("the grant is applied", || applied(&rig, follower) >= token).await;
     assert!(start.elapsed() <= IMMEDIATE, "{:?}", start.elapsed());
 }

@@ -33,8 +33,8 @@ async fn lost_early_release_leaves_the_lock_held() {
     let token = rig.acquire(0, session, "k").await.unwrap();
     let old = rig.leader().await;
     let others: Vec<usize> = (0..3).filter(|i| *i != old).collect();
-    let names: Vec<&str> = others.iter().map(|i| rig.hosts[*i].name.as_str()).collect();
-    rig.net.partition(&[&rig.hosts[old].name], &names);
+    let names: Vec<&str> = others.iter().map(|i| rig.machines[*i].name.as_str()).collect();
+    rig.net.partition(&[&rig.machines[old].name], &names);
     let start = Instant::now();
     let outcome = release_early(&rig, old, session, key("k"), token).await.unwrap();
     assert_eq!(outcome, Outcome::Released);
@@ -107,7 +107,7 @@ async fn read_waits_for_an_unlogged_early_release() {
         let token = rig.acquire(leader, session, "k").await.unwrap();
         // Block appends but not heartbeats, so that the leader can still confirm reads.
         let followers = (0..3).filter(|i| *i != leader);
-        followers.for_each(|i| rig.net.block_lane(&rig.hosts[i].name, MessageLane::Bulk));
+        followers.for_each(|i| rig.net.block_lane(&rig.machines[i].name, MessageLane::Bulk));
         let outcome = release_early(&rig, leader, session, key("k"), token).await.unwrap();
         assert_eq!(outcome, Outcome::Released);
         let heal = async {

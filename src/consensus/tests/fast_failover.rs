@@ -30,7 +30,7 @@ async fn firewall_on_one_link_does_not_depose_the_leader() {
     sleep(Duration::from_secs(1)).await;
     let term = rig.core(leader).term();
     for follower in [(leader + 1) % 3, (leader + 2) % 3] {
-        rig.net.refuse_connections(&rig.hosts[follower].name, &rig.hosts[leader].name);
+        rig.net.refuse_connections(&rig.machines[follower].name, &rig.machines[leader].name);
         sleep(Duration::from_secs(3)).await;
         assert!(rig.is_leader(leader));
         assert_eq!(rig.core(leader).term(), term);
@@ -60,7 +60,7 @@ async fn stopped_member_abandons_failover() {
     let mut rig = ClusterRig::start(3, 74).await;
     let leader = rig.leader().await;
     let follower = (leader + 1) % 3;
-    rig.net.refuse_connections(&rig.hosts[follower].name, &rig.hosts[leader].name);
+    rig.net.refuse_connections(&rig.machines[follower].name, &rig.machines[leader].name);
     // By then the failover backoff has grown to seconds.
     sleep(Duration::from_secs(6)).await;
     let core = Arc::downgrade(rig.core(follower));
@@ -88,7 +88,7 @@ async fn missed_elections_do_not_increase_the_backoff() {
     rig.converge().await;
     let leader = rig.leader().await;
     let behind = (0..3).find(|i| *i != offline && *i != leader).unwrap();
-    let name = |i: usize| rig.hosts[i].name.as_str();
+    let name = |i: usize| rig.machines[i].name.as_str();
     rig.net.partition(&[name(behind)], &[name(leader), name(offline)]);
     rig.acquire(leader, session, "k").await.unwrap();
     // Only the member that was offline has a log that can win. Simulate a power loss on the leader,

@@ -17,7 +17,7 @@ async fn former_leader_drops_forwarded_operations() {
     let old = rig.leader().await;
     let others: Vec<usize> = (0..5).filter(|i| *i != old).collect();
     let (follower, names) = (others[0], |of: &[usize]| -> Vec<&str> {
-        of.iter().map(|i| rig.hosts[*i].name.as_str()).collect()
+        of.iter().map(|i| rig.machines[*i].name.as_str()).collect()
     });
     let session = rig.open_session(old, 600_000).await;
     rig.converge().await;
@@ -32,7 +32,7 @@ async fn former_leader_drops_forwarded_operations() {
 
     // Block the lane, so that a duplicate forwarded by the former leader would stay in flight.
     rig.net.heal();
-    rig.net.block_lane(&rig.hosts[new].name, MessageLane::Client);
+    rig.net.block_lane(&rig.machines[new].name, MessageLane::Client);
     wait_until_virtual("the former leader follows", || !rig.is_leader(old)).await;
     rig.converge().await;
     wait_until_virtual("the copy is dropped", || rig.core(old).queue.counts() == (0, 0)).await;

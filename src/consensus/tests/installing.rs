@@ -85,14 +85,14 @@ fn replay(records: &[Bytes]) -> ReplicatedState {
 }
 
 async fn kill_all(rig: &mut ClusterRig) {
-    for i in 0..rig.hosts.len() {
+    for i in 0..rig.machines.len() {
         rig.kill(i).await;
     }
 }
 
 async fn transfer_leadership(rig: &ClusterRig, to: usize) {
     while rig.leader().await != to {
-        let command = AdminCommand::TransferLeader(Some(rig.hosts[to].name.clone()));
+        let command = AdminCommand::TransferLeader(Some(rig.machines[to].name.clone()));
         // The command is rejected until a quorum has confirmed the leader.
         let _ = super::super::members::admin(rig.core(to).clone(), command).await;
         sleep(Duration::from_millis(20)).await;
@@ -104,7 +104,7 @@ async fn transfer_leadership(rig: &ClusterRig, to: usize) {
 async fn cluster(behind: bool) -> StoppedCluster {
     let mut rig = ClusterRig::new(3, 51);
     rig.retained_entries = 8;
-    rig.hosts[VICTIM].crash = Some(CrashDisk::new(51));
+    rig.machines[VICTIM].crash_disk = Some(CrashDisk::new(51));
     for i in 0..3 {
         rig.boot(i).await.unwrap();
     }
@@ -154,9 +154,9 @@ async fn inject_power_loss(
         rig.boot(i).await.unwrap();
     }
     rig.leader_among(&[0, 2]).await;
-    let disk = rig.hosts[VICTIM].crash.take().unwrap().with_seed(n * 3 + outcome as u64);
+    let disk = rig.machines[VICTIM].crash_disk.take().unwrap().with_seed(n * 3 + outcome as u64);
     disk.schedule_fault(n, DiskFault::PowerCut);
-    rig.hosts[VICTIM].crash = Some(disk.clone());
+    rig.machines[VICTIM].crash_disk = Some(disk.clone());
     let own = cluster.rig.snapshot_threshold_bytes;
     rig.snapshot_threshold_bytes = if own == u64::MAX { u64::MAX } else { 512 };
     // The power may fail before startup completes.
@@ -174,7 +174,7 @@ async fn inject_power_loss(
         PowerLossOutcome::Synced => disk.power_cycle_synced_only(),
         PowerLossOutcome::Torn => disk.power_cycle(),
     };
-    let (log, state) = stores(&survivor.copy(), rig.hosts[VICTIM].disk_id)
+    let (log, state) = stores(&survivor.copy(), rig.machines[VICTIM].disk_id)
         .unwrap_or_else(|e| panic!("{what}: rejected: {e}"));
     let (log, snapshot) = LogView::from_disk(Box::new(log), &state)
         .unwrap_or_else(|e| panic!("{what}: rejected: {e}"));
@@ -191,7 +191,7 @@ async fn inject_power_loss(
             _ => InstallStage::After,
         })
         .or_default() += 1;
-    rig.hosts[VICTIM].crash = Some(survivor);
+    rig.machines[VICTIM].crash_disk = Some(survivor);
     rig.snapshot_threshold_bytes = u64::MAX;
     rig.boot(VICTIM).await.unwrap_or_else(|e| panic!("{what}: an intact disk was rejected: {e}"));
     // The victim's recovered state must match the other members' state at the same index.

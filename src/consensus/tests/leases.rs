@@ -34,7 +34,7 @@ async fn start(seed: u64) -> (ClusterRig, Vec<SimulatedMachine>) {
 }
 
 fn isolate(rig: &ClusterRig, member: usize) {
-    let name = |offset: usize| rig.hosts[(member + offset) % 3].name.as_str();
+    let name = |offset: usize| rig.machines[(member + offset) % 3].name.as_str();
     rig.net.partition(&[name(0)], &[name(1), name(2)]);
 }
 
@@ -61,7 +61,7 @@ async fn enqueue_waiter(rig: &ClusterRig) -> SessionId {
 
 /// Returns the events that the members have reported.
 fn events(rig: &ClusterRig) -> Vec<Event> {
-    rig.hosts.iter().flat_map(|host| host.recorded.events.lock().unwrap().clone()).collect()
+    rig.machines.iter().flat_map(|host| host.recorded.events.lock().unwrap().clone()).collect()
 }
 
 /// Waits until any member reports a grant to `waiter`, and returns its token.

@@ -16,10 +16,10 @@ use crate::ledger::{
 use crate::store::ClockMarkFile;
 use crate::store::disk::OsDisk;
 
-/// Tolerated expiry delays, in ms: `LATE_MS` for the clock's millisecond resolution, plus
-/// `ROUNDED_MS` per restart for rounding.
-const LATE_MS: u64 = 2;
-const ROUNDED_MS: u64 = 3;
+/// Tolerated expiry delays, in ms: `RESOLUTION_MS` for the clock's millisecond resolution, plus
+/// `RESTART_ROUNDING_MS` per restart for rounding.
+const RESOLUTION_MS: u64 = 2;
+const RESTART_ROUNDING_MS: u64 = 3;
 
 /// Real time and TTL of the last renewal, in ms.
 #[derive(Clone, Copy, Debug)]
@@ -126,7 +126,7 @@ impl RestartRun {
         for token in &held {
             let (session, _, own) = &self.grants[token];
             for lease in [own, &self.sessions[session]] {
-                let bound = lease.ttl_ms + LATE_MS + ROUNDED_MS * lease.restarts;
+                let bound = lease.ttl_ms + RESOLUTION_MS + RESTART_ROUNDING_MS * lease.restarts;
                 assert!(
                     now_ms <= lease.sent_ms + bound,
                     "I-38: {token} is held at {now_ms} ms: {lease:?}"

@@ -46,7 +46,7 @@ async fn new_operation_requires_all_members_to_be_upgraded() {
     rig.boot(2).await.unwrap();
     rig.converge().await;
     for leader in [0, 1] {
-        let command = AdminCommand::TransferLeader(Some(rig.hosts[leader].name.clone()));
+        let command = AdminCommand::TransferLeader(Some(rig.machines[leader].name.clone()));
         while rig.leader().await != leader {
             // Rejected until a quorum has confirmed the current leader.
             let _ = members::admin(rig.core(leader).clone(), command.clone()).await;
@@ -134,7 +134,7 @@ async fn older_node_joins_only_after_its_upgrade() {
     .await;
     rig.converge().await;
     assert_eq!(
-        *rig.hosts[new].recorded.skipped.lock().unwrap(),
+        *rig.machines[new].recorded.snapshots_installed.lock().unwrap(),
         1,
         "the node started from a snapshot"
     );

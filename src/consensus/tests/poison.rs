@@ -34,17 +34,17 @@ async fn all_members_skip_an_undecodable_entry() {
     rig.converge().await;
     let skipped = |rig: &ClusterRig| {
         (0..3)
-            .map(|i| rig.core(i).shared.skipped.load(std::sync::atomic::Ordering::Relaxed))
+            .map(|i| rig.core(i).shared.skipped_entries.load(std::sync::atomic::Ordering::Relaxed))
             .collect::<Vec<_>>()
     };
     assert_eq!(skipped(&rig), [2, 2, 2]);
     // After a restart the entries are still in the log. In the second round a snapshot covers
     // them.
-    for snapshot_after in [u64::MAX, 512] {
+    for snapshot_threshold_bytes in [u64::MAX, 512] {
         for i in 0..3 {
             rig.kill(i).await;
         }
-        rig.snapshot_threshold_bytes = snapshot_after;
+        rig.snapshot_threshold_bytes = snapshot_threshold_bytes;
         for i in 0..3 {
             rig.boot(i).await.unwrap();
         }
@@ -75,5 +75,5 @@ async fn entry_in_a_newer_format_stops_the_member() {
         super::super::node::status(rig.core(0)).stop_reason.is_some()
     })
     .await;
-    assert_eq!(rig.core(0).shared.skipped.load(std::sync::atomic::Ordering::Relaxed), 0);
+    assert_eq!(rig.core(0).shared.skipped_entries.load(std::sync::atomic::Ordering::Relaxed), 0);
 }

@@ -22,8 +22,8 @@ pub(crate) fn survivor_of_three(disk_id: u128) -> CrashDisk {
         .unwrap();
     runtime.block_on(async {
         let mut rig = ClusterRig::new(3, 5);
-        rig.hosts[0].disk_id = disk_id;
-        rig.hosts[0].crash = Some(CrashDisk::new(5));
+        rig.machines[0].disk_id = disk_id;
+        rig.machines[0].crash_disk = Some(CrashDisk::new(5));
         for i in 0..3 {
             rig.boot(i).await.unwrap();
         }
@@ -32,7 +32,7 @@ pub(crate) fn survivor_of_three(disk_id: u128) -> CrashDisk {
         rig.acquire(0, session, "k").await.unwrap();
         rig.converge().await;
         rig.kill(0).await;
-        rig.hosts[0].crash.take().unwrap()
+        rig.machines[0].crash_disk.take().unwrap()
     })
 }
 
@@ -42,7 +42,7 @@ async fn recovered_survivor_serves_alone_and_rejects_former_members() {
     for seed in 0..4 {
         let mut rig = ClusterRig::new(3, 700 + seed);
         rig.retained_entries = 8;
-        rig.hosts[0].crash = Some(CrashDisk::new(seed));
+        rig.machines[0].crash_disk = Some(CrashDisk::new(seed));
         for i in 0..3 {
             rig.boot(i).await.unwrap();
         }
@@ -57,13 +57,13 @@ async fn recovered_survivor_serves_alone_and_rejects_former_members() {
             rig.acquire(2, unknown, "unknown").await.unwrap();
         }
         for i in 0..3 {
-            if rig.hosts[i].running.is_some() {
+            if rig.machines[i].running.is_some() {
                 rig.kill(i).await;
             }
         }
-        let disk = rig.hosts[0].crash.clone().unwrap();
-        let (log, state) = stores(&disk, rig.hosts[0].disk_id).unwrap();
-        let mut survivor = Survivor::read(Box::new(log), &state, rig.hosts[0].disk_id).unwrap();
+        let disk = rig.machines[0].crash_disk.clone().unwrap();
+        let (log, state) = stores(&disk, rig.machines[0].disk_id).unwrap();
+        let mut survivor = Survivor::read(Box::new(log), &state, rig.machines[0].disk_id).unwrap();
         survivor.recover(&state, (99, 0), &[]).unwrap();
         survivor.close().unwrap();
         drop(state);
@@ -90,7 +90,7 @@ async fn recovered_survivor_serves_alone_and_rejects_former_members() {
             drop(rig.boot(i).await);
         }
         for i in [1, 2] {
-            let recorded = Arc::clone(&rig.hosts[i].recorded);
+            let recorded = Arc::clone(&rig.machines[i].recorded);
             wait_until_virtual("the former member stops", || {
                 recorded.stop_reason.lock().unwrap().is_some()
             })
@@ -105,7 +105,7 @@ async fn recovered_survivor_serves_alone_and_rejects_former_members() {
         // A former member may rejoin with an empty disk, even under its old name.
         let i = rig.add("b");
         rig.boot_with_seeds(i, vec!["a".into()]).await.unwrap();
-        wait_until_virtual("it is a voter", || {
+        wait_until_virtual("the node is a voter", || {
             let core = rig.core(i);
             core.is_voter(core.raft_id)
         })

@@ -10,7 +10,7 @@ use crate::store::crash_disk::CrashDisk;
 
 const TTL_MS: u32 = 5_000;
 /// Tolerated expiry delay per restart, in ms, because stamps are rounded to whole milliseconds.
-const LATE_MS: u64 = 3;
+const RESTART_ROUNDING_MS: u64 = 3;
 
 // I-12, I-38.
 #[tokio::test(start_paused = true)]
@@ -19,7 +19,7 @@ async fn dead_session_expires_despite_repeated_restarts() {
     for seed in 0..6 {
         let mut rng = SeededRng::new(seed);
         let mut rig = ClusterRig::new(1, seed);
-        rig.hosts[0].crash = Some(CrashDisk::new(seed));
+        rig.machines[0].crash_disk = Some(CrashDisk::new(seed));
         rig.boot(0).await.unwrap();
         rig.leader().await;
         let dead = rig.open_session(0, TTL_MS).await;
@@ -48,7 +48,8 @@ async fn dead_session_expires_despite_repeated_restarts() {
                 }
                 Err(error) => assert_eq!(error.status(), Status::Busy, "{error}"),
             }
-            let bound = Duration::from_millis(u64::from(TTL_MS) + LATE_MS * u64::from(restart));
+            let bound =
+                Duration::from_millis(u64::from(TTL_MS) + RESTART_ROUNDING_MS * u64::from(restart));
             assert!(
                 checked_at - granted <= bound,
                 "seed {seed}: still held at {:?}, and before at {:?}",

@@ -282,7 +282,7 @@ impl PeerTransport for TestTransport {
 #[derive(Default)]
 pub(crate) struct RecordedEvents {
     pub events: Mutex<Vec<Event>>,
-    pub skipped: Mutex<u32>,
+    pub snapshots_installed: Mutex<u32>,
     pub stop_reason: Mutex<Option<Error>>,
     /// Set if no caller is waiting for this member's events.
     pub is_idle: AtomicBool,
@@ -295,8 +295,8 @@ impl ConsensusObserver for RecordedEvents {
     fn needs_commits(&self) -> bool {
         !self.is_idle.load(SeqCst)
     }
-    fn skipped(&self, _: &dyn Fn(&KeyPattern) -> WatchStart) {
-        *self.skipped.lock().unwrap() += 1;
+    fn missed_events(&self, _: &dyn Fn(&KeyPattern) -> WatchStart) {
+        *self.snapshots_installed.lock().unwrap() += 1;
     }
     fn stopped(&self, reason: &Error) {
         *self.stop_reason.lock().unwrap() = Some(reason.clone());
@@ -323,7 +323,7 @@ pub(crate) struct TestMachine {
     pub log: MemoryLog,
     pub state: Arc<MemoryState>,
     /// If set, the member uses the production stores on this disk instead of `log` and `state`.
-    pub crash: Option<CrashDisk>,
+    pub crash_disk: Option<CrashDisk>,
     pub recorded: Arc<RecordedEvents>,
     pub running: Option<RunningMember>,
 }
@@ -332,7 +332,7 @@ pub(crate) struct ClusterRig {
     /// Boot time of all machines.
     booted_at: Instant,
     pub net: TestNetwork,
-    pub hosts: Vec<TestMachine>,
+    pub machines: Vec<TestMachine>,
     pub rng: SeededRng,
     pub snapshot_threshold_bytes: u64,
     pub retained_entries: u64,
@@ -362,7 +362,7 @@ impl ClusterRig {
         let mut rig = ClusterRig {
             booted_at: Instant::now(),
             net,
-            hosts: Vec::new(),
+            machines: Vec::new(),
             rng,
             snapshot_threshold_bytes: u64::MAX,
             retained_entries: 512,
@@ -387,12 +387,12 @@ impl ClusterRig {
             open_count: 0,
             log: MemoryLog::default(),
             state: Arc::default(),
-            crash: None,
+            crash_disk: None,
             recorded,
             running: None,
         };
-        self.hosts.push(host);
-        self.hosts.len() - 1
+        self.machines.push(host);
+        self.machines.len() - 1
     }
 
     pub async fn boot(&mut self, i: usize) -> Result<()> {
@@ -406,7 +406,7 @@ impl ClusterRig {
         } else {
             Vec::new()
         };
-        let host = &mut self.hosts[i];
+        let host = &mut self.machines[i];
         host.open_count += 1;
         host.log = host.log.crash();
         host.recorded = Arc::default();
@@ -430,7 +430,7 @@ impl ClusterRig {
             inline: true,
         };
         let server = PeerServer::default();
-        let (log, state): (Box<dyn LogStore>, Arc<dyn StateStore>) = match &host.crash {
+        let (log, state): (Box<dyn LogStore>, Arc<dyn StateStore>) = match &host.crash_disk {
             None => (Box::new(host.log.clone()), host.state.clone()),
             Some(crash) => {
                 let (log, state) = stores(crash, host.disk_id)?;
@@ -442,7 +442,7 @@ impl ClusterRig {
             state,
             clock: Arc::new(RuntimeClock { start: self.booted_at }),
             clock_marks: host
-                .crash
+                .crash_disk
                 .as_ref()
                 .filter(|_| self.initial_members.len() == 1)
                 .and_then(|crash| ClockMarkFile::open(crash)),
@@ -459,14 +459,14 @@ impl ClusterRig {
 
     /// Kills the process of a member.
     pub async fn kill(&mut self, i: usize) {
-        let host = &mut self.hosts[i];
+        let host = &mut self.machines[i];
         self.net.0.lock().unwrap().servers.remove(&host.name);
         for name in &self.initial_members {
             self.net.close_connections(name);
         }
         // A killed process must not write anything during shutdown.
         host.log.inject_failure();
-        host.crash = host.crash.take().map(|crash| crash.kill_process());
+        host.crash_disk = host.crash_disk.take().map(|crash| crash.kill_process());
         if let Some(running) = host.running.take() {
             running.stop(&Error::new(Status::Closed, "killed")).await;
         }
@@ -474,15 +474,15 @@ impl ClusterRig {
 
     /// Returns a member's peer server.
     pub fn server(&self, i: usize) -> PeerServer {
-        self.net.0.lock().unwrap().servers[&self.hosts[i].name].clone()
+        self.net.0.lock().unwrap().servers[&self.machines[i].name].clone()
     }
 
     pub fn core(&self, i: usize) -> &Arc<super::super::core::MemberCore> {
-        &self.hosts[i].running.as_ref().unwrap().core
+        &self.machines[i].running.as_ref().unwrap().core
     }
 
     pub fn is_leader(&self, i: usize) -> bool {
-        self.hosts[i]
+        self.machines[i]
             .running
             .as_ref()
             .is_some_and(|r| matches!(r.core.role(), RaftRole::Leader { .. }))
@@ -491,8 +491,8 @@ impl ClusterRig {
     /// Waits for a leader, and returns the one with the highest term.
     pub async fn leader(&self) -> usize {
         let leading = || {
-            let leaders = (0..self.hosts.len()).filter_map(|i| {
-                match self.hosts[i].running.as_ref()?.core.role() {
+            let leaders = (0..self.machines.len()).filter_map(|i| {
+                match self.machines[i].running.as_ref()?.core.role() {
                     RaftRole::Leader { term } => Some((term, i)),
                     _ => None,
                 }
@@ -509,7 +509,7 @@ impl ClusterRig {
         // leader is elected anyway.
         let transfer = AdminCommand::TransferLeader(None);
         if members::admin(self.core(before).clone(), transfer).await.is_ok() {
-            let has_changed = || (0..self.hosts.len()).any(|i| i != before && self.is_leader(i));
+            let has_changed = || (0..self.machines.len()).any(|i| i != before && self.is_leader(i));
             wait_until_virtual("another leader", has_changed).await;
         }
         self.leader().await;
@@ -576,7 +576,7 @@ impl ClusterRig {
     /// Waits until all running members have applied the same index, and asserts equal state.
     pub async fn converge(&self) {
         let ends = || {
-            self.hosts
+            self.machines
                 .iter()
                 .filter_map(|h| h.running.as_ref())
                 .map(|r| r.core.shared.live().state.applied)
@@ -587,7 +587,7 @@ impl ClusterRig {
         })
         .await;
         let hashes: Vec<u64> = self
-            .hosts
+            .machines
             .iter()
             .filter_map(|h| h.running.as_ref())
             .map(|r| r.core.shared.live().state.ledger.state_hash().unwrap())
@@ -608,14 +608,14 @@ impl ClusterRig {
             (self.snapshot_threshold_bytes, self.retained_entries, self.timeout);
         // The new rig must not reuse the sequence numbers of completed requests.
         rig.seq = (self.seq.load(std::sync::atomic::Ordering::SeqCst)).into();
-        for host in &self.hosts {
-            rig.hosts.push(TestMachine {
+        for host in &self.machines {
+            rig.machines.push(TestMachine {
                 name: host.name.clone(),
                 disk_id: host.disk_id,
                 open_count: host.open_count,
                 log: host.log.copy(),
                 state: Arc::new(host.state.copy()),
-                crash: host.crash.as_ref().map(CrashDisk::copy),
+                crash_disk: host.crash_disk.as_ref().map(CrashDisk::copy),
                 recorded: Arc::default(),
                 running: None,
             });

@@ -73,7 +73,7 @@ async fn renewing_sessions_survive_repeated_leader_changes() {
     }
     rig.converge().await;
     let lost = |e: &&Event| matches!(e, Event::Lost { .. });
-    for host in &rig.hosts {
+    for host in &rig.machines {
         assert_eq!(
             host.recorded.events.lock().unwrap().iter().filter(lost).count(),
             0,
@@ -96,8 +96,8 @@ async fn operation_sent_to_a_partitioned_leader_is_resent_to_its_successor() {
     let old = rig.leader().await;
     let other = (old + 1) % 3;
     let names: Vec<&str> =
-        (0..3).filter(|i| *i != old).map(|i| rig.hosts[i].name.as_str()).collect();
-    rig.net.partition(&[&rig.hosts[old].name], &names);
+        (0..3).filter(|i| *i != old).map(|i| rig.machines[i].name.as_str()).collect();
+    rig.net.partition(&[&rig.machines[old].name], &names);
     let start = Instant::now();
     rig.acquire(other, session, "k").await.unwrap();
     assert!(start.elapsed() < Duration::from_secs(2), "granted after {:?}", start.elapsed());

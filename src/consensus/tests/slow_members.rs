@@ -99,7 +99,7 @@ async fn read_does_not_wait_for_entries_that_the_next_leader_lacks() {
     // Wait until bootstrap completes and the log is idle.
     sleep(Duration::from_secs(1)).await;
     for i in [reader, other] {
-        rig.net.block_lane(&rig.hosts[i].name, MessageLane::Bulk);
+        rig.net.block_lane(&rig.machines[i].name, MessageLane::Bulk);
     }
     let core = rig.core(leader).clone();
     let end = || core.shared.log.ends().0.map_or(0, |last| last.index);
@@ -127,7 +127,7 @@ async fn cluster_recovers_from_a_transfer_to_a_partitioned_member() {
         let leader = rig.leader().await;
         let (to, other) = ((leader + 1) % 3, (leader + 2) % 3);
         let session = rig.open_session(leader, 3_600_000).await;
-        let names: Vec<&str> = rig.hosts.iter().map(|host| host.name.as_str()).collect();
+        let names: Vec<&str> = rig.machines.iter().map(|host| host.name.as_str()).collect();
         rig.net.partition(&[names[to]], &[names[leader], names[other]]);
         let command = AdminCommand::TransferLeader(Some(names[to].to_owned()));
         let start = Instant::now();

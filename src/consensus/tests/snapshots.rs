@@ -39,14 +39,14 @@ async fn snapshot_does_not_replace_a_longer_log() {
     let behind = (leader + 1) % 3;
     let session = rig.open_session(leader, 3_600_000).await;
     rig.converge().await;
-    let names: Vec<&str> = rig.hosts.iter().map(|host| host.name.as_str()).collect();
+    let names: Vec<&str> = rig.machines.iter().map(|host| host.name.as_str()).collect();
     rig.net.partition(&[names[behind]], &[names[leader], names[(leader + 2) % 3]]);
     let known = rig.core(behind).shared.log.ends().0.unwrap();
     let last = || rig.core(leader).shared.log.ends().0.unwrap();
     for i in 0..10 {
         rig.acquire(leader, session, &format!("k{i}")).await.unwrap();
     }
-    let (raft, store) = (rig.core(leader).raft().unwrap(), rig.hosts[leader].state.clone());
+    let (raft, store) = (rig.core(leader).raft().unwrap(), rig.machines[leader].state.clone());
     raft.trigger().snapshot().await.unwrap();
     wait_until_virtual("a snapshot", || stored_header(store.as_ref()).unwrap().is_some()).await;
     for i in 10..20 {
@@ -69,11 +69,15 @@ async fn snapshot_does_not_replace_a_longer_log() {
     send(&rig, route, PeerRequest::SnapshotEnd { id, parts: number, ballot }, &[]).await;
     let (prev, commit) = (Some(last()), Some(last()));
     send(&rig, route, PeerRequest::Append { ballot, prev, commit }, &[]).await;
-    wait_until_virtual("it has applied all entries", || {
+    wait_until_virtual("the member has applied all entries", || {
         rig.core(behind).shared.live().state.applied == Some(last())
     })
     .await;
-    assert_eq!(*rig.hosts[behind].recorded.skipped.lock().unwrap(), 0, "no event is missing");
+    assert_eq!(
+        *rig.machines[behind].recorded.snapshots_installed.lock().unwrap(),
+        0,
+        "no event is missing"
+    );
     rig.net.heal();
     rig.converge().await;
 }
@@ -110,14 +114,18 @@ async fn older_local_snapshot_does_not_replace_an_installed_one() {
     rig.converge().await;
     let mut own =
         LedgerStateMachine::new(rig.core(behind).shared.clone()).get_snapshot_builder().await;
-    let names: Vec<&str> = rig.hosts.iter().map(|host| host.name.as_str()).collect();
+    let names: Vec<&str> = rig.machines.iter().map(|host| host.name.as_str()).collect();
     rig.net.partition(&[names[behind]], &[names[leader], names[(leader + 2) % 3]]);
     purge_more(&rig, leader, session).await;
     purge_more(&rig, leader, session).await;
     rig.net.heal();
     rig.converge().await;
-    assert_eq!(*rig.hosts[behind].recorded.skipped.lock().unwrap(), 1, "it got a snapshot");
-    let stored = || stored_header(rig.hosts[behind].state.as_ref()).unwrap().unwrap().last;
+    assert_eq!(
+        *rig.machines[behind].recorded.snapshots_installed.lock().unwrap(),
+        1,
+        "one snapshot install"
+    );
+    let stored = || stored_header(rig.machines[behind].state.as_ref()).unwrap().unwrap().last;
     let received = stored();
     let built = own.build_snapshot().await.unwrap();
     assert_eq!(built.meta.last_log_id, Some(RaftEntryId::from(received)));
@@ -133,18 +141,18 @@ async fn gap_between_snapshot_and_log_is_rejected() {
     let session = rig.open_session(leader, 3_600_000).await;
     purge_more(&rig, behind, session).await;
     rig.kill(behind).await;
-    let old = rig.hosts[behind].state.copy();
+    let old = rig.machines[behind].state.copy();
     // The others purge the entries that the member lacks, so it needs a snapshot.
     purge_more(&rig, leader, session).await;
     purge_more(&rig, leader, session).await;
     rig.boot(behind).await.unwrap();
     rig.converge().await;
-    assert_eq!(*rig.hosts[behind].recorded.skipped.lock().unwrap(), 1);
+    assert_eq!(*rig.machines[behind].recorded.snapshots_installed.lock().unwrap(), 1);
     rig.kill(behind).await;
-    let good = std::mem::replace(&mut rig.hosts[behind].state, Arc::new(old));
+    let good = std::mem::replace(&mut rig.machines[behind].state, Arc::new(old));
     let rejected = rig.boot(behind).await.unwrap_err();
     assert_eq!(rejected.status(), Status::DataLost, "{rejected}");
-    rig.hosts[behind].state = good;
+    rig.machines[behind].state = good;
     rig.boot(behind).await.unwrap();
     rig.converge().await;
 }

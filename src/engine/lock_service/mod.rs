@@ -69,14 +69,14 @@ struct LockServiceEngineCore {
 /// An engine backed by the host's lock service. Methods may be called from any thread except those
 /// that run completion and event callbacks.
 pub struct LockServiceEngine {
-    shared: Arc<LockServiceEngineCore>,
+    core: Arc<LockServiceEngineCore>,
 }
 
 impl std::fmt::Debug for LockServiceEngine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PluggedEngine")
-            .field("node", &self.shared.node)
-            .field("caps", &self.shared.caps)
+        f.debug_struct("LockServiceEngine")
+            .field("node", &self.core.node)
+            .field("caps", &self.core.caps)
             .finish_non_exhaustive()
     }
 }
@@ -186,7 +186,11 @@ impl LockServiceEngineCore {
         if let (Some(token), Ok(false)) = (orphan, known) {
             // The engine closed while the call was in flight, so the grant has no owner.
             let released = catch_panic(|| service.release(key, token, self.timeout));
-            tracing::debug!(key = %call.key, ?released, "released a grant that arrived after the engine closed");
+            tracing::debug!(
+                key = %call.key,
+                ?released,
+                "released a grant that arrived after the engine closed"
+            );
         }
     }
 }
@@ -213,7 +217,7 @@ impl LockServiceEngine {
             timeout: options.timeout,
             poll_interval: options.poll_interval,
         };
-        let shared = LockServiceEngineCore {
+        let core = LockServiceEngineCore {
             service,
             caps,
             node,
@@ -224,25 +228,25 @@ impl LockServiceEngine {
             delivery: OutcomeDelivery::new(sink),
             generation: process::generation(),
         };
-        Ok(LockServiceEngine { shared: Arc::new(shared) })
+        Ok(LockServiceEngine { core: Arc::new(core) })
     }
 
     /// Returns this node's name in the service.
     pub fn node(&self) -> &NodeId {
-        &self.shared.node
+        &self.core.node
     }
 
     /// Queries the service for the lock's holder.
     fn query_holder(&self, key: &Key) -> Result<Option<LockView>> {
-        if self.shared.locks()?.closed {
+        if self.core.locks()?.closed {
             return Err(Status::Closed.into());
         }
         let (tx, rx) = mpsc::sync_channel(1);
         let (service, owned_key, timeout) =
-            (self.shared.service.clone(), key.clone(), self.shared.timeout);
+            (self.core.service.clone(), key.clone(), self.core.timeout);
         let query =
             move || _ = tx.send(catch_panic(|| service.holder(owned_key.as_bytes(), timeout)));
-        self.shared.pools.submit(CallKind::Calls, Box::new(query))?;
+        self.core.pools.submit(CallKind::Calls, Box::new(query))?;
         let timed_out =
             |_| Error::new(Status::Unavailable, "the call to the lock service timed out");
         let Some(reported) = receive_within(&rx, timeout).map_err(timed_out)?? else {
@@ -253,8 +257,8 @@ impl LockServiceEngine {
 
     /// Merges the holder reported by the service with the local grant and waiters.
     fn merge_holder(&self, key: &Key, reported: ReportedHolder) -> Result<LockView> {
-        let (now, locks) = (self.shared.now(), self.shared.locks()?);
-        let token = if self.shared.caps.fencing { reported.token } else { 0 };
+        let (now, locks) = (self.core.now(), self.core.locks()?);
+        let token = if self.core.caps.fencing { reported.token } else { 0 };
         let mut holder = HolderView {
             session: SessionId(0),
             name: reported.node,
@@ -267,7 +271,7 @@ impl LockServiceEngine {
             metadata: Vec::new(),
         };
         let is_local = |h: &service_locks::ServiceGrant| {
-            holder.name == self.shared.node.as_str() && (token == 0 || h.token.0 == token)
+            holder.name == self.core.node.as_str() && (token == 0 || h.token.0 == token)
         };
         if let Some((held, name)) = locks.held(key).filter(|(h, _)| is_local(h)) {
             (holder.session, holder.token, holder.name) =
@@ -294,7 +298,7 @@ impl Backend for LockServiceEngine {
     fn submit(&self, request: &Request, done: Completion) {
         let slot = Mutex::new(Some(done));
         let taken = || slot.lock().ok().and_then(|mut s| s.take());
-        let submitted = self.shared.step(|locks, now, effects| {
+        let submitted = self.core.step(|locks, now, effects| {
             if let Some(done) = taken() {
                 locks.submit(request, done, now, effects);
             }
@@ -305,19 +309,19 @@ impl Backend for LockServiceEngine {
     }
 
     fn tick(&self) -> Result<()> {
-        self.shared.step(|locks, now, effects| locks.tick(now, effects))
+        self.core.step(|locks, now, effects| locks.tick(now, effects))
     }
 
     fn next_tick(&self) -> Option<Duration> {
-        let locks = self.shared.locks().ok()?;
-        locks.until_next_deadline_ns(self.shared.now()).map(Duration::from_nanos)
+        let locks = self.core.locks().ok()?;
+        locks.until_next_deadline_ns(self.core.now()).map(Duration::from_nanos)
     }
 
     fn close(&self) {
-        let result = self.shared.step(|locks, _, effects| locks.close(effects));
+        let result = self.core.step(|locks, _, effects| locks.close(effects));
         tracing::debug!(?result, "closed the lock service adapter");
-        self.shared.pools.stop();
-        self.shared.pools.wait(CLOSE_WAIT);
+        self.core.pools.stop();
+        self.core.pools.wait(CLOSE_WAIT);
     }
 
     fn lock_local(&self, _: &Key) -> Result<LocalRead<Option<LockView>>> {
@@ -329,11 +333,11 @@ impl Backend for LockServiceEngine {
     }
 
     fn last_renewed_at(&self, session: SessionId, key: &Key, token: Token) -> Option<Moment> {
-        self.shared.locks().ok()?.entries.get(key)?.held_by(session, token).map(|h| h.sent_at)
+        self.core.locks().ok()?.entries.get(key)?.held_by(session, token).map(|h| h.sent_at)
     }
 
     fn lock_service(&self) -> Option<&Capabilities> {
-        Some(&self.shared.caps)
+        Some(&self.core.caps)
     }
 }
 
@@ -341,8 +345,8 @@ impl LedgerReader for LockServiceEngine {
     fn query(&self, query: Query) -> Result<QueryResult> {
         match query {
             Query::Lock(key) => Ok(QueryResult::Lock(self.query_holder(&key)?)),
-            Query::Sessions => Ok(QueryResult::Sessions(self.shared.locks()?.sessions())),
-            Query::Counts => Ok(QueryResult::Counts(self.shared.locks()?.counts())),
+            Query::Sessions => Ok(QueryResult::Sessions(self.core.locks()?.sessions())),
+            Query::Counts => Ok(QueryResult::Counts(self.core.locks()?.counts())),
             Query::Locks { .. } | Query::Busiest { .. } => Err(unsupported("locks")),
             Query::Held { .. } | Query::Grants(_) => Err(unsupported("inherited")),
             Query::Component(_) => Err(Error::new(
@@ -356,11 +360,11 @@ impl LedgerReader for LockServiceEngine {
 
 impl Drop for LockServiceEngine {
     fn drop(&mut self) {
-        if process::check_generation(self.shared.generation).is_ok() {
-            self.shared.pools.stop();
+        if process::check_generation(self.core.generation).is_ok() {
+            self.core.pools.stop();
         } else {
             // In a forked child. The service and the threads belong to the parent, so leak them.
-            std::mem::forget(self.shared.clone());
+            std::mem::forget(self.core.clone());
         }
     }
 }
@@ -410,7 +414,7 @@ mod tests {
         let engine =
             LockServiceEngine::open(Arc::new(BusyService), options, clock.clone(), rng, sink)
                 .unwrap();
-        let core = &engine.shared;
+        let core = &engine.core;
         // The effects are not executed, so the call stays queued.
         let mut effects = DeferredEffects::default();
         let open = Op::OpenSession { secret: 1, name: "s".into(), ttl_ms: 10_000 };

@@ -365,11 +365,11 @@ impl ServiceLocks {
         let keys: Vec<Key> = self
             .entries
             .iter()
-            .filter(|(_, e)| e.queue.iter().any(|a| a.session == session))
+            .filter(|(_, e)| e.queue.iter().any(|queued| queued.session == session))
             .map(|(k, _)| k.clone())
             .collect();
         for key in keys {
-            for request in self.take_requests(&key, |a| a.session == session) {
+            for request in self.take_requests(&key, |queued| queued.session == session) {
                 effects.complete(request.done, Outcome::WaitEnded(WaitAbortReason::SessionClosed));
             }
             self.advance(&key, now, effects);
@@ -479,7 +479,7 @@ impl ServiceLocks {
                     }),
                 );
             }
-            if entry.queue.iter().any(|a| a.deadline_ns.is_some()) {
+            if entry.queue.iter().any(|queued| queued.deadline_ns.is_some()) {
                 return effects.complete(done, Outcome::Held(LockConflict::default()));
             }
         } else if entry.queue.len() as u64 >= u64::from(params.max_waiters_per_key) {
@@ -513,8 +513,9 @@ impl ServiceLocks {
         effects: &mut DeferredEffects,
     ) {
         for key in keys {
-            if let Some(request) =
-                self.take_requests(key, |a| a.session == session && a.req == req).pop()
+            if let Some(request) = self
+                .take_requests(key, |queued| queued.session == session && queued.req == req)
+                .pop()
             {
                 effects.complete(request.done, Outcome::WaitEnded(WaitAbortReason::Cancelled));
                 effects.complete(done, Outcome::Cancelled { was_granted: false });
@@ -583,12 +584,12 @@ impl ServiceLocks {
     pub(super) fn close(&mut self, effects: &mut DeferredEffects) {
         self.closed = true;
         for (_, entry) in self.entries.drain() {
-            let renewals = entry.renewals.into_iter().map(|a| a.done);
+            let renewals = entry.renewals.into_iter().map(|queued| queued.done);
             let releases = entry.releases.into_iter().filter_map(|(_, done)| done);
             entry
                 .queue
                 .into_iter()
-                .map(|a| a.done)
+                .map(|queued| queued.done)
                 .chain(renewals)
                 .chain(releases)
                 .for_each(|d| effects.fail(d, Status::Closed.into()));
@@ -620,17 +621,19 @@ impl ServiceLocks {
     }
 
     pub(super) fn waiters(&self, key: &Key, now: Moment) -> Vec<WaiterView> {
-        let waiter = |a: &QueuedAcquisition| WaiterView {
-            session: a.session,
-            name: self.name(a.session).to_owned(),
-            req: a.req,
+        let waiter = |queued: &QueuedAcquisition| WaiterView {
+            session: queued.session,
+            name: self.name(queued.session).to_owned(),
+            req: queued.req,
             mode: LockMode::Exclusive,
-            waited_ms: a.queued_at.elapsed_ns(now) / NS_PER_MS,
+            waited_ms: queued.queued_at.elapsed_ns(now) / NS_PER_MS,
             metadata: Vec::new(),
         };
         self.entries
             .get(key)
-            .map(|e| e.queue.iter().filter(|a| a.deadline_ns.is_some()).map(waiter).collect())
+            .map(|e| {
+                e.queue.iter().filter(|queued| queued.deadline_ns.is_some()).map(waiter).collect()
+            })
             .unwrap_or_default()
     }
 

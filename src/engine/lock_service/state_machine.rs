@@ -38,7 +38,7 @@ impl ServiceLocks {
         let (caps, timeout) = (self.settings.caps, self.settings.timeout);
         let Some(entry) = self.entries.get_mut(key) else { return };
         if let Some(held) = &entry.held {
-            let obstacle = LockConflict {
+            let conflict = LockConflict {
                 token: held.token,
                 session: held.session,
                 remaining_ms: held.remaining_ns(now) / NS_PER_MS,
@@ -48,7 +48,7 @@ impl ServiceLocks {
             for request in queue {
                 match request.deadline_ns {
                     Some(_) => entry.queue.push_back(request),
-                    None => effects.complete(request.done, Outcome::Held(obstacle)),
+                    None => effects.complete(request.done, Outcome::Held(conflict)),
                 }
             }
         }
@@ -188,7 +188,7 @@ impl ServiceLocks {
         let renewal = held
             .filter(|h| h.auto_renew && renew && entry.in_flight_call.is_none())
             .map(|h| h.renew_ns);
-        let wait_deadline = entry.queue.iter().filter_map(|a| a.deadline_ns).min();
+        let wait_deadline = entry.queue.iter().filter_map(|queued| queued.deadline_ns).min();
         let retry = (held.is_none() && entry.in_flight_call.is_none() && !entry.queue.is_empty())
             .then_some(entry.next_attempt_ns);
         let Some(next) = [expiry, renewal, wait_deadline, retry].into_iter().flatten().min() else {
@@ -239,7 +239,7 @@ impl ServiceLocks {
         if let Some(id) = entry.in_flight_call
             && let Some(call) = self.calls.get_mut(&id)
             && let CallPurpose::Acquire { session, req, is_blocking: true } = call.purpose
-            && taken.iter().any(|a| a.session == session && a.req == req)
+            && taken.iter().any(|queued| queued.session == session && queued.req == req)
         {
             call.is_abandoned = true;
             entry.in_flight_call = None;
@@ -250,8 +250,9 @@ impl ServiceLocks {
     fn on_key_timer(&mut self, key: &Key, now: Moment, effects: &mut DeferredEffects) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         entry.timer_ns = None;
-        let is_expired =
-            |a: &QueuedAcquisition| a.deadline_ns.is_some_and(|until| now.boottime_ns >= until);
+        let is_expired = |queued: &QueuedAcquisition| {
+            queued.deadline_ns.is_some_and(|until| now.boottime_ns >= until)
+        };
         for request in self.take_requests(key, is_expired) {
             let result =
                 request.last_error.map_or(Ok(Outcome::WaitEnded(WaitAbortReason::Timeout)), Err);
@@ -330,7 +331,8 @@ impl ServiceLocks {
     ) {
         let next_attempt_ns = self.next_attempt_ns(now);
         let Some(entry) = self.entries.get_mut(key) else { return };
-        let Some(index) = entry.queue.iter().position(|a| a.session == session && a.req == req)
+        let Some(index) =
+            entry.queue.iter().position(|queued| queued.session == session && queued.req == req)
         else {
             return;
         };
@@ -442,7 +444,7 @@ impl ServiceLocks {
         let next_attempt_ns = self.next_attempt_ns(now);
         let Some(entry) = self.entries.get_mut(key) else { return };
         let index = requester.and_then(|(session, req)| {
-            entry.queue.iter().position(|a| a.session == session && a.req == req)
+            entry.queue.iter().position(|queued| queued.session == session && queued.req == req)
         });
         let (token, index) = match (attempt, index) {
             (Ok(AcquireOutcome::Acquired { token }), Some(index)) => (token, index),
@@ -455,7 +457,7 @@ impl ServiceLocks {
                 return;
             }
             (Ok(AcquireOutcome::Held { token }), Some(index)) => {
-                if entry.queue.get(index).is_some_and(|a| a.deadline_ns.is_some()) {
+                if entry.queue.get(index).is_some_and(|queued| queued.deadline_ns.is_some()) {
                     entry.next_attempt_ns = next_attempt_ns;
                 } else if let Some(request) = entry.queue.remove(index) {
                     effects.complete(
@@ -477,7 +479,7 @@ impl ServiceLocks {
             (_, None) => return,
         };
         let Some((session, req, ttl_ms)) =
-            entry.queue.get(index).map(|a| (a.session, a.req, a.ttl_ms))
+            entry.queue.get(index).map(|queued| (queued.session, queued.req, queued.ttl_ms))
         else {
             return;
         };
@@ -533,10 +535,10 @@ impl ServiceLocks {
         effects: &mut DeferredEffects,
     ) {
         let position = |q: &VecDeque<QueuedAcquisition>| {
-            q.iter().position(|a| (a.session, a.req) == requester)
+            q.iter().position(|queued| (queued.session, queued.req) == requester)
         };
         let Some(ttl_ms) = self.entries.get(key).and_then(|e| {
-            position(&e.queue).and_then(|index| e.queue.get(index)).map(|a| a.ttl_ms)
+            position(&e.queue).and_then(|index| e.queue.get(index)).map(|queued| queued.ttl_ms)
         }) else {
             // The request was cancelled during the renewal.
             if let Some(entry) = self.entries.get_mut(key) {
@@ -591,7 +593,9 @@ impl ServiceLocks {
     ) {
         let token = if self.settings.caps.fencing { service_token } else { self.last_token + 1 };
         let Some(entry) = self.entries.get_mut(key) else { return };
-        let Some(index) = entry.queue.iter().position(|a| (a.session, a.req) == requester) else {
+        let Some(index) =
+            entry.queue.iter().position(|queued| (queued.session, queued.req) == requester)
+        else {
             return;
         };
         let Some(request) = entry.queue.remove(index) else { return };

@@ -5,9 +5,9 @@ use super::super::catalog::{CatalogOp, CatalogStep, ObjectEdit, ObjectName};
 use super::super::gossip::{GossipKeyOp, GossipOp, GossipSecret};
 use super::super::schedules::{OrchOp, OrchQuery};
 use super::super::{
-    ClaimOp, ClaimQuery, ComponentOp, ComponentQuery, ComponentResult, GateOp, GranterLock,
-    HISTORY_WATCH_KEY, IssuedLeaseOp, IssuedLeaseQuery, KeyPattern, Ledger, Op, Query, QueryResult,
-    Request, Spec,
+    ClaimOp, ClaimQuery, ComponentOp, ComponentQuery, ComponentResult, GateOp, HISTORY_WATCH_KEY,
+    IssuedLeaseOp, IssuedLeaseQuery, KeyPattern, Ledger, Op, Query, QueryResult, Request,
+    RequiredLock, Spec,
 };
 use super::*;
 use crate::base::{Key, SessionId, Status, Token};
@@ -97,7 +97,7 @@ fn rename(from: &str, to: &str) -> Op {
 /// Returns every operation that requires a permission, paired with that permission.
 fn protected() -> Vec<(Permission, Op)> {
     let (key, token) = (key("x"), Token(1));
-    let by = GranterLock { key: key.clone(), term: token };
+    let by = RequiredLock { key: key.clone(), token };
     let spec = Spec::default();
     let orch = |op| (Permission::Schedule, Op::from(op));
     let gates = |op| Op::Component(ComponentOp::Gates(op));
@@ -354,10 +354,10 @@ fn quotas_count_sessions_and_locks_by_name() {
         ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
         outcomes
     };
-    let open = |nonce, name: &str| Request {
+    let open = |secret, name: &str| Request {
         session: SessionId(0),
         seq: 0,
-        op: Op::OpenSession { secret: nonce, name: name.into(), ttl_ms: 600_000 },
+        op: Op::OpenSession { secret, name: name.into(), ttl_ms: 600_000 },
     };
     let opened = apply(&mut ledger, vec![open(1, "web"), open(2, "web"), open(3, "ops")]);
     let crate::ledger::Outcome::Session { id, .. } = opened[0] else { unreachable!() };

@@ -10,8 +10,8 @@ use super::super::params::Params;
 use super::super::state::Ledger;
 use super::table::AclTable;
 
-/// Reserves 1/`RESERVE` of each limit for the members' own sessions and locks.
-const RESERVE: u64 = 32;
+/// One part in this many of each limit is reserved for the members' own sessions and locks.
+const MEMBER_RESERVE_DIVISOR: u64 = 32;
 
 /// The number of new sessions and locks that a request needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,12 +70,13 @@ impl AclTable {
             ("max_sessions", counts.sessions + all.sessions, demand.sessions, max_sessions),
             ("max_locks", counts.locks + all.locks, demand.locks, max_locks),
         ] {
-            let client_limit = max - max / RESERVE;
+            let client_limit = max - max / MEMBER_RESERVE_DIVISOR;
             if requested != 0 && used + requested > client_limit {
                 return Err(Error::new(
                     Status::Limit,
                     format!(
-                        "{setting}: limit of {client_limit} reached; the rest is reserved for members"
+                        "{setting}: limit of {client_limit} reached; the rest is reserved for \
+                         members"
                     ),
                 ));
             }

@@ -77,8 +77,8 @@ pub(super) fn check(op: &CatalogOp) -> Result<()> {
             check_count("kinds", kinds.len(), HOST_KINDS_MAX)?;
             kinds.iter().try_for_each(|kind| check_kind("kinds", kind))
         }
-        CatalogOp::Report { old_versions: old, error, .. } => {
-            check_count("old versions", old.len(), OLD_VERSIONS_MAX)?;
+        CatalogOp::Report { old_versions, error, .. } => {
+            check_count("old versions", old_versions.len(), OLD_VERSIONS_MAX)?;
             check_bytes("error", error, HOST_ERROR_MAX)
         }
         CatalogOp::Close { .. } => Ok(()),

@@ -23,7 +23,7 @@ struct CatalogLedger {
     /// Registration number of each host.
     registrations: BTreeMap<String, u64>,
     /// Sequence number of the last registration or report.
-    number: u64,
+    last_seq: u64,
 }
 
 impl CatalogLedger {
@@ -34,13 +34,13 @@ impl CatalogLedger {
             ticks_ms: 1_000,
             sessions: BTreeMap::new(),
             registrations: BTreeMap::new(),
-            number: 0,
+            last_seq: 0,
         }
     }
 
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
-        let stamp = Stamp { term: 1, instance: 1, ticks_ms: self.ticks_ms };
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
         let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
         let mut outcomes = Vec::new();
         self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
@@ -62,16 +62,16 @@ impl CatalogLedger {
         kinds: &[&str],
         position: Option<CatalogPosition>,
     ) -> CatalogOutcome {
-        let nonce = u128::from(self.ledger.applied().index) + 1;
-        let op = Op::OpenSession { secret: nonce, name: name.into(), ttl_ms: 5_000 };
+        let secret = u128::from(self.ledger.applied().index) + 1;
+        let op = Op::OpenSession { secret, name: name.into(), ttl_ms: 5_000 };
         let Outcome::Session { id, .. } = self.apply(SessionId(0), op) else { panic!("{name}") };
         self.sessions.insert(name.into(), id);
-        self.number += 1;
-        self.registrations.insert(name.into(), self.number);
+        self.last_seq += 1;
+        self.registrations.insert(name.into(), self.last_seq);
         let kinds = kinds.iter().map(|kind| (*kind).to_owned()).collect();
         self.catalog(
             name,
-            CatalogOp::Open { seq: self.number, kinds, position, seed: 7, checks: false },
+            CatalogOp::Open { seq: self.last_seq, kinds, position, seed: 7, checks: false },
         )
     }
 
@@ -85,22 +85,17 @@ impl CatalogLedger {
     }
 
     fn report(&mut self, name: &str, applied: u64, old: &[(u64, u64)]) {
-        self.number += 1;
+        self.last_seq += 1;
         let old = old
             .iter()
             .map(|(family, version)| FamilyVersion { family: *family, version: *version });
-        let (registration, number, error) = (self.registrations[name], self.number, String::new());
-        let op = CatalogOp::Report {
-            registration,
-            seq: number,
-            applied,
-            old_versions: old.collect(),
-            error,
-        };
+        let (registration, seq, error) = (self.registrations[name], self.last_seq, String::new());
+        let op =
+            CatalogOp::Report { registration, seq, applied, old_versions: old.collect(), error };
         assert_eq!(self.catalog(name, op), CatalogOutcome::Recorded);
     }
 
-    fn commit_as(&mut self, id: u128, steps: &[CatalogStep]) -> Result<u64, CatalogRejection> {
+    fn commit_with_id(&mut self, id: u128, steps: &[CatalogStep]) -> Result<u64, CatalogRejection> {
         match self.catalog("", CatalogOp::Commit { id, steps: steps.to_vec(), seed: 7 }) {
             CatalogOutcome::Committed { version } => Ok(version),
             CatalogOutcome::Rejected { reason, .. } => Err(reason),
@@ -109,7 +104,7 @@ impl CatalogLedger {
     }
 
     fn commit(&mut self, steps: &[CatalogStep]) -> Result<u64, CatalogRejection> {
-        self.commit_as(u128::from(self.ledger.applied().index) << 64, steps)
+        self.commit_with_id(u128::from(self.ledger.applied().index) << 64, steps)
     }
 
     fn query(&self, query: CatalogQuery) -> CatalogQueryResult {
@@ -120,7 +115,7 @@ impl CatalogLedger {
     }
 
     fn pending_hosts(&self, version: u64) -> Vec<String> {
-        match self.query(CatalogQuery::WaitsFor { version, family: 0 }) {
+        match self.query(CatalogQuery::PendingHosts { version, family: 0 }) {
             CatalogQueryResult::Names(names) => names,
             other => panic!("{other:?}"),
         }
@@ -250,19 +245,19 @@ fn if_exists_is_evaluated_on_apply() {
 fn retried_commit_is_applied_once() {
     let mut c = CatalogLedger::new();
     let steps = [create("collection", "a", b"")];
-    assert_eq!(c.commit_as(5, &steps), Ok(1));
+    assert_eq!(c.commit_with_id(5, &steps), Ok(1));
     c.commit(&[drop_step("collection", "a")]).unwrap();
     c.restore();
-    assert_eq!(c.commit_as(5, &steps), Ok(1));
+    assert_eq!(c.commit_with_id(5, &steps), Ok(1));
     assert!(c.table().is_empty());
     let idempotent = CatalogStep::Drop {
         name: ObjectName::new("collection", "b"),
         cascade: false,
         if_exists: true,
     };
-    assert_eq!(c.commit_as(6, std::slice::from_ref(&idempotent)), Ok(2));
+    assert_eq!(c.commit_with_id(6, std::slice::from_ref(&idempotent)), Ok(2));
     c.commit(&[create("collection", "b", b"")]).unwrap();
-    assert_eq!(c.commit_as(6, &[idempotent]), Ok(2), "there was nothing to drop");
+    assert_eq!(c.commit_with_id(6, &[idempotent]), Ok(2), "there was nothing to drop");
     assert!(c.object("collection", "b").is_some());
 }
 
@@ -382,7 +377,7 @@ fn dead_host_delays_a_change_by_its_ttl() {
     let rejected = CatalogOutcome::Rejected { step: 0, reason: CatalogRejection::NotOpen };
     assert_eq!(c.catalog("a", stale), rejected);
     // A `Close` may overtake its `Open`.
-    let registration = c.number + 1;
+    let registration = c.last_seq + 1;
     assert_eq!(c.catalog("a", CatalogOp::Close { registration }), CatalogOutcome::Recorded);
     let kinds = vec!["collection".to_owned()];
     c.catalog(
@@ -412,8 +407,8 @@ fn checkers_query_lists_live_checking_hosts() {
     c.start("a", &["collection"]);
     c.start("b", &["collection"]);
     assert_eq!(c.query(CatalogQuery::Checkers), CatalogQueryResult::Names(vec![]));
-    let (number, kinds) = (c.number + 1, vec!["collection".to_owned()]);
-    c.catalog("b", CatalogOp::Open { seq: number, kinds, position: None, seed: 1, checks: true });
+    let (seq, kinds) = (c.last_seq + 1, vec!["collection".to_owned()]);
+    c.catalog("b", CatalogOp::Open { seq, kinds, position: None, seed: 1, checks: true });
     assert_eq!(c.query(CatalogQuery::Checkers), CatalogQueryResult::Names(vec!["b".to_owned()]));
     c.expire_sessions_except(&["a"]);
     assert_eq!(c.query(CatalogQuery::Checkers), CatalogQueryResult::Names(vec![]));
@@ -437,11 +432,11 @@ fn host_resumes_from_its_position_or_reloads() {
     c.ledger.recover(0, 1);
     let outcome = c.open("h", &["collection"], at(7, 1));
     let CatalogOutcome::Opened { version, reset: true } = outcome else { panic!("{outcome:?}") };
-    assert!(version > 2, "K3");
+    assert!(version > 2, "versions increase across a recovery");
     assert_eq!(c.query(CatalogQuery::Batches(2)), CatalogQueryResult::Compacted);
     c.report("h", version, &[]);
     assert_eq!(c.commit(&[alter("collection", "a", b"2")]), Ok(version + 1));
-    assert!(c.object("collection", "a").unwrap().0 > 3, "K3");
+    assert!(c.object("collection", "a").unwrap().0 > 3, "object versions increase too");
 }
 
 #[test]

@@ -281,7 +281,7 @@ pub enum CatalogQuery {
     /// The kinds that have at least one object.
     Kinds,
     /// Names of up to 256 hosts on which the selected changes have not converged.
-    WaitsFor {
+    PendingHosts {
         /// Selects the changes made at this schema version; 0 for all versions.
         version: u64,
         /// Selects the changes to this family; 0 for all families.

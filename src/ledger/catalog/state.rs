@@ -39,7 +39,7 @@ const NAMES_MAX: usize = 256;
 const ROW_NAMES_MAX: usize = 16;
 /// A forced recovery adds this to all versions and counters. It exceeds the number of changes that
 /// the recovery can have lost, so no value is reused.
-const RECOVERY_VERSIONS: u64 = 1 << 32;
+const RECOVERY_VERSION_GAP: u64 = 1 << 32;
 
 /// The catalog, its hosts and its recent batches.
 #[derive(Clone, Debug, Default)]
@@ -111,11 +111,11 @@ impl CatalogState {
         if head.ancestors.len() > ANCESTORS_MAX {
             head.ancestors.pop_front();
         }
-        head.version += RECOVERY_VERSIONS;
-        head.last_id += RECOVERY_VERSIONS;
-        head.rev += RECOVERY_VERSIONS;
+        head.version += RECOVERY_VERSION_GAP;
+        head.last_id += RECOVERY_VERSION_GAP;
+        head.rev += RECOVERY_VERSION_GAP;
         self.history.reset_to(head.version);
-        self.table.bump_versions(RECOVERY_VERSIONS);
+        self.table.bump_versions(RECOVERY_VERSION_GAP);
         self.hosts.clear();
         self.unconverged = UnconvergedChanges::default();
     }
@@ -317,7 +317,7 @@ impl CatalogState {
         is_alive: &dyn Fn(SessionId) -> bool,
     ) -> std::result::Result<(BatchEffects, u64), (u32, CatalogRejection)> {
         let (hosts, before) = (live_hosts(&self.hosts, is_alive), self.table.bytes());
-        let mut change = BatchExecutor {
+        let mut executor = BatchExecutor {
             table: &mut self.table,
             unconverged: &self.unconverged,
             hosts: &hosts,
@@ -328,20 +328,20 @@ impl CatalogState {
             undo: Vec::new(),
         };
         for (at, step) in (0..).zip(steps) {
-            let result = change.step(at, step).and_then(|()| {
-                let bytes = change.table.bytes();
+            let result = executor.step(at, step).and_then(|()| {
+                let bytes = executor.table.bytes();
                 let is_full = bytes > CATALOG_MAX && bytes > before;
                 if is_full { Err(CatalogRejection::Full { max: CATALOG_MAX }) } else { Ok(()) }
             });
             if let Err(reason) = result {
                 if !mutant!("batch-not-rolled-back") {
-                    change.undo();
+                    executor.undo();
                 }
                 debug_assert!(self.table.bytes() == before, "a rejected batch changes nothing");
                 return Err((at, reason));
             }
         }
-        Ok((change.effects, change.last_id))
+        Ok((executor.effects, executor.last_id))
     }
 
     /// Increments the schema version and records a batch that had an effect.
@@ -484,8 +484,9 @@ impl Component for CatalogState {
             CatalogQuery::Kinds => {
                 CatalogQueryResult::Names(self.table.kinds().map(str::to_owned).collect())
             }
-            CatalogQuery::WaitsFor { version, family } => {
-                CatalogQueryResult::Names(self.pending_hosts(*version, *family, NAMES_MAX, &is_alive))
+            CatalogQuery::PendingHosts { version, family } => {
+                let hosts = self.pending_hosts(*version, *family, NAMES_MAX, &is_alive);
+                CatalogQueryResult::Names(hosts)
             }
             CatalogQuery::Hosts => {
                 let hosts = live_hosts(&self.hosts, &is_alive).into_iter();

@@ -105,13 +105,11 @@ impl ModelState {
     }
 
     fn open(&mut self, host: usize) {
-        let number = self.number();
-        self.sessions[host] = Some(SessionId(number));
+        let seq = self.number();
+        self.sessions[host] = Some(SessionId(seq));
         let position = Some(CatalogPosition { incarnation: 7, version: self.hosts[host].applied });
         let kinds = vec!["f".to_owned()];
-        match self
-            .apply(host, CatalogOp::Open { seq: number, kinds, position, seed: 7, checks: false })
-        {
+        match self.apply(host, CatalogOp::Open { seq, kinds, position, seed: 7, checks: false }) {
             CatalogOutcome::Opened { version, reset: false } => {
                 let applied = self.hosts[host].applied;
                 self.hosts[host] =
@@ -171,18 +169,12 @@ impl ModelState {
                 explore(&|state| {
                     let Some((applied, old)) = state.hosts[at].reports.pop_front() else { return };
                     let old = old.into_iter().map(|version| FamilyVersion { family: 1, version });
-                    let (number, old) = (state.number(), old.collect());
+                    let (seq, old) = (state.number(), old.collect());
                     let registration = state.sessions[at].map_or(0, |session| session.0);
                     let error = String::new();
                     state.apply(
                         at,
-                        CatalogOp::Report {
-                            registration,
-                            seq: number,
-                            applied,
-                            old_versions: old,
-                            error,
-                        },
+                        CatalogOp::Report { registration, seq, applied, old_versions: old, error },
                     );
                 });
             }

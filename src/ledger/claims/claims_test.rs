@@ -24,7 +24,7 @@ impl ClaimsFixture {
 
     fn apply(&mut self, ops: Vec<Op>) -> Vec<Outcome> {
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
-        let stamp = Stamp { term: 1, instance: 1, ticks_ms: self.ticks_ms };
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
         let ops = ops.into_iter().map(|op| Request { session: SessionId(0), seq: 0, op });
         let (mut outcomes, entry) = (Vec::new(), LogEntry { stamp, ops: ops.collect() });
         self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
@@ -63,61 +63,62 @@ fn taken(tick_ms: i64, token: u64) -> Outcome {
 
 #[test]
 fn each_tick_is_claimed_once_with_an_increasing_token() {
-    let mut b = ClaimsFixture::new();
-    assert_eq!(b.claim("backup", 100, 1), claimed(1));
-    assert_eq!(b.claim("backup", 100, 2), taken(100, 1));
-    assert_eq!(b.claim("backup", 99, 3), taken(100, 1), "an earlier tick is rejected");
-    assert_eq!(b.claim("report", -5, 4), claimed(2), "jobs are independent");
-    assert_eq!(b.claim("backup", 101, 5), claimed(3));
-    assert_eq!(b.claim("backup", 101, 5), claimed(3), "a retry gets the same result");
-    assert_eq!(b.claim("backup", 102, 6), claimed(4));
+    let mut fixture = ClaimsFixture::new();
+    assert_eq!(fixture.claim("backup", 100, 1), claimed(1));
+    assert_eq!(fixture.claim("backup", 100, 2), taken(100, 1));
+    assert_eq!(fixture.claim("backup", 99, 3), taken(100, 1), "an earlier tick is rejected");
+    assert_eq!(fixture.claim("report", -5, 4), claimed(2), "jobs are independent");
+    assert_eq!(fixture.claim("backup", 101, 5), claimed(3));
+    assert_eq!(fixture.claim("backup", 101, 5), claimed(3), "a retry gets the same result");
+    assert_eq!(fixture.claim("backup", 102, 6), claimed(4));
 }
 
 // I-10.
 #[test]
 fn retried_claim_succeeds_after_later_ticks_were_claimed() {
-    let mut b = ClaimsFixture::new();
-    b.claim("backup", 0, 0);
+    let mut fixture = ClaimsFixture::new();
+    fixture.claim("backup", 0, 0);
     for later in 1..RETAINED_CLAIMS as i64 {
-        b.claim("backup", later, later as u128);
-        assert_eq!(b.claim("backup", 0, 0), claimed(1), "after {later} later ticks");
+        fixture.claim("backup", later, later as u128);
+        assert_eq!(fixture.claim("backup", 0, 0), claimed(1), "after {later} later ticks");
     }
     let last = RETAINED_CLAIMS as i64;
-    b.claim("backup", last, last as u128);
-    assert_eq!(b.claim("backup", 0, 0), taken(last, last as u64 + 1));
+    fixture.claim("backup", last, last as u128);
+    assert_eq!(fixture.claim("backup", 0, 0), taken(last, last as u64 + 1));
 }
 
 // I-14.
 #[test]
 fn claims_survive_a_snapshot() {
-    let mut b = ClaimsFixture::new();
+    let mut fixture = ClaimsFixture::new();
     let jobs = (0..1_000).map(|n| claim(&format!("job{n}"), n, n as u128));
-    b.apply(jobs.chain([claim("job7", 50, 51)]).collect());
+    fixture.apply(jobs.chain([claim("job7", 50, 51)]).collect());
     let mut restore = Restore::with_stripes(4);
-    b.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
+    fixture.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
     let copy = restore.finish().unwrap();
-    assert_eq!(copy.state_hash().unwrap(), b.ledger.state_hash().unwrap());
-    b.ledger = copy;
-    assert_eq!(b.infos().len(), 1_000);
-    assert_eq!(b.claim("job7", 7, 7), claimed(8), "earlier claims are restored too");
-    assert_eq!(b.claim("job7", 50, 52), taken(50, 1_001));
+    assert_eq!(copy.state_hash().unwrap(), fixture.ledger.state_hash().unwrap());
+    fixture.ledger = copy;
+    assert_eq!(fixture.infos().len(), 1_000);
+    assert_eq!(fixture.claim("job7", 7, 7), claimed(8), "earlier claims are restored too");
+    assert_eq!(fixture.claim("job7", 50, 52), taken(50, 1_001));
 }
 
 // I-32.
 #[test]
 fn old_jobs_are_evicted_for_new_ones() {
-    let mut b = ClaimsFixture::new();
+    let mut fixture = ClaimsFixture::new();
     let jobs = |from: u64, to: u64| (from..to).map(|n| claim(&format!("job{n:05}"), 1, n.into()));
-    b.apply(jobs(0, JOBS_MAX - 1).collect());
-    b.ticks_ms = RETENTION_MS - 1;
-    b.apply(jobs(JOBS_MAX - 1, JOBS_MAX).collect());
+    fixture.apply(jobs(0, JOBS_MAX - 1).collect());
+    fixture.ticks_ms = RETENTION_MS - 1;
+    fixture.apply(jobs(JOBS_MAX - 1, JOBS_MAX).collect());
     let full = Rejection::Limit { kind: LimitKind::Jobs, max: JOBS_MAX };
-    assert_eq!(b.claim("new", 1, 1 << 64), Outcome::Rejected(full));
-    assert!(matches!(b.claim("job00003", 2, 1 << 64), Outcome::Component(_)), "a known job");
+    assert_eq!(fixture.claim("new", 1, 1 << 64), Outcome::Rejected(full));
+    assert!(matches!(fixture.claim("job00003", 2, 1 << 64), Outcome::Component(_)), "a known job");
 
-    b.ticks_ms = RETENTION_MS;
-    assert!(matches!(b.claim("new", 1, 1 << 64), Outcome::Component(_)));
-    let remaining: Vec<_> = b.infos().into_iter().map(|info| (info.job, info.age_ms)).collect();
+    fixture.ticks_ms = RETENTION_MS;
+    assert!(matches!(fixture.claim("new", 1, 1 << 64), Outcome::Component(_)));
+    let remaining: Vec<_> =
+        fixture.infos().into_iter().map(|info| (info.job, info.age_ms)).collect();
     let job = |name: &str| Key::new(name.as_bytes()).unwrap();
     assert_eq!(remaining, [(job("job00003"), 1), (job("job16383"), 1), (job("new"), 0)]);
 }

@@ -24,8 +24,8 @@ impl GatesFixture {
         let none = SessionId(0);
         let ledger = Ledger::new(Params::default());
         let mut fixture = GatesFixture { ledger, ticks_ms: 1, holder: none, other: none };
-        [fixture.holder, fixture.other] = [(1, "a"), (2, "b")].map(|(nonce, name)| {
-            let op = Op::OpenSession { secret: nonce, name: name.into(), ttl_ms: 600_000 };
+        [fixture.holder, fixture.other] = [(1, "a"), (2, "b")].map(|(secret, name)| {
+            let op = Op::OpenSession { secret, name: name.into(), ttl_ms: 600_000 };
             let Outcome::Session { id, .. } = fixture.apply(none, op) else { panic!("no session") };
             id
         });
@@ -37,7 +37,7 @@ impl GatesFixture {
 
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
-        let stamp = Stamp { term: 1, instance: 1, ticks_ms: self.ticks_ms };
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
         let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
         let mut outcomes = Vec::new();
         self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
@@ -70,11 +70,11 @@ impl GatesFixture {
 
     fn result(&self) -> Option<SwitchoverResult> {
         let query = Query::Component(ComponentQuery::Gates(GateQuery::Command(lease_key())));
-        let QueryResult::Component(ComponentResult::Gates(GateQueryResult::Commands(mut commands))) =
-            self.ledger.query(&query)
+        let QueryResult::Component(ComponentResult::Gates(result)) = self.ledger.query(&query)
         else {
-            panic!("no commands")
+            panic!("not a gate result")
         };
+        let GateQueryResult::Commands(mut commands) = result else { panic!("no commands") };
         commands.pop().unwrap().result
     }
 

@@ -185,8 +185,10 @@ impl GateCampaigns {
         self.commands.retain(|lease_key, command| {
             command.result.is_none() || has_campaign(campaigns, lease_key)
         });
-        for command in
-            self.commands.values_mut().filter(|o| o.result.is_none() && !is_alive(o.session))
+        for command in self
+            .commands
+            .values_mut()
+            .filter(|pending| pending.result.is_none() && !is_alive(pending.session))
         {
             let reason = "the lease holder's session has terminated".to_owned();
             command.result = Some(SwitchoverResult::Failed(reason));

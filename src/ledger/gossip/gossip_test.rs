@@ -24,7 +24,7 @@ impl GossipLedger {
 
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
-        let stamp = Stamp { term: 1, instance: 1, ticks_ms: self.ticks_ms };
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
         let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
         let mut outcomes = Vec::new();
         self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
@@ -38,8 +38,8 @@ impl GossipLedger {
 
     /// Opens a session and joins gossip with it.
     fn join(&mut self, name: &str, secret: u8) -> SessionId {
-        let nonce = u128::from(self.ledger.applied().index) + 1;
-        let open = Op::OpenSession { secret: nonce, name: name.into(), ttl_ms: TTL_MS };
+        let session_secret = u128::from(self.ledger.applied().index) + 1;
+        let open = Op::OpenSession { secret: session_secret, name: name.into(), ttl_ms: TTL_MS };
         let Outcome::Session { id, .. } = self.apply(SessionId(0), open) else { panic!("{name}") };
         let joined = Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Joined));
         assert_eq!(self.apply(id, join(secret)), joined);

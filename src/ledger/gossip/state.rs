@@ -20,7 +20,7 @@ pub(super) const PAGE_ROWS: usize = 512;
 /// Maximum number of tombstones retained for incremental readers.
 pub(super) const DEPARTURES_MAX: usize = 4_096;
 /// Exceeds the number of changes that a forced recovery can lose.
-const RECOVERY_STEP: u64 = 1 << 32;
+const RECOVERY_REVISION_GAP: u64 = 1 << 32;
 
 /// The gossip participants and keys.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ impl GossipRegistry {
     /// Invalidates all cached copies after a forced recovery, because they may contain changes that
     /// the recovery lost.
     pub(in crate::ledger) fn recover(&mut self) {
-        self.rev += RECOVERY_STEP;
+        self.rev += RECOVERY_REVISION_GAP;
         self.floor = self.rev;
     }
 

@@ -20,5 +20,5 @@
 mod op;
 mod state;
 
-pub use op::{GranterLock, IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery};
+pub use op::{IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery, RequiredLock};
 pub use state::IssuedLeases;

@@ -6,11 +6,11 @@ use crate::base::{Key, Token};
 /// A lock that the requesting session must hold for an operation to be accepted: the granter's
 /// lock, a replica group's lock or the rebalancer's lock.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct GranterLock {
+pub struct RequiredLock {
     /// The lock.
     pub key: Key,
-    /// The fencing token of the granter's lock.
-    pub term: Token,
+    /// The fencing token of the session's grant.
+    pub token: Token,
 }
 
 /// A granter's operation on a lease.
@@ -19,7 +19,7 @@ pub enum IssuedLeaseOp {
     /// Assigns the lease to a new holder. Rejected while the previous holder may still act.
     Promote {
         /// The granter's lock.
-        by: GranterLock,
+        by: RequiredLock,
         /// The lease name.
         lease_key: Key,
         /// The new holder's name.
@@ -30,7 +30,7 @@ pub enum IssuedLeaseOp {
     /// Extends the lease, allowing the holder to act for one TTL from now.
     Extend {
         /// The granter's lock.
-        by: GranterLock,
+        by: RequiredLock,
         /// The lease name.
         lease_key: Key,
         /// The holder's epoch.
@@ -41,7 +41,7 @@ pub enum IssuedLeaseOp {
     /// Records that the holder has stepped down.
     Acknowledge {
         /// The granter's lock.
-        by: GranterLock,
+        by: RequiredLock,
         /// The lease name.
         lease_key: Key,
         /// The holder's epoch.
@@ -108,5 +108,5 @@ pub struct IssuedLeaseInfo {
     /// True if the holder has reported that it stepped down.
     pub acknowledged: bool,
     /// The token of the granter that promoted the holder.
-    pub term: Token,
+    pub granter_token: Token,
 }

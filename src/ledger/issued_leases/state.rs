@@ -14,7 +14,7 @@ use super::super::key_range::KeyRange;
 use super::super::parts::split;
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::op::{
-    GranterLock, IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery,
+    IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery, RequiredLock,
 };
 
 /// Maximum number of granter-issued leases.
@@ -33,7 +33,7 @@ pub struct IssuedLeaseRecord {
     expires_at: u64,
     acknowledged: bool,
     /// The token of the granter that promoted the holder.
-    term: Token,
+    granter_token: Token,
 }
 
 impl IssuedLeaseRecord {
@@ -44,7 +44,7 @@ impl IssuedLeaseRecord {
             holder: self.holder.clone(),
             remaining_ms: self.remaining_ms(now),
             acknowledged: self.acknowledged,
-            term: self.term,
+            granter_token: self.granter_token,
         }
     }
 
@@ -89,7 +89,7 @@ impl IssuedLeases {
         lease_key: &Key,
         holder: &str,
         epoch: u64,
-        (term, now): (Token, u64),
+        (granter_token, now): (Token, u64),
     ) -> std::result::Result<IssuedLeaseOutcome, Rejection> {
         if holder.is_empty() || holder.len() > NODE_ID_MAX {
             return Err(Rejection::Invalid(InvalidField::Name));
@@ -109,7 +109,13 @@ impl IssuedLeases {
         }
         // The new holder may not act until the first `Extend`.
         let holder = holder.to_owned();
-        let next = IssuedLeaseRecord { epoch, holder, expires_at: now, acknowledged: false, term };
+        let next = IssuedLeaseRecord {
+            epoch,
+            holder,
+            expires_at: now,
+            acknowledged: false,
+            granter_token,
+        };
         self.0.insert(lease_key.clone(), next);
         Ok(IssuedLeaseOutcome::Promoted { epoch })
     }
@@ -137,7 +143,7 @@ impl Component for IssuedLeases {
         false
     }
 
-    fn required_lock(op: &IssuedLeaseOp) -> Option<&GranterLock> {
+    fn required_lock(op: &IssuedLeaseOp) -> Option<&RequiredLock> {
         let (IssuedLeaseOp::Promote { by, .. }
         | IssuedLeaseOp::Extend { by, .. }
         | IssuedLeaseOp::Acknowledge { by, .. }) = op;
@@ -158,7 +164,7 @@ impl Component for IssuedLeases {
         let now = cx.now;
         match op {
             IssuedLeaseOp::Promote { by, lease_key, holder, epoch } => {
-                self.promote(lease_key, holder, *epoch, (by.term, now))
+                self.promote(lease_key, holder, *epoch, (by.token, now))
             }
             IssuedLeaseOp::Extend { lease_key, epoch, ttl_ms, .. } => {
                 if *ttl_ms == 0 || *ttl_ms > cx.ledger.params().max_ttl_ms {

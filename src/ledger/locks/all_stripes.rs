@@ -92,14 +92,16 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                     *force_after_ms,
                 )
             }
-            Op::TakeOver {
-                old_secret: old,
-                secret,
-                name,
-                ttl_ms,
-                keep_locks: keep,
-                predecessor_exited,
-            } => self.take_over(*old, *secret, name, *ttl_ms, *keep, *predecessor_exited),
+            Op::TakeOver { old_secret, secret, name, ttl_ms, keep_locks, predecessor_exited } => {
+                self.take_over(
+                    *old_secret,
+                    *secret,
+                    name,
+                    *ttl_ms,
+                    *keep_locks,
+                    *predecessor_exited,
+                )
+            }
             op => {
                 let Some(slot) = common.sessions.find_alive(request.session, now) else {
                     return Outcome::Rejected(Rejection::NoSession);

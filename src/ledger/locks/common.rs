@@ -219,8 +219,8 @@ impl CommonState {
         if spec.lock_delay_ms > p.max_ttl_ms {
             return Err(Rejection::Invalid(InvalidField::LockDelay));
         }
-        if let LockMode::Semaphore { units: count, limit } = spec.mode
-            && (count == 0 || count > limit || limit > AMOUNT_MAX)
+        if let LockMode::Semaphore { units, limit } = spec.mode
+            && (units == 0 || units > limit || limit > AMOUNT_MAX)
         {
             return Err(Rejection::Invalid(InvalidField::Units));
         }

@@ -208,7 +208,7 @@ impl<S: StripeSet> ComponentRunner for SessionRunner<'_, '_, '_, S> {
                     &mut all.cx,
                     &hashed,
                     session,
-                    required.term,
+                    required.token,
                 )
             }
         };

@@ -595,13 +595,13 @@ impl Stripe {
     pub(crate) fn reap_first(&mut self, cx: &mut OpContext<'_>, session: SessionId) -> Option<u64> {
         let record = self.first_record_of(session)?;
         let liveness = self.slot_of(cx, record)?.liveness();
-        let (loss, end) = termination_reasons(liveness);
+        let (loss, abort_reason) = termination_reasons(liveness);
         let entry = self.records[record].entry;
         if self.records[record].is(GROUP) {
             return Some(self.records[record].id);
         }
         if self.records[record].is(WAITING) {
-            self.abort_wait(cx, record, end);
+            self.abort_wait(cx, record, abort_reason);
         } else {
             self.terminate_grant(cx, record, liveness.terminated_at(), loss, None);
         }

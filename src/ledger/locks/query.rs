@@ -18,9 +18,8 @@ use super::slab::{GROUP, HashedKey, LockRecord, MANUAL, NONE, WAITING};
 use super::stripe::Stripe;
 
 impl Stripe {
-    /// Returns whether a release is certain to remove this grant. See
-    /// [`super::super::Ledger::frees`].
-    pub(crate) fn frees(
+    /// Returns whether `session` owns this grant. See [`super::super::Ledger::owns_grant`].
+    pub(crate) fn owns_grant(
         &self,
         cx: &OpContext<'_>,
         hashed: &HashedKey<'_>,

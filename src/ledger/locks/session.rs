@@ -134,20 +134,20 @@ impl OutcomeCache {
         if mutant!("retry-applied-again") {
             return OutcomeLookup::New;
         }
-        match self.entries.binary_search_by_key(&seq, |a| a.seq) {
+        match self.entries.binary_search_by_key(&seq, |entry| entry.seq) {
             Ok(at) => self
                 .entries
                 .get(at)
-                .map_or(OutcomeLookup::New, |a| OutcomeLookup::Cached(a.outcome)),
+                .map_or(OutcomeLookup::New, |entry| OutcomeLookup::Cached(entry.outcome)),
             Err(_) if seq <= self.floor => OutcomeLookup::Evicted,
             Err(_) => OutcomeLookup::New,
         }
     }
 
     pub(crate) fn insert(&mut self, seq: u64, req: u64, outcome: Outcome, capacity: usize) {
-        let at = self.entries.partition_point(|a| a.seq < seq);
+        let at = self.entries.partition_point(|entry| entry.seq < seq);
         debug_assert!(
-            seq > self.floor && self.entries.get(at).is_none_or(|a| a.seq != seq),
+            seq > self.floor && self.entries.get(at).is_none_or(|entry| entry.seq != seq),
             "a sequenced request is applied once"
         );
         self.entries.insert(at, CachedOutcome { seq, req, outcome });

@@ -187,38 +187,35 @@ impl RouteChange<'_> {
         owner.ok_or(RouteRejection::NoShard)
     }
 
-    fn create_group(&mut self, command: &GroupSpec) -> RouteOpResult {
+    fn create_group(&mut self, spec: &GroupSpec) -> RouteOpResult {
         let table = self.table();
-        if let Some(existing) = table.group(&command.name) {
-            let same = existing.replicas.iter().map(|m| &m.node).eq(&command.replicas)
-                && [0, existing.size].contains(&command.size)
-                && [0, existing.min_in_sync].contains(&command.min_in_sync)
-                && command.durable == existing.durable;
+        if let Some(existing) = table.group(&spec.name) {
+            let same = existing.replicas.iter().map(|m| &m.node).eq(&spec.replicas)
+                && [0, existing.size].contains(&spec.size)
+                && [0, existing.min_in_sync].contains(&spec.min_in_sync)
+                && spec.durable == existing.durable;
             if !same {
                 return Err(RouteRejection::Exists);
             }
             // A retry: shards that have migrated to other groups in the meantime stay there.
             let number = existing.number;
-            let free: Vec<ShardRange> = table
-                .parts(&command.ranges)
-                .filter(|(_, owner)| *owner == 0)
-                .map(|p| p.0)
-                .collect();
+            let free: Vec<ShardRange> =
+                table.parts(&spec.ranges).filter(|(_, owner)| *owner == 0).map(|p| p.0).collect();
             free.into_iter().for_each(|range| self.set_owner(range, number));
             return Ok(self.done());
         }
         if table.groups.len() >= GROUPS_MAX || table.settings.last_group == u32::MAX {
             return Err(RouteRejection::Full);
         }
-        let names: BTreeSet<&String> = command.replicas.iter().collect();
-        if NodeId::new(&command.name).is_err()
+        let names: BTreeSet<&String> = spec.replicas.iter().collect();
+        if NodeId::new(&spec.name).is_err()
             || names.is_empty()
-            || names.len() != command.replicas.len()
+            || names.len() != spec.replicas.len()
         {
             return Err(RouteRejection::NoReplica);
         }
         let (placement, mut replicas) = (Placement::new(table, []), Vec::new());
-        for name in &command.replicas {
+        for name in &spec.replicas {
             let node = table.nodes.get(name).filter(|node| node.session.0 != 0);
             let node = node.ok_or(RouteRejection::NoNode)?;
             if node.state != NodeState::Active {
@@ -234,12 +231,11 @@ impl RouteChange<'_> {
                 in_sync: true,
             });
         }
-        if !command.ranges.is_empty() && self.owner_of(&command.ranges)? != 0 {
+        if !spec.ranges.is_empty() && self.owner_of(&spec.ranges)? != 0 {
             return Err(RouteRejection::InUse);
         }
-        let size = if command.size == 0 { replicas.len() as u32 } else { command.size };
-        let min_in_sync =
-            if command.min_in_sync == 0 { size.div_ceil(2) } else { command.min_in_sync };
+        let size = if spec.size == 0 { replicas.len() as u32 } else { spec.size };
+        let min_in_sync = if spec.min_in_sync == 0 { size.div_ceil(2) } else { spec.min_in_sync };
         if min_in_sync as usize > replicas.len() || min_in_sync > size {
             return Err(RouteRejection::TooFewInSync);
         }
@@ -248,15 +244,15 @@ impl RouteChange<'_> {
         let number = settings.last_group;
         self.put_group(GroupRow {
             number,
-            name: command.name.clone(),
+            name: spec.name.clone(),
             replicas,
             size,
             min_in_sync,
-            durable: command.durable,
+            durable: spec.durable,
             successor: String::new(),
             rev: 0,
         });
-        for range in &command.ranges {
+        for range in &spec.ranges {
             self.set_owner(*range, number);
         }
         Ok(self.done())
@@ -570,7 +566,7 @@ impl RouteChange<'_> {
     }
 }
 
-/// Returns the number of in-sync replicas other than `without`.
-pub(super) fn in_sync_without(group: &GroupRow, without: &str) -> usize {
-    group.replicas.iter().filter(|replica| replica.in_sync && replica.node != without).count()
+/// Returns the number of in-sync replicas, not counting the replica on the given node.
+pub(super) fn in_sync_without(group: &GroupRow, node: &str) -> usize {
+    group.replicas.iter().filter(|replica| replica.in_sync && replica.node != node).count()
 }

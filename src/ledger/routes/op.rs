@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::issued_leases::GranterLock;
+use super::super::issued_leases::RequiredLock;
 use super::row::{AbortReason, PageCursor, RouteRow, ShardRange};
 use crate::base::codec::{Decode, Encode};
 use crate::base::{SessionId, Token};
@@ -57,7 +57,7 @@ pub enum RouteOp {
     /// Applies a change proposed by a group's primary.
     Primary {
         /// The group's lock and the primary's epoch.
-        lock: GranterLock,
+        lock: RequiredLock,
         /// The change.
         step: PrimaryOp,
     },
@@ -65,7 +65,7 @@ pub enum RouteOp {
     /// `Switchover` and `Abort` are allowed.
     Rebalance {
         /// The [`super::BALANCER_KEY`] lock and its holder's token.
-        lock: GranterLock,
+        lock: RequiredLock,
         /// The command.
         command: RouteCommand,
         /// Revision on which the command is based, as in [`RouteOp::Command`].

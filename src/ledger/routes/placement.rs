@@ -103,9 +103,10 @@ impl<'a> Placement<'a> {
         groups: impl Iterator<Item = &'a GroupRow>,
     ) -> (Vec<Replacement>, Vec<&'a GroupRow>) {
         let (mut changes, mut unplaceable) = (Vec::new(), Vec::new());
-        let replaces = |name: &str| self.removed.contains(name);
-        let affected: Vec<&GroupRow> =
-            groups.filter(|group| group.replicas.iter().any(|m| replaces(&m.node))).collect();
+        let is_removed = |name: &str| self.removed.contains(name);
+        let affected: Vec<&GroupRow> = groups
+            .filter(|group| group.replicas.iter().any(|replica| is_removed(&replica.node)))
+            .collect();
         for group in affected {
             let (mut other_nodes, mut to_replace) = (Vec::new(), Vec::new());
             for replica in &group.replicas {
@@ -125,9 +126,9 @@ impl<'a> Placement<'a> {
                     self.add(chosen);
                     other_nodes.push(node);
                 }
-                let (group, replaces, node) =
+                let (group, is_removed, node) =
                     (group.name.clone(), old_node.to_owned(), node.to_owned());
-                changes.push(Replacement { group, replaces, node });
+                changes.push(Replacement { group, replaces: is_removed, node });
             }
         }
         (changes, unplaceable)

@@ -1,7 +1,7 @@
 //! Operations that a group's primary proposes: migration steps and changes to the in-sync set.
 
 use super::super::component::LockHolder;
-use super::super::issued_leases::GranterLock;
+use super::super::issued_leases::RequiredLock;
 use super::command::in_sync_without;
 use super::group_of;
 use super::op::{PrimaryOp, RouteOpResult, RouteRejection};
@@ -18,7 +18,7 @@ impl RouteChange<'_> {
     /// cutover, `target` is the current primary of the target group.
     pub(super) fn apply_primary_op(
         &mut self,
-        lock: &GranterLock,
+        lock: &RequiredLock,
         name: &str,
         step: &PrimaryOp,
         target: Option<LockHolder>,
@@ -26,7 +26,7 @@ impl RouteChange<'_> {
     ) -> RouteOpResult {
         let group = group_of(&lock.key).and_then(|group| self.table().group(group));
         let group = group.cloned().ok_or(RouteRejection::NoGroup)?;
-        let primary_epoch = lock.term;
+        let primary_epoch = lock.token;
         match step {
             PrimaryOp::Fence { id, attempt } => {
                 let row = self.owned_migration(*id, &group)?;
@@ -223,7 +223,7 @@ impl RouteChange<'_> {
         let MigrationKind::Replica { node, replaces, .. } = &row.kind else {
             return Err(RouteRejection::Stale);
         };
-        let (removed, end) = match row.step {
+        let (removed, outcome) = match row.step {
             MigrationStep::Replace => (replaces.clone(), MigrationOutcome::Done),
             MigrationStep::Rollback => {
                 (node.clone(), MigrationOutcome::Aborted(AbortReason::Requested))
@@ -238,7 +238,7 @@ impl RouteChange<'_> {
         }
         group.replicas.retain(|replica| replica.node != removed);
         self.put_group(group);
-        self.finish_migration(row, end);
+        self.finish_migration(row, outcome);
         self.finish_decommission(&removed);
         Ok(self.done())
     }

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::base::{Rng, SeededRng, SessionId, Token};
 use crate::ledger::{
-    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, GranterLock, Ledger,
-    LogEntry, LogId, Op, Outcome, Params, Query, QueryResult, Request, Spec, Stamp,
+    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, Ledger, LogEntry, LogId,
+    Op, Outcome, Params, Query, QueryResult, Request, RequiredLock, Spec, Stamp,
 };
 
 /// A ledger with a session for each node.
@@ -37,7 +37,7 @@ impl RoutesFixture {
 
     fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
-        let stamp = Stamp { term: 1, instance: 1, ticks_ms: self.ticks_ms };
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
         let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
         self.ledger.apply(at, &entry, &mut outcomes, &mut events);
@@ -56,8 +56,8 @@ impl RoutesFixture {
     }
 
     fn open(&mut self, name: &str) {
-        let nonce = u128::from(self.ledger.applied().index) + 1;
-        let op = Op::OpenSession { secret: nonce, name: name.into(), ttl_ms: 5_000 };
+        let secret = u128::from(self.ledger.applied().index) + 1;
+        let op = Op::OpenSession { secret, name: name.into(), ttl_ms: 5_000 };
         let Outcome::Session { id, .. } = self.apply(SessionId(0), op) else { panic!("{name}") };
         self.sessions.insert(name.into(), id);
     }
@@ -136,9 +136,9 @@ impl RoutesFixture {
 
     /// Proposes `step` as the group's current primary.
     fn propose(&mut self, group: u32, step: PrimaryOp) -> Result<(), RouteRejection> {
-        let (primary, term) =
+        let (primary, token) =
             (self.primary(group).to_owned(), self.primaries[&format!("g{group}")].1);
-        self.propose_as(&primary, group, term, step)
+        self.propose_as(&primary, group, token, step)
     }
 
     /// Admits a learner to the in-sync set.
@@ -151,10 +151,10 @@ impl RoutesFixture {
         &mut self,
         node: &str,
         group: u32,
-        term: Token,
+        token: Token,
         step: PrimaryOp,
     ) -> Result<(), RouteRejection> {
-        let lock = GranterLock { key: group_lock_key(&format!("g{group}")).unwrap(), term };
+        let lock = RequiredLock { key: group_lock_key(&format!("g{group}")).unwrap(), token };
         match self.routes(node, RouteOp::Primary { lock, step }) {
             RouteOutcome::Rejected(reason) => Err(reason),
             _ => Ok(()),
@@ -313,12 +313,12 @@ fn rebalance_requires_the_balancer_lock() {
     let (key, spec) = (Key::new(BALANCER_KEY).unwrap(), Spec { ttl_ms: 2_000, ..Spec::default() });
     let session = c.sessions["n1"];
     let acquire = Op::Acquire { key: key.clone(), spec, wait_ms: None, req: 9 };
-    let Outcome::Granted { token: term, .. } = c.apply(session, acquire) else { panic!("held") };
+    let Outcome::Granted { token, .. } = c.apply(session, acquire) else { panic!("held") };
     let rebalance = |command| {
-        let lock = GranterLock { key: key.clone(), term };
+        let lock = RequiredLock { key: key.clone(), token };
         RouteOp::Rebalance { lock, command, expected: u64::MAX }
     };
-    let rejected = RouteOutcome::Rejected(RouteRejection::NotPrimary { current: term });
+    let rejected = RouteOutcome::Rejected(RouteRejection::NotPrimary { current: token });
     assert_eq!(c.routes("n2", rebalance(migrate("g2", 0, 3))), rejected);
     assert!(matches!(
         c.routes("n1", rebalance(migrate("g2", 0, 3))),

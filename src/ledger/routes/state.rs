@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::super::bounds::{check_bytes, check_count};
 use super::super::component::{Component, ComponentContext, Eligibility, QueryContext};
-use super::super::issued_leases::GranterLock;
+use super::super::issued_leases::RequiredLock;
 use super::super::rejection::Rejection;
 use super::op::{
     PrimaryOp, RetainedData, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery,
@@ -146,7 +146,7 @@ impl RouteChange<'_> {
             "the step fits the kind of migration"
         );
         if let Some(existing) = self.table().migrations.get(&row.id) {
-            debug_assert!(existing.kind == row.kind, "the subject of a migration is fixed");
+            debug_assert!(existing.kind == row.kind, "a migration's kind never changes");
             debug_assert!(existing.attempt <= row.attempt, "attempt numbers never decrease");
             debug_assert!(existing.is_abortable() || !row.is_abortable(), "a cutover is final");
             debug_assert!(
@@ -432,7 +432,7 @@ fn check_command(command: &RouteCommand) -> Result<()> {
     }
 }
 
-fn check_step(step: &PrimaryOp) -> Result<()> {
+fn check_primary_op(step: &PrimaryOp) -> Result<()> {
     match step {
         PrimaryOp::Unfence { note, .. }
         | PrimaryOp::Progress { note, .. }
@@ -473,7 +473,7 @@ impl Component for Routes {
                 check_labels(labels)
             }
             RouteOp::Command { command, .. } => check_command(command),
-            RouteOp::Primary { step, .. } => check_step(step),
+            RouteOp::Primary { step, .. } => check_primary_op(step),
             RouteOp::Rebalance { lock, command, .. } => {
                 let is_allowed = matches!(
                     command,
@@ -506,7 +506,7 @@ impl Component for Routes {
         !matches!(op, RouteOp::Primary { .. })
     }
 
-    fn required_lock(op: &RouteOp) -> Option<&GranterLock> {
+    fn required_lock(op: &RouteOp) -> Option<&RequiredLock> {
         match op {
             RouteOp::Primary { lock, .. } | RouteOp::Rebalance { lock, .. } => Some(lock),
             RouteOp::Join { .. } | RouteOp::Command { .. } => None,

@@ -110,7 +110,9 @@ impl RouteTable {
 
     /// Returns the group's replica migration, if one is in progress.
     pub fn replica_migration(&self, group: u32) -> Option<&Migration> {
-        let is_for_group = |row: &&Migration| matches!(row.kind, MigrationKind::Replica { group: g, .. } if g == group);
+        let is_for_group = |row: &&Migration| {
+            matches!(row.kind, MigrationKind::Replica { .. }) && row.group() == group
+        };
         self.migrations.values().find(is_for_group)
     }
 

@@ -58,7 +58,7 @@ impl OrchestratorState {
                 self.assign(*run, (*revision, *window), *worker, *now_ms, cx)
             }
             OrchOp::Renew { run, token, progress } => self.renew(*run, *token, *progress, cx),
-            OrchOp::TaskEnd { run, token, task, ok } => {
+            OrchOp::FinishTask { run, token, task, ok } => {
                 self.with_task(*run, *token, *task, |task_record| task_record.ended = Some(*ok))
             }
             OrchOp::Checkpoint { run, token, task, data } => {
@@ -116,8 +116,8 @@ impl OrchestratorState {
         // this time or is recorded in `early`, so clearing the watermarks cannot repeat a tick.
         let now_ms = self.effective_time(now_ms).max(self.nominal_ms);
         // Revisions come from one global counter, so a recreated schedule never reuses one.
-        self.revisions += 1;
-        let (revision, definition) = (self.revisions, Arc::new(schedule.clone()));
+        self.last_revision += 1;
+        let (revision, definition) = (self.last_revision, Arc::new(schedule.clone()));
         match self.schedules.get_mut(&schedule.id) {
             Some(entry) => {
                 // Restart from now: do not catch up on ticks from before a calendar change, or from

@@ -85,6 +85,6 @@ pub(super) fn check(op: &OrchOp) -> Result<()> {
         | OrchOp::Time { .. }
         | OrchOp::Assign { .. }
         | OrchOp::Renew { .. }
-        | OrchOp::TaskEnd { .. } => Ok(()),
+        | OrchOp::FinishTask { .. } => Ok(()),
     }
 }

@@ -54,7 +54,7 @@ impl Component for OrchestratorState {
     }
 
     fn deadline(&self) -> Option<u64> {
-        self.nearest()
+        self.next_lease_expiry()
     }
 
     fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {

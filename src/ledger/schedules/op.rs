@@ -217,7 +217,7 @@ pub enum OrchOp {
         progress: u16,
     },
     /// Records the result of a task. Later attempts do not repeat a task that succeeded.
-    TaskEnd {
+    FinishTask {
         /// Run ID.
         run: u64,
         /// Fencing token of the attempt.
@@ -323,7 +323,7 @@ impl OrchOp {
                 | OrchOp::Pause { .. }
                 | OrchOp::Unpause { .. }
                 | OrchOp::Renew { .. }
-                | OrchOp::TaskEnd { .. }
+                | OrchOp::FinishTask { .. }
                 | OrchOp::Checkpoint { .. }
                 | OrchOp::Budget { .. }
                 | OrchOp::Time { .. }

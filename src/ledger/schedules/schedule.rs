@@ -430,14 +430,15 @@ impl Schedule {
                 format_args!("{} is not between {LEASE_MIN_MS} and {LEASE_MAX_MS}", self.lease_ms),
             ));
         }
-        if self.windows.len() > WINDOWS_MAX
-            || self.blackouts.len() > WINDOWS_MAX
-            || self.throttle_windows.len() > WINDOWS_MAX
-        {
-            return Err(Error::invalid(
-                "windows",
-                format_args!("exceeds the limit of {WINDOWS_MAX} items"),
-            ));
+        for (name, count) in [
+            ("windows", self.windows.len()),
+            ("blackouts", self.blackouts.len()),
+            ("throttle_windows", self.throttle_windows.len()),
+        ] {
+            if count > WINDOWS_MAX {
+                let cause = format_args!("exceeds the limit of {WINDOWS_MAX} items");
+                return Err(Error::invalid(name, cause));
+            }
         }
         for window in self
             .windows
@@ -485,7 +486,7 @@ impl Schedule {
             || self.attributes.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>() > PARAMS_MAX
         {
             return Err(Error::invalid(
-                "params",
+                if self.params.len() > PARAMS_MAX { "params" } else { "attributes" },
                 format_args!("exceeds the limit of {PARAMS_MAX} bytes"),
             ));
         }

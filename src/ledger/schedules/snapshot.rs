@@ -71,7 +71,13 @@ impl OrchestratorState {
             .iter()
             .map(|(version, id)| OrchestratorItem::Removed(*version, id.clone()));
         out(OrchImage::Common {
-            numbers: [self.version, self.revisions, self.last_run, self.journal, self.common],
+            numbers: [
+                self.version,
+                self.last_revision,
+                self.last_run,
+                self.journal,
+                self.common_version,
+            ],
             nominal_ms: self.nominal_ms,
             counts: self.counts,
             paused: self.paused.clone(),
@@ -110,7 +116,13 @@ impl OrchestratorState {
     pub(super) fn read_part(&mut self, part: OrchImage) {
         match part {
             OrchImage::Common { numbers, nominal_ms, counts, paused } => {
-                [self.version, self.revisions, self.last_run, self.journal, self.common] = numbers;
+                [
+                    self.version,
+                    self.last_revision,
+                    self.last_run,
+                    self.journal,
+                    self.common_version,
+                ] = numbers;
                 (self.nominal_ms, self.counts, self.paused) = (nominal_ms, counts, paused);
             }
             OrchImage::Items(items) => items.into_iter().for_each(|item| self.load_item(item)),

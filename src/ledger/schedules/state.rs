@@ -70,8 +70,8 @@ impl RunState {
         matches!(self, RunState::Failed | RunState::TimedOut | RunState::Lost | RunState::Stuck)
     }
 
-    pub(super) fn from_outcome(end: AttemptOutcome) -> RunState {
-        match end {
+    pub(super) fn from_outcome(outcome: AttemptOutcome) -> RunState {
+        match outcome {
             AttemptOutcome::Succeeded => RunState::Succeeded,
             AttemptOutcome::Failed => RunState::Failed,
             AttemptOutcome::Cancelled => RunState::Cancelled,
@@ -366,7 +366,7 @@ pub struct OrchestratorState {
     pub(super) cluster_time_ms: Option<i64>,
     pub(super) early: EarlyTicks,
     pub(super) last_run: u64,
-    pub(super) revisions: u64,
+    pub(super) last_revision: u64,
     pub(super) journal: u64,
     pub(super) counts: OrchCounts,
     pub(super) paused: Option<Pause>,
@@ -379,7 +379,7 @@ pub struct OrchestratorState {
     /// Tombstones of removed schedules, by removal version, so that cached copies see removals.
     pub(super) removed: BTreeMap<u64, String>,
     /// Version at which the workers, budgets, cluster time or global pause last changed.
-    pub(super) common: u64,
+    pub(super) common_version: u64,
     /// Expiry index: (lease expiry, run ID). Derived from `runs`.
     pub(super) leases: BTreeSet<(u64, u64)>,
     /// Bytes counted against [`DEFINITION_BYTES_MAX`]. Derived from `schedules` and `runs`.
@@ -430,11 +430,11 @@ impl OrchestratorState {
 
     pub(super) fn touch_common(&mut self) {
         self.version += 1;
-        self.common = self.version;
+        self.common_version = self.version;
     }
 
     /// Returns the earliest lease expiry, on the ledger clock.
-    pub(crate) fn nearest(&self) -> Option<u64> {
+    pub(crate) fn next_lease_expiry(&self) -> Option<u64> {
         self.leases.first().map(|(at, _)| *at)
     }
 

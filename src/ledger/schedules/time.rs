@@ -204,17 +204,17 @@ impl OrchestratorState {
     fn rewind_schedule(&mut self, id: &str, current_ms: i64, new_workers: &BTreeSet<String>) {
         let latest = current_ms.saturating_add(MAX_SKEW_MS);
         let Some(entry) = self.schedules.get_mut(id) else { return };
-        let from_scratch = entry.created_ms > latest;
-        if from_scratch {
+        let is_full_rewind = entry.created_ms > latest;
+        if is_full_rewind {
             entry.created_ms = current_ms;
         }
         let ahead = entry.watermarks.iter().filter(|(target, watermark)| {
-            **watermark > latest || from_scratch || new_workers.contains(*target)
+            **watermark > latest || is_full_rewind || new_workers.contains(*target)
         });
         let targets: Vec<String> = ahead.map(|(target, _)| target.clone()).collect();
         for target in &targets {
-            let from_scratch = from_scratch || new_workers.contains(target);
-            let Some(resume) = self.find_resume_point(id, target, latest, from_scratch) else {
+            let is_full_rewind = is_full_rewind || new_workers.contains(target);
+            let Some(resume) = self.find_resume_point(id, target, latest, is_full_rewind) else {
                 continue;
             };
             self.remove_skip_records(id, target, resume.watermark);
@@ -232,7 +232,7 @@ impl OrchestratorState {
                     .extend(resume.started);
             }
         }
-        if from_scratch || !targets.is_empty() {
+        if is_full_rewind || !targets.is_empty() {
             self.touch(id);
         }
     }
@@ -244,7 +244,7 @@ impl OrchestratorState {
         id: &str,
         target: &str,
         latest: i64,
-        from_scratch: bool,
+        is_full_rewind: bool,
     ) -> Option<ResumePoint> {
         let entry = self.schedules.get(id)?;
         let records = || entry.history.iter().filter(|record| record.target == target);
@@ -252,7 +252,7 @@ impl OrchestratorState {
             .filter(|record| record.run == 0 && record.tick_ms > latest)
             .map(|record| record.tick_ms)
             .min();
-        let first = if from_scratch { i64::MIN } else { skipped? };
+        let first = if is_full_rewind { i64::MIN } else { skipped? };
         let mut processed: BTreeSet<i64> = records()
             .filter(|record| record.run != 0 || record.tick_ms <= latest)
             .map(|record| record.tick_ms)

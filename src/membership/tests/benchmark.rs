@@ -29,8 +29,9 @@ fn benchmark() {
     sim.run(3_000);
     sim.crash(2);
     sim.input(0, GossipInput::ExtraProbe("n2"));
-    let is_detected =
-        |w: &GossipSimulator| w.processes[0].detector.state_of("n2") == Some(PeerState::Suspect);
+    let is_detected = |sim: &GossipSimulator| {
+        sim.processes[0].detector.state_of("n2") == Some(PeerState::Suspect)
+    };
     let elapsed_ms = sim.run_until(1_000, "a suspicion", is_detected);
     report("crash to suspicion after a closed connection", "ms", elapsed_ms as f64, 350.0, 1);
 

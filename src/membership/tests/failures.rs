@@ -78,7 +78,7 @@ fn closed_connection_speeds_up_detection() {
     let observation =
         sim.observations.iter().find(|observation| observation.observer == 0).unwrap();
     assert_eq!((observation.subject, observation.new), (2, PeerState::Suspect));
-    sim.run_until(7_000, "a crash", |w| w.all_see(&[2], PeerState::Dead));
+    sim.run_until(7_000, "a crash", |sim| sim.all_see(&[2], PeerState::Dead));
     assert!(sim.observations.iter().all(|observation| observation.subject == 2));
 }
 
@@ -132,7 +132,7 @@ fn refuted_suspect_is_never_declared_dead() {
     let incarnation = sim.processes[3].detector.incarnation();
     sim.inject_update(7, 3, PeerState::Suspect, incarnation);
     assert_eq!(sim.count(PeerState::Suspect), 18);
-    sim.run_until(2_000, "refuting", |w| w.all_see(&[3], PeerState::Alive));
+    sim.run_until(2_000, "refuting", |sim| sim.all_see(&[3], PeerState::Alive));
     sim.run(120_000);
     assert_eq!(sim.count(PeerState::Dead), 0);
     assert_eq!(sim.processes[3].detector.incarnation(), incarnation + 1);

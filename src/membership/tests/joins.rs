@@ -40,7 +40,9 @@ fn views_converge_after_partition_heals() {
 
 /// Checks that every other process observed the restart as exactly one `Dead`, then one `Alive`.
 fn check_restart(sim: &mut GossipSimulator, process: usize) {
-    sim.run_until(2 * LAN.interval_ms, "restarting", |w| w.all_see(&[process], PeerState::Alive));
+    sim.run_until(2 * LAN.interval_ms, "restarting", |sim| {
+        sim.all_see(&[process], PeerState::Alive)
+    });
     sim.run(40_000);
     for observer in (0..sim.processes.len()).filter(|observer| *observer != process) {
         let seen: Vec<PeerState> = sim
@@ -87,7 +89,7 @@ fn graceful_leave_is_not_reported_as_dead() {
     sim.run(3_000);
     sim.input(3, GossipInput::Leave);
     sim.crash(3);
-    sim.run_until(2_000, "leaving", |w| w.all_see(&[3], PeerState::Left));
+    sim.run_until(2_000, "leaving", |sim| sim.all_see(&[3], PeerState::Left));
     sim.end_session(3, Departure::Closed);
     sim.run(60_000);
     assert_eq!(sim.observations.len(), 4, "{:?}", sim.observations);

@@ -55,7 +55,8 @@ proptest! {
         let deliver = |updates: &[(usize, usize, u64)]| {
             let mut detector = detector();
             for (peer, state, incarnation) in updates {
-                let update = update(["b", "c", "d"][*peer], STATES[*state], (1 << 20) + incarnation);
+                let name = ["b", "c", "d"][*peer];
+                let update = update(name, STATES[*state], (1 << 20) + incarnation);
                 detector.handle(0, GossipInput::Message(&gossip("a", 1 << 20, &[update])));
             }
             let peers = detector.peers(0).into_iter();
@@ -93,7 +94,7 @@ fn forged_incarnation_cannot_evict_a_live_peer() {
     {
         for state in STATES {
             sim.inject_update(1, 3, state, incarnation);
-            sim.run_until(3_000, "refuting", |w| w.all_see(&[3], PeerState::Alive));
+            sim.run_until(3_000, "refuting", |sim| sim.all_see(&[3], PeerState::Alive));
         }
     }
     assert_eq!(sim.processes[3].detector.incarnation(), next_range - 1);
@@ -104,7 +105,7 @@ fn forged_incarnation_cannot_evict_a_live_peer() {
     sim.start(3);
     sim.run(1_000);
     sim.crash(3);
-    sim.run_until(7_000, "a crash", |w| w.all_see(&[3], PeerState::Dead));
+    sim.run_until(7_000, "a crash", |sim| sim.all_see(&[3], PeerState::Dead));
 }
 
 #[test]
@@ -155,7 +156,7 @@ fn newer_directory_is_fetched_after_one_interval() {
     detector.handle(0, GossipInput::Message(&message));
     let mut fetches = Vec::new();
     while let Some(due_ms) = detector.next_deadline_ms().filter(|due_ms| *due_ms < 5_000) {
-        if detector.handle(due_ms, GossipInput::Deadline).is_behind {
+        if detector.handle(due_ms, GossipInput::Deadline).is_directory_stale {
             fetches.push(due_ms);
         }
     }

@@ -62,7 +62,7 @@ impl ConnectionHandler for ProbedHandler {
             match request.method {
                 NEVER => std::future::pending().await,
                 FAIL => Err(Error::new(Status::Busy, "taken").with_token(9)),
-                PANIC => panic!("on purpose"),
+                PANIC => panic!("injected panic"),
                 LATE => {
                     sleep(Duration::from_millis(20)).await;
                     probe.order.lock().unwrap().push(format!("{:?}", from.0.class));
@@ -144,12 +144,12 @@ pub struct NetProcessBuilder {
 impl NetProcessBuilder {
     /// Uses TCP with long timeouts, so that a stall during the handshake does not fail the test.
     pub fn tcp(name: &str) -> NetProcessBuilder {
-        let (connect_timeout, accept_timeout) = (60 * SECOND, 60 * SECOND);
+        let (connect_timeout, handshake_timeout) = (60 * SECOND, 60 * SECOND);
         NetProcessBuilder {
             hello: hello(name),
             transport: Arc::new(Tcp::default()),
             security: TransportSecurity::Loopback,
-            settings: NetSettings { connect_timeout, accept_timeout, ..NetSettings::default() },
+            settings: NetSettings { connect_timeout, handshake_timeout, ..NetSettings::default() },
         }
     }
 
@@ -160,7 +160,7 @@ impl NetProcessBuilder {
             security: self.security,
             hello: self.hello,
             settings: self.settings,
-            service: Arc::new(ProbedHandler(probe.clone())),
+            handler: Arc::new(ProbedHandler(probe.clone())),
             admission: Arc::new(AllowAll),
             rng: Box::new(SeededRng::new(1)),
         });

@@ -204,7 +204,7 @@ fn close_fails_outstanding_calls() {
 fn handshake_limit_is_per_listen_address() {
     run(async {
         let (a, mut b) = (NetProcessBuilder::tcp("a").build(), NetProcessBuilder::tcp("b"));
-        (b.settings.max_handshakes, b.settings.accept_timeout) = (1, 100 * SECOND);
+        (b.settings.max_handshakes, b.settings.handshake_timeout) = (1, 100 * SECOND);
         let b = b.build();
         let clients = b.net.listen("127.0.0.1:0", AllowedParties::Clients).await.unwrap();
         let nodes = b.net.listen("127.0.0.1:0", AllowedParties::Nodes).await.unwrap();

@@ -308,7 +308,8 @@ fn commit_reports_lagging_hosts() {
     let (mut lease, mut unread) = (b.lease().unwrap(), b.lease().unwrap());
     lease.get("collection", "x").unwrap();
     let committed = commit(a.change(), [alter("x", b"1")], Duration::from_millis(300)).unwrap();
-    assert!(!committed.converged && committed.pending_hosts.contains(&"b".to_owned()), "{committed:?}");
+    assert!(!committed.converged, "{committed:?}");
+    assert!(committed.pending_hosts.contains(&"b".to_owned()), "{committed:?}");
     wait_until("the other hosts to apply the change", || {
         node.catalog_changes(1).unwrap()[0].pending_hosts == ["b"]
     });
@@ -436,7 +437,7 @@ pub(super) struct CatalogCluster {
     pub(super) nodes: Vec<Node>,
     pub(super) catalogs: Vec<Catalog>,
     stores: Vec<Arc<SchemaStore>>,
-    _directories: [tempfile::TempDir; 3],
+    _temp_dirs: [tempfile::TempDir; 3],
 }
 
 impl CatalogCluster {
@@ -469,7 +470,7 @@ impl CatalogCluster {
             (wait_until("the catalog to open", open), store)
         };
         let (catalogs, stores) = nodes.iter().map(host).unzip();
-        CatalogCluster { nodes, catalogs, stores, _directories: temp_dirs }
+        CatalogCluster { nodes, catalogs, stores, _temp_dirs: temp_dirs }
     }
 }
 

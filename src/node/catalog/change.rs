@@ -259,7 +259,8 @@ impl CatalogChange {
             interrupt::check()?;
             generation = self.generation();
             let pending_hosts = read_pending_hosts(&self.session.context.engine, 0, family);
-            if deadline.remaining().is_zero() || !pending_hosts.is_ok_and(|hosts| !hosts.is_empty()) {
+            if deadline.remaining().is_zero() || !pending_hosts.is_ok_and(|hosts| !hosts.is_empty())
+            {
                 return Ok(());
             }
         }

@@ -137,9 +137,9 @@ impl CatalogCore {
 
     /// Deregisters the host without waiting for the response.
     pub(super) fn deregister(&self) {
-        let (session, opened) = *lock(&self.registration);
-        if opened != 0 {
-            let op = CatalogOp::Close { registration: opened };
+        let (session, registration) = *lock(&self.registration);
+        if registration != 0 {
+            let op = CatalogOp::Close { registration };
             self.engine().submit_op(session, op, Box::new(|_| {}));
         }
     }
@@ -235,7 +235,7 @@ struct PendingBatch {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct HostReport {
     applied: u64,
-    old: Vec<FamilyVersion>,
+    old_versions: Vec<FamilyVersion>,
     last_error: String,
 }
 
@@ -305,13 +305,11 @@ impl CatalogFollower {
     }
 
     fn register(&mut self, core: &CatalogCore, session: SessionId) -> Result<()> {
-        let (number, kinds, position) = (next_sequence(), core.kinds.clone(), self.position);
+        let (seq, kinds, position) = (next_sequence(), core.kinds.clone(), self.position);
         let seed = core.session.context.nonce();
-        *lock(&core.registration) = (session, number);
+        *lock(&core.registration) = (session, seq);
         let checks = core.accepts_remote_checks();
-        match core
-            .execute(session, CatalogOp::Open { seq: number, kinds, position, seed, checks })?
-        {
+        match core.execute(session, CatalogOp::Open { seq, kinds, position, seed, checks })? {
             CatalogOutcome::Opened { version, reset } => {
                 self.registered = Some((session, version));
                 self.must_reset |= reset;
@@ -504,22 +502,16 @@ impl CatalogFollower {
         let Some((session, _)) = self.registered else { return Ok(()) };
         let report = HostReport {
             applied: self.position.map_or(0, |position| position.version),
-            old: self.publisher.old_versions(),
+            old_versions: self.publisher.old_versions(),
             last_error: self.last_error.clone(),
         };
-        // Never truncate `old`: the ledger would treat the omitted versions as unused.
-        if report.old.len() > OLD_VERSIONS_MAX || self.reported.as_ref() == Some(&report) {
+        // Never truncate `old_versions`: the ledger would treat the omitted versions as unused.
+        if report.old_versions.len() > OLD_VERSIONS_MAX || self.reported.as_ref() == Some(&report) {
             return Ok(());
         }
-        let HostReport { applied, old, last_error } = report.clone();
-        let (opened, number) = (lock(&core.registration).1, next_sequence());
-        let op = CatalogOp::Report {
-            registration: opened,
-            seq: number,
-            applied,
-            old_versions: old,
-            error: last_error,
-        };
+        let HostReport { applied, old_versions, last_error } = report.clone();
+        let (registration, seq) = (lock(&core.registration).1, next_sequence());
+        let op = CatalogOp::Report { registration, seq, applied, old_versions, error: last_error };
         if core.execute(session, op)? == CatalogOutcome::Recorded {
             self.reported = Some(report);
         } else if !core.is_closed.swap(true, SeqCst) {

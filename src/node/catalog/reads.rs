@@ -77,7 +77,7 @@ pub(super) fn read_pending_hosts(
     version: u64,
     family: u64,
 ) -> Result<Vec<String>> {
-    match query_catalog(ledger, CatalogQuery::WaitsFor { version, family })? {
+    match query_catalog(ledger, CatalogQuery::PendingHosts { version, family })? {
         CatalogQueryResult::Names(names) => Ok(names),
         other => Err(unexpected_result(&other)),
     }
@@ -147,19 +147,19 @@ pub(super) fn read_catalog(ledger: &impl LedgerReader) -> Result<(CatalogTable, 
     // the table consistent.
     let mut version = first.unwrap_or(0);
     loop {
-        let CatalogQueryResult::Batches(later) =
+        let CatalogQueryResult::Batches(batches) =
             query_catalog(ledger, CatalogQuery::Batches(version))?
         else {
             let message =
                 "cannot read a catalog snapshot: the catalog is changing too quickly; retry";
             return Err(Error::new(Status::Unavailable, message));
         };
-        for record in &later.records {
+        for record in &batches.records {
             table.apply(record);
             version = record.version;
         }
-        if version >= later.version || later.records.is_empty() {
-            return Ok((table, CatalogPosition { incarnation: later.incarnation, version }));
+        if version >= batches.version || batches.records.is_empty() {
+            return Ok((table, CatalogPosition { incarnation: batches.incarnation, version }));
         }
     }
 }

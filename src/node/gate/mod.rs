@@ -340,8 +340,8 @@ impl Gate {
         if service.is_some_and(|capabilities| !capabilities.fencing)
             && !self.context.config.flag("service_unfenced_gates")?
         {
-            let message = "cannot campaign for a gate lease: the lock service has no fencing tokens to \
-                     use as epochs; set service_unfenced_gates to allow this";
+            let message = "cannot campaign for a gate lease: the lock service has no fencing \
+                     tokens to use as epochs; set service_unfenced_gates to allow this";
             return Err(Error::new(Status::Unsupported, message));
         }
         if service.is_some() && !metadata.is_empty() {

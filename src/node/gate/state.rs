@@ -315,13 +315,13 @@ impl GateState {
         let request = lock(&self.campaign)
             .as_mut()
             .filter(|_| !self.context.draining.load(SeqCst))
-            .and_then(|pending| pending.next_request(self.context.now()));
+            .and_then(|campaign| campaign.next_request(self.context.now()));
         if let Some((campaign_id, key, options)) = request {
             self.request_lease(&campaign_id, &key, &options);
         }
         let unannounced = lock(&self.unannounced).take();
-        if let Some(pending) = unannounced {
-            self.announce(&pending);
+        if let Some(lease_key) = unannounced {
+            self.announce(&lease_key);
         }
         next
     }

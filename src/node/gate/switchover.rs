@@ -54,9 +54,9 @@ impl GateRegistry {
         if !self.switchovers.is_unread.load(SeqCst) || self.switchovers.is_busy.swap(true, SeqCst) {
             return;
         }
-        let (registry, node) = (self.clone(), context.clone());
+        let (registry, job_context) = (self.clone(), context.clone());
         if let Err(error) =
-            context.workers.submit(Box::new(move || registry.run_switchover_worker(&node)))
+            context.workers.submit(Box::new(move || registry.run_switchover_worker(&job_context)))
         {
             tracing::warn!(%error, "cannot start the switchover worker");
             self.switchovers.is_busy.store(false, SeqCst);
@@ -77,7 +77,9 @@ impl GateRegistry {
         let now_us = context.clock.monotonic_ns() / 1_000;
         // A new watch starts with the current state, so reconnecting cannot miss a command.
         let changes = feed.take(&context.engine, now_us).unwrap_or_default();
-        changes.iter().any(|change| change.holder.as_ref().is_some_and(|now| now.token.0 != 0))
+        changes
+            .iter()
+            .any(|change| change.holder.as_ref().is_some_and(|holder| holder.token.0 != 0))
     }
 
     /// Body of the worker job.
@@ -99,9 +101,9 @@ impl GateRegistry {
             return Ok(());
         };
         for command in commands(&context.engine, GateQuery::CommandsFor(session.id()))? {
-            let SwitchoverCommand { lease_key, id: number, .. } = command.clone();
+            let SwitchoverCommand { lease_key, id: command_id, .. } = command.clone();
             let sent = context.now();
-            let accept = GateOp::Accept { lease_key: lease_key.clone(), command_id: number };
+            let accept = GateOp::Accept { lease_key: lease_key.clone(), command_id };
             let GateOutcome::Accepted { remaining_ms } = execute_gate_op(&session, accept)? else {
                 tracing::info!(%lease_key, "skipping an expired switchover command");
                 continue;
@@ -119,7 +121,7 @@ impl GateRegistry {
                 ),
             };
             tracing::info!(%lease_key, ?result, "executed a switchover command");
-            execute_gate_op(&session, GateOp::Report { lease_key, command_id: number, result })?;
+            execute_gate_op(&session, GateOp::Report { lease_key, command_id, result })?;
         }
         Ok(())
     }

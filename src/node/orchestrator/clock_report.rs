@@ -37,13 +37,13 @@ pub(super) struct WallClockReport {
     /// The uninterrupted period of the ledger clock in which that report was made;
     /// `None` while a newer report is in flight. `ahead_ms` is updated only within this period: an
     /// unknown time passes between periods, and other nodes' reports may already include it.
-    run: Option<ClockPeriod>,
+    period: Option<ClockPeriod>,
     /// An acknowledged report that has not been read back from the local replica yet.
     acked: Option<AckedReport>,
     /// When the last report was sent, in BOOTTIME ms.
     sent_ms: u64,
     /// Last observed value of the ledger clock, in ms.
-    clock: u64,
+    ledger_clock_ms: u64,
     /// Sequence number of the last report.
     last_seq: u64,
     /// True while the last report is in flight.
@@ -59,7 +59,7 @@ struct AckedReport {
     local_ms: i64,
     /// The clock period before the report was sent. If it is unchanged afterwards, the report was
     /// applied within that period.
-    run: ClockPeriod,
+    period: ClockPeriod,
 }
 
 impl OrchestratorCore {
@@ -104,7 +104,8 @@ impl OrchestratorCore {
         let due = {
             let mut reporting = lock(&self.clock_report);
             let waited_ms = (local_ms as u64).saturating_sub(reporting.sent_ms);
-            if let Some(acked) = reporting.acked.take().filter(|acked| acked.run == clock.period) {
+            if let Some(acked) = reporting.acked.take().filter(|acked| acked.period == clock.period)
+            {
                 let latency_ms = waited_ms as i64 + 1;
                 // The local replica may still hold a report from an earlier `ClockPeriod`, whose
                 // offset omits the uncounted time since then. Accept the stored offset only if this
@@ -115,14 +116,15 @@ impl OrchestratorCore {
                 {
                     (reporting.confirmed_session, reporting.base_ms) =
                         (session, acked.wall_ms - acked.local_ms);
-                    (reporting.latency_ms, reporting.run) = (2 * latency_ms, Some(acked.run));
+                    (reporting.latency_ms, reporting.period) = (2 * latency_ms, Some(acked.period));
                 } else if waited_ms <= MAX_DRIFT_MS {
                     reporting.acked = Some(acked);
                 }
             }
-            let has_advanced = clock.now_ms > std::mem::replace(&mut reporting.clock, clock.now_ms);
+            let has_advanced =
+                clock.now_ms > std::mem::replace(&mut reporting.ledger_clock_ms, clock.now_ms);
             let is_current =
-                reporting.confirmed_session == session && reporting.run == Some(clock.period);
+                reporting.confirmed_session == session && reporting.period == Some(clock.period);
             let mut due = !is_current && reporting.acked.is_none();
             if let Some((ahead_ms, offset_ms)) = stored.filter(|_| is_current) {
                 let is_skewed = ahead_ms.abs() > MAX_SKEW_MS;
@@ -149,16 +151,16 @@ impl OrchestratorCore {
         if !self.is_worker || session.0 == 0 {
             return;
         }
-        let Ok(run) = self.engine().with_schedules(|_, clock| clock.period) else { return };
+        let Ok(period) = self.engine().with_schedules(|_, clock| clock.period) else { return };
         let (wall_ms, local_ms) = (self.wall_ms(), self.uptime_ms());
         let seq = {
             let mut reporting = lock(&self.clock_report);
-            (reporting.run, reporting.acked) = (None, None);
+            (reporting.period, reporting.acked) = (None, None);
             (reporting.in_flight, reporting.sent_ms) = (true, local_ms as u64);
             reporting.last_seq += 1;
             reporting.last_seq
         };
-        let report = AckedReport { seq, wall_ms, local_ms, run };
+        let report = AckedReport { seq, wall_ms, local_ms, period };
         self.submit_with_callback(
             session,
             OrchOp::Time { now_ms: wall_ms },

@@ -419,19 +419,19 @@ impl TaskContext {
 
     /// Waits up to `timeout` for a stop signal. Returns whether the handler must stop.
     pub fn wait_stop(&self, timeout: Duration) -> bool {
-        let mut left = timeout;
-        while !left.is_zero() && self.stop() == Stop::No {
+        let mut remaining = timeout;
+        while !remaining.is_zero() && self.stop() == Stop::No {
             // Wake at the lease deadline and check again: a renewal may have extended it.
-            let step = left.min(self.remaining());
+            let step = remaining.min(self.remaining());
             self.sleep(step);
-            left = left.saturating_sub(step.max(Duration::from_millis(1)));
+            remaining = remaining.saturating_sub(step.max(Duration::from_millis(1)));
         }
         self.stop() != Stop::No
     }
 
     /// Sleeps on the orchestrator's clock, which may be virtual. A stop signal wakes it early.
     fn sleep(&self, time: Duration) {
-        match self.0.core.upgrade().and_then(|s| s.clock_advancer.get().cloned()) {
+        match self.0.core.upgrade().and_then(|core| core.clock_advancer.get().cloned()) {
             None => drop(self.0.attempt.wait_stop(time)),
             Some(advance) => advance(time, &|| self.0.attempt.stop() != Stop::No),
         }
@@ -457,7 +457,9 @@ impl TaskContext {
     /// ledger.
     pub fn remaining(&self) -> Duration {
         let core = self.0.core.upgrade().filter(|_| !self.0.attempt.is_finished.load(SeqCst));
-        core.map_or(Duration::ZERO, |s| Duration::from_nanos(self.0.attempt.remaining_ns(s.now())))
+        core.map_or(Duration::ZERO, |core| {
+            Duration::from_nanos(self.0.attempt.remaining_ns(core.now()))
+        })
     }
 
     /// Returns the throttle currently in effect, according to the schedule's latest definition.

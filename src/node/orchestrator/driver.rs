@@ -108,7 +108,7 @@ impl ElectedPlanner for ScheduleDriver {
         core: &OrchestratorCore,
         ops: &[OrchOp],
         responses: Vec<Result<OrchOutcome>>,
-        elapsed_ms: u64,
+        latency_ms: u64,
     ) -> Vec<OrchOp> {
         let wall_ms = core.cluster_time_ms();
         let (mut follow_ups, mut failed, mut last_error) = (Vec::new(), 0u64, None);
@@ -118,7 +118,7 @@ impl ElectedPlanner for ScheduleDriver {
                     let mut metrics = lock(&core.metrics);
                     metrics.record_response(response_label(response));
                     if let OrchOutcome::Claimed { .. } = response {
-                        metrics.claims.record(elapsed_ms);
+                        metrics.claims.record(latency_ms);
                         lock(&core.starts_in_second).1 += 1;
                     }
                     drop(metrics);

@@ -93,7 +93,7 @@ impl Orchestrator {
             "status" => return self.status(),
             "health" => return self.health(),
             "handlers" => return Ok(json!(self.handlers())),
-            other => return Err(Error::invalid("what", format_args!("unknown query {other:?}"))),
+            other => return Err(Error::invalid("kind", format_args!("unknown query {other:?}"))),
         };
         Ok(json!(self.query(query)?))
     }

@@ -262,8 +262,8 @@ impl Session {
             self.open_orchestrator(options, manual, None)
         }?;
         if orchestrator.0.core.is_worker && !manual {
-            let component: Weak<OpenOrchestrator> = Arc::downgrade(&orchestrator.0);
-            self.context.subsystems.add(component);
+            let subsystem: Weak<OpenOrchestrator> = Arc::downgrade(&orchestrator.0);
+            self.context.subsystems.add(subsystem);
         }
         Ok(orchestrator)
     }

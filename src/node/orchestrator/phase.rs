@@ -92,7 +92,7 @@ pub(super) struct PhaseInputs<'a> {
     pub(super) now_ns: u64,
     pub(super) stop: Stop,
     /// The holder's conservative estimate of the remaining lease time, in ns.
-    pub(super) lease_left_ns: u64,
+    pub(super) lease_remaining_ns: u64,
     /// Set once the ledger has acknowledged the first renewal.
     pub(super) confirmed: bool,
     /// Time until the first renewal must be sent or resent, in ns.
@@ -180,12 +180,12 @@ impl RunPhase {
                 Some(_) => after_preconditions(inputs),
                 None if stop != Stop::No => (RunPhase::Running { lock: None }, RunAction::Continue),
                 None => {
-                    let left_ns =
+                    let remaining_ns =
                         CALLBACK_TIMEOUT_NS.saturating_sub(now_ns.saturating_sub(since_ns));
-                    if left_ns == 0 {
+                    if remaining_ns == 0 {
                         return finish_attempt(precondition_timeout(), None, stop);
                     }
-                    let next_ns = left_ns.min(inputs.lease_left_ns.max(1));
+                    let next_ns = remaining_ns.min(inputs.lease_remaining_ns.max(1));
                     (RunPhase::CheckingPreconditions { since_ns }, RunAction::Wait(next_ns))
                 }
             },
@@ -194,9 +194,10 @@ impl RunPhase {
                     (RunPhase::Running { lock: Some(lock) }, RunAction::Continue)
                 }
                 Some(HostResult::Rejected(end)) => finish_attempt(end, None, stop),
-                _ => {
-                    (RunPhase::AcquiringLock, RunAction::Wait(inputs.lease_left_ns.max(NS_PER_MS)))
-                }
+                _ => (
+                    RunPhase::AcquiringLock,
+                    RunAction::Wait(inputs.lease_remaining_ns.max(NS_PER_MS)),
+                ),
             },
             RunPhase::Running { lock } if stop != Stop::No => stopping(lock, now_ns, inputs),
             RunPhase::Running { lock } => match inputs.progress {
@@ -215,7 +216,7 @@ impl RunPhase {
             }
             RunPhase::ReleasingLock { end } => (
                 RunPhase::ReleasingLock { end },
-                RunAction::Wait(inputs.lease_left_ns.max(NS_PER_MS)),
+                RunAction::Wait(inputs.lease_remaining_ns.max(NS_PER_MS)),
             ),
             RunPhase::Reporting { .. } if stop == Stop::Lost => {
                 (RunPhase::Finished, RunAction::Retire)
@@ -255,13 +256,16 @@ fn stopping(
         return finish_attempt(end, lock, inputs.stop);
     }
     let grace_ns = u64::from(inputs.schedule.grace_ms) * NS_PER_MS;
-    let left_ns = grace_ns.saturating_sub(inputs.now_ns.saturating_sub(since_ns));
-    if left_ns > 0 {
+    let remaining_ns = grace_ns.saturating_sub(inputs.now_ns.saturating_sub(since_ns));
+    if remaining_ns > 0 {
         // No task can start now, and a handler that stops wakes the thread. Ignore a lost lease:
         // its remaining time of 0 would cause a busy loop.
         let lease_ns =
-            if inputs.stop == Stop::Lost { u64::MAX } else { inputs.lease_left_ns.max(1) };
-        return (RunPhase::Stopping { lock, since_ns }, RunAction::Wait(left_ns.min(lease_ns)));
+            if inputs.stop == Stop::Lost { u64::MAX } else { inputs.lease_remaining_ns.max(1) };
+        return (
+            RunPhase::Stopping { lock, since_ns },
+            RunAction::Wait(remaining_ns.min(lease_ns)),
+        );
     }
     let reason = inputs.stop.as_str();
     tracing::error!(
@@ -380,7 +384,7 @@ mod tests {
                 schedule: &self.schedule,
                 now_ns: self.now_ns,
                 stop: self.stop,
-                lease_left_ns: if self.stop == Stop::Lost { 0 } else { 10 * S },
+                lease_remaining_ns: if self.stop == Stop::Lost { 0 } else { 10 * S },
                 confirmed: self.confirmed,
                 renewal_due_ns: 0,
                 has_preconditions: self.has_preconditions,

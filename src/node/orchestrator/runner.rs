@@ -61,28 +61,29 @@ impl AttemptState {
         let mut next = attempt.remaining_ns(now);
         if definition.max_runtime_ms != 0 {
             let bound = definition.max_runtime_ms.saturating_mul(NS_PER_MS);
-            let left = bound.saturating_sub(attempt.elapsed_ns(now));
-            if left == 0 {
+            let remaining = bound.saturating_sub(attempt.elapsed_ns(now));
+            if remaining == 0 {
                 attempt.signal_stop(Stop::TimedOut);
             }
-            next = next.min(left.max(1));
+            next = next.min(remaining.max(1));
         }
-        for (at, task) in self.tasks.iter().enumerate() {
-            let bound = definition.tasks[at].max_runtime_ms.saturating_mul(NS_PER_MS);
-            if bound != 0 && self.stages[at] == TaskStage::Running {
-                let left = bound.saturating_sub(now.boottime_ns.saturating_sub(task.started_ns));
-                if left == 0 {
+        for (index, task) in self.tasks.iter().enumerate() {
+            let bound = definition.tasks[index].max_runtime_ms.saturating_mul(NS_PER_MS);
+            if bound != 0 && self.stages[index] == TaskStage::Running {
+                let remaining =
+                    bound.saturating_sub(now.boottime_ns.saturating_sub(task.started_ns));
+                if remaining == 0 {
                     attempt.signal_stop(Stop::TimedOut);
                 }
-                next = next.min(left.max(1));
+                next = next.min(remaining.max(1));
             }
         }
         if self.closes_ms != i64::MAX && definition.on_window_close != WindowClosePolicy::Finish {
-            let left = self.closes_ms.saturating_sub(wall_ms);
-            if left <= 0 {
+            let remaining = self.closes_ms.saturating_sub(wall_ms);
+            if remaining <= 0 {
                 attempt.signal_stop(Stop::WindowClosed);
             }
-            next = next.min((left.max(1) as u64).saturating_mul(NS_PER_MS));
+            next = next.min((remaining.max(1) as u64).saturating_mul(NS_PER_MS));
         }
         if definition.halt_on_failure && self.stages.contains(&TaskStage::Finished(false)) {
             attempt.signal_stop(Stop::Halted);
@@ -196,22 +197,23 @@ impl OrchestratorCore {
         let Ok(Some((version, assigned))) = assigned else { return };
         *lock(&self.seen) = version;
         let (mut runs, mut excluded) = (lock(&self.runs), lock(&self.excluded_attempts));
-        excluded.retain(|key| assigned.iter().any(|f| (f.run, f.token.0) == *key));
+        excluded.retain(|key| assigned.iter().any(|run| (run.run, run.token.0) == *key));
         for (key, running) in runs.iter() {
-            if !running.phase.is_finished() && !assigned.iter().any(|f| (f.run, f.token.0) == *key)
+            if !running.phase.is_finished()
+                && !assigned.iter().any(|run| (run.run, run.token.0) == *key)
             {
                 running.attempt.signal_stop(Stop::Lost);
             }
         }
-        for f in assigned {
-            if excluded.contains(&(f.run, f.token.0)) {
+        for run in assigned {
+            if excluded.contains(&(run.run, run.token.0)) {
                 continue;
             }
-            match runs.get(&(f.run, f.token.0)) {
-                Some(running) if f.cancelling => running.attempt.signal_stop(Stop::Cancelled),
+            match runs.get(&(run.run, run.token.0)) {
+                Some(running) if run.cancelling => running.attempt.signal_stop(Stop::Cancelled),
                 Some(_) => {}
                 None => {
-                    let running = self.adopt(f);
+                    let running = self.adopt(run);
                     runs.insert((running.attempt.run, running.attempt.token.0), running);
                 }
             }
@@ -225,19 +227,24 @@ impl OrchestratorCore {
         lock(&self.excluded_attempts).insert(key);
     }
 
-    fn adopt(&self, f: AssignedRun) -> AttemptState {
+    fn adopt(&self, assigned: AssignedRun) -> AttemptState {
         let stage = |record: &TaskRecord| {
             if record.ended == Some(true) { TaskStage::Finished(true) } else { TaskStage::Waiting }
         };
-        let stages = f.tasks.iter().map(stage).collect();
-        let tasks = f
+        let stages = assigned.tasks.iter().map(stage).collect();
+        let tasks = assigned
             .tasks
             .into_iter()
-            .map(|m| TaskProgress { checkpoint: m.checkpoint, ..TaskProgress::default() })
+            .map(|record| TaskProgress { checkpoint: record.checkpoint, ..TaskProgress::default() })
             .collect();
-        let attempt =
-            RunAttempt::new((f.run, f.token, f.attempt), f.schedule, f.target, f.tick_ms, f.params);
-        if f.cancelling {
+        let attempt = RunAttempt::new(
+            (assigned.run, assigned.token, assigned.attempt),
+            assigned.schedule,
+            assigned.target,
+            assigned.tick_ms,
+            assigned.params,
+        );
+        if assigned.cancelling {
             attempt.signal_stop(Stop::Cancelled);
         }
         AttemptState {
@@ -246,7 +253,7 @@ impl OrchestratorCore {
             stages,
             tasks,
             message: String::new(),
-            closes_ms: f.closes_ms,
+            closes_ms: assigned.closes_ms,
         }
     }
 
@@ -287,7 +294,7 @@ impl OrchestratorCore {
                     drop(runs);
                     // For a single-task run, `Finish` already carries the result.
                     if is_multi_task {
-                        self.submit(OrchOp::TaskEnd { run, token, task: task as u16, ok });
+                        self.submit(OrchOp::FinishTask { run, token, task: task as u16, ok });
                     }
                 }
             }
@@ -303,7 +310,7 @@ impl OrchestratorCore {
         now: Moment,
     ) -> u64 {
         while let Some((attempt, action)) = self.next_action(key, result.take(), now) {
-            let lease_left_ns = attempt.remaining_ns(now).max(1);
+            let lease_remaining_ns = attempt.remaining_ns(now).max(1);
             match action {
                 RunAction::Continue => {}
                 RunAction::Wait(next_ns) => return next_ns,
@@ -316,11 +323,11 @@ impl OrchestratorCore {
                 }
                 RunAction::CheckPreconditions => {
                     self.check_preconditions(key, &attempt.schedule, &attempt.target);
-                    return CALLBACK_TIMEOUT_NS.min(lease_left_ns);
+                    return CALLBACK_TIMEOUT_NS.min(lease_remaining_ns);
                 }
                 RunAction::AcquireLock(locks) => {
                     self.acquire_lock(key, locks, &attempt.schedule, &attempt.target);
-                    return lease_left_ns;
+                    return lease_remaining_ns;
                 }
                 RunAction::ReleaseLock(held) => {
                     self.release_lock(key, held);
@@ -380,7 +387,7 @@ impl OrchestratorCore {
             schedule: &attempt.schedule,
             now_ns: now.boottime_ns,
             stop,
-            lease_left_ns: attempt.remaining_ns(now),
+            lease_remaining_ns: attempt.remaining_ns(now),
             confirmed,
             renewal_due_ns,
             has_preconditions,

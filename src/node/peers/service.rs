@@ -243,7 +243,10 @@ impl PeerServiceState {
             Ok(message) => self.detector.handle(now_ms, GossipInput::Message(message)),
             Err(reason) => {
                 self.drops.record(reason);
-                GossipOutputs { is_behind: reason == DropReason::Key, ..GossipOutputs::default() }
+                GossipOutputs {
+                    is_directory_stale: reason == DropReason::Key,
+                    ..GossipOutputs::default()
+                }
             }
         }
     }
@@ -346,7 +349,7 @@ impl PeerTask {
         let may_refresh = state
             .last_refresh_ms
             .is_none_or(|last_refresh_ms| last_refresh_ms + REFRESH_INTERVAL_MIN_MS <= now_ms);
-        let should_refresh = outputs.is_behind && may_refresh;
+        let should_refresh = outputs.is_directory_stale && may_refresh;
         if should_refresh {
             state.last_refresh_ms = Some(now_ms);
         }

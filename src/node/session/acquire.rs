@@ -54,7 +54,7 @@ pub(super) struct AcquireRequest {
     /// Time of the original call, for latency metrics.
     started: Moment,
     /// Number of attempts to refresh the grants so far.
-    renewals: u32,
+    refresh_attempts: u32,
     done: AcquireCallback,
 }
 
@@ -210,7 +210,7 @@ impl Session {
                 for_gate: false,
                 sent,
                 started: sent,
-                renewals: 0,
+                refresh_attempts: 0,
                 done,
             },
             token,
@@ -426,7 +426,7 @@ impl Session {
             for_gate,
             sent: now,
             started: now,
-            renewals: 0,
+            refresh_attempts: 0,
             done,
         };
         if self.state.has_inherited_locks() {
@@ -473,14 +473,15 @@ impl Session {
     /// Renews new grants that have too little time left for their caller.
     fn refresh_new_grants(&self, mut acquire: AcquireRequest, first: Token) {
         let ttl_ms = acquire.options.ttl.as_millis() as u32;
-        if acquire.renewals == REFRESH_ATTEMPTS_MAX {
+        if acquire.refresh_attempts == REFRESH_ATTEMPTS_MAX {
             let message = format!(
                 "the lock was granted and released again: responses are too slow for a TTL of \
                  {ttl_ms} ms; use a longer TTL"
             );
             return self.complete(acquire, Err(Error::new(Status::Unavailable, message)));
         }
-        (acquire.renewals, acquire.sent) = (acquire.renewals + 1, self.context.now());
+        (acquire.refresh_attempts, acquire.sent) =
+            (acquire.refresh_attempts + 1, self.context.now());
         let (session, sent) = (acquire.session, acquire.sent);
         let (keys, _) = self.pending_keys(acquire.caller_id);
         let renewal = |(key, token)| Op::Renew { key, token: Token(token), ttl_ms };
@@ -557,7 +558,8 @@ impl Session {
     pub(super) fn complete(&self, acquire: AcquireRequest, result: Result<Token>) {
         let pending = self.state.pending().remove(&acquire.caller_id);
         let (keys, cancelled) = pending.map_or_else(Default::default, |p| (p.keys, p.cancelled));
-        let may_hold = acquire.renewals > 0 || result.as_ref().map_or_else(in_doubt, |_| true);
+        let may_hold =
+            acquire.refresh_attempts > 0 || result.as_ref().map_or_else(in_doubt, |_| true);
         let result = match (cancelled, result) {
             (Some(status), _) => Err(status.into()),
             (None, Err(_)) if self.state.closed.load(SeqCst) => Err(Status::Closed.into()),
@@ -632,8 +634,8 @@ impl Session {
     /// Cancels a request. Returns true if it was still pending: its callback receives
     /// [`Status::Cancelled`], and any lock granted meanwhile is released. Returns false if it has
     /// already completed: its callback has received the result or soon will.
-    pub fn cancel(&self, op: AcquireId) -> bool {
-        let keys = match self.state.pending().get_mut(&op.0) {
+    pub fn cancel(&self, request_id: AcquireId) -> bool {
+        let keys = match self.state.pending().get_mut(&request_id.0) {
             Some(pending) => {
                 pending.cancelled = Some(Status::Cancelled);
                 pending.keys.clone()
@@ -641,10 +643,11 @@ impl Session {
             None => return false,
         };
         let (state, session) = (self.state.clone(), self.state.id());
-        let request = Request { session, seq: 0, op: Op::Cancel { keys: keys.clone(), req: op.0 } };
+        let request =
+            Request { session, seq: 0, op: Op::Cancel { keys: keys.clone(), req: request_id.0 } };
         let done = move |result: Result<Outcome>| {
             if result.is_err_and(|error| in_doubt(&error)) && state.id() == session {
-                state.retry_later(InDoubtRequest::Acquire(keys, op.0));
+                state.retry_later(InDoubtRequest::Acquire(keys, request_id.0));
             }
         };
         self.context.engine.submit(&request, Box::new(done));

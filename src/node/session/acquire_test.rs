@@ -33,7 +33,7 @@ fn deliver_late(
         for_gate: false,
         sent: session.context.now(),
         started: session.context.now(),
-        renewals: 0,
+        refresh_attempts: 0,
         done,
     };
     let keys = parse_keys(keys).unwrap();

@@ -248,7 +248,7 @@ impl Grants {
         while shortest == 0 || ttl_ns < shortest {
             match self.min_ttl_ns.compare_exchange_weak(shortest, ttl_ns, SeqCst, SeqCst) {
                 Ok(_) => break,
-                Err(now) => shortest = now,
+                Err(current) => shortest = current,
             }
         }
         true
@@ -262,6 +262,14 @@ impl Grants {
 
     fn remove_tracked(&self, token: Token) -> bool {
         self.stripe(token).grants.remove(&token).is_some()
+    }
+
+    /// Removes a grant that the caller named. A wrong key must not affect the token's real grant.
+    pub(super) fn remove_matching(&self, key: &[u8], token: Token) {
+        let mut stripe = self.stripe(token);
+        if stripe.grants.get(&token).is_some_and(|grant| grant.key.as_bytes() == key) {
+            stripe.grants.remove(&token);
+        }
     }
 
     /// Makes a tracked grant reentrant for `owner`.
@@ -499,12 +507,12 @@ impl Grants {
                 }
                 if remaining_ns == 0 {
                     reported.insert(*token);
-                    let renews = matches!(g.start, LeaseStart::Session { .. });
+                    let session_renews = matches!(g.start, LeaseStart::Session { .. });
                     lost.push((
                         *token,
                         g.key.clone(),
                         self.remaining_by_slower_clock(g, *renewed, now) != 0,
-                        renews,
+                        session_renews,
                     ));
                 } else if !g.warned && remaining_ns < g.ttl_ns.min(self.session_ttl_ns) / 3 {
                     g.warned = true;
@@ -523,11 +531,8 @@ impl Grants {
             remaining_ns,
         });
         at_risk
-            .chain(lost.into_iter().map(|(token, key, clock, renewed)| GrantAlert::Lost {
-                key,
-                token,
-                clocks_disagree: clock,
-                session_renews: renewed,
+            .chain(lost.into_iter().map(|(token, key, clocks_disagree, session_renews)| {
+                GrantAlert::Lost { key, token, clocks_disagree, session_renews }
             }))
             .collect()
     }

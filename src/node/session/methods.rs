@@ -88,7 +88,7 @@ impl Session {
         match self.context.engine.execute_op(session, op)? {
             Outcome::Annotated => Ok(()),
             Outcome::NotHolder { current } => {
-                self.state.grants.remove(token);
+                self.state.grants.remove_matching(key, token);
                 Err(not_holder(current))
             }
             other => Err(unexpected(other)),

@@ -127,9 +127,9 @@ impl Session {
             self.context.delivery.complete(Box::new(move || done(Ok(()))));
             return Ok(());
         }
-        let this = self.clone();
+        let (this, released) = (self.clone(), key.clone());
         let on_result = Box::new(move |outcome: Result<Outcome>| {
-            let result = this.finish_release(token, outcome);
+            let result = this.finish_release(&released, token, outcome);
             this.context.delivery.complete(Box::new(move || done(result)));
         });
         self.state.release_with_retry(session, key, token, on_result);
@@ -164,20 +164,20 @@ impl Session {
                 self.state.grants.remove(token);
                 Ok(())
             }
-            Some(outcome) => self.apply_release_outcome(token, outcome),
+            Some(outcome) => self.finish_release(&key.to_key(), token, Ok(outcome)),
         }
     }
 
     /// Release path for durable, cluster and lock service engines.
     fn release_slow(&self, session: SessionId, key: Key, token: Token) -> Result<()> {
         if !self.context.engine.outcome_may_be_unknown() {
-            let result = self.context.engine.execute_op(session, Op::Release { key, token });
-            return self.finish_release(token, result);
+            let op = Op::Release { key: key.clone(), token };
+            return self.finish_release(&key, token, self.context.engine.execute_op(session, op));
         }
         let (sender, receiver) = mpsc::sync_channel(1);
         let done = Box::new(move |result| _ = sender.send(result));
-        self.state.release_with_retry(session, key, token, done);
-        self.finish_release(token, receive(&receiver).and_then(|result| result))
+        self.state.release_with_retry(session, key.clone(), token, done);
+        self.finish_release(&key, token, receive(&receiver).and_then(|result| result))
     }
 
     /// Returns true if the release needs no request: it undoes a nested acquisition, or it concerns
@@ -187,26 +187,17 @@ impl Session {
         self.state.grants.release_nested(key, token) || self.state.release_through_gate(token)
     }
 
-    fn finish_release(&self, token: Token, result: Result<Outcome>) -> Result<()> {
-        if result.as_ref().is_err_and(in_doubt) {
+    fn finish_release(&self, key: &Key, token: Token, result: Result<Outcome>) -> Result<()> {
+        let result = match result {
+            Ok(Outcome::Released) => Ok(()),
+            Ok(Outcome::NotHolder { current }) => Err(not_holder(current)),
             // The release may have taken effect, so another session may already hold the lock.
-            self.state.grants.remove(token);
-        }
-        self.apply_release_outcome(token, result?)
-    }
-
-    fn apply_release_outcome(&self, token: Token, outcome: Outcome) -> Result<()> {
-        match outcome {
-            Outcome::Released => {
-                self.state.grants.remove(token);
-                Ok(())
-            }
-            Outcome::NotHolder { current } => {
-                self.state.grants.remove(token);
-                Err(not_holder(current))
-            }
-            other => Err(unexpected(other)),
-        }
+            Err(error) if in_doubt(&error) => Err(error),
+            Ok(other) => return Err(unexpected(other)),
+            Err(error) => return Err(error),
+        };
+        self.state.grants.remove_matching(key.as_bytes(), token);
+        result
     }
 
     /// Transfers an exclusive lock, regardless of its reentrancy count, to the waiting session
@@ -223,11 +214,16 @@ impl Session {
             let message = "cannot hand over the lease of a gate directly; use the gate's resign_to";
             return Err(Error::new(Status::Misuse, message));
         }
-        let op = Op::HandOver { key: Key::new(key)?, token, to: to.to_owned() };
-        match self.context.engine.execute_op(session, op)? {
-            Outcome::NoSuccessor => Ok(false),
-            outcome => self.apply_release_outcome(token, outcome).map(|()| true),
+        let key = Key::new(key)?;
+        let op = Op::HandOver { key: key.clone(), token, to: to.to_owned() };
+        let result = self.context.engine.execute_op(session, op);
+        match &result {
+            Ok(Outcome::NoSuccessor) => return Ok(false),
+            // The caller must assume that the lock is gone, so it must not stay in the ledger.
+            Err(error) if in_doubt(error) => self.state.release_lost(key.clone(), token),
+            Ok(_) | Err(_) => {}
         }
+        self.finish_release(&key, token, result).map(|()| true)
     }
 
     /// Releases a lock in the background, for use in destructors. Never blocks or fails. If the
@@ -237,7 +233,7 @@ impl Session {
         if self.release_locally(key, token) {
             return;
         }
-        self.state.grants.remove(token);
+        self.state.grants.remove_matching(key, token);
         if let (Ok(session), Ok(key)) = (self.check(), Key::new(key)) {
             self.state.release_with_retry(session, key, token, Box::new(|_| {}));
         }
@@ -271,7 +267,8 @@ impl Session {
         if !self.context.engine.has_per_grant_deadlines() {
             self.state.grants.begin_renewal(token, ttl.as_nanos() as u64, sent);
         }
-        match self.context.engine.execute_op(session, Op::Renew { key, token, ttl_ms })? {
+        let op = Op::Renew { key: key.clone(), token, ttl_ms };
+        match self.context.engine.execute_op(session, op)? {
             Outcome::Renewed { remaining_ms, .. } => {
                 let ttl_ns = ttl.as_nanos() as u64;
                 self.state.grants.confirm(token, sent);
@@ -282,7 +279,7 @@ impl Session {
                 Ok(Duration::from_nanos(remaining_ns))
             }
             Outcome::NotHolder { current } => {
-                self.state.grants.remove(token);
+                self.state.grants.remove_matching(key.as_bytes(), token);
                 Err(not_holder(current))
             }
             other => Err(unexpected(other)),

@@ -150,7 +150,7 @@ struct OpenFailure {
 #[derive(Default)]
 struct SessionIdentity {
     /// Secret of the current ledger session. Serves as proof of ownership.
-    nonce: u128,
+    secret: u128,
     /// Old session to take over. `None` once this session is open.
     takeover: Option<Takeover>,
     /// Highest inherited token. `None` if nothing was inherited or the host has already collected
@@ -290,23 +290,18 @@ impl SessionState {
 
     /// Builds the request that opens a ledger session or takes over an old one.
     fn open_request(&self) -> Result<Request> {
-        let nonce = self.context.nonce();
+        let secret = self.context.nonce();
         // Persist the secret before opening the session. A crash in between is harmless: the next
         // process finds no session for this secret.
-        self.context.persist_secret(&self.name, nonce)?;
+        self.context.persist_secret(&self.name, secret)?;
         let mut identity = self.identity();
-        identity.nonce = nonce;
+        identity.secret = secret;
         let (name, ttl_ms) = (self.name.clone(), self.ttl_ms);
         let op = match identity.takeover {
-            Some(Takeover { secret: old, keep_locks: keep, predecessor_exited }) => Op::TakeOver {
-                old_secret: old,
-                secret: nonce,
-                name,
-                ttl_ms,
-                keep_locks: keep,
-                predecessor_exited,
-            },
-            None => Op::OpenSession { secret: nonce, name, ttl_ms },
+            Some(Takeover { secret: old_secret, keep_locks, predecessor_exited }) => {
+                Op::TakeOver { old_secret, secret, name, ttl_ms, keep_locks, predecessor_exited }
+            }
+            None => Op::OpenSession { secret, name, ttl_ms },
         };
         Ok(Request { session: SessionId(0), seq: 0, op })
     }
@@ -352,7 +347,7 @@ impl SessionState {
     }
 
     pub(super) fn secret(&self) -> u128 {
-        self.identity().nonce
+        self.identity().secret
     }
 
     /// Returns whether there may be inherited locks that the host has not collected yet.
@@ -524,8 +519,8 @@ impl SessionState {
             Outcome::Session { id, .. } => id,
             Outcome::TakenOver { id, max_token, .. } => {
                 let mut identity = self.identity();
-                let keep = identity.takeover.is_some_and(|takeover| takeover.keep_locks);
-                identity.inherited = keep.then_some(max_token);
+                let keep_locks = identity.takeover.is_some_and(|takeover| takeover.keep_locks);
+                identity.inherited = keep_locks.then_some(max_token);
                 id
             }
             other => {

@@ -22,7 +22,7 @@ use crate::ledger::routes::{
     self, FinishedMigration, MigrationKind, RouteCommand, RouteOp, RouteOutcome, RouteSettings,
     RouteTable, ShardRange,
 };
-use crate::ledger::{GranterLock, Outcome};
+use crate::ledger::{Outcome, RequiredLock};
 use crate::node::options::LockOptions;
 use crate::node::planner_election::{ElectedPlanner, PlannerElection, Proposal};
 use crate::node::session::Session;
@@ -80,8 +80,9 @@ impl PlannedState {
     /// Returns whether a new plan is needed before the regular interval: the settings or a node
     /// changed, a group was created, or a replica migration finished while repairs were pending.
     fn is_outdated(&self, table: &RouteTable) -> bool {
-        let is_finished_since = |ended: &FinishedMigration| {
-            ended.row.rev > self.rev && matches!(ended.row.kind, MigrationKind::Replica { .. })
+        let is_finished_since = |finished: &FinishedMigration| {
+            finished.row.rev > self.rev
+                && matches!(finished.row.kind, MigrationKind::Replica { .. })
         };
         table.rev != self.rev
             && (table.settings != self.settings
@@ -323,8 +324,10 @@ impl ElectedPlanner for ElectedBalancer {
         schedule.next_plan_us = now_us + core.options.balance_ms.saturating_mul(1_000);
         let RouteTable { settings, rev, .. } = state.table;
         schedule.planned = PlannedState { settings, rev, has_repairs: plan.has_repairs };
-        let lease = GranterLock { key: Key::new(routes::BALANCER_KEY)?, term: self.token };
-        let propose = |command| RouteOp::Rebalance { lock: lease.clone(), command, expected: rev };
+        let rebalancer_lock =
+            RequiredLock { key: Key::new(routes::BALANCER_KEY)?, token: self.token };
+        let propose =
+            |command| RouteOp::Rebalance { lock: rebalancer_lock.clone(), command, expected: rev };
         Ok((plan.commands.into_iter().map(propose).collect(), None))
     }
 
@@ -333,7 +336,7 @@ impl ElectedPlanner for ElectedBalancer {
         _core: &ShardsCore,
         ops: &[RouteOp],
         responses: Vec<Result<RouteOutcome>>,
-        _elapsed_ms: u64,
+        _latency_ms: u64,
     ) -> Vec<RouteOp> {
         ops.iter().zip(responses).for_each(|(op, response)| log_rejection(op, &response));
         Vec::new()

@@ -25,7 +25,9 @@ use crate::ledger::routes::{
     self, GroupRow, MigrationStep, PrimaryOp, RetainedData, RouteOp, RouteOutcome, RouteQuery,
     RouteQueryResult, RouteRow, RouteTable,
 };
-use crate::ledger::{ComponentOp, ComponentOutcome, GranterLock, KeyPattern, Op, Outcome, Request};
+use crate::ledger::{
+    ComponentOp, ComponentOutcome, KeyPattern, Op, Outcome, Request, RequiredLock,
+};
 use crate::node::convert::unexpected;
 use crate::node::event::Event;
 use crate::node::gate::{Gate, GateRegistry};
@@ -185,7 +187,7 @@ impl ShardsCore {
             acks: RwLock::default(),
             inputs: Mutex::default(),
             instance_id: session.context.with_rng(|rng| rng.next_u64()),
-            pool: WorkerPool::new("tenure-move", 8),
+            pool: WorkerPool::new("tenure-migrate", 8),
             wake,
             closed: AtomicBool::new(false),
         })
@@ -711,7 +713,7 @@ impl ShardsCore {
 
     fn propose(self: &Arc<Self>, call: CallId, group: &str, epoch: Token, op: PrimaryOp) {
         let Some(key) = routes::group_lock_key(group) else { return };
-        self.submit(call, RouteOp::Primary { lock: GranterLock { key, term: epoch }, step: op });
+        self.submit(call, RouteOp::Primary { lock: RequiredLock { key, token: epoch }, step: op });
     }
 
     /// Registers this node under its current session.
@@ -767,7 +769,7 @@ impl ShardsCore {
         let parts = [detail, notice.note];
         let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         let (id, note) = (notice.id, parts.join(": "));
-        tracing::info!(move_id = id, event, note, "shard migration event");
+        tracing::info!(migration_id = id, event, note, "shard migration event");
         self.session.context.emit(Event::ShardMigration { id, event, note });
     }
 

@@ -255,16 +255,16 @@ impl Shards {
         if id == 0 {
             return Ok(());
         }
-        let ended = |state: &core::ShardsState| {
+        let finished = |state: &core::ShardsState| {
             let table = state.view().table;
-            let ended = table.history.iter().find(|ended| ended.row.id == id);
+            let finished = table.history.iter().find(|finished| finished.row.id == id);
             let is_unknown = !table.migrations.contains_key(&id) && table.last_migration_id() >= id;
-            match ended {
-                Some(ended) => Some(Some((ended.end, ended.row.note.clone()))),
+            match finished {
+                Some(finished) => Some(Some((finished.end, finished.row.note.clone()))),
                 None => is_unknown.then_some(None),
             }
         };
-        match self.0.core.wait_for(timeout, ended)? {
+        match self.0.core.wait_for(timeout, finished)? {
             Some(None) => {
                 let message = format_args!("no active or recent migration with ID {id}");
                 Err(Error::invalid("migration", message))

@@ -45,7 +45,9 @@ impl TableView<'_> {
             "groups" => self.table.groups.values().map(|group| self.group(group)).collect(),
             "nodes" => self.table.nodes.values().map(|node| self.node(node)).collect(),
             "migrations" => json!({
-                "open": self.table.migrations.values().map(|row| self.migration(row)).collect::<Vec<_>>(),
+                "open": self.table.migrations.values()
+                    .map(|row| self.migration(row))
+                    .collect::<Vec<_>>(),
                 "ended": self.table.history.iter().map(|ended| {
                     let mut row = self.migration(&ended.row);
                     row["end"] = json!(ended.end);
@@ -59,7 +61,7 @@ impl TableView<'_> {
                 .collect(),
             other => {
                 let message = format_args!("unknown query {other:?}; expected one of {QUERIES}");
-                return Err(Error::invalid("what", message));
+                return Err(Error::invalid("kind", message));
             }
         })
     }

@@ -6,8 +6,8 @@ import { command, matches } from "./controls.js";
 import { shape, state } from "./graphics.js";
 import { clock, count, plural, SECOND, duration, latency } from "./format.js";
 
-const SLOW_SYNC_US = 50_000;
-const CERTIFICATE_SOON_S = 14 * 86_400;
+const SLOW_FSYNC_US = 50_000;
+const CERTIFICATE_WARNING_S = 14 * 86_400;
 
 const COUNTERS = [
   ["locks held", "locks"],
@@ -60,7 +60,7 @@ function memberState(m) {
 function certificate(seconds) {
   if (seconds == null) return "–";
   const left = seconds > 0 ? duration(seconds * SECOND) : "expired";
-  return seconds < CERTIFICATE_SOON_S ? state("warning", left) : left;
+  return seconds < CERTIFICATE_WARNING_S ? state("warning", left) : left;
 }
 
 const memberRow = (m) => html`<tr>
@@ -70,7 +70,7 @@ const memberRow = (m) => html`<tr>
   <td>${memberState(m)}</td>
   <td class="right nowrap">${m.behind === 0 ? html`<span class="soft">up to date</span>`
     : m.behind ? plural(m.behind, "entry", "entries") : "–"}</td>
-  <td class="right nowrap mid">${m.fsync_p99_us > SLOW_SYNC_US
+  <td class="right nowrap mid">${m.fsync_p99_us > SLOW_FSYNC_US
     ? state("warning", latency(m.fsync_p99_us)) : latency(m.fsync_p99_us)}</td>
   <td class="right nowrap mid">${certificate(m.certificate_expires_s)}</td></tr>`;
 

@@ -25,8 +25,8 @@ export const state = (level, word) =>
 
 const LEASE = 92;
 
-/** Bar for the remaining lease time. `ended` is the label of an expired lease. */
-export function lease(left, ttl, level, ended) {
+/** Bar for the remaining lease time. `expiredLabel` is the label of an expired lease. */
+export function lease(left, ttl, level, expiredLabel) {
   const part = Math.min(1, left / (ttl || left)) * LEASE;
   const bar =
     left > 0
@@ -35,7 +35,8 @@ export function lease(left, ttl, level, ended) {
       : svg`<rect class="none" x=".5" y=".5" width=${LEASE - 1} height="7" rx="3.5"/>`;
   return html`<span class="lease ${level}"><svg width=${LEASE} height="8" aria-hidden="true">${bar}
     </svg><span class=${level === "ok" ? "soft" : ""}>${
-      left > 0 ? `${duration(left)} left` : (ended ?? (left === 0 ? "may have expired" : "unknown"))
+      left > 0 ? `${duration(left)} left`
+        : (expiredLabel ?? (left === 0 ? "may have expired" : "unknown"))
     }</span></span>`;
 }
 

@@ -86,14 +86,14 @@ async function poll() {
   draw();
 }
 
-const less = (value, by) => (value == null ? value : Math.max(0, value - by));
+const minus = (value, by) => (value == null ? value : Math.max(0, value - by));
 const plus = (value, by) => (value == null ? value : value + by);
 const each = (rows, f) => rows && list(rows).map((row) => ({ ...row, ...f(row) }));
 
 /** Advances a status by `age` ms. If the server is unreachable, states become unknown. */
 function aged(status, age, down) {
   const lock = (l) => ({
-    remaining_ms: less(l.remaining_ms, age),
+    remaining_ms: minus(l.remaining_ms, age),
     held_ms: plus(l.held_ms, age),
     waiters: l.waiters && list(l.waiters).map((w) => [w[0], w[1], plus(w[2], age)]),
   });
@@ -101,7 +101,7 @@ function aged(status, age, down) {
     ...status,
     now_ms: (status.now_ms ?? Date.now() - age) + age,
     gates: each(status.gates, (g) => ({
-      remaining_ms: less(g.remaining_ms, age),
+      remaining_ms: minus(g.remaining_ms, age),
       ...(down && { phase: "unknown", in_flight: null, reason: "may have expired" }),
     })),
     locks: each(status.locks, lock),
@@ -164,9 +164,9 @@ const login = () => html`<main><form class="card login" @submit=${unlock}>
   <label>Token <input name="token" type="password" autocomplete="off" required autofocus></label>
   <button class="tool">Show status</button></form></main>`;
 
-/** Renders a status. `missing` replaces the summary while the server is unreachable. */
-const page = (s, missing) => html`<main class=${missing ? "stale" : ""}>
-  ${summary(missing ?? s.health, s.counts)}${missing ? nothing : alerts(s.alerts, s.now_ms)}
+/** Renders a status. `failure` replaces the summary while the server is unreachable. */
+const page = (s, failure) => html`<main class=${failure ? "stale" : ""}>
+  ${summary(failure ?? s.health, s.counts)}${failure ? nothing : alerts(s.alerts, s.now_ms)}
   ${gates(s.gates)}<div class="pair">${members(s.members)}${events(s.events, s.now_ms)}</div>
   ${locks(s.locks, s.found, s.counts?.locks)}${schedules(s.schedules, s.now_ms)}
   ${shards(s.shards, s.migrations, s.members)}
@@ -187,13 +187,13 @@ function draw() {
   const now = ui.pausedAt ?? performance.now();
   const age = server.receivedAt === null ? null : Math.max(0, now - server.receivedAt);
   const down = server.sentAt !== null && now - server.sentAt > UNREACHABLE_MS;
-  const missing = down || (server.error && age === null) ? outage(age) : null;
+  const failure = down || (server.error && age === null) ? outage(age) : null;
   const { status: last, found } = server;
-  const status = last && aged({ ...last, found }, age, missing !== null);
-  const first = missing ?? { level: "info", headline: "Loading status.", text: "" };
-  document.title = title(status, server.locked ? null : (missing ?? status?.health));
-  render(html`${bar(server.locked ? null : status, missing !== null)}${server.locked ? login()
-    : status ? page(status, missing) : html`<main>${summary(first)}</main>`}`, document.body);
+  const status = last && aged({ ...last, found }, age, failure !== null);
+  const first = failure ?? { level: "info", headline: "Loading status.", text: "" };
+  document.title = title(status, server.locked ? null : (failure ?? status?.health));
+  render(html`${bar(server.locked ? null : status, failure !== null)}${server.locked ? login()
+    : status ? page(status, failure) : html`<main>${summary(first)}</main>`}`, document.body);
 }
 
 /** Renders `status` as if the server had just returned it. For tests. */

@@ -55,22 +55,24 @@ export function schedules(all, now) {
 const STEPS = ["Plan", "Add learner", "Copy", "Promote", "Fence source", "Cut over", "Clean up"];
 const POINT_OF_NO_RETURN = 5;
 
-const step = (move, name, i) => {
-  const now = i === move.step;
+const step = (migration, name, i) => {
+  const now = i === migration.step;
   const last = i === POINT_OF_NO_RETURN;
-  const progress = move.stuck ? ", stalled"
-    : move.progress == null ? "" : `, ${Math.floor(move.progress * 100)} %`;
+  const progress = migration.stuck ? ", stalled"
+    : migration.progress == null ? "" : `, ${Math.floor(migration.progress * 100)} %`;
   return html`${last ? html`<li class="edge" aria-hidden="true"></li>` : nothing}<li
-    class=${i < move.step ? "done" : now ? "now" : ""} aria-current=${now ? "step" : nothing}>${
+    class=${i < migration.step ? "done" : now ? "now" : ""}
+    aria-current=${now ? "step" : nothing}>${
       name}${now ? progress : ""}${
       last ? html`<span class="sub">point of no return</span>` : nothing}</li>`;
 };
 
-const migrationRow = (move) => html`<div class="move"><div class="head">
-    <h3>Shard ${move.shard} migrating from <bdi>${move.from}</bdi> to <bdi>${move.to}</bdi></h3>
-    <span class="soft grow">${move.text}</span>
-    <span class="soft nowrap">for ${duration(move.for_ms)}</span></div>
-  <ol class="steps">${STEPS.map((name, i) => step(move, name, i))}</ol></div>`;
+const migrationRow = (migration) => html`<div class="move"><div class="head">
+    <h3>Shard ${migration.shard} migrating from <bdi>${migration.from}</bdi> to <bdi>${
+      migration.to}</bdi></h3>
+    <span class="soft grow">${migration.text}</span>
+    <span class="soft nowrap">for ${duration(migration.for_ms)}</span></div>
+  <ol class="steps">${STEPS.map((name, i) => step(migration, name, i))}</ol></div>`;
 
 /** Renders one node's row of the shard map. */
 function nodeRow(map, m, down) {
@@ -88,7 +90,7 @@ function nodeRow(map, m, down) {
 }
 
 /** Renders the shard map, if any. Above 64 shards, each column is a group. */
-export function shards(map, moves, all) {
+export function shards(map, migrations, all) {
   if (!map) return nothing;
   const names = Array.isArray(map.members) ? map.members : [];
   const columns = map.owner?.length;
@@ -100,7 +102,7 @@ export function shards(map, moves, all) {
     ? html`<table class="map"><thead><tr><td colspan="2"></td><td>${
         shardScale(map.groups ?? map.owner.map((_, i) => i))}</td></tr></thead><tbody>${
         names.map((name, m) => nodeRow(map, m, down.has(name)))}</tbody></table>
-      ${shardLegend(down.size > 0, Boolean(map.load))}${list(moves).map(migrationRow)}`
+      ${shardLegend(down.size > 0, Boolean(map.load))}${list(migrations).map(migrationRow)}`
     : placeholder(map.owner
       ? html`No shards yet. ${command("tenure shards define 16384")}` : "Unknown."));
 }

@@ -189,8 +189,8 @@ proptest! {
             let local = Timestamp::from_second(at).unwrap().to_zoned(zone.clone()).datetime();
             let closed = blackout_minutes.iter().any(|w| w.contains(&local));
             let open = windows.is_empty() || open_minutes.iter().any(|w| w.contains(&local));
-            let view = calendar.window_status(at * 1000);
-            let until = match view {
+            let status = calendar.window_status(at * 1000);
+            let until = match status {
                 WindowStatus::Blackout { until_ms } => {
                     prop_assert!(closed, "{at}");
                     until_ms
@@ -205,14 +205,14 @@ proptest! {
                 }
             };
             if let Some((before, until_before)) = previous {
-                let same = std::mem::discriminant(&before) == std::mem::discriminant(&view);
+                let same = std::mem::discriminant(&before) == std::mem::discriminant(&status);
                 prop_assert_eq!(
                     same, at * 1000 < until_before,
                     "the status predicted until {} changed at {}", until_before, at
                 );
                 prop_assert!(!same || until == until_before);
             }
-            previous = Some((view, until));
+            previous = Some((status, until));
         }
     }
 }

@@ -14,7 +14,7 @@ const HORIZON_DAYS: i64 = 9;
 pub(super) struct ScheduleWindows {
     zone: TimeZone,
     open: Vec<TimeWindow>,
-    closed: Vec<TimeWindow>,
+    blackouts: Vec<TimeWindow>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,11 @@ fn contains(window: &TimeWindow, civil: i64) -> bool {
 
 impl ScheduleWindows {
     pub(super) fn new(schedule: &Schedule, zone: TimeZone) -> ScheduleWindows {
-        ScheduleWindows { zone, open: schedule.windows.clone(), closed: schedule.blackouts.clone() }
+        ScheduleWindows {
+            zone,
+            open: schedule.windows.clone(),
+            blackouts: schedule.blackouts.clone(),
+        }
     }
 
     fn offset(&self, at: i64) -> i64 {
@@ -48,7 +52,7 @@ impl ScheduleWindows {
 
     fn kind(&self, at: i64) -> WindowKind {
         let civil = at + self.offset(at);
-        if self.closed.iter().any(|w| contains(w, civil)) {
+        if self.blackouts.iter().any(|w| contains(w, civil)) {
             WindowKind::Blackout
         } else if self.open.is_empty() || self.open.iter().any(|w| contains(w, civil)) {
             WindowKind::Open
@@ -58,7 +62,7 @@ impl ScheduleWindows {
     }
 
     pub(super) fn status(&self, at_ms: i64) -> WindowStatus {
-        if self.open.is_empty() && self.closed.is_empty() {
+        if self.open.is_empty() && self.blackouts.is_empty() {
             return WindowStatus::Open { until_ms: i64::MAX };
         }
         let at = at_ms.div_euclid(1000);
@@ -86,7 +90,7 @@ impl ScheduleWindows {
         for offset in offsets {
             let today = (at + offset).div_euclid(DAY);
             for day in today - 1..=today + HORIZON_DAYS {
-                for window in self.open.iter().chain(&self.closed) {
+                for window in self.open.iter().chain(&self.blackouts) {
                     for minute in [window.from_min, window.to_min] {
                         candidates.push(day * DAY + i64::from(minute) * MINUTE - offset);
                     }

@@ -29,9 +29,9 @@ impl CatalogSim {
     }
 
     fn open_session(&mut self, pid: HostPid) {
-        let (nonce, sent_us) = (u128::from(self.next_id()), self.now_us);
+        let (secret, sent_us) = (u128::from(self.next_id()), self.now_us);
         let (name, ttl_ms) = (format!("h{}", pid.0), (SESSION_TTL_US / 1_000) as u32);
-        self.request(pid, Op::OpenSession { secret: nonce, name, ttl_ms }, move |s, outcome| {
+        self.request(pid, Op::OpenSession { secret, name, ttl_ms }, move |s, outcome| {
             let Outcome::Session { id, .. } = outcome else { panic!("{outcome:?}") };
             let Some(process) = s.process(pid) else { return };
             (process.session, process.renewed_us) = (id, sent_us);
@@ -165,27 +165,28 @@ impl CatalogSim {
         let number = self.next_id();
         let host = &self.hosts[pid.0];
         let Some(process) = &host.process else { return };
-        let Some((opened, _)) = process.registered else { return };
-        let mut old = BTreeMap::new();
+        let Some((registration, _)) = process.registered else { return };
+        let mut old_versions = BTreeMap::new();
         for (session, used) in process.leases.values() {
             let current = host.table.get(used.family).map_or(u64::MAX, |root| root.version);
             if *session == process.session && used.version < current {
-                let oldest = old.entry(used.family).or_insert(used.version);
+                let oldest = old_versions.entry(used.family).or_insert(used.version);
                 *oldest = used.version.min(*oldest);
             }
         }
-        let old = old.into_iter().map(|(family, version)| FamilyVersion { family, version });
+        let old_versions =
+            old_versions.into_iter().map(|(family, version)| FamilyVersion { family, version });
         let report: ProgressReport =
-            (host.position.map_or(0, |position| position.version), old.collect());
+            (host.position.map_or(0, |position| position.version), old_versions.collect());
         if process.reported.as_ref() == Some(&report) {
             return;
         }
-        let (applied, old) = report.clone();
+        let (applied, old_versions) = report.clone();
         let op = CatalogOp::Report {
-            registration: opened,
+            registration,
             seq: number,
             applied,
-            old_versions: old,
+            old_versions,
             error: String::new(),
         };
         self.request(pid, Op::Component(ComponentOp::Catalog(op)), move |s, outcome| {

@@ -78,7 +78,7 @@ impl Cluster {
     /// Accepts data loss for each group whose last in-sync replicas have lost their data, so that
     /// the group can resume.
     fn accept_losses(&mut self) {
-        let is_lost = |group: &&GroupRow| !group.replicas.iter().any(|m| m.in_sync);
+        let is_lost = |group: &&GroupRow| !group.replicas.iter().any(|r| r.in_sync);
         let lost: Vec<GroupRow> = self.table.groups.values().filter(is_lost).cloned().collect();
         for group in lost {
             assert!(!group.durable, "{group:?} has no in-sync replica\n{}", self.describe());
@@ -87,7 +87,7 @@ impl Cluster {
                 Some(machine.disks.get(&group.name)?.log)
             };
             let most_advanced =
-                group.replicas.iter().max_by_key(|m| log(&m.node).map(|log| log.position));
+                group.replicas.iter().max_by_key(|r| log(&r.node).map(|log| log.position));
             let Some(node) = most_advanced.map(|replica| replica.node.clone()) else { continue };
             let log = log(&node).unwrap_or_default();
             self.checks.data_loss_accepted.insert(group.name.clone());
@@ -206,7 +206,7 @@ impl Cluster {
         if let MigrationKind::Replica { node, .. } = &row.kind {
             names.push(node.clone());
         }
-        names.extend(groups.iter().flat_map(|g| &g.replicas).map(|m| m.node.clone()).take(3));
+        names.extend(groups.iter().flat_map(|g| &g.replicas).map(|r| r.node.clone()).take(3));
         let name = &names[self.rng.below(names.len() as u64) as usize];
         if let Some(machine) = self.machines.iter().position(|machine| machine.name == *name) {
             self.inject_fault(machine);

@@ -359,9 +359,10 @@ impl Cluster {
     /// Returns the highest position acknowledged by every replica in the driver's ack set, or
     /// `None` if no write may be acknowledged.
     pub fn confirmed_position(&self, pid: Pid, group: &str) -> Option<u64> {
-        let acks = self.process(pid)?.driver.ack_set(group)?;
+        let ack_set = self.process(pid)?.driver.ack_set(group)?;
         Some(
-            acks.iter()
+            ack_set
+                .iter()
                 .map(|replica| self.acked_position(pid, group, replica))
                 .min()
                 .unwrap_or(u64::MAX),

@@ -8,7 +8,7 @@ use super::host::{CopyJob, Disk, HostGroup};
 use super::writers::{InFlightWrite, Write};
 use crate::base::{Error, Key, Rng, SeededRng, SessionId, Status, Token};
 use crate::ledger::routes::{MigrationStep, PrimaryOp, RetainedData, RouteOp, group_lock_key};
-use crate::ledger::{ComponentOp, ComponentOutcome, GranterLock, Op, Outcome, Spec};
+use crate::ledger::{ComponentOp, ComponentOutcome, Op, Outcome, RequiredLock, Spec};
 use crate::shards::{CallId, CallResult, DriverCommand, HostCall, ShardDriver};
 
 /// TTL of a group's lease.
@@ -92,7 +92,7 @@ pub struct GateState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShardAccess<'a> {
     Remote,
-    Frozen,
+    Fenced,
     Open(&'a str),
 }
 
@@ -140,7 +140,7 @@ impl Process {
             row.step == MigrationStep::Fence
                 && row.ranges().iter().any(|r| r.shards().contains(&shard))
         });
-        if is_fenced { ShardAccess::Frozen } else { ShardAccess::Open(&group.name) }
+        if is_fenced { ShardAccess::Fenced } else { ShardAccess::Open(&group.name) }
     }
 
     pub fn next_id(&mut self) -> u64 {
@@ -232,10 +232,10 @@ impl Cluster {
     }
 
     fn open_session(&mut self, pid: Pid) {
-        let nonce = u128::from(self.rng.next_u64()) + 1;
+        let secret = u128::from(self.rng.next_u64()) + 1;
         let name = self.machines[pid.machine].name.clone();
         let (sent_us, ttl_ms) = (self.now_us, (SESSION_TTL_US / 1_000) as u32);
-        self.request(pid, Op::OpenSession { secret: nonce, name, ttl_ms }, move |c, outcome| {
+        self.request(pid, Op::OpenSession { secret, name, ttl_ms }, move |c, outcome| {
             let Outcome::Session { id, .. } = outcome else { panic!("{outcome:?}") };
             let Some(process) = c.process_mut(pid) else { return };
             (process.session, process.renewed_us) = (id, sent_us);
@@ -501,7 +501,7 @@ impl Cluster {
                     let Some(process) = c.process_mut(pid) else { return };
                     let lease = process.leases.get(&group);
                     let held =
-                        lease.is_some_and(|o| o.token == Some(epoch) && now_us < o.deadline_us);
+                        lease.is_some_and(|l| l.token == Some(epoch) && now_us < l.deadline_us);
                     let result = if held {
                         let gate = process.gates.entry(group).or_default();
                         (gate.epoch, gate.is_drained) = (Some(epoch), false);
@@ -533,8 +533,8 @@ impl Cluster {
                 });
             }
             DriverCommand::Host(call, host_call) => self.call_host(pid, call, host_call),
-            DriverCommand::Propose { call, group, epoch, op: step } => {
-                self.propose(pid, call, &group, epoch, step);
+            DriverCommand::Propose { call, group, epoch, op } => {
+                self.propose(pid, call, &group, epoch, op);
             }
             DriverCommand::Report(notice) => self.notices.push(notice),
         }
@@ -542,10 +542,10 @@ impl Cluster {
 
     /// Sends a proposal. The response may be lost, and the proposal may arrive after its sender has
     /// timed out.
-    fn propose(&mut self, pid: Pid, call: CallId, group: &str, term: Token, step: PrimaryOp) {
+    fn propose(&mut self, pid: Pid, call: CallId, group: &str, epoch: Token, step: PrimaryOp) {
         let Some(key) = group_lock_key(group) else { return };
         let session = self.process(pid).map_or(SessionId(0), |process| process.session);
-        let op = RouteOp::Primary { lock: GranterLock { key, term }, step };
+        let op = RouteOp::Primary { lock: RequiredLock { key, token: epoch }, step };
         let injects_faults = self.is_injecting_faults;
         let extra_delay_us =
             if injects_faults && self.chance(6) { self.random_between(1, 4_000_000) } else { 0 };

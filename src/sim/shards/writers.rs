@@ -96,7 +96,7 @@ impl Cluster {
         let now_us = self.now_us;
         let Some(process) = self.process_mut(pid) else { return };
         let group = match process.shard_access(write.shard) {
-            ShardAccess::Frozen => return process.parked.push(write),
+            ShardAccess::Fenced => return process.parked.push(write),
             ShardAccess::Open(group) if process.is_open(group, now_us) => group.to_owned(),
             ShardAccess::Open(_) | ShardAccess::Remote => {
                 return self.schedule(20_000, move |c| c.send_write(write));

@@ -136,7 +136,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WalFrame<'a> {
     pub kind: WalFrameKind,
-    pub group: u32,
+    pub round_start: u32,
     pub round: u64,
     pub index: u64,
     pub body: &'a [u8],
@@ -162,7 +162,7 @@ pub(super) fn encode_frame(out: &mut Vec<u8>, salt: u64, position: u64, frame: &
     out.extend_from_slice(&(frame.body.len() as u32).to_le_bytes());
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&[frame.kind as u8, 0, 0, 0]);
-    out.extend_from_slice(&frame.group.to_le_bytes());
+    out.extend_from_slice(&frame.round_start.to_le_bytes());
     out.extend_from_slice(&frame.round.to_le_bytes());
     out.extend_from_slice(&frame.index.to_le_bytes());
     out.extend_from_slice(frame.body);
@@ -200,7 +200,7 @@ pub(super) fn decode_frame(
     }
     Some(WalFrame {
         kind,
-        group: u32_at(header, 12),
+        round_start: u32_at(header, 12),
         round: u64_at(header, 16),
         index: u64_at(header, 24),
         body,
@@ -219,7 +219,13 @@ mod tests {
             &mut out,
             5,
             8,
-            &WalFrame { kind: WalFrameKind::Entry, group: 8, round: 3, index: 9, body: b"abc" },
+            &WalFrame {
+                kind: WalFrameKind::Entry,
+                round_start: 8,
+                round: 3,
+                index: 9,
+                body: b"abc",
+            },
         );
         let crc = out[12..16].to_vec();
         let mut expected = vec![0, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
@@ -241,7 +247,7 @@ mod tests {
                 &mut out,
                 5,
                 16,
-                &WalFrame { kind: WalFrameKind::Entry, group: 16, round: 1, index: 1, body },
+                &WalFrame { kind: WalFrameKind::Entry, round_start: 16, round: 1, index: 1, body },
             );
             assert_eq!(decode_frame(&out, 0, 5, 16).unwrap().body, body);
             assert!(decode_frame(&out, 0, 6, 16).is_none());

@@ -70,7 +70,7 @@ pub struct Wal {
     /// Sequence number of the next sync.
     round: u64,
     /// Offset of the first frame written since the last sync, if any.
-    group: Option<u32>,
+    round_start: Option<u32>,
     /// Whether frames other than a sync marker have been written since the last sync.
     unsynced: bool,
     /// Whether the marker for the last sync has yet to be written.
@@ -87,7 +87,7 @@ struct SaltRng(Box<dyn Rng>);
 
 impl std::fmt::Debug for SaltRng {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Salts")
+        f.write_str("SaltRng")
     }
 }
 
@@ -117,7 +117,7 @@ impl Wal {
             base: 1,
             position: SEGMENT_HEADER as u64,
             round: 1,
-            group: None,
+            round_start: None,
             unsynced: false,
             unmarked: false,
             locations: VecDeque::new(),
@@ -170,13 +170,13 @@ impl Wal {
     /// Appends a frame to the write buffer. Returns the frame's offset in the segment.
     fn stage(&mut self, kind: WalFrameKind, index: u64, body: &[u8]) -> Result<u32> {
         let at = self.position + self.buffer.len() as u64;
-        let group = *self.group.get_or_insert(at as u32);
+        let round_start = *self.round_start.get_or_insert(at as u32);
         let salt = self.active()?.salt;
         encode_frame(
             &mut self.buffer,
             salt,
             at,
-            &WalFrame { kind, group, round: self.round, index, body },
+            &WalFrame { kind, round_start, round: self.round, index, body },
         );
         Ok(at as u32)
     }
@@ -277,7 +277,7 @@ impl Wal {
     /// allocated.
     fn fits(&self, kind: WalFrameKind, size: usize) -> Result<bool> {
         let start = if self.is_at_start() { frame_size(8) } else { 0 };
-        let rest = match kind {
+        let headroom = match kind {
             WalFrameKind::Entry | WalFrameKind::Truncate => 4,
             WalFrameKind::Purge => 2,
             WalFrameKind::Start
@@ -285,7 +285,7 @@ impl Wal {
             | WalFrameKind::Close
             | WalFrameKind::Synced => 1,
         } * frame_size(0);
-        let end = self.position as usize + self.buffer.len() + start + size + rest;
+        let end = self.position as usize + self.buffer.len() + start + size + headroom;
         Ok(end as u64 <= self.active()?.size)
     }
 
@@ -297,7 +297,7 @@ impl Wal {
             return Err(self.poison(Error::io(format_args!("cannot sync {}", name.display()), &e)));
         }
         self.round += 1;
-        (self.group, self.unsynced, self.unmarked) = (None, false, true);
+        (self.round_start, self.unsynced, self.unmarked) = (None, false, true);
         Ok(())
     }
 

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use super::frame::{
     SEGMENT_HEADER, SegmentHeader, WalFrame, WalFrameKind, decode_frame, frame_size,
 };
-use super::segment::{Segment, SegmentFactory, UNFINISHED, file_name, file_number};
+use super::segment::{Segment, SegmentFactory, TEMPORARY_FILE, file_name, file_number};
 use super::{EntryLocation, SaltRng, Wal};
 use crate::base::{Error, Result, Rng, Status};
 use crate::store::disk::Disk;
@@ -116,7 +116,7 @@ struct SegmentScan {
     /// Whether the segment ends with a `Next` frame.
     continued: bool,
     /// Offset of the first frame of the last round.
-    group: usize,
+    round_start: usize,
 }
 
 /// Replays the frames of `segment` into `replay`. `relative_number` is the segment's number
@@ -125,7 +125,7 @@ struct SegmentScan {
 fn scan(
     bytes: &[u8],
     segment: &mut Segment,
-    offset: u32,
+    relative_number: u32,
     replay: &mut Replay,
     previous_round: u64,
 ) -> Result<SegmentScan> {
@@ -133,13 +133,13 @@ fn scan(
         position: SEGMENT_HEADER,
         round: previous_round,
         continued: false,
-        group: SEGMENT_HEADER,
+        round_start: SEGMENT_HEADER,
     };
     while let Some(frame) = decode_frame(bytes, 0, segment.salt, scanned.position) {
         let at = scanned.position;
-        let starts_round = frame.round > scanned.round && frame.group as usize == at;
+        let starts_round = frame.round > scanned.round && frame.round_start as usize == at;
         let continues_round = frame.round == scanned.round
-            && frame.group as usize == scanned.group
+            && frame.round_start as usize == scanned.round_start
             && at != SEGMENT_HEADER;
         if !starts_round && !continues_round {
             // The checksum is valid, but the frame is left over from an earlier process's torn
@@ -148,7 +148,7 @@ fn scan(
         }
         let first = at == SEGMENT_HEADER;
         if first != (frame.kind == WalFrameKind::Start)
-            || !replay.apply(&frame, EntryLocation { segment: offset, offset: at as u32 })
+            || !replay.apply(&frame, EntryLocation { segment: relative_number, offset: at as u32 })
         {
             let (kind, index, expected) = (frame.kind, frame.index, replay.next_index());
             return Err(Error::new(
@@ -161,7 +161,7 @@ fn scan(
         if frame.kind == WalFrameKind::Entry {
             segment.last_index = segment.last_index.max(frame.index);
         }
-        (scanned.round, scanned.group) = (frame.round, frame.group as usize);
+        (scanned.round, scanned.round_start) = (frame.round, frame.round_start as usize);
         scanned.position += frame_size(frame.body.len());
         if frame.kind == WalFrameKind::Next {
             scanned.continued = true;
@@ -179,7 +179,7 @@ fn scan(
             continue;
         };
         if frame.round > scanned.round
-            && frame.group as usize > end
+            && frame.round_start as usize > end
             && !mutant!("corruption-treated-as-torn")
         {
             return Err(Error::new(
@@ -212,9 +212,9 @@ impl Wal {
         let names = disk
             .list()
             .map_err(|e| Error::io(format_args!("cannot list {}", disk.path().display()), &e))?;
-        if names.iter().any(|n| n == UNFINISHED) {
-            disk.remove(UNFINISHED)
-                .map_err(|e| Error::io(format_args!("cannot remove {UNFINISHED}"), &e))?;
+        if names.iter().any(|n| n == TEMPORARY_FILE) {
+            disk.remove(TEMPORARY_FILE)
+                .map_err(|e| Error::io(format_args!("cannot remove {TEMPORARY_FILE}"), &e))?;
         }
         let mut numbers: Vec<u64> = names.iter().filter_map(|n| file_number(n)).collect();
         numbers.sort_unstable();
@@ -226,7 +226,7 @@ impl Wal {
             position: SEGMENT_HEADER,
             round: 0,
             continued: true,
-            group: SEGMENT_HEADER,
+            round_start: SEGMENT_HEADER,
         };
         // The offset and contents of each segment's last round.
         let mut last_rounds: Vec<(u64, Vec<u8>)> = Vec::new();
@@ -241,7 +241,8 @@ impl Wal {
                 end = scan(&bytes, &mut segment, (number - base) as u32, &mut replay, end.round)
                     .map_err(|e| in_file(at(number), &e))?;
                 segments.push_back(segment);
-                last_rounds.push((end.group as u64, bytes[end.group..end.position].to_vec()));
+                last_rounds
+                    .push((end.round_start as u64, bytes[end.round_start..end.position].to_vec()));
             } else if ready.is_none()
                 && decode_frame(&bytes, 0, segment.salt, SEGMENT_HEADER).is_none()
             {
@@ -313,7 +314,7 @@ impl Wal {
             position: end.position as u64,
             // Exceed every round found, so that the leftovers of a torn write are never replayed.
             round: end.round + 1,
-            group: None,
+            round_start: None,
             unsynced: false,
             unmarked: !replay.has_sync_marker,
             locations: replay.locations,

@@ -9,10 +9,10 @@ use crate::store::disk::{Disk, DiskFile};
 use crate::store::{is_shortage, lock};
 
 /// Temporary file name of a segment that is being created.
-pub(super) const UNFINISHED: &str = "wal.new";
+pub(super) const TEMPORARY_FILE: &str = "wal.new";
 const PREFIX: &str = "wal-";
 /// Write size used to zero-fill a new segment, in bytes.
-const ZEROS: usize = 1 << 20;
+const ZERO_FILL_BYTES: usize = 1 << 20;
 
 pub(super) fn file_name(number: u64) -> String {
     format!("{PREFIX}{number:016x}")
@@ -104,7 +104,7 @@ impl SegmentFactory {
                 Some(old) if old.size == size => {
                     let old = old.name();
                     self.disk
-                        .rename(&old, UNFINISHED)
+                        .rename(&old, TEMPORARY_FILE)
                         .map_err(|e| self.error("rename", &old, &e))?;
                     let file = slot.retired.remove(0).file;
                     // Make the rename durable before overwriting the header. Otherwise a crash
@@ -133,18 +133,20 @@ impl SegmentFactory {
             },
         };
         let file = written.and_then(|file| file.sync().map(|()| file)).map_err(|e| {
-            let error = self.error("write", UNFINISHED, &e);
+            let error = self.error("write", TEMPORARY_FILE, &e);
             if error.status() == Status::Limit {
                 // Free the space used by the partial file. If this fails, the next startup removes
                 // the file.
-                let _ = self.disk.remove(UNFINISHED);
+                let _ = self.disk.remove(TEMPORARY_FILE);
             }
             error
         })?;
         // `ready` may hold a smaller segment with the same name. The rename unlinks that file, so
         // it must never be written to again.
         slot.ready = None;
-        self.disk.rename(UNFINISHED, &name).map_err(|e| self.error("rename", UNFINISHED, &e))?;
+        self.disk
+            .rename(TEMPORARY_FILE, &name)
+            .map_err(|e| self.error("rename", TEMPORARY_FILE, &e))?;
         self.disk.sync_dir().map_err(|e| self.error("sync", "", &e))?;
         slot.spare = slot.spare.take().or_else(|| self.disk.open(&name).ok());
         Ok(Segment { number, salt: header.frame_salt(), size, file, last_index: 0 })
@@ -153,14 +155,14 @@ impl SegmentFactory {
     /// Creates a zero-filled segment file. Without zero-filling, the first write to each block
     /// would require a file system journal commit.
     fn zeroed(&self, header: &SegmentHeader) -> std::io::Result<Arc<dyn DiskFile>> {
-        match self.disk.remove(UNFINISHED) {
+        match self.disk.remove(TEMPORARY_FILE) {
             Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
             _ => {}
         }
-        let file = self.disk.create(UNFINISHED)?;
+        let file = self.disk.create(TEMPORARY_FILE)?;
         let head = header.encode();
         file.write_at(0, &head)?;
-        let zeros = vec![0; ZEROS.min(header.size as usize)];
+        let zeros = vec![0; ZERO_FILL_BYTES.min(header.size as usize)];
         let mut at = SEGMENT_HEADER as u64;
         while at < header.size {
             let piece = zeros.len().min((header.size - at) as usize);

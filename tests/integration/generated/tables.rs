@@ -31,17 +31,14 @@ fn path(name: &str) -> PathBuf {
 }
 
 /// Fails unless the checked-in file has this text. `make fix` writes it instead.
-fn hold(name: &str, wanted: &str) {
+fn check_file(name: &str, expected: &str) {
     let path = path(name);
     if std::env::var_os("UPDATE_GENERATED").is_some() {
-        fs::write(&path, wanted).unwrap();
+        fs::write(&path, expected).unwrap();
         return;
     }
-    let found = fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        found == wanted,
-        "{name} is out of date; run `make fix` and review the diff"
-    );
+    let actual = fs::read_to_string(&path).unwrap_or_default();
+    assert!(actual == expected, "{name} is out of date; run `make fix` and review the diff");
 }
 
 /// Returns the doc comment of a `Status` variant.
@@ -74,7 +71,7 @@ fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-fn band(status: Status) -> &'static str {
+fn code_range(status: Status) -> &'static str {
     match status as i32 {
         0 => "Success",
         1..=99 => "Expected outcomes",
@@ -127,18 +124,18 @@ fn python_classes() -> String {
 }
 
 #[test]
-fn the_python_classes_are_those_of_the_table() {
+fn python_error_classes_are_current() {
     let name = "python/tenure/errors.py";
     let text = fs::read_to_string(path(name)).unwrap();
     let (head, rest) =
         text.split_once(BEGIN).unwrap_or_else(|| panic!("{name} is missing the marker {BEGIN:?}"));
     let (_, tail) =
         rest.split_once(END).unwrap_or_else(|| panic!("{name} is missing the marker {END:?}"));
-    hold(name, &format!("{head}{BEGIN}\n\n\n{}\n{END}{tail}", python_classes()));
+    check_file(name, &format!("{head}{BEGIN}\n\n\n{}\n{END}{tail}", python_classes()));
 }
 
 #[test]
-fn docs_errors_lists_the_table() {
+fn error_reference_is_current() {
     let mut out = String::from(
         "# Errors\n\n\
          Generated from `src/base/status.rs`; `make fix` rewrites it.\n\n\
@@ -161,8 +158,8 @@ fn docs_errors_lists_the_table() {
     let mut heading = "";
     for s in Status::ALL {
         let spec = s.spec();
-        if band(*s) != heading {
-            heading = band(*s);
+        if code_range(*s) != heading {
+            heading = code_range(*s);
             write!(out, "\n## {heading}\n\n| code | name | Python | flags | meaning |\n|---|---|---|---|---|\n").unwrap();
         }
         let flags: Vec<_> =
@@ -185,11 +182,11 @@ fn docs_errors_lists_the_table() {
         )
         .unwrap();
     }
-    hold("docs/errors.md", &out);
+    check_file("docs/errors.md", &out);
 }
 
 #[test]
-fn docs_configuration_lists_the_table() {
+fn settings_reference_is_current() {
     let mut out = String::from(
         "# Settings\n\n\
          Generated from `src/base/config.rs`; `make fix` rewrites it.\n\n\
@@ -217,12 +214,12 @@ fn docs_configuration_lists_the_table() {
             if s.default.is_empty() { "empty".to_owned() } else { format!("`{}`", s.default) };
         writeln!(out, "| `{}` | {accepts} | {default} | {} |", s.name, s.description).unwrap();
     }
-    hold("docs/configuration.md", &out);
+    check_file("docs/configuration.md", &out);
 }
 
 /// Returns the Python type of a setting.
-fn python_type(form: SettingType) -> String {
-    match form {
+fn python_type(value_type: SettingType) -> String {
+    match value_type {
         SettingType::Choice(["false", "true"]) => "bool".to_owned(),
         SettingType::Choice(words) => format!(
             "Literal[{}]",
@@ -255,7 +252,7 @@ fn python_options(class: &str, text: &str, from: &str, to: &str) -> String {
 }
 
 #[test]
-fn the_python_options_are_those_of_the_table() {
+fn python_options_are_current() {
     let head = "\"\"\"Settings as keyword arguments. \
                 Generated from ``src/base/config.rs`` by ``make fix``.\"\"\"\n\n\
                 from __future__ import annotations\n\n\
@@ -279,11 +276,11 @@ fn the_python_options_are_those_of_the_table() {
         "gate.",
         "",
     );
-    hold("python/tenure/_options.py", &format!("{head}\n\n{node}\n\n{gate}"));
+    check_file("python/tenure/_options.py", &format!("{head}\n\n{node}\n\n{gate}"));
 }
 
 #[test]
-fn each_status_has_one_row_one_class_and_one_number() {
+fn status_codes_names_and_classes_are_unique() {
     let numbers: BTreeSet<_> = Status::ALL.iter().map(|s| *s as i32).collect();
     let names: BTreeSet<_> = Status::ALL.iter().map(|s| s.spec().name).collect();
     let classes: BTreeSet<_> = Status::ALL.iter().map(|s| s.spec().class).collect();
@@ -303,6 +300,6 @@ fn each_status_has_one_row_one_class_and_one_number() {
         assert_eq!(Status::from_code(*s as i32), Some(*s));
         assert_eq!(spec.class.is_empty(), *s == Status::Ok, "{s:?}");
         assert!(!spec.text.is_empty() && !spec.text.ends_with('.'), "{s:?}: {:?}", spec.text);
-        assert!(!band(*s).is_empty());
+        assert!(!code_range(*s).is_empty());
     }
 }

@@ -84,7 +84,7 @@ fn golden_bytes_of_an_entry() {
         .zip(1..)
         .map(|(op, seq)| Request { session: SessionId(6), seq, op })
         .collect();
-    let entry = LogEntry { stamp: Stamp { term: 1, instance: 2, ticks_ms: 3 }, ops };
+    let entry = LogEntry { stamp: Stamp { term: 1, instance_id: 2, ticks_ms: 3 }, ops };
     let bytes = codec::encode(EnvelopeKind::Entry, &entry).unwrap();
     let text: String = bytes[codec::HEADER..].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(text, GOLDEN, "version {} of the codec must not change", codec::VERSION);

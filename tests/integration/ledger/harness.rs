@@ -18,7 +18,7 @@ impl Harness {
         Harness {
             ledger: Ledger::new(Params { max_step_ms: u64::MAX, ..params }),
             at: LogId { term: 1, index: 0 },
-            stamp: Stamp { term: 1, instance: 9, ticks_ms: 0 },
+            stamp: Stamp { term: 1, instance_id: 9, ticks_ms: 0 },
             events: Vec::new(),
         }
         .started()

@@ -419,7 +419,7 @@ fn expired_session_is_notified_and_its_tokens_are_invalid() {
     b.wait(c, "k", 1);
     b.restart();
     // The session is still alive, because the ledger clock stops during downtime.
-    b.stamp = Stamp { term: 1, instance: 10, ticks_ms: 0 };
+    b.stamp = Stamp { term: 1, instance_id: 10, ticks_ms: 0 };
     b.advance(900);
     assert!(matches!(b.request(a, Op::RenewSession), Outcome::Renewed { .. }));
     // After the session expires, every request is rejected.

@@ -3,8 +3,8 @@
 use tenure::base::codec::{self, EnvelopeKind};
 use tenure::base::{Key, SessionId, Token};
 use tenure::ledger::{
-    ComponentOutcome, GranterLock, IssuedLeaseOp, IssuedLeaseOutcome, Ledger, LogEntry, LogId, Op,
-    Outcome, Params, Request, Restore, Spec, Stamp,
+    ComponentOutcome, IssuedLeaseOp, IssuedLeaseOutcome, Ledger, LogEntry, LogId, Op, Outcome,
+    Params, Request, RequiredLock, Restore, Spec, Stamp,
 };
 
 struct Harness {
@@ -17,8 +17,8 @@ fn key(name: &str) -> Key {
     Key::new(name.as_bytes()).unwrap()
 }
 
-fn granter_lock(term: Token) -> GranterLock {
-    GranterLock { key: key("controller"), term }
+fn granter_lock(term: Token) -> RequiredLock {
+    RequiredLock { key: key("controller"), token: term }
 }
 
 fn promote(term: Token, lease_key: &str, holder: &str, epoch: u64) -> IssuedLeaseOp {
@@ -49,7 +49,7 @@ impl Harness {
     fn request(&mut self, session: SessionId, seq: u64, op: Op) -> Outcome {
         self.at.index += 1;
         let mut outcomes = Vec::new();
-        let stamp = Stamp { term: 1, instance: 1, ticks_ms: self.ticks_ms };
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
         self.ledger.apply(
             self.at,
             &LogEntry { stamp, ops: vec![Request { session, seq, op }] },

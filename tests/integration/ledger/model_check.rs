@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use tenure::base::{Key, SessionId, Token, VirtualClock};
 use tenure::engine::{Backend, EventSink, LedgerReader, MemoryEngine};
 use tenure::ledger::{
-    Event, GranterLock, HolderChange, IssuedLeaseOp, KeyPattern, Ledger, LockMode, LockView,
-    LogEntry, LogId, Op, Outcome, Params, RenewalMode, Request, Restore, SessionInfo, Spec, Stamp,
+    Event, HolderChange, IssuedLeaseOp, KeyPattern, Ledger, LockMode, LockView, LogEntry, LogId,
+    Op, Outcome, Params, RenewalMode, Request, RequiredLock, Restore, SessionInfo, Spec, Stamp,
 };
 
 use super::model::Model;
@@ -290,7 +290,7 @@ impl Script {
                 let (owner, lock, term) =
                     grant_of(*grant).unwrap_or((session(0), key(0), Token(3)));
                 let (by, lease_key, epoch) =
-                    (GranterLock { key: lock, term }, key(*lease_key), *epoch);
+                    (RequiredLock { key: lock, token: term }, key(*lease_key), *epoch);
                 let op = match op_kind {
                     0 | 1 => IssuedLeaseOp::Promote {
                         by,
@@ -409,7 +409,7 @@ impl Stamper {
     fn next(&mut self, step: &Step) -> (LogId, Stamp) {
         self.stamp.ticks_ms += step.elapsed_ms;
         if step.new_instance {
-            self.stamp.instance += 1;
+            self.stamp.instance_id += 1;
         }
         if step.new_term {
             (self.stamp.term, self.log_term) = (self.log_term + 1, self.log_term + 1);

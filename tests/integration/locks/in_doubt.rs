@@ -228,3 +228,20 @@ fn close_stops_handlers_without_waiting_for_quorum() {
         assert!(stopped.is_ok(), "the handler did not stop until quorum was restored");
     });
 }
+
+// I-01.
+#[test]
+fn holder_stops_using_a_lock_whose_transfer_is_in_doubt() {
+    let members = TwoMembers { session_ttl_ms: LIMIT.as_millis() as u64, ..TwoMembers::new() };
+    let (mut nodes, leader, other) = members.start();
+    let session = nodes[other].as_ref().unwrap().session();
+    let options = LockOptions { ttl: *LIMIT, ..LockOptions::default() };
+    let token = retry_unavailable(|| session.acquire_token(b"k", &options, Some(*LIMIT))).unwrap();
+    drop(nodes[leader].take());
+    assert_eq!(session.hand_over(b"k", token, "n9").unwrap_err().status(), Status::Unavailable);
+    assert!(!session.is_held(b"k", token));
+    nodes[leader] = Some(members.open(leader));
+    nodes[leader].as_ref().unwrap().wait_ready(*LIMIT).unwrap();
+    let rival = nodes[leader].as_ref().unwrap().session();
+    wait_until("the lock is released", || rival.try_acquire_token(b"k", &options).is_ok());
+}

@@ -380,3 +380,20 @@ fn only_a_single_exclusive_lock_can_be_reentrant() {
         assert_eq!(error.status(), Status::InvalidArgument);
     }
 }
+
+#[test]
+fn wrong_key_does_not_affect_the_grant_with_that_token() {
+    let v = VirtualNode::new();
+    let session = v.node.session();
+    let options = LockOptions { owner: 1, ..LockOptions::default() };
+    let token = session.try_acquire_token(b"k", &options).unwrap();
+    for error in [
+        session.release(b"other", token).unwrap_err(),
+        session.renew(b"other", token, options.ttl).unwrap_err(),
+        session.annotate(b"other", token, b"").unwrap_err(),
+    ] {
+        assert_eq!(error.status(), Status::NotHolder);
+    }
+    session.release_later(b"other", token);
+    assert_eq!(session.try_acquire_token(b"k", &options).unwrap(), token);
+}

@@ -63,7 +63,7 @@ impl World {
     fn request(&mut self, session: SessionId, op: Op) -> Outcome {
         self.index += 1;
         let entry = LogEntry {
-            stamp: Stamp { term: self.term, instance: self.instance, ticks_ms: self.now },
+            stamp: Stamp { term: self.term, instance_id: self.instance, ticks_ms: self.now },
             ops: vec![Request { session, seq: 0, op }],
         };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());

@@ -199,7 +199,7 @@ impl BareLedger {
     fn request(&mut self, op: Op) -> Outcome {
         self.index += 1;
         self.now += 10;
-        let stamp = Stamp { term: 1, instance: 1, ticks_ms: self.now };
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.now };
         let entry = LogEntry { stamp, ops: vec![Request { session: self.worker, seq: 0, op }] };
         let mut outcomes = Vec::new();
         self.ledger.apply(

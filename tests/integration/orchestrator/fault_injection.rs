@@ -150,7 +150,7 @@ impl World {
 
     fn request(&mut self, session: SessionId, op: Op) -> Outcome {
         self.index += 1;
-        let stamp = Stamp { term: self.term, instance: self.instance, ticks_ms: self.now };
+        let stamp = Stamp { term: self.term, instance_id: self.instance, ticks_ms: self.now };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
         let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
         self.ledger.apply(

@@ -101,11 +101,11 @@ impl Model {
     ) -> (Vec<Outcome>, Vec<Event>) {
         if stamp.term == log_term {
             let (term, instance, last) = self.clock;
-            if (term, instance) == (stamp.term, stamp.instance) {
+            if (term, instance) == (stamp.term, stamp.instance_id) {
                 self.now += stamp.ticks_ms.saturating_sub(last).min(self.params.max_step_ms);
                 self.clock.2 = last.max(stamp.ticks_ms);
             } else {
-                self.clock = (stamp.term, stamp.instance, stamp.ticks_ms);
+                self.clock = (stamp.term, stamp.instance_id, stamp.ticks_ms);
             }
         }
         self.expire();
