@@ -81,7 +81,7 @@ fn layer_table_lists_the_folders_of_src() {
 #[test]
 fn ledger_table_lists_the_folders_of_the_ledger() {
     let folders = folders("src/ledger").into_iter().map(|name| format!("ledger/{name}"));
-    assert_eq!(first_column("| folder | state |"), folders.collect());
+    assert_eq!(first_column("| directory | state |"), folders.collect());
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn thread_table_lists_the_thread_names_in_the_source() {
             }
         }
     }
-    assert_eq!(first_column("| name | exists |"), names);
+    assert_eq!(first_column("| thread | lifetime |"), names);
 }
 
 #[test]
