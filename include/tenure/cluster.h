@@ -123,7 +123,7 @@ typedef struct tenure_peer_change {
   /**
    * The new #tenure_peer_state.
    */
-  int32_t now;
+  int32_t current;
   /**
    * Increases when the peer restarts or refutes a suspicion.
    */

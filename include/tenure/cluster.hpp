@@ -26,7 +26,7 @@ struct Peer {
 
 /// See #tenure_peer_change. The view is valid only during the callback.
 struct PeerChange {
-  PeerState old, now;
+  PeerState old, current;
   uint64_t incarnation;
   std::string_view node;
 };
@@ -122,7 +122,7 @@ class Admin {
   Result<Subscription> watch_peers(F f) const {
     const tenure_peer_fn deliver = [](void* user, const tenure_peer_change* c) {
       detail::Listener<F>::invoke(
-          user, PeerChange{static_cast<PeerState>(c->old), static_cast<PeerState>(c->now),
+          user, PeerChange{static_cast<PeerState>(c->old), static_cast<PeerState>(c->current),
                            c->incarnation, detail::view(c->node)});
     };
     return Subscription::open(std::move(f), tenure_node_unwatch, tenure_node_watch_peers, node_,

@@ -259,8 +259,8 @@ enum class ShardAction : int32_t {
   Confirm = 16,
 };
 
-/// See #tenure_read_decision in tenure/shards.h.
-enum class ReadDecision : int32_t {
+/// See #tenure_read_action in tenure/shards.h.
+enum class ReadAction : int32_t {
   Serve = 0,
   Wait = 1,
   Request = 2,

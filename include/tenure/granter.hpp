@@ -71,15 +71,14 @@ class Granter {
   detail::Handle<tenure_granter, tenure_granter_free> handle_;
 };
 
-/// Lists up to `limit` issued leases under a prefix, sorted by key.
-inline Result<std::vector<IssuedLease>> issued_leases(const Node& node, std::string_view prefix,
-                                                      size_t limit) {
+/// Lists all issued leases under a prefix, sorted by key.
+inline Result<std::vector<IssuedLease>> issued_leases(const Node& node, std::string_view prefix) {
   const auto convert = [](const tenure_issued_lease& l) {
     return IssuedLease{detail::copy(l.key), detail::copy(l.holder), l.epoch, l.term,
                        detail::from_ms(l.remaining_ms), l.acknowledged};
   };
   return detail::get_list<std::vector<IssuedLease>, tenure_issued_lease>(
-      convert, tenure_node_issued_leases, node.get(), prefix, limit);
+      convert, tenure_node_issued_leases, node.get(), prefix);
 }
 
 }  // namespace tenure

@@ -82,8 +82,16 @@ class Grant {
   Result<milliseconds> renew(milliseconds ttl) {
     return detail::get<milliseconds, uint64_t>(tenure_session_renew, session_, key_, token_, ttl);
   }
-  /// Releases the lock. Fails with Status::NotHolder if it was no longer held.
-  Result<void> release() { return detail::call(tenure_session_release, session_, key_, detach()); }
+  /// Releases the lock. Fails with Status::NotHolder if it was no longer held. After a failure
+  /// that had no effect, the grant keeps its token, so that the caller or the destructor can retry.
+  Result<void> release() {
+    auto done = detail::call(tenure_session_release, session_, key_, token_);
+    // Repeating a release that may have been applied could undo two re-entrant acquisitions.
+    if (done || done.error().status() == Status::NotHolder ||
+        done.error().status() == Status::Unavailable || done.error().maybe_applied())
+      token_ = 0;
+    return done;
+  }
   /// Returns the token, and makes the caller responsible for Session::release().
   uint64_t detach() noexcept { return std::exchange(token_, 0); }
 

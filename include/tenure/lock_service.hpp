@@ -23,7 +23,7 @@ struct Capabilities {
 /// A lock service. #tenure_lock_service gives the thread rules and the meaning of each status.
 class LockService {
  public:
-  struct Held {
+  struct LockHolder {
     std::string node;    ///< The holder's node ID; empty if the lock is free.
     uint64_t token = 0;  ///< The holder's token; 0 if unknown.
     std::optional<milliseconds> remaining;
@@ -40,7 +40,7 @@ class LockService {
                                        milliseconds timeout) = 0;
   /// Releases the lock. Fails with Status::NotHolder if `token` is not the current grant.
   virtual Result<void> release(std::string_view key, uint64_t token, milliseconds timeout) = 0;
-  virtual Result<Held> holder(std::string_view key, milliseconds timeout) = 0;
+  virtual Result<LockHolder> holder(std::string_view key, milliseconds timeout) = 0;
   /// Extends the grant to `ttl` from now. Fails like release().
   virtual Result<void> renew(std::string_view /*key*/, uint64_t /*token*/, milliseconds /*ttl*/,
                              milliseconds /*timeout*/) {
@@ -69,8 +69,8 @@ class DistributedLockService final : public LockService {
     lock_->release(name);
     return was_holder ? Result<void>() : Error(Status::NotHolder);
   }
-  Result<Held> holder(std::string_view key, milliseconds) override {
-    return Held{lock_->getHolderNodeId(std::string(key)), 0, {}};
+  Result<LockHolder> holder(std::string_view key, milliseconds) override {
+    return LockHolder{lock_->getHolderNodeId(std::string(key)), 0, {}};
   }
 
  private:

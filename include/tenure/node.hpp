@@ -75,7 +75,9 @@ void deliver_event(void* user, const tenure_event* e) noexcept {
 }  // namespace detail
 
 /// Keeps a callback registered. After the destructor returns, the callback does not start again.
-/// Destroy it before its node. A callback may destroy its own subscription.
+/// Destroy it before its node. A callback may destroy its own subscription. If it cannot be
+/// cancelled, for example because its node was freed, the callback may still run and is never
+/// destroyed.
 class Subscription {
  public:
   Subscription(Subscription&&) noexcept = default;
@@ -89,7 +91,7 @@ class Subscription {
     return *this;
   }
   ~Subscription() {
-    if (listener_) cancel_(node_, id_, nullptr);
+    if (listener_ && cancel_(node_, id_, nullptr) != TENURE_OK) retain_listener();
   }
 
  private:
@@ -98,6 +100,16 @@ class Subscription {
   using Cancel = int32_t (*)(tenure_node, uint64_t, tenure_error*);
   Subscription(tenure_node node, uint64_t id, Cancel cancel, std::shared_ptr<void> listener)
       : node_(node), id_(id), cancel_(cancel), listener_(std::move(listener)) {}
+  // Keeps the listener until the process exits, in a list so that leak checkers can reach it.
+  void retain_listener() noexcept {
+    struct Retained {
+      std::shared_ptr<void> listener;
+      Retained* next;
+    };
+    static Retained* head = nullptr;
+    auto* retained = new Retained{std::move(listener_), nullptr};
+    retained->next = __atomic_exchange_n(&head, retained, __ATOMIC_RELAXED);
+  }
   template <class F, class Start, class... Args>
   static Result<Subscription> open(F f, Cancel cancel, Start start, tenure_node node,
                                    const Args&... args) {
@@ -164,20 +176,22 @@ class Node {
     return Gate::adopt(handle);
   }
 
-  Result<std::string> id() const { return detail::get_text(tenure_node_id, get()); }
+  Result<std::string> node_id() const { return detail::get_text(tenure_node_id, get()); }
   /// Returns the node's status as JSON.
   Result<std::string> status() const { return detail::get_text(tenure_node_status, get()); }
   /// Waits until the node is usable, which in a cluster requires a quorum.
   Result<void> wait_ready(milliseconds timeout) const {
     return detail::call(tenure_node_wait_ready, get(), timeout);
   }
-  /// Lists up to `limit` held locks under a prefix, sorted by key.
-  Result<std::vector<LockInfo>> locks(std::string_view prefix, size_t limit) const {
+  /// Lists up to `limit` held locks under a prefix, sorted by key. After a full page, pass its
+  /// last key as `after` to get the next one.
+  Result<std::vector<LockInfo>> locks(std::string_view prefix, size_t limit,
+                                      std::string_view after = {}) const {
     const auto convert = [](const tenure_lock_info& l) {
       return LockInfo{detail::copy(l.key), detail::holders_from_c(l.holders, l.holder_count)};
     };
     return detail::get_list<std::vector<LockInfo>, tenure_lock_info>(
-        convert, tenure_node_locks, get(), prefix, limit);
+        convert, tenure_node_locks, get(), prefix, after, limit);
   }
   /// Claims one tick of a job and returns a fencing token. All other callers get Status::Busy.
   /// @param job Job name.

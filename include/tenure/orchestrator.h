@@ -316,7 +316,7 @@ typedef struct tenure_orchestrator_opts {
   bool drive;
   /**
    * Unsafe option: keep schedules in memory and coordinate only through the lock of
-   * tenure_orchestrator_set_lock(). A tick can then run on several nodes.
+   * tenure_orchestrator_set_distributed_lock(). A tick can then run on several nodes.
    */
   bool lock_only;
 } tenure_orchestrator_opts;
@@ -860,7 +860,7 @@ void tenure_orchestrator_free(struct tenure_orchestrator orchestrator);
  *   #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_orchestrator_put(struct tenure_orchestrator orchestrator,
+int32_t tenure_orchestrator_schedule(struct tenure_orchestrator orchestrator,
                                 const struct tenure_schedule *schedule,
                                 uint64_t expected,
                                 uint64_t *out_revision,
@@ -1028,7 +1028,7 @@ int32_t tenure_orchestrator_cancel(struct tenure_orchestrator orchestrator,
  * @return #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
-int32_t tenure_orchestrator_set_lock(struct tenure_orchestrator orchestrator,
+int32_t tenure_orchestrator_set_distributed_lock(struct tenure_orchestrator orchestrator,
                                      const tenure_lock_service *service,
                                      tenure_error *err);
 
@@ -1063,7 +1063,7 @@ int32_t tenure_orchestrator_next_fires(struct tenure_orchestrator orchestrator,
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_orchestrator_schedule(struct tenure_orchestrator orchestrator,
+int32_t tenure_orchestrator_get(struct tenure_orchestrator orchestrator,
                                      tenure_bytes schedule,
                                      char **out_text,
                                      size_t *out_len,
@@ -1241,7 +1241,7 @@ int32_t tenure_orchestrator_set_topology(struct tenure_orchestrator orchestrator
  *   error.
  * @note Thread-safe. May be called from a callback.
  */
-int32_t tenure_orchestrator_register(struct tenure_orchestrator orchestrator,
+int32_t tenure_orchestrator_task(struct tenure_orchestrator orchestrator,
                                      tenure_bytes kind,
                                      tenure_task_fn handler,
                                      void *user,

@@ -124,11 +124,11 @@ class Orchestrator {
   explicit Orchestrator(tenure_orchestrator handle) noexcept : handle_(handle) {}
 
   /// Registers a handler, which runs on its own thread and may block.
-  Result<void> on(std::string_view kind, TaskHandler handler) {
+  Result<void> task(std::string_view kind, TaskHandler handler) {
     return add_handler(kind, std::move(handler), 0);
   }
   /// Registers a handler that only starts its task. Any thread then calls Task::finish().
-  Result<void> on_deferred(std::string_view kind, TaskHandler handler) {
+  Result<void> task_deferred(std::string_view kind, TaskHandler handler) {
     return add_handler(kind, std::move(handler), TENURE_TASK_DEFERRED);
   }
   /// Adds a precondition that is checked before each attempt on this node.
@@ -150,15 +150,15 @@ class Orchestrator {
   /// Sets a lock to acquire around each run on this node. Null removes it.
   Result<void> set_distributed_lock(std::shared_ptr<LockService> lock) {
     const auto install = [&](const tenure_lock_service* table) {
-      return detail::call(tenure_orchestrator_set_lock, get(), table);
+      return detail::call(tenure_orchestrator_set_distributed_lock, get(), table);
     };
     return lock ? detail::with_service(std::move(lock), install) : install(nullptr);
   }
 
   /// Creates or replaces a schedule, and returns its revision.
-  Result<uint64_t> put(const Schedule& schedule, uint64_t expected = TENURE_ANY_REVISION) {
+  Result<uint64_t> schedule(const Schedule& schedule, uint64_t expected = TENURE_ANY_REVISION) {
     const detail::RawSchedule raw(schedule);
-    return detail::get<uint64_t>(tenure_orchestrator_put, get(), &raw, expected);
+    return detail::get<uint64_t>(tenure_orchestrator_schedule, get(), &raw, expected);
   }
   Result<void> remove(std::string_view id, uint64_t expected = TENURE_ANY_REVISION) {
     return detail::call(tenure_orchestrator_remove, get(), id, expected);
@@ -209,8 +209,8 @@ class Orchestrator {
 
   /// @name Status reports, as JSON
   /// @{
-  Result<std::string> schedule(std::string_view id) const {
-    return detail::get_text(tenure_orchestrator_schedule, get(), id);
+  Result<std::string> get(std::string_view id) const {
+    return detail::get_text(tenure_orchestrator_get, get(), id);
   }
   Result<std::string> schedules(std::string_view after, uint32_t limit) const {
     return detail::get_text(tenure_orchestrator_schedules, get(), after, limit);
@@ -247,7 +247,7 @@ class Orchestrator {
   }
   Result<void> add_handler(std::string_view kind, TaskHandler handler, uint32_t flags) {
     return transfer(std::move(handler), [&](TaskHandler* user) {
-      return detail::call(tenure_orchestrator_register, get(), kind, &run_task, user,
+      return detail::call(tenure_orchestrator_task, get(), kind, &run_task, user,
                           &detail::destroy<TaskHandler>, flags);
     });
   }

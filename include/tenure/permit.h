@@ -26,8 +26,8 @@
  * at a time; releasing it on another thread costs one atomic addition. No function is async-
  * signal-safe.
  *
- * Layout. tenure_gate_cell_of() verifies the layout of the calling translation unit. Compile all
- * code that shares a cell with the same version of this header.
+ * Layout. Every inline function references a symbol whose name contains the layout version, so a
+ * translation unit compiled for another layout fails to link or load.
  *
  * fork(). Cells are wiped in a forked child: the parent's gates reject writes with
  * #TENURE_REASON_FORKED, and in-flight writes are uncertain. The child may open its own gates.
@@ -45,6 +45,7 @@ extern "C" {
 
 /* Memory layout shared with the library. Hosts must not use it directly. */
 
+/* Increment it after any change to the layout here or in tenure/route.h. */
 #define TENURE_GATE_LAYOUT 2
 #define TENURE_GATE_SLOTS 1024u
 #define TENURE_GATE_SLOTS_OFFSET 4096u
@@ -124,17 +125,28 @@ typedef char tenure_gate_assert_slot[sizeof(tenure_gate_slot) == 2 * TENURE_GATE
 typedef char
     tenure_gate_assert_permit[sizeof(long) == 8 && sizeof(tenure_gate_permit) == 24 ? 1 : -1];
 
-/* Slow paths, which only the inline functions call. */
+/* Slow paths, which only the inline functions call. Their names end in TENURE_GATE_LAYOUT, so code
+   compiled for another layout fails to link or load. */
+
+typedef char tenure_gate_assert_symbol_suffix[TENURE_GATE_LAYOUT == 2 ? 1 : -1];
+
+/* Where the compiler allows it, bind the symbols at load time instead of at the first call. */
+#if __has_attribute(noplt)
+#define TENURE_GATE_SLOW __attribute__((noplt))
+#else
+#define TENURE_GATE_SLOW
+#endif
 
 /* Returns this thread's slot number, from 1. */
-uint32_t tenure_gate_thread_index(void);
+uint32_t tenure_gate_thread_index_v2(void) TENURE_GATE_SLOW;
 /* Rejects an unknown class with TENURE_REASON_CLOSED. */
-int32_t tenure_gate_enter_slow(const tenure_gate_cell *cell, uint32_t write_class,
-                               tenure_gate_permit *out_permit);
-int32_t tenure_gate_finish_slow(tenure_gate_permit *permit);
-int32_t tenure_gate_precommit_slow(const tenure_gate_permit *permit);
-void tenure_gate_leave_slow(tenure_gate_permit *permit);
-int32_t tenure_gate_check_slow(const tenure_gate_cell *cell, uint64_t *out_epoch);
+int32_t tenure_gate_enter_slow_v2(const tenure_gate_cell *cell, uint32_t write_class,
+                                  tenure_gate_permit *out_permit) TENURE_GATE_SLOW;
+int32_t tenure_gate_finish_slow_v2(tenure_gate_permit *permit) TENURE_GATE_SLOW;
+int32_t tenure_gate_precommit_slow_v2(const tenure_gate_permit *permit) TENURE_GATE_SLOW;
+void tenure_gate_leave_slow_v2(tenure_gate_permit *permit) TENURE_GATE_SLOW;
+int32_t tenure_gate_check_slow_v2(const tenure_gate_cell *cell,
+                                  uint64_t *out_epoch) TENURE_GATE_SLOW;
 /**
  * Returns the stable name of a reason, such as "expired".
  *
@@ -149,6 +161,8 @@ const char *tenure_reason_name(int32_t reason);
 #define TENURE_GATE_INLINE static inline __attribute__((always_inline, unused))
 #define TENURE_GATE_LIKELY(x) __builtin_expect(!!(x), 1)
 #define TENURE_GATE_UNLIKELY(x) __builtin_expect(!!(x), 0)
+/* References a versioned symbol from a function that has no slow path. The call has no effect. */
+#define TENURE_GATE_REQUIRE_LAYOUT() ((void)tenure_gate_check_slow_v2(NULL, NULL))
 #if defined(__x86_64__)
 #define TENURE_GATE_HAS_TSC 1
 #define TENURE_GATE_RDTSC() __builtin_ia32_rdtsc()
@@ -178,7 +192,7 @@ static __thread uint32_t tenure_gate_tls_slot TENURE_GATE_TLS;
 #endif
 
 TENURE_GATE_COLD uint32_t tenure_gate_find_slot(void) {
-  uint32_t index = tenure_gate_thread_index();
+  uint32_t index = tenure_gate_thread_index_v2();
   if (index - 1 < TENURE_GATE_SLOTS)
     tenure_gate_tls_slot =
         TENURE_GATE_SLOTS_OFFSET + (index - 1) * (uint32_t)sizeof(tenure_gate_slot);
@@ -274,7 +288,7 @@ TENURE_GATE_INLINE int tenure_gate_enter(const tenure_gate_cell *cell, tenure_ga
   } else if (mode == TENURE_CELL_MODE_DISABLED) {
     return tenure_gate_enter_uncounted(cell, permit, TENURE_CELL_MODE_DISABLED);
   }
-  return tenure_gate_enter_slow(cell, TENURE_WRITE_CLASS_CLIENT, permit);
+  return tenure_gate_enter_slow_v2(cell, TENURE_WRITE_CLASS_CLIENT, permit);
 }
 
 /**
@@ -291,7 +305,7 @@ TENURE_GATE_INLINE int tenure_gate_enter_class(const tenure_gate_cell *cell, uin
   if (write_class <= TENURE_WRITE_CLASS_DEFERRABLE &&
       __atomic_load_n(&cell->mode, __ATOMIC_RELAXED) == TENURE_CELL_MODE_DISABLED)
     return tenure_gate_enter_uncounted(cell, permit, TENURE_CELL_MODE_DISABLED);
-  return tenure_gate_enter_slow(cell, write_class, permit);
+  return tenure_gate_enter_slow_v2(cell, write_class, permit);
 }
 
 /**
@@ -364,7 +378,7 @@ TENURE_GATE_INLINE int tenure_gate_finish(tenure_gate_permit *permit) {
     permit->mode = TENURE_CELL_MODE_WIPED;
     return TENURE_VERDICT_HELD;
   }
-  return tenure_gate_finish_slow(permit);
+  return tenure_gate_finish_slow_v2(permit);
 }
 
 /**
@@ -385,7 +399,7 @@ TENURE_GATE_INLINE int tenure_gate_precommit(const tenure_gate_permit *permit) {
   } else if (tenure_gate_is_unchecked(permit)) {
     return TENURE_VERDICT_HELD;
   }
-  return tenure_gate_precommit_slow(permit);
+  return tenure_gate_precommit_slow_v2(permit);
 }
 
 /**
@@ -397,7 +411,7 @@ TENURE_GATE_INLINE void tenure_gate_leave(tenure_gate_permit *permit) {
   if (permit->slot == 0)
     permit->mode = TENURE_CELL_MODE_WIPED;
   else
-    tenure_gate_leave_slow(permit);
+    tenure_gate_leave_slow_v2(permit);
 }
 
 /* tenure_gate_check() for a constant mode. Returns 1 if the gate is open. */
@@ -434,7 +448,7 @@ TENURE_GATE_INLINE int tenure_gate_check(const tenure_gate_cell *cell, uint64_t 
     if (out_epoch) *out_epoch = 0;
     return TENURE_REASON_NONE;
   }
-  return tenure_gate_check_slow(cell, out_epoch);
+  return tenure_gate_check_slow_v2(cell, out_epoch);
 }
 
 /**
@@ -447,7 +461,9 @@ TENURE_GATE_INLINE int tenure_gate_check(const tenure_gate_cell *cell, uint64_t 
  */
 TENURE_GATE_INLINE uint64_t tenure_gate_check_epoch(const tenure_gate_cell *cell, uint64_t epoch) {
   const uint64_t seen = __atomic_load_n(&cell->epoch_seen, __ATOMIC_ACQUIRE);
-  return epoch >= seen ? 0 : seen;
+  if (TENURE_GATE_LIKELY(epoch >= seen)) return 0;
+  TENURE_GATE_REQUIRE_LAYOUT();
+  return seen;
 }
 
 #ifdef __cplusplus

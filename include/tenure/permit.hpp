@@ -132,7 +132,7 @@ class GateRef {
 /// Shares one permit among all writes that a thread performs for one command.
 ///
 ///     std::string Connection::execute(Command& command) {
-///       tenure::Scope scope(gate);
+///       tenure::Scope scope(gate, tenure::WriteClass::Client);
 ///       if (!scope) return rejected(scope);
 ///       std::string reply = command.run();  // calls Storage::write()
 ///       return scope.finish() == tenure::Verdict::Held ? reply : unknown_outcome();
@@ -146,25 +146,25 @@ class GateRef {
 ///     }
 ///
 /// A thread's outermost scope takes the permit, and nested scopes share it or its rejection,
-/// whatever their own write class. The storage layer can therefore open a scope for every write,
-/// which also covers background work and commands that are not known to write.
+/// so the storage layer can open a scope for every write. That also covers background work and
+/// commands that are not known to write.
+///
+/// A scope that names no class inherits the class of the enclosing scope. A scope that names one
+/// never shares a Replication or Bootstrap permit: it takes its own, and gets its own verdict.
 ///
 /// A scope lives on one thread's stack. Do not keep one while waiting for a client, or in fibers or
 /// coroutines that can change threads; pass a Permit instead.
 class Scope {
  public:
-  explicit Scope(GateRef gate, WriteClass write_class = WriteClass::Client) noexcept
-      : outer_(find(gate.cell())),
-        cell_(gate.cell()),
-        own_(outer_ != nullptr ? Permit() : gate.enter(write_class)) {
-    if (outer_ != nullptr) return;
-    below_ = top_;
-    top_ = this;
-  }
+  /// Shares the enclosing scope's permit, or else requests one for a client write.
+  explicit Scope(GateRef gate) noexcept : Scope(gate, WriteClass::Client, find(gate.cell())) {}
+  /// Shares the enclosing scope's permit only if its class requires the lease.
+  explicit Scope(GateRef gate, WriteClass write_class) noexcept
+      : Scope(gate, write_class, find_leased(gate.cell())) {}
   Scope(const Scope&) = delete;
   Scope& operator=(const Scope&) = delete;
   static void* operator new(size_t) = delete;
-  /// Releases the permit of an unfinished outermost scope. Its writes must not be acknowledged.
+  /// Releases the permit of an unfinished scope that owns one. Its writes must not be acknowledged.
   ~Scope() { unlink(); }
 
   /// Returns whether writes are admitted.
@@ -177,8 +177,8 @@ class Scope {
   uint64_t epoch() const noexcept { return permit().epoch(); }
   /// See Permit::precommit(). The result is shared by all scopes of the permit.
   bool precommit() noexcept { return permit().precommit(); }
-  /// Finishes the scope. Only the outermost scope releases the permit, and only its verdict allows
-  /// an acknowledgement. In a nested scope, Verdict::Held means that the caller may continue.
+  /// Finishes the scope. Only the scope that owns the permit releases it, and only its verdict
+  /// allows an acknowledgement. If nested(), Verdict::Held means that the caller may continue.
   [[nodiscard]] Verdict finish() noexcept {
     if (outer_ != nullptr) return outer_->own_ ? Verdict::Held : Verdict::Uncertain;
     unlink();
@@ -186,12 +186,26 @@ class Scope {
   }
 
  private:
+  Scope(GateRef gate, WriteClass write_class, Scope* outer) noexcept
+      : outer_(outer),
+        cell_(gate.cell()),
+        own_(outer != nullptr ? Permit() : gate.enter(write_class)),
+        requires_lease_(write_class == WriteClass::Client ||
+                        write_class == WriteClass::Deferrable) {
+    if (outer != nullptr) return;
+    below_ = top_;
+    top_ = this;
+  }
   Permit& permit() noexcept { return outer_ != nullptr ? outer_->own_ : own_; }
   const Permit& permit() const noexcept { return outer_ != nullptr ? outer_->own_ : own_; }
   static Scope* find(const tenure_gate_cell* cell) noexcept {
     Scope* scope = top_;
     while (scope != nullptr && scope->cell_ != cell) scope = scope->below_;
     return scope;
+  }
+  static Scope* find_leased(const tenure_gate_cell* cell) noexcept {
+    Scope* scope = find(cell);
+    return scope != nullptr && scope->requires_lease_ ? scope : nullptr;
   }
   void unlink() noexcept {
     for (Scope** link = &top_; *link != nullptr; link = &(*link)->below_) {
@@ -201,12 +215,13 @@ class Scope {
     }
   }
 
-  // This thread's outermost scopes, one per gate.
+  // This thread's scopes that own a permit, innermost first.
   static inline thread_local Scope* top_ TENURE_GATE_TLS = nullptr;
   Scope* const outer_;
   Scope* below_ = nullptr;
   const tenure_gate_cell* const cell_;
   Permit own_;
+  const bool requires_lease_;
 };
 
 }  // namespace tenure

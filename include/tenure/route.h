@@ -122,7 +122,10 @@ TENURE_GATE_INLINE int tenure_route_enter(const tenure_routes *routes, uint32_t 
 TENURE_GATE_INLINE int tenure_route_extend(const tenure_route_permit *permit, uint32_t shard) {
   int reason = TENURE_REASON_UNKNOWN_SHARD;
   const uint64_t word = tenure_route_word(permit->routes, shard, &reason);
-  if (TENURE_GATE_UNLIKELY(word == 0)) return reason;
+  if (TENURE_GATE_UNLIKELY(word == 0)) {
+    TENURE_GATE_REQUIRE_LAYOUT();
+    return reason;
+  }
   return tenure_route_gate(permit->routes, word) == permit->gate.cell ? TENURE_REASON_NONE
                                                                       : TENURE_REASON_AWAY;
 }

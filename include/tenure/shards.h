@@ -104,7 +104,7 @@ typedef int32_t tenure_shard_action;
 /**
  * Whether a replica may serve a read.
  */
-enum tenure_read_decision
+enum tenure_read_action
 #if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
   : int32_t
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
@@ -112,25 +112,25 @@ enum tenure_read_decision
   /**
    * Serve the read now.
    */
-  TENURE_READ_DECISION_SERVE = 0,
+  TENURE_READ_ACTION_SERVE = 0,
   /**
    * Serve it after applying the given position.
    */
-  TENURE_READ_DECISION_WAIT = 1,
+  TENURE_READ_ACTION_WAIT = 1,
   /**
    * No read-index response is recent enough: send a request, or wait for the next response.
    */
-  TENURE_READ_DECISION_REQUEST = 2,
+  TENURE_READ_ACTION_REQUEST = 2,
   /**
    * Forward the read to the primary.
    */
-  TENURE_READ_DECISION_FORWARD = 3,
+  TENURE_READ_ACTION_FORWARD = 3,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
-typedef enum tenure_read_decision tenure_read_decision;
+typedef enum tenure_read_action tenure_read_action;
 #else
-typedef int32_t tenure_read_decision;
+typedef int32_t tenure_read_action;
 #endif // __STDC_VERSION__ >= 202311L
 #endif // __cplusplus
 
@@ -931,7 +931,7 @@ int32_t tenure_shards_begin_read(struct tenure_shards shards,
  * @param read The read.
  * @param shard Shard number.
  * @param applied Position up to which this replica has applied the primary's log.
- * @param out_decision Receives a #tenure_read_decision.
+ * @param out_decision Receives a #tenure_read_action.
  * @param out_position Receives the position to wait for, or 0. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.

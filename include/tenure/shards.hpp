@@ -87,9 +87,9 @@ struct ShardCommand : tenure_shard_command {
 using ShardRead = tenure_read;
 
 /// The result of Shards::may_read().
-struct ReadCheck {
-  ReadDecision decision;
-  uint64_t position;  ///< With ReadDecision::Wait, the position to apply first.
+struct ReadDecision {
+  ReadAction action;
+  uint64_t position;  ///< With ReadAction::Wait, the position to apply first.
 };
 
 /// Permission for one write to shards of one group. A cutover waits until it is finished or
@@ -331,13 +331,13 @@ class Shards {
     return detail::get<ShardRead>(tenure_shards_begin_read, get(), level);
   }
   /// Decides whether this replica, which has applied the log up to `applied`, may serve a read.
-  Result<ReadCheck> may_read(const ShardRead& read, uint32_t shard, uint64_t applied) const {
-    int32_t decision = 0;
+  Result<ReadDecision> may_read(const ShardRead& read, uint32_t shard, uint64_t applied) const {
+    int32_t action = 0;
     uint64_t position = 0;
     const auto done =
-        detail::call(tenure_shards_may_read, get(), read, shard, applied, &decision, &position);
+        detail::call(tenure_shards_may_read, get(), read, shard, applied, &action, &position);
     if (!done) return done.error();
-    return ReadCheck{static_cast<ReadDecision>(decision), position};
+    return ReadDecision{static_cast<ReadAction>(action), position};
   }
   /// Builds a request to send to a primary every 200 ms, over the host's own link.
   Result<std::string> read_index_request(std::string_view peer) const {

@@ -23,7 +23,7 @@ extern "C" {
  *   TENURE_ANY_REVISION.
  * @param out_revision Receives the new revision. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return See tenure_orchestrator_put().
+ * @return See tenure_orchestrator_schedule().
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_themis_put(tenure_orchestrator orchestrator,

@@ -37,7 +37,7 @@ class DatabaseMaintenanceOrchestrator {
       if (auto set = apply_lock(*orchestrator); !set) return set;
     }
     for (const auto& [type, handler] : handlers_) {
-      if (auto registered = orchestrator->on(type, handler); !registered) return registered;
+      if (auto registered = orchestrator->task(type, handler); !registered) return registered;
     }
     const std::lock_guard<std::mutex> lock(mutex_);
     orchestrator_ = orchestrator;
@@ -114,7 +114,7 @@ class DatabaseMaintenanceOrchestrator {
     const std::lock_guard<std::mutex> settings(settings_);
     handlers_[task_type] = handler;
     const auto orchestrator = running();
-    return orchestrator ? orchestrator->on(task_type, std::move(handler)) : Result<void>();
+    return orchestrator ? orchestrator->task(task_type, std::move(handler)) : Result<void>();
   }
   /// Returns a JSON array of task types.
   Result<std::string> listTaskHandlers() const {

@@ -118,7 +118,7 @@ class Orchestrator(NonCopyable):
         return precondition
 
     def set_topology(self, topology: Callable[[str], Any] | None) -> None:
-        """Sets the callback that lists the shards, for schedules with the scope ``each_shard``.
+        """Sets the callback that lists the targets, for schedules with the scope ``each_target``.
 
         See :meth:`tenure.orchestrator.Orchestrator.set_topology`.
         """

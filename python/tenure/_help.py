@@ -56,7 +56,7 @@ SHARD_OPTIONS = """\
 """
 
 SCHEDULE_FIELDS = """\
-- ``scope``: required. ``"singleton"``, ``"each_node"`` or ``"each_shard"``, or a mapping
+- ``scope``: required. ``"singleton"``, ``"each_node"`` or ``"each_target"``, or a mapping
   such as ``{"each_node": {"max_parallel": 1}}``.
 - ``cron``: cron expression. Without ``cron`` or ``every``, the schedule runs only on
   request.

@@ -70,7 +70,7 @@ It returns ``None`` if the run may start on this node now, or the reason for pos
 """
 
 Topology = Callable[[str], Mapping[str, "list[str]"]]
-"""A function that takes a schedule ID and maps each shard to the nodes that store it."""
+"""A function that takes a schedule ID and maps each target to the nodes that store it."""
 
 PreconditionT = TypeVar("PreconditionT", bound=Precondition)
 HandlerT = TypeVar("HandlerT", bound=TaskHandler)
@@ -109,7 +109,7 @@ class Task(NonCopyable):
 
     @property
     def target(self) -> str:
-        """Name of the node or shard that the run targets. Empty for a singleton."""
+        """Name of the node or topology target of the run. Empty for a singleton."""
         return self._core.target
 
     @property
@@ -276,8 +276,8 @@ def _check_precondition(precondition: Precondition, request: _core.HostRequest) 
 def _query_topology(topology: Topology, request: _core.HostRequest) -> None:
     try:
         result = [
-            (str(shard), [nodes] if isinstance(nodes, str) else list(nodes))
-            for shard, nodes in topology(request.schedule).items()
+            (str(target), [nodes] if isinstance(nodes, str) else list(nodes))
+            for target, nodes in topology(request.schedule).items()
         ]
         request.targets(result)
     except BaseException as error:
@@ -336,14 +336,14 @@ class Orchestrator(NonCopyable):
         return precondition
 
     def set_topology(self, topology: Topology | None) -> None:
-        """Sets the callback that lists the shards, for schedules with the scope ``each_shard``.
+        """Sets the callback that lists the targets, for schedules with the scope ``each_target``.
 
-        ``topology(schedule_id)`` returns ``{"shard": ["node", ...]}``, mapping each shard to the
+        ``topology(schedule_id)`` returns ``{"target": ["node", ...]}``, mapping each target to the
         nodes that store it. It is called before each tick, on a dedicated thread, on the node that
         assigns runs. Set it on every node that is eligible to assign runs.
 
-        If the callback raises or takes longer than 5 s, the last known shards are used, and
-        ``status()["shards"]`` and ``health()`` report the failure. There are no shards until it
+        If the callback raises or takes longer than 5 s, the last known targets are used, and
+        ``status()["targets"]`` and ``health()`` report the failure. There are no targets until it
         first succeeds.
         """
         callback = (

@@ -155,7 +155,9 @@ class Runner(CallRunner):
         except OSError as error:
             plug.failed(number, UnavailableError.code, f"{method}: {error!r}")
         except NotImplementedError:
-            plug.failed(number, UnsupportedError.code, f"{method}: not supported by the lock service")
+            plug.failed(
+                number, UnsupportedError.code, f"{method}: not supported by the lock service"
+            )
         except BaseException as error:
             # This thread serves other calls too, so it must survive even sys.exit().
             log(logging.ERROR, "the lock service failed in %s", method, error=error)

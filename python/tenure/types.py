@@ -182,12 +182,12 @@ class PeerChange:
     node: str
     old: PeerState | None
     """Previously reported state, or ``None`` in the first report."""
-    new: PeerState
+    current: PeerState
     incarnation: int
 
     def __post_init__(self) -> None:
         _convert(self, "old", PeerState)
-        _convert(self, "new", PeerState)
+        _convert(self, "current", PeerState)
 
 
 @dataclasses.dataclass(frozen=True)

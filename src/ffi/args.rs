@@ -62,13 +62,18 @@ pub(super) unsafe fn array<'a, T>(first: *const T, count: usize, name: &str) -> 
     Ok(unsafe { std::slice::from_raw_parts(first, count) })
 }
 
-/// Reads an options struct, or returns `None` for NULL.
+/// Reads an options struct, or returns `None` for NULL. `min_size` is the struct's size in its
+/// first release.
 ///
 /// # Safety
 /// `input` must be NULL or satisfy [`sized`], and everything it points to must be readable.
-pub(super) unsafe fn options<T: Copy>(input: *const T, name: &str) -> Result<Option<T>> {
+pub(super) unsafe fn options<T: Copy>(
+    input: *const T,
+    name: &str,
+    min_size: usize,
+) -> Result<Option<T>> {
     // SAFETY: guaranteed by the caller.
-    (!input.is_null()).then(|| unsafe { sized(input, name, size_of::<T>()) }).transpose()
+    (!input.is_null()).then(|| unsafe { sized(input, name, min_size) }).transpose()
 }
 
 /// Returns `count` if it is in `1..=max`.

@@ -149,6 +149,8 @@ pub struct tenure_event {
     pub reason: i32,
     /// A #tenure_loss_reason.
     pub loss_reason: i32,
+    /// Always 0.
+    pub reserved: u32,
 }
 
 /// Receives events. The rules of #tenure_done_fn apply, except that it runs any number of times.
@@ -296,6 +298,7 @@ const BLANK: tenure_event = tenure_event {
     phase: 0,
     reason: 0,
     loss_reason: 0,
+    reserved: 0,
 };
 
 /// The result borrows from `change`.

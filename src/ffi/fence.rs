@@ -80,6 +80,7 @@ pub unsafe extern "C" fn tenure_epoch_admit(
     err: *mut tenure_error,
 ) -> i32 {
     guard(err, || {
+        install_panic_hook();
         let record = OutParameter::required(out_record, "out_record")?;
         let raised = OutParameter::optional(out_raised, "out_raised")?;
         // SAFETY: guaranteed by the caller.
@@ -108,6 +109,7 @@ pub unsafe extern "C" fn tenure_epoch_read(
     err: *mut tenure_error,
 ) -> i32 {
     guard(err, || {
+        install_panic_hook();
         let out = OutParameter::required(out_epoch, "out_epoch")?;
         // SAFETY: guaranteed by the caller.
         let stored = unsafe { bytes(stored, "stored", TEXT_MAX)? };
@@ -132,6 +134,7 @@ pub unsafe extern "C" fn tenure_epoch_fence_create(
     err: *mut tenure_error,
 ) -> i32 {
     guard(err, || {
+        install_panic_hook();
         check_may_block()?;
         // SAFETY: guaranteed by the caller.
         EpochFence::create(unsafe { self::path(path)? })

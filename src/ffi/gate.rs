@@ -21,6 +21,18 @@ use crate::base::{Config, Error, Result};
 use crate::gate::{CounterSlot, GateCell, GateMode, Heartbeat, HeartbeatRejection, RawPermit};
 use crate::node::{Gate, METADATA_MAX};
 
+/// Size of `tenure_gate_state` in its first release.
+const GATE_STATE_MIN_SIZE: usize = 104;
+
+/// Size of `tenure_heartbeat` in its first release.
+const HEARTBEAT_MIN_SIZE: usize = 64;
+
+/// Size of `tenure_heartbeat_reply` in its first release.
+const HEARTBEAT_REPLY_MIN_SIZE: usize = 40;
+
+/// Size of `tenure_gate_opts` in its first release.
+const GATE_OPTS_MIN_SIZE: usize = 24;
+
 /// Maximum length of a name argument. The core enforces a tighter limit.
 const NAME_MAX: usize = 256;
 
@@ -101,7 +113,7 @@ pub struct tenure_heartbeat {
     /// Lease TTL in ms, from `gate.ttl_min_ms` to `gate.ttl_max_ms`. It counts from the time the
     /// nonce was issued or, with the unsafe option `gate.trust_receipt` and no nonce, from receipt.
     pub ttl_ms: u64,
-    /// A nonce issued by this gate.
+    /// A nonce issued by this gate. Must be 0 without TENURE_HEARTBEAT_NONCE.
     pub nonce: u64,
     /// Must be 0.
     pub reserved: [u64; 4],
@@ -123,6 +135,8 @@ pub struct tenure_heartbeat_reply {
     pub next_nonce: u64,
     /// A #tenure_heartbeat_rejection.
     pub rejection: i32,
+    /// Always 0.
+    pub reserved: u32,
 }
 
 /// State of a gate, and its counters since it was opened.
@@ -305,10 +319,9 @@ pub unsafe extern "C" fn tenure_gate_heartbeat(
             return Err(Error::invalid("heartbeat", "is NULL"));
         }
         // SAFETY: guaranteed by the caller.
-        let reply =
-            unsafe { SizedOut::new(out_reply, "out_reply", size_of::<tenure_heartbeat_reply>())? };
+        let reply = unsafe { SizedOut::new(out_reply, "out_reply", HEARTBEAT_REPLY_MIN_SIZE)? };
         // SAFETY: guaranteed by the caller.
-        let h = unsafe { sized(heartbeat, "heartbeat", size_of::<tenure_heartbeat>())? };
+        let h = unsafe { sized(heartbeat, "heartbeat", HEARTBEAT_MIN_SIZE)? };
         if h.flags & !TENURE_HEARTBEAT_NONCE != 0 {
             return Err(Error::invalid(
                 "heartbeat.flags",
@@ -317,6 +330,9 @@ pub unsafe extern "C" fn tenure_gate_heartbeat(
         }
         reserved("heartbeat", &h.reserved)?;
         let nonce = (h.flags & TENURE_HEARTBEAT_NONCE != 0).then_some(h.nonce);
+        if nonce.is_none() && h.nonce != 0 {
+            return Err(Error::invalid("heartbeat.nonce", "requires TENURE_HEARTBEAT_NONCE"));
+        }
         let response = g.0.heartbeat(&Heartbeat {
             epoch: h.epoch,
             ttl_ns: h.ttl_ms.saturating_mul(NS_PER_MS),
@@ -331,6 +347,7 @@ pub unsafe extern "C" fn tenure_gate_heartbeat(
                 remaining_ms: response.grant.remaining_ns / NS_PER_MS,
                 next_nonce: response.next_nonce,
                 rejection: rejection_to_c(response.grant.rejection) as i32,
+                reserved: 0,
             });
         }
         Ok(())
@@ -615,7 +632,7 @@ pub unsafe extern "C" fn tenure_gate_state_of(
 ) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
         // SAFETY: guaranteed by the caller.
-        let out = unsafe { SizedOut::new(out_state, "out_state", size_of::<tenure_gate_state>())? };
+        let out = unsafe { SizedOut::new(out_state, "out_state", GATE_STATE_MIN_SIZE)? };
         let s = g.0.status();
         let state = tenure_gate_state {
             struct_size: 0,
@@ -686,7 +703,7 @@ unsafe fn gate_settings(opts: *const tenure_gate_opts) -> Result<Config> {
     let mut config = Config::new();
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let Some(opts) = options(opts, "opts")? else { return Ok(config) };
+        let Some(opts) = options(opts, "opts", GATE_OPTS_MIN_SIZE)? else { return Ok(config) };
         reserved("opts", &[opts.reserved0.into()])?;
         let settings = array(opts.settings, opts.setting_count, "opts.settings")?;
         apply_settings(&mut config, settings)?;

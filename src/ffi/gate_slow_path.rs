@@ -14,13 +14,13 @@ const HELD: i32 = tenure_verdict::Held as i32;
 const UNCERTAIN: i32 = tenure_verdict::Uncertain as i32;
 
 #[unsafe(no_mangle)]
-pub extern "C" fn tenure_gate_thread_index() -> u32 {
+pub extern "C" fn tenure_gate_thread_index_v2() -> u32 {
     // The header treats 0 as "not looked up yet", so it retries after a panic.
     catch_panic(0, gate::thread_index)
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_enter_slow(
+pub unsafe extern "C" fn tenure_gate_enter_slow_v2(
     cell: *const GateCell,
     write_class: u32,
     out_permit: *mut RawPermit,
@@ -47,7 +47,7 @@ pub unsafe extern "C" fn tenure_gate_enter_slow(
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_finish_slow(permit: *mut RawPermit) -> i32 {
+pub unsafe extern "C" fn tenure_gate_finish_slow_v2(permit: *mut RawPermit) -> i32 {
     catch_panic(UNCERTAIN, || {
         // SAFETY: the permit is NULL or used only by the calling thread.
         unsafe { permit.as_mut() }.map_or(UNCERTAIN, |permit| code(gate::finish_slow(permit)))
@@ -55,7 +55,7 @@ pub unsafe extern "C" fn tenure_gate_finish_slow(permit: *mut RawPermit) -> i32 
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_precommit_slow(permit: *const RawPermit) -> i32 {
+pub unsafe extern "C" fn tenure_gate_precommit_slow_v2(permit: *const RawPermit) -> i32 {
     catch_panic(UNCERTAIN, || {
         // SAFETY: guaranteed by the caller.
         unsafe { permit.as_ref() }.map_or(UNCERTAIN, |permit| code(gate::precommit_slow(permit)))
@@ -63,7 +63,7 @@ pub unsafe extern "C" fn tenure_gate_precommit_slow(permit: *const RawPermit) ->
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_leave_slow(permit: *mut RawPermit) {
+pub unsafe extern "C" fn tenure_gate_leave_slow_v2(permit: *mut RawPermit) {
     catch_panic((), || {
         // SAFETY: guaranteed by the caller.
         if let Some(permit) = unsafe { permit.as_mut() } {
@@ -73,7 +73,10 @@ pub unsafe extern "C" fn tenure_gate_leave_slow(permit: *mut RawPermit) {
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_gate_check_slow(cell: *const GateCell, out_epoch: *mut u64) -> i32 {
+pub unsafe extern "C" fn tenure_gate_check_slow_v2(
+    cell: *const GateCell,
+    out_epoch: *mut u64,
+) -> i32 {
     catch_panic(DenialReason::Poisoned as i32, || {
         match cell_of(cell).map_or(Err(DenialReason::Closed), gate::check_slow) {
             Ok(epoch) => {

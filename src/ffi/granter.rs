@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::args::{OutParameter, bytes, check_limit, ms_up, text, timeout};
+use super::args::{OutParameter, bytes, ms_up, text, timeout};
 use super::base::{tenure_bytes, tenure_error};
 use super::gate::{TENURE_HEARTBEAT_NONCE, tenure_heartbeat};
 use super::guard::{guard_blocking, guard_clone, guard_on, guard_or};
@@ -264,11 +264,10 @@ pub extern "C" fn tenure_granter_free(granter: tenure_granter) {
     });
 }
 
-/// Lists the leases that granters have issued, sorted by key.
+/// Lists all leases that granters have issued, sorted by key.
 ///
 /// @param node Node handle.
 /// @param prefix Key prefix, at most 1024 bytes. Empty matches every key.
-/// @param limit Maximum number of leases, 1 to 65536.
 /// @param out_leases Receives the array, or NULL if it is empty. Free it with tenure_free().
 /// @param out_count Receives the number of elements.
 /// @param err Receives error details. May be NULL.
@@ -278,18 +277,16 @@ pub extern "C" fn tenure_granter_free(granter: tenure_granter) {
 pub unsafe extern "C" fn tenure_node_issued_leases(
     node: tenure_node,
     prefix: tenure_bytes,
-    limit: usize,
     out_leases: *mut *mut tenure_issued_lease,
     out_count: *mut usize,
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         let out = OwnedOut::list(out_leases, "out_leases", out_count)?;
-        check_limit("limit", limit, 1 << 16)?;
         // SAFETY: guaranteed by the caller.
         unsafe {
             out.put(
-                n.node.issued_leases(bytes(prefix, "prefix", KEY_MAX)?, limit)?,
+                n.node.issued_leases(bytes(prefix, "prefix", KEY_MAX)?, usize::MAX)?,
                 |arena, lease| tenure_issued_lease {
                     key: arena.bytes(lease.key.as_bytes()),
                     holder: arena.bytes(lease.holder),

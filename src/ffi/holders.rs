@@ -8,7 +8,7 @@ use super::node::{NodeObject, tenure_node};
 use super::owned::{Arena, OwnedOut};
 use super::session::key_from_c;
 use super::session::{SessionObject, tenure_session};
-use crate::base::key::KEY_MAX;
+use crate::base::key::{KEY_MAX, Key};
 use crate::node::{Holder, LockMode, Waiter};
 
 /// A holder of a lock, or a waiter in its queue.
@@ -163,7 +163,8 @@ pub unsafe extern "C" fn tenure_session_contenders(
 ///
 /// @param node Node handle.
 /// @param prefix Key prefix, at most 1024 bytes. Empty matches every key.
-/// @param limit Maximum number of locks, 1 to 1048576.
+/// @param after Last key of the previous page, or empty for the first page.
+/// @param limit Maximum number of locks, 1 to 1048576. A shorter page is the last one.
 /// @param out_locks Receives the array, or NULL if it is empty. Free it with tenure_free().
 /// @param out_count Receives the number of elements.
 /// @param err Receives error details. May be NULL.
@@ -174,6 +175,7 @@ pub unsafe extern "C" fn tenure_session_contenders(
 pub unsafe extern "C" fn tenure_node_locks(
     node: tenure_node,
     prefix: tenure_bytes,
+    after: tenure_bytes,
     limit: usize,
     out_locks: *mut *mut tenure_lock_info,
     out_count: *mut usize,
@@ -184,7 +186,10 @@ pub unsafe extern "C" fn tenure_node_locks(
         check_limit("limit", limit, 1 << 20)?;
         // SAFETY: guaranteed by the caller.
         unsafe {
-            out.put(n.node.locks(bytes(prefix, "prefix", KEY_MAX)?, limit)?, |arena, info| {
+            let prefix = bytes(prefix, "prefix", KEY_MAX)?;
+            let after = bytes(after, "after", KEY_MAX)?;
+            let after = (!after.is_empty()).then(|| Key::new(after)).transpose()?;
+            out.put(n.node.locks_after(prefix, after.as_ref(), limit)?, |arena, info| {
                 let (holders, holder_count) = arena.list(info.holders, holder_to_c);
                 tenure_lock_info { key: arena.bytes(info.key.as_bytes()), holders, holder_count }
             })

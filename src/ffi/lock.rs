@@ -23,6 +23,9 @@ use crate::node::{
     AcquireId, LockMode, LockOptions, LockTerms, METADATA_MAX, REVOKE_REASON_MAX, Renew,
 };
 
+/// Size of `tenure_lock_opts` in its first release.
+const LOCK_OPTS_MIN_SIZE: usize = 64;
+
 /// The callback that receives the result of an asynchronous operation.
 struct CompletionCallback {
     call: unsafe extern "C-unwind" fn(*mut c_void, i32, u64, *const tenure_error),
@@ -90,7 +93,7 @@ pub(super) unsafe fn lock_terms<'a>(input: *const tenure_lock_opts) -> Result<Lo
     }
     let mut buffer = MaybeUninit::uninit();
     // SAFETY: guaranteed by the caller.
-    let o = unsafe { sized_in(&mut buffer, input, "opts", size_of::<tenure_lock_opts>())? };
+    let o = unsafe { sized_in(&mut buffer, input, "opts", LOCK_OPTS_MIN_SIZE)? };
     if o.flags & !TENURE_LOCK_MANUAL != 0 {
         return Err(out_of_range("opts.flags", o.flags.into()));
     }

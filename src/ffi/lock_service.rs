@@ -14,6 +14,9 @@ use crate::base::{Error, Result, Status};
 use crate::node::Node;
 use crate::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 
+/// Size of `tenure_lock_service` in its first release.
+pub(super) const LOCK_SERVICE_MIN_SIZE: usize = 136;
+
 /// Adapts the C callbacks to [`LockService`].
 pub(super) struct HostLockService {
     node_id: String,
@@ -169,9 +172,8 @@ pub unsafe extern "C" fn tenure_node_open_with_service_abi(
             return Err(Error::invalid("service", "is NULL"));
         }
         // SAFETY: guaranteed by the caller.
-        let service = unsafe {
-            HostLockService::new(&sized(service, "service", size_of::<tenure_lock_service>())?)?
-        };
+        let service =
+            unsafe { HostLockService::new(&sized(service, "service", LOCK_SERVICE_MIN_SIZE)?)? };
         service.host.clone().register(|| {
             let service = Arc::new(service);
             let node = open_serving(&config, || Node::open_with_service(&config, service))?;

@@ -19,6 +19,9 @@ use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, Status};
 use crate::node::{Node, Watch};
 
+/// Size of `tenure_node_opts` in its first release.
+const NODE_OPTS_MIN_SIZE: usize = 40;
+
 const ADDRESSES_MAX: usize = 1 << 16;
 
 #[derive(Clone)]
@@ -123,7 +126,7 @@ pub(super) unsafe fn prepare_open(
     let mut config = Config::new();
     // SAFETY: guaranteed by the caller.
     unsafe {
-        if let Some(opts) = options(opts, "opts")? {
+        if let Some(opts) = options(opts, "opts", NODE_OPTS_MIN_SIZE)? {
             reserved("opts", &[opts.reserved0.into()])?;
             config.load(text(opts.config, "opts.config", 1 << 20)?)?;
             apply_settings(

@@ -6,10 +6,10 @@ use std::ffi::c_char;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, options, sized, text};
+use super::args::{OutParameter, options, reserved, sized, text};
 use super::base::{tenure_bytes, tenure_error, tenure_pair};
 use super::guard::{guard_blocking, guard_clone, guard_free};
-use super::lock_service::{HostLockService, tenure_lock_service};
+use super::lock_service::{HostLockService, LOCK_SERVICE_MIN_SIZE, tenure_lock_service};
 use super::log::check_may_block;
 use super::node::{NodeObject, tenure_node};
 use super::owned::{OwnedOut, TextOut, json};
@@ -18,6 +18,12 @@ use super::table;
 use super::table::HandleObject;
 use crate::base::Result;
 use crate::node::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
+
+/// Size of `tenure_run_opts` in its first release.
+const RUN_OPTS_MIN_SIZE: usize = 64;
+
+/// Size of `tenure_orchestrator_opts` in its first release.
+const ORCHESTRATOR_OPTS_MIN_SIZE: usize = 48;
 
 const NAME_MAX: usize = 1024;
 
@@ -68,8 +74,10 @@ pub struct tenure_orchestrator_opts {
     /// Whether this node may become the driver, which dispatches work. Default: true.
     pub drive: bool,
     /// Unsafe option: keep schedules in memory and coordinate only through the lock of
-    /// tenure_orchestrator_set_lock(). A tick can then run on several nodes.
+    /// tenure_orchestrator_set_distributed_lock(). A tick can then run on several nodes.
     pub lock_only: bool,
+    /// Must be 0.
+    pub reserved: [u8; 2],
 }
 
 /// Options of a requested run.
@@ -164,7 +172,7 @@ pub extern "C" fn tenure_orchestrator_free(orchestrator: tenure_orchestrator) {
 ///   #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_put(
+pub unsafe extern "C" fn tenure_orchestrator_schedule(
     orchestrator: tenure_orchestrator,
     schedule: *const tenure_schedule,
     expected: u64,
@@ -412,7 +420,7 @@ pub unsafe extern "C" fn tenure_orchestrator_cancel(
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_set_lock(
+pub unsafe extern "C" fn tenure_orchestrator_set_distributed_lock(
     orchestrator: tenure_orchestrator,
     service: *const tenure_lock_service,
     err: *mut tenure_error,
@@ -422,9 +430,8 @@ pub unsafe extern "C" fn tenure_orchestrator_set_lock(
             return o.0.set_distributed_lock(None);
         }
         // SAFETY: guaranteed by the caller.
-        let service = unsafe {
-            HostLockService::new(&sized(service, "service", size_of::<tenure_lock_service>())?)?
-        };
+        let service =
+            unsafe { HostLockService::new(&sized(service, "service", LOCK_SERVICE_MIN_SIZE)?)? };
         let host = service.host.clone();
         host.register(|| o.0.set_distributed_lock(Some(Arc::new(service))))
     })
@@ -434,7 +441,7 @@ pub unsafe extern "C" fn tenure_orchestrator_set_lock(
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param schedule Schedule ID.
-/// @param limit Maximum number of ticks.
+/// @param limit Maximum number of ticks, at most 100000.
 /// @param out_ticks Receives the times in Unix ms, or NULL if there are none. Free it with
 ///   tenure_free().
 /// @param out_count Receives the number of elements.
@@ -487,7 +494,7 @@ pub(super) unsafe fn report_json(
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_schedule(
+pub unsafe extern "C" fn tenure_orchestrator_get(
     orchestrator: tenure_orchestrator,
     schedule: tenure_bytes,
     out_text: *mut *mut c_char,
@@ -671,7 +678,10 @@ pub(super) fn expected_revision(expected: u64) -> Option<u64> {
 unsafe fn options_from_c(opts: *const tenure_orchestrator_opts) -> Result<OrchestratorOptions> {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let Some(o) = options(opts, "opts")? else { return Ok(OrchestratorOptions::default()) };
+        let Some(o) = options(opts, "opts", ORCHESTRATOR_OPTS_MIN_SIZE)? else {
+            return Ok(OrchestratorOptions::default());
+        };
+        reserved("opts", &o.reserved.map(u64::from))?;
         let converted = OrchestratorOptions {
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
             version: o.version,
@@ -692,7 +702,9 @@ unsafe fn options_from_c(opts: *const tenure_orchestrator_opts) -> Result<Orches
 unsafe fn run_options_from_c(opts: *const tenure_run_opts) -> Result<RunNow> {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let Some(o) = options(opts, "opts")? else { return Ok(RunNow::default()) };
+        let Some(o) = options(opts, "opts", RUN_OPTS_MIN_SIZE)? else {
+            return Ok(RunNow::default());
+        };
         let params = string_from_c(o.params, "opts.params")?;
         Ok(RunNow {
             target: string_from_c(o.target, "opts.target")?,

@@ -9,7 +9,7 @@ use super::callback::HostCallback;
 use super::guard::{guard_clone, guard_or};
 use super::orchestrator::{OrchestratorObject, tenure_orchestrator};
 use crate::base::{Error, Result, Status};
-use crate::node::orchestrator::ShardList;
+use crate::node::orchestrator::TargetList;
 
 const NAME_MAX: usize = 1024;
 
@@ -18,7 +18,7 @@ const NODES_MAX: usize = 1024;
 /// Collects the targets that a topology callback reports, and its first error.
 #[derive(Default)]
 struct TargetCollector {
-    shards: ShardList,
+    targets: TargetList,
     error: Option<String>,
 }
 
@@ -137,7 +137,7 @@ pub unsafe extern "C" fn tenure_orchestrator_set_topology(
                 callback.call_for_message("topology", |topology, user, err| unsafe {
                     topology(user, id, Some(add), targets, err)
                 })?;
-                collector.error.map_or(Ok(collector.shards), Err)
+                collector.error.map_or(Ok(collector.targets), Err)
             })))
         })
     })
@@ -160,7 +160,7 @@ unsafe extern "C" fn add(
     // SAFETY: guaranteed by the caller.
     match guard_or(panicked(), || unsafe { target_from_c(target, nodes, count) }) {
         Ok(target) => {
-            collector.shards.push(target);
+            collector.targets.push(target);
             Status::Ok as i32
         }
         Err(reason) => {

@@ -35,7 +35,7 @@ pub struct tenure_peer_change {
     /// The #tenure_peer_state last reported to this callback.
     pub old: i32,
     /// The new #tenure_peer_state.
-    pub now: i32,
+    pub current: i32,
     /// Increases when the peer restarts or refutes a suspicion.
     pub incarnation: u64,
     /// Node ID.
@@ -107,7 +107,7 @@ pub unsafe extern "C" fn tenure_node_watch_peers(
             let converted = tenure_peer_change {
                 struct_size: size_of::<tenure_peer_change>() as u32,
                 old: state_to_c(change.old) as i32,
-                now: state_to_c(Some(change.new)) as i32,
+                current: state_to_c(Some(change.new)) as i32,
                 incarnation: change.incarnation,
                 node: tenure_bytes::of(change.name.as_bytes()),
             };

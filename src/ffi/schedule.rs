@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::args::{array, options, out_of_range, text};
+use super::args::{array, options, out_of_range, reserved, text};
 use super::base::{tenure_bytes, tenure_pair};
 use crate::base::{Error, Result};
 use crate::node::orchestrator::{
     FoldPolicy, GapPolicy, MisfirePolicy, OverlapPolicy, PlacementPolicy, RetryPolicy, RunScope,
     Schedule, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow, WindowClosePolicy,
 };
+
+/// Size of `tenure_schedule` in its first release.
+const SCHEDULE_MIN_SIZE: usize = 304;
 
 /// The targets for which each tick runs.
 #[repr(i32)]
@@ -268,6 +271,8 @@ pub struct tenure_schedule {
     pub halt_on_failure: bool,
     /// Whether ticks start runs. Default: true.
     pub enabled: bool,
+    /// Must be 0.
+    pub reserved: [u8; 1],
 }
 
 /// Longest string that is read, in bytes. The core enforces tighter limits.
@@ -355,7 +360,7 @@ fn scope_from_c(s: &tenure_schedule) -> Result<RunScope> {
             (tenure_run_scope::EachNode as i32, each_node),
             (
                 tenure_run_scope::EachTarget as i32,
-                RunScope::EachShard { max_parallel: parallel.unwrap_or(0) },
+                RunScope::EachTarget { max_parallel: parallel.unwrap_or(0) },
             ),
         ],
     )?;
@@ -497,7 +502,9 @@ pub(super) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Sc
     };
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let s = options(input, "schedule")?.ok_or_else(|| Error::invalid("schedule", "is NULL"))?;
+        let s = options(input, "schedule", SCHEDULE_MIN_SIZE)?
+            .ok_or_else(|| Error::invalid("schedule", "is NULL"))?;
+        reserved("schedule", &s.reserved.map(u64::from))?;
         let zone = string_from_c(s.zone, "zone")?;
         let tasks = array(s.tasks, s.task_count, "tasks")?.iter().map(|task| task_from_c(task));
         let budget = |b: &tenure_budget| Ok((string_from_c(b.name, "budgets")?, b.units));

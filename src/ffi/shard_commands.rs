@@ -2,7 +2,7 @@
 
 use std::ffi::c_char;
 
-use super::args::{OutParameter, options, out_of_range};
+use super::args::{OutParameter, options, out_of_range, reserved};
 use super::base::{tenure_bytes, tenure_error};
 use super::guard::guard_blocking;
 use super::owned::{TextOut, json};
@@ -10,6 +10,9 @@ use super::schedule::{reject_unused, string_from_c, strings_from_c};
 use super::shards::{ShardsObject, tenure_shards};
 use crate::base::{Error, Result};
 use crate::node::shards::{GroupSpec, RouteCommand, ShardCommand};
+
+/// Size of `tenure_shard_command` in its first release.
+const SHARD_COMMAND_MIN_SIZE: usize = 120;
 
 /// Action of a command. Each action lists the fields of #tenure_shard_command that it uses. Other
 /// fields must keep their defaults.
@@ -82,8 +85,11 @@ pub struct tenure_shard_command {
     pub min_in_sync: u32,
     /// Maximum write pause of the cutover; 0 for the default.
     pub pause_ms: u32,
-    /// Whether the group's replicas keep their data across restarts. Default: true.
+    /// Whether every replica, including the primary, acknowledges a write only after fsync. If not,
+    /// a replica becomes a learner when its process restarts. Default: true.
     pub durable: bool,
+    /// Must be 0.
+    pub reserved: [u8; 3],
 }
 
 /// Executes a command.
@@ -144,7 +150,10 @@ pub unsafe extern "C" fn tenure_shards_plan(
 unsafe fn command_from_c(input: *const tenure_shard_command) -> Result<Option<ShardCommand>> {
     use tenure_shard_action as Action;
     // SAFETY: guaranteed by the caller.
-    let Some(c) = (unsafe { options(input, "command")? }) else { return Ok(None) };
+    let Some(c) = (unsafe { options(input, "command", SHARD_COMMAND_MIN_SIZE)? }) else {
+        return Ok(None);
+    };
+    reserved("command", &c.reserved.map(u64::from))?;
     // SAFETY: guaranteed by the caller.
     let (group, node, replaces, ranges, nodes) = unsafe {
         (

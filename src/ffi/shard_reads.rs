@@ -29,7 +29,7 @@ pub struct tenure_read {
 
 /// Whether a replica may serve a read.
 #[repr(i32)]
-pub enum tenure_read_decision {
+pub enum tenure_read_action {
     /// Serve the read now.
     Serve = 0,
     /// Serve it after applying the given position.
@@ -73,7 +73,7 @@ pub unsafe extern "C" fn tenure_shards_begin_read(
 /// @param read The read.
 /// @param shard Shard number.
 /// @param applied Position up to which this replica has applied the primary's log.
-/// @param out_decision Receives a #tenure_read_decision.
+/// @param out_action Receives a #tenure_read_action.
 /// @param out_position Receives the position to wait for, or 0. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
@@ -85,18 +85,18 @@ pub unsafe extern "C" fn tenure_shards_may_read(
     read: tenure_read,
     shard: u32,
     applied: u64,
-    out_decision: *mut i32,
+    out_action: *mut i32,
     out_position: *mut u64,
     err: *mut tenure_error,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
-        let decision = OutParameter::required(out_decision, "out_decision")?;
+        let decision = OutParameter::required(out_action, "out_action")?;
         let position = OutParameter::optional(out_position, "out_position")?;
         let (outcome, until) = match s.0.may_read(&read.into(), shard, applied)? {
-            ReadDecision::Serve => (tenure_read_decision::Serve, 0),
-            ReadDecision::Wait(position) => (tenure_read_decision::Wait, position),
-            ReadDecision::Request => (tenure_read_decision::Request, 0),
-            ReadDecision::Forward => (tenure_read_decision::Forward, 0),
+            ReadDecision::Serve => (tenure_read_action::Serve, 0),
+            ReadDecision::Wait(position) => (tenure_read_action::Wait, position),
+            ReadDecision::Request => (tenure_read_action::Request, 0),
+            ReadDecision::Forward => (tenure_read_action::Forward, 0),
         };
         // SAFETY: guaranteed by the caller.
         unsafe {

@@ -8,7 +8,7 @@ use std::mem::offset_of;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, options, sized, text};
+use super::args::{OutParameter, options, reserved, sized, text};
 use super::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
 use super::gate::GATE_LAYOUT_ID;
 use super::guard::{guard_blocking, guard_clone, guard_free, guard_on};
@@ -22,6 +22,9 @@ use super::table::HandleObject;
 use crate::base::Result;
 use crate::gate::{GateCell, ROUTE_GATE_BITS, RouteCells, RouteState};
 use crate::node::shards::{LoadWeights, ShardHost, ShardOptions, Shards};
+
+/// Size of `tenure_shards_opts` in its first release.
+const SHARDS_OPTS_MIN_SIZE: usize = 192;
 
 pub(super) const NAME_MAX: usize = 1024;
 
@@ -104,6 +107,8 @@ pub struct tenure_shards_opts {
     pub balance_weight_cpu: f32,
     /// Constant weight per shard. Default: 0.1f.
     pub balance_weight_count: f32,
+    /// Must be 0.
+    pub reserved: u32,
 }
 
 /// Opens the node's shards. With a host, the node can hold replicas. Without one, it can only
@@ -519,7 +524,10 @@ const ROUTE_LAYOUT_ID: u64 = GATE_LAYOUT_ID
 unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ShardOptions> {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let Some(o) = options(opts, "opts")? else { return Ok(ShardOptions::default()) };
+        let Some(o) = options(opts, "opts", SHARDS_OPTS_MIN_SIZE)? else {
+            return Ok(ShardOptions::default());
+        };
+        reserved("opts", &[u64::from(o.reserved)])?;
         Ok(ShardOptions {
             address: string_from_c(o.address, "opts.address")?,
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,

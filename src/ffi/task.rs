@@ -153,7 +153,7 @@ pub struct tenure_task_info {
 ///   error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_register(
+pub unsafe extern "C" fn tenure_orchestrator_task(
     orchestrator: tenure_orchestrator,
     kind: tenure_bytes,
     handler: tenure_task_fn,

@@ -22,7 +22,7 @@ const JSON_MAX: usize = 1 << 20;
 ///   TENURE_ANY_REVISION.
 /// @param out_revision Receives the new revision. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return See tenure_orchestrator_put().
+/// @return See tenure_orchestrator_schedule().
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_themis_put(

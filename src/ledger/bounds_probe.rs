@@ -430,7 +430,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         op: |n| define_schedule(Schedule { params: text(n), ..schedule("params") }),
     },
     BoundedField {
-        name: "params",
+        name: "attributes",
         max: PARAMS_MAX,
         op: |n| {
             define_schedule(Schedule {

@@ -278,8 +278,8 @@ fn no_fault_tolerance(status: &StatusView) -> Vec<Finding> {
         subject: String::new(),
         title: "The cluster cannot tolerate a member failure".to_owned(),
         text: format!(
-            "{healthy} of {total} voters are healthy, and a quorum requires {quorum}. One more failure \
-             makes the cluster unavailable."
+            "{healthy} of {total} voters are healthy, and a quorum requires {quorum}. One more \
+             failure makes the cluster unavailable."
         ),
         fix: if healthy == total { "tenure members --join-token NAME" } else { "tenure members" }
             .to_owned(),

@@ -414,7 +414,7 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
     };
     let scope = match definition.scope {
         Some(RunScope::EachNode { .. }) => "each node",
-        Some(RunScope::EachShard { .. }) => "each shard",
+        Some(RunScope::EachTarget { .. }) => "each target",
         Some(RunScope::Singleton) | None => "one node",
     };
     let (next, far_ms) = next_ticks(next, now_ms);

@@ -239,7 +239,7 @@ pub struct ScheduleRow {
     pub id: String,
     /// Human-readable description of when the schedule fires.
     pub fires: String,
-    /// `one node`, `each node` or `each shard`.
+    /// `one node`, `each node` or `each target`.
     pub scope: String,
     /// Comma-separated task names.
     pub tasks: String,

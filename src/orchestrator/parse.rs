@@ -20,7 +20,7 @@ use VariantArgument::{Fields, Nothing, Number};
 
 /// The enum-valued fields and their variants.
 const ENUM_FIELDS: &[(&str, &[(&str, VariantArgument)])] = &[
-    ("scope", &[("singleton", Nothing), ("each_node", Fields), ("each_shard", Fields)]),
+    ("scope", &[("singleton", Nothing), ("each_node", Fields), ("each_target", Fields)]),
     ("misfire", &[("skip", Nothing), ("run_once", Nothing), ("run_all", Number)]),
     (
         "overlap",

@@ -12,7 +12,7 @@ use super::calendar::hash;
 pub struct PlacementRequest<'a> {
     /// The definition against which the ledger checks the worker's eligibility.
     pub schedule: &'a Schedule,
-    /// Node or shard name; empty for a singleton.
+    /// Node or target name; empty for a singleton.
     pub target: &'a str,
     /// Restricts the run to these nodes; `None` allows all nodes.
     pub allowed_nodes: Option<&'a [String]>,

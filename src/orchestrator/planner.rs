@@ -22,7 +22,7 @@ use crate::ledger::schedules::{
 use super::backlog::{AvailableCapacity, ProposalBacklog};
 use super::calendar::Calendar;
 use super::proposals::{
-    CachedSchedule, ScheduleProposals, ShardLookup, UNAVAILABLE_POLL_MS, schedule_proposals,
+    CachedSchedule, ScheduleProposals, TargetLookup, UNAVAILABLE_POLL_MS, schedule_proposals,
 };
 
 /// Backoff before retrying a rejected proposal, in ms. A change to its schedule cancels the
@@ -219,7 +219,7 @@ impl Planner {
 
     /// Runs a planning round. `wall_ms` is the caller's wall clock, in Unix ms. `local_ms` must
     /// come from the same clock as in [`LedgerChanges::read`].
-    pub fn plan(&mut self, wall_ms: i64, local_ms: u64, shard_lookup: ShardLookup<'_>) -> Plan {
+    pub fn plan(&mut self, wall_ms: i64, local_ms: u64, target_lookup: TargetLookup<'_>) -> Plan {
         let now_ms = self.now_ms(wall_ms);
         let mut capacity = AvailableCapacity::new(
             std::mem::take(&mut self.workers),
@@ -242,7 +242,7 @@ impl Planner {
                     continue;
                 }
                 let evaluated =
-                    self.evaluate(&id, &capacity.workers, (now_ms, local_ms), shard_lookup);
+                    self.evaluate(&id, &capacity.workers, (now_ms, local_ms), target_lookup);
                 if let Some(check_ms) = evaluated.next_check_ms {
                     self.set_timer(&id, check_ms.max(now_ms + 1));
                 }
@@ -296,13 +296,13 @@ impl Planner {
         id: &str,
         workers: &[Worker],
         now: (i64, u64),
-        shard_lookup: ShardLookup<'_>,
+        target_lookup: TargetLookup<'_>,
     ) -> ScheduleProposals {
         self.backlog.remove(id);
         let global_pause_ms = self.paused.as_ref().map(|p| p.until_ms);
         self.schedules
             .get_mut(id)
-            .map(|cached| schedule_proposals(cached, workers, global_pause_ms, now, shard_lookup))
+            .map(|cached| schedule_proposals(cached, workers, global_pause_ms, now, target_lookup))
             .unwrap_or_default()
     }
 

@@ -15,14 +15,14 @@ use super::calendar::Calendar;
 use super::misfire::due_ticks;
 use super::place::PlacementRequest;
 
-/// Poll interval for a schedule that is waiting for nodes, shards or workers, in ms.
+/// Poll interval for a schedule that is waiting for nodes, targets or workers, in ms.
 pub(super) const UNAVAILABLE_POLL_MS: i64 = 1_000;
 /// Placeholder for the worker until one is chosen.
 const UNASSIGNED: SessionId = SessionId(0);
 
-/// Looks up a schedule's shards, each with the names of its nodes. Returns `None` if they are not
+/// Looks up a schedule's targets, each with the names of its nodes. Returns `None` if they are not
 /// known yet; the caller must call [`super::planner::Planner::invalidate`] once they are.
-pub type ShardLookup<'a> = &'a dyn Fn(&Schedule) -> Option<Vec<(String, Vec<String>)>>;
+pub type TargetLookup<'a> = &'a dyn Fn(&Schedule) -> Option<Vec<(String, Vec<String>)>>;
 
 /// The parts of a run that planning needs.
 #[derive(Clone, Debug)]
@@ -110,7 +110,7 @@ impl CachedSchedule {
             Some(RunScope::EachNode { max_parallel, max_parallel_percent, .. }) => {
                 (max_parallel as usize, max_parallel_percent as usize)
             }
-            Some(RunScope::EachShard { max_parallel }) => (max_parallel as usize, 0),
+            Some(RunScope::EachTarget { max_parallel }) => (max_parallel as usize, 0),
             Some(RunScope::Singleton) | None => (0, 0),
         };
         let mut limit = if parallel == 0 { usize::MAX } else { parallel };
@@ -189,7 +189,7 @@ pub(super) fn schedule_proposals(
     workers: &[Worker],
     global_pause_ms: Option<i64>,
     (now_ms, local_ms): (i64, u64),
-    shard_lookup: ShardLookup<'_>,
+    target_lookup: TargetLookup<'_>,
 ) -> ScheduleProposals {
     let mut proposals = ScheduleProposals::default();
     let Some(calendar) = cached.calendar.clone() else { return proposals };
@@ -209,7 +209,7 @@ pub(super) fn schedule_proposals(
     }
     cached.backoff_until_ms = i64::MIN;
     let window = calendar.window_status(now_ms);
-    let Some(targets) = targets(&cached.definition, workers, shard_lookup) else {
+    let Some(targets) = targets(&cached.definition, workers, target_lookup) else {
         proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
         return proposals;
     };
@@ -271,7 +271,7 @@ fn propose_assignments(
             proposals.check_again_at(until_ms);
             continue;
         }
-        // A run bound to a node or shard must wait until that target is available again.
+        // A run bound to a target must wait until that target is available again.
         let target = targets.iter().find(|t| t.name == run.target);
         if target.is_none() && !run.target.is_empty() {
             proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
@@ -434,7 +434,7 @@ struct ScheduleTarget {
 fn targets(
     definition: &Schedule,
     workers: &[Worker],
-    shard_lookup: ShardLookup<'_>,
+    target_lookup: TargetLookup<'_>,
 ) -> Option<Vec<ScheduleTarget>> {
     Some(match definition.scope {
         Some(RunScope::EachNode { .. }) => {
@@ -449,7 +449,7 @@ fn targets(
             };
             nodes.into_iter().map(target).collect()
         }
-        Some(RunScope::EachShard { .. }) => shard_lookup(definition)?
+        Some(RunScope::EachTarget { .. }) => target_lookup(definition)?
             .into_iter()
             .map(|(name, nodes)| ScheduleTarget {
                 name,

@@ -257,7 +257,9 @@ impl EtcdOperations {
                 .map_err(|e| etcd_error("watch", &e))?;
             loop {
                 tokio::select! {
-                    () = &mut timeout => return Ok(AcquireOutcome::Held { token: token(&predecessor) }),
+                    () = &mut timeout => {
+                        return Ok(AcquireOutcome::Held { token: token(&predecessor) });
+                    }
                     () = tokio::time::sleep(keep_alive_interval) => {
                         if !self.keep_alive(lease.id).await? {
                             let message = "etcd: the lease expired during the wait";

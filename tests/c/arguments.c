@@ -341,16 +341,17 @@ static void nodes(void) {
              tenure_node_status(n, &o.text, &o.needed, err));
   BAD_OUTPUT(b, n, tenure_node_status(node, b, n, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
-             tenure_node_locks(n, empty, 10, &o.locks, &o.needed, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_locks(node, empty, 10, NULL, &o.needed, err));
+             tenure_node_locks(n, empty, empty, 10, &o.locks, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_locks(node, empty, 0, &o.locks, &o.needed, err));
+           tenure_node_locks(node, empty, empty, 10, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_locks(node, empty, SIZE_MAX, &o.locks, &o.needed, err));
+          tenure_node_locks(node, empty, empty, 0, &o.locks, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_locks(node, huge, 10, &o.locks, &o.needed, err));
+          tenure_node_locks(node, empty, empty, SIZE_MAX, &o.locks, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_locks(node, null_with_length, 10, &o.locks, &o.needed, err));
+          tenure_node_locks(node, huge, empty, 10, &o.locks, &o.needed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+          tenure_node_locks(node, null_with_length, empty, 10, &o.locks, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_once(n, key, 1, &o.token, err));
   BAD_KEY(tenure_node_once(node, k, 1, &o.token, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_once(node, key, INT64_MAX, &o.token, err));
@@ -687,7 +688,7 @@ static void gates(void) {
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_heartbeat(g, &heartbeat, &o.reply, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, NULL, &o.reply, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, &heartbeat, NULL, err));
-  for (int i = 0; i < 8; i++) {
+  for (int i = 0; i < 9; i++) {
     tenure_heartbeat bad = heartbeat;
     switch (i) {
       case 0: bad.struct_size = 0; break;
@@ -698,6 +699,7 @@ static void gates(void) {
       case 5: bad.ttl_ms = 0; break;
       case 6: bad.epoch = 0; break;
       case 7: bad.epoch = UINT64_MAX; break;
+      case 8: bad.nonce = 1; break;
     }
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_heartbeat(gate, &bad, &o.reply, err));
   }
@@ -750,20 +752,20 @@ static void gates(void) {
   /* The slow-path functions behind tenure/permit.h, with arguments that it never passes. */
   tenure_gate_permit permit;
   memset(&permit, 0, sizeof permit);
-  CHECK(tenure_gate_enter_slow(NULL, TENURE_WRITE_CLASS_CLIENT, &permit) != TENURE_REASON_NONE);
-  CHECK(tenure_gate_enter_slow(NULL, TENURE_WRITE_CLASS_CLIENT, NULL) != TENURE_REASON_NONE);
-  CHECK(tenure_gate_check_slow(NULL, NULL) != TENURE_REASON_NONE);
-  CHECK(tenure_gate_finish_slow(NULL) == TENURE_VERDICT_UNCERTAIN);
-  CHECK(tenure_gate_finish_slow(&permit) == TENURE_VERDICT_UNCERTAIN);
-  CHECK(tenure_gate_precommit_slow(NULL) == TENURE_VERDICT_UNCERTAIN);
-  CHECK(tenure_gate_precommit_slow(&permit) == TENURE_VERDICT_UNCERTAIN);
-  tenure_gate_leave_slow(NULL);
-  tenure_gate_leave_slow(&permit);
+  CHECK(tenure_gate_enter_slow_v2(NULL, TENURE_WRITE_CLASS_CLIENT, &permit) != TENURE_REASON_NONE);
+  CHECK(tenure_gate_enter_slow_v2(NULL, TENURE_WRITE_CLASS_CLIENT, NULL) != TENURE_REASON_NONE);
+  CHECK(tenure_gate_check_slow_v2(NULL, NULL) != TENURE_REASON_NONE);
+  CHECK(tenure_gate_finish_slow_v2(NULL) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_gate_finish_slow_v2(&permit) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_gate_precommit_slow_v2(NULL) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_gate_precommit_slow_v2(&permit) == TENURE_VERDICT_UNCERTAIN);
+  tenure_gate_leave_slow_v2(NULL);
+  tenure_gate_leave_slow_v2(&permit);
   const struct tenure_gate_cell *cell;
   OK(tenure_gate_cell_of(gate, &cell, err));
-  CHECK(tenure_gate_enter_slow(cell, 77, &permit) != TENURE_REASON_NONE);
-  CHECK(tenure_gate_enter_slow(cell, TENURE_WRITE_CLASS_CLIENT, NULL) != TENURE_REASON_NONE);
-  CHECK(tenure_gate_thread_index() != 0);
+  CHECK(tenure_gate_enter_slow_v2(cell, 77, &permit) != TENURE_REASON_NONE);
+  CHECK(tenure_gate_enter_slow_v2(cell, TENURE_WRITE_CLASS_CLIENT, NULL) != TENURE_REASON_NONE);
+  CHECK(tenure_gate_thread_index_v2() != 0);
   CHECK(strcmp(tenure_reason_name(TENURE_REASON_EXPIRED), "expired") == 0);
   CHECK(strcmp(tenure_reason_name(-1), "unknown") == 0 &&
         strcmp(tenure_reason_name(0), "none") == 0);

@@ -66,7 +66,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_granter_resign(g, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_granter_open(n, lease_key, 1000, 0, &o.granter, err));
     REJECTED(TENURE_ERR_BAD_HANDLE,
-            tenure_node_issued_leases(n, empty, 10, &o.leases, &o.needed, err));
+            tenure_node_issued_leases(n, empty, &o.leases, &o.needed, err));
     tenure_granter_free(g);
   }
   for (size_t i = 0; i < 4; i++) {
@@ -91,13 +91,11 @@ int main(void) {
   REJECTED(TENURE_ERR_NOT_HOLDER, HEARTBEAT(granter, text("nobody's"), 1000, &nonce));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_granter_heartbeat(granter, lease_key, 1000, &nonce, NULL, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_issued_leases(node, empty, SIZE_MAX, &o.leases, &o.needed, err));
   REJECTED(TENURE_ERR_NOT_HOLDER, tenure_granter_acknowledge(granter, lease_key, 9, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_issued_leases(node, huge, 10, &o.leases, &o.needed, err));
+          tenure_node_issued_leases(node, huge, &o.leases, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_node_issued_leases(node, empty, 10, NULL, &o.needed, err));
+          tenure_node_issued_leases(node, empty, NULL, &o.needed, err));
   tenure_granter_free(granter);
   REJECTED(TENURE_ERR_BAD_HANDLE, TERM(granter));
   OK(tenure_node_close(node, TENURE_FOREVER, err));

@@ -19,14 +19,14 @@ static uint64_t live_task;
     CHECK(memcmp(&o, &canary, sizeof o) == 0); \
   } while (0)
 
-#define PUT(x, s) tenure_orchestrator_put(x, s, TENURE_ANY_REVISION, &o.number, err)
+#define PUT(x, s) tenure_orchestrator_schedule(x, s, TENURE_ANY_REVISION, &o.number, err)
 #define PUT_THEMIS(x, s) tenure_themis_put(x, s, TENURE_ANY_REVISION, &o.number, err)
 #define PATCH_THEMIS(x, id, s) tenure_themis_patch(x, id, s, &o.number, err)
 #define REPLACE_THEMIS(x, id, s) tenure_themis_replace(x, id, s, &o.number, err)
 #define REMOVE(x, id) tenure_orchestrator_remove(x, id, TENURE_ANY_REVISION, err)
 #define RUN_NOW(x, id, opts) tenure_orchestrator_run_now(x, id, opts, &o.number, err)
 #define BACKFILL(x, id, target) tenure_orchestrator_backfill(x, id, target, 0, 1, &o.number, err)
-#define REGISTER(x, kind) tenure_orchestrator_register(x, kind, work, NULL, never_freed, 0, err)
+#define REGISTER(x, kind) tenure_orchestrator_task(x, kind, work, NULL, never_freed, 0, err)
 
 static void never_freed(void *user) {
   (void)user;
@@ -81,8 +81,8 @@ int main(void) {
   tenure_orchestrator x;
   memset(long_text, 'x', sizeof long_text);
   OK(tenure_orchestrator_open(node, NULL, &x, err));
-  OK(tenure_orchestrator_register(x, text("work"), work, &live_task, NULL, 0, err));
-  OK(tenure_orchestrator_put(x, schedule, 0, NULL, err));
+  OK(tenure_orchestrator_task(x, text("work"), work, &live_task, NULL, 0, err));
+  OK(tenure_orchestrator_schedule(x, schedule, 0, NULL, err));
   memset(&canary, 0x5a, sizeof canary);
   memset(&o, 0x5a, sizeof o);
 
@@ -99,7 +99,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, PUT_THEMIS(g, empty));
     REJECTED(TENURE_ERR_BAD_HANDLE, PATCH_THEMIS(g, text("s"), text("{}")));
     REJECTED(TENURE_ERR_BAD_HANDLE, REPLACE_THEMIS(g, text("s"), text("{}")));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_set_lock(g, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_set_distributed_lock(g, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE,
              tenure_orchestrator_add_precondition(g, precondition, NULL, never_freed, err));
     REJECTED(TENURE_ERR_BAD_HANDLE,
@@ -113,7 +113,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, RUN_NOW(g, text("s"), NULL));
     REJECTED(TENURE_ERR_BAD_HANDLE, BACKFILL(g, text("s"), empty));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_cancel(g, 1, empty, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_schedule(g, text("s"), &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_get(g, text("s"), &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_schedules(g, empty, 1, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE,
             tenure_orchestrator_history(g, text("s"), 1, &o.text, NULL, err));
@@ -192,9 +192,9 @@ int main(void) {
   }
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_open(node, NULL, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_orchestrator_register(x, text("k"), NULL, NULL, never_freed, 0, err));
+          tenure_orchestrator_task(x, text("k"), NULL, NULL, never_freed, 0, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_orchestrator_register(x, text("k"), work, NULL, never_freed, 2, err));
+          tenure_orchestrator_task(x, text("k"), work, NULL, never_freed, 2, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_orchestrator_add_precondition(x, NULL, NULL, never_freed, err));
   OK(tenure_orchestrator_set_topology(x, NULL, NULL, never_freed, err));
@@ -204,14 +204,14 @@ int main(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           PUT_THEMIS(x, text("{\"id\": \"t\", \"name\": \"\", \"tasks\": [\"work\"]}")));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_orchestrator_put(x, schedule, 0, (uint64_t *)((char *)&o.number + 1), err));
+          tenure_orchestrator_schedule(x, schedule, 0, (uint64_t *)((char *)&o.number + 1), err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           REPLACE_THEMIS(x, text("nobody"), text("{\"name\": \"n\", \"tasks\": [\"work\"]}")));
   tenure_lock_service service = TENURE_LOCK_SERVICE_INIT;
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_lock(x, &service, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_distributed_lock(x, &service, err));
   service.struct_size = 8;
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_lock(x, &service, err));
-  OK(tenure_orchestrator_set_lock(x, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_distributed_lock(x, &service, err));
+  OK(tenure_orchestrator_set_distributed_lock(x, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, REMOVE(x, text("nobody")));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_run_now(x, text("s"), NULL, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_cancel(x, 99, empty, err));

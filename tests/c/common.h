@@ -75,7 +75,7 @@ static inline tenure_schedule singleton(const char *id, const char *kind, tenure
 static inline void put_singleton(tenure_orchestrator x, const char *id, const char *kind) {
   tenure_task_spec task;
   const tenure_schedule schedule = singleton(id, kind, &task);
-  OK(tenure_orchestrator_put(x, &schedule, 0, NULL, err));
+  OK(tenure_orchestrator_schedule(x, &schedule, 0, NULL, err));
 }
 
 /* Opens an orchestrator without a ramp-up. */

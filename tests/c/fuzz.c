@@ -116,7 +116,7 @@ static void call(source *s) {
     }
     case 9: status = tenure_node_id(n, &text_out, &needed, &e); break;
     case 10: status = tenure_node_status(n, &text_out, &needed, &e); break;
-    case 11: status = tenure_node_locks(n, key, 5, &locks, &needed, &e); break;
+    case 11: status = tenure_node_locks(n, key, key, 5, &locks, &needed, &e); break;
     case 12: status = tenure_node_subscribe(n, on_event, NULL, &number, &e); break;
     case 13: status = tenure_node_unsubscribe(n, next(s) % 9, &e); break;
     case 14: status = tenure_node_event_fd(n, &fd, &e); break;

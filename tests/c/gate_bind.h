@@ -20,17 +20,17 @@ extern "C" {
 
 static library lib;
 
-uint32_t tenure_gate_thread_index(void) { return lib.thread_index(); }
-int32_t tenure_gate_enter_slow(const tenure_gate_cell *cell, uint32_t write_class,
+uint32_t tenure_gate_thread_index_v2(void) { return lib.thread_index(); }
+int32_t tenure_gate_enter_slow_v2(const tenure_gate_cell *cell, uint32_t write_class,
                                tenure_gate_permit *permit) {
   return lib.enter_slow(cell, write_class, permit);
 }
-int32_t tenure_gate_finish_slow(tenure_gate_permit *permit) { return lib.finish_slow(permit); }
-int32_t tenure_gate_precommit_slow(const tenure_gate_permit *permit) {
+int32_t tenure_gate_finish_slow_v2(tenure_gate_permit *permit) { return lib.finish_slow(permit); }
+int32_t tenure_gate_precommit_slow_v2(const tenure_gate_permit *permit) {
   return lib.precommit_slow(permit);
 }
-void tenure_gate_leave_slow(tenure_gate_permit *permit) { lib.leave_slow(permit); }
-int32_t tenure_gate_check_slow(const tenure_gate_cell *cell, uint64_t *out_epoch) {
+void tenure_gate_leave_slow_v2(tenure_gate_permit *permit) { lib.leave_slow(permit); }
+int32_t tenure_gate_check_slow_v2(const tenure_gate_cell *cell, uint64_t *out_epoch) {
   return lib.check_slow(cell, out_epoch);
 }
 

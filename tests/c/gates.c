@@ -159,7 +159,8 @@ static void closed_while_campaigning(void) {
   OK(tenure_session_try_acquire(other, text("taken"), NULL, &token, err));
   OK(tenure_gate_open(node, text("waiting"), NULL, &gate, err));
   OK(tenure_gate_hold(gate, text("taken"), 10000, NO_BYTES, err));
-  WAIT_UNTIL(tenure_node_locks(node, text("taken"), 10, fresh(&locks), &count, NULL) == TENURE_OK &&
+  WAIT_UNTIL(tenure_node_locks(node, text("taken"), text(""), 10, fresh(&locks), &count, NULL) ==
+                 TENURE_OK &&
              count == 1 && locks->holders->waiters == 1);
   alarm(100);
   OK(tenure_node_close(node, TENURE_FOREVER, err));

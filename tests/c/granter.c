@@ -63,7 +63,7 @@ int main(void) {
   OK(tenure_granter_acknowledge(second, shard, 5, err));
   OK(tenure_granter_promote(second, shard, text("b"), 0, &epoch, err));
   CHECK(epoch == 6);
-  OK(tenure_node_issued_leases(controller, text("sh"), 10, &leases, &needed, err));
+  OK(tenure_node_issued_leases(controller, text("sh"), &leases, &needed, err));
   CHECK(needed == 1 && equals(leases->key, "shard") && leases->epoch == 6 &&
         equals(leases->holder, "b"));
   tenure_free(leases);

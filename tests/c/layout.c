@@ -1,6 +1,7 @@
 /* Checks the sizes, offsets and constants that compiled programs rely on. A change here breaks the
  * ABI: increment TENURE_ABI_VERSION. */
 #include "tenure.h"
+#include "tenure/route.h"
 
 #define IS(what, value) _Static_assert((what) == (value), #what " is not " #value)
 
@@ -78,7 +79,7 @@ IS(TENURE_TASK_DEFERRED, 1);
 
 IS(sizeof(tenure_peer_change), 40);
 IS(offsetof(tenure_peer_change, old), 4);
-IS(offsetof(tenure_peer_change, now), 8);
+IS(offsetof(tenure_peer_change, current), 8);
 IS(offsetof(tenure_peer_change, incarnation), 16);
 IS(offsetof(tenure_peer_change, node), 24);
 IS(TENURE_PEER_STATE_NONE, 0);
@@ -143,10 +144,10 @@ IS(TENURE_CATALOG_ACTION_RENAME, 3);
 IS(TENURE_CATALOG_ACTION_DROP, 4);
 
 IS(sizeof(tenure_read), 16);
-IS(TENURE_READ_DECISION_SERVE, 0);
-IS(TENURE_READ_DECISION_WAIT, 1);
-IS(TENURE_READ_DECISION_REQUEST, 2);
-IS(TENURE_READ_DECISION_FORWARD, 3);
+IS(TENURE_READ_ACTION_SERVE, 0);
+IS(TENURE_READ_ACTION_WAIT, 1);
+IS(TENURE_READ_ACTION_REQUEST, 2);
+IS(TENURE_READ_ACTION_FORWARD, 3);
 
 IS(sizeof(tenure_heartbeat), 64);
 IS(offsetof(tenure_heartbeat, epoch), 8);
@@ -178,6 +179,32 @@ IS(offsetof(tenure_event, remaining_ms), 24);
 IS(offsetof(tenure_event, key), 32);
 IS(offsetof(tenure_event, name), 48);
 IS(offsetof(tenure_event, text), 64);
+
+/* If one of these changes, increment TENURE_GATE_LAYOUT. */
+IS(TENURE_GATE_LAYOUT_ID, 0x0208103840808018);
+IS(TENURE_ROUTE_LAYOUT_ID, 0x0208103a5e848808);
+IS(TENURE_GATE_SLOTS, 1024);
+IS(TENURE_GATE_SLOTS_OFFSET, 4096);
+IS(TENURE_GATE_PHASE, 64);
+IS(TENURE_CELL_MODE_WIPED, 0);
+IS(TENURE_CELL_MODE_DISABLED, 1);
+IS(TENURE_CELL_MODE_BOOTTIME, 2);
+IS(TENURE_CELL_MODE_TSC, 3);
+IS(TENURE_CELL_MODE_EMPTY, 8);
+
+/* A struct that can grow must not end in padding, which a new field would reuse. */
+#define ENDS_WITH(type, field) IS(offsetof(type, field) + sizeof(((type *)0)->field), sizeof(type))
+IS(sizeof(tenure_orchestrator_opts), 48);
+IS(sizeof(tenure_run_opts), 64);
+IS(sizeof(tenure_schedule), 304);
+IS(sizeof(tenure_shards_opts), 192);
+IS(sizeof(tenure_shard_command), 120);
+ENDS_WITH(tenure_orchestrator_opts, reserved);
+ENDS_WITH(tenure_schedule, reserved);
+ENDS_WITH(tenure_shards_opts, reserved);
+ENDS_WITH(tenure_shard_command, reserved);
+ENDS_WITH(tenure_heartbeat_reply, reserved);
+ENDS_WITH(tenure_event, reserved);
 
 IS(TENURE_ABI_VERSION, 3);
 IS(TENURE_FOREVER, UINT64_MAX);

@@ -6,7 +6,7 @@
 
 #include "tenure/permit.h"
 
-uint32_t tenure_gate_thread_index(void) { return 3; }
+uint32_t tenure_gate_thread_index_v2(void) { return 3; }
 
 /* Returns whether the calling thread finds its slot and caches it in thread-local storage. */
 int finds_its_slot(void) {

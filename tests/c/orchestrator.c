@@ -103,11 +103,11 @@ int main(int argc, char **argv) {
   tenure_orchestrator_opts opts = TENURE_ORCHESTRATOR_OPTS_INIT;
   opts.ramp_up_ms = 0, opts.labels = &ssd, opts.label_count = 1;
   OK(tenure_orchestrator_open(node, &opts, &orchestrator, err));
-  OK(tenure_orchestrator_register(orchestrator, text("work"), work, &done, on_free, 0, err));
-  OK(tenure_orchestrator_register(orchestrator, text("fail"), fail, NULL, NULL, 0, err));
-  OK(tenure_orchestrator_register(orchestrator, text("longer"), wait_for_cancel, &stopped, NULL, 0,
+  OK(tenure_orchestrator_task(orchestrator, text("work"), work, &done, on_free, 0, err));
+  OK(tenure_orchestrator_task(orchestrator, text("fail"), fail, NULL, NULL, 0, err));
+  OK(tenure_orchestrator_task(orchestrator, text("longer"), wait_for_cancel, &stopped, NULL, 0,
                                   err));
-  OK(tenure_orchestrator_register(orchestrator, text("later"), defer, NULL, NULL,
+  OK(tenure_orchestrator_task(orchestrator, text("later"), defer, NULL, NULL,
                                   TENURE_TASK_DEFERRED, err));
 
   /* Changing a schedule requires its current revision. A failed task is retried and sees its
@@ -118,8 +118,8 @@ int main(int argc, char **argv) {
   spec.retry_max = 3, spec.retry_base_ms = 1;
   tenure_run_opts keyed = TENURE_RUN_OPTS_INIT;
   keyed.key = text("k");
-  OK(tenure_orchestrator_put(orchestrator, &s, 0, &revision, err));
-  CHECK(tenure_orchestrator_put(orchestrator, &s, 0, &other, &e) == TENURE_ERR_FENCED);
+  OK(tenure_orchestrator_schedule(orchestrator, &s, 0, &revision, err));
+  CHECK(tenure_orchestrator_schedule(orchestrator, &s, 0, &other, &e) == TENURE_ERR_FENCED);
   CHECK(e.token == revision && other == 0);
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), &keyed, &run, err));
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), &keyed, &again, err));
@@ -160,7 +160,10 @@ int main(int argc, char **argv) {
   int64_t *ticks;
   s = singleton("c", "nobody", &spec);
   s.cron = text("0 3 * * *");
-  OK(tenure_orchestrator_put(orchestrator, &s, 0, NULL, err));
+  OK(tenure_orchestrator_schedule(orchestrator, &s, 0, NULL, err));
+  CHECK_STATUS(
+      TENURE_ERR_INVALID_ARGUMENT,
+      tenure_orchestrator_next_fires(orchestrator, text("c"), 100001, &ticks, &needed, err));
   OK(tenure_orchestrator_next_fires(orchestrator, text("c"), 3, &ticks, &needed, err));
   CHECK(needed == 3 && ticks[1] - ticks[0] == 86400000);
   tenure_free(ticks);
@@ -168,7 +171,7 @@ int main(int argc, char **argv) {
                                   INT64_C(1767484800000), &count, err));
   CHECK(count == 3);
   OK(tenure_orchestrator_pause(orchestrator, text("c"), text("repair"), TENURE_NEVER, err));
-  OK(tenure_orchestrator_schedule(orchestrator, text("c"), fresh(&json), &needed, err));
+  OK(tenure_orchestrator_get(orchestrator, text("c"), fresh(&json), &needed, err));
   CHECK(strstr(json, "\"repair\"") != NULL);
   OK(tenure_orchestrator_unpause(orchestrator, text("c"), err));
   OK(tenure_orchestrator_reset(orchestrator, text("c"), err));
@@ -182,7 +185,7 @@ int main(int argc, char **argv) {
   OK(tenure_orchestrator_handlers(orchestrator, fresh(&json), &needed, err));
   CHECK(strcmp(json, "[\"fail\",\"later\",\"longer\",\"work\"]") == 0);
   OK(tenure_orchestrator_remove(orchestrator, text("c"), TENURE_ANY_REVISION, err));
-  OK(tenure_orchestrator_schedule(orchestrator, text("c"), fresh(&json), &needed, err));
+  OK(tenure_orchestrator_get(orchestrator, text("c"), fresh(&json), &needed, err));
   CHECK(strcmp(json, "null") == 0);
 
   /* A schedule in ThemisDB's format. */
@@ -198,7 +201,7 @@ int main(int argc, char **argv) {
         strstr(json, "\"enabled\":false") != NULL);
 
   /* A replaced handler is freed. All others are freed with the orchestrator. */
-  OK(tenure_orchestrator_register(orchestrator, text("work"), work, &freed, on_free, 0, err));
+  OK(tenure_orchestrator_task(orchestrator, text("work"), work, &freed, on_free, 0, err));
   WAIT_UNTIL(value(&done) == 2);
   OK(tenure_orchestrator_close(orchestrator, 60000, err));
   CHECK_STATUS(TENURE_ERR_CLOSED, tenure_orchestrator_enable(orchestrator, text("s"), true, err));

@@ -39,8 +39,8 @@ static int32_t work(void *user, tenure_task task, tenure_error *e) {
 }
 
 static int32_t check_disk(void *user, tenure_bytes schedule, tenure_bytes target, tenure_error *e) {
-  CHECK(is(schedule, "s") || is(schedule, "shards"));
-  CHECK(is(schedule, "shards") ? target.len == 1 : target.len == 0);
+  CHECK(is(schedule, "s") || is(schedule, "targets"));
+  CHECK(is(schedule, "targets") ? target.len == 1 : target.len == 0);
   CHECK(e->message[0] == 0);
   if (!is(schedule, "s") || !value(user)) return TENURE_OK;
   add(&checks);
@@ -50,11 +50,11 @@ static int32_t check_disk(void *user, tenure_bytes schedule, tenure_bytes target
 
 enum { OWNERS, FAILS, TWICE, INVALID_UTF8, MISALIGNED, TOO_MANY };
 
-static int32_t shards(void *user, tenure_bytes schedule, tenure_target_fn add_target, void *targets,
+static int32_t list(void *user, tenure_bytes schedule, tenure_target_fn add_target, void *targets,
                       tenure_error *e) {
   const tenure_bytes here[] = {text("elsewhere"), text("n1")}, other[] = {text("elsewhere")},
                      not_utf8[] = {{"\xff", 1}};
-  CHECK(is(schedule, "shards"));
+  CHECK(is(schedule, "targets"));
   switch (value(user)) {
     case OWNERS:
       CHECK(add_target(NULL, text("a"), here, 2) == TENURE_ERR_INVALID_ARGUMENT);
@@ -99,7 +99,7 @@ int main(void) {
   uint64_t run = 0;
   tenure_node node = open_node("node_id", "n1", NULL);
   orchestrator = open_orchestrator(node);
-  OK(tenure_orchestrator_register(orchestrator, text("work"), work, NULL, NULL, 0, err));
+  OK(tenure_orchestrator_task(orchestrator, text("work"), work, NULL, NULL, 0, err));
   set(&full, 1);
   OK(tenure_orchestrator_add_precondition(orchestrator, check_disk, &full, NULL, err));
 
@@ -113,12 +113,12 @@ int main(void) {
 
   /* Each target on this node gets a run. Targets on other nodes, or on no node, do not. */
   tenure_task_spec task;
-  tenure_schedule each = singleton("shards", "work", &task);
+  tenure_schedule each = singleton("targets", "work", &task);
   each.scope = TENURE_RUN_SCOPE_EACH_TARGET, each.every_ms = 1000, each.max_parallel = 1;
-  OK(tenure_orchestrator_put(orchestrator, &each, 0, NULL, err));
+  OK(tenure_orchestrator_schedule(orchestrator, &each, 0, NULL, err));
   WAIT_UNTIL(report_contains("status", 0, "no topology callback is set") &&
              report_contains("health", 0, "degraded"));
-  OK(tenure_orchestrator_set_topology(orchestrator, shards, &topology, on_free, err));
+  OK(tenure_orchestrator_set_topology(orchestrator, list, &topology, on_free, err));
   WAIT_UNTIL(value(&ran[1]) >= 2 && value(&ran[2]) >= 2);
   WAIT_UNTIL(report_contains("run", run, "\"state\":\"succeeded\""));
   CHECK(value(&ran[0]) == 1 && report_contains("health", 0, "\"status\":\"healthy\"") &&
@@ -150,7 +150,7 @@ int main(void) {
   CHECK_STATUS(TENURE_ERR_CLOSED,
                tenure_orchestrator_add_precondition(orchestrator, check_disk, &full, on_free, err));
   CHECK_STATUS(TENURE_ERR_CLOSED,
-               tenure_orchestrator_set_topology(orchestrator, shards, &topology, on_free, err));
+               tenure_orchestrator_set_topology(orchestrator, list, &topology, on_free, err));
   tenure_orchestrator_free(orchestrator);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);

@@ -111,7 +111,7 @@ int main(void) {
   POISONS(tenure_node_session(node, &s, err));
   POISONS(tenure_node_id(node, fresh(&buf), &needed, err));
   POISONS(tenure_node_status(node, fresh(&buf), &needed, err));
-  POISONS(tenure_node_locks(node, empty, 10, NULL, &needed, err));
+  POISONS(tenure_node_locks(node, empty, empty, 10, NULL, &needed, err));
   POISONS(tenure_node_once(node, key, 1, &number, err));
   POISONS(tenure_node_job_ticks(node, empty, 10, fresh(&buf), &needed, err));
   POISONS(tenure_node_subscribe(node, on_event, &calls, &number, err));

@@ -30,7 +30,7 @@ int main(void) {
   POISONS(tenure_granter_heartbeat(granter, text("o"), 1000, &nonce, &grant, err));
   POISONS(tenure_granter_acknowledge(granter, text("o"), 1, err));
   POISONS(tenure_granter_resign(granter, err));
-  POISONS(tenure_node_issued_leases(node, empty, 10, &leases, &needed, err));
+  POISONS(tenure_node_issued_leases(node, empty, &leases, &needed, err));
 
   /* After a panic in its free function, a handle remains usable and can be freed again. */
   node = open_node(NULL);

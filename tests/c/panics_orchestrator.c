@@ -104,7 +104,7 @@ static void callback_panics(tenure_orchestrator x) {
   tenure_task_spec task;
   tenure_schedule each = singleton("e", "nobody's", &task);
   each.scope = TENURE_RUN_SCOPE_EACH_TARGET, each.every_ms = 1000;
-  OK(tenure_orchestrator_put(x, &each, 0, NULL, err));
+  OK(tenure_orchestrator_schedule(x, &each, 0, NULL, err));
   WAIT_UNTIL(report_contains(x, "status", 0, "panic while adding a target"));
   panicking = 0;
   WAIT_UNTIL(report_contains(x, "status", 0, "{\"count\":1,\"failure\":null}"));
@@ -138,12 +138,12 @@ int main(void) {
   static char *buf;
   POISONS(tenure_orchestrator_open(node, NULL, &other, err));
   POISONS(tenure_orchestrator_close(x, 0, err));
-  POISONS(tenure_orchestrator_register(x, text("k"), work, NULL, NULL, 0, err));
-  POISONS(tenure_orchestrator_put(x, schedule, 0, &number, err));
+  POISONS(tenure_orchestrator_task(x, text("k"), work, NULL, NULL, 0, err));
+  POISONS(tenure_orchestrator_schedule(x, schedule, 0, &number, err));
   POISONS(tenure_themis_put(x, empty, 0, &number, err));
   POISONS(tenure_themis_patch(x, s, text("{}"), &number, err));
   POISONS(tenure_themis_replace(x, s, text("{}"), &number, err));
-  POISONS(tenure_orchestrator_set_lock(x, NULL, err));
+  POISONS(tenure_orchestrator_set_distributed_lock(x, NULL, err));
   POISONS(tenure_orchestrator_add_precondition(x, precondition, NULL, NULL, err));
   POISONS(tenure_orchestrator_set_topology(x, topology, NULL, NULL, err));
   POISONS(tenure_orchestrator_remove(x, s, 0, err));
@@ -155,7 +155,7 @@ int main(void) {
   POISONS(tenure_orchestrator_run_now(x, s, NULL, &number, err));
   POISONS(tenure_orchestrator_backfill(x, s, empty, 0, 1, &number, err));
   POISONS(tenure_orchestrator_cancel(x, 1, empty, err));
-  POISONS(tenure_orchestrator_schedule(x, text("s"), fresh(&buf), &needed, err));
+  POISONS(tenure_orchestrator_get(x, text("s"), fresh(&buf), &needed, err));
   POISONS(tenure_orchestrator_schedules(x, empty, 1, fresh(&buf), &needed, err));
   POISONS(tenure_orchestrator_history(x, text("s"), 1, fresh(&buf), &needed, err));
   POISONS(tenure_orchestrator_run(x, 1, fresh(&buf), &needed, err));
@@ -171,8 +171,8 @@ int main(void) {
 
   node = open_node(NULL);
   x = open_orchestrator(node);
-  OK(tenure_orchestrator_register(x, text("work"), work, NULL, NULL, 0, err));
-  OK(tenure_orchestrator_put(x, schedule, 0, NULL, err));
+  OK(tenure_orchestrator_task(x, text("work"), work, NULL, NULL, 0, err));
+  OK(tenure_orchestrator_schedule(x, schedule, 0, NULL, err));
   run_until_failed(x, 1);
   /* The orchestrator survives a panic while calling a handler: the next run reaches its handler,
    * and fails because of the panics injected there. */

@@ -8,7 +8,7 @@ static void on_change(void *user, const tenure_peer_change *change) {
   (void)user;
   if (change->node.len != strlen(watched) || memcmp(change->node.ptr, watched, change->node.len))
     return;
-  printf("%d %d\n", change->old, change->now);
+  printf("%d %d\n", change->old, change->current);
   fflush(stdout);
 }
 

@@ -22,7 +22,7 @@ static void locks(tenure_node node) {
   CHECK_STATUS(TENURE_ERR_TIMEOUT, tenure_session_acquire(other, text("k"), NULL, 1, tokens, err));
   OK(tenure_session_release(own, text("k"), token, err));
   OK(tenure_session_acquire_all(other, keys, 2, NULL, 60000, tokens, err));
-  OK(tenure_node_locks(node, text(""), 10, fresh(&held), &needed, err));
+  OK(tenure_node_locks(node, text(""), text(""), 10, fresh(&held), &needed, err));
   OK(tenure_session_close(other, err));
   tenure_session_free(other);
 }
@@ -55,7 +55,7 @@ static void schedules(tenure_node node) {
   nightly.cron = text("0 3 * * *");
   nightly.zone = text("Europe/Berlin");
   OK(tenure_orchestrator_open(node, NULL, &orchestrator, err));
-  OK(tenure_orchestrator_put(orchestrator, &nightly, TENURE_ANY_REVISION, &revision, err));
+  OK(tenure_orchestrator_schedule(orchestrator, &nightly, TENURE_ANY_REVISION, &revision, err));
   OK(tenure_orchestrator_next_fires(orchestrator, text("nightly"), 5, &ticks, &count, err));
   tenure_free(ticks);
   OK(tenure_orchestrator_close(orchestrator, 60000, err));

@@ -36,7 +36,7 @@ static void one_thread(void) {
   CHECK(holder == NULL);
   OK(tenure_session_remaining(a, text("k"), t1, &remaining, err));
   CHECK(remaining > 0 && remaining <= 10000);
-  OK(tenure_node_locks(node, text("k"), 10, fresh(&locks), &needed, err));
+  OK(tenure_node_locks(node, text("k"), text(""), 10, fresh(&locks), &needed, err));
   CHECK(needed == 1 && equals(locks->key, "k") && equals(locks->holders->node, "one"));
   OK(tenure_session_renew(a, text("k"), t1, 20000, &remaining, err));
   CHECK(remaining > 0);
@@ -81,8 +81,12 @@ static void one_thread(void) {
   CHECK(t1 == t2);
   again.owner = 2;
   CHECK_STATUS(TENURE_ERR_BUSY, tenure_session_try_acquire(a, text("r"), &again, &t2, err));
-  OK(tenure_node_locks(node, text("r"), 10, fresh(&locks), &needed, err));
+  OK(tenure_node_locks(node, text("r"), text(""), 10, fresh(&locks), &needed, err));
   CHECK(equals(locks->holders->metadata, "why\n"));
+  OK(tenure_node_locks(node, text("r"), text("q"), 10, fresh(&locks), &needed, err));
+  CHECK(needed >= 1 && equals(locks->key, "r"));
+  OK(tenure_node_locks(node, text("r"), text("r"), 10, fresh(&locks), &needed, err));
+  CHECK(needed == 0 || !equals(locks->key, "r"));
 
   const tenure_bytes both[] = {text("x"), text("y")};
   uint64_t tokens[2] = {0, 0};

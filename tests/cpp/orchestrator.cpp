@@ -49,7 +49,7 @@ int main() {
   // The orchestrator keeps the handler's captures alive until it drops the handler.
   auto owned = std::make_shared<std::atomic<int>>(0);
   std::atomic<uint64_t> token{0};
-  CHECK(orchestrator.on("compaction",
+  CHECK(orchestrator.task("compaction",
                         [owned, &token](const tenure::Task& task) -> tenure::Result<void> {
                           CHECK(task.schedule() == "nightly" && task.kind() == "compaction" &&
                                 task.name() == "compaction" && task.target().empty());
@@ -71,8 +71,8 @@ int main() {
                         }));
   auto nightly = singleton("nightly", "compaction");
   nightly.cron = "0 3 * * *";
-  CHECK(orchestrator.put(nightly, 0));
-  auto stale = orchestrator.put(nightly, 0);
+  CHECK(orchestrator.schedule(nightly, 0));
+  auto stale = orchestrator.schedule(nightly, 0);
   CHECK(!stale && stale.error().status() == tenure::Status::Fenced);
   auto run = orchestrator.run_now("nightly", {false, "", "by-hand", R"({"level":2})"});
   CHECK(run);
@@ -80,18 +80,18 @@ int main() {
   CHECK(*owned == 1 && token != 0 && contains(orchestrator.history("nightly"), "\"by-hand\""));
 
   // Two kinds of failure: a message, and an exception if exceptions are enabled.
-  CHECK(orchestrator.on("bad", fail));
-  CHECK(orchestrator.put(singleton("b", "bad")));
+  CHECK(orchestrator.task("bad", fail));
+  CHECK(orchestrator.schedule(singleton("b", "bad")));
   run = orchestrator.run_now("b");
   CHECK(run);
   WAIT_UNTIL(contains(orchestrator.run(*run), "bad: disk full"));
 
   // One task is cancelled, and another is completed later by another thread.
-  CHECK(orchestrator.on("long", [](const tenure::Task& task) -> tenure::Result<void> {
+  CHECK(orchestrator.task("long", [](const tenure::Task& task) -> tenure::Result<void> {
     CHECK(task.stop_reason(60s) == tenure::StopReason::Cancelled);
     return tenure::Error(tenure::Status::Io, "stopped");
   }));
-  CHECK(orchestrator.put(singleton("l", "long")));
+  CHECK(orchestrator.schedule(singleton("l", "long")));
   run = orchestrator.run_now("l");
   CHECK(run);
   WAIT_UNTIL(contains(orchestrator.run(*run), "\"running\""));
@@ -100,12 +100,12 @@ int main() {
 
   std::mutex mutex;
   std::vector<tenure::Task> started;
-  CHECK(orchestrator.on_deferred("later", [&](const tenure::Task& task) -> tenure::Result<void> {
+  CHECK(orchestrator.task_deferred("later", [&](const tenure::Task& task) -> tenure::Result<void> {
     const std::lock_guard<std::mutex> lock(mutex);
     started.push_back(task);
     return {};
   }));
-  CHECK(orchestrator.put(singleton("d", "later")));
+  CHECK(orchestrator.schedule(singleton("d", "later")));
   run = orchestrator.run_now("d");
   CHECK(run);
   WAIT_UNTIL([&] {
@@ -128,10 +128,10 @@ int main() {
         if (stage == 0) return tenure::Error(tenure::Status::Io, "disk 12 % free");
         return stage == 1 ? fail_precondition() : tenure::Result<void>();
       }));
-  CHECK(orchestrator.put(singleton("g", "work")));
-  std::atomic<int> worked{0}, shard_a{0}, other{0};
-  CHECK(orchestrator.on("work", [&](const tenure::Task& task) -> tenure::Result<void> {
-    ++(task.schedule() == "g" ? worked : task.target() == "a" ? shard_a : other);
+  CHECK(orchestrator.schedule(singleton("g", "work")));
+  std::atomic<int> worked{0}, target_a{0}, other{0};
+  CHECK(orchestrator.task("work", [&](const tenure::Task& task) -> tenure::Result<void> {
+    ++(task.schedule() == "g" ? worked : task.target() == "a" ? target_a : other);
     return {};
   }));
   run = orchestrator.run_now("g");
@@ -152,19 +152,19 @@ int main() {
   auto each = singleton("e", "work");
   each.scope = tenure::RunScope::EachTarget;
   each.every_ms = 1000;
-  CHECK(orchestrator.put(each));
-  WAIT_UNTIL(shard_a >= 2);
+  CHECK(orchestrator.schedule(each));
+  WAIT_UNTIL(target_a >= 2);
   unavailable = true;
   WAIT_UNTIL(contains(orchestrator.status(), "catalog unavailable"));
-  const int before = shard_a;
-  WAIT_UNTIL(shard_a > before);
+  const int before = target_a;
+  WAIT_UNTIL(target_a > before);
   CHECK(other == 0 && orchestrator.remove("e") && orchestrator.set_topology({}));
   WAIT_UNTIL(captured.use_count() == 2);
   WAIT_UNTIL(worked == 1);
 
   // The remaining methods.
   CHECK(orchestrator.pause("nightly", "repair") &&
-        contains(orchestrator.schedule("nightly"), "repair") && orchestrator.unpause("nightly"));
+        contains(orchestrator.get("nightly"), "repair") && orchestrator.unpause("nightly"));
   CHECK(orchestrator.reset("nightly") && !orchestrator.reset("none"));
   CHECK(orchestrator.set_budget("io", 2) && contains(orchestrator.status(), "\"io\"") &&
         orchestrator.enable("nightly", false));

@@ -26,7 +26,7 @@ int main(int argc, char** argv) {
   const std::string_view watched = argv[3];
   auto watch = tenure::Admin(*node).watch_peers([&](const tenure::PeerChange& change) {
     if (change.node != watched) return;
-    std::printf("%d %d\n", static_cast<int>(change.old), static_cast<int>(change.now));
+    std::printf("%d %d\n", static_cast<int>(change.old), static_cast<int>(change.current));
     std::fflush(stdout);
   });
   if (!watch) return failed(watch.error());

@@ -79,11 +79,11 @@ class Service final : public tenure::LockService {
     return end_or_extend(key, token, ttl);
   }
 
-  tenure::Result<Held> holder(std::string_view key, milliseconds) override {
+  tenure::Result<LockHolder> holder(std::string_view key, milliseconds) override {
     const std::lock_guard<std::mutex> lock(table().mutex);
     const Row* row = table().held(key);
-    if (row == nullptr) return Held{};
-    return Held{row->node, row->token,
+    if (row == nullptr) return LockHolder{};
+    return LockHolder{row->node, row->token,
                 std::chrono::duration_cast<milliseconds>(row->end - Clock::now())};
   }
 

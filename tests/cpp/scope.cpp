@@ -173,7 +173,26 @@ static void scopes_are_per_gate() {
         second.finish() == tenure::Verdict::Held);
 }
 
+static void named_class_is_enforced_in_a_scope_without_a_lease() {
+  using tenure::WriteClass;
+  Server server;
+  for (const auto exempt : {WriteClass::Replication, WriteClass::Bootstrap}) {
+    tenure::Scope outer(server.gate, exempt);
+    for (const auto leased : {WriteClass::Client, WriteClass::Deferrable}) {
+      tenure::Scope inner(server.gate, leased);
+      CHECK(!inner && !inner.nested() && server.storage.write() == Outcome::kRejected &&
+            inner.finish() != tenure::Verdict::Held);
+    }
+    CHECK(server.storage.write() == Outcome::kDone && outer.finish() == tenure::Verdict::Held);
+  }
+  server.grant_lease(3);
+  tenure::Scope outer(server.gate, WriteClass::Deferrable);
+  tenure::Scope inner(server.gate, WriteClass::Client);
+  CHECK(inner.nested() && inner.epoch() == 3 && server.state().in_flight == 1);
+}
+
 int main() {
+  named_class_is_enforced_in_a_scope_without_a_lease();
   storage_gates_unflagged_commands();
   command_uses_one_permit();
   script_completes_after_lease_loss();

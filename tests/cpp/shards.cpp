@@ -242,14 +242,14 @@ int main() {
   // A replica read. The primary responds to its own read-index request as to any other.
   CHECK(!shards.begin_read("session"));
   auto read = shards.begin_read("bounded_staleness:60");
-  CHECK(read && shards.may_read(*read, 3, 0)->decision == tenure::ReadDecision::Request);
+  CHECK(read && shards.may_read(*read, 3, 0)->action == tenure::ReadAction::Request);
   auto request = shards.read_index_request("c++");
   CHECK(request && !request->empty() && shards.read_index_request("other")->empty());
   auto response = shards.read_index_respond(*request);
   CHECK(response && shards.read_index_receive(*response) && !shards.read_index_receive("nonsense"));
   const auto wait = shards.may_read(*read, 3, 0);
-  CHECK(wait && wait->decision == tenure::ReadDecision::Wait && wait->position > 0);
-  CHECK(shards.may_read(*read, 3, wait->position)->decision == tenure::ReadDecision::Serve);
+  CHECK(wait && wait->action == tenure::ReadAction::Wait && wait->position > 0);
+  CHECK(shards.may_read(*read, 3, wait->position)->action == tenure::ReadAction::Serve);
   CHECK(shards.closed_time("g1").value() > 0);
 
   tenure::ShardCommand decommission(tenure::ShardAction::Decommission);

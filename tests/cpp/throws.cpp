@@ -74,7 +74,7 @@ int main(int, char** argv) {
   opts.ramp_up_ms = 0;
   CHECK(!tenure_orchestrator_open(node, &opts, &orchestrator, &err));
   CHECK(
-      !tenure_orchestrator_register(orchestrator, text("bad"), on_task, nullptr, on_free, 0, &err));
+      !tenure_orchestrator_task(orchestrator, text("bad"), on_task, nullptr, on_free, 0, &err));
   tenure_task_spec task = TENURE_TASK_SPEC_INIT;
   task.kind = text("bad");
   tenure_schedule schedule = TENURE_SCHEDULE_INIT;
@@ -82,7 +82,7 @@ int main(int, char** argv) {
   schedule.scope = TENURE_RUN_SCOPE_SINGLETON;
   schedule.tasks = &task;
   schedule.task_count = 1;
-  CHECK(!tenure_orchestrator_put(orchestrator, &schedule, TENURE_ANY_REVISION, nullptr, &err));
+  CHECK(!tenure_orchestrator_schedule(orchestrator, &schedule, TENURE_ANY_REVISION, nullptr, &err));
   CHECK(!tenure_orchestrator_run_now(orchestrator, text("s"), NULL, &run, &err));
   const auto contains = [&](const char* expected) {
     char* json = nullptr;

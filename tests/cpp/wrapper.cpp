@@ -56,9 +56,9 @@ static void durations() {
 }
 
 static void settings() {
-  CHECK(must(must(tenure::connect("127.0.0.1:1", {{"node_id", "a"}})).id()) == "a");
-  CHECK(must(must(tenure::Node::open({}, "node_id = a")).id()) == "a");
-  CHECK(must(must(tenure::Node::open({{"node_id", "b"}}, "node_id = a")).id()) == "b");
+  CHECK(must(must(tenure::connect("127.0.0.1:1", {{"node_id", "a"}})).node_id()) == "a");
+  CHECK(must(must(tenure::Node::open({}, "node_id = a")).node_id()) == "a");
+  CHECK(must(must(tenure::Node::open({{"node_id", "b"}}, "node_id = a")).node_id()) == "b");
   CHECK(!tenure::Node::open({}, "gate.mode = nonsense"));
   std::ostringstream output;
   output << tenure::Node::open({{"nonsense", "x"}}).error();
@@ -70,7 +70,7 @@ static void locks() {
   auto node = must(tenure::Node::open({{"node_id", "cpp"}}));
   auto session = must(node.session());
   auto other = must(node.open_session("other", 10s));
-  CHECK(must(node.id()) == "cpp");
+  CHECK(must(node.node_id()) == "cpp");
   uint64_t first = 0;
   {
     auto grant = granted(session.try_acquire("k"));
@@ -255,9 +255,9 @@ static void watches() {
   tenure::Election mine(session, "e"), theirs(other, "e");
   CHECK(!must(theirs.leader()));
   auto leadership = must(mine.campaign("v1", 1s));
-  last(must(node.id()) + ":v1");
+  last(must(node.node_id()) + ":v1");
   must(leadership.proclaim("v2"));
-  last(must(node.id()) + ":v2");
+  last(must(node.node_id()) + ":v2");
   const auto leader = must(theirs.leader());
   CHECK(leader && leader->value == "v2" && leader->token == leadership.token());
   CHECK(must(other.holder_local("e")).holder->token == leadership.token());
@@ -469,7 +469,7 @@ static void granters() {
   }
   // The destructor has released the lock.
   auto next = must(tenure::Granter::open(controller, "controller", 10s, 20s));
-  CHECK(must(tenure::issued_leases(controller, "", 10)).at(0).holder == "b");
+  CHECK(must(tenure::issued_leases(controller, "")).at(0).holder == "b");
   must(next.resign());
   CHECK(!next.is_leader());
 
@@ -481,7 +481,21 @@ static void granters() {
   CHECK(must(controller.job_ticks("", 10)).find("\"tick_ms\":1700003600000") != std::string::npos);
 }
 
+static void failed_cleanup_keeps_its_state() {
+  tenure::Grant grant(tenure_session{}, "k", 7);
+  CHECK(!grant.release() && grant.token() == 7);
+
+  auto captured = std::make_shared<int>();
+  {
+    auto node = std::make_optional(must(tenure::Node::open()));
+    auto subscription = must(node->subscribe([captured](const tenure::Event&) {}));
+    node.reset();
+  }
+  CHECK(captured.use_count() == 2);
+}
+
 int main(int argc, char** argv) {
+  failed_cleanup_keeps_its_state();
   CHECK(argc == 2);
   fences(argv[1]);
   granters();

@@ -3,14 +3,14 @@
 use std::sync::mpsc;
 
 use pyo3::prelude::*;
-use tenure::node::orchestrator::ShardList;
+use tenure::node::orchestrator::TargetList;
 
 use crate::args::HostText;
 
 pub enum HostResponse {
     /// The reason why the run may not start, or `None` if it may.
     Precondition(Option<String>),
-    Targets(std::result::Result<ShardList, String>),
+    Targets(std::result::Result<TargetList, String>),
 }
 
 /// A request to a host callback. A core thread blocks until the request is completed or dropped.
@@ -40,7 +40,7 @@ impl HostRequest {
     }
 
     /// Completes a topology request with each target and its nodes.
-    fn targets(&self, targets: ShardList) {
+    fn targets(&self, targets: TargetList) {
         let _ = self.sender.try_send(HostResponse::Targets(Ok(targets)));
     }
 

@@ -74,7 +74,8 @@ impl PythonShardHost {
 /// The fields of `ShardCopy`.
 fn copy_fields(copy: &ShardCopy) -> Value {
     json!({
-        "id": copy.id, "shards": range_pairs(&copy.ranges), "source": copy.from, "epoch": copy.epoch.0,
+        "id": copy.id, "shards": range_pairs(&copy.ranges), "source": copy.from,
+        "epoch": copy.epoch.0,
         "to": copy.to, "target": copy.target, "address": copy.address,
         "target_epoch": copy.target_epoch.0,
     })

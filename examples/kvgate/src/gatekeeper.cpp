@@ -61,7 +61,7 @@ bool Gatekeeper::open(const GateSettings& settings, std::string& error) {
   tenure::Result<tenure::Node> node = tenure::Node::open(all);
   if (!succeeded(node, error)) return false;
   node_.emplace(std::move(*node));
-  tenure::Result<std::string> id = node_->id();
+  tenure::Result<std::string> id = node_->node_id();
   if (!succeeded(id, error)) return false;
   node_id_ = *id;
   tenure::Result<tenure::Session> session = node_->session();

@@ -65,7 +65,7 @@ def arguments(parser: argparse.ArgumentParser, shared: Sequence[argparse.Argumen
         help="idempotency key: repeating the request does not start another run",
     )
     run_now.add_argument(
-        "--target", default="", help="target node or shard, for per-node and per-shard schedules"
+        "--target", default="", help="target of an each_node or each_target schedule"
     )
     run_now.add_argument(
         "--force", action="store_true", help="run even outside the schedule's windows"

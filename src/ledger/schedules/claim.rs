@@ -163,7 +163,7 @@ impl OrchestratorState {
             Some(RunScope::EachNode { max_parallel, max_parallel_percent, .. }) => {
                 (max_parallel, max_parallel_percent)
             }
-            Some(RunScope::EachShard { max_parallel }) => (max_parallel, 0),
+            Some(RunScope::EachTarget { max_parallel }) => (max_parallel, 0),
             Some(RunScope::Singleton) | None => (0, 0),
         };
         if parallel == 0 && percent == 0 {

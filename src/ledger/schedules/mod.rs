@@ -6,7 +6,7 @@
 //! # Terms
 //!
 //! - A *tick* is a scheduled fire time, identified by its nominal UTC timestamp.
-//! - A *target* is the unit that a tick runs for: the whole cluster, one node or one shard.
+//! - A *target* is the unit that a tick runs for: the whole cluster, one node or a host target.
 //! - A *run* executes one tick for one target. An *attempt* assigns a run to one worker. A *try* is
 //!   one handler call within an attempt.
 //! - The *driver* is the node that dispatches work by proposing claims. It also computes ticks and

@@ -41,7 +41,7 @@ pub enum WindowStatus {
 pub struct Claim {
     /// Schedule ID.
     pub schedule: String,
-    /// Node or shard name; empty for a singleton.
+    /// Node or target name; empty for a singleton.
     pub target: String,
     /// Schedule revision from which the proposer computed `tick_ms` and `window`.
     pub revision: u64,
@@ -160,7 +160,7 @@ pub enum OrchOp {
     Skip {
         /// Schedule ID.
         schedule: String,
-        /// Node or shard name; empty for a singleton.
+        /// Node or target name; empty for a singleton.
         target: String,
         /// As in [`Claim`].
         revision: u64,
@@ -180,7 +180,7 @@ pub enum OrchOp {
     Trigger {
         /// Schedule ID.
         schedule: String,
-        /// Node or shard name; empty for a singleton.
+        /// Node or target name; empty for a singleton.
         target: String,
         /// Idempotency key: triggers with the same schedule, target and key create one run. Empty
         /// disables deduplication.

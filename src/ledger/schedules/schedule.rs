@@ -91,9 +91,9 @@ pub enum RunScope {
         #[serde(default)]
         halt_after_failures: u32,
     },
-    /// One run for each shard that the host reports, on one of that shard's nodes.
-    EachShard {
-        /// Maximum number of shards running concurrently; 0 for no limit.
+    /// One run for each target that the host reports, on one of that target's nodes.
+    EachTarget {
+        /// Maximum number of targets running concurrently; 0 for no limit.
         #[serde(default)]
         max_parallel: u32,
     },
@@ -416,7 +416,7 @@ impl Schedule {
             None => {
                 return Err(Error::invalid(
                     "scope",
-                    "is required; use singleton, each_node or each_shard",
+                    "is required; use singleton, each_node or each_target",
                 ));
             }
             Some(RunScope::EachNode { max_parallel_percent: 101.., .. }) => {

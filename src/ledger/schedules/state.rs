@@ -90,7 +90,7 @@ pub struct Run {
     pub id: u64,
     /// Schedule ID.
     pub schedule: String,
-    /// Node or shard name; empty for a singleton.
+    /// Node or target name; empty for a singleton.
     pub target: String,
     /// Nominal time of the tick, in Unix ms.
     pub tick_ms: i64,
@@ -137,7 +137,7 @@ pub struct Run {
 pub struct HistoryRecord {
     /// Run ID; 0 for skipped ticks.
     pub run: u64,
-    /// Node or shard name; empty for a singleton.
+    /// Node or target name; empty for a singleton.
     pub target: String,
     /// Nominal time of the tick, or of the last tick in a range, in Unix ms.
     pub tick_ms: i64,

@@ -20,7 +20,7 @@ const LIST_MAX: usize = 100_000;
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RunNow {
-    /// Node or shard name; empty for a singleton.
+    /// Node or target name; empty for a singleton.
     pub target: String,
     /// Idempotency key: requests with the same key and target create one run. Empty for none.
     pub key: String,
@@ -352,11 +352,17 @@ impl Orchestrator {
     /// # Errors
     /// [`Status::InvalidArgument`] if the schedule does not exist.
     pub fn next_fires(&self, id: &str, after_ms: Option<i64>, count: usize) -> Result<Vec<i64>> {
+        if count > LIST_MAX {
+            return Err(Error::invalid(
+                "count",
+                format_args!("{count} exceeds the limit of {LIST_MAX}"),
+            ));
+        }
         let core = self.core()?;
         let calendar = Calendar::new(&self.schedule(id)?.definition)?;
         let mut at = after_ms.unwrap_or_else(|| core.cluster_time_ms());
         let mut fires = Vec::new();
-        while let Some(tick) = calendar.next(at).filter(|_| fires.len() < count.min(LIST_MAX)) {
+        while let Some(tick) = calendar.next(at).filter(|_| fires.len() < count) {
             fires.push(tick);
             at = tick;
         }

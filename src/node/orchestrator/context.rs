@@ -321,7 +321,7 @@ impl TaskContext {
         &self.0.attempt.schedule.id
     }
 
-    /// Returns the target: this node's name, a shard name, or an empty string for a singleton.
+    /// Returns the target: this node's name, a topology target, or an empty string for a singleton.
     pub fn target(&self) -> &str {
         &self.0.attempt.target
     }

@@ -45,7 +45,7 @@ impl ScheduleDriver {
             self.planner = Planner::new();
         }
         self.planned_ms = wall_ms;
-        for id in lock(&core.shards).take_completed() {
+        for id in lock(&core.targets).take_completed() {
             self.planner.invalidate(&id);
         }
     }
@@ -96,8 +96,8 @@ impl ElectedPlanner for ScheduleDriver {
         let wall_ms = core.cluster_time_ms();
         self.planned_ms = self.planned_ms.max(wall_ms);
         self.planner.set_max_starts(self.max_starts(core));
-        let shards = |schedule: &Schedule| lock(&core.shards).get(schedule, self.now_ns);
-        let plan = self.planner.plan(wall_ms, local_ms, &shards);
+        let targets = |schedule: &Schedule| lock(&core.targets).get(schedule, self.now_ns);
+        let plan = self.planner.plan(wall_ms, local_ms, &targets);
         let now_ms = self.planner.now_ms(wall_ms);
         let until_ns = |at_ms: i64| ((at_ms - now_ms).max(0) as u64).saturating_mul(NS_PER_MS);
         Ok((plan.ops, plan.next_ms.map(until_ns)))
@@ -148,7 +148,7 @@ impl OrchestratorCore {
         loop {
             let next = self.drive_round();
             // Call the host's topology callback here, with no lock held.
-            if !self.start_shard_lookups() {
+            if !self.start_target_lookups() {
                 return next;
             }
         }

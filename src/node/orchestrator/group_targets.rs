@@ -1,7 +1,7 @@
-//! Default targets of `each_shard` schedules when the host sets no topology callback: the groups in
-//! the routing table.
+//! Default targets of `each_target` schedules when the host sets no topology callback: the groups
+//! in the routing table.
 
-use super::host::ShardList;
+use super::host::TargetList;
 use crate::engine::Engine;
 use crate::ledger::routes::{RouteQuery, RouteQueryResult, RouteRow};
 use crate::node::table_feed::query_table;
@@ -10,8 +10,8 @@ use crate::node::table_feed::query_table;
 ///
 /// # Errors
 /// A message if there is no such group or the table cannot be read.
-pub(super) fn group_targets(engine: &Engine) -> Result<ShardList, String> {
-    let (mut groups, mut after) = (ShardList::new(), None);
+pub(super) fn group_targets(engine: &Engine) -> Result<TargetList, String> {
+    let (mut groups, mut after) = (TargetList::new(), None);
     loop {
         let page = match query_table(engine, RouteQuery::Page(after)) {
             Ok(RouteQueryResult::Rows(page)) => page,

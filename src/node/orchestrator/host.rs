@@ -1,7 +1,7 @@
-//! Host callbacks for the orchestrator: run preconditions and the shard topology.
+//! Host callbacks for the orchestrator: run preconditions and the target topology.
 //!
 //! Callbacks run on separate threads with no lock held. If a precondition times out, the run is
-//! postponed. If the topology callback times out, the last known shards stay in use.
+//! postponed. If the topology callback times out, the last known targets stay in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,20 +18,20 @@ use crate::ledger::schedules::{AttemptOutcome, NAME_MAX, Schedule};
 
 /// Maximum number of concurrent precondition checks. A hung check keeps its slot.
 const MAX_CONCURRENT_CHECKS: u32 = 64;
-/// Cache TTL of a shard list, in ns. All targets of a tick are planned from the same list.
+/// Cache TTL of a target list, in ns. All targets of a tick are planned from the same list.
 const CACHE_TTL_NS: u64 = 1_000 * NS_PER_MS;
-/// Maximum number of shards per schedule.
-const SHARDS_MAX: usize = 4_096;
-/// Maximum number of schedules in the shard cache. Evicted entries are fetched again.
+/// Maximum number of targets per schedule.
+const TARGETS_MAX: usize = 4_096;
+/// Maximum number of schedules in the target cache. Evicted entries are fetched again.
 const MAX_CACHED_SCHEDULES: usize = 4_096;
 
-/// Shard names, each with the names of the nodes that hold the shard.
-pub type ShardList = Vec<(String, Vec<String>)>;
+/// Target names, each with the names of the nodes that hold the target.
+pub type TargetList = Vec<(String, Vec<String>)>;
 
-/// Cached shard list of one schedule.
+/// Cached target list of one schedule.
 #[derive(Default)]
-struct CachedShards {
-    shards: Option<ShardList>,
+struct CachedTargets {
+    targets: Option<TargetList>,
     /// When the last lookup completed, in BOOTTIME ns.
     completed_ns: Option<u64>,
     /// When the pending lookup was requested, in BOOTTIME ns.
@@ -39,32 +39,32 @@ struct CachedShards {
     failure: Option<String>,
 }
 
-/// Cache of the shard lists of `each_shard` schedules.
+/// Cache of the target lists of `each_target` schedules.
 #[derive(Default)]
-pub(super) struct ShardDirectory {
+pub(super) struct TargetDirectory {
     topology: Option<Arc<HostTopology>>,
-    cache: BTreeMap<String, CachedShards>,
+    cache: BTreeMap<String, CachedTargets>,
     requested: Vec<Schedule>,
     /// Schedules to re-plan because their lookup has completed.
     completed: BTreeSet<String>,
 }
 
-impl ShardDirectory {
-    /// Returns a schedule's shards for the current planning round, or `None` if a lookup must
+impl TargetDirectory {
+    /// Returns a schedule's targets for the current planning round, or `None` if a lookup must
     /// complete first.
-    pub(super) fn get(&mut self, schedule: &Schedule, now_ns: u64) -> Option<ShardList> {
+    pub(super) fn get(&mut self, schedule: &Schedule, now_ns: u64) -> Option<TargetList> {
         if self.cache.len() >= MAX_CACHED_SCHEDULES && !self.cache.contains_key(&schedule.id) {
             self.cache.retain(|_, cached| cached.requested_ns.is_some());
         }
         let cached = self.cache.entry(schedule.id.clone()).or_default();
         if cached.completed_ns.is_some_and(|at| now_ns.saturating_sub(at) < CACHE_TTL_NS) {
-            return cached.shards.clone();
+            return cached.targets.clone();
         }
         match cached.requested_ns {
             Some(since) if now_ns.saturating_sub(since) < CALLBACK_TIMEOUT_NS => None,
             Some(_) => {
                 cached.failure = Some("the topology callback timed out".to_owned());
-                cached.shards.clone()
+                cached.targets.clone()
             }
             None => {
                 cached.requested_ns = Some(now_ns);
@@ -82,18 +82,18 @@ impl ShardDirectory {
     fn on_lookup_result(
         &mut self,
         id: &str,
-        result: std::result::Result<ShardList, String>,
+        result: std::result::Result<TargetList, String>,
         now_ns: u64,
     ) {
         let cached = self.cache.entry(id.to_owned()).or_default();
         (cached.completed_ns, cached.requested_ns) = (Some(now_ns), None);
         match result {
-            Ok(shards) => (cached.shards, cached.failure) = (Some(shards), None),
+            Ok(targets) => (cached.targets, cached.failure) = (Some(targets), None),
             Err(reason) => {
                 tracing::warn!(
                     schedule = id,
                     reason,
-                    "the topology lookup failed; using the last known shards"
+                    "the topology lookup failed; using the last known targets"
                 );
                 cached.failure = Some(reason);
             }
@@ -103,43 +103,43 @@ impl ShardDirectory {
 
     /// Returns the result of the last topology lookup of each schedule.
     pub(super) fn status(&self) -> BTreeMap<String, TopologyStatus> {
-        let status = |cached: &CachedShards| TopologyStatus {
-            count: cached.shards.as_ref().map(Vec::len),
+        let status = |cached: &CachedTargets| TopologyStatus {
+            count: cached.targets.as_ref().map(Vec::len),
             failure: cached.failure.clone(),
         };
         self.cache.iter().map(|(id, cached)| (id.clone(), status(cached))).collect()
     }
 }
 
-/// The number of shards that the topology has reported, and its last error.
+/// The number of targets that the topology has reported, and its last error.
 #[derive(serde::Serialize)]
 pub(super) struct TopologyStatus {
     count: Option<usize>,
     pub(super) failure: Option<String>,
 }
 
-/// Validates the shard count, and that shard names are unique and of valid length.
-fn validate_shards(shards: ShardList) -> std::result::Result<ShardList, String> {
-    if shards.len() > SHARDS_MAX {
+/// Validates the target count, and that target names are unique and of valid length.
+fn validate_targets(targets: TargetList) -> std::result::Result<TargetList, String> {
+    if targets.len() > TARGETS_MAX {
         return Err(format!(
-            "the topology callback returned {} shards; the limit is {SHARDS_MAX}",
-            shards.len()
+            "the topology callback returned {} targets; the limit is {TARGETS_MAX}",
+            targets.len()
         ));
     }
     let mut names = BTreeSet::new();
-    for (name, _) in &shards {
+    for (name, _) in &targets {
         if name.is_empty() || name.len() > NAME_MAX {
             return Err(format!(
-                "the topology callback returned a shard name of {} bytes; expected 1 to \
+                "the topology callback returned a target name of {} bytes; expected 1 to \
                  {NAME_MAX}",
                 name.len()
             ));
         }
         if !names.insert(name.as_str()) {
-            return Err(format!("the topology callback returned shard {name:?} twice"));
+            return Err(format!("the topology callback returned target {name:?} twice"));
         }
     }
-    Ok(shards)
+    Ok(targets)
 }
 
 /// Evaluates the preconditions and returns the first rejection reason. A panic is a rejection.
@@ -203,12 +203,12 @@ impl OrchestratorCore {
         });
     }
 
-    /// Starts the shard lookups requested by the last planning round. Returns true if they ran
+    /// Starts the target lookups requested by the last planning round. Returns true if they ran
     /// synchronously (manual mode), in which case the caller should plan again.
-    pub(super) fn start_shard_lookups(self: &Arc<Self>) -> bool {
+    pub(super) fn start_target_lookups(self: &Arc<Self>) -> bool {
         let (topology, requested) = {
-            let mut shards = lock(&self.shards);
-            (shards.topology.clone(), std::mem::take(&mut shards.requested))
+            let mut targets = lock(&self.targets);
+            (targets.topology.clone(), std::mem::take(&mut targets.requested))
         };
         if requested.is_empty() {
             return false;
@@ -225,19 +225,19 @@ impl OrchestratorCore {
                 }));
                 let result = returned
                     .unwrap_or_else(|_| Err("the topology callback panicked".to_owned()))
-                    .and_then(validate_shards);
+                    .and_then(validate_targets);
                 let Some(core) = core.upgrade() else { return };
                 let now_ns = core.now().boottime_ns;
-                let mut shards = lock(&core.shards);
+                let mut targets = lock(&core.targets);
                 // Discard the result if the topology callback was replaced during the call.
-                let is_current = match (&shards.topology, &topology) {
+                let is_current = match (&targets.topology, &topology) {
                     (Some(current), Some(called)) => Arc::ptr_eq(current, called),
                     (current, called) => current.is_none() && called.is_none(),
                 };
                 if is_current {
-                    shards.on_lookup_result(&schedule.id, result, now_ns);
+                    targets.on_lookup_result(&schedule.id, result, now_ns);
                 }
-                drop(shards);
+                drop(targets);
                 core.wake.raise();
             }
         };
@@ -247,7 +247,7 @@ impl OrchestratorCore {
         }
         if let Err(error) = self.session.context.workers.submit(Box::new(lookup)) {
             tracing::warn!(%error, "cannot start a thread for the topology lookup");
-            lock(&self.shards).cache.values_mut().for_each(|cached| cached.requested_ns = None);
+            lock(&self.targets).cache.values_mut().for_each(|cached| cached.requested_ns = None);
         }
         false
     }
@@ -268,11 +268,11 @@ impl Orchestrator {
         Ok(())
     }
 
-    /// Sets or removes the callback that lists the shards for `each_shard` schedules.
+    /// Sets or removes the callback that lists the targets for `each_target` schedules.
     ///
     /// The driver calls it on a separate thread before each tick of such a schedule, so set it on
     /// every node that can become the driver. If the callback fails, panics, or takes longer than
-    /// 5 s, the last known shards stay in use, and the status and health reports show the error.
+    /// 5 s, the last known targets stay in use, and the status and health reports show the error.
     /// The schedule has no targets until the first successful call.
     ///
     /// Without a callback, the targets are the groups in the [routing table](crate::node::shards),
@@ -283,10 +283,10 @@ impl Orchestrator {
     pub fn set_topology(&self, topology: Option<Arc<HostTopology>>) -> Result<()> {
         let core = &self.0.core;
         core.check()?;
-        let mut shards = lock(&core.shards);
-        let completed = shards.cache.keys().cloned().collect();
-        *shards = ShardDirectory { topology, completed, ..ShardDirectory::default() };
-        drop(shards);
+        let mut targets = lock(&core.targets);
+        let completed = targets.cache.keys().cloned().collect();
+        *targets = TargetDirectory { topology, completed, ..TargetDirectory::default() };
+        drop(targets);
         core.wake.raise();
         Ok(())
     }

@@ -106,7 +106,7 @@ impl Orchestrator {
     ///   `_p99_ms`: this node's quantiles, rounded up to a histogram bucket boundary.
     /// - `waiting` (driver only): the number of blocked starts per resource (`worker`, `start`,
     ///   `budget NAME`).
-    /// - `shards` (driver only): the last topology lookup result of each schedule.
+    /// - `targets` (driver only): the last topology lookup result of each schedule.
     /// - `warnings`: run locks whose TTL is too short for their runs.
     /// - `unsafe_options`: the unsafe options that are enabled.
     /// - `zone_data`: the version of the time zone database.
@@ -134,7 +134,7 @@ impl Orchestrator {
         }
         status["metrics"] = json!(metrics);
         status["zone_data"] = json!(crate::orchestrator::calendar::zone_data());
-        status["shards"] = json!(lock(&core.shards).status());
+        status["targets"] = json!(lock(&core.targets).status());
         status["unsafe_options"] = json!(core.unsafe_options());
         status["warnings"] = json!(self.short_ttl_warnings());
         status["closed"] = json!(core.closed.load(SeqCst));
@@ -162,8 +162,8 @@ impl Orchestrator {
         reasons.extend(
             failures.iter().filter(|(n, _)| *n > 0).map(|(n, reason)| format!("{n} {reason}")),
         );
-        for (id, topology) in lock(&core.shards).status() {
-            reasons.extend(topology.failure.map(|reason| format!("shards of {id}: {reason}")));
+        for (id, topology) in lock(&core.targets).status() {
+            reasons.extend(topology.failure.map(|reason| format!("targets of {id}: {reason}")));
         }
         reasons.extend(
             status.unschedulable.iter().map(|(id, reason)| format!("schedule {id}: {reason}")),

@@ -29,7 +29,7 @@ use std::time::Duration;
 
 pub use api::RunNow;
 pub use context::{Stop, TaskContext, TaskResult};
-pub use host::ShardList;
+pub use host::TargetList;
 
 pub use crate::ledger::schedules::{
     FoldPolicy, GapPolicy, MisfirePolicy, OverlapPolicy, PlacementPolicy, RetryPolicy, RunScope,
@@ -39,7 +39,7 @@ pub use crate::ledger::schedules::{
 
 use self::clock_report::WallClockReport;
 use self::driver::ScheduleDriver;
-use self::host::ShardDirectory;
+use self::host::TargetDirectory;
 use self::metrics::OrchestratorMetrics;
 use self::phase::HostResult;
 use self::run_lock::RunLockService;
@@ -61,9 +61,9 @@ use crate::ledger::schedules::{OrchOp, OrchOutcome, check_labels};
 /// Maximum sleep of the orchestrator's threads. Bounds the delay in noticing a wall clock step.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
-/// Host callback that returns a schedule's shards, each with the names of the nodes that hold it,
+/// Host callback that returns a schedule's targets, each with the names of the nodes that hold it,
 /// or an error message.
-pub type HostTopology = dyn Fn(&Schedule) -> std::result::Result<ShardList, String> + Send + Sync;
+pub type HostTopology = dyn Fn(&Schedule) -> std::result::Result<TargetList, String> + Send + Sync;
 /// Host precondition for starting a run. Receives the schedule and the target. Returns `None` to
 /// allow the start, or the reason to postpone it.
 pub type Precondition = dyn Fn(&Schedule, &str) -> Option<String> + Send + Sync;
@@ -155,7 +155,7 @@ pub(super) struct OrchestratorCore {
     preconditions: Mutex<Vec<Arc<Precondition>>>,
     /// Number of precondition checks in progress.
     precondition_checks: Arc<AtomicU32>,
-    shards: Mutex<ShardDirectory>,
+    targets: Mutex<TargetDirectory>,
     registration: Mutex<WorkerRegistration>,
     clock_report: Mutex<WallClockReport>,
     election: Mutex<PlannerElection<ScheduleDriver>>,
@@ -320,7 +320,7 @@ impl Session {
             handlers: Mutex::default(),
             preconditions: Mutex::default(),
             precondition_checks: Arc::default(),
-            shards: Mutex::default(),
+            targets: Mutex::default(),
             registration: Mutex::default(),
             clock_report: Mutex::default(),
             election: Mutex::new(PlannerElection::new(self.clone(), wake.clone(), manual)),

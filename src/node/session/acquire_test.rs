@@ -110,7 +110,8 @@ fn cancelling_a_nested_acquisition_does_not_release_the_outer_one() {
 
 thread_local! {
     /// A response that arrives while the caller is being interrupted.
-    static LATE_RESPONSE: Cell<Option<(mpsc::SyncSender<Result<Token>>, Token)>> = const { Cell::new(None) };
+    static LATE_RESPONSE: Cell<Option<(mpsc::SyncSender<Result<Token>>, Token)>> =
+        const { Cell::new(None) };
 }
 
 // I-01.

@@ -272,8 +272,8 @@ fn step_larger_than_its_field_is_rejected() {
             "{bad}: {error}"
         );
     }
-    for good in ["*/60 * * * *", "*/15 * * * *", "0 */24 * * *", "*/30 */5 * * * *", "@daily"] {
-        assert!(of(good).is_ok(), "{good}");
+    for valid in ["*/60 * * * *", "*/15 * * * *", "0 */24 * * *", "*/30 */5 * * * *", "@daily"] {
+        assert!(of(valid).is_ok(), "{valid}");
     }
 }
 

@@ -138,11 +138,11 @@ fn fast_path_links_only_against_the_library() {
             .collect();
         needed.sort_unstable();
         let slow = [
-            "tenure_gate_check_slow",
-            "tenure_gate_enter_slow",
-            "tenure_gate_finish_slow",
-            "tenure_gate_leave_slow",
-            "tenure_gate_thread_index",
+            "tenure_gate_check_slow_v2",
+            "tenure_gate_enter_slow_v2",
+            "tenure_gate_finish_slow_v2",
+            "tenure_gate_leave_slow_v2",
+            "tenure_gate_thread_index_v2",
         ];
         assert_eq!(needed, slow, "{compiler}: no clock_gettime, no __tls_get_addr");
     }

@@ -65,8 +65,12 @@ unsafe extern "C" fn leave_slow(permit: *mut RawPermit) {
     tenure::gate::leave_slow(unsafe { &mut *permit });
 }
 unsafe extern "C" fn check_slow(cell: *const GateCell, out: *mut u64) -> i32 {
-    // SAFETY: the stress program passes the cell that it was given.
-    match tenure::gate::check_slow(unsafe { GateRef::from_raw(cell) }.unwrap()) {
+    // SAFETY: the stress program passes the cell that it was given, or NULL.
+    let Some(cell) = (unsafe { GateRef::from_raw(cell) }) else {
+        // `TENURE_GATE_REQUIRE_LAYOUT` calls this only to reference the symbol.
+        return -1;
+    };
+    match tenure::gate::check_slow(cell) {
         Ok(epoch) => {
             // SAFETY: NULL or writable.
             if let Some(out) = unsafe { out.as_mut() } {

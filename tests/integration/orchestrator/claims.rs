@@ -243,7 +243,7 @@ fn budget_is_acquired_on_claim_and_released_on_finish() {
 #[test]
 fn max_parallel_limits_concurrent_targets() {
     for scope in [
-        json!({"each_shard": {"max_parallel": 1}}),
+        json!({"each_target": {"max_parallel": 1}}),
         json!({"each_node": {"max_parallel_percent": 50}}),
     ] {
         let mut world = World::new();

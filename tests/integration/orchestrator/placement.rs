@@ -201,34 +201,35 @@ fn each_node_scope_respects_max_parallel() {
 }
 
 #[test]
-fn each_shard_scope_runs_on_one_replica_and_respects_max_parallel() {
+fn each_target_scope_runs_on_one_replica_and_respects_max_parallel() {
     for (scope, expected_parallel) in
         [(json!({}), 6), (json!({"max_parallel": 1}), 1), (json!({"max_parallel": 4}), 4)]
     {
         let workers = Workers::new((0..3).map(|_| no_ramp_up()).collect());
-        // Each shard has two replicas, and only one of them runs the task.
+        // Each target has two replicas, and only one of them runs the task.
         let owners =
-            |shard: usize| vec![format!("w{}", shard % 3), format!("w{}", (shard + 1) % 3)];
-        let shards: Vec<_> = (0..6).map(|shard| (format!("shard{shard}"), owners(shard))).collect();
+            |target: usize| vec![format!("w{}", target % 3), format!("w{}", (target + 1) % 3)];
+        let targets: Vec<_> =
+            (0..6).map(|target| (format!("target{target}"), owners(target))).collect();
         for orchestrator in &workers.all {
-            let shards = shards.clone();
+            let targets = targets.clone();
             orchestrator
-                .set_topology(Some(Arc::new(move |_: &Schedule| Ok(shards.clone()))))
+                .set_topology(Some(Arc::new(move |_: &Schedule| Ok(targets.clone()))))
                 .unwrap();
         }
         workers.run(SECOND);
-        workers.put_long("s", json!({"scope": {"each_shard": scope}, "every_ms": MINUTE}));
+        workers.put_long("s", json!({"scope": {"each_target": scope}, "every_ms": MINUTE}));
         let (mut running, mut done, mut max_running) = (Vec::new(), BTreeSet::new(), 0);
         workers.run(MINUTE);
         loop {
             running.extend(workers.take_long_tasks());
             max_running = max_running.max(running.len());
             let Some((node, context)): Option<(usize, TaskContext)> = running.pop() else { break };
-            let shard = shards.iter().find(|(name, _)| name == context.target()).unwrap();
+            let target = targets.iter().find(|(name, _)| name == context.target()).unwrap();
             assert!(
-                shard.1.contains(&format!("w{node}")) && done.insert(shard.0.clone()),
+                target.1.contains(&format!("w{node}")) && done.insert(target.0.clone()),
                 "{scope}: {} at {node}",
-                shard.0
+                target.0
             );
             context.finish(Ok(()));
             workers.run(SECOND);

@@ -239,7 +239,7 @@ def test_permit_hpp_has_minimal_dependencies(prefix, tmp_path):
     # A shared object finds the thread's scopes without a call to __tls_get_addr.
     flags = ["-std=c++17", *WARNINGS, "-O2", "-fPIC", "-I", prefix / "include"]
     code = run(["c++", *flags, "-S", source, "-o", "-"]).stdout
-    assert "tenure_gate_enter_slow" in code
+    assert "tenure_gate_enter_slow_v2" in code
     assert "__tls_get_addr" not in code
 
 
@@ -393,7 +393,5 @@ def test_every_exported_function_is_covered(program):
     symbols = (ROOT / "tests/abi/symbols.txt").read_text().split()
     names = [symbol.removesuffix("_abi") for symbol in symbols]
     if program == "panics":
-        names = [
-            n for n in names if not re.match(r"tenure_(\w+_slow|gate_thread_index|reason_name)$", n)
-        ]
+        names = [n for n in names if not re.match(r"tenure_(gate_\w+_v\d+|reason_name)$", n)]
     assert [n for n in names if not re.search(rf"\b{n}\b", text)] == []

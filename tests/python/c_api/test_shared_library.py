@@ -71,4 +71,4 @@ def test_build_without_etcd_rejects_the_etcd_setting(tmp_path: Path) -> None:
     source = tmp_path / "etcd.c"
     source.write_text(OPEN_ETCD_NODE)
     program = compile_program(prefix, [str(source)], tmp_path / "etcd", f"-I{ROOT}/tests/c")
-    assert run([program]).stdout.startswith("etcd: ")
+    assert run([program]).stdout.startswith("cannot connect to etcd: ")

@@ -58,7 +58,7 @@ class Transitions:
 
     def record(self, change) -> None:
         if change.node == "x":
-            self.seen.append((change.old, change.new))
+            self.seen.append((change.old, change.current))
 
     def read(self, lines) -> None:
         for line in lines:
@@ -270,7 +270,7 @@ def test_without_gossip_there_are_no_peers(tmp_path):
         for call in (node.peers, node.watch_peers, lambda: node.admin.gossip_key("rotate")):
             with pytest.raises(tenure.MisuseError):
                 call()
-    with pytest.raises(tenure.InvalidArgumentError, match=r"^gossip_listen: needs listen"):
+    with pytest.raises(tenure.InvalidArgumentError, match=r"^gossip_listen: requires listen"):
         tenure.Node(gossip_listen="127.0.0.1:0")
 
 

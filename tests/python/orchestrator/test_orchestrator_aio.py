@@ -99,9 +99,9 @@ def test_coroutines_work_as_precondition_and_topology_callbacks():
             return {"x": [node.node_id], "y": ["elsewhere"]}
 
         orch.set_topology(topology)
-        await orch.schedule("e", "work", scope={"each_shard": {}}, every=1)
+        await orch.schedule("e", "work", scope={"each_target": {}}, every=1)
         await done.wait()
-        assert (await orch.status())["shards"] == {"e": {"count": 2, "failure": None}}
+        assert (await orch.status())["targets"] == {"e": {"count": 2, "failure": None}}
         assert (await orch.health())["status"] == "healthy"
         await orch.remove("e")
         assert await orch.history("e") is None

@@ -1,4 +1,4 @@
-"""Host callbacks of the orchestrator: preconditions and the shard topology."""
+"""Host callbacks of the orchestrator: preconditions and the target topology."""
 
 from __future__ import annotations
 
@@ -75,7 +75,9 @@ def test_hung_precondition_defers_the_run():
         assert hung.wait(LIMIT)
         # The hung precondition blocks neither the status query nor the next attempt.
         assert orch.status()["running"] == 1
-        wait_until(lambda: orch.run(run)["reason"] == "a precondition timed out", "the run is deferred")
+        wait_until(
+            lambda: orch.run(run)["reason"] == "a precondition timed out", "the run is deferred"
+        )
         wait_until(lambda: orch.run(run)["state"] == "succeeded", "the run succeeds")
         assert ran == [2]
         unblock.set()
@@ -84,37 +86,37 @@ def test_hung_precondition_defers_the_run():
 def test_each_target_runs_once_per_tick_and_a_failing_topology_keeps_the_last_result():
     with tenure.orchestrator.Simulation(START) as sim:
         orch, ran = sim.orchestrator(), []
-        shards = {"a": ["sim", "elsewhere"], "b": ["sim"], "c": ["elsewhere"]}
+        targets = {"a": ["sim", "elsewhere"], "b": ["sim"], "c": ["elsewhere"]}
         orch.task("work")(lambda task: ran.append((task.target, task.tick)))
-        orch.schedule("s", "work", scope={"each_shard": {}}, every=60)
+        orch.schedule("s", "work", scope={"each_target": {}}, every=60)
         sim.run(minutes=3)
         assert ran == []
         assert "no topology callback is set" in str(orch.health()["reasons"])
 
         def topology(schedule_id):
             assert schedule_id == "s"
-            if shards is None:
+            if targets is None:
                 raise OSError("no catalogue")
-            return shards
+            return targets
 
         # Each target runs the latest missed tick and three more.
         orch.set_topology(topology)
         sim.run(minutes=3)
         assert Counter(target for target, _ in ran) == {"a": 4, "b": 4}
         assert max(Counter(ran).values()) == 1
-        assert orch.status()["shards"] == {"s": {"count": 3, "failure": None}}
+        assert orch.status()["targets"] == {"s": {"count": 3, "failure": None}}
         assert orch.health()["status"] == "healthy"
 
         ran.clear()
-        shards = None
+        targets = None
         sim.run(minutes=2)
         assert Counter(target for target, _ in ran) == {"a": 2, "b": 2}
-        assert orch.status()["shards"] == {"s": {"count": 3, "failure": "OSError: no catalogue"}}
+        assert orch.status()["targets"] == {"s": {"count": 3, "failure": "OSError: no catalogue"}}
         assert orch.health()["status"] == "degraded"
 
         # A target that moves to this node runs here, starting from the current tick.
         ran.clear()
-        shards = {"b": ["sim"], "c": ["sim"]}
+        targets = {"b": ["sim"], "c": ["sim"]}
         sim.run(minutes=2)
         assert {target for target, _ in ran} == {"b", "c"}
         assert max(Counter(ran).values()) == 1
@@ -153,7 +155,7 @@ def test_targets_run_on_their_owners_in_a_cluster(tmp_path):
             "all workers are registered",
         )
         wait_until(
-            lambda: orchestrators[0].schedule("s", "work", scope={"each_shard": {}}, every=1),
+            lambda: orchestrators[0].schedule("s", "work", scope={"each_target": {}}, every=1),
             "the schedule is stored",
         )
         wait_until(lambda: {target for _, target, _ in ran} == set(owners), "every target has run")

@@ -139,7 +139,7 @@ impl ClientEntry {
         token
     }
 
-    /// Waits for one of the [`MAX_CONCURRENT_QUERIES`] query slots. Fails on cancellation or timeout.
+    /// Waits for one of the [`MAX_CONCURRENT_QUERIES`] slots. Fails on cancellation or timeout.
     pub fn acquire_query_slot(&self, interrupt: &Interrupt) -> Result<QuerySlot<'_>, SqlError> {
         let mut state = lock(&self.clients.state);
         while state.queries >= MAX_CONCURRENT_QUERIES {
