@@ -9,7 +9,8 @@ set(TENURE_PROFILE release CACHE STRING "Cargo profile of the library: release, 
 set(TENURE_LIBRARY_DIR "" CACHE PATH "Directory with prebuilt libraries; if empty, build them")
 
 get_filename_component(_root "${CMAKE_CURRENT_SOURCE_DIR}/../.." ABSOLUTE)
-file(STRINGS "${_root}/Cargo.toml" _version REGEX "^version = \"[0-9]+\\.[0-9]+\\.[0-9]+\"" LIMIT_COUNT 1)
+file(STRINGS "${_root}/Cargo.toml" _version
+  REGEX "^version = \"[0-9]+\\.[0-9]+\\.[0-9]+\"" LIMIT_COUNT 1)
 string(REGEX MATCH "[0-9]+\\.[0-9]+" _series "${_version}")
 string(REGEX REPLACE "^([1-9][0-9]*)\\..*" "\\1" _series "${_series}")
 

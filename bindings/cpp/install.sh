@@ -24,12 +24,15 @@ prefix=${prefix%/}
 libdir=${LIBDIR:-lib}
 libdir=${libdir#"$prefix"/}
 libdir=${libdir%/}
-case /$libdir/ in //* | */../* | */./*) fail "LIBDIR must be a directory inside PREFIX: $libdir" ;; esac
+case /$libdir/ in
+  //* | */../* | */./*) fail "LIBDIR must be a directory inside PREFIX: $libdir" ;;
+esac
 
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' "$root/Cargo.toml")
 # Read the SONAME from the library, so that the symlink always matches it.
 soname=$(readelf -d "$artifacts/libtenure.so" | sed -n 's/.*(SONAME).*\[\(.*\)\]/\1/p')
-[ -n "$version" ] && [ -n "$soname" ] || fail "cannot read the version from Cargo.toml or the SONAME from libtenure.so"
+[ -n "$version" ] && [ -n "$soname" ] ||
+  fail "cannot read the version from Cargo.toml or the SONAME from libtenure.so"
 
 to=${DESTDIR:-}$prefix
 lib=$to/$libdir
@@ -50,7 +53,8 @@ install -p -m 644 "$root"/include/*.h "$root"/include/*.hpp "$to/include"
 install -p -m 644 "$root"/include/tenure/* "$to/include/tenure"
 up=$(echo "$libdir" | sed 's|[^/][^/]*|..|g')
 expand_template() {
-  sed -e "s|@PREFIX@|$prefix|g" -e "s|@LIBDIR@|$libdir|g" -e "s|@UP@|$up|g" -e "s|@VERSION@|$version|g" -e "s|@SONAME@|$soname|g" \
+  sed -e "s|@PREFIX@|$prefix|g" -e "s|@LIBDIR@|$libdir|g" -e "s|@UP@|$up|g" \
+    -e "s|@VERSION@|$version|g" -e "s|@SONAME@|$soname|g" \
     "$root/bindings/cpp/$1" >"$2"
   chmod "${3:-644}" "$2"
 }
@@ -84,5 +88,6 @@ PATH=$PATH:/usr/sbin:/sbin
 if ldconfig -v -N -X 2>/dev/null | grep -q "^$prefix/$libdir:"; then
   ldconfig 2>/dev/null || echo "install.sh: run ldconfig as root, so that programs can find $soname"
 else
-  echo "install.sh: the loader does not search $prefix/$libdir; link with -Wl,-rpath,$prefix/$libdir, or set LD_LIBRARY_PATH"
+  echo "install.sh: the loader does not search $prefix/$libdir;" \
+    "link with -Wl,-rpath,$prefix/$libdir, or set LD_LIBRARY_PATH"
 fi

@@ -9,7 +9,8 @@ trap 'rm -rf "$out"' EXIT
 # The tests panic once in every function. Printing the backtraces would take minutes.
 export RUST_BACKTRACE=0
 
-flags="-g -O0 -fsanitize=address,undefined -fno-sanitize-recover=all -fno-omit-frame-pointer -D_GNU_SOURCE -DTENURE_ENABLE_INJECT -I$root/include"
+flags="-g -O0 -fsanitize=address,undefined -fno-sanitize-recover=all -fno-omit-frame-pointer"
+flags="$flags -D_GNU_SOURCE -DTENURE_ENABLE_INJECT -I$root/include"
 system="-lgcc_s -lutil -lrt -lpthread -lm -ldl -lc"
 check() {
   name=$1
@@ -17,7 +18,9 @@ check() {
   shift
   # A build that silently lost its sanitizer would prove nothing.
   nm "$program" | grep -q __asan_init || { echo "$name: not instrumented" >&2; exit 1; }
-  ASAN_OPTIONS=detect_stack_use_after_return=1:strict_string_checks=1 UBSAN_OPTIONS=print_stacktrace=1 "$program" "$@" || { echo "$name failed" >&2; exit 1; }
+  ASAN_OPTIONS=detect_stack_use_after_return=1:strict_string_checks=1 \
+    UBSAN_OPTIONS=print_stacktrace=1 "$program" "$@" ||
+    { echo "$name failed" >&2; exit 1; }
 }
 cat > "$out/freed.c" <<'END'
 #include "common.h"
@@ -30,19 +33,25 @@ END
 cc -std=c11 $flags -I"$root/tests/c" "$out/freed.c" $library -o "$out/freed" $system
 # Require the report for the first field, which Rust code stores. Without instrumentation, only the
 # later memcpy of the message would be detected.
-if "$out/freed" 2> "$out/freed.log" || ! grep -q "^WRITE of size 4 " "$out/freed.log" || ! grep -q "src/ffi/error.rs" "$out/freed.log"; then
+if "$out/freed" 2> "$out/freed.log" || ! grep -q "^WRITE of size 4 " "$out/freed.log" ||
+  ! grep -q "src/ffi/error.rs" "$out/freed.log"; then
   echo "the sanitizer missed a deliberate use after free in the library" >&2
   exit 1
 fi
 with_directory="fence arguments_fence panics_fence"
-for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator orchestrator_host arguments_orchestrator panics_orchestrator process fuzz $with_directory; do
+for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator \
+  orchestrator_host arguments_orchestrator panics_orchestrator process fuzz $with_directory; do
   cc -std=c11 $flags "$root/tests/c/$name.c" $library -o "$out/$name" $system
 done
 for name in wrapper lock maintenance orchestrator; do
   [ $name = orchestrator ] && as=orchestrator_cpp || as=$name
   c++ -std=c++17 $flags "$root/tests/cpp/$name.cpp" $library -o "$out/$as" $system
 done
-for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator orchestrator_host arguments_orchestrator panics_orchestrator orchestrator_cpp maintenance lock; do check $name; done
+for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator \
+  orchestrator_host arguments_orchestrator panics_orchestrator orchestrator_cpp maintenance lock; \
+  do
+  check $name
+done
 for name in $with_directory wrapper; do
   mkdir "$out/$name.d"
   check $name "$out/$name.d"

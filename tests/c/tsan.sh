@@ -21,13 +21,18 @@ trap 'rm -rf "$out"' EXIT
 
 flags="-g -O1 -fsanitize=thread -D_GNU_SOURCE -DTENURE_ENABLE_INJECT -I$root/include"
 build() { # NAME SOURCE
-  case $2 in *.c) cc -std=c11 $flags -c "$2" -o "$out/$1.o" ;; *) c++ -std=c++17 $flags -c "$2" -o "$out/$1.o" ;; esac
-  c++ "$out/$1.o" "$library" -Wl,--whole-archive "$runtime" -Wl,--no-whole-archive -o "$out/$1" -rdynamic -lgcc_s -lutil -lrt -lpthread -lm -ldl -lc
+  case $2 in
+    *.c) cc -std=c11 $flags -c "$2" -o "$out/$1.o" ;;
+    *) c++ -std=c++17 $flags -c "$2" -o "$out/$1.o" ;;
+  esac
+  c++ "$out/$1.o" "$library" -Wl,--whole-archive "$runtime" -Wl,--no-whole-archive -o "$out/$1" \
+    -rdynamic -lgcc_s -lutil -lrt -lpthread -lm -ldl -lc
 }
 run() {
   name=$1
   shift
-  TSAN_OPTIONS=halt_on_error=1 "$out/$name" "$@" > "$out/$name.log" 2>&1 || { cat "$out/$name.log"; echo "$name failed" >&2; exit 1; }
+  TSAN_OPTIONS=halt_on_error=1 "$out/$name" "$@" > "$out/$name.log" 2>&1 ||
+    { cat "$out/$name.log"; echo "$name failed" >&2; exit 1; }
   echo "$name: no race"
 }
 
@@ -44,11 +49,17 @@ int main(void) {
 }
 EOF
 build race "$out/race.c"
-if TSAN_OPTIONS=halt_on_error=1 "$out/race" > "$out/race.log" 2>&1 || ! grep -q "data race" "$out/race.log"; then
+if TSAN_OPTIONS=halt_on_error=1 "$out/race" > "$out/race.log" 2>&1 ||
+  ! grep -q "data race" "$out/race.log"; then
   echo "the sanitizer missed a deliberate data race" >&2
   exit 1
 fi
-for name in verbs gates granter orchestrator orchestrator_host panics panics_orchestrator fuzz; do build $name "$root/tests/c/$name.c"; done
+for name in verbs gates granter orchestrator orchestrator_host panics panics_orchestrator fuzz; do
+  build $name "$root/tests/c/$name.c"
+done
 for name in lock maintenance; do build $name "$root/tests/cpp/$name.cpp"; done
-for name in verbs gates granter orchestrator orchestrator_host panics panics_orchestrator lock maintenance; do run $name; done
+for name in verbs gates granter orchestrator orchestrator_host panics panics_orchestrator lock \
+  maintenance; do
+  run $name
+done
 run fuzz 1 300

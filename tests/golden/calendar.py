@@ -21,12 +21,15 @@ NAMES |= {
 }
 
 
+def number(word: str) -> int:
+    return NAMES.get(word.lower(), int(word) if word.isdigit() else -1)
+
+
 def field(text: str, low: int, high: int) -> set[int]:
     found: set[int] = set()
     for part in text.split(","):
         body, _, step = part.partition("/")
         first, _, last = body.partition("-")
-        number = lambda word: NAMES.get(word.lower(), int(word) if word.isdigit() else -1)  # noqa: E731
         start = low if first == "*" else number(first)
         end = high if first == "*" else number(last) if last else (high if step else start)
         found.update(range(start, end + 1, int(step or 1)))
@@ -43,7 +46,7 @@ def matcher(expression: str):
         if t.minute not in minutes or t.hour not in hours or t.month not in months:
             return False
         on_day, on_weekday = t.day in days, t.isoweekday() % 7 in weekdays
-        # Of day and weekday one will do, unless one of them is a plain star.
+        # Either the day or the weekday must match; if either field is "*", both must match.
         return on_day and on_weekday if "*" in (day, weekday) else on_day or on_weekday
 
     return matches

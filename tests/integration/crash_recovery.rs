@@ -59,8 +59,8 @@ fn run_child(path: &Path) {
     });
 }
 
-/// Runs the test [`TEST_NAME`] in a child process, kills it after `lines` lines of output, and returns
-/// the parsed lines.
+/// Runs the test [`TEST_NAME`] in a child process, kills it after `lines` lines of output, and
+/// returns the parsed lines.
 fn spawn_and_kill(path: &Path, lines: u64) -> Vec<(String, u64, u64)> {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", TEST_NAME, "--nocapture"])

@@ -108,7 +108,8 @@ class Signals:
     ) -> subprocess.Popen[bytes]:
         """Starts the program, then forwards any signals that arrived while it was starting."""
         self.defer()
-        child = self._child = subprocess.Popen(command, env=environment)  # noqa: S603  # Runs the user's program.
+        # Runs the user's program.
+        child = self._child = subprocess.Popen(command, env=environment)  # noqa: S603
         for number in self._pending:
             child.send_signal(number)
         return child

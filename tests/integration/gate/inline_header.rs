@@ -1,5 +1,5 @@
-//! Checks `include/tenure/permit.h` and `include/tenure/route.h`: struct layout, constants, compiler
-//! warnings and linker dependencies.
+//! Checks `include/tenure/permit.h` and `include/tenure/route.h`: struct layout, constants,
+//! compiler warnings and linker dependencies.
 
 use std::collections::BTreeMap;
 use std::mem::offset_of;
@@ -62,7 +62,11 @@ fn header_layout_matches_the_library() {
     let mut expected: BTreeMap<String, usize> = BTreeMap::new();
     macro_rules! fields {
         ($name:literal, $type:ty: $($field:ident)*) => {
-            $(expected.insert(format!("{}.{}", $name, stringify!($field)), offset_of!($type, $field));)*
+            $(
+                expected.insert(
+                    format!("{}.{}", $name, stringify!($field)), offset_of!($type, $field)
+                );
+            )*
         };
     }
     fields!("window", DeadlineWindow: soft hard limit last);

@@ -1,5 +1,5 @@
-//! Tests the inline functions of `include/tenure/permit.h`: under concurrent drains, against the Rust
-//! implementation in every state, and with more threads than counter slots.
+//! Tests the inline functions of `include/tenure/permit.h`: under concurrent drains, against the
+//! Rust implementation in every state, and with more threads than counter slots.
 
 use std::sync::atomic::{
     AtomicU32, AtomicU64,

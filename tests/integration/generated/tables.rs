@@ -99,7 +99,8 @@ fn python_classes() -> String {
         };
         write!(
             out,
-            "class {}({bases}):\n{doc_lines}\n    code = {}\n    status = \"{}\"\n    retriable = {}\n    maybe_applied = {}\n    fatal = {}\n\n\n",
+            "class {}({bases}):\n{doc_lines}\n    code = {}\n    status = \"{}\"\n    \
+             retriable = {}\n    maybe_applied = {}\n    fatal = {}\n\n\n",
             spec.class,
             *s as i32,
             spec.name,
@@ -139,19 +140,28 @@ fn error_reference_is_current() {
     let mut out = String::from(
         "# Errors\n\n\
          Generated from `src/base/status.rs`; `make fix` rewrites it.\n\n\
-         Every error has a code, a name and a message that identifies the argument, file, key or limit\n\
-         concerned. Where applicable it also carries the operating system's `errno` and a fencing token or\n\
-         epoch. Codes are append-only and never reused. Handle an unknown code by its range and its flags.\n\n\
+         Every error has a code, a name and a message that identifies the argument, file, \
+         key or limit\n\
+         concerned. Where applicable it also carries the operating system's `errno` and a \
+         fencing token or\n\
+         epoch. Codes are append-only and never reused. Handle an unknown code by its range \
+         and its flags.\n\n\
          - **retriable**: retrying the call with the same arguments may succeed.\n\
-         - **maybe applied**: the operation may have taken effect although it did not report success.\n\
+         - **maybe applied**: the operation may have taken effect although it did not \
+         report success.\n\
          - **fatal**: the object can no longer be used.\n\n\
-         In C the constant is `TENURE_ERR_<NAME>` and `tenure_status_is(status, flag)` tests a flag.\n\
-         In C++ a `tenure::Result` has `error()`, with `code()`, `name()`, `message()`, `retriable()`,\n\
-         `maybe_applied()` and `fatal()`; `std::cerr << result.error()` prints it. `value()` throws it as a\n\
+         In C the constant is `TENURE_ERR_<NAME>` and `tenure_status_is(status, flag)` \
+         tests a flag.\n\
+         In C++ a `tenure::Result` has `error()`, with `code()`, `name()`, `message()`, \
+         `retriable()`,\n\
+         `maybe_applied()` and `fatal()`; `std::cerr << result.error()` prints it. \
+         `value()` throws it as a\n\
          `tenure::Exception`, or aborts if exceptions are disabled.\n\
          In Python every class derives from\n\
-         `tenure.Error`, with `code`, `status`, `retriable`, `maybe_applied`, `fatal`, `os_errno`, `token`,\n\
-         `key` and `reason`. The classes are in `tenure.errors`, and the common ones also in `tenure`.\n\
+         `tenure.Error`, with `code`, `status`, `retriable`, `maybe_applied`, `fatal`, \
+         `os_errno`, `token`,\n\
+         `key` and `reason`. The classes are in `tenure.errors`, and the common ones also \
+         in `tenure`.\n\
          A lock request that times out raises `LockTimeout`, a subclass of `OperationTimeout`.\n\
          `ClusterError` is a `ConnectionError`.\n",
     );
@@ -160,7 +170,12 @@ fn error_reference_is_current() {
         let spec = s.spec();
         if code_range(*s) != heading {
             heading = code_range(*s);
-            write!(out, "\n## {heading}\n\n| code | name | Python | flags | meaning |\n|---|---|---|---|---|\n").unwrap();
+            write!(
+                out,
+                "\n## {heading}\n\n\
+                 | code | name | Python | flags | meaning |\n|---|---|---|---|---|\n"
+            )
+            .unwrap();
         }
         let flags: Vec<_> =
             [(RETRIABLE, "retriable"), (MAYBE_APPLIED, "maybe applied"), (FATAL, "fatal")]
@@ -244,8 +259,18 @@ fn python_options(class: &str, text: &str, from: &str, to: &str) -> String {
         let text = wrap(s.description, 90).join("\n    ");
         let end = if text.contains('\n') { "\n    " } else { "" };
         match name.strip_suffix("_ms") {
-            Some(seconds) => write!(out, "    {seconds}: Duration | None\n    \"\"\"{text}{end}\"\"\"\n    {name}: int | None\n").unwrap(),
-            None => write!(out, "    {name}: {} | None\n    \"\"\"{text}{end}\"\"\"\n", python_type(s.value_type)).unwrap(),
+            Some(seconds) => write!(
+                out,
+                "    {seconds}: Duration | None\n    \"\"\"{text}{end}\"\"\"\n    \
+                 {name}: int | None\n"
+            )
+            .unwrap(),
+            None => write!(
+                out,
+                "    {name}: {} | None\n    \"\"\"{text}{end}\"\"\"\n",
+                python_type(s.value_type)
+            )
+            .unwrap(),
         }
     }
     out

@@ -437,9 +437,10 @@ fn restarted_process_waits_only_until_its_old_session_expires() {
     let old = b.open(1, 2_000);
     let token = b.hold(old, "k", &Spec::default());
     let new = b.open(2, 10_000);
-    assert!(
-        matches!(b.try_acquire(new, "k", &Spec::default()), Outcome::Held(o) if o.session == old && o.remaining_ms == 2_000)
-    );
+    assert!(matches!(
+        b.try_acquire(new, "k", &Spec::default()),
+        Outcome::Held(o) if o.session == old && o.remaining_ms == 2_000
+    ));
     b.wait(new, "k", 1);
     b.advance(2_001);
     let events = b.events();
@@ -558,9 +559,10 @@ fn lock_delay_is_exact_and_applies_only_after_a_loss() {
     // The delay starts at the expiry time, not when the expiry is processed.
     b.hold(a, "k", &spec);
     b.advance(1_200);
-    assert!(
-        matches!(b.try_acquire(c, "k", &spec), Outcome::Held(o) if o.token == Token(0) && o.delay_ms == 301)
-    );
+    assert!(matches!(
+        b.try_acquire(c, "k", &spec),
+        Outcome::Held(o) if o.token == Token(0) && o.delay_ms == 301
+    ));
     assert_eq!(b.ledger.lock(&key("k")).unwrap().delay_ms, 301, "visible");
     b.wait(c, "k", 1);
     b.advance(300);

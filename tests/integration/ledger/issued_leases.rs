@@ -226,6 +226,7 @@ fn golden_bytes_of_issued_leases() {
     let text: String = bytes[codec::HEADER..].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         text,
-        "03000a636f6e74726f6c6c657203016f016e02010a636f6e74726f6c6c657203016f02fb2c01020a636f6e74726f6c6c657203016f02"
+        "03000a636f6e74726f6c6c657203016f016e02010a636f6e74726f6c6c657203\
+         016f02fb2c01020a636f6e74726f6c6c657203016f02"
     );
 }

@@ -51,7 +51,8 @@ fn spec() -> impl Strategy<Value = Spec> {
     let mode = prop_oneof![
         4 => Just(LockMode::Exclusive),
         2 => Just(LockMode::Shared),
-        2 => (0u32..4, 2u32..4).prop_map(|(count, limit)| LockMode::Semaphore { units: count, limit }),
+        2 => (0u32..4, 2u32..4)
+            .prop_map(|(count, limit)| LockMode::Semaphore { units: count, limit }),
     ];
     (
         mode,
@@ -87,30 +88,56 @@ fn action() -> impl Strategy<Value = Action> {
             .prop_map(|(nonce, ttl)| Action::Open { nonce, ttl }),
         3 => (0u8..6).prop_map(|actor| Action::RenewSession { actor }),
         1 => (0u8..6).prop_map(|actor| Action::CloseSession { actor }),
-        12 => (0u8..6, 0u8..5, spec(), wait()).prop_map(|(actor, key, spec, wait)| Action::Acquire { actor, key, spec, wait }),
-        6 => (0u8..6, keys(), spec(), wait()).prop_map(|(actor, keys, spec, wait)| Action::AcquireAll { actor, keys, spec, wait }),
-        3 => (0u8..6, keys(), 0u8..6).prop_map(|(actor, keys, back)| Action::Cancel { actor, keys, back }),
-        1 => (0u8..6, 0u8..5, spec()).prop_map(|(actor, key, spec)| Action::CancelAhead { actor, key, spec }),
-        9 => (0u8..8, proptest::option::weighted(0.2, 0u8..6)).prop_map(|(grant, actor)| Action::Release { grant, actor }),
+        12 => (0u8..6, 0u8..5, spec(), wait())
+            .prop_map(|(actor, key, spec, wait)| Action::Acquire { actor, key, spec, wait }),
+        6 => (0u8..6, keys(), spec(), wait())
+            .prop_map(|(actor, keys, spec, wait)| Action::AcquireAll { actor, keys, spec, wait }),
+        3 => (0u8..6, keys(), 0u8..6)
+            .prop_map(|(actor, keys, back)| Action::Cancel { actor, keys, back }),
+        1 => (0u8..6, 0u8..5, spec())
+            .prop_map(|(actor, key, spec)| Action::CancelAhead { actor, key, spec }),
+        9 => (0u8..8, proptest::option::weighted(0.2, 0u8..6))
+            .prop_map(|(grant, actor)| Action::Release { grant, actor }),
         1 => (0u8..6).prop_map(|actor| Action::ReleaseAll { actor }),
-        3 => (0u8..8, prop_oneof![Just(99u32), Just(100), Just(2_000)]).prop_map(|(grant, ttl)| Action::Renew { grant, ttl }),
-        2 => (0u8..5, proptest::option::of(0u8..8), proptest::option::of(prop_oneof![Just(0u32), Just(100), Just(u32::MAX)]))
+        3 => (0u8..8, prop_oneof![Just(99u32), Just(100), Just(2_000)])
+            .prop_map(|(grant, ttl)| Action::Renew { grant, ttl }),
+        2 => (
+            0u8..5,
+            proptest::option::of(0u8..8),
+            proptest::option::of(prop_oneof![Just(0u32), Just(100), Just(u32::MAX)])
+        )
             .prop_map(|(key, grant, delay)| Action::Force { key, grant, delay }),
-        3 => (0u8..8, 0u8..5, proptest::option::of(0u8..8), 0usize..40, proptest::option::of(prop_oneof![Just(0u32), 1u32..400, Just(u32::MAX)]))
-            .prop_map(|(actor, key, grant, reason, force)| Action::Revoke { actor, key, grant, reason: if reason == 0 { 300 } else { reason }, force }),
-        2 => (0u8..8, proptest::option::weighted(0.2, 0u8..6), 0usize..10).prop_map(|(grant, actor, meta)| Action::Annotate { grant, actor, meta }),
-        3 => (0u8..8, proptest::bool::weighted(0.7), proptest::option::weighted(0.1, 0u8..6), 0u8..8)
+        3 => (
+            0u8..8,
+            0u8..5,
+            proptest::option::of(0u8..8),
+            0usize..40,
+            proptest::option::of(prop_oneof![Just(0u32), 1u32..400, Just(u32::MAX)])
+        )
+            .prop_map(|(actor, key, grant, reason, force)| Action::Revoke {
+                actor, key, grant, reason: if reason == 0 { 300 } else { reason }, force
+            }),
+        2 => (0u8..8, proptest::option::weighted(0.2, 0u8..6), 0usize..10)
+            .prop_map(|(grant, actor, meta)| Action::Annotate { grant, actor, meta }),
+        3 => (
+            0u8..8, proptest::bool::weighted(0.7), proptest::option::weighted(0.1, 0u8..6), 0u8..8
+        )
             .prop_map(|(grant, awaited, actor, to)| Action::HandOver { grant, awaited, actor, to }),
-        2 => (0u8..8, 0u8..8, any::<bool>()).prop_map(|(old, nonce, keep)| Action::TakeOver { old, nonce, keep }),
+        2 => (0u8..8, 0u8..8, any::<bool>())
+            .prop_map(|(old, nonce, keep)| Action::TakeOver { old, nonce, keep }),
         2 => (0u8..8, proptest::option::weighted(0.1, 0u8..6), 0u8..2, 0u8..4, 0u64..4)
-            .prop_map(|(grant, actor, lease_key, op_kind, epoch)| Action::IssuedLease { grant, actor, lease_key, op_kind, epoch }),
+            .prop_map(|(grant, actor, lease_key, op_kind, epoch)| Action::IssuedLease {
+                grant, actor, lease_key, op_kind, epoch
+            }),
         3 => (0u8..12).prop_map(|back| Action::Retry { back }),
         1 => Just(Action::Tick),
     ]
 }
 
 fn steps(n: usize) -> impl Strategy<Value = Vec<Step>> {
-    let elapsed_ms = prop_oneof![3 => Just(0u64), 2 => Just(1), 4 => 1u64..120, 2 => 100u64..700, 1 => Just(5_000)];
+    let elapsed_ms = prop_oneof![
+        3 => Just(0u64), 2 => Just(1), 4 => 1u64..120, 2 => 100u64..700, 1 => Just(5_000)
+    ];
     let step = (elapsed_ms, 0u8..30, any::<bool>(), proptest::collection::vec(action(), 0..4))
         .prop_map(|(elapsed_ms, fault, has_seq, actions)| Step {
             elapsed_ms,
@@ -363,7 +390,11 @@ impl Script {
     /// Whether a request with the same session and ID is queued. An engine must not receive such a
     /// duplicate.
     fn is_queued(&self, request: &Request) -> bool {
-        matches!(request.op, Op::Acquire { req, .. } | Op::AcquireAll { req, .. } if self.queued.contains(&(request.session, req)))
+        matches!(
+            request.op,
+            Op::Acquire { req, .. } | Op::AcquireAll { req, .. }
+                if self.queued.contains(&(request.session, req))
+        )
     }
 
     fn granted(&mut self, session: SessionId, keys: Vec<Key>, token: Token) {
@@ -488,7 +519,8 @@ proptest! {
         let mut watched = Watcher::default();
         for (i, step) in steps.iter().enumerate() {
             let (at, stamp) = stamper.next(step);
-            let mut ops: Vec<Request> = step.actions.iter().flat_map(|a| script.request(a, step.has_seq)).collect();
+            let mut ops: Vec<Request> =
+                step.actions.iter().flat_map(|a| script.request(a, step.has_seq)).collect();
             // The model has no components. The replica comparison below covers them.
             ops.retain(|r| !matches!(r.op, Op::Component(_)));
             let entry = LogEntry { stamp, ops };
@@ -496,9 +528,19 @@ proptest! {
             let got = apply(&mut one, at, &entry);
             prop_assert_eq!(&got, &want, "step {}: {:?}", i, &entry);
             let (outcomes, events) = apply(&mut many, at, &entry);
-            prop_assert_eq!(&(outcomes, watched.without_changes(events)), &want, "step {}, many stripes, watched: {:?}", i, &entry);
-            prop_assert_eq!(watched.held(), held(&model.lock_views()), "watcher state, step {}: {:?}", i, &entry);
-            prop_assert_eq!(&apply(&mut copy, at, &entry), &want, "step {}, restored: {:?}", i, &entry);
+            prop_assert_eq!(
+                &(outcomes, watched.without_changes(events)),
+                &want,
+                "step {}, many stripes, watched: {:?}",
+                i,
+                &entry
+            );
+            prop_assert_eq!(
+                watched.held(), held(&model.lock_views()), "watcher state, step {}: {:?}", i, &entry
+            );
+            prop_assert_eq!(
+                &apply(&mut copy, at, &entry), &want, "step {}, restored: {:?}", i, &entry
+            );
             prop_assert_eq!(one.clock_ms(), model.now);
             prop_assert_eq!(one.locks(b"", None, 100), model.lock_views(), "step {}", i);
             prop_assert_eq!(many.locks(b"", None, 100), model.lock_views(), "step {}", i);
@@ -524,16 +566,22 @@ proptest! {
     #[test]
     fn replicas_agree_with_small_slices(steps in steps(60), slice in 1u32..4) {
         let params = params(slice);
-        let (mut one, mut many, mut copy) = (Ledger::new(params), Ledger::with_stripes(params, 8), Ledger::new(params));
+        let (mut one, mut many, mut copy) =
+            (Ledger::new(params), Ledger::with_stripes(params, 8), Ledger::new(params));
         let (mut script, mut stamper) = (Script::default(), Stamper::default());
         let mut last_token = 0;
         for (i, step) in steps.iter().enumerate() {
             let (at, stamp) = stamper.next(step);
-            let ops: Vec<Request> = step.actions.iter().flat_map(|a| script.request(a, step.has_seq)).collect();
+            let ops: Vec<Request> =
+                step.actions.iter().flat_map(|a| script.request(a, step.has_seq)).collect();
             let entry = LogEntry { stamp, ops };
             let want = apply(&mut one, at, &entry);
-            prop_assert_eq!(&apply(&mut many, at, &entry), &want, "step {}, many stripes: {:?}", i, &entry);
-            prop_assert_eq!(&apply(&mut copy, at, &entry), &want, "step {}, restored: {:?}", i, &entry);
+            prop_assert_eq!(
+                &apply(&mut many, at, &entry), &want, "step {}, many stripes: {:?}", i, &entry
+            );
+            prop_assert_eq!(
+                &apply(&mut copy, at, &entry), &want, "step {}, restored: {:?}", i, &entry
+            );
             let hash = one.state_hash().unwrap();
             prop_assert_eq!(many.state_hash().unwrap(), hash, "I-13, step {}", i);
             prop_assert_eq!(copy.state_hash().unwrap(), hash, "I-14, step {}", i);
@@ -541,10 +589,15 @@ proptest! {
                 copy = restored(&copy, 1 + i % 5, 1 + i * 37);
             }
             for lock in one.locks(b"", None, 100) {
-                let exclusive = lock.holders.iter().filter(|h| h.mode == LockMode::Exclusive).count();
+                let exclusive =
+                    lock.holders.iter().filter(|h| h.mode == LockMode::Exclusive).count();
                 prop_assert!(exclusive == 0 || lock.holders.len() == 1, "I-07: {:?}", lock);
                 let alive = one.sessions();
-                prop_assert!(lock.holders.iter().all(|h| alive.iter().any(|s| s.id == h.session)), "I-08: {:?}", lock);
+                prop_assert!(
+                    lock.holders.iter().all(|h| alive.iter().any(|s| s.id == h.session)),
+                    "I-08: {:?}",
+                    lock
+                );
             }
             for outcome in &want.0 {
                 if let Outcome::Granted { token, .. } = outcome {
@@ -552,7 +605,8 @@ proptest! {
                     prop_assert!(again || token.0 > last_token, "I-05");
                 }
             }
-            last_token = one.counts().last_token.min(script.grants.iter().map(|g| g.2.0).max().unwrap_or(0));
+            last_token =
+                one.counts().last_token.min(script.grants.iter().map(|g| g.2.0).max().unwrap_or(0));
             entry.ops.iter().zip(&want.0).for_each(|(r, o)| script.record_outcome(r, o));
             want.1.iter().for_each(|e| script.record_event(e));
             script.record_state(&one.sessions(), &one.locks(b"", None, 100));
@@ -562,7 +616,10 @@ proptest! {
             if one.next_deadline().is_none() {
                 break;
             }
-            let quiet = Step { elapsed_ms: 500, new_instance: false, new_term: false, stale_term: false, has_seq: false, actions: vec![] };
+            let quiet = Step {
+                elapsed_ms: 500, new_instance: false, new_term: false, stale_term: false,
+                has_seq: false, actions: vec![]
+            };
             let (at, stamp) = stamper.next(&quiet);
             apply(&mut one, at, &LogEntry { stamp, ops: vec![] });
         }
@@ -585,13 +642,20 @@ proptest! {
             prop_assert_eq!(&log.take(), &events, "step {}", i);
             events.iter().for_each(|e| script.record_event(e));
             script.record_state(&model.session_infos(), &model.lock_views());
-            for request in step.actions.iter().flat_map(|a| script.request(a, false)).collect::<Vec<_>>() {
+            for request in
+                step.actions.iter().flat_map(|a| script.request(a, false)).collect::<Vec<_>>() {
                 if matches!(request.op, Op::Tick | Op::Component(_)) || script.is_queued(&request) {
                     continue;
                 }
                 let want = model.execute(&request);
                 let got = run(&engine, &log, &request);
-                prop_assert!(got == Some(want) || (got.is_none() && matches!(want, Outcome::Queued { .. })), "{:?}: {:?}, {:?}", request, got, want);
+                prop_assert!(
+                    got == Some(want) || (got.is_none() && matches!(want, Outcome::Queued { .. })),
+                    "{:?}: {:?}, {:?}",
+                    request,
+                    got,
+                    want
+                );
                 let events = model.take_events();
                 prop_assert_eq!(&log.take(), &events, "step {}: {:?}", i, &request);
                 script.record_outcome(&request, &want);
@@ -599,7 +663,9 @@ proptest! {
                 prop_assert_eq!(engine.counts().unwrap().locks, model.locks_in_use());
                 script.record_state(&model.session_infos(), &model.lock_views());
             }
-            prop_assert_eq!(engine.locks(b"", None, 100).unwrap(), model.lock_views(), "step {}", i);
+            prop_assert_eq!(
+                engine.locks(b"", None, 100).unwrap(), model.lock_views(), "step {}", i
+            );
             prop_assert_eq!(engine.sessions().unwrap(), model.session_infos(), "step {}", i);
         }
     }

@@ -70,7 +70,9 @@ fn automatic_grant_is_renewed_while_the_node_runs() {
     v.advance(10);
     let lost = v.take_events();
     assert!(
-        matches!(&lost[..], [Event::Lost { token: t, reason: LossReason::Expired, .. }] if *t == token),
+        matches!(
+            &lost[..], [Event::Lost { token: t, reason: LossReason::Expired, .. }] if *t == token
+        ),
         "{lost:?}"
     );
     v.advance(1_000);
@@ -241,7 +243,9 @@ fn force_release_notifies_the_holder() {
     assert!(!s.is_held(b"k", token));
     let events = v.take_events();
     assert!(
-        matches!(&events[..], [Event::Lost { token: t, reason: LossReason::Forced, .. }] if *t == token),
+        matches!(
+            &events[..], [Event::Lost { token: t, reason: LossReason::Forced, .. }] if *t == token
+        ),
         "{events:?}"
     );
 }

@@ -286,7 +286,8 @@ fn reentry_keeps_the_original_ttl() {
             let local_remaining = session.remaining(b"k", token);
             assert!(
                 local_remaining <= ledger_remaining,
-                "{first_ms}, {again_ms}: holder sees {local_remaining:?}, ledger has {ledger_remaining:?}"
+                "{first_ms}, {again_ms}: holder sees {local_remaining:?}, ledger has \
+                 {ledger_remaining:?}"
             );
         }
     }

@@ -124,14 +124,19 @@ fn revocation_takes_effect_at_its_deadline() {
     assert!(session.is_held(b"k", token));
     let requests = v.take_events();
     assert!(
-        matches!(&requests[..], [Event::RevokeRequested { reason: why, force_after: Some(a), .. }, Event::RevokeRequested { force_after: Some(b), .. }]
+        matches!(&requests[..], [
+            Event::RevokeRequested { reason: why, force_after: Some(a), .. },
+            Event::RevokeRequested { force_after: Some(b), .. }
+        ]
         if why == "please" && *a == ms(500) && *b <= ms(500)),
         "{requests:?}"
     );
     v.advance(100);
     let lost = v.take_events();
     assert!(
-        matches!(lost[..], [Event::Lost { token: t, reason: LossReason::Revoked, .. }] if t == token),
+        matches!(
+            lost[..], [Event::Lost { token: t, reason: LossReason::Revoked, .. }] if t == token
+        ),
         "{lost:?}"
     );
     assert_eq!(session.loss_reason(token), Some(LossReason::Revoked));
@@ -179,7 +184,9 @@ fn paused_process_is_notified_of_expiry_once() {
     let events = v.take_events();
     let lost: Vec<_> = events.iter().filter(|e| matches!(e, Event::Lost { .. })).collect();
     assert!(
-        matches!(lost[..], [Event::Lost { token: t, reason: LossReason::Expired, .. }] if *t == token),
+        matches!(
+            lost[..], [Event::Lost { token: t, reason: LossReason::Expired, .. }] if *t == token
+        ),
         "{events:?}"
     );
     v.advance(3_000);
@@ -199,7 +206,9 @@ fn closing_a_session_reports_unreleased_locks_as_lost() {
     session.close().unwrap();
     let lost = v.take_events();
     assert!(
-        matches!(lost[..], [Event::Lost { token, reason: LossReason::Closed, .. }] if token == kept),
+        matches!(
+            lost[..], [Event::Lost { token, reason: LossReason::Closed, .. }] if token == kept
+        ),
         "{lost:?}"
     );
     assert_eq!(
@@ -222,7 +231,10 @@ fn takeover_fences_the_old_process_and_retains_its_locks() {
     let successor = v.node.take_over("w", ms(5_000), old.secret().unwrap(), true).unwrap();
     let events = v.take_events();
     assert!(
-        matches!(events[..], [Event::Lost { token, reason: LossReason::Superseded, .. }] if token == before),
+        matches!(
+            events[..],
+            [Event::Lost { token, reason: LossReason::Superseded, .. }] if token == before
+        ),
         "the waiter must not be granted the lock: {events:?}"
     );
     assert!(got.lock().unwrap().is_none());

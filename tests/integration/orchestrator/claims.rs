@@ -84,7 +84,10 @@ impl World {
     }
 
     fn put(&mut self, id: &str, fields: Value) -> u64 {
-        let mut schedule = json!({"id": id, "scope": "singleton", "every_ms": 1_000, "min_version": 2, "tasks": [{"kind": "work"}]});
+        let mut schedule = json!({
+            "id": id, "scope": "singleton", "every_ms": 1_000, "min_version": 2,
+            "tasks": [{"kind": "work"}]
+        });
         schedule.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         let schedule: Schedule = serde_json::from_value(schedule).unwrap();
         match self.orch(OrchOp::Define {
@@ -347,7 +350,10 @@ fn pending_run_uses_the_updated_schedule() {
 fn ticks_before_a_schedule_was_enabled_never_run() {
     let mut world = World::new();
     world.put("s", json!({"enabled": false}));
-    let schedule = json!({"id": "s", "scope": "singleton", "every_ms": 1_000, "min_version": 2, "tasks": [{"kind": "work"}]});
+    let schedule = json!({
+        "id": "s", "scope": "singleton", "every_ms": 1_000, "min_version": 2,
+        "tasks": [{"kind": "work"}]
+    });
     let schedule = Box::new(serde_json::from_value(schedule).unwrap());
     let enabled = OrchOp::Define { schedule, expected: None, now_ms: START + 10_000 };
     let OrchOutcome::Written { revision } = world.orch(enabled) else { panic!("not written") };

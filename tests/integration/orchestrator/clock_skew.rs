@@ -186,7 +186,9 @@ impl BareLedger {
             now_ms: START as i64,
         };
         assert_eq!(bare.orch(join), OrchOutcome::Done);
-        let schedule = json!({"id": "s", "scope": "singleton", "every_ms": 1_000, "tasks": [{"kind": "work"}]});
+        let schedule = json!({
+            "id": "s", "scope": "singleton", "every_ms": 1_000, "tasks": [{"kind": "work"}]
+        });
         let schedule: Schedule = serde_json::from_value(schedule).unwrap();
         bare.orch(OrchOp::Define {
             schedule: Box::new(schedule),
@@ -235,7 +237,9 @@ impl BareLedger {
 
     fn watermarks(&self) -> Value {
         let query = OrchQuery::Schedule("s".to_owned());
-        self.ledger.with_orchestrator(|state| json!(state.execute_query(&query, self.now)))["watermarks"].clone()
+        self.ledger.with_orchestrator(
+            |state| json!(state.execute_query(&query, self.now))
+        )["watermarks"].clone()
     }
 
     fn status(&self) -> Value {

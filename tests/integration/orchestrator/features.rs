@@ -65,7 +65,10 @@ fn misfire_policy_applies_after_a_pause() {
         put(
             &sim,
             "s",
-            json!({"every_ms": MINUTE, "misfire": misfire, "start_deadline_ms": deadline_ms, "overlap": {"buffer": 1}}),
+            json!({
+                "every_ms": MINUTE, "misfire": misfire, "start_deadline_ms": deadline_ms,
+                "overlap": {"buffer": 1}
+            }),
         );
         sim.orchestrator()
             .pause(Some("s"), "repair", (START + 30 * MINUTE + 30 * SECOND) as i64)
@@ -98,7 +101,10 @@ fn window_close_cancels_or_finishes_the_run() {
         put(
             &sim,
             "s",
-            json!({"cron": "0 1 * * *", "windows": [{"from_min": 60, "to_min": 120}], "on_window_close": on_close}),
+            json!({
+                "cron": "0 1 * * *", "windows": [{"from_min": 60, "to_min": 120}],
+                "on_window_close": on_close
+            }),
         );
         let task = sim.next_task(START + 2 * HOUR).unwrap();
         assert!(sim.next_task(START + 2 * HOUR - SECOND).is_none());
@@ -225,7 +231,12 @@ fn task_has_its_own_time_limit() {
     put(
         &sim,
         "s",
-        json!({"tasks": [{"kind": "a", "max_runtime_ms": 10 * SECOND}, {"kind": "b", "after": [{"task": "a"}]}]}),
+        json!({
+            "tasks": [
+                {"kind": "a", "max_runtime_ms": 10 * SECOND},
+                {"kind": "b", "after": [{"task": "a"}]}
+            ]
+        }),
     );
     let run = sim.orchestrator().run_now("s", &RunNow::default()).unwrap();
     let task = sim.next_task(START + MINUTE).unwrap();
@@ -265,8 +276,14 @@ fn task_parallelism_is_limited_and_failure_skips_dependents() {
             json!({"max_parallel_tasks": max_parallel_tasks, "tasks": [
                 {"kind": "a"}, {"kind": "b"}, {"kind": "c"},
                 {"kind": "work", "name": "needs-a", "after": [{"task": "a"}]},
-                {"kind": "work", "name": "needs-that", "after": [{"task": "needs-a"}, {"task": "b"}]},
-                {"kind": "work", "name": "in-any-case", "after": [{"task": "needs-that", "allow_failure": true}]},
+                {
+                    "kind": "work", "name": "needs-that",
+                    "after": [{"task": "needs-a"}, {"task": "b"}]
+                },
+                {
+                    "kind": "work", "name": "in-any-case",
+                    "after": [{"task": "needs-that", "allow_failure": true}]
+                },
             ]}),
         );
         let run = sim.orchestrator().run_now("s", &RunNow::default()).unwrap();
@@ -325,7 +342,10 @@ fn non_retryable_failure_halts_the_run() {
         &sim,
         "s",
         json!({"halt_on_failure": true, "max_parallel_tasks": 2, "tasks": [
-            {"kind": "a", "retry": {"max": 5, "base_ms": 10, "jitter_percent": 0}, "retry_on": ["busy"]},
+            {
+                "kind": "a", "retry": {"max": 5, "base_ms": 10, "jitter_percent": 0},
+                "retry_on": ["busy"]
+            },
             {"kind": "b", "after": [{"task": "a"}]},
             {"kind": "c"},
         ]}),
@@ -352,11 +372,15 @@ fn non_retryable_failure_halts_the_run() {
 #[test]
 fn throttles_follow_the_time_of_day_and_edits() {
     let sim = sim();
-    let night = json!({"window": {"from_min": 60, "to_min": 120}, "throttle": {"intensity": 1000, "bytes_per_s": 0}});
+    let night = json!({
+        "window": {"from_min": 60, "to_min": 120}, "throttle": {"intensity": 1000, "bytes_per_s": 0}
+    });
     put(
         &sim,
         "s",
-        json!({"throttle": {"intensity": 250, "bytes_per_s": 1 << 20}, "throttle_windows": [night]}),
+        json!({
+            "throttle": {"intensity": 250, "bytes_per_s": 1 << 20}, "throttle_windows": [night]
+        }),
     );
     sim.orchestrator().run_now("s", &RunNow::default()).unwrap();
     let task = sim.next_task(START + MINUTE).unwrap();
@@ -428,7 +452,10 @@ fn handler_that_ignores_window_close_is_stuck_after_the_grace_period() {
     put(
         &sim,
         "s",
-        json!({"cron": "0 1 * * *", "windows": [{"from_min": 60, "to_min": 120}], "grace_ms": 30 * SECOND}),
+        json!({
+            "cron": "0 1 * * *", "windows": [{"from_min": 60, "to_min": 120}],
+            "grace_ms": 30 * SECOND
+        }),
     );
     let task = sim.next_task(START + 2 * HOUR).unwrap();
     assert!(sim.next_task(START + 2 * HOUR + 29 * SECOND).is_none());
@@ -497,7 +524,10 @@ fn force_bypasses_only_the_window() {
     let sim = sim();
     sim.orchestrator().set_budget("disk", 1).unwrap();
     // The blackout lasts from 01:00 to 02:00.
-    let fields = json!({"windows": [{"from_min": 600, "to_min": 660}], "blackouts": [{"from_min": 60, "to_min": 120}], "budgets": {"disk": 1}});
+    let fields = json!({
+        "windows": [{"from_min": 600, "to_min": 660}],
+        "blackouts": [{"from_min": 60, "to_min": 120}], "budgets": {"disk": 1}
+    });
     put(&sim, "s", fields);
     let trigger = |force: bool| {
         sim.orchestrator().run_now("s", &RunNow { force, ..RunNow::default() }).unwrap()

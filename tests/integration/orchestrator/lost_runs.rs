@@ -61,8 +61,13 @@ fn holder_detects_loss_before_the_run_is_reassigned() {
 fn lost_run_resumes_only_if_idempotent() {
     let workers = dispatcher_and_two_workers();
     let tasks = |idempotent: bool| {
-        json!([{"kind": "work", "idempotent": idempotent}, {"kind": "long", "after": [{"task": "work"}], "idempotent": idempotent},
-               {"kind": "work", "name": "last", "after": [{"task": "long"}], "idempotent": idempotent}])
+        json!([{"kind": "work", "idempotent": idempotent}, {
+            "kind": "long", "after": [{"task": "work"}], "idempotent": idempotent
+        },
+               {
+                   "kind": "work", "name": "last", "after": [{"task": "long"}],
+                   "idempotent": idempotent
+               }])
     };
     put(&workers, "again", json!({"tasks": tasks(true)}));
     let run = workers.trigger("again");
@@ -157,7 +162,13 @@ fn host_lock_is_released_after_every_outcome() {
     workers.all[0].set_distributed_lock(Some(session.lock_service())).unwrap();
     let panics = |_: &TaskContext| -> Result<(), String> { panic!("in a handler") };
     workers.all[0].register("panics", Handler::Blocking(Arc::new(panics))).unwrap();
-    workers.put_long("s", json!({"scope": "singleton", "lease_ms": 3_000, "grace_ms": 1_000, "max_runtime_ms": 10 * SECOND}));
+    workers.put_long(
+        "s",
+        json!({
+            "scope": "singleton", "lease_ms": 3_000, "grace_ms": 1_000,
+            "max_runtime_ms": 10 * SECOND
+        }),
+    );
     workers.put_long("p", json!({"scope": "singleton", "tasks": [{"kind": "panics"}]}));
     let held = |id: &str| session.holder(id.as_bytes()).unwrap().is_some();
     // Expected final state, and the handler behaviour that causes it.

@@ -20,7 +20,9 @@ fn labels_and_versions_choose_the_worker() {
         OrchestratorOptions { version: 2, labels: disk("ssd"), capacity: 1, ..no_ramp_up() },
     ]);
     let put = |id: &str, fields: Value| {
-        let mut schedule = json!({"id": id, "scope": "singleton", "every_ms": SECOND, "tasks": [{"kind": "work"}]});
+        let mut schedule = json!({
+            "id": id, "scope": "singleton", "every_ms": SECOND, "tasks": [{"kind": "work"}]
+        });
         schedule.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         let schedule: Schedule = serde_json::from_value(schedule).unwrap();
         workers.all[0].put(&schedule, None).unwrap();
@@ -32,7 +34,9 @@ fn labels_and_versions_choose_the_worker() {
     for n in 0..8 {
         put(
             &format!("task{n}"),
-            json!({"tasks": [{"kind": "work"}, {"kind": "work", "name": "second", "min_version": 2}]}),
+            json!({
+                "tasks": [{"kind": "work"}, {"kind": "work", "name": "second", "min_version": 2}]
+            }),
         );
     }
     let started = workers.run(10 * SECOND);
@@ -337,7 +341,13 @@ fn status_reports_skip_reasons_and_waiting_runs() {
     workers.put_long("b", json!({"scope": "singleton", "budgets": {"disk": 1}}));
     workers.put_long("c", json!({"scope": "singleton", "priority": 1}));
     workers.put_long("d", json!({"scope": "singleton"}));
-    workers.put_long("w", json!({"scope": "singleton", "every_ms": 10 * SECOND, "windows": [{"from_min": 600, "to_min": 660}]}));
+    workers.put_long(
+        "w",
+        json!({
+            "scope": "singleton", "every_ms": 10 * SECOND,
+            "windows": [{"from_min": 600, "to_min": 660}]
+        }),
+    );
     workers.run(10 * SECOND + SECOND);
     for id in ["b", "c", "d"] {
         workers.all[0].run_now(id, &RunNow::default()).unwrap();
@@ -352,7 +362,10 @@ fn status_reports_skip_reasons_and_waiting_runs() {
     let reasons = &status["counts"]["reasons"];
     assert_eq!(
         *reasons,
-        json!({"misfire": 0, "deadline": 0, "window": 3, "blackout": 0, "overlap": 2, "halted": 0, "locked": 0})
+        json!({
+            "misfire": 0, "deadline": 0, "window": 3, "blackout": 0, "overlap": 2, "halted": 0,
+            "locked": 0
+        })
     );
     for (_, context) in workers.take_long_tasks() {
         context.finish(Ok(()));

@@ -240,7 +240,8 @@ fn overlapping_tick_follows_the_overlap_policy() {
     ] {
         let sim = sim(&["work"]);
         let s: Schedule = serde_json::from_value(json!({
-            "id": "s", "cron": "* * * * *", "scope": "singleton", "tasks": [{"kind": "work"}], "overlap": overlap,
+            "id": "s", "cron": "* * * * *", "scope": "singleton", "tasks": [{"kind": "work"}],
+            "overlap": overlap,
         }))
         .unwrap();
         sim.orchestrator().put(&s, None).unwrap();
@@ -314,12 +315,17 @@ fn invalid_schedule_error_names_the_field() {
             "zone",
         ),
         (
-            json!({"id": "s", "scope": "singleton", "tasks": [{"kind": "t", "after": [{"task": "u"}]}]}),
+            json!({
+                "id": "s", "scope": "singleton", "tasks": [{"kind": "t", "after": [{"task": "u"}]}]
+            }),
             "unknown task u",
         ),
         (
             json!({"id": "s", "scope": "singleton",
-                   "tasks": [{"kind": "t", "after": [{"task": "u"}]}, {"kind": "u", "after": [{"task": "t"}]}]}),
+            "tasks": [
+                {"kind": "t", "after": [{"task": "u"}]},
+                {"kind": "u", "after": [{"task": "t"}]}
+            ]}),
             "cycle",
         ),
         (json!({"id": "s", "scoop": "singleton"}), "scoop"),

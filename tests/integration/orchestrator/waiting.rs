@@ -292,7 +292,8 @@ fn buffered_tick_and_dependent_task_start_without_delay() {
         &sim,
         "s",
         json!({"every_ms": MINUTE, "overlap": {"buffer": 1}, "tasks": [
-        {"kind": "work", "name": "one"}, {"kind": "work", "name": "two", "after": [{"task": "one"}]}]}),
+        {"kind": "work", "name": "one"},
+        {"kind": "work", "name": "two", "after": [{"task": "one"}]}]}),
     );
     let one = sim.next_task(START + MINUTE).unwrap();
     advance_idle(&sim, MINUTE + 333);
@@ -348,7 +349,10 @@ fn window_close_skips_a_waiting_tick() {
     put(
         &sim,
         "s",
-        json!({"cron": "0 1 * * *", "budgets": {"disk": 1}, "windows": [{"from_min": 60, "to_min": 120}]}),
+        json!({
+            "cron": "0 1 * * *", "budgets": {"disk": 1},
+            "windows": [{"from_min": 60, "to_min": 120}]
+        }),
     );
     advance_idle(&sim, 121 * MINUTE);
     let skipped = sim.orchestrator().query_json("history", "s", 9).unwrap();
@@ -417,11 +421,17 @@ fn intensity_throttle_delays_in_proportion_to_work() {
 #[test]
 fn throttled_task_reacts_to_updates_windows_and_stop_requests() {
     let sim = sim();
-    let night = json!({"window": {"from_min": 60, "to_min": 120}, "throttle": {"intensity": 1000, "bytes_per_s": 1_000_000}});
+    let night = json!({
+        "window": {"from_min": 60, "to_min": 120},
+        "throttle": {"intensity": 1000, "bytes_per_s": 1_000_000}
+    });
     put(
         &sim,
         "s",
-        json!({"throttle": {"intensity": 1000, "bytes_per_s": 10}, "throttle_windows": [night], "lease_ms": 15_000}),
+        json!({
+            "throttle": {"intensity": 1000, "bytes_per_s": 10}, "throttle_windows": [night],
+            "lease_ms": 15_000
+        }),
     );
     trigger(&sim, "s");
     let task = ready_task(&sim).unwrap();

@@ -323,8 +323,9 @@ impl Model {
         if spec.lock_delay_ms > p.max_ttl_ms {
             return reject(Rejection::Invalid(InvalidField::LockDelay));
         }
-        if matches!(spec.mode, LockMode::Semaphore { units: count, limit } if count == 0 || count > limit)
-        {
+        if matches!(
+            spec.mode, LockMode::Semaphore { units: count, limit } if count == 0 || count > limit
+        ) {
             return reject(Rejection::Invalid(InvalidField::Units));
         }
         if spec.metadata.len() > p.max_metadata as usize {
