@@ -184,7 +184,8 @@ fix: ## format the sources and regenerate the generated files
 	@cargo fmt --all
 	@$(VENV)/bin/ruff check -q --fix-only $(PYTHON_SOURCES)
 	@$(VENV)/bin/ruff format -q $(PYTHON_SOURCES)
-	@UPDATE_GENERATED=1 cargo test -q --tests -- generated:: admin::tests::the_guide
+	@UPDATE_GENERATED=1 cargo test -q --tests -- generated:: \
+	  admin::tests::docs_list_every_table_and_column
 
 screenshots: python ## regenerate the status page screenshots in docs/
 	@$(SETUP) browser

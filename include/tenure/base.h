@@ -14,7 +14,8 @@
  *
  * Common errors. Any function may return #TENURE_ERR_INVALID_ARGUMENT, #TENURE_ERR_BAD_HANDLE,
  * #TENURE_ERR_FORKED, #TENURE_ERR_CLOSED, #TENURE_ERR_LIMIT, #TENURE_ERR_POISONED, or
- * #TENURE_ERR_PANIC, which means that a bug was caught and the node is now poisoned. A function
+ * #TENURE_ERR_PANIC, which means that a bug was caught. A panic poisons the node, except in a
+ * function that takes a task or no handle, where only that call or task fails. A function
  * that uses the ledger may also return #TENURE_ERR_UNAVAILABLE (no quorum in time, so the outcome
  * is unknown), #TENURE_ERR_IO, #TENURE_ERR_FORBIDDEN (denied by the ACL) or
  * #TENURE_ERR_UNSUPPORTED (not provided by the lock service or the minimal build).

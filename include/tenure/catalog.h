@@ -128,7 +128,7 @@ typedef struct tenure_catalog_batch {
 
 /**
  * Applies a batch. Returns #TENURE_OK once the effects and the position are durable, atomically.
- * After any other number or an exception, the batch is retried with a backoff from 0.1 s to 10 s,
+ * After any other status or an exception, the batch is retried with a backoff from 0.1 s to 10 s,
  * and operators see `err->message`.
  *
  * Calls are serialized on a library thread. Blocking functions return #TENURE_ERR_WOULD_DEADLOCK
@@ -185,7 +185,7 @@ typedef struct tenure_catalog_step {
 } tenure_catalog_step;
 
 /**
- * Validates a change before it is committed. Any number except #TENURE_OK rejects the change, and
+ * Validates a change before it is committed. Any status except #TENURE_OK rejects the change, and
  * is returned to the committer with `err->message`. An exception counts as
  * #TENURE_ERR_SERVICE_FAILED.
  *
@@ -345,7 +345,7 @@ extern "C" {
 
 /**
  * Registers this process as a catalog host. From then on, a change of an object waits until this
- * host has applied the previous change and its leases on older versions have result, or until its
+ * host has applied the previous change and its leases on older versions have ended, or until its
  * session expires.
  *
  * @param node Node handle.
@@ -504,7 +504,7 @@ int32_t tenure_catalog_lease_child(struct tenure_catalog_lease lease,
 
 /**
  * Returns whether an object read through the lease has changed since. The lease stays valid, but
- * it blocks the next change, so a long transaction may want to end.
+ * it blocks the next change, so a long transaction should finish soon.
  *
  * @param lease Catalog lease handle.
  * @param out_replaced Receives the result.

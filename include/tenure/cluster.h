@@ -388,7 +388,7 @@ int32_t tenure_node_gossip_key(tenure_node node,
                                tenure_error *err);
 
 /**
- * Handles a probe or operator request as the `ops_listen_error` endpoint does, on any node.
+ * Handles a probe or operator request as the `ops_listen` endpoint does, on any node.
  * docs/probes.md lists the paths. The host is responsible for access control, but a drain always
  * requires the token in `ops_token_file`.
  *

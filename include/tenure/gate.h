@@ -138,7 +138,7 @@ typedef struct tenure_heartbeat {
    */
   uint64_t ttl_ms;
   /**
-   * A nonce issued by this gate.
+   * A nonce issued by this gate. Must be 0 without TENURE_HEARTBEAT_NONCE.
    */
   uint64_t nonce;
   /**
@@ -175,6 +175,10 @@ typedef struct tenure_heartbeat_reply {
    * A #tenure_heartbeat_rejection.
    */
   int32_t rejection;
+  /**
+   * Always 0.
+   */
+  uint32_t reserved;
 } tenure_heartbeat_reply;
 
 /**
@@ -204,7 +208,7 @@ typedef struct tenure_gate_state {
    */
   uint32_t struct_size;
   /**
-   * The #tenure_reason why the gate is not open.
+   * Why the gate is not open: a #tenure_reason.
    */
   int32_t reason;
   /**
@@ -578,7 +582,7 @@ void tenure_gate_free(struct tenure_gate gate);
 
 /** The defaults of #tenure_heartbeat_reply. */
 #define TENURE_HEARTBEAT_REPLY_INIT \
-  {sizeof(tenure_heartbeat_reply), 0, 0, 0, 0, 0}
+  {sizeof(tenure_heartbeat_reply), 0, 0, 0, 0, 0, 0}
 
 /** The defaults of #tenure_gate_state. */
 #define TENURE_GATE_STATE_INIT \

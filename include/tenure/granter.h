@@ -153,7 +153,7 @@ int32_t tenure_granter_heartbeat(struct tenure_granter granter,
  *
  * @param granter Granter handle.
  * @param key Lease key.
- * @param epoch The epoch that has result.
+ * @param epoch The epoch that has ended.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_HOLDER if the lease has another epoch (`err->token`); #TENURE_ERR_FENCED
  *   if the granter has lost its lock. Otherwise #TENURE_OK or a common error.
@@ -186,11 +186,10 @@ int32_t tenure_granter_resign(struct tenure_granter granter, tenure_error *err);
 void tenure_granter_free(struct tenure_granter granter);
 
 /**
- * Lists the leases that granters have issued, sorted by key.
+ * Lists all leases that granters have issued, sorted by key.
  *
  * @param node Node handle.
  * @param prefix Key prefix, at most 1024 bytes. Empty matches every key.
- * @param limit Maximum number of leases, 1 to 65536.
  * @param out_leases Receives the array, or NULL if it is empty. Free it with tenure_free().
  * @param out_count Receives the number of elements.
  * @param err Receives error details. May be NULL.
@@ -199,7 +198,6 @@ void tenure_granter_free(struct tenure_granter granter);
  */
 int32_t tenure_node_issued_leases(tenure_node node,
                                   tenure_bytes prefix,
-                                  size_t limit,
                                   struct tenure_issued_lease **out_leases,
                                   size_t *out_count,
                                   tenure_error *err);

@@ -554,7 +554,8 @@ int32_t tenure_session_contenders(tenure_session session,
  *
  * @param node Node handle.
  * @param prefix Key prefix, at most 1024 bytes. Empty matches every key.
- * @param limit Maximum number of locks, 1 to 1048576.
+ * @param after Last key of the previous page, or empty for the first page.
+ * @param limit Maximum number of locks, 1 to 1048576. A shorter page is the last one.
  * @param out_locks Receives the array, or NULL if it is empty. Free it with tenure_free().
  * @param out_count Receives the number of elements.
  * @param err Receives error details. May be NULL.
@@ -564,6 +565,7 @@ int32_t tenure_session_contenders(tenure_session session,
  */
 int32_t tenure_node_locks(tenure_node node,
                           tenure_bytes prefix,
+                          tenure_bytes after,
                           size_t limit,
                           struct tenure_lock_info **out_locks,
                           size_t *out_count,

@@ -61,7 +61,7 @@ typedef struct tenure_lock_holder {
  *
  * Each callback returns #TENURE_OK, a status that it documents, or #TENURE_ERR_UNAVAILABLE if the
  * outcome is unknown, in which case the library retries. Any other status is passed to the node's
- * caller. An exception or an unknown number counts as #TENURE_ERR_SERVICE_FAILED. A callback may
+ * caller. An exception or an unknown status counts as #TENURE_ERR_SERVICE_FAILED. A callback may
  * describe a failure in `err->message`, which is initially empty; the other fields are ignored.
  */
 typedef struct tenure_lock_service {

@@ -49,7 +49,7 @@ enum tenure_event_kind
    */
   TENURE_EVENT_KIND_FREED = 6,
   /**
-   * A migration was resumed or has result: token (its ID), name ("resumed", "cleaned_up" or
+   * A migration was resumed or has ended: token (its ID), name ("resumed", "cleaned_up" or
    * "aborted"), text.
    */
   TENURE_EVENT_KIND_SHARD_MIGRATION = 7,
@@ -245,13 +245,17 @@ typedef struct tenure_event {
    */
   int32_t phase;
   /**
-   * The #tenure_reason why the gate rejects writes.
+   * Why the gate rejects writes: a #tenure_reason.
    */
   int32_t reason;
   /**
    * A #tenure_loss_reason.
    */
   int32_t loss_reason;
+  /**
+   * Always 0.
+   */
+  uint32_t reserved;
 } tenure_event;
 
 /**
@@ -348,7 +352,7 @@ int32_t tenure_node_wait_ready(struct tenure_node node, uint64_t timeout_ms, ten
 int32_t tenure_node_close(struct tenure_node node, uint64_t timeout_ms, tenure_error *err);
 
 /**
- * Frees the handle and that of the node's default session, without blocking. If the node is still
+ * Frees the handles of the node and its default session, without blocking. If the node is still
  * open, a library thread closes it, and its locks are released or expire.
  *
  * @param node Handle to free. May be zero or already freed.

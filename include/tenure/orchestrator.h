@@ -319,6 +319,10 @@ typedef struct tenure_orchestrator_opts {
    * tenure_orchestrator_set_distributed_lock(). A tick can then run on several nodes.
    */
   bool lock_only;
+  /**
+   * Must be 0.
+   */
+  uint8_t reserved[2];
 } tenure_orchestrator_opts;
 
 /**
@@ -652,6 +656,10 @@ typedef struct tenure_schedule {
    * Whether ticks start runs. Default: true.
    */
   bool enabled;
+  /**
+   * Must be 0.
+   */
+  uint8_t reserved[1];
 } tenure_schedule;
 
 /**
@@ -685,7 +693,7 @@ typedef struct tenure_run_opts {
 } tenure_run_opts;
 
 /**
- * Decides whether a run may start on this node. Returns #TENURE_OK to allow it. Any other number
+ * Decides whether a run may start on this node. Returns #TENURE_OK to allow it. Any other status
  * postpones the run, and `err->message` may give the reason. `target` is empty for a singleton.
  *
  * The callback runs concurrently on library threads. Throwing or taking more than 5 s postpones
@@ -709,7 +717,7 @@ typedef int32_t (*tenure_target_fn)(void *targets,
 
 /**
  * Lists the targets of a schedule by calling `add` with `targets` once for each. Returns
- * #TENURE_OK, or any other number if they are unknown, in which case `err->message` may give the
+ * #TENURE_OK, or any other status if they are unknown, in which case `err->message` may give the
  * reason.
  *
  * The callback runs on a library thread, and an exception counts as a failure. It must not call
@@ -861,10 +869,10 @@ void tenure_orchestrator_free(struct tenure_orchestrator orchestrator);
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_schedule(struct tenure_orchestrator orchestrator,
-                                const struct tenure_schedule *schedule,
-                                uint64_t expected,
-                                uint64_t *out_revision,
-                                tenure_error *err);
+                                     const struct tenure_schedule *schedule,
+                                     uint64_t expected,
+                                     uint64_t *out_revision,
+                                     tenure_error *err);
 
 /**
  * Removes a schedule and its history, and cancels its runs.
@@ -1029,15 +1037,15 @@ int32_t tenure_orchestrator_cancel(struct tenure_orchestrator orchestrator,
  * @note Thread-safe. May be called from a callback.
  */
 int32_t tenure_orchestrator_set_distributed_lock(struct tenure_orchestrator orchestrator,
-                                     const tenure_lock_service *service,
-                                     tenure_error *err);
+                                                 const tenure_lock_service *service,
+                                                 tenure_error *err);
 
 /**
  * Returns the next ticks of a schedule.
  *
  * @param orchestrator Orchestrator handle.
  * @param schedule Schedule ID.
- * @param limit Maximum number of ticks.
+ * @param limit Maximum number of ticks, at most 100000.
  * @param out_ticks Receives the times in Unix ms, or NULL if there are none. Free it with
  *   tenure_free().
  * @param out_count Receives the number of elements.
@@ -1064,10 +1072,10 @@ int32_t tenure_orchestrator_next_fires(struct tenure_orchestrator orchestrator,
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_get(struct tenure_orchestrator orchestrator,
-                                     tenure_bytes schedule,
-                                     char **out_text,
-                                     size_t *out_len,
-                                     tenure_error *err);
+                                tenure_bytes schedule,
+                                char **out_text,
+                                size_t *out_len,
+                                tenure_error *err);
 
 /**
  * Reports the schedules as a JSON array, sorted by ID.
@@ -1242,12 +1250,12 @@ int32_t tenure_orchestrator_set_topology(struct tenure_orchestrator orchestrator
  * @note Thread-safe. May be called from a callback.
  */
 int32_t tenure_orchestrator_task(struct tenure_orchestrator orchestrator,
-                                     tenure_bytes kind,
-                                     tenure_task_fn handler,
-                                     void *user,
-                                     void (*free)(void *user),
-                                     uint32_t flags,
-                                     tenure_error *err);
+                                 tenure_bytes kind,
+                                 tenure_task_fn handler,
+                                 void *user,
+                                 void (*free)(void *user),
+                                 uint32_t flags,
+                                 tenure_error *err);
 
 /**
  * Returns the description of a task.
@@ -1263,7 +1271,7 @@ int32_t tenure_task_get_info(struct tenure_task task,
                              tenure_error *err);
 
 /**
- * Returns whether the handler must stop, and reason.
+ * Returns whether the handler must stop, and why.
  *
  * @param task Task handle.
  * @param timeout_ms Maximum time to wait for a reason, in ms. 0 does not wait.
@@ -1285,7 +1293,7 @@ int32_t tenure_task_stop_reason(struct tenure_task task,
  * @param out_remaining_ms Receives the time until the lease expires. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_EXPIRED, with the attempt's token in `err->token`, if the lease may have
- *   expired or the run has result. Otherwise #TENURE_OK or a common error.
+ *   expired or the run has ended. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_task_check(struct tenure_task task, uint64_t *out_remaining_ms, tenure_error *err);
@@ -1348,7 +1356,7 @@ int32_t tenure_task_pace(struct tenure_task task,
  * Finishes a deferred task. Only the first call has an effect. The handle must still be freed.
  *
  * @param task Task handle.
- * @param status #TENURE_OK for success, or any other number for failure.
+ * @param status #TENURE_OK for success, or any other status for failure.
  * @param message Reason for a failure, at most 4096 bytes.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
@@ -1375,7 +1383,7 @@ void tenure_task_free(struct tenure_task task);
 /** The defaults of #tenure_orchestrator_opts. */
 #define TENURE_ORCHESTRATOR_OPTS_INIT \
   {sizeof(tenure_orchestrator_opts), 0, NULL, 0, 30000, 0, 0, \
-   true, false}
+   true, false, {0}}
 
 /** The defaults of #tenure_run_opts. */
 #define TENURE_RUN_OPTS_INIT \
@@ -1395,7 +1403,7 @@ void tenure_task_free(struct tenure_task task);
    0, 0, 0, 0, 0, 1000, -1, \
    0, 0, 1, 0, 0, 0, 0, \
    0, 0, 0, 0, 15000, 30000, -1, \
-   0, 0, false, true}
+   0, 0, false, true, {0}}
 
 /** The defaults of #tenure_task_info. */
 #define TENURE_TASK_INFO_INIT \

@@ -271,7 +271,7 @@ typedef int32_t (*tenure_shard_load_fn)(void *loads,
  *
  * A callback returns #TENURE_OK, #TENURE_ERR_TIMEOUT if it is not ready yet, or another status on
  * failure. Both are retried, but repeated failures abort a migration. Callbacks must be
- * idempotent: they may be retried after a crash. An exception or an unknown number counts as
+ * idempotent: they may be retried after a crash. An exception or an unknown status counts as
  * #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which is
  * initially empty; the other fields are ignored.
  */
@@ -507,6 +507,10 @@ typedef struct tenure_shards_opts {
    * Constant weight per shard. Default: 0.1f.
    */
   float balance_weight_count;
+  /**
+   * Must be 0.
+   */
+  uint32_t reserved;
 } tenure_shards_opts;
 
 /**
@@ -577,9 +581,14 @@ typedef struct tenure_shard_command {
    */
   uint32_t pause_ms;
   /**
-   * Whether the group's replicas keep their data across restarts. Default: true.
+   * Whether every replica, including the primary, acknowledges a write only after fsync. If not,
+   * a replica becomes a learner when its process restarts. Default: true.
    */
   bool durable;
+  /**
+   * Must be 0.
+   */
+  uint8_t reserved[3];
 } tenure_shard_command;
 
 /**
@@ -685,7 +694,7 @@ int32_t tenure_shards_gate_abi(uint64_t gate_layout,
                                tenure_error *err);
 
 /**
- * Waits until this node sees that a migration has result.
+ * Waits until this node sees that a migration has ended.
  *
  * @param shards Shards handle.
  * @param id Migration ID from tenure_shards_execute(). 0 succeeds immediately.
@@ -765,9 +774,9 @@ int32_t tenure_shards_acks(struct tenure_shards shards,
  * @param id Migration ID from the source's #tenure_shard_copy.
  * @param epoch Epoch of the source's primary, from the same struct.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_FENCED for a former primary or a migration that is decided or over: reject
- *   the batch permanently; #TENURE_ERR_TIMEOUT if this node has not seen the migration yet: retry.
- *   Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_FENCED for a former primary or a migration that has committed or aborted:
+ *   reject the batch permanently; #TENURE_ERR_TIMEOUT if this node has not seen the migration yet:
+ *   retry. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback. Blocks until the routing table is first
  *   loaded.
  */
@@ -912,8 +921,8 @@ int32_t tenure_shards_plan(struct tenure_shards shards,
  *
  * @param shards Shards handle.
  * @param level Consistency level: `strong` sees every write acknowledged before the read started,
- *   `bounded_staleness:SECONDS` those acknowledged that much earlier, and `eventual` whatever the
- *   replica has applied.
+ *   `bounded_staleness:SECONDS` sees every write acknowledged at least SECONDS earlier, and
+ *   `eventual` sees whatever the replica has applied.
  * @param out_read Receives the read, which needs no cleanup.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
@@ -931,7 +940,7 @@ int32_t tenure_shards_begin_read(struct tenure_shards shards,
  * @param read The read.
  * @param shard Shard number.
  * @param applied Position up to which this replica has applied the primary's log.
- * @param out_decision Receives a #tenure_read_action.
+ * @param out_action Receives a #tenure_read_action.
  * @param out_position Receives the position to wait for, or 0. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
@@ -942,7 +951,7 @@ int32_t tenure_shards_may_read(struct tenure_shards shards,
                                struct tenure_read read,
                                uint32_t shard,
                                uint64_t applied,
-                               int32_t *out_decision,
+                               int32_t *out_action,
                                uint64_t *out_position,
                                tenure_error *err);
 
@@ -1025,12 +1034,14 @@ int32_t tenure_shards_closed_time(struct tenure_shards shards,
   {sizeof(tenure_shards_opts), 1000, {NULL, 0}, NULL, 0, NULL, 0, \
    2000, 1048576, 200, 2000, 3600000, 30000, 1000, \
    10000, 300000, 30000, 0.2, 0.1, 0, 2, \
-   4, 10, 0.8f, 0.3f, 0.3f, 0.3f, 0.1f}
+   4, 10, 0.8f, 0.3f, 0.3f, 0.3f, 0.1f, \
+   0}
 
 /** The defaults of #tenure_shard_command. */
 #define TENURE_SHARD_COMMAND_INIT \
   {sizeof(tenure_shard_command), 0, {NULL, 0}, {NULL, 0}, {NULL, 0}, NULL, 0, \
-   {NULL, 0}, 0, UINT64_MAX, 0, 0, 0, true}
+   {NULL, 0}, 0, UINT64_MAX, 0, 0, 0, true, \
+   {0}}
 
 /** The defaults of #tenure_shard_host. */
 #define TENURE_SHARD_HOST_INIT \

@@ -1,4 +1,4 @@
-"""Settings as keyword arguments, from ``src/base/config.rs``; ``make fix`` rewrites it."""
+"""Settings as keyword arguments. Generated from ``src/base/config.rs`` by ``make fix``."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tenure.types import Duration
 
 Path = Union[str, os.PathLike[str]]
 Addresses = Union[str, Iterable[str], Mapping[str, str]]
-"""``"host:port,..."``, several of them, or, for ``peers``, those of named members."""
+"""``"host:port,..."``, an iterable of addresses, or for ``peers`` a name-to-address mapping."""
 
 
 class NodeOptions(TypedDict, total=False):
@@ -123,7 +123,7 @@ class NodeOptions(TypedDict, total=False):
     delayed heartbeat then extends the lease too far.
     """
     gate_ttl_max: Duration | None
-    """Longest lease that a heartbeat may give; a longer one is rejected."""
+    """Maximum lease TTL in a heartbeat. A heartbeat with a longer TTL is rejected."""
     gate_ttl_max_ms: int | None
     gate_ttl_min: Duration | None
     """Minimum lease TTL in a heartbeat. A heartbeat with a shorter TTL is rejected."""
@@ -259,7 +259,7 @@ class NodeOptions(TypedDict, total=False):
     epochs then come from a counter in this process and provide no fencing.
     """
     session_ttl: Duration | None
-    """TTL of the node's own session. The session is renewed every third of its TTL."""
+    """TTL of the node's default session. The session is renewed every third of its TTL."""
     session_ttl_ms: int | None
     snapshot_bytes: int | None
     """Log growth, in bytes, after which a durable node writes a snapshot and truncates its log.
@@ -330,7 +330,7 @@ class GateOptions(TypedDict, total=False):
     delayed heartbeat then extends the lease too far.
     """
     ttl_max: Duration | None
-    """Longest lease that a heartbeat may give; a longer one is rejected."""
+    """Maximum lease TTL in a heartbeat. A heartbeat with a longer TTL is rejected."""
     ttl_max_ms: int | None
     ttl_min: Duration | None
     """Minimum lease TTL in a heartbeat. A heartbeat with a shorter TTL is rejected."""

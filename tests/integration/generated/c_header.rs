@@ -293,7 +293,7 @@ fn every_function_documents_its_parameters_result_and_thread_rules() {
     }
     assert!(missing.is_empty(), "{missing:#?}");
     let exported = std::fs::read_to_string(root().join("tests/abi/symbols.txt")).unwrap();
-    let is_internal = |name: &&str| name.ends_with("_slow") || name.ends_with("_thread_index");
+    let is_internal = |name: &&str| name.contains("_slow_v") || name.contains("_thread_index_v");
     // `tenure_test_inject` is documented but not released.
     assert_eq!(documented, exported.lines().filter(|name| !is_internal(name)).count() + 1);
 }
