@@ -1,6 +1,10 @@
 //! Leases, write gates and distributed locks with fencing tokens, for embedding in a database
 //! process. The core operation is a fast, safe check that this process still holds its lease.
 //!
+//! A *lease* is a right that expires unless it is renewed. A *gate* admits writes only while its
+//! lease is valid. A *fencing token* is a number that increases with each grant of a lock, so that
+//! storage can reject the writes of an earlier holder. `docs/concepts.md` defines the other terms.
+//!
 //! Start with [`node::Node`]. `docs/architecture.md` describes the crate's layers and their
 //! dependencies.
 #![deny(unsafe_code)]

@@ -81,7 +81,8 @@ class Error {
   /// Returns the name of the status, such as "TENURE_ERR_BUSY".
   const char* name() const noexcept { return tenure_status_name(raw_.status); }
   std::string_view message() const noexcept { return raw_.message; }
-  /// Returns whether the same call may succeed later.
+  /// Returns whether a retry may succeed. After Status::Conflict, read the state again first; after
+  /// Status::Replaced, restart the transaction.
   bool retriable() const noexcept { return tenure_status_is(raw_.status, TENURE_IS_RETRIABLE); }
   /// Returns whether the operation may have taken effect despite the error.
   bool maybe_applied() const noexcept {
@@ -154,7 +155,8 @@ class [[nodiscard]] Result {
   T* operator->() noexcept { return &*value_; }
   const T* operator->() const noexcept { return &*value_; }
   const Error& error() const noexcept { return *error_; }
-  /// Returns the value. After an error it throws Exception, or aborts if exceptions are disabled.
+  /// Returns the value. If the result holds an error, throws Exception, or aborts if exceptions are
+  /// disabled.
   T& value() & {
     if (!value_) detail::bad_access(*error_);
     return *value_;

@@ -139,9 +139,10 @@ class Catalog {
     Result<void> add(const tenure_catalog_step& step) {
       return detail::call(tenure_catalog_change_add, handle_.get(), &step);
     }
-    /// Commits the change and waits for it to converge. After Status::Unavailable the outcome is
-    /// unknown: commit again. It may also be unknown after Status::Closed and Status::Poisoned.
-    /// After any other error, nothing was committed.
+    /// Commits the change and waits for it to converge: all hosts have applied it, and no
+    /// transaction uses an older version. After Status::Unavailable the outcome is unknown: commit
+    /// again. It may also be unknown after Status::Closed and Status::Poisoned. After any other
+    /// error, nothing was committed.
     Result<CommittedChange> commit(milliseconds wait) {
       tenure_catalog_committed done = TENURE_CATALOG_COMMITTED_INIT;
       tenure_error err;
@@ -165,7 +166,8 @@ class Catalog {
     detail::Handle<tenure_catalog_change, tenure_catalog_change_free> handle_;
   };
 
-  /// A transaction's lease. The destructor ends it as for a transaction that was rolled back.
+  /// A transaction's lease. If finish() was not called, the destructor ends the lease as if the
+  /// transaction had been rolled back.
   class Lease {
    public:
     /// Returns an object as of the time the lease was opened. After Status::Replaced, restart the
@@ -183,8 +185,8 @@ class Catalog {
                                           index, out, e);
       });
     }
-    /// Returns whether an object read through the lease has changed. Its next change waits for the
-    /// lease.
+    /// Returns whether an object read through the lease has changed. That object cannot change
+    /// again until this lease ends, so finish the transaction soon.
     bool replaced() const noexcept {
       bool replaced = false;
       tenure_catalog_lease_replaced(handle_.get(), &replaced, nullptr);

@@ -75,7 +75,8 @@ class Gate : public GateRef {
     return HeartbeatReply{out.accepted != 0, out.epoch, detail::from_ms(out.remaining_ms),
                           out.next_nonce, static_cast<HeartbeatRejection>(out.rejection)};
   }
-  /// Issues a nonce for the next heartbeat, whose TTL counts from now.
+  /// Issues a nonce for the controller to echo in its next heartbeat. That heartbeat's TTL counts
+  /// from now, so a delayed heartbeat cannot extend the lease.
   Result<uint64_t> next_nonce() { return detail::get<uint64_t>(tenure_gate_next_nonce, get()); }
   /// Reports that the host is alive.
   void ping_watchdog() noexcept { tenure_gate_ping_watchdog(get(), nullptr); }

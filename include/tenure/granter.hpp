@@ -1,5 +1,5 @@
 /// @file
-/// Granters: controllers that issue leases to the gates of other nodes.
+/// Granters: components that a controller uses to issue leases to the gates of other nodes.
 #ifndef TENURE_GRANTER_HPP
 #define TENURE_GRANTER_HPP
 

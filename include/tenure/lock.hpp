@@ -86,7 +86,8 @@ class Grant {
   /// that had no effect, the grant keeps its token, so that the caller or the destructor can retry.
   Result<void> release() {
     auto done = detail::call(tenure_session_release, session_, key_, token_);
-    // Repeating a release that may have been applied could undo two re-entrant acquisitions.
+    // Forget the token even if the release only may have been applied: a second release could undo
+    // an outer acquisition of a re-entrant lock.
     if (done || done.error().status() == Status::NotHolder ||
         done.error().status() == Status::Unavailable || done.error().maybe_applied())
       token_ = 0;
@@ -262,7 +263,7 @@ class Session {
                       detail::holders_from_c(c.waiters, c.waiter_count),
                       detail::from_ms(c.delay_ms)};
   }
-  /// Returns the session secret, for Node::take_over().
+  /// Returns the session secret, which proves ownership of the session to Node::take_over().
   Result<std::string> secret() const {
     std::string secret(TENURE_SECRET_SIZE, '\0');
     const auto done =

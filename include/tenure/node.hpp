@@ -75,9 +75,9 @@ void deliver_event(void* user, const tenure_event* e) noexcept {
 }  // namespace detail
 
 /// Keeps a callback registered. After the destructor returns, the callback does not start again.
-/// Destroy it before its node. A callback may destroy its own subscription. If it cannot be
-/// cancelled, for example because its node was freed, the callback may still run and is never
-/// destroyed.
+/// Destroy it before its node. A callback may destroy its own subscription. There is one exception
+/// to the first rule: if the subscription cannot be cancelled, for example because its node was
+/// freed, the callback may still run and is never destroyed.
 class Subscription {
  public:
   Subscription(Subscription&&) noexcept = default;

@@ -16,10 +16,11 @@
  *   else report_unknown_outcome(client);
  * @endcode
  *
- * Ownership. The library owns the cell, which remains readable for the lifetime of the process and
- * rejects all writes once its gate is closed or freed. The caller owns the permit, and must
- * release it exactly once, with tenure_gate_finish() or tenure_gate_leave(). Releasing it again,
- * or releasing a zeroed permit, is harmless and yields #TENURE_VERDICT_UNCERTAIN.
+ * Ownership. A cell is the block of memory that holds a gate's state for these functions. The
+ * library owns it. It remains readable for the lifetime of the process, and rejects all writes
+ * after tenure_gate_close() or tenure_gate_free(). The caller owns the permit, and must release it
+ * exactly once, with tenure_gate_finish() or tenure_gate_leave(). Releasing it again, or releasing
+ * a zeroed permit, is harmless and yields #TENURE_VERDICT_UNCERTAIN.
  *
  * Threads. Any thread may use any cell. No function blocks, locks or allocates. After a thread's
  * first use of a gate, the fast path calls only the kernel's clock. A permit belongs to one thread
@@ -29,7 +30,7 @@
  * Layout. Every inline function references a symbol whose name contains the layout version, so a
  * translation unit compiled for another layout fails to link or load.
  *
- * fork(). Cells are wiped in a forked child: the parent's gates reject writes with
+ * fork(). Cells are zeroed in a forked child: the parent's gates reject writes with
  * #TENURE_REASON_FORKED, and in-flight writes are uncertain. The child may open its own gates.
  *
  * Requires GCC or Clang, C99 or C++11, and 64-bit Linux.
@@ -58,8 +59,10 @@ extern "C" {
 #define TENURE_CELL_MODE_EMPTY 8u
 #define TENURE_GATE_CLOCK_BOOTTIME 7
 
-/* Deadlines on one clock. A deadline is in the future if the unsigned time until it is below
-   `limit`. Between `hard` and `last`, the slow path decides the verdict. */
+/* Deadlines on one clock. New writes are admitted until `soft`. The inline code confirms a
+   finished write until `hard`; from then until `last`, only the slow path can confirm it. A
+   deadline counts as in the future if `deadline - now`, in unsigned arithmetic, is below `limit`.
+   That one comparison also fails if the clock has jumped back by more than `limit`. */
 typedef struct tenure_gate_window {
   uint64_t soft;
   uint64_t hard;

@@ -94,8 +94,8 @@ inline constexpr tenure_gate_cell null_cell = [] {
 
 }  // namespace detail
 
-/// A copyable reference to a gate. It never dangles: once the gate is closed, it rejects all
-/// writes.
+/// A copyable reference to a gate. It never dangles: after the gate has been permanently closed or
+/// destroyed, the reference rejects all writes.
 ///
 /// A null GateRef admits every write, with epoch 0 and Verdict::Held, so a server can run without
 /// Tenure and keep the same write path.

@@ -3,7 +3,9 @@
  * The routed write path: inline functions that find a shard's gate and obtain a permit from it.
  *
  * In addition to the guarantee of tenure/permit.h, at most one group admits writes to a migrating
- * shard, and every write admitted before the cutover is copied.
+ * shard, and every write admitted before the cutover is copied. A group is a set of servers that
+ * replicate the same shards, and the cutover is the moment at which a shard passes to another
+ * group.
  *
  * @code
  *   tenure_route_permit permit;
@@ -151,8 +153,9 @@ TENURE_GATE_INLINE void tenure_route_leave(tenure_route_permit *permit) {
 }
 
 /**
- * Tests whether this process may serve a read as the shard's primary. Call it before and after the
- * read, which is valid if both calls succeed with the same stamp.
+ * Tests whether this process may serve a read as the shard's primary. It returns a stamp that
+ * identifies the shard's routing state and the gate's epoch. Call it before and after the read. The
+ * read is valid if both calls succeed with the same stamp.
  *
  * @param routes Routing table from tenure_shards_routes().
  * @param shard Shard number.

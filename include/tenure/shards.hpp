@@ -1,6 +1,9 @@
 /// @file
 /// Replica groups and shards. See docs/shards.md.
 ///
+/// A group is a set of servers that replicate the same shards. A migration copies shards to another
+/// group, and ends with a cutover: a short write pause during which ownership changes.
+///
 /// @warning Experimental: the host callbacks and routing queries will change.
 #ifndef TENURE_SHARDS_HPP
 #define TENURE_SHARDS_HPP
@@ -351,7 +354,8 @@ class Shards {
   Result<void> read_index_receive(std::string_view response) {
     return detail::call(tenure_shards_read_index_receive, get(), response);
   }
-  /// Returns a group's closed timestamp in Unix ms, or 0 if it is unknown.
+  /// Returns a group's closed timestamp: the time, in Unix ms, up to which no write is in flight.
+  /// Returns 0 if it is unknown.
   Result<uint64_t> closed_time(std::string_view group) const {
     return detail::get<uint64_t>(tenure_shards_closed_time, get(), group);
   }

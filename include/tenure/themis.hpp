@@ -165,8 +165,8 @@ class DatabaseMaintenanceOrchestrator {
   // Guards orchestrator_. Never held during a call into the orchestrator.
   mutable std::mutex mutex_;
   std::shared_ptr<Orchestrator> orchestrator_;
-  // Guards the members below. Held while a change is applied to the orchestrator, so that both see
-  // changes in the same order.
+  // Guards the members below. Held while a change is applied to the orchestrator, so that these
+  // members and the orchestrator receive changes in the same order.
   std::mutex settings_;
   std::shared_ptr<DistributedLock> lock_;
   bool lock_set_ = false;

@@ -1,4 +1,7 @@
-"""The catalog for asyncio."""
+"""The catalog for asyncio.
+
+It wraps :mod:`tenure.catalog`, which defines the terms host, position, change and catalog lease.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Leader elections for asyncio."""
+"""Leader elections for asyncio.
+
+An election is a lock: a candidate *campaigns* by waiting for the lock, and the holder is the
+leader. The leader's *term* is the fencing token of its grant. These leaders and terms belong to the
+application, and are unrelated to those of Raft.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +35,7 @@ from tenure.types import DEFAULT_TTL, Duration, Key, Leader
 
 
 class Stop(NonCopyable):
-    """Event that is set when the leader must stop: it lost the lock or is shutting down."""
+    """Event that is set when the leader must stop: it is no longer leader, or is shutting down."""
 
     def __init__(self, grant: Grant, is_stopping: Callable[[], bool]) -> None:
         self._grant = grant
@@ -272,7 +277,8 @@ async def _run_until(
 ) -> None:
     """Awaits ``work``, and cancels it when any of ``triggers`` completes.
 
-    An exception from ``work`` propagates.
+    An exception from ``work`` propagates. If other code cancels ``work`` or something that ``work``
+    awaits, the work did not finish, so this function raises ``tenure.CancelledError``.
     """
     main = asyncio.ensure_future(work)
     others = [asyncio.ensure_future(trigger) for trigger in triggers]

@@ -1,4 +1,7 @@
-"""Write gate for asyncio."""
+"""Write gate for asyncio.
+
+It wraps :mod:`tenure.gate`, which defines the terms permit, epoch, campaign and controller.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Grants and pending lock requests for asyncio."""
+"""Grants and pending lock requests for asyncio.
+
+A *claim* (``_core.Claim``) holds the locks that a request was granted until the waiting task
+assigns them to its grant objects. If that task is gone, the claim is released, so that no lock
+leaks. Results arrive on the *inbox thread* (see ``tenure._inbox``), which passes them to the event
+loop.
+"""
 
 from __future__ import annotations
 
@@ -106,7 +112,10 @@ class Lost(NonCopyable):
             self._lost._remove_callback(notify)
 
     def add_callback(self, callback: Callable[[Lost], object]) -> None:
-        """Calls ``callback(lost)`` once, on the running loop, when the grant is lost."""
+        """Calls ``callback(lost)`` once, on the running loop, when the grant is lost.
+
+        A coroutine function runs as a task.
+        """
         notify = on_loop(asyncio.get_running_loop(), callback)
         self._lost.add_callback(lambda _: notify(self))
 

@@ -1,4 +1,8 @@
-"""Lease granter for asyncio."""
+"""Lease granter for asyncio.
+
+A *controller* is the application's own service that chooses the primary and sends it heartbeats. It
+uses a *granter* to issue leases. :mod:`tenure.granter` defines the other terms.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from tenure.types import Duration, Key
 
 
 class Granter(NonCopyable):
-    """Controller that issues leases to other nodes. An async context manager that resigns.
+    """Issues leases to other nodes for a controller. An async context manager that resigns.
 
     See :class:`tenure.Granter`.
     """

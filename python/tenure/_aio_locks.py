@@ -1,4 +1,9 @@
-"""Lock objects, and the lock methods of nodes and sessions, for asyncio."""
+"""Lock objects, and the lock methods of nodes and sessions, for asyncio.
+
+``core`` is the session object of the native extension. A grant object is created with token 0
+before its lock is requested, and gets the real token when the lock is granted. An *owner ID*
+identifies the task that holds a re-entrant lock, and is 0 for other locks.
+"""
 
 from __future__ import annotations
 
@@ -57,6 +62,7 @@ class Locks(NonCopyable):
     ) -> None:
         """Acquires the locks for ``grants`` and sets their tokens."""
         core = self._sync._core
+        # ID 0 means that the session is not open yet, or is being reopened after a loss.
         if core.id == 0:
             await self._run(core.ready)
         request, keys = Request(), [grant.key for grant in grants]
@@ -121,7 +127,7 @@ class Locks(NonCopyable):
 
     async def _acquire(self, grant: Grant, timeout: Duration | None, options: LockOptions) -> None:
         if timeout is not None:
-            # The fast path would accept an invalid timeout.
+            # Validate the timeout here, because `_try_in_memory` may succeed without using it.
             milliseconds("timeout", timeout)
         if self._may_block or not self._try_in_memory(grant, options):
             await self._acquire_all(Grants([grant]), grant._ttl, timeout, options)
@@ -176,7 +182,7 @@ class Locks(NonCopyable):
         await release(self._sync._releasable(key, _current_owner()))
 
     async def holder(self, key: Key) -> Holder | None:
-        """Returns a :class:`LockHolder` or the holder's node ID, or ``None`` if the lock is free.
+        """Returns the holder of the lock, or ``None`` if the lock is free.
 
         See :meth:`tenure.Node.holder`.
         """
@@ -252,8 +258,8 @@ class Lock(_locks.BaseLock[Grant]):
 
     It is also an async context manager that yields the grant, and a decorator for coroutine
     functions. A re-entrant lock belongs to the task that acquired it. Child tasks are different
-    owners, including those that ``asyncio.wait_for`` creates before Python 3.12; pass ``timeout``
-    instead.
+    owners, and before Python 3.12 ``asyncio.wait_for`` runs its argument in a child task. To limit
+    a wait, pass ``timeout`` instead of using ``wait_for``.
     """
 
     __slots__ = ("_owner",)

@@ -1,4 +1,8 @@
-"""Orchestrator for asyncio."""
+"""Orchestrator for asyncio.
+
+It wraps :mod:`tenure.orchestrator`, which defines the terms tick, target, run, attempt, watermark,
+budget and cluster time.
+"""
 
 from __future__ import annotations
 
@@ -246,7 +250,7 @@ class Orchestrator(NonCopyable):
         await self._run(self._sync.unpause, schedule_id)
 
     async def reset(self, schedule_id: str | None = None) -> None:
-        """Makes ticks eligible again that were processed while cluster time was in the future.
+        """Reschedules the ticks that were processed too early because cluster time was ahead.
 
         See :meth:`tenure.orchestrator.Orchestrator.reset`.
         """

@@ -1,4 +1,7 @@
-"""Shards for asyncio."""
+"""Shards for asyncio.
+
+It wraps :mod:`tenure.shards`, which defines the terms host, group, migration and read index.
+"""
 
 from __future__ import annotations
 

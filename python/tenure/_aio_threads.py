@@ -63,7 +63,8 @@ class _Pool:
                 future.set_result(call())
             except BaseException as error:
                 future.set_exception(error)
-                # Breaks the cycle between the future and the traceback.
+                # The exception's traceback refers to this frame, which refers to the future that
+                # stores the exception. Break that reference cycle.
                 del future, call
         return True
 

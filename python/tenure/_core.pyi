@@ -12,6 +12,10 @@ from tenure.types import (
     LockOptions,
 )
 
+# The extension's threads never enter the interpreter. A *plug* is a queue of their calls to
+# application callbacks: a Python thread gets a call from `take`, and reports the result under the
+# call's `number`. A `tag` identifies the recipient of an item in the inbox (see `_inbox.py`). A
+# `Claim` holds the locks granted to a request until they are assigned to grant objects.
 class _Grant(Protocol):
     """The attributes of a grant that the extension sets."""
 

@@ -1,4 +1,9 @@
-"""Blocking leader elections."""
+"""Blocking leader elections.
+
+An election is a lock: a candidate *campaigns* by waiting for the lock, and the holder is the
+leader. The leader's *term* is the fencing token of its grant. These leaders and terms belong to the
+application, and are unrelated to those of Raft.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +53,7 @@ class Event(Protocol):
 
 
 class Stop(NonCopyable):
-    """Event that is set when the leader must stop: it lost leadership or is shutting down.
+    """Event that is set when the leader must stop: it is no longer leader, or is shutting down.
 
     It has the read-only methods of ``threading.Event``.
     """

@@ -1,4 +1,12 @@
-"""Grants (held locks) and loss notification."""
+"""Grants (held locks) and loss notification.
+
+A grant is *released* if its holder gives it up, and *lost* if it ends in any other way, such as by
+expiry. A grant object is created before its lock is requested, so a ``_token`` of 0 means that the
+lock has not been granted yet.
+
+The *core* is the native extension, ``tenure._core``. The *inbox thread* is the Python thread that
+delivers the core's results and events; see ``tenure._inbox``.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +38,7 @@ from tenure.errors import (
 from tenure.types import Duration, Key
 
 _MAX_RECENT_LOSSES = 4096
-"""Number of losses whose reasons are kept for grants that nothing watches yet."""
+"""Number of recent loss reasons kept, for a ``Lost`` that starts watching after the loss."""
 
 
 class BaseNode(NonCopyable):
@@ -74,7 +82,11 @@ class GrantOwner(NonCopyable):
     _node: BaseNode
     _closed: bool
     _grants: dict[weakref.ref[BaseGrant], BaseGrant | None]
-    """Unreleased grants, oldest first. The value is set once the application has dropped one."""
+    """Unreleased grants, oldest first, keyed by weak reference.
+
+    A value is normally ``None``. If the application drops a grant without releasing it, the value
+    becomes the grant itself, which keeps the grant alive for ``release(key)``.
+    """
 
     def _unreleased(self, key: Key | None = None) -> list[BaseGrant]:
         """Returns the unreleased grants, oldest first: all of them, or those of ``key``."""
@@ -161,9 +173,10 @@ class LossTracker:
 class Lost(NonCopyable):
     """Event that is set when a grant is lost.
 
-    Once it is set, the application must stop acting as the holder. The event follows the holder's
-    local deadline, which passes before the lock can be granted to another session and requires no
-    response from the cluster. Releasing the grant neither sets nor clears the event.
+    Once it is set, the application must stop acting as the holder. The holder detects an expiry by
+    its own local deadline, so the event is set even if the cluster is unreachable. That deadline
+    passes before the lock can be granted to another session. Releasing the grant neither sets nor
+    clears the event.
     """
 
     def __init__(self, owner: GrantOwner, key: Key, token: int) -> None:
@@ -195,7 +208,7 @@ class Lost(NonCopyable):
 
     @property
     def reason(self) -> LossReason | None:
-        """Why the lock was lost. ``None`` before the loss, and briefly after it."""
+        """Why the lock was lost. ``None`` until the reason arrives, shortly after the loss."""
         if self._owner._node._pid != os.getpid():
             return LossReason.FORKED
         self._watch()
@@ -231,8 +244,9 @@ class Lost(NonCopyable):
         if reason is not None:
             self._set(reason)
         elif self.is_set():
-            # The grant is lost, but the reason has not arrived yet. Use a release, which is now a
-            # no-op, as a barrier: its completion is delivered after all queued events.
+            # The grant is lost, but the reason has not arrived yet. Submit a release, which has no
+            # effect on a lost grant. Its result is delivered after all queued events, so a loss
+            # event that is still in the queue sets the reason first.
             tag = inbox().expect(
                 lambda _claim, _error: self._set(
                     self._owner._core.loss_reason(self._token) or "expired"
@@ -304,7 +318,8 @@ class BaseGrant(NonCopyable):
         self._ttl = ttl
         # The thread or task that owns a re-entrant grant, otherwise 0.
         self._owner_id = owner_id
-        # `Lock.cancel` uses these two while the grant is still being acquired.
+        # While the grant is being acquired, `Lock.cancel` sets `_cancelled` and cancels the core
+        # request whose ID is `_request` (0 if none has been submitted).
         self._request = 0
         self._cancelled = False
         self._lost: Lost | None = None
@@ -383,7 +398,8 @@ class BaseGrant(NonCopyable):
     def _operation(self, verb: str, kind: type[Error] = NotHolderError) -> Iterator[None]:
         """Rejects the use of a released grant, and adds the key and loss reason to errors."""
         if self._released:
-            # The core cannot detect this if an outer re-entrant grant still holds the token.
+            # Nested re-entrant grants share one token. While an outer grant is still held, the core
+            # would accept that token, so this check cannot be left to the core.
             raise self._already_released(verb, kind)
         try:
             yield
@@ -396,8 +412,9 @@ class BaseGrant(NonCopyable):
     def _finish_release(self, loss: LossReason | None, error: Error | None) -> None:
         """Records the outcome of a release, and raises if it failed or the lock had been lost.
 
-        ``loss`` is the loss known before the release. It takes precedence over a successful or
-        unanswered release, because the lock did not protect the caller's work to the end.
+        ``loss`` is the reason if the lock was already known to be lost before the release. The loss
+        is then raised even if the release succeeded or got no response, because the lock did not
+        protect the caller's work to the end.
         """
         if isinstance(error, ForkedError):
             raise error
@@ -445,7 +462,8 @@ class BaseGrant(NonCopyable):
         owner = self._owner
         if self._released or not self._token or owner._closed or owner._node._closed:
             return
-        # This also covers a forked child, whose grants belong to the parent.
+        # A lost grant needs no warning. In a forked child every inherited grant counts as lost,
+        # because it belongs to the parent.
         if self._loss_reason() is not None:
             return
         # Resurrect the grant, so that its session stays open and `release(key)` finds it. The
@@ -481,8 +499,8 @@ class Grant(BaseGrant):
         """Releases the lock.
 
         Raises ``NotHolderError`` with ``key`` and ``reason`` if the lock was lost. A second release
-        raises it too, and has no effect. After an ``UnavailableError`` the node retries the release
-        in the background.
+        also raises ``NotHolderError``, and has no effect. After an ``UnavailableError`` the node
+        retries the release in the background.
         """
         release_grant(self)
 

@@ -1,11 +1,16 @@
 """The inbox thread, which delivers completions and events from the core.
 
+The *core* is the native extension, ``tenure._core``. A *completion* is the result of an
+asynchronous request. Each item carries a *tag*: an ID that selects the callback or listener that
+receives the item.
+
 The core's threads never enter the interpreter. They push items onto a native queue, which this
 Python thread consumes. The thread stops at exit, before the interpreter is finalized.
 
 Finalizers and signal handlers can interrupt any code on any thread, so nothing here holds a lock
-while Python code runs. Each table update is a single atomic operation, and compound updates are
-posted to the inbox thread.
+while Python code runs. If one of them needed a lock that the interrupted code held, it would
+deadlock. Instead, each update of a shared dict is a single atomic operation, and compound updates
+are posted to the inbox thread.
 """
 
 from __future__ import annotations
@@ -28,7 +33,8 @@ from tenure.errors import ClosedError, Error
 Completion = Callable[["_core.Claim | None", "Error | None"], None]
 """Callback that receives the result of a request, on the inbox thread.
 
-Its arguments are the granted locks, if any, and the error. Locks that it drops are released.
+Its arguments are the granted locks, if any, and the error. If the callback does not keep the locks,
+they are released when their ``Claim`` object is freed.
 """
 
 #: Maximum wait at exit for a running callback, and for pending log records, in seconds.
@@ -60,6 +66,7 @@ class Inbox:
         # only the thread that pops the function runs it.
         self._unstarted = {"tenure-inbox": [self._run], "tenure-log": [_log.run]}
         self._exited = {name: Flag() for name in self._unstarted}
+        # Ident of the inbox thread, or 0 until that thread runs.
         self._thread = 0
         self._worker_setup = [self._close_at_worker_exit]
 
@@ -99,7 +106,7 @@ class Inbox:
         try:
             run = self._unstarted[name].pop()
         except IndexError:
-            # This is a duplicate thread.
+            # A racing caller started another thread with this name, which took the function.
             return
         try:
             run()

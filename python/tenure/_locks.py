@@ -1,4 +1,10 @@
-"""Lock objects, and the lock methods of nodes and sessions."""
+"""Lock objects, and the lock methods of nodes and sessions.
+
+A grant object is created with token 0 before its lock is requested, and the native extension
+(``_core``) stores the real token in it. The lock can therefore still be released if a signal
+handler raises just after it was granted. An *owner ID* identifies the thread that holds a
+re-entrant lock, and is 0 for other locks.
+"""
 
 from __future__ import annotations
 
@@ -270,8 +276,10 @@ class BaseLock(NonCopyable, Generic[G]):
         self._ttl = ttl
         self._timeout = timeout
         self._options = options
-        # Grants acquired through this object, oldest first, each with its thread or task.
+        # Grants acquired through this object, oldest first, each with the ID of the thread or task
+        # that acquired it.
         self._held: dict[G, int] = {}
+        # Grants that are still being acquired, for `cancel`. The dict is used as a set.
         self._pending: dict[G, None] = {}
 
     def _caller(self) -> int:
@@ -296,7 +304,9 @@ class BaseLock(NonCopyable, Generic[G]):
     def _pop(self) -> G:
         """Removes and returns :attr:`grant`. It has no effect if it raises."""
         while (grant := self.grant) is not None:
-            # Signal handlers cannot run between `del` and `return`, as they could after `pop()`.
+            # Use `del` rather than `dict.pop()`. Python may run a signal handler after a call, and
+            # an exception there would leave the grant removed but not returned. No handler can run
+            # between `del` and `return`.
             try:
                 del self._held[grant]
             except KeyError:

@@ -1,4 +1,8 @@
-"""Tick calculation for :meth:`tenure.Node.once`."""
+"""Tick calculation for :meth:`tenure.Node.once`.
+
+A *tick* is one scheduled fire time of a job. Processes compete to claim a tick, so they must all
+compute the same time for it, even if their clocks differ slightly.
+"""
 
 from __future__ import annotations
 
@@ -40,8 +44,9 @@ def due(
     Pass either an interval aligned to the Unix epoch, ``due(every=3600)``, or a cron expression,
     ``due(cron="0 3 * * *", zone="Europe/Berlin")``. ``now`` overrides the current time.
 
-    To tolerate clock skew, a tick becomes due 30 s early, or half the interval between ticks if
-    that is shorter. Processes that call this near the scheduled time therefore get the same tick.
+    To tolerate clock skew, a tick becomes due 30 s before its scheduled time. If ticks are less
+    than a minute apart, it becomes due half an interval early instead. Processes that call this
+    near the scheduled time therefore get the same tick.
 
     Raises ``InvalidArgumentError`` if the schedule is invalid or no tick has occurred yet.
     """

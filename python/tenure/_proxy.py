@@ -1,7 +1,8 @@
 """Network partitions for :class:`tenure.testing.Cluster`, without privileges.
 
-Each member advertises the address of a TCP proxy that forwards to its real port. All callers share
-that address, so the proxy identifies a caller by finding the connection's socket in ``/proc``.
+Each member advertises the address of a TCP proxy that forwards to its real port. To simulate a
+partition, the proxy must know which member is calling, but all callers connect to the same address.
+The proxy therefore searches ``/proc`` for the process that owns the connection's socket.
 """
 
 from __future__ import annotations
@@ -47,8 +48,8 @@ class Network:
     """One proxy per member."""
 
     def __init__(self, names: Iterable[str]) -> None:
-        # A loopback address derived from the PID keeps other processes from taking the port of a
-        # member that is not running.
+        # A member's port is unbound while the member is not running. Use a loopback address derived
+        # from this process's PID, so that other test processes cannot take that port.
         high, middle, low = os.getpid().to_bytes(3, "big")
         host = f"127.{128 + high}.{middle}.{low}"
         self.public: dict[str, str] = {}

@@ -1,4 +1,9 @@
-"""Thread pools that run the core's calls to application callbacks."""
+"""Thread pools that run the core's calls to application callbacks.
+
+The *core* is the native extension, ``tenure._core``. Its threads never enter the interpreter. They
+put each call on a queue, and a Python thread from one of these pools executes the call and reports
+the result.
+"""
 
 from __future__ import annotations
 

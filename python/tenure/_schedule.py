@@ -1,4 +1,8 @@
-"""Converts the keyword arguments of a schedule to the core's JSON fields."""
+"""Converts the keyword arguments of a schedule to the core's JSON fields.
+
+The *core* is the native extension, ``tenure._core``. In its JSON form, a time of day is a number of
+minutes after midnight, and ``days`` is a bit mask in which bit 0 is Sunday, so 127 means every day.
+"""
 
 from __future__ import annotations
 

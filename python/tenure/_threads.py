@@ -20,7 +20,10 @@ from typing import Any
 _POLL_MIN_S = 0.0005
 _POLL_MAX_S = 0.02
 _SIGNAL_CHECK_S = 0.2
-"""Maximum uninterrupted wait. Python misses a signal that arrives just before it blocks."""
+"""Longest time for which the main thread blocks at once, in seconds.
+
+If a signal arrives just before the thread blocks, Python runs its handler only after the wait ends.
+"""
 
 
 def now() -> float:
@@ -54,7 +57,7 @@ def gets_signals() -> bool:
 
 
 def greenlets() -> bool:
-    """Returns whether threads are greenlets, all of which a native wait would block."""
+    """Returns whether gevent or eventlet is active. A native wait then blocks all greenlets."""
     gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
     if gevent is not None and gevent.is_module_patched("time"):
         return True

@@ -1,4 +1,9 @@
-"""Lock acquisition that yields to other greenlets and can be aborted by a predicate."""
+"""Lock acquisition that yields to other greenlets and can be aborted by a predicate.
+
+A blocking call into the native extension would stall every greenlet of gevent or eventlet. This
+module therefore submits the request asynchronously and waits for the result in Python. The result
+is a *claim*, which holds the granted locks until they are assigned to grant objects or released.
+"""
 
 from __future__ import annotations
 

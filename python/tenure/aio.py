@@ -60,7 +60,10 @@ from tenure.types import (
 )
 
 _MAX_CANCELLED_CLAIMS = 64
-"""Maximum number of cancelled ``Node.once`` calls whose results are kept."""
+"""Maximum number of cancelled ``Node.once`` calls whose results are kept.
+
+A cancelled call may still claim its tick. Its result is kept so that a retry can run the job.
+"""
 
 __all__ = [
     "Admin",
@@ -230,21 +233,21 @@ class Node(LocksAndElections):
     ) -> Granter:
         """Becomes the lease granter: ``async with await node.granter("controller"):``.
 
-        If the call is cancelled and later acquires the lock, it releases it. See
-        :meth:`tenure.Node.granter`.
+        If the call is cancelled, the wait for the lock continues in the background, and the lock is
+        released as soon as it is acquired. See :meth:`tenure.Node.granter`.
         """
         open_ = partial(self._sync.granter, key, ttl=ttl, timeout=timeout)
         return Granter(await open_in_thread(open_, lambda granter: granter.resign()))
 
     async def issued_leases(self, prefix: Key = b"") -> list[IssuedLease]:
-        """Returns all leases issued by granters whose keys start with ``prefix``, sorted by key."""
+        """Returns the granter-issued leases whose keys start with ``prefix``, sorted by key."""
         return await self._run(self._sync.issued_leases, prefix)
 
     async def once(self, job: Key, tick: datetime | float) -> JobTick | None:
         """Claims a tick of a job. One caller in the cluster gets it; the others get ``None``.
 
-        If the call is cancelled, the next call on this loop for the same tick receives its result.
-        See :meth:`tenure.Node.once`.
+        A cancelled call may still claim the tick. The next call on this loop for the same job and
+        tick therefore receives the cancelled call's result. See :meth:`tenure.Node.once`.
         """
         cache_key = (asyncio.get_running_loop(), job, tick)
         call = self._cancelled.pop(cache_key, None) or asyncio.ensure_future(
@@ -366,7 +369,7 @@ class Node(LocksAndElections):
     def on_event(self, callback: Callable[[Event], object]) -> Callable[[], None]:
         """Calls ``callback(event)`` on the running loop for each future event.
 
-        Returns a function that unsubscribes.
+        A coroutine function runs as a task. Returns a function that unsubscribes.
         """
         return self._sync.on_event(on_loop(asyncio.get_running_loop(), callback))
 

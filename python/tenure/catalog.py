@@ -1,6 +1,12 @@
 """Replicated schema catalog for objects such as collections and indexes.
 
-Changes are atomic, and no transaction uses a definition that is two versions old::
+A *host* is a process that keeps its own copy of the schema and applies each change to it. Its
+*position* is an opaque value that records which changes it has applied. A transaction reads
+definitions through a *catalog lease*, and an object can change at most once while that lease is
+open. A change has *converged* once all hosts have applied it and no transaction uses an older
+version.
+
+Changes are atomic, and a transaction is never more than one version behind::
 
     with node.catalog(position=store.position, kinds=["collection"], apply=store.apply) as catalog:
         with catalog.change() as change:
@@ -42,7 +48,7 @@ __all__ = [
 
 @dataclasses.dataclass(frozen=True)
 class CatalogEffect:
-    """Effect of a batch on one object."""
+    """Effect of a :class:`CatalogBatch` on one object."""
 
     action: Literal["create", "alter", "drop"]
     id: int
@@ -74,7 +80,7 @@ class CatalogBatch:
 
 @dataclasses.dataclass(frozen=True)
 class CatalogStep:
-    """One step of a change, as passed to the host's ``check`` callback."""
+    """One create, alter, rename or drop in a change, as passed to the ``check`` callback."""
 
     action: Literal["create", "alter", "rename", "drop"]
     kind: str
@@ -92,7 +98,7 @@ class CommittedChange:
     """A committed catalog change."""
 
     position: bytes
-    """Position of a host that has applied the change."""
+    """The position that a host reaches by applying the change."""
     converged: bool
     """``True`` if all hosts have applied the change and no transaction uses an older version."""
     pending_hosts: tuple[str, ...]
@@ -199,8 +205,8 @@ class CatalogChange(ChangeSteps):
     def commit(self) -> CommittedChange:
         """Commits the change, and waits up to the change's ``wait`` for it to converge.
 
-        It first waits for earlier changes to the same objects. A normal return means that the
-        change is committed, whether or not it has converged.
+        Before committing, it waits for earlier changes to the same objects to converge. A normal
+        return means that the change is committed, whether or not it has converged.
 
         After ``UnavailableError`` the outcome is unknown; call ``commit`` again, which is
         idempotent. The outcome is also unknown after ``ClosedError`` and ``PoisonedError``, which

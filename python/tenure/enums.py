@@ -45,7 +45,7 @@ class LossReason(_StrEnum):
 
     - ``EXPIRED``: the grant was not renewed in time.
     - ``SESSION_EXPIRED``: the session was not renewed in time.
-    - ``NODE_LOST``: renewals received no response.
+    - ``NODE_LOST``: the local deadline passed while renewals received no response.
     - ``CLOCK``: the machine's clocks disagree, for example after a suspend.
     - ``RESTORED``: the virtual machine was restored or cloned.
     - ``REVOKED``: the holder did not release the lock in time after a revocation request.
@@ -87,7 +87,7 @@ class GatePhase(_StrEnum):
 
     - ``OPEN``: writes are admitted.
     - ``DRAINING``: new writes are rejected while those in flight finish.
-    - ``CLOSED``: the gate has no valid lease.
+    - ``CLOSED``: the gate has no valid lease. It can open again when it obtains one.
     """
 
     OPEN = "open"
@@ -123,9 +123,9 @@ class DenialReason(_StrEnum):
     - ``WATCHDOG_EXPIRED``: the host did not call ``ping_watchdog()`` in time.
     - ``POISONED``: an earlier failure disabled the node.
     - ``FORKED``: the gate belongs to the parent process.
-    - ``CLOSED``: the gate was closed.
+    - ``CLOSED``: the gate was shut down permanently by ``close()``.
     - ``AWAY``: another group owns the shard.
-    - ``FROZEN``: writes to the shard are paused for a cutover.
+    - ``FROZEN``: writes to the shard are paused while a migration changes its owner (the cutover).
     - ``UNKNOWN_SHARD``: the shard does not exist.
     """
 
@@ -147,6 +147,9 @@ class DenialReason(_StrEnum):
 
 class HeartbeatRejection(_StrEnum):
     """Why a heartbeat did not renew a gate's lease.
+
+    A *nonce* is a value that the gate issues and the next heartbeat returns. The gate counts the
+    lease's TTL from the moment at which it issued the nonce.
 
     - ``NO_NONCE``: the heartbeat had no nonce.
     - ``UNKNOWN_NONCE``: the gate does not recognize the nonce.
@@ -176,7 +179,8 @@ class EventKind(_StrEnum):
     - ``GATE_STEPPING_DOWN``: a gate is giving up its lease.
     - ``GATE_DRAINED``: a drain completed.
     - ``GATE_OVERRUN``: a lease ended with writes in flight.
-    - ``GATE_CLOCK_FALLBACK``: a gate fell back from the TSC to ``CLOCK_BOOTTIME``.
+    - ``GATE_CLOCK_FALLBACK``: a gate stopped using the CPU's time-stamp counter (TSC), and now
+      reads ``CLOCK_BOOTTIME``.
     - ``GATE_REJECTED``: a periodic count of rejected writes.
     - ``SHARD_MIGRATION_RESUMED``: a new primary resumed the migration with ID ``token``.
     - ``SHARD_MIGRATION_CLEANED_UP``: the migration completed.
@@ -219,7 +223,8 @@ class PeerState(_StrEnum):
     """State of a peer according to gossip.
 
     - ``ALIVE``: the peer responds to probes.
-    - ``SUSPECT``: the peer missed a probe and can still refute the suspicion.
+    - ``SUSPECT``: the peer missed a probe. It can still refute the suspicion by announcing that it
+      is alive.
     - ``DEAD``: the peer did not refute a suspicion in time.
     - ``LEFT``: the peer shut down gracefully.
     """

@@ -25,7 +25,7 @@ class Error(Exception):
     code: ClassVar[int] = 0
     #: Name of the status, as in the C API but without the prefix.
     status: ClassVar[str] = ""
-    #: True if the same call, with the same arguments, may succeed later.
+    #: True if a retry may succeed.
     retriable: ClassVar[bool] = False
     #: True if the operation may have taken effect although it did not report success.
     maybe_applied: ClassVar[bool] = False

@@ -1,4 +1,10 @@
-"""Resource-side fencing: rejects writes whose epoch is lower than the highest seen."""
+"""Resource-side fencing: rejects writes whose epoch is lower than the highest seen.
+
+A *resource* is whatever receives the writes, such as a storage engine or a file. An *epoch* is the
+fencing token of the writer's lease, so a lower epoch identifies a deposed primary. A resource that
+has transactions stores the highest epoch itself and uses :func:`admit_epoch`. Any other resource
+uses an :class:`EpochFence`.
+"""
 
 from __future__ import annotations
 
@@ -66,8 +72,8 @@ class EpochFence(NonCopyable):
         new epoch is persisted before the call returns.
 
         The first write in a new epoch waits up to ``timeout`` for writes from lower epochs to
-        finish, then raises ``OperationTimeout``. Retry in that case: no new write from a lower
-        epoch can start.
+        finish. If they do not, it raises ``OperationTimeout``. Retry in that case: the fence
+        already rejects new writes from lower epochs, so only those in flight remain.
         """
         return self._core.enter(epoch, resource, timeout)
 

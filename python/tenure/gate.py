@@ -1,4 +1,13 @@
-"""Write gate: decides whether this process may acknowledge a write."""
+"""Write gate: decides whether this process may acknowledge a write.
+
+A gate is *open* while it holds a valid lease, and *closed* otherwise. A closed gate can open again,
+unless the application has shut it down with ``close()``. Each admitted write gets a *permit*, and
+is *in flight* until the permit is finished. The *epoch* is the lease's fencing token, which
+increases with each change of primary.
+
+The lease comes either from a lock for which the gate *campaigns* (waits in the background), or from
+the heartbeats of a *controller*: the application's own service that chooses the primary.
+"""
 
 from __future__ import annotations
 
@@ -52,8 +61,8 @@ class Gate(NonCopyable):
         Store ``permit.epoch`` with the write. Acknowledge the write after the block, never inside
         it.
 
-        Raises ``DeniedError``, with a ``reason``, if the gate is closed. Raises ``ClosedError``,
-        ``ForkedError`` or ``PoisonedError`` if it can never reopen.
+        Raises ``DeniedError``, with a ``reason``, if the gate is closed but may open again. Raises
+        ``ClosedError``, ``ForkedError`` or ``PoisonedError`` if the gate can never reopen.
 
         Leaving the block raises ``UncertainError`` unless the lease was provably valid throughout.
         The write may then have taken effect, but must not be acknowledged.
@@ -89,9 +98,11 @@ class Gate(NonCopyable):
     def heartbeat(self, epoch: int, *, ttl: Duration, nonce: int | None = None) -> HeartbeatReply:
         """Applies a controller's heartbeat, which grants or renews the lease in ``epoch``.
 
-        The lease expires ``ttl`` after ``nonce`` was issued. A heartbeat without a nonce is
-        accepted only with the unsafe option ``trust_receipt``. If a valid heartbeat does not renew
-        the lease, the reply gives the reason.
+        ``nonce`` is a value that this gate issued earlier, through :meth:`next_nonce` or a
+        heartbeat reply. The lease expires ``ttl`` after the nonce was issued, so a delayed
+        heartbeat cannot extend it too far. A heartbeat without a nonce is accepted only with the
+        unsafe option ``trust_receipt``. If a valid heartbeat does not renew the lease, the reply
+        gives the reason.
 
         Raises ``FencedError`` if the gate has seen a higher epoch, and ``InvalidArgumentError`` if
         ``ttl`` is out of range or the epoch jumps too far ahead.
@@ -119,8 +130,8 @@ class Gate(NonCopyable):
     def reset(self) -> None:
         """Drops and releases the lease, for a server that is becoming a replica.
 
-        The lease becomes available once no writes are in flight. The gate remembers the epochs it
-        has seen.
+        Other nodes can acquire the lease once no writes are in flight. The gate remembers the
+        epochs that it has seen, so it still rejects lower ones.
         """
         self._core.reset()
 
@@ -167,7 +178,7 @@ class Gate(NonCopyable):
     def wait(self, *, timeout: Duration | None = None) -> bool:
         """Blocks until the gate admits writes. Returns ``False`` if ``timeout`` expires first.
 
-        Raises ``ClosedError`` if the gate or its node is closed.
+        Raises ``ClosedError`` if ``close()`` was called on the gate or its node.
         """
         return self._core.wait(timeout)
 
@@ -195,8 +206,8 @@ class Gate(NonCopyable):
         """Like :meth:`resign`, but transfers the lease to ``node``.
 
         ``node`` must be campaigning for the same lease. Otherwise the call raises
-        ``UnavailableError`` without draining. If the candidate withdraws during the drain, the call
-        releases the lease and raises the same exception.
+        ``UnavailableError`` without draining. If ``node`` stops campaigning during the drain, the
+        call releases the lease instead of transferring it, and also raises ``UnavailableError``.
         """
         self._core.resign_to(node, timeout)
 

@@ -1,4 +1,12 @@
-"""Granter: a controller that issues leases to other nodes and renews them."""
+"""Granter: the component that a controller uses to issue and renew the leases of other nodes.
+
+A *controller* is the application's own service that chooses the primary and sends it heartbeats.
+The granter records each lease in the ledger, Tenure's state machine, before the controller sends
+it. A lease's *epoch* is its fencing token, which increases with each new holder.
+
+A granter acts only while it holds a lock of its own, so that one controller is active at a time.
+Its *term* is the fencing token of that lock, and is unrelated to Raft terms.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +32,7 @@ class LeaseGrant(NamedTuple):
     ttl: float
     """TTL in seconds, measured from when the holder created the nonce."""
     nonce: int | None
-    """The holder's nonce."""
+    """The holder's nonce: a value from its gate that marks when the TTL starts to count."""
     holder: str
     """Name of the node to send the grant to."""
     reserved: float
@@ -49,10 +57,10 @@ class IssuedLease(NamedTuple):
 
 
 class Granter(NonCopyable):
-    """Controller that issues leases to other nodes. A context manager that resigns.
+    """Issues leases to other nodes for a controller. A context manager that resigns.
 
-    Once it no longer holds its lock, its methods raise ``FencedError``. Issued leases are recorded
-    in the ledger, and the next granter honors them. A granter is thread-safe.
+    Once the granter has lost or released its own lock, its methods raise ``FencedError``. Issued
+    leases are recorded in the ledger, and the next granter honors them. A granter is thread-safe.
     """
 
     def __init__(self, node: BaseNode, core: _core.Granter) -> None:
@@ -74,9 +82,10 @@ class Granter(NonCopyable):
     def promote(self, key: Key, holder: str, epoch: int | None = None) -> int:
         """Assigns the lease ``key`` to ``holder`` in a new epoch, and returns the epoch.
 
-        ``epoch`` defaults to the previous epoch plus one. The new holder gets no lease time until
-        the first :meth:`heartbeat`. Raises ``TooEarlyError`` while the previous holder's lease may
-        still be valid; its ``retry_after`` is the maximum wait in seconds.
+        ``epoch`` defaults to the previous epoch plus one. The promotion alone does not let the new
+        holder write: its lease starts with the first :meth:`heartbeat`. Raises ``TooEarlyError``
+        while the previous holder's lease may still be valid; its ``retry_after`` is the maximum
+        wait in seconds.
         """
         return self._core.promote(key, holder, epoch)
 

@@ -1,4 +1,9 @@
-"""Blocking nodes and sessions."""
+"""Blocking nodes and sessions.
+
+A *node* is an instance of Tenure in this process. A *session* is the identity under which locks are
+held; each node has one of its own and can open more. Sessions and locks are recorded in the
+*ledger*, the state machine that a cluster replicates. ``docs/concepts.md`` defines the other terms.
+"""
 
 from __future__ import annotations
 
@@ -302,7 +307,7 @@ class Node(LocksAndElections, BaseNode):
             raise LockTimeout._from(error, key) from None
 
     def issued_leases(self, prefix: Key = b"") -> list[IssuedLease]:
-        """Returns all leases issued by granters whose keys start with ``prefix``, sorted by key."""
+        """Returns the granter-issued leases whose keys start with ``prefix``, sorted by key."""
         return [IssuedLease(*row) for row in self._open.issued_leases(prefix)]
 
     def once(self, job: Key, tick: datetime | float) -> JobTick | None:
@@ -313,12 +318,13 @@ class Node(LocksAndElections, BaseNode):
         timestamp in seconds, usually from :func:`tenure.due`. ``job`` follows the rules for lock
         keys, in a separate namespace.
 
-        A tick is claimed at most once, even if the process exits before it starts the job.
+        A tick is claimed at most once. If the process that claimed it exits before starting the
+        job, no other process runs that tick.
 
-        Raises ``UnavailableError`` without a quorum. If the claim was committed regardless,
-        retrying on this node returns the tick. Raises ``InvalidArgumentError`` if ``tick`` is more
-        than a day ahead of this node's clock, and ``LimitError`` if the ledger already has 16384
-        jobs.
+        Raises ``UnavailableError`` without a quorum. The claim may have been committed despite that
+        error; in that case a retry on this node returns the tick. Raises ``InvalidArgumentError``
+        if ``tick`` is more than a day ahead of this node's clock, and ``LimitError`` if the ledger
+        already has 16384 jobs.
         """
         due_ms = tick_ms(tick)
         token = self._open.once(job, due_ms)
@@ -347,17 +353,18 @@ class Node(LocksAndElections, BaseNode):
     ) -> Session:
         """Opens a session that replaces an existing one, such as that of a crashed process.
 
-        ``secret`` is the :attr:`secret` of the old session, which is closed and has its requests
-        rejected. With ``keep``, the new session inherits the locks, each with a new, higher token;
-        see ``session.inherited()``. Otherwise the locks are lost and become available after their
-        lock delays.
+        ``secret`` is the :attr:`secret` of the old session, and proves ownership of it. The old
+        session is closed, and its further requests are rejected. With ``keep``, the new session
+        inherits the locks, each with a new, higher token; see ``session.inherited()``. Otherwise
+        the locks are lost and become available after their lock delays.
 
         Raises ``ExpiredError`` if the old session no longer exists, and ``LimitError`` if it holds
         more than 4096 locks.
         """
         session = Session(self, self._open.take_over(name, secret, ttl, keep))
         if keep:
-            # It holds locks that have no grant objects yet.
+            # The inherited locks have no grant objects yet, so nothing else keeps the session from
+            # being garbage-collected, which would release them.
             keep_open(self, session)
         return session
 
@@ -390,8 +397,8 @@ class Node(LocksAndElections, BaseNode):
         - ``labels``, ``version``: properties of this node that schedules can require.
         - ``capacity``: maximum concurrent runs on this node. 0 means no limit.
         - ``drive``: whether this node is eligible to assign runs to workers.
-        - ``ramp_up``: period after this node starts assigning runs during which it starts at most
-          ten runs per second per worker.
+        - ``ramp_up``: length of a slow start. For this long after the node begins to assign runs,
+          it starts at most ten runs per second per worker.
         - ``lock_only``: an unsafe option that reproduces ThemisDB's behavior. Schedules are kept in
           this node's memory and only a lock coordinates the nodes, so a tick can run on several
           nodes.
@@ -438,8 +445,9 @@ class Node(LocksAndElections, BaseNode):
 
         - ``kinds``: object kinds that the host supports, such as ``collection``. Names consist of
           ``a`` to ``z`` and ``_``. No other kinds can be created while the host is running.
-        - ``apply``: called on a dedicated thread to persist a batch together with its position. An
-          exception does not reject the batch: it is retried with a backoff of 0.1 s to 10 s.
+        - ``apply``: called on a dedicated thread to persist a batch together with its position. A
+          *batch* is a set of committed changes, and a *position* records which changes the host has
+          applied. If ``apply`` raises, the batch is retried with a backoff of 0.1 s to 10 s.
           Blocking Tenure calls raise ``WouldDeadlockError`` inside ``apply``.
         - ``position``: the position that the host has stored, or ``None`` if it has no data.
         - ``check``: validates the steps of a change before they are submitted, and raises to reject
@@ -467,8 +475,8 @@ class Node(LocksAndElections, BaseNode):
 
         ``target`` is a path from ``docs/probes.md`` with its query string, as in
         ``node.ops("/health/ready")``. ``headers`` are the request headers. The application is
-        responsible for access control, but a drain always requires the token from
-        ``ops_token_file``. A drain is the only request that blocks.
+        responsible for access control, with one exception: a request to drain the gates always
+        requires the token from ``ops_token_file``. That request is also the only one that blocks.
         """
         lines = "\n".join(f"{name}: {value}" for name, value in (headers or {}).items())
         status, response_headers, body = self._open.ops(method, target, lines)

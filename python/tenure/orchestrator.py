@@ -1,6 +1,13 @@
 """Cluster-wide scheduling of maintenance tasks.
 
-Each tick (scheduled time) of a schedule starts once in the whole cluster.
+A *tick* is one scheduled fire time of a schedule, and a *target* is what the tasks apply to: the
+cluster, a node, or a unit that the application names. A *run* executes the schedule's tasks for one
+tick and one target, and starts once in the whole cluster. An *attempt* is one assignment of a run
+to a *worker*, which is a node that has task handlers.
+
+A target's *watermark* is the time up to which its ticks have been started, buffered or skipped. A
+tick is due when *cluster time*, the median of the nodes' wall clocks, reaches it. The ``themis``
+methods provide compatibility with the scheduler of the ThemisDB database.
 
 >>> import tenure
 >>> with tenure.orchestrator.Simulation(start="2026-01-01T00:00:00+00:00") as sim:
@@ -129,12 +136,12 @@ class Task(NonCopyable):
 
     @property
     def attempt(self) -> int:
-        """Attempt number of the run, starting at 1. It increases when an attempt is lost."""
+        """Attempt number, starting at 1. It increases when a run is reassigned to a worker."""
         return self._core.attempt
 
     @property
     def try_number(self) -> int:
-        """Try number within the current attempt, starting at 1."""
+        """Counts the executions of this task within the current attempt, starting at 1."""
         return self._core.try_number
 
     @property
@@ -244,6 +251,7 @@ def _with_datetimes(value: Any) -> Any:
         elif name == "watermarks":
             converted[name] = {target: _to_datetime(mark) for target, mark in item.items()}
         elif name == "until_ms":
+            # A huge value means that the pause has no end time.
             converted["until"] = _to_datetime(item) if item < 1 << 60 else None
         else:
             converted[name] = item if name == "definition" else _with_datetimes(item)
@@ -326,9 +334,9 @@ class Orchestrator(NonCopyable):
         """Adds a precondition for runs on this node. May be used as a decorator.
 
         ``precondition(schedule_id, target)`` is called on its own thread before each attempt on
-        this node. It returns ``None`` to let the run start, or the reason for postponing it. It is
-        then called again after 5 s, and ``run()`` and ``runs()`` report the ``reason``. Raising an
-        exception or taking longer than 5 s also postpones the run.
+        this node. It returns ``None`` to let the run start, or the reason for postponing it. After
+        a postponement, the precondition is called again in 5 s, and ``run()`` and ``runs()`` report
+        the ``reason``. Raising an exception or taking longer than 5 s also postpones the run.
         """
         callback = _Callback(functools.partial(_check_precondition, precondition), "tenure-check")
         self._core.add_precondition(inbox().attach(callback))
@@ -339,8 +347,9 @@ class Orchestrator(NonCopyable):
         """Sets the callback that lists the targets, for schedules with the scope ``each_target``.
 
         ``topology(schedule_id)`` returns ``{"target": ["node", ...]}``, mapping each target to the
-        nodes that store it. It is called before each tick, on a dedicated thread, on the node that
-        assigns runs. Set it on every node that is eligible to assign runs.
+        nodes that store it. One node at a time assigns runs to workers, and that node calls
+        ``topology`` on a dedicated thread before each tick. The role can move, so set the callback
+        on every node that has ``drive=True``.
 
         If the callback raises or takes longer than 5 s, the last known targets are used, and
         ``status()["targets"]`` and ``health()`` report the failure. There are no targets until it
@@ -472,11 +481,12 @@ class Orchestrator(NonCopyable):
         self._core.unpause(schedule_id)
 
     def reset(self, schedule_id: str | None = None) -> None:
-        """Makes ticks eligible again that were processed while cluster time was in the future.
+        """Reschedules the ticks that were processed too early because cluster time was ahead.
 
-        Call it after correcting the clocks. Ticks that started during that period start a second
-        time. Without ``schedule_id`` it applies to all schedules. ``health()`` lists the schedules
-        that are blocked for this reason.
+        While the clocks are ahead, watermarks move into the future, and they block new ticks once
+        the clocks are corrected. Call this method after the correction. Ticks that started too
+        early then start a second time. Without ``schedule_id`` it applies to all schedules.
+        ``health()`` lists the schedules that are blocked for this reason.
         """
         self._core.reset(schedule_id)
 
@@ -527,7 +537,11 @@ class Orchestrator(NonCopyable):
         ]
 
     def set_budget(self, name: str, limit: int) -> None:
-        """Sets the size of a cluster-wide budget. 0 removes the budget."""
+        """Sets the size of a cluster-wide budget. 0 removes the budget.
+
+        A *budget* limits concurrency across schedules: each active run takes the number of units
+        that its schedule lists in ``budgets``.
+        """
         self._core.set_budget(name, limit)
 
     def health(self) -> dict[str, Any]:
@@ -552,7 +566,10 @@ class Orchestrator(NonCopyable):
 
     @property
     def journal(self) -> str:
-        """Digest of the sequence of all run starts and completions."""
+        """Digest of the sequence of all run starts and completions.
+
+        It is a hash, not a log. Compare it between simulations to check that they behaved alike.
+        """
         return self._core.journal()
 
     def close(self, *, timeout: Duration = 5.0) -> None:

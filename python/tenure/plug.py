@@ -62,9 +62,9 @@ class LockService(Protocol):
     """Interface of a lock service provided by the application.
 
     Tenure calls the methods concurrently on its own threads. For any one key, calls to
-    ``try_acquire``, ``acquire``, ``renew`` and ``release`` never overlap, unless an earlier call
-    was abandoned after ``timeout`` seconds. If an abandoned call later acquires the lock, Tenure
-    releases it.
+    ``try_acquire``, ``acquire``, ``renew`` and ``release`` never overlap, with one exception: if a
+    call does not return within ``timeout`` seconds, Tenure abandons it and may make the next call.
+    If an abandoned call later acquires the lock, Tenure releases the lock.
 
     An ``OSError``, including ``ConnectionError`` and ``TimeoutError``, means that the outcome is
     unknown: Tenure retries, or raises ``UnavailableError`` to its caller. A ``tenure.Error``
@@ -101,7 +101,11 @@ HolderResult = Union[LockHolder, str, None]
 
 
 class Runner(CallRunner):
-    """Thread pool that calls a :class:`LockService`."""
+    """Thread pool that calls a :class:`LockService`.
+
+    Calls from the native extension arrive on the queue ``plug``. Each call has a ``number``, under
+    which its result is reported.
+    """
 
     def __init__(self, service: LockService) -> None:
         if not isinstance(service, LockService):
@@ -165,6 +169,7 @@ class Runner(CallRunner):
 
     def _report_acquire(self, number: int, result: object) -> None:
         if result is None:
+            # The lock is already held, and 0 means that the holder's token is unknown.
             self.plug.held(number, 0)
         elif isinstance(result, int) and not isinstance(result, bool) and 0 <= result < 1 << 63:
             self.plug.acquired(number, result)

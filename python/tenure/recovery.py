@@ -40,7 +40,7 @@ class Survivor(TypedDict):
     addresses: dict[str, str]
     """Addresses of the members, by name."""
     incarnation: str
-    """Cluster incarnation, which distinguishes clusters with the same name."""
+    """ID of this incarnation of the cluster. It distinguishes clusters with the same name."""
     recoveries: int
     """Number of recoveries so far."""
     longest_lease_ms: int
@@ -61,11 +61,11 @@ def recover(
 ) -> Survivor:
     """Makes a stopped member the only member of its cluster, and returns its new state.
 
-    Use it only if a majority of the data directories is permanently lost. It first waits for
-    ``longest_lease_ms``, because the lost members may have granted locks that the survivor has no
-    record of. If you know of a granted token higher than ``last_token``, pass it as
-    ``tokens_above``. Recovery is atomic: after a crash the directory is either unchanged or
-    recovered.
+    Use it only if a majority of the data directories is permanently lost. The lost members may have
+    granted locks that the survivor has no record of. The call therefore first waits for
+    ``longest_lease_ms``, so that those locks expire. If you know of a granted token higher than
+    ``last_token``, pass it as ``tokens_above``. Recovery is atomic: after a crash the directory is
+    either unchanged or recovered.
 
     Raises ``MisuseError`` if the member needs no recovery, was already recovered, or another member
     responds at its recorded address. ``others_may_run`` skips that last check, for addresses that

@@ -1,5 +1,11 @@
 """Shard placement, failover and online migration.
 
+A *shard* is a numbered subset of the application's keys. A replica *group* is a set of nodes that
+replicate the same shards, and one of them is its *primary*. A *migration* copies shards from a
+source group to a target group. It ends with the *cutover*, which briefly pauses writes to those
+shards and makes the target their owner. A *position* is a place in the application's own
+replication log, not in the Raft log. The *host* is the application's :class:`ShardHost` object.
+
 The application stores and replicates the data by implementing :class:`ShardHost`. Tenure decides
 which replica group owns each shard and which node is the group's primary, and migrates shards while
 writes continue::
@@ -108,7 +114,7 @@ class ShardCopy:
     epoch: int
     """This node's epoch.
 
-    Send it and ``id`` with each batch. The target passes both to ``may_copy()``.
+    Send it and ``id`` with each batch of copied data. The target passes both to ``may_copy()``.
     """
     to: str
     """Target group."""
@@ -257,14 +263,16 @@ class ShardHost(Protocol):
     def unpark(self, shards: tuple[range, ...]) -> None:
         """Retries the requests that were rejected as ``frozen``.
 
-        Each is then admitted, or rejected as ``away`` or ``frozen``. It is called on every replica
-        of the source group.
+        The host keeps such requests waiting during a cutover. A retried request is admitted, or
+        rejected as ``away`` (another group owns the shard) or as ``frozen`` again. This callback is
+        called on every replica of the source group.
         """
 
     def drop_shards(self, group: str, shards: tuple[range, ...], upto: int) -> None:
         """Deletes the data of shards that the group does not own.
 
-        Keep any data written by a migration whose ID is greater than ``upto``.
+        ``upto`` is a migration ID. Keep any data written by a migration with a greater ID, because
+        that migration is moving the shards into this group again.
         """
 
     def drop_group(self, group: str) -> None:
@@ -381,8 +389,9 @@ class Shards(NonCopyable):
     ) -> Permit:
         """Admits an internal write to a group, such as an incoming batch of a copy.
 
-        Use it for shards that the group does not own. Raises ``InvalidArgumentError`` if this node
-        is not a replica of the group, and the same exceptions as :meth:`tenure.Gate.write`.
+        Unlike :meth:`enter`, it does not check shard ownership, so the target of a migration can
+        write shards that it does not own yet. Raises ``InvalidArgumentError`` if this node is not a
+        replica of the group, and the same exceptions as :meth:`tenure.Gate.write`.
         """
         return self._core.enter_group(group, write_class)
 
@@ -397,9 +406,10 @@ class Shards(NonCopyable):
     def acks(self, group: str) -> list[str]:
         """Returns the replicas that must acknowledge a write. Call it on the group's primary.
 
-        Call it after the write has a log position, and repeat until all returned replicas have
-        acknowledged it: unresponsive replicas are removed from the set. Raises ``UnavailableError``
-        while too few replicas are in sync; no write may be acknowledged then.
+        Call it after the write has a log position, and wait until all returned replicas have
+        acknowledged the write. Call it again while waiting, because an unresponsive replica is
+        eventually removed from the set. Raises ``UnavailableError`` while too few replicas are in
+        sync; no write may be acknowledged then.
         """
         return self._core.acks(group)
 
@@ -407,7 +417,8 @@ class Shards(NonCopyable):
         """Checks, on the target of a copy, that an incoming batch may be written.
 
         The arguments come from the source's :class:`ShardCopy`. Hold one lock across this call and
-        the write of the batch, and take the same lock in the host's ``drop_shards``.
+        the write of the batch, and take the same lock in the host's ``drop_shards``. Otherwise a
+        batch that has passed this check could be written after the shards were deleted.
 
         Raises ``FencedError`` if the batch is permanently rejected. Raises ``OperationTimeout`` if
         this node has not seen the migration yet; retry in that case.
@@ -445,9 +456,10 @@ class Shards(NonCopyable):
     def read_index_request(self, peer: str) -> bytes:
         """Returns a read-index request for :meth:`read_index_respond` on ``peer``.
 
-        Send one every 200 ms over the application's own connection, and another when
-        :meth:`may_read` returns ``request``. The result is empty if this node replicates no group
-        from ``peer``.
+        The request asks the primary ``peer`` for its log position, which :meth:`may_read` needs in
+        order to decide whether this replica is up to date. Send one every 200 ms over the
+        application's own connection, and another when :meth:`may_read` returns ``request``. The
+        result is empty if this node replicates no group from ``peer``.
         """
         return self._core.read_index_request(peer)
 
@@ -475,8 +487,8 @@ class Shards(NonCopyable):
         :meth:`wait`, or 0 if there is nothing to wait for.
 
         Raises ``UnsafeError`` listing what depends on the object to be removed, ``BusyError``
-        naming a conflicting migration, ``ConflictError`` if a row has changed since the command's
-        ``rev``, and ``InvalidArgumentError``.
+        naming a conflicting migration, ``ConflictError`` if the command has a ``rev`` (expected
+        revision) that is no longer current, and ``InvalidArgumentError``.
         """
         return self._core.execute(_to_json(command, frozenset(("pause",))))
 

@@ -44,6 +44,8 @@ CREATE TABLE IF NOT EXISTS tenure_private.settings (name text PRIMARY KEY, value
 DELETE FROM tenure_private.settings;
 """
 
+# Preamble of each PL/Python function. It creates one `Backend` per connection and caches it in
+# `GD`, PL/Python's per-session dictionary.
 _ENTER = """\
   import sys
   if "tenure" not in GD:
@@ -63,8 +65,9 @@ LANGUAGE plpython3u SECURITY DEFINER SET search_path = pg_catalog AS $tenure$
 $tenure$;
 """
 
-# The function returns the view's row type, because PostgreSQL can add columns when it replaces a
-# view, but not when it replaces a function.
+# Creates a view and a function for one table. The function returns the view's row type instead of
+# listing the columns. An upgrade may add columns, which PostgreSQL allows when it replaces a view,
+# but not when it replaces a function that lists them.
 _TABLE = """
 CREATE OR REPLACE VIEW tenure.{name} AS
   SELECT * FROM tenure_private.rows('{name}') AS ({columns});

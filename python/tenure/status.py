@@ -1,4 +1,8 @@
-"""Types of the results of ``status()``. They have the same keys as the JSON status."""
+"""Types of the results of ``status()``. They have the same keys as the JSON status.
+
+A *feature level* is a number that identifies which features of the ledger, Tenure's replicated
+state machine, a release supports.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +35,7 @@ class GateStatus(TypedDict):
     epoch_seen: int
     """Highest epoch seen from any node."""
     holder_hint: str | None
+    """Name of the last known leaseholder, which may be out of date."""
     remaining_ms: int
     ttl_ms: int
     clock: str
@@ -41,15 +46,18 @@ class GateStatus(TypedDict):
     renewals: int
     rejected_grants: int
     trusted_receipts: int
+    """Heartbeats without a nonce that were accepted because of ``trust_receipt``."""
     losses: int
     drains: int
     clock_fallbacks: int
     forced_closes: int
+    """Leases dropped because of a clock fault, suspend, restore or watchdog timeout."""
     permits: int
     in_flight: int
     rejected: list[tuple[DenialReason, int]]
     """Rejected writes by reason."""
     rejected_recent: int
+    """Writes rejected in the last one to two minutes."""
     rejected_1h: int
     passed: int
     """Writes admitted only because the gate is in log-only mode."""
@@ -60,6 +68,7 @@ class GateStatus(TypedDict):
     recent_min_remaining_us: int | None
     min_margin_us: int | None
     longest_gap_us: int
+    """Longest interval between two background refreshes of the open gate's deadline."""
 
 
 class ClockStatus(TypedDict):
@@ -70,6 +79,7 @@ class ClockStatus(TypedDict):
     suspends: int
     wall_jumps: int
     slews: int
+    """Periods in which ``CLOCK_BOOTTIME`` ran over 2% faster or slower than the hardware clock."""
     restores: int
 
 
@@ -116,6 +126,7 @@ class ClusterStatus(TypedDict):
     log: LogStatus
     pending: dict[str, int]
     rejected_by: dict[str, str]
+    """The members that reject this member, each with its reason. Normally empty."""
     persisted_log_ends: dict[str, int]
     connected_to: str | None
     net: dict[str, Any] | None
@@ -149,7 +160,9 @@ class NodeStatus(_OptionalNodeStatus):
     """Number of grants and waiting requests."""
     last_token: int
     clock_clamped: int
+    """Times that the lease clock's advance between two log entries was capped at its maximum."""
     skipped_entries: int
+    """Unreadable log entries skipped since the node was opened. It should be 0."""
     clock: ClockStatus
     gates: list[GateStatus]
     cluster: ClusterStatus | None
@@ -169,9 +182,13 @@ class OrchestratorStatus(TypedDict):
     unschedulable: dict[str, str]
     """Enabled schedules that no worker can execute, with the reason."""
     nominal_ms: int
+    """Wall time at which work was last assigned, in Unix milliseconds."""
     clocks: dict[str, int]
+    """Offset of each node's wall clock from cluster time (the median clock), in milliseconds."""
     future_watermarks: dict[str, int]
+    """Schedules whose ticks are marked as processed up to a far future time, in Unix ms."""
     journal: str
+    """Digest of the sequence of all run starts and completions."""
     node: str
     is_driver: bool
     """Whether this node assigns runs to workers."""

@@ -46,7 +46,8 @@ T = TypeVar("T")
 _TIMEOUT_S = 60.0
 _POLL_INTERVAL_S = 0.02
 
-# A member prints its view of the cluster for each input line, and exits with the test process.
+# Program that each member process runs. It prints its view of the cluster for each line of input.
+# When the test process exits, the input closes and the member exits too.
 _MEMBER = """
 import json, sys, tenure
 with tenure.Node(**json.loads(sys.argv[1])) as node:
@@ -63,8 +64,9 @@ def lose_lease(
     A lock is forcibly released, for all of its holders. On return ``lost`` is set, with the reason
     ``FORCED``, and its callbacks have run. Callbacks of the asyncio API run at the next ``await``.
 
-    A gate sees a higher epoch, as after a failover. It rejects new writes, and writes in flight
-    become uncertain. It stays closed until the next ``hold()`` or a heartbeat with a higher epoch.
+    A gate is notified of a higher epoch, as after a failover. It then rejects new writes, and
+    writes in flight become uncertain. It stays closed until the next ``hold()`` or a heartbeat with
+    a higher epoch.
 
     Raises ``NotHolderError`` if there is no lease to lose.
     """

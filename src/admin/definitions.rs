@@ -32,7 +32,8 @@ pub enum TransactionState {
 
 struct Savepoint {
     name: String,
-    /// Length of the catalog change when the savepoint was created.
+    /// Number of steps (buffered DDL statements) in the catalog change when the savepoint was
+    /// created.
     steps: usize,
     parameters: ParameterValues,
 }

@@ -1,5 +1,5 @@
-//! Session parameters: Tenure's own, and the PostgreSQL parameters that drivers set and read when
-//! they connect.
+//! Session parameters: Tenure's own, and the PostgreSQL parameters that client drivers set and read
+//! when they connect.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use super::statement::Parameter;
 use super::table::{Column, text};
 use crate::shards::ReadLevel;
 
-/// Default for `tenure.ddl_wait`: how long DDL waits for the hosts to converge.
+/// Default for `tenure.ddl_wait`: how long DDL waits until all hosts have applied the change and
+/// stopped using older definitions.
 const DEFINITION_WAIT: Duration = Duration::from_secs(10);
 
 /// Parameter that makes the current transaction read-only.

@@ -13,7 +13,8 @@ use crate::ledger::{LockMode, LockView};
 use crate::node::{LevelReader, Node, PeerState, RangeOverview, next_ticks};
 use crate::ops;
 
-/// Page size range for lock scans. A lock may yield no rows, hence the minimum.
+/// Page size range for lock scans. The page size follows the statement's `LIMIT`. It has a minimum
+/// because a lock may yield no rows, so a small `LIMIT` could otherwise need many tiny pages.
 const LOCK_PAGE_SIZE: std::ops::RangeInclusive<usize> = 64..=1_024;
 /// Page size for schedule scans.
 const SCHEDULE_PAGE_SIZE: u32 = 200;
@@ -60,7 +61,8 @@ pub(super) fn rows(
             let name = row.get(at);
             matches!(name, Some(SqlValue::Text(name)) if name.as_bytes().starts_with(prefix))
         };
-        // The ledger has already filtered lock keys, which may be binary and hex-encoded here.
+        // Lock tables are exempt: the ledger has already filtered their keys. A binary key is
+        // hex-encoded in its row, so it would not match the prefix here.
         rows.retain(|row| matches!(table, Table::Locks | Table::Waiters) || has_prefix(row));
     }
     rows.truncate(limit);

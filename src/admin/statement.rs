@@ -35,7 +35,8 @@ pub enum RoutingKey {
 pub enum Parameter {
     /// `tenure.read_consistency`: the consistency level of table reads.
     ReadConsistency,
-    /// `tenure.ddl_wait`: how long DDL waits for the hosts to converge, in seconds.
+    /// `tenure.ddl_wait`: how long DDL waits until all hosts have applied the change and stopped
+    /// using older definitions, in seconds.
     DefinitionWait,
     /// `tenure.read_age_ms`: the staleness of the last query's result. Read-only.
     ReadAge,
@@ -167,7 +168,7 @@ pub enum Statement {
     },
     /// `SET TRANSACTION READ ONLY`, and `SET SESSION CHARACTERISTICS AS TRANSACTION READ ONLY`.
     SetTransaction {
-        /// Sets the session default instead of the current transaction's mode.
+        /// If true, sets the session default instead of the current transaction's mode.
         session_default: bool,
         /// The access mode; `None` leaves it unchanged.
         read_only: Option<bool>,

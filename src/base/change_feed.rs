@@ -1,5 +1,6 @@
 //! [`ChangeFeed`]: a coalescing queue of change notifications. A slow reader may miss intermediate
-//! changes, but always receives the latest change for each subject.
+//! changes, but always receives the latest change for each *subject*: the thing that changed, such
+//! as a lock or a peer.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
@@ -10,7 +11,8 @@ use super::error::{Error, Result};
 use super::status::Status;
 use super::sync::lock;
 
-/// Queue length at which a new change starts to be merged into its subject's pending change.
+/// Once the queue has this many items, a new change is merged into the queued change for the same
+/// subject, if there is one.
 pub const PENDING_MAX: usize = 1_024;
 
 /// Called when an empty queue receives a change or is closed. May run on any thread, and must not

@@ -47,9 +47,9 @@ impl Moment {
         Moment { boottime_ns: clock.boottime_ns(), raw_ns: clock.raw_ns() }
     }
 
-    /// Returns the nanoseconds from `self` to `later`. If the clocks disagree, returns the *larger*
-    /// value, because a holder must never underestimate elapsed time. A clock that moved backwards
-    /// counts as zero.
+    /// Returns the nanoseconds from `self` to `later`. If the two clocks measure different
+    /// intervals, returns the *larger* one, because a holder must never underestimate elapsed time.
+    /// A clock that moved backwards counts as zero.
     #[inline]
     pub fn elapsed_ns(self, later: Moment) -> u64 {
         let boottime = later.boottime_ns.saturating_sub(self.boottime_ns);
@@ -59,11 +59,11 @@ impl Moment {
 }
 
 /// Returns how long a holder may rely on a lease, in the same unit as `ttl`. The holder measures
-/// this from the time it sent the request. It then expires before the ledger's TTL does, even if
-/// each side's clock drifts by up to 1%.
+/// this from the time it sent the request. The lease then expires for the holder before it expires
+/// in the ledger, even if each side's clock drifts by up to 1%.
 #[inline]
 pub fn holder_ttl(ttl: u64) -> u64 {
-    // ttl * (1 - e) / (1 + e) with e = 1/100, split to avoid overflow.
+    // ttl * (1 - e) / (1 + e) with the clock drift e = 1/100, split to avoid overflow.
     ttl / 101 * 99 + ttl % 101 * 99 / 101
 }
 
@@ -100,7 +100,8 @@ fn digest(bytes: &[u8]) -> u64 {
 fn read_origin_id() -> Option<u64> {
     let namespace = |which: &str| std::fs::read_link(format!("/proc/self/ns/{which}")).ok();
     if namespace("time") != namespace("time_for_children") {
-        // `timens_offsets` describes the namespace of future children, which differs from ours.
+        // `timens_offsets` describes the time namespace of future children. That is not this
+        // process's namespace here, so our own offsets are unknown.
         return None;
     }
     let mut identity = std::fs::read("/proc/sys/kernel/random/boot_id").ok()?;
@@ -173,13 +174,14 @@ impl VirtualClock {
         self.0.realtime.fetch_add(ns, SeqCst);
     }
 
-    /// Simulates a suspend of `ns`: only BOOTTIME and the wall clock advance.
+    /// Simulates a suspend of `ns`: only CLOCK_BOOTTIME and the wall clock advance.
     pub fn suspend(&self, ns: u64) {
         self.0.boottime.fetch_add(ns, SeqCst);
         self.0.realtime.fetch_add(ns, SeqCst);
     }
 
-    /// Simulates NTP slewing: RAW advances by `ns`, and the other clocks by `slewed_ns`.
+    /// Simulates NTP slewing: CLOCK_MONOTONIC_RAW advances by `ns`, and the other clocks by
+    /// `slewed_ns`.
     #[cfg(test)]
     pub fn slew(&self, ns: u64, slewed_ns: u64) {
         self.0.raw.fetch_add(ns, SeqCst);
@@ -234,7 +236,6 @@ mod tests {
         assert_eq!((holder_ttl(0), holder_ttl(101), holder_ttl(10_000)), (0, 99, 9_801));
     }
 
-    // G1.
     #[test]
     fn negative_wall_clock_is_clamped() {
         assert_eq!(nanoseconds(&libc::timespec { tv_sec: -86_400, tv_nsec: 5 }), 5);

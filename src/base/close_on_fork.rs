@@ -58,14 +58,16 @@ impl CloseOnFork {
 impl Drop for CloseOnFork {
     fn drop(&mut self) {
         if let Some(file) = registered(self.fd) {
-            // The number may have been reused and registered again. Clear only our own entry.
+            // The descriptor number may have been reused and registered again. Clear only our own
+            // entry.
             let _ = file.inode.compare_exchange(self.inode, 0, AcqRel, Relaxed);
         }
     }
 }
 
-/// Closes the registered descriptors in a newly forked child. Each number is redirected to
-/// `/dev/null` to keep it reserved, because objects inherited from the parent may still close it.
+/// Closes the registered descriptors in a newly forked child. Each descriptor is redirected to
+/// `/dev/null` instead of being freed. Objects inherited from the parent may still close that
+/// descriptor number, and would otherwise close an unrelated file that had reused it.
 pub(super) fn close_in_child() {
     let mut null = None;
     for (fd, file) in (0..).zip(&FILES[..END.load(Acquire)]) {

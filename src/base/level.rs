@@ -1,8 +1,9 @@
 //! Feature levels, for rolling upgrades.
 //!
 //! A release can read everything that earlier releases stored or sent, but not the operations,
-//! snapshot sections or messages that later releases add. Processes exchange their levels when they
-//! connect. An operation is appended to the cluster's log only if every member can read it.
+//! snapshot sections or messages that later releases add. A *feature level* is a number that
+//! increases with each release that makes such an addition. Processes exchange their levels when
+//! they connect. An operation is appended to the cluster's log only if every member can read it.
 
 use super::codec::{Decode, Encode};
 use super::error::Error;

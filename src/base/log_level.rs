@@ -5,7 +5,8 @@ use std::fmt::{self, Write};
 use tracing::field::Field;
 
 /// Returns the effective level of a log record. openraft reports every election and missed
-/// heartbeat, which matters only when debugging: its errors become `INFO`, and the rest `TRACE`.
+/// heartbeat, which matters only when debugging: its errors therefore become `INFO`, and its other
+/// records become `TRACE`.
 pub fn record_level(metadata: &tracing::Metadata<'_>) -> tracing::Level {
     match *metadata.level() {
         tracing::Level::ERROR if metadata.target().starts_with("openraft") => tracing::Level::INFO,

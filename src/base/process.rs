@@ -34,7 +34,8 @@ pub fn generation() -> u64 {
 pub fn watch_forks() {
     REGISTER.call_once(|| {
         // SAFETY: the handler makes only async-signal-safe calls. If registration fails with
-        // ENOMEM, forks are not detected here, but gates are still wiped in the child.
+        // ENOMEM, forks are not detected here, but the kernel still zeroes the gates' memory in the
+        // child, so they reject writes.
         unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
     });
 }

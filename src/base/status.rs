@@ -31,23 +31,27 @@ pub enum Status {
     /// The write outlasted its lease or epoch. It may have taken effect and must not be
     /// acknowledged.
     Uncertain = 8,
-    /// The previous holder lost the lock, and its lock-delay has not elapsed.
+    /// The lock has no holder but cannot be acquired yet. Its previous holder lost it without
+    /// releasing it, so it stays unavailable for the lock-delay: a waiting period that lets the
+    /// requests of that holder finish.
     LockDelay = 9,
     /// The previous holder's lease may still be valid. The error gives the maximum time to wait.
     TooEarly = 10,
     /// The state was modified after the caller read it. Read it again before retrying.
     Conflict = 11,
-    /// The change would leave data with too few replicas or without a primary, or concurrent writes
-    /// could miss it. The message names what is affected.
+    /// The operation was rejected because it would endanger data or availability. For example, it
+    /// would leave a group with too few replicas or without a primary, or it must wait for
+    /// in-flight writes that the gate does not track in its current mode. The message gives the
+    /// cause.
     Unsafe = 12,
     /// An object with this name already exists.
     Exists = 13,
     /// No object with this name exists.
     NotFound = 14,
-    /// The previous change to the object has not reached every host, or some hosts still use the
-    /// older version. The message names the hosts.
+    /// A catalog object cannot be changed again yet: some hosts have not applied its previous
+    /// change, or still have transactions that use the older version. The message names the hosts.
     NotConverged = 15,
-    /// The object was modified after the transaction started. Restart the transaction.
+    /// A catalog object was modified after the transaction started. Restart the transaction.
     Replaced = 16,
 
     /// An argument is out of range, malformed or unexpectedly NULL. The message names the argument.
@@ -75,8 +79,8 @@ pub enum Status {
 
     /// An I/O operation failed. `os_errno` gives the cause.
     Io = 200,
-    /// Required data is missing from the data directory and is not recreated. The message names the
-    /// file.
+    /// Required data is missing from the data directory. The library does not recreate it. The
+    /// message names the file.
     DataLost = 201,
     /// Stored data is malformed or fails its checksum. The message names the file.
     DataCorrupt = 202,
@@ -98,16 +102,18 @@ pub enum Status {
     /// violated its contract. The message gives the cause.
     ServiceFailed = 209,
 
-    /// A panic was caught inside the library. The object is now poisoned.
+    /// A panic was caught inside the library. The object is now poisoned, which means permanently
+    /// disabled.
     Panic = 900,
     /// An internal invariant was violated. Please report this as a bug.
     Internal = 901,
-    /// An earlier failure has disabled the object. It rejects all writes and all calls except
-    /// status and close.
+    /// An earlier failure has disabled the object. It can still report its status and be closed,
+    /// but every other call fails. The gates of a poisoned node reject all writes.
     Poisoned = 902,
 }
 
-/// Retrying the call with the same arguments may succeed.
+/// A retry may succeed. After [`Status::Conflict`], read the state again first; after
+/// [`Status::Replaced`], restart the transaction.
 pub const RETRIABLE: u32 = 1;
 /// The operation may have taken effect although it did not report success.
 pub const MAYBE_APPLIED: u32 = 2;

@@ -28,8 +28,9 @@ impl From<&Error> for WireError {
 }
 
 impl From<WireError> for Error {
-    /// An unknown status from a newer version maps to [`Status::Unavailable`], which implies
-    /// nothing about the outcome.
+    /// An unknown status from a newer version maps to [`Status::Unavailable`], which tells the
+    /// caller that the operation may or may not have taken effect. So does [`Status::Ok`], which is
+    /// not valid in an error.
     fn from(wire: WireError) -> Error {
         match Status::from_code(wire.status) {
             Some(Status::Ok) | None => {

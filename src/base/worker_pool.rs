@@ -21,7 +21,7 @@ struct PoolQueue {
     idle: usize,
     threads: usize,
     stopped: bool,
-    /// Threads exit instead of waiting for the next job.
+    /// If set, an idle thread exits at once instead of waiting for the next job.
     retired: bool,
 }
 
@@ -29,7 +29,8 @@ struct PoolQueue {
 pub struct WorkerPool {
     name: &'static str,
     max_threads: usize,
-    /// A forked child has none of the threads, and may find the mutex locked forever.
+    /// The fork generation in which the pool was created. It detects use in a forked child, which
+    /// has none of the pool's threads and may find the mutex locked forever.
     generation: u64,
     queue: Mutex<PoolQueue>,
     changed: Condvar,

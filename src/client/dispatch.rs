@@ -1,4 +1,6 @@
-//! [`RequestDispatcher`]: batches client operations, and retries them across members.
+//! [`RequestDispatcher`]: batches client operations, and retries them across members. It runs on
+//! the background thread of the *link* ([`super::ClusterLink`]), the client's connection to the
+//! cluster.
 //!
 //! When a request times out or its connection breaks, the client cannot tell whether the operation
 //! was applied. A retry must not apply it twice, so operations fall into three groups:
@@ -12,13 +14,14 @@
 //!   caller gets [`Status::Unavailable`] and the outcome is unknown.
 //!
 //! Retryable operations are resent to the next member after a connection failure or an
-//! `Unavailable` result, and are hedged if a member is slow (see [`super::hedging`]). The first
-//! conclusive result completes the operation, and later results are ignored. An operation that
-//! reaches its deadline fails with `Unavailable`, and its outcome is unknown.
+//! `Unavailable` result, and are *hedged* (also sent to a second member) if a member is slow (see
+//! [`super::hedging`]). The first conclusive result completes the operation, and later results are
+//! ignored. An operation that reaches its deadline fails with `Unavailable`, and its outcome is
+//! unknown.
 //!
-//! Before it uses a connection, the client *attaches* its sessions to it by presenting their
-//! secrets. Events are accepted only from the attached connection. Events may be lost during a
-//! switch, so [`SessionListener::reconnected`] is called after each one.
+//! Before it uses a connection, the client *attaches* its sessions to it by presenting the secrets
+//! with which it opened them. Events are accepted only from the attached connection. Events may be
+//! lost during a switch, so [`SessionListener::reconnected`] is called after each one.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -42,8 +45,9 @@ use crate::net::{self, Connection, ConnectionClass, Net, Party};
 const BATCH_BYTES: usize = 256 << 10;
 /// Normal limit on in-flight batches. At the limit, operations accumulate into the next batch.
 pub(super) const BATCHES_IN_FLIGHT: usize = 4;
-/// Minimum interval between extra batches, which are sent when all slots are busy. Waiting for a
-/// free slot would add up to a round trip to each operation.
+/// Minimum interval between extra batches. Each normal batch occupies one of [`BATCHES_IN_FLIGHT`]
+/// *slots*. If no slot becomes free within the interval, an extra batch is sent without one,
+/// because waiting longer would add up to a round trip to each operation.
 const BATCH_INTERVAL: Duration = Duration::from_millis(3);
 /// How long a request waits for an address to connect before trying the next one. The connection
 /// attempt continues in the background.
@@ -116,11 +120,12 @@ pub(super) struct RequestDispatcher {
     pub submitted: Notify,
     pub targets: Mutex<MemberTargets>,
     pub net: OnceLock<Net>,
-    /// ID of the connection whose events are accepted, or 0 for none.
+    /// ID of the connection whose events are accepted, or 0 for none. It is set when attaching
+    /// starts, whereas `ready` is set when attaching has finished.
     pub attached: AtomicU64,
     /// ID of the connection to which all sessions are attached, or 0 for none. Must be reset before
-    /// `attached` switches to another connection, because this connection's events are dropped from
-    /// then on.
+    /// `attached` switches to another connection, because the old connection's events are dropped
+    /// from then on.
     pub ready: AtomicU64,
     /// Incremented whenever a session is opened on a connection other than `ready`.
     pub opened_elsewhere: AtomicU64,
@@ -462,8 +467,9 @@ impl RequestDispatcher {
             // A concurrent attempt may already have completed this operation.
             let Some(PendingOperation { request, .. }) = &batch[position] else { continue };
             let result = match result.map_err(Error::from) {
-                // For a queued acquire or a release, pass `OutcomeEvicted` through: the session
-                // recovers by cancelling the wait or repeating the release.
+                // `OutcomeEvicted` means that the ledger has discarded the result of the first
+                // attempt, and is normally an error. A waiting acquire and a release are
+                // exceptions: the session recovers by cancelling the wait or repeating the release.
                 Ok(Outcome::Rejected(Rejection::OutcomeEvicted))
                     if !may_wait(request) && !matches!(request.op, Op::Release { .. }) =>
                 {

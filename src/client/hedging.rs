@@ -2,8 +2,9 @@
 //!
 //! An unresponsive member may be partitioned, or may just have a slow disk. After a delay, the
 //! client therefore sends the request to the next member as well, but keeps waiting for the first.
-//! The first conclusive response wins. Attempts share the request's deadline and have no timeout of
-//! their own. The caller must hedge only requests that are safe to retry.
+//! The first *conclusive* response, one that does not call for a retry, wins. Attempts share the
+//! request's deadline and have no timeout of their own. The caller must hedge only requests that
+//! are safe to retry.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -324,8 +324,9 @@ impl ClusterLink {
         receive(&receiver)
     }
 
-    /// Like [`ClusterLink::query`], but also returns the query's duration, which bounds the
-    /// staleness of an up-to-date read.
+    /// Like [`ClusterLink::query`], but also returns the query's duration. The member read the
+    /// result at some point during the query, so the result has aged by at most that much on its
+    /// way here.
     ///
     /// # Errors
     /// Same as [`ClusterLink::query`].

@@ -25,7 +25,8 @@ pub struct MemberReport {
     pub counts: Result<LedgerCounts>,
     /// Round-trip time of the first query.
     pub round_trip: Duration,
-    /// The response to the survey's call; `None` if the call failed.
+    /// The member's response to the `payload` that was passed to the survey; `None` if the call
+    /// failed.
     pub report: Option<Vec<u8>>,
 }
 

@@ -1,4 +1,5 @@
-//! [`MemberTargets`]: the known member addresses and round-robin failover between them.
+//! [`MemberTargets`]: the known member addresses and round-robin failover between them. A *target*
+//! is one of these addresses. The client sends its requests to the *current* target.
 
 use crate::base::Error;
 use crate::net::{Connection, ConnectionClass, LinkState, Net, Peer};

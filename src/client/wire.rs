@@ -126,8 +126,9 @@ pub enum SessionEvent {
     /// See [`Event::RevokeRequested`]. The fields are the session, key, token, requester, reason,
     /// and the milliseconds until the lock is forcibly revoked.
     RevokeRequested(SessionId, Key, Token, String, String, Option<u64>),
-    /// One chunk of a watch's initial state. The flag is `true` for the last chunk. The revisions
-    /// in these entries are not meaningful.
+    /// One chunk of a watch's initial state. The flag is `true` for the last chunk. The client
+    /// ignores the revisions in these entries and assigns its own, because revisions from different
+    /// members are not comparable.
     WatchInitialState(KeyPattern, Vec<HolderChange>, bool),
     /// Changes to the watched keys after the initial state.
     WatchChanges(KeyPattern, Vec<HolderChange>),

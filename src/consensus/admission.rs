@@ -3,13 +3,15 @@
 //! A valid certificate does not prove membership: a removed node may still have one, and could
 //! disrupt Raft or submit commands. So the sender of every message is checked:
 //!
-//! 1. The sender must pass the checks of [`super::roster`], which detect removed, wiped, restored
-//!    and cloned data directories.
+//! 1. The sender must pass the checks against the *roster*, the replicated record of each node's
+//!    data directory and latest start (its *instance*); see [`super::roster`]. These checks detect
+//!    removed, wiped, restored and cloned data directories.
 //! 2. Any node may send [`PeerRequest::Probe`] and [`PeerRequest::Join`]. All other requests
 //!    require membership. A member is identified by its name and data directory.
-//! 3. A member that was offline may not know the current leader or a candidate. It rejects Raft
-//!    messages from an unknown node until a known member vouches for that node. A node that has no
-//!    membership yet accepts them, because it needs the log to learn the membership.
+//! 3. A member that was offline may not know the current leader or a candidate, if that node joined
+//!    in the meantime. It rejects Raft messages from an unknown node until a known member *vouches*
+//!    for that node, that is, confirms its membership. As an exception, a node that has no
+//!    membership yet accepts such messages, because it needs the log to learn the membership.
 //! 4. A message may raise the term by at most `TERM_STEP_MAX`, once the membership is known.
 //!
 //! To Raft a rejected message is a lost message, so rejections cannot violate its safety.
@@ -104,8 +106,9 @@ impl MemberCore {
         check_response(self, &sender, &response)?;
         if let PeerResponse::Removed(failure) = response {
             // One member's report suffices, because a removal is committed and irreversible.
-            // Waiting for more is unsafe: after a forced recovery the remaining peers may all be
-            // former members, which would keep running as a separate cluster.
+            // Waiting for more reports is unsafe. After a recovery from quorum loss (see
+            // `recovery`), only the recovered member knows of the removal. The removed members
+            // would never get a second report, and would keep running as a separate cluster.
             let error = Error::from(failure);
             self.shared.observer.removed(&error);
             self.stop(&error);
@@ -170,7 +173,8 @@ impl MemberCore {
     /// Slow path of [`MemberCore::admit`], for a node instance that is not the latest one in the
     /// roster. On the leader, also proposes a member's new instance for the roster.
     ///
-    /// `remember` adds the instance to the admitted set. It is false for requests from non-members,
+    /// `remember` adds the instance to the set of admitted instances, whose log end at startup is
+    /// no longer compared with the leader's match index. It is false for requests from non-members,
     /// so that they cannot grow that set.
     fn admit_instance(
         self: &Arc<MemberCore>,
@@ -184,8 +188,8 @@ impl MemberCore {
         };
         let instance_key = (raft_id_of(sender.instance.disk_id), sender.instance.instance_id);
         // No message is accepted before this check passes. So on an instance's first message, the
-        // match index covers only entries acknowledged before the restart. The sender's log must
-        // have contained all of them at startup.
+        // leader's match index for the sender covers only entries that the sender acknowledged
+        // before it restarted. If the sender's log lacked any of them at startup, it has lost data.
         let acknowledged = match term {
             Some(term) if !self.admitted().contains(&instance_key) => {
                 self.acknowledged(term).get(&instance_key.0).copied().unwrap_or(0)

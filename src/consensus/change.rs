@@ -1,4 +1,5 @@
-//! Raft commands and the replicated state that they modify: the ledger and the node roster.
+//! Raft commands and the replicated state that they modify: the ledger, and the roster of known
+//! nodes and their data directories (see [`super::roster`]).
 
 use bytes::Bytes;
 
@@ -44,7 +45,8 @@ impl RaftProposal {
         let mut out = Vec::with_capacity(256);
         out.push(ROSTER_CHANGE_TAG);
         codec::encode_into(EnvelopeKind::Meta, change, &mut out)?;
-        // Decode under the limit that applies on replicas, which would otherwise skip the command.
+        // Check that the command decodes within the size limit that members use when they apply it.
+        // Otherwise it would commit, and every member would then skip it.
         match codec::decode::<RosterChange>(EnvelopeKind::Meta, &out[1..], ROSTER_CHANGE_CAP) {
             Ok(decoded) if decoded == *change => Ok(RaftProposal(out.into())),
             _ => Err(Error::new(

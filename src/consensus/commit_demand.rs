@@ -2,8 +2,9 @@
 //!
 //! A separate message for every commit is wasted on a follower where no caller is waiting, because
 //! the next append carries the commit index anyway. Each follower reports in its append responses
-//! whether it can wait. If so, [`CoalescedCommits`] defers its updates until the next append or
-//! heartbeat. This only delays when the follower applies entries, so it does not affect safety.
+//! whether it *can wait*, meaning that no caller on it is waiting for a commit. If so,
+//! [`CoalescedCommits`] defers its updates until the next append or heartbeat. This only delays
+//! when the follower applies entries, so it does not affect safety.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -75,8 +76,9 @@ impl CommitDemand {
 /// An append without entries only carries the commit index. While the follower can wait, such a
 /// request is deferred until a later append supersedes it or the next heartbeat is due.
 ///
-/// A deferred request that is not superseded must eventually be sent. The responses maintain the
-/// leader lease while the follower is busy, and openraft backs off if a stream closes with
+/// A deferred request that is not superseded must eventually be sent. There are two reasons. While
+/// the follower is busy, its responses to these requests keep the leader lease (see
+/// [`super::election`]) from expiring. Also, openraft backs off if a stream closes with
 /// unacknowledged requests.
 pub(super) struct CoalescedCommits<S> {
     input: Fuse<S>,

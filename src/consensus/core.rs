@@ -1,4 +1,8 @@
 //! [`MemberCore`]: the state shared by all tasks of a member.
+//!
+//! A node *instance* is one start of a node, and the *roster* is the replicated record of each
+//! node's latest instance; see [`super::roster`]. The *bootstrap command* is the log entry that
+//! initializes a new cluster; see [`super::members`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -99,8 +103,10 @@ pub(super) struct MemberCore {
     /// A term, and for each member the index after the last entry that it acknowledged to this
     /// leader in that term.
     acknowledged: Mutex<(u64, BTreeMap<u64, u64>)>,
-    /// Raft ID and instance ID of each admitted node instance. Entries acknowledged after admission
-    /// must not be compared with the log end that the instance reported at startup.
+    /// Raft ID and instance ID of each admitted node instance. To detect a lost log, the leader
+    /// compares the entries that a node has acknowledged with the log end that the node reported at
+    /// startup. It must do so only once per instance, because entries acknowledged later lie beyond
+    /// that log end.
     admitted: Mutex<BTreeSet<(u64, u64)>>,
     /// Errors with which peers currently reject this node, by peer name.
     rejections: Mutex<BTreeMap<String, Error>>,
@@ -246,7 +252,8 @@ impl MemberCore {
         let release = self.early_releases.register(*token)?;
         let live = self.shared.live();
         let ledger = &live.state.ledger;
-        // A request that repeats a sequence number is not applied, so it frees nothing.
+        // A request that repeats one of its session's sequence numbers is a duplicate and is not
+        // applied, so it frees nothing.
         let frees = ledger.owns_grant(key, request.session, *token)
             && !ledger.has_seen_seq(request.session, request.seq);
         frees.then_some(release)
@@ -386,8 +393,8 @@ impl MemberCore {
         }
     }
 
-    /// Stops this member's participation in the cluster until it is reopened. The first reason
-    /// wins.
+    /// Stops this member's participation in the cluster until it is reopened. If it is called more
+    /// than once, the first `reason` is kept.
     pub fn stop(&self, reason: &Error) {
         // Report a log failure directly: openraft wraps it in a long message, and C callers see
         // only the first 256 bytes.

@@ -19,7 +19,7 @@ use crate::store::{SpaceReserve, is_shortage};
 /// Delay before retrying a write that failed for lack of resources.
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Minimum interval between leadership transfers caused by a full disk. The other members' disks
-/// may be full too.
+/// may be full too, and leadership would then keep circulating.
 const TRANSFER_COOLDOWN: Duration = Duration::from_secs(30);
 /// How long a leader with a full disk keeps accepting new work after it starts a transfer.
 const TRANSFER_GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -118,7 +118,8 @@ impl DiskSpace {
                 (result, _) => return result,
             };
             let (error, inner) = shortage;
-            // If deleting the ballast file freed space, retry immediately.
+            // The ballast file is a placeholder that reserves disk space for this case. If deleting
+            // it freed space, retry immediately. Otherwise wait first.
             if !lock(&inner.reserve).release_ballast(&error, inner.now_ns())? {
                 let waited = inner.stop.wait_timeout_while(
                     lock(&inner.stopped),

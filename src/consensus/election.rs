@@ -1,20 +1,31 @@
 //! Heartbeats, failure detection and pre-votes.
 //!
 //! The Raft library, openraft, fixes its timeouts at startup, and no fixed value suits both a rack
-//! and a link between regions. So its timers are disabled, its leader lease (during which followers
-//! reject vote requests) is long ([`LEADER_LEASE`]), and this module decides when an election
-//! starts:
+//! and a link between regions. Its timers are therefore disabled, and this module decides when an
+//! election starts.
+//!
+//! openraft also has a *leader lease*: for some time after a message from the leader, a follower
+//! rejects vote requests. This lease is unrelated to the leases in the ledger. It is configured
+//! long enough for slow links ([`LEADER_LEASE`]), and step 4 bypasses it so that it does not delay
+//! a failover.
+//!
+//! The steps are as follows. `election_min` and `election_max` are fields of [`ElectionTiming`].
 //!
 //! 1. The leader sends periodic heartbeats. openraft waits for each response before it sends the
-//!    next heartbeat, so on a slow link the leader adds keepalives. They carry the measured
-//!    round-trip time.
-//! 2. A follower suspects the leader after `election_max` plus three round trips without a message.
-//! 3. After a further random delay it requests pre-votes (Ongaro's dissertation, section 9.6). A
-//!    member grants one if it also suspects the leader and its own log is not ahead.
-//! 4. With a quorum of pre-votes the follower starts an election. Voters that suspect the leader
-//!    make openraft ignore the leader lease.
+//!    next heartbeat, so on a slow link heartbeats become rare. The leader then also sends
+//!    *keepalives*, which show that it is alive and report the round-trip time that it has
+//!    measured.
+//! 2. A follower *suspects* the leader (presumes that it has failed) once it has received no
+//!    message from it for `election_max` plus three round trips.
+//! 3. After a further random delay, the follower requests *pre-votes*: it asks whether the others
+//!    would vote for it, without raising the term (Ongaro's dissertation, section 9.6). A member
+//!    grants a pre-vote if it also suspects the leader and its log is not ahead of the requester's.
+//! 4. With a quorum of pre-votes the follower starts an election. A voter that also suspects the
+//!    leader marks the vote request as a leadership transfer, which makes openraft ignore the
+//!    leader lease.
 //!
-//! None of this affects safety: reads confirm leadership with a quorum and never rely on the lease.
+//! None of this affects safety: reads confirm leadership with a quorum and never rely on the leader
+//! lease.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,11 +45,14 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Rng, SeededRng};
 
-/// A leader that has had no response from a quorum for this long rejects proposals. A heartbeat's
-/// response can be two round trips old, so this supports round trips of about 500 ms.
+/// Minimum duration of openraft's leader lease. The lease also limits the leader, which rejects
+/// proposals once the last request that a quorum acknowledged is this old. That age counts from
+/// when the request was sent, so just before the next response arrives it reaches two round trips.
+/// This value therefore supports round trips of up to about 500 ms.
 const LEADER_LEASE: Duration = Duration::from_millis(1_200);
-/// A reported round-trip time is ignored once a leader message arrives this long after the
-/// keepalive that carried it.
+/// How long the round-trip time from a keepalive stays valid. Keepalives stop when the link becomes
+/// fast again, so the value is ignored once other leader messages arrive this long after the last
+/// keepalive. If the leader sends nothing at all, the value stays valid.
 const REPORT_VALIDITY: Duration = Duration::from_secs(2);
 /// Maximum number of times that the election backoff doubles.
 const MAX_BACKOFF_DOUBLINGS: u32 = 5;
@@ -55,8 +69,9 @@ pub(super) struct ElectionState {
     last_leader_message_at: Option<Instant>,
     /// The last round-trip time that the leader reported, and when.
     reported: Option<(Duration, Instant)>,
-    /// Term from which this member last started an election, and when. The next term becomes
-    /// visible only after the vote is on disk.
+    /// The term that this member was in when it last started an election, and the time of that
+    /// start. openraft reports the new term only after persisting the vote. Until then, this field
+    /// prevents a second election.
     started: Option<(u64, Instant)>,
     /// Number of vote requests that are waiting for the disk.
     votes_in_progress: u32,
@@ -97,7 +112,8 @@ impl MemberCore {
         lock(&self.election).last_leader_message_at = Some(now());
     }
 
-    /// Handles a keepalive. Ignores it unless `ballot` matches this member's current vote.
+    /// Handles a keepalive. `ballot` is the sender's Raft vote, which names the term and its
+    /// leader. The keepalive is ignored unless `ballot` equals this member's current vote.
     pub fn record_keepalive(&self, ballot: StoredVote, round_trip: Duration) {
         if self.ballot() == Some(ballot) {
             let mut state = lock(&self.election);
@@ -162,8 +178,9 @@ struct ElectionTimer {
     role: RaftRole,
     /// Time of the last change of term or role.
     since: Instant,
-    /// Number of term changes since the last stable leader. Each doubles the election backoff, in
-    /// case voting takes longer than measured.
+    /// Number of term changes since the last stable leader. Each change doubles the election
+    /// backoff, because the elections may be failing only because voting takes longer than
+    /// `vote_latency` suggests.
     failed_terms: u32,
     /// End of the backoff that gives a candidate or a new leader time to finish.
     backoff_end: Instant,
@@ -220,8 +237,8 @@ impl ElectionTimer {
         if self.failed_terms != 0 && !mutant!("elections-without-backoff") {
             let backoff = core.options.timing.election_min
                 * (1 << (self.failed_terms - 1).min(MAX_BACKOFF_DOUBLINGS));
-            // An election takes a sync on the voters, another on the winner, and one more on each
-            // follower before it accepts the first heartbeat.
+            // An election takes three disk syncs in sequence: on the voters, on the winner, and on
+            // each follower before it accepts the first heartbeat.
             let measured = (vote_latency * 3 + core.round_trip() * 2).min(VOTE_TIMEOUT);
             self.backoff_end = now() + backoff + self.random_below(backoff) + measured;
         }
@@ -254,8 +271,9 @@ pub(super) async fn run(core: Arc<MemberCore>) {
                 }
                 send_keepalives(&core);
             }
-            // The proposer sends non-urgent ledger clock ticks with a heartbeat, so followers wake
-            // only once.
+            // Wake the proposer task (see `proposer`). If it has a non-urgent entry that only
+            // advances the ledger clock, it sends that entry together with this heartbeat, so that
+            // followers wake once instead of twice.
             core.queue.wakeup.notify_one();
             core.record_heartbeat()
         } else {
@@ -279,9 +297,13 @@ pub(super) async fn run(core: Arc<MemberCore>) {
 
 /// Returns whether the leader must withhold its heartbeats.
 ///
-/// A leader that can send but not receive would suppress elections forever. So after its lease
-/// expires it alternates between two phases: no heartbeats, long enough for an election, and normal
-/// heartbeats, in case the quorum has returned.
+/// If a leader can send but not receive, it cannot commit anything, yet its heartbeats keep the
+/// followers from electing a replacement. So once no quorum has responded for the duration of the
+/// leader lease, the leader stops sending heartbeats for long enough to allow an election.
+///
+/// The leader cannot stay silent forever: if the network has recovered, it needs responses to its
+/// heartbeats to regain its quorum. It therefore alternates between a silent period and an equally
+/// long period of normal heartbeats, until a quorum responds or it is replaced.
 fn must_yield(core: &MemberCore, leader_since: Instant) -> bool {
     let timing = core.options.timing;
     let silence = core.quorum_silence().unwrap_or_else(|| leader_since.elapsed());

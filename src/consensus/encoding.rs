@@ -112,7 +112,8 @@ pub(super) const RECORD_HEADER: usize = 25;
 const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 const MEMBERSHIP: u8 = 2;
-/// Kind of a state record, the only journal record that is not a log entry.
+/// Kind of a state record, which holds the vote and the bounds of the log. It is the only kind of
+/// record on disk that is not a log entry; see [`super::journal`].
 pub(super) const STATE: u8 = 3;
 
 /// Encodes an entry. The log and append requests use the same format.

@@ -1,9 +1,11 @@
 //! Fast failover: starts an election as soon as a quorum finds the leader's port closed.
 //!
 //! Detecting a crashed leader by timeout takes hundreds of milliseconds. But when a process exits,
-//! the kernel immediately closes its connections and refuses new ones. A follower that observes
-//! both requests the same check from the other voters. If a quorum agrees, the follower campaigns
-//! without waiting for the leader lease to expire. Followers take turns, to avoid a split vote.
+//! the kernel immediately closes its connections and refuses new ones. A follower that sees its
+//! connection to the leader close, and a new one refused, asks the other voters to run the same
+//! check. If a quorum agrees, the follower campaigns at once. It does not wait for the election
+//! timeout, or for the leader lease during which followers normally reject vote requests. Followers
+//! take turns, to avoid a split vote.
 //!
 //! The election is an ordinary Raft election, so a false positive cannot violate safety. Requiring
 //! a quorum keeps a firewall between one follower and the leader from causing an election. A
@@ -27,7 +29,8 @@ use crate::base::mutant::mutant;
 
 /// Timeout for probing the leader's port, and for another member's confirmation.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
-/// Delay that lets the other members' connections to the leader close too.
+/// Delay before asking the other voters, so that they have seen their own connections to the leader
+/// close.
 const DISCONNECT_DELAY: Duration = Duration::from_millis(4);
 /// Maximum number of failover attempts. The backoff starts at one heartbeat interval and doubles.
 const ATTEMPTS: u32 = 8;
@@ -52,9 +55,10 @@ async fn dead_leader(core: &MemberCore) -> Option<MemberIdentity> {
     tokio::time::timeout(PROBE_TIMEOUT, probe).await.unwrap_or(false).then_some(member)
 }
 
-/// Decides another follower's failover pre-vote. Grants it if both follow the leader of `ballot`,
-/// the candidate's log (ending at `last`) is not behind, and the leader is unreachable from this
-/// member too.
+/// Decides another follower's failover pre-vote. Grants it under three conditions: this member
+/// follows the same leader as the candidate (`ballot` names the term and the leader), the
+/// candidate's log (ending at `last`) is not behind, and the leader is unreachable from this member
+/// too.
 pub(super) async fn confirms_leader_exit(
     core: &MemberCore,
     ballot: StoredVote,

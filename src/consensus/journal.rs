@@ -3,8 +3,12 @@
 //! The journal contains log entries and state records. A state record holds the vote, the commit
 //! position and the bounds of the log, and supersedes all earlier state records. Truncating or
 //! purging the Raft log also appends a state record. So one write and one sync persist a whole
-//! batch of entries and votes, in order. Leading records can be deleted once their entries are
-//! purged.
+//! batch of entries and votes, in order. The oldest records can be deleted once the entries in them
+//! are purged.
+//!
+//! Each record has a *record number*, its sequence number in the journal. This is not the Raft
+//! index, because state records and truncated entries use up numbers too. [`JournalIndex`] has one
+//! *slot* per entry of the Raft log, which holds the entry's record number and may cache its bytes.
 
 use std::collections::VecDeque;
 
@@ -25,7 +29,7 @@ const CACHE_BYTES: usize = 12 << 20;
 pub(super) struct StoredRaftState {
     pub vote: Option<StoredVote>,
     pub committed: Option<LogPosition>,
-    /// The last purged entry, which only a snapshot still covers.
+    /// The last entry purged from the log. It and all earlier entries exist only in the snapshot.
     pub purged: Option<LogPosition>,
     /// Index after the last entry.
     pub end: u64,
@@ -48,13 +52,14 @@ pub(super) struct JournalIndex {
     /// Content of the next state record. `end` is filled in when the record is encoded.
     pub raft_state: StoredRaftState,
     entries: VecDeque<IndexedEntry>,
-    /// Log index of the first slot.
+    /// Raft index of the first element of `entries`.
     first: u64,
     /// Next journal record number.
     next_record: u64,
     /// Total size of the cached records, in bytes.
     cached_bytes: usize,
-    /// Offset of the first cached slot. All later slots are cached too.
+    /// Offset in `entries` of the first entry whose record is cached. All later entries are cached
+    /// too.
     first_cached: usize,
 }
 

@@ -1,11 +1,15 @@
 //! Feature gating for mixed-version clusters; see [`FeatureLevel`].
 //!
+//! A *feature level* is a number that identifies the set of operations that a release can decode.
+//! The ledger's level is the highest level of any operation that it has applied.
+//!
 //! An operation introduced by a new release is proposed only once every member can decode it.
 //! Applying it raises the ledger's feature level. From then on, nodes below that level are rejected
 //! when they connect.
 //!
-//! A disconnected member could restart with any release, so it blocks the first operation of a new
-//! level. Later operations of that level are accepted even while members are offline.
+//! A disconnected member could restart with any release, so the first operation of a new level is
+//! rejected while any member is disconnected. Later operations of that level are accepted even
+//! while members are offline.
 
 use super::core::MemberCore;
 use super::errors::unavailable;

@@ -1,8 +1,16 @@
 //! [`RaftLog`]: openraft's log storage, with a dedicated writer thread and group commit.
 //!
-//! Every change updates the [`JournalIndex`] and is queued for the writer under the same lock, so
-//! the journal has the same order as the index. The writer takes the queued jobs, writes their
-//! records together, syncs once, and only then runs the callbacks. Votes take the same path.
+//! The log is stored in the *journal*, an append-only [`LogStore`] with two kinds of records: Raft
+//! log entries, and *state records*, which hold the vote, the commit position and the bounds of the
+//! log. Each record has a *journal sequence number*. It differs from the entry's Raft index,
+//! because state records and truncated entries use up numbers too. The in-memory [`JournalIndex`]
+//! maps Raft indexes to sequence numbers.
+//!
+//! Every change updates the [`JournalIndex`] and queues a job for the writer thread. Both happen
+//! under one lock, so the journal receives the changes in the same order as the [`JournalIndex`].
+//! The writer takes all queued jobs, writes their records together and syncs once. Only then does
+//! it run the jobs' callbacks, which report that the changes are durable. A vote is written as a
+//! state record, so it is ordered and synced with the entries.
 //!
 //! The first I/O failure poisons the log. All pending and later writes fail with that error, and
 //! the member stays out of the cluster until it is reopened.
@@ -38,7 +46,8 @@ pub(super) mod inspection;
 const READ_BUDGET: usize = 1 << 20;
 /// Approximate size limit of one read during replay, in bytes.
 const REPLAY_BUDGET: usize = 8 << 20;
-/// Number of appended entries between the state records that persist the commit position.
+/// A state record is written after this many appended entries, to persist the commit position. The
+/// position may lag on disk, because a restarted member learns it from the leader.
 const STATE_RECORD_INTERVAL: u64 = 64;
 /// Maximum number of jobs in one group commit.
 const GROUP_COMMIT_MAX: usize = 4096;
@@ -49,7 +58,8 @@ type WriteCallback = Box<dyn FnOnce(&Result<()>) + Send>;
 type ReadCallback = Box<dyn FnOnce(Result<Vec<Bytes>>) + Send>;
 
 enum LogJob {
-    /// Writes and syncs `records`, then deletes the records up to number `purge`.
+    /// Writes and syncs `records`, then deletes the records up to and including journal sequence
+    /// number `purge` (not a Raft index), if it is set.
     Write {
         records: Vec<Bytes>,
         purge: Option<u64>,
@@ -100,8 +110,9 @@ fn to_io(e: &Error) -> io::Error {
 }
 
 impl RaftLog {
-    /// Loads the log and starts its writer thread, which blocks while `disk_space` reports a full
-    /// disk. With `inline`, jobs run on the calling thread instead.
+    /// Loads the log and starts its writer thread, which waits and retries through `disk_space`
+    /// when a write fails because the disk is full. With `inline`, jobs run on the calling thread
+    /// instead.
     pub fn open(
         store: Box<dyn LogStore>,
         disk_space: DiskSpace,
@@ -214,8 +225,9 @@ impl RaftLog {
         records.iter().map(|r| encoding::decode_entry(r).map_err(|e| to_io(&e))).collect()
     }
 
-    /// Applies `change` to the index, writes a state record, and calls `callback` once it is
-    /// durable. With `purge`, also deletes the obsolete records.
+    /// Applies `change` to the [`JournalIndex`], writes a state record, and calls `callback` once
+    /// that record is durable. If `purge` is set, also deletes the journal records that precede the
+    /// first remaining entry.
     fn write_state(
         &self,
         purge: bool,
@@ -351,9 +363,10 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         self.write_state_durably(|index| index.truncate(last.map_or(0, |l| l.index + 1))).await
     }
 
-    /// Does not wait for the disk, because openraft sends no heartbeats during this call. That is
-    /// safe: the snapshot that covers the entries is already durable, and a failed write poisons
-    /// the log.
+    /// Returns without waiting for the disk, because openraft sends no heartbeats until this call
+    /// returns. Not waiting is safe: the snapshot that covers the purged entries is already
+    /// durable, so a purge that is lost in a crash only leaves extra entries. If the write fails,
+    /// it poisons the log, and the next write reports the error.
     async fn purge(&mut self, upto: RaftEntryId) -> io::Result<()> {
         self.write_state(true, |index| index.purge(upto.into()), Box::new(|_| ()))
     }
@@ -363,8 +376,8 @@ struct LogWriterState {
     store: Box<dyn LogStore>,
     disk_space: DiskSpace,
     failure: Arc<OnceLock<Error>>,
-    /// Preallocates the next segment. It writes to the data directory, so it must finish before
-    /// the log is closed.
+    /// Thread that preallocates the next segment file of the journal. It writes to the data
+    /// directory, so it must finish before the log is closed.
     preallocator: Arc<WorkerPool>,
     #[cfg(test)]
     synced: inspection::SyncedState,
@@ -427,7 +440,8 @@ impl LogWriterState {
                     purge = purge.max(upto);
                 }
                 LogJob::Read { numbers, callback } => {
-                    // The read may refer to records that are still in this batch.
+                    // Flush first: the read may refer to records that are in this batch and not yet
+                    // written.
                     self.flush(&mut records, &mut callbacks, &mut purge);
                     callback(self.read(&numbers));
                 }
@@ -463,8 +477,9 @@ impl LogWriterState {
         self.finish_sync();
     }
 
-    /// Performs the write that [`LogStore::sync_data`] deferred. Runs after the callbacks, so that
-    /// it adds no commit latency.
+    /// Writes the sync marker, which lets recovery tell corruption from a torn write.
+    /// [`LogStore::sync_data`] has already made the records durable but has not written the marker.
+    /// This runs after the callbacks, so that it adds no commit latency.
     fn finish_sync(&mut self) {
         if self.failure.get().is_none() && !mutant!("replica-acknowledges-before-sync") {
             let result = self.store.sync();
@@ -525,7 +540,8 @@ impl LogWriterState {
         let (Some(&first), Some(&last)) = (numbers.first(), numbers.last()) else {
             return Ok(records);
         };
-        // Read the whole range in one call: only a few other records lie between the entries.
+        // `numbers` are ascending journal sequence numbers. Read their whole range in one call and
+        // skip the unwanted records (state records and truncated entries), which are usually few.
         let mut wanted = numbers.iter().peekable();
         self.store.read(first..=last, &mut |number, bytes| {
             if wanted.next_if(|w| **w == number).is_some() {

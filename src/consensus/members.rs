@@ -1,12 +1,18 @@
 //! Cluster bootstrap, membership changes and leadership transfer.
 //!
+//! A *disk ID* is the random identifier of a node's data directory, and the *roster* is the
+//! replicated record of nodes and their disk IDs; see [`super::roster`]. *Seeds* are the configured
+//! addresses that a new node contacts.
+//!
 //! # Bootstrap
 //!
-//! Nodes start in any order, and a node with a wiped disk must not create a second cluster. So
-//! only the lowest-sorting initial member initializes Raft, and only after all the others have
-//! responded that they have no log. If any of them is unreachable or has a log, it does not
-//! proceed. The first leader then commits the bootstrap command, [`RosterChange::Bootstrap`], which
-//! fixes the cluster incarnation and the ledger parameters before any operation is proposed.
+//! Nodes start in any order, and a node with a wiped disk must not create a second cluster. So only
+//! the initial member whose name (or, with seeds, address) sorts first initializes Raft, and only
+//! after all the others have responded that they have no log. If any of them is unreachable or has
+//! a log, it does not proceed. The first leader then commits the bootstrap command,
+//! [`RosterChange::Bootstrap`], which fixes the *cluster incarnation* (a random ID that
+//! distinguishes clusters of the same name) and the ledger parameters before any operation is
+//! proposed.
 //!
 //! # Membership changes
 //!
@@ -210,8 +216,9 @@ async fn try_bootstrap(
     let mut blocked = false;
     for (name, address) in initial_members.iter().filter(|(name, address)| !is_self(name, address))
     {
-        // Require membership, not just a log: a node with a wiped disk may receive messages meant
-        // for its previous disk before it learns that it is rejected.
+        // Stop trying only once this node is in the membership. Having a log is not enough: a node
+        // with a wiped disk may receive entries meant for its previous disk before it learns that
+        // it is rejected.
         if core.member(core.raft_id).is_some() {
             return Ok(true);
         }
@@ -456,7 +463,8 @@ async fn check_token(
     let Some(hash) = token else {
         return reject("this cluster requires a join token");
     };
-    // An unknown token writes nothing, so that guessing cannot fill the log.
+    // Nothing is written to the log for an unknown token, so that guessing tokens cannot fill the
+    // log.
     super::node::linearize(core).await?;
     let is_known = core.shared.live().state.roster.has_token(&hash);
     if is_known && !core.shared.live().state.roster.has_redeemed(&hash, member.disk_id) {

@@ -332,7 +332,8 @@ impl Consensus {
         let (stop, stopped) = oneshot::channel();
         let thread = process::spawn("tenure-raft", move || {
             let mut builder = tokio::runtime::Builder::new_current_thread();
-            // The I/O driver's descriptors would be at risk from a host that calls closefrom(3).
+            // Enable tokio's I/O driver only if it is needed. It opens file descriptors, which a
+            // host that calls closefrom(3) would close underneath it.
             if has_network {
                 builder.enable_io();
             }
@@ -623,8 +624,9 @@ impl Drop for Consensus {
     }
 }
 
-/// On a follower: sends a read-index request, which makes the leader send commit updates
-/// immediately.
+/// On a follower: sends a read-index request only for its side effect. The leader then sends this
+/// follower commit index updates immediately instead of deferring them; see
+/// [`super::commit_demand`].
 pub(super) async fn expect_commits(core: Arc<MemberCore>) {
     if let RaftRole::Follower { .. } = core.role()
         && let Err(error) = linearize(&core).await
@@ -652,8 +654,8 @@ pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
                 if is_applied() {
                     return Ok(());
                 }
-                // Retry on a term change: the read index may cover uncommitted entries that the
-                // next leader lacks, and its log may never grow to that index.
+                // Stop waiting and retry if the term changes. The read index may cover uncommitted
+                // entries that the next leader lacks, so the log may never grow to that index.
                 raft.wait(Some(remaining))
                     .metrics(|now| now.current_term != term || is_applied(), "read")
                     .await

@@ -49,7 +49,8 @@ pub struct ConsensusOptions {
     pub join_token: Option<[u8; 32]>,
     /// Whether new nodes need a join token. The first leader's setting applies to the cluster.
     pub tokens_required: bool,
-    /// Last known fencing token of a lost cluster that this one replaces; 0 for none.
+    /// If this cluster replaces a lost one: the last fencing token known from the lost cluster. New
+    /// tokens start above it. 0 otherwise.
     pub first_token: u64,
     /// Ledger parameters. They must be the same on all initial members.
     pub params: Params,

@@ -176,7 +176,8 @@ impl PeerClient {
         while let Some(part) = stored.recv().await {
             for chunk in part?.chunks(CHUNK_BYTES) {
                 let request = PeerRequest::SnapshotPart { id, number, bytes: chunk.to_vec() };
-                // A chunk queues behind the others on the same connection.
+                // A chunk queues behind the others on the same connection, so its timeout grows
+                // with the number of chunks in flight.
                 let timeout = timeout * (in_flight.len() as u32 + 1);
                 in_flight.push_back(async move { self.expect_done(&request, timeout).await });
                 number += 1;
@@ -248,8 +249,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 Ok(AppendEntriesResponse::HigherVote(vote)) => {
                     (Ok(Err(StreamAppendError::HigherVote(vote))), false)
                 }
-                // Two appends were reordered in transit. If this were reported as a conflict,
-                // openraft would conclude that the follower has lost acknowledged entries.
+                // The follower reports a conflict at a position that it has already acknowledged,
+                // so two appends were reordered in transit. Report a network error instead. Given a
+                // conflict, openraft would conclude that the follower has lost acknowledged
+                // entries.
                 Ok(AppendEntriesResponse::Conflict) if prev.is_some() && prev <= acknowledged => (
                     Err(rpc_error(&Error::new(
                         Status::Unavailable,

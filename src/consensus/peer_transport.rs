@@ -50,7 +50,8 @@ pub trait PeerTransport: Send + Sync {
     }
 
     /// Called once the cluster incarnation is known. It distinguishes clusters of the same name.
-    /// `retired` contains the incarnations that preceded forced recoveries, and retired disk IDs.
+    /// `retired` contains the IDs that peers may no longer present: the incarnations from before
+    /// each recovery from quorum loss, and the disk IDs of removed members.
     fn bootstrapped(&self, incarnation: u128, retired: &BTreeSet<u128>) {
         let _ = (incarnation, retired);
     }

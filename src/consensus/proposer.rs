@@ -1,8 +1,11 @@
 //! The proposer task: the leader proposes queued operations, and followers forward them to it.
 //!
-//! Operations that accumulate while earlier entries are in flight are batched into one entry. The
-//! leader also proposes clock ticks (no-ops that advance the ledger clock), so that leases expire
-//! in an idle cluster.
+//! Operations that accumulate while earlier entries are in flight are batched into one entry. An
+//! entry is *in flight* from when it is proposed until its result is known.
+//!
+//! The ledger clock advances only with the timestamps (*stamps*) on log entries; see
+//! [`super::stamper`]. So that leases also expire in an idle cluster, the leader proposes *ticks*:
+//! entries that do nothing except carry a stamp.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -35,18 +38,18 @@ const MAX_BATCHING_YIELDS: usize = 100;
 /// Normal number of forwarded batches in flight.
 const FORWARD_DEPTH: usize = 4;
 /// Bounds on the ledger clock's tick interval, in ms. Within them, the interval is a quarter of the
-/// time to the next expiry. It must be short, because after a leader change the ledger clock never
-/// counts the time since the last tick.
+/// time to the next expiry. The interval must be short: if the leader changes, the time since the
+/// last tick is never counted, and every expiry is delayed by that much.
 const TICK_MS: std::ops::RangeInclusive<u64> = 50..=500;
 
-/// Maximum number of ticks in flight while a sole voter's clock catches up. They share a group
-/// commit.
+/// Maximum number of ticks in flight during clock catch-up (see [`ClockCatchUp`]). The limit is
+/// high so that many ticks share one disk sync.
 const CATCH_UP_DEPTH: usize = 512;
 /// Poll interval while a sole voter replays its log.
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Progress of clock catch-up, which advances the ledger clock by the downtime before this process
-/// started.
+/// Progress of clock catch-up, in which a restarted sole voter advances the ledger clock by the
+/// time for which it was down.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ClockCatchUp {
     /// The previous process's log is being applied.
@@ -182,8 +185,10 @@ fn may_start_batch(queue: &ProposalQueue, depth: usize, wake: &mut Instant) -> b
     }
 }
 
-/// Yields while operations keep arriving, so that a burst becomes one entry. Callers acknowledged
-/// together submit again within about 0.1 ms, and an entry costs as much as dozens of operations.
+/// Yields while operations keep arriving, so that a burst becomes one entry. Callers whose
+/// operations were acknowledged together tend to submit their next ones within about 0.1 ms.
+/// Waiting for them pays off, because the fixed cost of an entry equals that of dozens of
+/// operations.
 async fn fill_batch(queue: &ProposalQueue) {
     let mut before = 0;
     for _ in 0..MAX_BATCHING_YIELDS {
@@ -255,7 +260,8 @@ fn until_tick(remaining_ms: u64, elapsed_ms: u64, heartbeat: Duration) -> Durati
     let longest = *TICK_MS.end();
     let step = remaining_ms.min((remaining_ms / 4).clamp(*TICK_MS.start(), longest));
     let after = Duration::from_millis(step.saturating_sub(elapsed_ms));
-    // Every heartbeat wakes the proposer, so a non-urgent tick can wait and go out with one.
+    // If no expiry is near, postpone the timer by a heartbeat interval. Every heartbeat wakes the
+    // proposer anyway, so the tick then goes out together with a heartbeat.
     let has_time = step == longest && !after.is_zero();
     if has_time { after + heartbeat.min(Duration::from_millis(longest)) } else { after }
 }

@@ -1,6 +1,9 @@
 //! [`ProposalQueue`]: queued and in-flight operations.
 //!
-//! Both are bounded. Every operation completes or fails by its deadline.
+//! An operation is *queued* until the proposer task (see [`super::proposer`]) takes it as part of a
+//! batch. It is then *in flight*, proposed or forwarded to the leader, until its result is known.
+//! The numbers of queued and of in-flight operations are both bounded. Every operation completes or
+//! fails by its deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
@@ -243,8 +246,8 @@ impl ProposalQueue {
                 ),
             )
         } else {
-            // Wake the proposer if the queue was empty, or has only renewals, which it may be
-            // delaying.
+            // Wake the proposer if the queue was empty. Also wake it if the queue holds only
+            // renewals, because the proposer may be sleeping to batch them.
             let first = inner.queued.back().is_none_or(|last| last.request.op == Op::RenewSession);
             inner.bytes += bytes;
             // Renewals go first: a backlog of other work must not make leases expire.
@@ -358,8 +361,8 @@ impl ProposalQueue {
         batch
     }
 
-    /// Requeues a batch at the front, in order. With `maybe_applied`, operations that are unsafe to
-    /// retry fail instead.
+    /// Requeues a batch at the front, in order. `maybe_applied` means that the outcome of the batch
+    /// is unknown. In that case, operations that are not idempotent fail instead of being requeued.
     pub fn requeue(&self, batch: OperationBatch, maybe_applied: bool) {
         let mut lost = Vec::new();
         let mut inner = self.lock();

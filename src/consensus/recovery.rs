@@ -6,10 +6,12 @@
 //! 1. It replays the whole log, including entries not known to be committed. A quorum may have
 //!    persisted them, so a grant or a shard migration may have been acknowledged. Applying an entry
 //!    that never committed is harmless, because of the next step.
-//! 2. It closes all sessions, puts a lock-delay on every held lock, and advances the fencing token
+//! 2. It closes all sessions, puts a *lock-delay* on every held lock (a period in which the lock
+//!    cannot be granted, because its holder may still be using it), and advances the fencing token
 //!    past any that the lost members could have granted; see [`crate::ledger::Ledger::recover`].
-//! 3. It starts a new cluster incarnation and retires the other members' disk IDs, so that they are
-//!    rejected if they return.
+//! 3. It picks a new *cluster incarnation*, the random ID that distinguishes clusters of the same
+//!    name. It also retires the IDs of the other members' data directories, so that those members
+//!    are rejected if they return.
 //! 4. It stores the result as a snapshot that is ahead of the log. The next start discards the log,
 //!    as it does after an interrupted snapshot installation.
 //!
@@ -29,8 +31,9 @@ use crate::base::{Error, Result, Status};
 use crate::ledger::Params;
 use crate::store::{LogStore, StateStore};
 
-/// Number of distinct fencing token increments that a recovery picks from at random. If two members
-/// are both recovered by mistake, they are unlikely to issue the same tokens.
+/// A recovery advances the fencing token by one of this many different amounts, picked at random.
+/// If an operator recovers two members by mistake, the two resulting clusters are then unlikely to
+/// issue the same tokens.
 const RECOVERY_STEPS: u128 = 128;
 /// Upper bound on the last known token that the operator supplies.
 const KNOWN_TOKEN_MAX: u64 = 1 << 62;
@@ -100,8 +103,9 @@ impl Survivor {
         }
     }
 
-    /// Closes the log cleanly. Must not be called after a state store failure, because a clean
-    /// close makes the next start trust both files.
+    /// Closes the log cleanly. Must not be called after a state store failure, because after a
+    /// clean close the next start assumes that the state store is fully on disk too, and does not
+    /// rewrite it.
     ///
     /// # Errors
     /// See [`LogStore::close`].

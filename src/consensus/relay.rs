@@ -3,7 +3,8 @@
 //! In a partial partition a follower cannot reach the leader, although both reach a third member.
 //! Raft keeps its quorum, but the follower can neither renew the leases of its own gates nor learn
 //! of grants. So a member whose direct requests get no response probes the link. If the peer
-//! responds only through another member, all requests take that path until the link recovers.
+//! responds only through a third member (the *relay*), all requests take that path until the link
+//! recovers.
 //!
 //! A relayed request is delivered unchanged and checked like any other, so to Raft the relay is
 //! just a slower network. A request is relayed at most once, which rules out loops. The approach

@@ -4,8 +4,9 @@
 //! cloned data directory breaks that assumption, and openraft's release build does not detect it.
 //!
 //! So every peer message identifies its sender by name, disk ID (a random identifier of the data
-//! directory), open count, and instance ID (a random identifier of this start). A node is rejected
-//! if:
+//! directory), open count (the number of times that the directory has been opened), and instance ID
+//! (a random identifier of this start of the node). The roster stores the latest of these values
+//! for each node. A node is rejected if:
 //!
 //! - Its disk was removed from the cluster ([`NodeRejection::Removed`]).
 //! - The roster has another disk ID for its name ([`NodeRejection::DiskMismatch`]). The disk was
@@ -253,8 +254,8 @@ impl Roster {
         let mut to_retire: BTreeSet<u128> =
             known.chain(disks).filter(|to_retire| *to_retire != disk_id).collect();
         to_retire.insert(std::mem::replace(&mut self.incarnation, incarnation));
-        // Evict earlier retired IDs to stay within the limit. The incarnation check alone rejects
-        // most of those nodes.
+        // Evict earlier retired IDs to stay within the limit. Most nodes with an evicted ID are
+        // still rejected, because they present the previous cluster incarnation.
         while self.retired.len() + to_retire.len() > RETIRED_MAX
             && self.retired.pop_first().is_some()
         {}

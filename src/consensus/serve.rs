@@ -175,7 +175,9 @@ async fn handle_request(
         }
         PeerRequest::Vote { ballot, last, transfer, pre: false } => {
             let mut rpc = VoteRequest::new(Vote::from(ballot), last.map(RaftEntryId::from));
-            // Makes openraft ignore its leader lease, which outlasts the election timeout.
+            // openraft rejects vote requests during its leader lease, which outlasts the election
+            // timeout (see `election`). It makes an exception for leadership transfers, so mark the
+            // request as one if this member no longer has a live leader.
             rpc.leadership_transfer = transfer || !core.has_live_leader();
             let _in_progress = core.begin_vote();
             let voted = raft.vote(rpc).await;
@@ -235,8 +237,9 @@ async fn handle_request(
             };
             let (header, state) = incoming.finish().await?;
             // openraft must not install a snapshot that ends inside the local log: it would lose
-            // track of the later entries, and apply them only when another entry arrives. So probe
-            // with an empty append, and install only on a conflict.
+            // track of the later entries, and apply them only when another entry arrives. So first
+            // send an empty append that follows the snapshot's last entry. A conflict shows that
+            // the local log lacks that entry, and only then is the snapshot installed.
             let last = Some(RaftEntryId::from(header.last));
             let probe = AppendEntriesRequest {
                 vote: ballot.into(),
@@ -391,7 +394,8 @@ async fn operations(
 /// then observes everything acknowledged before this call.
 pub(super) async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
     if core.is_yielding() {
-        // Confirming the read would send heartbeats, and so prevent the election.
+        // This leader has lost its quorum and is withholding heartbeats so that the others can
+        // elect a new leader. Confirming the read would send heartbeats and prevent that election.
         return Err(unavailable("the leader has lost its quorum"));
     }
     let releases = core.early_releases.pending();
@@ -401,9 +405,9 @@ pub(super) async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
         .get_read_log_id(ReadPolicy::ReadIndex)
         .await
         .map_err(|e| unavailable(e.to_string()))?;
-    // Early releases are acknowledged before they commit, so Raft's read index may not cover them.
-    // Wait for those pending when the read started, and extend the index to the log end at that
-    // time.
+    // Lock releases may be acknowledged before they commit (see `early_releases`), so Raft's read
+    // index may not cover them. Wait for the releases that were pending when the read started. Then
+    // raise the index to cover all applied entries, and the log as it was when the read started.
     if !mutant!("read-misses-release") {
         core.early_releases.wait_for(&releases).await;
     }

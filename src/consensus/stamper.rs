@@ -4,16 +4,21 @@
 //! Local clocks cannot provide that. So the leader stamps each ledger entry, and the ledger clock
 //! advances by the difference between consecutive stamps from the same process and term.
 //!
-//! A stamp is a running sum. Each step adds the smaller of the intervals measured by
-//! `CLOCK_MONOTONIC` and `CLOCK_MONOTONIC_RAW`, so the sum never runs faster than either clock.
+//! A *stamp* is the time that the leader's process has counted since it started. It is a running
+//! sum: each update adds the time since the previous update. That interval is measured with both
+//! `CLOCK_MONOTONIC`, whose rate NTP adjusts, and `CLOCK_MONOTONIC_RAW`, which NTP does not adjust.
+//! The smaller result is added, so the sum never runs faster than either clock. The stamp from
+//! which the ledger clock measures its next advance is the *anchor*.
+//!
 //! Time that cannot be measured, as during a leader change, is not counted. That can only delay an
 //! expiry.
 //!
 //! A sole voter that restarts often would delay expiry indefinitely, so it also counts its
-//! downtime. Each process saves its clock readings next to the log ([`ClockMark`]). If the machine
-//! has not rebooted, [`Stamper::recover_elapsed`] in the next process computes the time since the
-//! last stamp. The ledger clock must advance by that time before any new grant. Otherwise the
-//! downtime would be deducted from the new grant's TTL.
+//! downtime. Each process saves its clock readings in a file next to the log. A saved set of
+//! readings is a *mark* ([`ClockMark`]). If the machine has not rebooted,
+//! [`Stamper::recover_elapsed`] in the next process computes the time since the last stamp. The
+//! ledger clock must advance by that time before any new grant. Otherwise the downtime would be
+//! deducted from the new grant's TTL.
 
 use std::sync::Arc;
 
@@ -101,8 +106,9 @@ impl Stamper {
         {
             return false;
         }
-        // The anchor is rounded down to whole milliseconds, so its own mark is never behind it. An
-        // older mark means that a later write failed, and the elapsed time is unknown.
+        // The anchor is the sum rounded down to whole milliseconds, so the mark that was saved with
+        // it has a sum at least as large. A smaller sum means that the mark is outdated because a
+        // later write of it failed. The elapsed time is then unknown.
         let Some(since_anchor_ns) = mark.sum_ns.checked_sub(anchor.ticks_ms * NS_PER_MS) else {
             return false;
         };
@@ -120,13 +126,14 @@ impl Stamper {
     /// Call it only after this process's first stamp, which anchors the ledger clock.
     pub fn add_missed_time(&mut self, ledger: &Ledger) -> bool {
         if self.uncounted_ns < NS_PER_MS || ledger.next_deadline().is_none() {
-            // Discard the remaining downtime. Saved marks still include it, so advance the sum by
-            // up to 1 ms. They are then older than every later stamp, and `recover_elapsed` ignores
-            // them.
+            // Discard the remaining downtime. The marks saved so far still include it, and the next
+            // process must not count it. So advance the sum by up to 1 ms. Those marks are then
+            // older than every later stamp, which makes `recover_elapsed` ignore them.
             self.sum_ns += std::mem::take(&mut self.uncounted_ns).min(NS_PER_MS);
             return false;
         }
-        // Stay below the maximum step, because real time also passes between two stamps.
+        // One entry advances the ledger clock by at most `max_step_ms`. Use only three quarters of
+        // that, because the real time between two stamps counts toward the limit too.
         let step_ns = (ledger.params().max_step_ms / 4 * 3)
             .max(1)
             .saturating_mul(NS_PER_MS)

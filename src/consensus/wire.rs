@@ -1,5 +1,9 @@
 //! The peer protocol: requests, responses and their wire format, which is independent of openraft's
 //! serialization.
+//!
+//! A message consists of the sender's identity and a request or response, optionally followed by
+//! length-prefixed *records*, such as log entries. A *ballot* is a Raft vote: a term, and the
+//! candidate or leader of that term.
 
 use bytes::{Buf, Bytes};
 
@@ -45,7 +49,8 @@ impl SenderIdentity {
     }
 }
 
-/// Derives a node's Raft ID from its disk ID. A node with a new disk is thus a different member.
+/// Derives a node's Raft ID from its disk ID, the random identifier of its data directory. A node
+/// with a new disk is thus a different member.
 pub(super) fn raft_id_of(disk_id: u128) -> u64 {
     match disk_id as u64 ^ (disk_id >> 64) as u64 {
         0 => 1,

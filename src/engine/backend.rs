@@ -1,4 +1,8 @@
 //! [`Backend`], the interface that every engine implements, and [`Engine`], which holds one.
+//!
+//! An *engine* executes a node's operations on the ledger, wherever that ledger is. A *replica*
+//! here is a member's copy of the ledger. A *completion* is the callback that receives an
+//! operation's result.
 
 use std::ops::Deref;
 use std::sync::{Arc, mpsc};
@@ -73,8 +77,8 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         receive(&receiver)?
     }
 
-    /// Expires a bounded number of sessions, grants and waits. Does nothing if the Raft leader
-    /// advances the ledger clock.
+    /// Expires a bounded number of sessions, grants and waits. The Raft and client engines expire
+    /// nothing here, because the Raft leader drives expiry through the log.
     fn tick(&self) -> Result<()> {
         Ok(())
     }
@@ -221,8 +225,9 @@ impl Engine {
         matches!(self.kind(), EngineKind::Member | EngineKind::Client)
     }
 
-    /// Returns whether an operation that returned an error may still take effect, and whether an
-    /// acknowledged release may be lost.
+    /// Returns true if this engine uses a Raft log, which has two consequences. An operation that
+    /// returned an error may still take effect. A release may also be acknowledged before it
+    /// commits, and then be lost.
     pub fn outcome_may_be_unknown(&self) -> bool {
         matches!(self.kind(), EngineKind::Standalone | EngineKind::Member | EngineKind::Client)
     }

@@ -1,9 +1,10 @@
 //! Admission control for a member's clients: checks permissions and quotas before an operation is
 //! appended to the log.
 //!
-//! The ledger's usage counts cover only applied requests. The member therefore also tracks the
-//! demand of the requests it has admitted but not yet applied, so that a client cannot exceed its
-//! quota by pipelining requests to this member.
+//! A request's *demand* is the amount of quota that it would use once applied. The ledger's usage
+//! counts cover only applied requests. The member therefore also tracks the demand of the requests
+//! it has admitted but not yet applied, so that a client cannot exceed its quota by pipelining
+//! requests to this member.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -101,7 +102,8 @@ impl ClientAccess {
     }
 
     /// Checks a client's request against its permissions and quota, counting pending requests.
-    /// Secrets in the request must already be in stored form.
+    /// Session secrets in the request must already have been converted by
+    /// `client_sessions::hash_secrets`.
     ///
     /// # Errors
     /// [`Status::Forbidden`] if a permission is missing, [`Status::Limit`] if a quota is exceeded,

@@ -1,10 +1,10 @@
 //! Fair scheduling of client reads on a member's consensus thread.
 //!
-//! Building a response takes time and memory in proportion to its size. If all pending reads ran
-//! at once, a single client could delay heartbeats and renewals, and exhaust the member's memory.
-//! Responses are therefore built one at a time, round-robin across connections, and the thread runs
-//! its other tasks between turns. For backpressure, a connection gets its next turn only after
-//! nearly all of its earlier responses have been sent.
+//! Building a response takes time and memory in proportion to its size. If all pending reads ran at
+//! once, a single client could delay heartbeats and renewals, and exhaust the member's memory.
+//! Responses are therefore built one at a time, round-robin across connections, and each build is
+//! one *turn*. The thread runs its other tasks between turns. For backpressure, a connection gets
+//! its next turn only after nearly all of its earlier responses have been sent.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

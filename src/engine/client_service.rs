@@ -1,16 +1,18 @@
 //! Server side of the client protocol: a member executes its clients' operations and queries, and
 //! pushes session events to them.
 //!
-//! Clients are not trusted, and may reconnect to a different member at any time.
+//! Clients are not trusted, and may reconnect to a different member at any time. A session's
+//! *secret* is a value that the client supplies when it opens the session, and presents later to
+//! prove ownership. The *local replica* is this member's copy of the ledger.
 //!
 //! - Ownership. A connection may use a session only if it opened the session or presented the
 //!   session's secret in an `Attach` request.
 //! - Admission. Permissions and quotas are checked against the local replica before an operation is
 //!   proposed. Admitted operations are submitted in arrival order.
-//! - Stale replica. The local replica may lag. If it does not know a session or shows a quota as
-//!   exceeded, the member repeats the check after a linearizable read before it rejects the
-//!   request. After startup, most requests wait for one linearizable read, so that they are not
-//!   checked against an outdated ACL.
+//! - Stale replica. The local replica may lag, so an unknown session or an exceeded quota is not
+//!   yet a reason to reject a request. The member first catches up with a linearizable read, and
+//!   then repeats the check. After startup, most requests also wait until one such read has
+//!   completed, so that they are not checked against an outdated ACL.
 //! - Events. Events are not buffered or replayed. If an event cannot be sent, or the member skips
 //!   events by installing a snapshot, the member closes the connection. The client then reconnects
 //!   and resynchronizes (see `engine::remote`), so a missed event cannot go unnoticed.
@@ -147,8 +149,9 @@ impl ClientService {
         };
         match query {
             ClientQuery::Members => true,
-            // These must work without a quorum, so they use the ACL that the member had applied
-            // before it stopped.
+            // Exception: these queries must work without a quorum, so they cannot wait for a
+            // linearizable read. They use the ACL in the local replica, which may date from before
+            // a restart. An applied index of 0 means that the replica has no state yet.
             ClientQuery::Local(_) | ClientQuery::LocalLedger(_) | ClientQuery::Call(_) => {
                 self.member().is_ok_and(|member| {
                     member.read_local(|ledger| ledger.applied().index != 0).unwrap_or(false)

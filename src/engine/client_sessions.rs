@@ -1,4 +1,7 @@
 //! Tracks which connections may use each client session, and which one receives its events.
+//!
+//! A client supplies a *secret* when it opens a session. After a reconnect, it *attaches* the
+//! session to the new connection by presenting that secret again.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
@@ -44,7 +47,7 @@ impl ClientSessions {
     }
 
     /// Returns, for each request, whether the connection owns the request's session. Requests
-    /// without a session are allowed.
+    /// without a session (session ID 0) are always allowed.
     pub fn may_run(&self, connection: &Connection, requests: &[Request]) -> Vec<bool> {
         let inner = self.inner();
         let owned = inner.owned.get(&connection.id());

@@ -3,6 +3,9 @@
 //! Producers append to an outbox while they still hold the lock that orders their changes, and call
 //! `deliver` after releasing it. Only one thread flushes the outbox at a time, so a callback can
 //! call back into the engine without deadlock or reordering.
+//!
+//! A *completion* is the callback that receives a request's result. While the request waits for a
+//! lock, its completion is *parked* here until an event ends the wait.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};

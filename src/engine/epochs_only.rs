@@ -1,4 +1,5 @@
-//! The minimal build's engine for a node with a data directory.
+//! The engine for a node with a data directory in the *minimal build*, which is compiled without
+//! the `cluster` feature and so has no Raft.
 //!
 //! Gate epochs are stored in the same state store as in the full build. There is no log, so lock
 //! requests are rejected: granting locks from memory would reissue fencing tokens after a restart.

@@ -1,9 +1,9 @@
 //! In-memory engine for a node without a data directory. Operations run directly on the caller's
 //! thread.
 //!
-//! The lock table is striped, with one mutex per stripe. A single-key operation locks one stripe.
-//! A multi-key or session-wide operation locks all stripes in index order, which prevents deadlock.
-//! Session renewal locks no stripe.
+//! The lock table is partitioned by key hash into *stripes*, each with its own mutex. A single-key
+//! operation locks one stripe. A multi-key or session-wide operation locks all stripes in index
+//! order, which prevents deadlock. Session renewal locks no stripe.
 
 use std::sync::atomic::{AtomicU8, Ordering::*};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
@@ -29,8 +29,8 @@ const OPEN: u8 = 0;
 const CLOSED: u8 = 1;
 const POISONED: u8 = 2;
 
-/// Stripes per processor: enough that two threads rarely contend for a stripe. Compared with 64,
-/// this measured a third faster with two threads and no slower with one.
+/// Stripes per processor: enough that two threads rarely contend for a stripe. In benchmarks, 512
+/// was a third faster than 64 with two threads, and no slower with one thread.
 const STRIPES_PER_PROCESSOR: usize = 512;
 
 /// Aligned to prevent false sharing between stripes.
@@ -40,7 +40,7 @@ struct StripeCell(Mutex<Stripe>);
 /// A ledger in this process's memory. All methods may be called from any thread.
 ///
 /// Expiry uses CLOCK_MONOTONIC, which never runs ahead of CLOCK_BOOTTIME, the clock that lock
-/// holders use.
+/// holders use. A lock therefore never expires in the ledger before it expires for its holder.
 pub struct MemoryEngine {
     common: CommonState,
     cells: Box<[StripeCell]>,
@@ -491,7 +491,8 @@ impl Backend for MemoryEngine {
     ) -> Result<()> {
         self.check_open()?;
         let panic_guard = MemoryPanicGuard(self);
-        // An in-memory ledger's clock never pauses, so its `ClockPeriod` never changes.
+        // A new `ClockPeriod` marks a gap in which the ledger clock stood still, such as an
+        // election. An in-memory ledger has no such gaps, so its period never changes.
         let clock = LedgerTime { now_ms: self.now(), period: ClockPeriod::default() };
         read(&lock(&self.common.components.schedules), clock);
         std::mem::forget(panic_guard);

@@ -86,7 +86,7 @@ pub trait EventSink: Send + Sync {
     fn event(&self, event: Event);
 
     /// Called when a new deadline is earlier than all existing ones. A thread sleeping until the
-    /// next clock tick must call [`Backend::next_tick`] again.
+    /// next [`Backend::tick`] is due must call [`Backend::next_tick`] again, and wake earlier.
     fn earlier_deadline(&self);
 
     /// Called when the lock service acknowledges a grant's renewal. The grant is valid for `ttl_ms`
@@ -98,7 +98,8 @@ pub trait EventSink: Send + Sync {
         let _ = (session, token, ttl_ms, sent_at);
     }
 
-    /// Called after this member installs a snapshot, which skips the events that it covers.
+    /// Called after this member installs a snapshot. The log entries that the snapshot replaces are
+    /// never applied here, so their events are not delivered.
     fn missed_events(&self) {}
 
     /// Returns whether events are needed promptly. If not, a cluster member may delay them by up to

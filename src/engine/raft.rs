@@ -3,9 +3,10 @@
 //! A standalone node is a single-member Raft group without networking. It writes the same files as
 //! a cluster member, so it can become one by restarting with a listen address.
 //!
-//! Any member accepts operations. The member that receives a waiting acquire holds its completion.
-//! The wait completes with the operation's own response or, if the request was queued, with an
-//! event from that member's replica of the ledger.
+//! Any member accepts operations. If an acquire may have to wait, the member that receives it
+//! *parks* (stores) its result callback. If the lock is granted or rejected at once, the
+//! operation's response triggers the callback. If the request is queued, the callback runs later,
+//! when this member applies the log entry that ends the wait.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
@@ -40,7 +41,8 @@ use super::{
 /// Number of log entries retained after a snapshot, for followers that lag slightly.
 const RETAINED_ENTRIES: u64 = 512;
 
-/// Metadata key for the cluster incarnation.
+/// Metadata key for the cluster incarnation, a random ID that distinguishes clusters with the same
+/// name.
 pub(super) const INCARNATION: &str = "cluster.incarnation";
 /// Metadata key for the cluster's message about this member's removal. The value is empty or absent
 /// while the node is a member.
@@ -567,8 +569,10 @@ impl Backend for RaftEngine {
     fn submit(&self, request: &Request, done: Completion) {
         let Some((op, wait_ms)) = wait_params(request) else {
             return match &request.op {
-                // May be acknowledged before it commits; the session confirms it later. A sequenced
-                // release may be retried by another process, which could exit before confirming it.
+                // A release without a sequence number may be acknowledged before it commits,
+                // because the session later checks that the lock was freed. A release with a
+                // sequence number must wait for the commit: it may be retried by another process,
+                // which could exit before that check.
                 Op::Release { .. } if request.seq == 0 => {
                     self.consensus.submit_early(request.clone(), done);
                 }

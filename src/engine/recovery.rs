@@ -2,8 +2,9 @@
 //!
 //! The lost members may have committed grants that the survivor never received. Recovery therefore
 //! waits until such grants have expired, and raises the token counter far above the last known
-//! token. It then makes the survivor the only voter of a new cluster incarnation, so that members
-//! of the old incarnation cannot rejoin.
+//! token. It then makes the survivor the only voter of a new cluster *incarnation*. The incarnation
+//! is a random ID that distinguishes clusters with the same name, so members of the old one cannot
+//! rejoin.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;

@@ -13,8 +13,10 @@
 //! 3. It checks every grant that it believes it holds with a linearizable read, and reports a grant
 //!    that no longer exists as lost.
 //!
-//! A `Queued` response can race with a reconnect, and so miss step 2. Each acquire therefore
-//! records the connection count at submission, and is resent if the count has changed.
+//! Step 2 covers only acquires that are already known to be waiting. If the `Queued` response to an
+//! acquire arrives after the reconnect, step 2 has missed it. Each acquire therefore records the
+//! number of reconnects at submission. If that number has changed when `Queued` arrives, the
+//! acquire is resent.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak, mpsc};
@@ -66,8 +68,9 @@ struct ClientEngineState {
     connection_count: u64,
     /// Partially received initial states of watches.
     initial_states: HashMap<KeyPattern, Vec<HolderChange>>,
-    /// Patterns that are being registered or removed at the member. The flag is set if the desired
-    /// state may have changed since the request was sent.
+    /// Patterns that are being registered or removed at the member. The flag is set if a local
+    /// watch on the pattern may have been opened or closed since the request was sent. Another
+    /// request is then needed.
     reconciling: HashMap<KeyPattern, bool>,
     /// Revision of the last change. Assigned locally, because revisions from different members are
     /// not comparable.
@@ -158,8 +161,8 @@ impl ClientEngineCore {
                 }
             }
             Ok(Outcome::Queued { .. }) => {}
-            // Outcome unknown. Report an error, so that the session releases the lock in case it
-            // was granted.
+            // The ledger has discarded this request's result, so the outcome is unknown. Report an
+            // error, so that the session releases the lock in case it was granted.
             Ok(Outcome::Rejected(Rejection::OutcomeEvicted)) => {
                 self.complete(op, Err(Rejection::OutcomeEvicted.into()))
             }
@@ -210,7 +213,7 @@ impl ClientEngineCore {
         let removed =
             self.state().sessions.get_mut(&session).and_then(|owned| owned.held.remove(&token));
         if removed.is_some() {
-            // The event with the real reason was missed.
+            // The event with the real reason was missed, so report the loss as a forced release.
             let reason = TerminationReason::Forced;
             self.delivery.post(vec![Event::Lost { session, key, token, reason }]);
             self.delivery.deliver();
@@ -275,9 +278,9 @@ impl ClientEngineCore {
         }
     }
 
-    /// Registers a pattern at the member if it is watched here, and removes it otherwise. The open
-    /// watches are the desired state: the request is retried until the member confirms or rejects
-    /// it.
+    /// Registers a pattern at the member if it is watched here, and removes it otherwise. The
+    /// request is retried until the member confirms or rejects it. Each retry checks again whether
+    /// the pattern is watched.
     fn reconcile_watch(self: &Arc<Self>, pattern: KeyPattern) {
         let mut state = self.state();
         if let Some(is_outdated) = state.reconciling.get_mut(&pattern) {

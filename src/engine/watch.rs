@@ -1,9 +1,11 @@
-//! Watches on the holders of a key or prefix. Changes come from the replica's own events, in order,
-//! and need neither polling nor log entries.
+//! Watches on the holders of a key or prefix. A watch's *pattern* is that key or prefix. Changes
+//! come, in order, from the events of the local copy of the ledger, so a watch needs neither
+//! polling nor log entries.
 //!
 //! A watch subscribes to changes before it reads its initial state, so it misses nothing in
-//! between. Revisions resolve the overlap: for each key, a state that is not newer than the last
-//! reported one is dropped.
+//! between. It may therefore see a change twice. Each change has an increasing *revision* number,
+//! and the watch drops a key's state unless its revision is higher than the last one reported for
+//! that key.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -45,7 +47,8 @@ fn enqueue(queue: &mut HolderQueue, change: HolderChange, prefix: bool) {
     let is_duplicate =
         known.map_or(prefix && change.holder.is_none(), |(_, holder)| *holder == change.holder);
     if !queue.state.has_initial_state && known.is_none() && is_duplicate {
-        // Record a tombstone, so that an older initial state cannot report the key as held.
+        // The key became free before the initial state arrived. Remember that as a tombstone,
+        // because the initial state may be older and still show the key as held.
         queue.state.known.insert(change.key, (change.revision, None));
         return;
     }

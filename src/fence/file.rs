@@ -1,4 +1,8 @@
 //! [`EpochFence`]: a file-backed fence for resources without transactions.
+//!
+//! A *resource* is anything that the host protects with the fence, identified by a name that the
+//! host chooses. The fence records the highest epoch of each resource and rejects writes with a
+//! lower one.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -215,9 +219,10 @@ impl EpochFence {
     /// Admits a write under `epoch`. The write is in flight until the returned guard is dropped.
     ///
     /// A new highest epoch is persisted before this call returns. Lower epochs are rejected from
-    /// then on, even if the call times out. The call then waits up to `timeout` for in-flight
-    /// writes with lower epochs, so writes from different epochs never overlap. This makes the
-    /// check and the write atomic. `timeout` does not cover the disk I/O for a new epoch.
+    /// the moment it is persisted, even if the call later times out. Next, the call waits up to
+    /// `timeout` for in-flight writes with lower epochs, so writes from different epochs never
+    /// overlap. This makes the check and the write atomic. `timeout` does not cover the disk I/O
+    /// for a new epoch.
     ///
     /// # Errors
     /// - [`Status::Fenced`], carrying the higher epoch. Do not perform the write.

@@ -15,8 +15,8 @@ pub(super) const EPOCH_END: u64 = 1 << 63;
 /// Result of a successful [`admit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochAdmission {
-    /// Record to store in the same transaction as the write. It equals the stored record unless
-    /// `raised`.
+    /// Record to store in the same transaction as the write. If `raised` is false, it equals the
+    /// stored record and need not be written again.
     pub record: EpochRecord,
     /// True if the epoch is higher than the stored one, in which case `record` must be stored.
     pub raised: bool,

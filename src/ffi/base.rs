@@ -11,10 +11,11 @@
 //!
 //! Common errors. Any function may return #TENURE_ERR_INVALID_ARGUMENT, #TENURE_ERR_BAD_HANDLE,
 //! #TENURE_ERR_FORKED, #TENURE_ERR_CLOSED, #TENURE_ERR_LIMIT, #TENURE_ERR_POISONED, or
-//! #TENURE_ERR_PANIC, which means that a bug was caught. A panic poisons the node, except in a
-//! function that takes a task or no handle, where only that call or task fails. A function
-//! that uses the ledger may also return #TENURE_ERR_UNAVAILABLE (no quorum in time, so the outcome
-//! is unknown), #TENURE_ERR_IO, #TENURE_ERR_FORBIDDEN (denied by the ACL) or
+//! #TENURE_ERR_PANIC, which means that a bug was caught. A panic poisons the node: from then on it
+//! can only report its status and be closed. There are two exceptions. In a function that takes a
+//! task, only that task fails, and in a function that takes no handle, only that call fails. A
+//! function that uses the ledger may also return #TENURE_ERR_UNAVAILABLE (no quorum in time, so the
+//! outcome is unknown), #TENURE_ERR_IO, #TENURE_ERR_FORBIDDEN (denied by the ACL) or
 //! #TENURE_ERR_UNSUPPORTED (not provided by the lock service or the minimal build).
 //!
 //! Parameters. Inputs come first, then callbacks, outputs (`out_*`) and `err`. Outputs are written
@@ -35,8 +36,9 @@
 //! its node after it forks.
 //!
 //! File descriptors. While a node is open, do not close descriptors that you did not open, as
-//! closefrom(3) does. A durable node detects the loss of its files: it is poisoned, and does not
-//! write to files that reuse their numbers. Network connections cannot detect it.
+//! closefrom(3) does. A durable node detects that its files were closed. It is then poisoned, and
+//! does not write to other files that reuse the descriptor numbers. There is no such protection for
+//! network connections.
 //!
 //! Process state. The library's threads are named `tenure-*` and block all signals. The library
 //! installs no signal handlers, never writes to descriptors 0 to 2, keeps its own descriptors at 3

@@ -38,7 +38,8 @@ impl<F> HostCallback<F> {
     }
 
     /// Runs `install`, which passes the callback to the core. Ownership of `user` transfers first,
-    /// because the core may drop the callback before `install` returns. It reverts on failure.
+    /// because the core may drop the callback before `install` returns. If `install` fails,
+    /// ownership returns to the host.
     pub(super) fn register(&self, install: impl FnOnce() -> Result<()>) -> Result<()> {
         self.owns_user.store(true, SeqCst);
         install().inspect_err(|_| self.owns_user.store(false, SeqCst))

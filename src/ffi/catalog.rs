@@ -1,5 +1,10 @@
 //! The schema catalog: definitions that all hosts apply in the same order. See docs/catalog.md.
 //!
+//! A change is a list of steps, such as create or drop, that commit atomically. A host's position
+//! records how far it has applied the changes. A transaction holds a catalog lease on the objects
+//! that it reads. A change has converged once every host has applied it and no lease uses an older
+//! version.
+//!
 //! @warning Experimental: this API may change in any release.
 
 use std::cell::Cell;
@@ -55,8 +60,8 @@ impl HandleObject for ChangeHandle {
     }
 }
 
-/// A slot that successive leases reuse, each under a new handle. Holds the open lease and its
-/// handle.
+/// An entry of the handle table that successive leases reuse, each under a new handle. Holds the
+/// open lease and its handle.
 #[derive(Default)]
 struct LeaseHandle(Mutex<Option<(u64, CatalogLease)>>);
 
@@ -163,9 +168,9 @@ pub struct tenure_catalog_object {
     pub payload: tenure_bytes,
 }
 
-/// Registers this process as a catalog host. From then on, a change of an object waits until this
-/// host has applied the previous change and its leases on older versions have ended, or until its
-/// session expires.
+/// Registers this process as a catalog host. From then on, a change of an object waits for this
+/// host: the host must have applied the object's previous change, and its leases on older versions
+/// must have ended. The wait also ends if the host's session expires.
 ///
 /// @param node Node handle.
 /// @param opts Options and callbacks. On success the library owns `opts->user` until it calls
@@ -211,8 +216,8 @@ pub unsafe extern "C" fn tenure_catalog_open(
     })
 }
 
-/// Closes the catalog. Changes no longer wait for its leases, so finishing those leases fails.
-/// Idempotent.
+/// Closes the catalog. Changes no longer wait for this host's leases. Those leases therefore
+/// protect nothing, and tenure_catalog_lease_finish() fails for them. Idempotent.
 ///
 /// @param catalog Catalog handle.
 /// @param timeout_ms Maximum wait for a running callback, in ms. A slower one is abandoned, and the
@@ -478,7 +483,8 @@ pub unsafe extern "C" fn tenure_catalog_lease_replaced(
 /// @param lease Catalog lease handle.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK if the transaction may be acknowledged. After any error it must not be:
-///   #TENURE_ERR_EXPIRED means that the session has expired, so the objects may have changed twice.
+///   #TENURE_ERR_EXPIRED means that the session has expired, so changes no longer waited for this
+///   lease, and the transaction may have used definitions that are two or more versions old.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_catalog_lease_finish(

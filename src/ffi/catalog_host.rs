@@ -1,4 +1,8 @@
 //! The callbacks of a catalog host, and their arguments.
+//!
+//! A step is one operation that a change requests. An effect is what a committed change did to one
+//! object. The host receives effects in batches, and stores with each batch a position that records
+//! how far it has applied the catalog.
 
 use std::ffi::c_void;
 use std::sync::Arc;
@@ -137,10 +141,10 @@ pub type tenure_catalog_apply_fn = Option<
 /// is returned to the committer with `err->message`. An exception counts as
 /// #TENURE_ERR_SERVICE_FAILED.
 ///
-/// One host validates each change, including DDL statements: the host in the process that starts
-/// the change or receives it from a client, or else that of another member. Hosts in clients
-/// validate only their own changes. Without a result within `request_timeout_ms`, the change fails
-/// with #TENURE_ERR_UNAVAILABLE.
+/// One host validates each change, including DDL statements. Normally it is the host in the process
+/// that starts the change or receives it from a client. If that process has none, the host of
+/// another member does it. A host that runs on a client node validates only its own changes.
+/// Without a result within `request_timeout_ms`, the change fails with #TENURE_ERR_UNAVAILABLE.
 ///
 /// The callback runs on the committing thread for this catalog's own changes. For other changes it
 /// runs on up to 16 library threads concurrently, possibly twice per change. Blocking functions

@@ -129,8 +129,8 @@ pub unsafe extern "C" fn tenure_election_resign(
     })
 }
 
-/// Claims one tick of a job. Exactly one caller in the cluster succeeds, and the tick is never
-/// reassigned, even if that caller exits before it runs the job.
+/// Claims one tick (scheduled time) of a job. Exactly one caller in the cluster succeeds, and the
+/// tick is never reassigned, even if that caller exits before it runs the job.
 ///
 /// @param node Node handle.
 /// @param job Job name, 1 to 1024 bytes. Jobs and locks have separate namespaces.
@@ -139,8 +139,8 @@ pub unsafe extern "C" fn tenure_election_resign(
 /// @param out_token Receives the fencing token.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_BUSY if this tick or a later one is already claimed, with that claim's token
-///   in `err->token`; #TENURE_ERR_UNAVAILABLE, after which a retry on this node returns the tick if
-///   it was claimed. Otherwise #TENURE_OK or a common error.
+///   in `err->token`; #TENURE_ERR_UNAVAILABLE if the outcome is unknown: retry on this node, which
+///   succeeds if the first call claimed the tick. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_once(

@@ -23,7 +23,8 @@ const MESSAGE_MAX: usize = 215;
 /// Length of a suffix such as ` (SQLSTATE 42601)`.
 const SQLSTATE_LENGTH: usize = 17;
 
-/// Status property: the same call may succeed later.
+/// Status property: a retry may succeed. After #TENURE_ERR_CONFLICT, read the state again first;
+/// after #TENURE_ERR_REPLACED, restart the transaction.
 pub const TENURE_IS_RETRIABLE: u32 = 1;
 
 /// Status property: the operation may have taken effect despite the error.

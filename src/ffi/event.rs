@@ -47,7 +47,7 @@ pub enum tenure_event_kind {
     RevokeRequested = 4,
     /// A watched lock is held: key, token, session, name (the first holder), text (its metadata).
     Held = 5,
-    /// A watched lock is free or in its lock delay: key.
+    /// A watched lock has no holder: key. It may still be unavailable because of its lock delay.
     Freed = 6,
     /// A migration was resumed or has ended: token (its ID), name ("resumed", "cleaned_up" or
     /// "aborted"), text.
@@ -64,7 +64,8 @@ pub enum tenure_event_kind {
     GateDrained = 20,
     /// The lease was lost with writes in flight: count.
     GateOverrun = 21,
-    /// The gate has switched from the TSC to CLOCK_BOOTTIME.
+    /// The gate has stopped using the CPU's time-stamp counter (TSC), and uses CLOCK_BOOTTIME
+    /// instead.
     GateClockFallback = 22,
     /// Summary of rejected and late writes, at most once a second: count (of rejected writes).
     GateRejected = 23,

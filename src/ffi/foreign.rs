@@ -1,9 +1,10 @@
 //! Catches exceptions thrown by host callbacks.
 //!
-//! An exception that unwound into Rust would abort the process, after the runtime had written to
-//! descriptor 2, which may be any of the host's files. Callbacks therefore run below a frame whose
-//! personality routine catches exceptions (Itanium C++ ABI, "Exception Handling", level I). Forced
-//! unwinding, caused by thread cancellation or exit, must not be stopped and passes through.
+//! An exception that unwound into Rust would abort the process. The runtime would first write a
+//! message to descriptor 2, which the host may have reused for any of its files. Callbacks
+//! therefore run below a frame whose personality routine catches exceptions (Itanium C++ ABI,
+//! "Exception Handling", level I). Forced unwinding, caused by thread cancellation or exit, must
+//! not be stopped and passes through.
 
 use std::ffi::{CStr, c_int, c_void};
 

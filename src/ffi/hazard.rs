@@ -1,6 +1,8 @@
 //! Hazard pointers (Michael, IEEE TPDS 2004) for the handle table: a reader keeps an object alive
-//! while another thread frees it. Atomics and barriers are parameters, so that the model checker
-//! runs the production code.
+//! while another thread frees it. The reader publishes the address of the object in its *hazard
+//! slot*. Freeing only *retires* the object: it is unlinked at once, and destroyed when no hazard
+//! slot refers to it. Atomics and barriers are parameters, so that the model checker runs the
+//! production code.
 
 use std::ptr::null_mut;
 use std::sync::atomic::Ordering::{self, Acquire, Relaxed, Release, SeqCst};

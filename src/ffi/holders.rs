@@ -61,7 +61,8 @@ pub struct tenure_contenders {
     pub waiters: *const tenure_holder,
     /// Number of waiters.
     pub waiter_count: usize,
-    /// Remaining lock delay in ms.
+    /// Remaining lock delay in ms: the time for which the lock stays unavailable because its
+    /// previous holder lost it.
     pub delay_ms: u64,
 }
 

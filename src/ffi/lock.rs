@@ -65,8 +65,8 @@ pub struct tenure_lock_opts {
     pub reserved0: u32,
     /// TTL in ms, 100 to 86400000. A grant also expires with its session. Default: 10000.
     pub ttl_ms: u64,
-    /// Time for which the lock stays unavailable after this grant is lost, in ms; at most 3600000.
-    /// It does not apply after a release.
+    /// The lock delay: time for which the lock stays unavailable after this grant is lost, in ms;
+    /// at most 3600000. It does not apply after a release.
     pub lock_delay_ms: u64,
     /// Metadata that others see with the holder, at most 1024 bytes.
     pub metadata: tenure_bytes,
@@ -584,8 +584,9 @@ pub unsafe extern "C" fn tenure_session_revoke(
     })
 }
 
-/// Releases another holder's lock by force. The holder relies on its lease until it receives the
-/// `lost` event, so only a delay of at least its TTL guarantees mutual exclusion.
+/// Releases another holder's lock by force. The holder may keep acting until it receives the `lost`
+/// event or its lease expires. Mutual exclusion is therefore guaranteed only if `delay_ms` is at
+/// least the holder's TTL.
 ///
 /// A gate's lease is not reassigned until its holder confirms that the gate is closed, or the lease
 /// expires.

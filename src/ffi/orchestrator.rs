@@ -1,5 +1,9 @@
 //! The maintenance orchestrator: schedules, runs and task handlers. See docs/orchestrator.md.
 //!
+//! A tick is a scheduled time. A run executes a schedule's tasks for one tick and one target: the
+//! whole cluster (a singleton), one node, or a named unit such as a shard group. A worker is a node
+//! that has task handlers, and the driver is the node that currently assigns runs to workers.
+//!
 //! @warning Experimental: this API may change in any release.
 
 use std::ffi::c_char;

@@ -1,4 +1,8 @@
 //! Schedule definitions, and their conversion from C.
+//!
+//! A tick is a scheduled time, and a run executes the schedule's tasks for one tick and one target.
+//! A worker is a node that has task handlers. A budget is a cluster-wide semaphore that limits
+//! concurrent runs.
 
 use std::collections::BTreeMap;
 
@@ -223,16 +227,19 @@ pub struct tenure_schedule {
     pub throttle_window_count: usize,
     /// Maximum byte rate of a run; 0 for no limit.
     pub bytes_per_s: u64,
-    /// Delay after which a tick counts as missed. 0 means none, or 60 s if misfires are skipped.
+    /// Delay after which a tick that has not started counts as missed. 0 means no deadline, except
+    /// that it means 60 s if the misfire policy skips missed ticks.
     pub start_deadline_ms: u64,
     /// Maximum start jitter.
     pub jitter_ms: u64,
     /// Time limit per attempt; 0 for no limit.
     pub max_runtime_ms: u64,
-    /// Duty cycle of a run per mille, 1 to 1000. Default: 1000.
+    /// Share of the time that a run may spend working instead of sleeping, in thousandths: 1 to
+    /// 1000. Default: 1000.
     pub intensity: u32,
-    /// Maximum number of nodes or targets running concurrently: 0 for no limit, or -1 for 1 node or
-    /// any number of targets. Not for singletons. Default: -1.
+    /// Maximum number of nodes or targets running concurrently: 0 for no limit. -1 means one node
+    /// at a time for each-node scope, and no limit for each-target scope. Does not apply to
+    /// singletons. Default: -1.
     pub max_parallel: i32,
     /// For each-node scope: maximum percentage of nodes running concurrently; 0 for no limit.
     pub max_parallel_percent: u32,
@@ -260,8 +267,8 @@ pub struct tenure_schedule {
     pub lease_ms: u32,
     /// Time for a cancelled handler to stop before its run is marked stuck. Default: 30000.
     pub grace_ms: u32,
-    /// Restarts after the run's lease expires, or -1 for 3 if all tasks are idempotent and
-    /// otherwise 0. Default: -1.
+    /// Maximum number of times that a run is restarted after its lease expires. -1 means 3 if all
+    /// tasks are idempotent, and 0 otherwise. Default: -1.
     pub lost_retries: i32,
     /// Minimum worker version.
     pub min_version: u32,

@@ -86,7 +86,8 @@ pub struct tenure_shard_command {
     /// Maximum write pause of the cutover; 0 for the default.
     pub pause_ms: u32,
     /// Whether every replica, including the primary, acknowledges a write only after fsync. If not,
-    /// a replica becomes a learner when its process restarts. Default: true.
+    /// a restarted replica may have lost acknowledged writes, so it leaves the in-sync set until it
+    /// has caught up. Default: true.
     pub durable: bool,
     /// Must be 0.
     pub reserved: [u8; 3],
@@ -98,8 +99,9 @@ pub struct tenure_shard_command {
 /// @param command The command.
 /// @param out_id Receives the ID of the migration that started, or 0. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_UNSAFE if data or availability would be lost; #TENURE_ERR_BUSY if the
-///   migration `err->token` conflicts; #TENURE_ERR_CONFLICT if an affected row changed after
+/// @return #TENURE_ERR_UNSAFE if data or availability would be lost; #TENURE_ERR_BUSY if a
+///   migration in progress conflicts, with its ID in `err->token`; #TENURE_ERR_CONFLICT if an
+///   affected row changed after
 ///   `revision`; #TENURE_ERR_MISUSE; #TENURE_ERR_REFUSED. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]

@@ -119,14 +119,16 @@ pub type tenure_shard_load_fn =
 /// callbacks except `load` and `free` are required.
 ///
 /// Callbacks run on library threads with all signals blocked, 2 MiB of stack and no library lock
-/// held. They are serialized per migration and per group, except that `position`, `acked` and
-/// `drop_shards` may run concurrently with others, and that a call is abandoned a second after its
-/// timeout. They may call the library, but must not close the node or its shards, call longjmp or
-/// exit their thread. Arguments are valid until the callback returns.
+/// held. They are serialized per migration and per group, with two exceptions. First, `position`,
+/// `acked` and `drop_shards` may run concurrently with other callbacks. Second, the library stops
+/// waiting for a call one second after its timeout, so that call may overlap later ones. They may
+/// call the library, but must not close the node or its shards, call longjmp or exit their thread.
+/// Arguments are valid until the callback returns.
 ///
 /// A callback returns #TENURE_OK, #TENURE_ERR_TIMEOUT if it is not ready yet, or another status on
-/// failure. Both are retried, but repeated failures abort a migration. Callbacks must be
-/// idempotent: they may be retried after a crash. An exception or an unknown status counts as
+/// failure. The library retries after a timeout and after a failure, but repeated failures abort a
+/// migration. Callbacks must be idempotent: they may be retried after a crash. An exception or an
+/// unknown status counts as
 /// #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which is
 /// initially empty; the other fields are ignored.
 #[repr(C)]
@@ -221,8 +223,9 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Retries the requests that were rejected with #TENURE_REASON_FROZEN. Each may find its shard
-    /// open, away or frozen again. Called on all replicas of the source group.
+    /// Retries the requests that were rejected with #TENURE_REASON_FROZEN. A retried request may be
+    /// admitted, find that another group now owns the shard, or find the shard frozen again. Called
+    /// on all replicas of the source group.
     pub unpark: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -231,8 +234,8 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Deletes shards that the group does not own, except data copied by a migration with an ID
-    /// above `upto`.
+    /// Deletes the data of shards that the group does not own. `upto` is a migration ID: keep any
+    /// data that a later migration has copied here.
     pub drop_shards: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,

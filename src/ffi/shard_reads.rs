@@ -1,4 +1,8 @@
 //! Reads from replicas, using the read-index protocol.
+//!
+//! A replica asks the primary for its current log position, the read index. Once the replica has
+//! applied the log up to that position, it has every write that was acknowledged before it asked.
+//! The host carries these requests and responses over its own connections.
 
 use std::ffi::c_char;
 use std::time::Duration;

@@ -1,6 +1,11 @@
 //! Replica groups and shards: host callbacks, commands, routing and replica reads. See
 //! docs/shards.md. The write path is in tenure/route.h.
 //!
+//! A shard is a subset of the keys. A group is a set of servers that replicate the same shards; one
+//! of them is its primary. A replica is in sync if it has every acknowledged write. A migration
+//! copies shards to another group, and ends with a cutover: a short write pause during which
+//! ownership changes.
+//!
 //! @warning Experimental: the host callbacks and routing queries will change.
 
 use std::ffi::c_char;
@@ -61,7 +66,8 @@ pub struct tenure_shards_opts {
     pub labels: *const tenure_pair,
     /// Number of labels.
     pub label_count: usize,
-    /// Groups for which the host has data. The data of a group without a replica here is deleted.
+    /// Groups for which the host has data. If the routing table gives this node no replica of a
+    /// listed group, the host receives a call to delete that data.
     pub groups: *const tenure_bytes,
     /// Number of groups.
     pub group_count: usize,
@@ -81,7 +87,8 @@ pub struct tenure_shards_opts {
     pub lag_ms: u64,
     /// Time limit of the `lead` callback. Default: 10000.
     pub lead_ms: u64,
-    /// A node's replicas are replaced after it has no session for this long. Default: 300000.
+    /// A node's replicas are replaced once the node has been without a session for this long.
+    /// Default: 300000.
     pub replace_after_ms: u64,
     /// Interval of load reports and rebalancing. Default: 30000.
     pub balance_ms: u64,

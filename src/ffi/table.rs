@@ -2,13 +2,14 @@
 //! memory accesses.
 //!
 //! A handle is `generation:31 | type:8 | slot:24`, and must equal the handle stored in its slot.
-//! Each reuse increments the slot's generation, and the slot is retired before it wraps, so handles
-//! are never reissued.
+//! Each reuse increments the slot's generation. A slot is taken out of use before its generation
+//! would wrap, so handles are never reissued.
 //!
 //! Lookups take no lock and write no shared cache line: the caller publishes the object's address
 //! in a per-thread hazard slot, then checks that the object is still linked. Freeing unlinks the
-//! object and destroys it once no hazard slot refers to it, which is at the latest when its last
-//! call returns, or one call later without membarrier(2). `hazard.rs` implements the protocol.
+//! object and destroys it once no hazard slot refers to it. That happens at the latest when the
+//! last call that uses the object returns. If membarrier(2) is unavailable, it can happen one call
+//! later. `hazard.rs` implements the protocol.
 
 use std::cell::{Cell, UnsafeCell};
 use std::marker::PhantomData;

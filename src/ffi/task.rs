@@ -1,4 +1,7 @@
 //! Task handlers, and the calls that a handler makes on its task.
+//!
+//! An attempt is one node's execution of a run, with its own lease and fencing token. A try is one
+//! call of a task's handler within an attempt; a retry after a failure is a new try.
 
 use std::ffi::{c_char, c_void};
 use std::sync::Arc;
@@ -134,7 +137,8 @@ pub struct tenure_task_info {
     pub name: tenure_bytes,
     /// `schedule/target/tick`, the same for all attempts.
     pub idempotency_key: tenure_bytes,
-    /// Parameters of the request, else of the task, else of the schedule.
+    /// Handler parameters: those of the run request if it has any, otherwise the task's, otherwise
+    /// the schedule's.
     pub params: tenure_bytes,
 }
 

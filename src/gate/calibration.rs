@@ -1,5 +1,9 @@
 //! Calibration of the CPU's time stamp counter (TSC) against CLOCK_BOOTTIME.
 //!
+//! A gate can check its deadlines against the TSC, which is cheaper to read than a kernel clock.
+//! The *publisher* ([`super::Publisher`]), which writes those deadlines, needs the TSC's rate to
+//! convert them. In this file, a *tick* is one TSC increment, and BOOTTIME is CLOCK_BOOTTIME.
+//!
 //! The TSC rate is measured over a baseline period and confirmed by a later sample before use.
 //! Every subsequent sample is checked against CLOCK_BOOTTIME. One mismatch permanently disables the
 //! TSC for that gate.
@@ -18,7 +22,8 @@ pub struct TscPair {
 /// The publisher's time sample: the two clocks that measure a lease, plus the TSC if it is in use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockReading {
-    /// BOOTTIME and RAW.
+    /// Readings of CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW. The first also counts time spent
+    /// suspended, and the second is not adjusted by NTP.
     pub moment: Moment,
     /// TSC values that bracket the BOOTTIME reading.
     pub tsc: Option<TscPair>,
@@ -90,15 +95,17 @@ const CONFIRM_NS: u64 = 5_000_000;
 const WIDTH_MAX: u64 = 20_000;
 /// Plausible TSC rates, 0.1 to 16 GHz, in ticks per 2^32 ns.
 const RATES: std::ops::Range<u64> = (1 << 32) / 10..16 << 32;
-/// Safety margin for the unserialized TSC read on the fast path and for skew between CPUs.
+/// Safety margin subtracted from TSC deadlines. A writer's TSC read is not serialized, so the CPU
+/// may execute it early. The TSCs of different CPUs may also differ slightly.
 pub(super) const GUARD_NS: u64 = 20_000;
 
 /// The measured TSC rate, valid while the TSC agrees with CLOCK_BOOTTIME.
 #[derive(Debug, Default)]
 pub(super) struct TscCalibration {
     base: Option<(u64, u64)>,
-    /// Reference sample for drift checks. It advances at most every [`CONFIRM_NS`]; otherwise slow
-    /// drift could stay within the tolerance of each short interval.
+    /// The `(TSC, BOOTTIME)` sample that the next sample is compared with. It is replaced at most
+    /// once per [`CONFIRM_NS`]. Every comparison has a fixed tolerance, so comparing samples that
+    /// are closer together could hide a slow drift.
     last: Option<(u64, u64)>,
     /// Ticks per 2^32 ns, or 0 if not yet measured.
     rate: u64,

@@ -1,5 +1,13 @@
 //! Memory layout of a gate. `include/tenure/permit.h` mirrors it field by field, and
 //! `tests/integration/gate/inline_header.rs` checks that the two match.
+//!
+//! The *cell* ([`GateCell`]) holds the gate's epoch and deadlines. The *publisher*
+//! ([`super::Publisher`]) stores them, and *writers*, the host's threads, read them for every
+//! write. The cell is followed by one *slot* of permit counters per thread. The *fast path* is the
+//! inline C code in `permit.h`, and the *slow path* is the library code that it falls back to.
+//!
+//! A *closed* gate rejects writes but may reopen. Only [`mode::SHUT`], [`mode::WIPED`] and the
+//! denial reasons that correspond to them are permanent.
 
 use super::platform::{AtomicWord, NativePlatform, Platform};
 
@@ -63,14 +71,14 @@ pub enum DenialReason {
     Superseded = 3,
     /// The gate is draining, or has been drained, for a switchover.
     Draining = 4,
-    /// The clocks disagree, or the publisher did not refresh the deadline within the refresh
-    /// window.
+    /// The clocks disagree, or the publisher did not refresh the deadline within the refresh window
+    /// (`gate.refresh_window_ms`).
     Clock = 5,
     /// The library stopped after an internal failure, so the lease state is unknown.
     Poisoned = 6,
     /// This process is a forked child of the process that created the gate.
     Forked = 7,
-    /// The gate was closed.
+    /// The host has shut the gate down permanently.
     Closed = 8,
     /// The machine was suspended, and no lease has been granted since.
     Suspended = 9,
@@ -157,16 +165,18 @@ impl WriteClass {
 }
 
 /// Deadlines for one clock source. A deadline `d` is valid at `now` if and only if
-/// `d - now < limit` in wrapping unsigned arithmetic. This one comparison fails if the deadline has
-/// passed, if it is [`NEVER`], or if the clock has jumped back by more than `limit`.
+/// `d - now < limit` in wrapping unsigned arithmetic. This one comparison covers three cases,
+/// because each makes the difference too large: the deadline has passed (the subtraction wraps),
+/// the deadline is [`NEVER`], or the clock has jumped back by more than `limit`.
 #[repr(C)]
 #[derive(Debug)]
 pub struct DeadlineWindow<P: Platform = NativePlatform> {
     /// Admission deadline: the last instant at which a new write is admitted.
     pub soft: P::U64,
-    /// Fast-path deadline: the last instant at which the inline C code may confirm a write. It is
-    /// well before `last`. Later writes take the slow path, which records the remaining margin, so
-    /// only writes close to the deadline pay for that measurement.
+    /// Fast-path deadline: the last instant at which the inline C code may confirm a write, that
+    /// is, allow it to be acknowledged. It is well before `last`. Later writes take the slow path,
+    /// which records the remaining margin, so only writes close to the deadline pay for that
+    /// measurement.
     pub hard: P::U64,
     /// Upper bound on how far in the future a valid deadline can be.
     pub limit: P::U64,
@@ -202,10 +212,12 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub fenced: P::U32,
     /// Why the publisher closed the gate ([`DenialReason`]), or 0 while it is open.
     pub reason: P::U32,
-    /// Sequence number of the last drain that observed zero permits in flight.
+    /// Sequence number of the last drain that observed zero permits in flight. The current drain
+    /// has no writes left to wait for once this equals `drain`.
     pub idle: P::U32,
-    /// Admission deadline in CLOCK_BOOTTIME, not capped by the refresh window. A rejection before
-    /// this time means that a refresh was missed, and is reported as `clock` instead of `expired`.
+    /// Admission deadline in CLOCK_BOOTTIME, not capped by the refresh window. If a write is
+    /// rejected before this time, the lease is still valid, so the publisher must have missed a
+    /// refresh. The denial reason is then `clock` instead of `expired`.
     pub lease_end: P::U64,
     /// Address of the injected clock, or 0.
     pub injected: P::U64,
@@ -219,8 +231,8 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub uncertain: P::U64,
 }
 
-/// Permit counters for one thread and one phase of the gate. Only the owning thread writes
-/// `entered` and `left`.
+/// One of a thread's two sets of permit counters. The sets are called *phases*; see
+/// [`CounterSlot`]. Only the owning thread writes `entered` and `left`.
 #[repr(C, align(64))]
 #[derive(Debug)]
 pub struct PermitCounters<P: Platform = NativePlatform> {
@@ -231,7 +243,8 @@ pub struct PermitCounters<P: Platform = NativePlatform> {
     /// Permits finished by other threads.
     pub left_remote: P::U64,
     /// Bitwise complement of the smallest deadline margin of any write confirmed on the slow path,
-    /// in BOOTTIME nanoseconds. 0 means no sample yet.
+    /// in BOOTTIME nanoseconds. The margin is the time that was left until the completion deadline.
+    /// Storing the complement lets zeroed memory mean "no sample yet".
     pub closest: P::U64,
 }
 

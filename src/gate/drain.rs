@@ -1,5 +1,8 @@
 //! Waiting for in-flight writes. A drain stops admission and waits for all writes. A grace period
 //! waits only for existing writes and keeps admitting new ones.
+//!
+//! Each thread counts its permits in its own *slot*. A waiter polls the sum of all slots: it first
+//! spins, then yields, and finally sleeps between polls.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::fence;
@@ -10,8 +13,9 @@ use super::permit::GateRef;
 use super::{platform, protocol, stats, threads};
 use crate::base::{Error, Result, Status};
 
-/// Spin budget in slot reads, equal to a few hundred microseconds. Most writes finish within this
-/// time, and a thread that yields may not be rescheduled for milliseconds.
+/// Number of slot reads to spend spinning, which take a few hundred microseconds. Most writes
+/// finish within this time. Yielding right away would be slower, because a thread that yields may
+/// not be rescheduled for milliseconds.
 const SPINS: u32 = 50_000;
 /// Number of polls after the spin phase that yield the CPU to writers.
 const YIELDS: u32 = 1_000;

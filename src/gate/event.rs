@@ -1,4 +1,5 @@
-//! Gate events. The publisher reports each change once, and never from a writer's thread.
+//! Gate events. The *publisher* ([`super::Publisher`]) tracks a gate's lease. It reports each
+//! change once, and never from a writer's thread.
 
 use std::fmt;
 
@@ -23,7 +24,7 @@ pub enum GateEvent {
         /// Time until the lease expires, in nanoseconds.
         remaining_ns: u64,
     },
-    /// The gate was open or draining, and has now closed.
+    /// The gate was open or draining, and has lost its lease. It now rejects writes.
     Lost {
         /// The lost lease's epoch.
         epoch: u64,

@@ -1,4 +1,8 @@
 //! A gate's lease, and the messages that grant and renew it.
+//!
+//! A *controller* is an external service that chooses the primary and renews its lease with
+//! heartbeats. Each heartbeat echoes a *nonce*, a random number that the gate issued earlier. The
+//! TTL counts from the nonce's issue time, so a delayed heartbeat cannot prolong the lease.
 
 use super::cell::DenialReason;
 use crate::base::Moment;
@@ -7,12 +11,14 @@ use crate::base::Moment;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lease {
     pub(super) epoch: u64,
-    /// Expiry time on each clock. The lease expires as soon as either clock reaches it.
+    /// Expiry time on two clocks, CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW. The lease expires as soon
+    /// as either clock reaches it.
     pub(super) expiry: Moment,
     /// TTL of the latest grant, less the clock drift allowance. It counts from the time the request
     /// was sent.
     pub(super) ttl_ns: u64,
-    /// Drain budget: new writes are rejected for this long before expiry.
+    /// Drain budget: new writes are rejected for this long before expiry, so that writes in flight
+    /// have time to finish within the lease.
     pub(super) budget_ns: u64,
     pub(super) at_risk_reported: bool,
 }

@@ -1,4 +1,9 @@
 //! Lease transitions of a gate: grant, renewal, loss, drain and close.
+//!
+//! These are methods of the [`Publisher`], which tracks the lease and stores its deadlines where
+//! writers can read them. A gate that *closes* rejects writes until a later grant reopens it. Only
+//! [`Publisher::close`] and [`Publisher::poison`] are permanent. For heartbeat *nonces*, see the
+//! `nonces` module.
 
 use crate::base::mutant::mutant;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -298,7 +303,8 @@ impl Publisher {
     pub fn begin_drain(&mut self, now: Moment, events: &mut Vec<GateEvent>) -> Result<()> {
         self.check_alive()?;
         if self.draining.is_none() {
-            // Skip 0 on wraparound: it is the initial value of `idle`.
+            // Give this drain a new sequence number. Skip 0 on wraparound: `idle` starts at 0, so a
+            // drain with that number could look complete from the start.
             let drain = &self.cell.shared().drain;
             drain.store(drain.load(Relaxed).wrapping_add(1).max(1), Release);
             self.draining = Some((now, self.lease.map_or(0, |lease| lease.epoch)));
@@ -325,8 +331,9 @@ impl Publisher {
             return Err(Error::new(Status::Misuse, "no drain is in progress"));
         };
         let cell = self.cell.shared();
-        // No permits are issued during a drain, so one idle observation is final. A nonzero count
-        // after that comes from a writer that is being rejected.
+        // No permits are issued during a drain, so the drain is complete once `wait_idle` has seen
+        // zero permits in flight. The count can still be nonzero here, because a writer increments
+        // it briefly before being rejected.
         let idle = cell.idle.load(Acquire) == cell.drain.load(Relaxed);
         let in_flight = self.cell.in_flight();
         if in_flight != 0 && !idle && !mutant!("drain-without-waiting") {

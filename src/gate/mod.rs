@@ -18,11 +18,13 @@
 //! switchover, a drain stops admission and waits for all outstanding permits.
 //!
 //! # Why it is safe
-//! - The holder starts its TTL timer before the issuer does, and shortens the TTL by the maximum
-//!   clock drift. The lease therefore expires on the holder first.
+//! - The holder starts its TTL timer before the lease's issuer (the ledger or a controller) does,
+//!   and shortens the TTL by the maximum clock drift. The lease therefore expires on the holder
+//!   first.
 //! - Writers read the clock themselves, so expiry does not depend on another thread running.
 //! - A published deadline is never more than one refresh window (`gate.refresh_window_ms`) ahead.
-//!   The gate closes if the node's keeper thread stops calling [`Publisher::tick`].
+//!   The node's background thread, the *keeper*, moves it forward by calling [`Publisher::tick`].
+//!   If those calls stop, the deadline passes and the gate closes.
 //! - An epoch is persisted before the gate opens with it, and lower epochs are rejected.
 //!
 //! The unsafe options in [`GateOptions`] weaken these guarantees. The gate controls only admission

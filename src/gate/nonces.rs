@@ -1,4 +1,5 @@
-//! Heartbeat nonces.
+//! Heartbeat nonces. A *heartbeat* is a message with which an external controller grants or renews
+//! a gate's lease. A *nonce* is a random number that the gate sends to the controller beforehand.
 //!
 //! If the TTL counted from receipt, a delayed heartbeat could renew a lease that the controller
 //! already considers expired. Instead, each heartbeat echoes a nonce issued by this gate, and the

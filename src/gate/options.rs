@@ -54,7 +54,8 @@ impl std::fmt::Display for GateMode {
 pub enum ClockPolicy {
     /// CLOCK_BOOTTIME.
     Boottime,
-    /// Unsafe option: the TSC, with a fallback to BOOTTIME if the two disagree.
+    /// Unsafe option: the CPU's time stamp counter (TSC), with a fallback to BOOTTIME if the two
+    /// disagree.
     Tsc,
 }
 
@@ -69,11 +70,11 @@ pub struct GateOptions {
     pub ttl_min_ns: u64,
     /// Maximum heartbeat TTL. A heartbeat with a longer TTL is rejected.
     pub ttl_max_ns: u64,
-    /// Refresh window. The gate closes if the publisher does not refresh its deadline within this
-    /// time.
+    /// Refresh window. The gate stops admitting writes if the library's background thread does not
+    /// refresh the gate's deadline within this time.
     pub refresh_window_ns: u64,
-    /// New writes are rejected for this long before the lease expires. `None` means a tenth of the
-    /// TTL.
+    /// New writes are rejected for this long before the lease expires, so that writes in flight
+    /// have time to finish. `None` means a tenth of the TTL.
     pub drain_budget_ns: Option<u64>,
     /// Maximum epoch increase accepted from a heartbeat or from a report of another holder.
     pub epoch_jump_max: u64,

@@ -115,7 +115,8 @@ pub struct RawPermit {
     cell: *const GateCell,
     /// The epoch to store with the write, or 0 if it was admitted without a lease.
     pub epoch: u64,
-    /// Offset of the counters that track this permit, or 0 if it is untracked.
+    /// Byte offset, within the gate's memory, of the counters that track this permit. 0 means that
+    /// the permit is untracked, so a drain does not wait for it.
     pub slot: u32,
     /// The [`mode`] in which the permit was issued, or 0 after it is released.
     pub mode: u32,

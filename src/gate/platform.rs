@@ -1,4 +1,5 @@
-//! Abstraction over atomics and barriers, so that the model checker runs the production code.
+//! Abstraction over atomics and barriers, so that the model checker (loom, in `model_test`) runs
+//! the production code of the `protocol` module.
 
 #![allow(unsafe_code)]
 
@@ -81,8 +82,9 @@ pub trait Platform: Send + Sync + 'static {
     type U32: AtomicWord<u32>;
     /// 64-bit atomic.
     type U64: AtomicWord<u64>;
-    /// Compiler barrier between a writer's counter increment and its deadline load. The drain's
-    /// process-wide barrier provides the CPU ordering.
+    /// Compiler barrier between a writer's counter increment and its deadline load. It does not
+    /// stop the CPU from reordering the two. The draining thread takes care of that, by forcing a
+    /// memory barrier on every thread with membarrier(2).
     fn light_barrier();
     /// Full memory fence. Writers use it when no process-wide barrier is available.
     fn full_fence();

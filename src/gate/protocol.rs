@@ -1,6 +1,10 @@
 //! Lock-free synchronization between writers and the publisher. The inline functions in
 //! `include/tenure/permit.h` implement the same protocol.
 //!
+//! A *writer* is a host thread that takes a permit and counts it in its own counters. The
+//! *publisher* ([`super::Publisher`]) stores the lease's epoch and deadlines. A *drain* stops
+//! admission and waits until the counters show no write in flight.
+//!
 //! A drain must not miss an admitted write, and a write must not be confirmed (allowed to be
 //! acknowledged) against another epoch's deadline. Four ordering rules ensure this without a lock
 //! on the write path:
@@ -14,10 +18,13 @@
 //!   the deadline either belongs to that epoch or is cleared.
 //! - `finish` computes the verdict *before* it counts the write as finished, so no write is
 //!   confirmed after a drain completes.
-//! - `grace` is an RCU-style grace period. It waits for the two counter phases in turn, while new
-//!   permits are counted in the other phase, so new writes cannot starve it.
+//! - `grace` is an RCU-style grace period: it waits for existing permits without stopping
+//!   admission. Each thread has two sets of counters, called *phases*. `grace` waits for each phase
+//!   in turn to empty. New permits are meanwhile counted in the other phase, so they cannot starve
+//!   it.
 //!
-//! `model_test` violates each rule with a mutant and verifies that the model checker detects it.
+//! `model_test` violates each rule with a mutant (a deliberate bug) and verifies that the model
+//! checker detects it.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
@@ -188,7 +195,8 @@ pub(super) fn grace<P: Platform, E>(
     let next = previous ^ PHASE;
     // Make the increments of all outstanding permits visible to this thread.
     barrier()?;
-    // A slow writer may have read `next` before the previous phase flip and incremented it since.
+    // The inactive phase, `next`, may not be empty. A slow writer may have selected it before an
+    // earlier grace period flipped the phase, and counted its permit there only afterwards.
     if !P::is_enabled(GateMutant::NoFirstWait) {
         wait_idle(next)?;
     }

@@ -1,5 +1,11 @@
 //! The publisher tracks this node's lease and writes its deadlines to the gate's cell. It takes the
 //! time as an argument, persists epochs through a trait, and returns state changes as events.
+//!
+//! The *cell* is the shared memory that writers check for every write. It holds an *admission*
+//! deadline for starting a write, and a later one for *confirming* it (allowing it to be
+//! acknowledged). Neither is published more than one *refresh window* ahead, so the owner must call
+//! [`Publisher::tick`] periodically to move them forward. The deadlines are in CLOCK_BOOTTIME and,
+//! optionally, in ticks of the CPU's time stamp counter (TSC).
 
 use crate::base::mutant::mutant;
 use std::sync::Arc;
@@ -24,8 +30,8 @@ const MS: u64 = 1_000_000;
 /// which may run slow between refreshes: the kernel can slew CLOCK_BOOTTIME by up to 10% plus
 /// 500 ppm.
 const SLEW_DIVISOR: u64 = 8;
-/// In the last 1/4 of a published window, writes finish on the slow path, which records their
-/// margin.
+/// In the last 1/4 of a published window, writes finish in the library (the slow path) instead of
+/// the inline C code. The slow path records how close they came to the deadline.
 const SLOW_PATH_DIVISOR: u64 = 4;
 /// Minimum interval between rejection summaries.
 const SUMMARY_INTERVAL_NS: u64 = 1_000 * MS;
@@ -325,8 +331,9 @@ impl Publisher {
         let guarded = |ns: u64| ns - ns / SLEW_DIVISOR;
         let capped = |ns: u64| ns.min(self.options.refresh_window_ns);
         let (admit_ns, confirm_ns) = (guarded(admission), guarded(remaining));
-        // The TSC safety margin can close the gate slightly early. Subtract it here too, so that
-        // lease expiry is reported as `expired` instead of `clock`.
+        // A write that is rejected before `lease_end` is reported as `clock` (a missed refresh).
+        // TSC deadlines have a safety margin and so pass slightly early. Move `lease_end` earlier
+        // too, so that an ordinary expiry is still reported as `expired`.
         let lease_end =
             now.moment.boottime_ns.saturating_add(admit_ns.saturating_sub(admit_ns / 256 + MS));
         self.cell.shared().lease_end.store(lease_end, Relaxed);
@@ -395,8 +402,9 @@ impl Publisher {
             (Some(_), _) => mode::SHUT,
             (_, GateMode::Disabled) => mode::DISABLED,
             (_, GateMode::LogOnly) => mode::LOG_ONLY,
-            // `start_open` permits have epoch 0, so the inline fast path could not distinguish
-            // their gate from wiped memory.
+            // `start_open` needs the slow path because its permits have epoch 0. A cell that was
+            // zeroed by a fork also has epoch 0, and the inline C code could not tell the two
+            // apart.
             _ if self.needs_memory_fence || self.injected || self.start_open => mode::LIBRARY,
             _ if self.tsc_live => mode::TSC,
             _ => mode::BOOTTIME,

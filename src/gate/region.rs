@@ -1,5 +1,9 @@
 //! Gate memory: one private mapping per gate, zeroed in forked children and never unmapped.
 //!
+//! A mapping starts with the *cell* (the gate's epoch and deadlines), which is followed by one
+//! *slot* of permit counters per thread. Threads beyond the first [`SLOTS`] share extra slots,
+//! called *stripes*. An all-zero cell rejects every write.
+//!
 //! A child must not inherit an open gate. MADV_WIPEONFORK (Linux 4.14) zeroes the mapping after
 //! both fork(2) and clone(2). Older kernels lack it, and some emulated kernels accept it but ignore
 //! it, so a `pthread_atfork` handler also zeroes every cell before fork(2) returns in the child.

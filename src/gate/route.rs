@@ -1,10 +1,13 @@
 //! Lock-free routing table: one atomic `u64` per shard holds its gate index, state and version.
-//! `include/tenure/route.h` mirrors the layout and the protocol.
+//! `include/tenure/route.h` mirrors the layout and the protocol. A *group* is a primary and its
+//! replicas. All shards of a group use the same gate.
 //!
 //! A shard migration must stop writes to one shard without closing the gate that the shard shares
 //! with others. A writer loads the shard's entry, takes a permit from the gate in that entry, and
-//! reloads the entry. The write is admitted if the entry is unchanged. The publisher updates the
-//! entry and then waits for a grace period ([`GateRef::grace`]).
+//! reloads the entry. The write is admitted if the entry is unchanged. To stop writes, the
+//! [`RoutePublisher`] updates the entry. Its caller then waits for a *grace period*
+//! ([`GateRef::grace`]), which lasts until all permits that were outstanding at its start have
+//! finished.
 //!
 //! This is safe because the writer takes its permit before the reload. Either the grace period
 //! waits for that permit, or the reload sees the new entry.
@@ -23,7 +26,8 @@ use crate::base::{Error, Result, Status};
 pub const ROUTED_GATES: usize = 4096;
 /// Width of the gate index in a routing entry, in bits.
 pub const ROUTE_GATE_BITS: u32 = 30;
-/// Number of version bits in a read stamp.
+/// Number of low bits that hold the entry's version in a *stamp*, the value that
+/// [`RouteRef::check`] returns. The remaining bits hold the gate's epoch.
 const STAMP_BITS: u32 = 24;
 const GATE_MASK: u64 = (1 << ROUTE_GATE_BITS) - 1;
 
@@ -194,8 +198,8 @@ impl RouteRef {
     }
 }
 
-/// Combines the entry's version with the gate's epoch. Both are needed: either can change while the
-/// other ends up at its previous value.
+/// Combines the entry's version with the gate's epoch. Both are needed. A shard can migrate away
+/// and back under the same epoch, and the epoch can change without any change to the entry.
 fn stamp(word: u64, epoch: u64) -> u64 {
     epoch << STAMP_BITS | (word >> 32) & ((1 << STAMP_BITS) - 1)
 }

@@ -1,6 +1,10 @@
 //! Full implementations of enter, check, finish and leave, covering every mode, clock and write
 //! class. Rust calls them directly. The inline functions in `tenure/permit.h` call them when the
 //! fast path does not apply. Rejections are counted only here.
+//!
+//! The *cell* is the gate's shared memory. The *publisher* ([`super::Publisher`]) stores the epoch
+//! and deadlines in it. A permit is normally counted in its thread's *slot*. An *untracked* permit
+//! (`slot == 0`) is not counted, so a drain does not wait for it.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
@@ -65,7 +69,8 @@ pub fn enter_slow(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialR
             needs_memory_fence,
             &clock,
         ) {
-            // Releasing a shared slot needs an atomic increment, which the inline fast path lacks.
+            // Releasing a shared slot needs an atomic increment, which the inline C code cannot do.
+            // `LIBRARY` mode makes it call the library to finish this permit.
             let mode = if region::is_owned(offset) { cell_mode } else { mode::LIBRARY };
             return Ok(RawPermit::counted(cell, epoch, offset, mode));
         }
@@ -189,7 +194,8 @@ fn margin(shared: &GateCell, permit: &RawPermit) -> Option<u64> {
     }
 }
 
-/// Records the minimum margin. Concurrent updates can lose a sample, which is acceptable for a
+/// Records the minimum margin. The counter holds the margin's bitwise complement, so a larger value
+/// means a smaller margin. Concurrent updates can lose a sample, which is acceptable for a
 /// statistic.
 fn record_margin(counters: &PermitCounters, margin: Option<u64>) {
     if let Some(closeness) = margin.map(|m| !m).filter(|c| *c > counters.closest.load(Relaxed)) {

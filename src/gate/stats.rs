@@ -104,16 +104,17 @@ pub struct GateStatus {
     pub min_remaining_us: Option<u64>,
     /// Like `min_remaining_us`, for the last one to two minutes.
     pub recent_min_remaining_us: Option<u64>,
-    /// Minimum time between confirming a write and its published deadline, in microseconds. It is
-    /// at most one refresh window. `None` if no write was sampled. Writes that finish through
-    /// `tenure/permit.h` are sampled only in the last quarter of the window, and writes checked
-    /// against the TSC are never sampled.
+    /// Smallest time that any write had left until its deadline when it finished, in microseconds.
+    /// Deadlines are at most `gate.refresh_window_ms` ahead, which bounds this value. `None` if no
+    /// write was sampled. Writes that finish through `tenure/permit.h` are sampled only in the last
+    /// quarter of the window, and writes checked against the TSC are never sampled.
     pub min_margin_us: Option<u64>,
     /// Longest interval between two refreshes while the gate was open, in microseconds.
     pub longest_gap_us: u64,
 }
 
-/// Iterates over all threads' counters for one phase.
+/// Iterates over one of the two sets of counters that each thread has. `phase` selects the set (0
+/// or [`PHASE`]), and is unrelated to [`GatePhase`].
 fn counters_of(cell: GateRef, phase: u32) -> impl Iterator<Item = &'static PermitCounters> {
     let slots = threads::highest().min((SLOTS + STRIPES) as u32);
     (1..=slots).map(move |index| region::counters(cell, region::offset_of(index) + phase))

@@ -1,9 +1,11 @@
-//! Assigns each thread an index that selects its counter slot in every gate.
+//! Assigns each thread an index that selects its counter slot in every gate. A *slot* holds a
+//! thread's permit counters. When all [`SLOTS`] are taken, further threads share extra slots,
+//! called *stripes*.
 //!
 //! An index is reused only after the kernel confirms that its owner has exited. A thread-exit hook
-//! would release it too early: the host's own exit hooks may run later and still write, using the
-//! index cached in the C header's thread-local variable. The table is lock-free because a forked
-//! child could inherit a held lock.
+//! would release the index too early. The host's own exit hooks may run after ours and still take
+//! permits, using the index that the C header caches in a thread-local variable. The table is
+//! lock-free because a forked child could inherit a held lock.
 
 #![allow(unsafe_code)]
 
@@ -18,8 +20,9 @@ use super::cell::{SLOTS, STRIPES};
 type IndexOwner = u64;
 /// Marks an index that is never reassigned.
 const RETIRED: u32 = u32::MAX;
-/// Number of owners that each claim probes for liveness. Two would be enough to keep up with thread
-/// churn.
+/// Number of assigned indices that a new thread checks for an exited owner before it takes an
+/// unused index. Two would be enough to keep up with thread churn. If no unused index is left, the
+/// thread checks all of them.
 const PROBES: usize = 4;
 
 struct ThreadTable {
@@ -81,8 +84,8 @@ impl ThreadTable {
         }
     }
 
-    /// Retires every index after a fork. The surviving thread may have cached its index, and the
-    /// table cannot identify which one.
+    /// Retires every index after a fork. The thread that called fork may still use its cached
+    /// index. It has a new thread ID in the child, so the table cannot tell which index that is.
     fn retire_all(&self) {
         for owner in &self.owners[..self.assigned.load(Acquire).min(SLOTS)] {
             owner.store(u64::from(RETIRED), SeqCst);

@@ -26,8 +26,9 @@ impl Request {
     /// Returns whether the request is idempotent: applying it twice gives the same state and the
     /// same outcome.
     pub fn is_idempotent(&self) -> bool {
-        // Sequenced requests are deduplicated by their session. An unsequenced release is not
-        // idempotent: the retry changes nothing, but wrongly reports that the lock was not held.
+        // A request with a nonzero sequence number is deduplicated by its session. A release
+        // without a sequence number is not idempotent: the retry changes nothing, but wrongly
+        // reports that the lock was not held.
         self.seq != 0
             || match &self.op {
                 Op::OpenSession { .. }

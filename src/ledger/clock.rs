@@ -1,20 +1,21 @@
 //! The ledger clock: a replicated, monotonic measure of elapsed time.
 //!
 //! All replicas must expire a lease at the same log entry, so none of them can consult a local
-//! clock. Instead, the proposer puts a [`Stamp`] from its own monotonic clock into every entry, and
-//! each replica derives the ledger clock from the stamps:
+//! clock. Instead, the *proposer* (the process that creates the log entry; in a cluster, the Raft
+//! leader) puts a [`Stamp`] from its own monotonic clock into every entry, and each replica derives
+//! the ledger clock from the stamps:
 //!
-//! 1. If a stamp has the same term and process as the previous one, the clock advances by their
-//!    difference, clamped to `Params::max_step_ms`.
-//! 2. Otherwise the two stamps are not comparable. The new stamp becomes the anchor for the next
-//!    step, and the clock does not advance.
+//! 1. If a stamp has the same term and process as the previous stamp, the clock advances by the
+//!    difference between the two. This *step* is clamped to `Params::max_step_ms`.
+//! 2. Otherwise the two stamps are not comparable. The new stamp becomes the *anchor*, from which
+//!    the next step is measured, and the clock does not advance.
 //! 3. A stamp whose term differs from the term of its log entry is ignored.
 //!
 //! The clock counts only time that a proposer has measured, so it can fall behind real time but
-//! never runs faster than the proposer's clock. Holders allow for that clock running up to 1% fast,
-//! so a lease may expire late, but never before its holder's deadline. In particular, a leader
-//! change shortens no lease, and a bad stamp or a suspended leader advances the clock by at most
-//! `max_step_ms`.
+//! never runs faster than the proposer's clock. A lease holder shortens its own deadline to allow
+//! for the proposer's clock running up to 1% fast. The ledger may therefore expire a lease late,
+//! but never before the holder's deadline. In particular, a leader change shortens no lease, and a
+//! bad stamp or a suspended leader advances the clock by at most `max_step_ms`.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::mutant::mutant;
@@ -26,8 +27,9 @@ pub(super) const ROUNDING_MARGIN_MS: u64 = 1;
 
 /// A timestamp from the proposer's clock, which drives the ledger clock ([`ReplicatedClock`]).
 ///
-/// The proposer's clock is a running sum. Each step adds the elapsed time according to
-/// `CLOCK_MONOTONIC` or `CLOCK_MONOTONIC_RAW`, whichever is smaller.
+/// The proposer's clock is a running sum. Each reading adds the time elapsed since the previous
+/// reading, according to `CLOCK_MONOTONIC` (which NTP can speed up) or `CLOCK_MONOTONIC_RAW` (which
+/// NTP does not adjust), whichever is smaller. The sum thus never runs faster than either clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Stamp {
     /// The Raft term in which the stamp was taken.
@@ -48,7 +50,8 @@ pub struct LedgerTime {
 }
 
 /// Identifies a period during which the ledger clock counted all elapsed time. An unknown amount of
-/// real time passes between two such periods. Identifiers are never reused.
+/// real time passes between two such periods. A new period starts when the term or the proposing
+/// process changes, or when a step is clamped. Identifiers are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockPeriod {
     term: u64,

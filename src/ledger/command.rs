@@ -62,8 +62,9 @@ pub enum RenewalMode {
     Session,
     /// Only [`Op::Renew`] renews the grant. The grant still cannot outlive its session.
     Manual,
-    /// Like `Session`, but for a gate's lease. If the lease is revoked, the ledger does not
-    /// reassign it until the holder releases it or it expires.
+    /// Like `Session`, but for a gate's lease. If the lease is revoked, the gate may still be
+    /// admitting writes. The ledger therefore reassigns the lease only after the holder has
+    /// released it or it has expired.
     Gate,
 }
 
@@ -107,8 +108,8 @@ pub type WaitLimit = Option<u64>;
 pub enum Op {
     /// Opens a session. If a live session has the same secret, returns that session instead.
     OpenSession {
-        /// The session's secret: a random value chosen by the caller. It also makes the operation
-        /// idempotent.
+        /// The session's secret: a random value chosen by the caller. Presenting it later proves
+        /// ownership of the session. It also makes this operation idempotent.
         secret: u128,
         /// Human-readable session name: a node ID.
         name: String,
@@ -178,7 +179,7 @@ pub enum Op {
         /// The lock-delay to apply, in ms; `None` uses the grant's own lock-delay.
         delay_ms: Option<u32>,
     },
-    /// A no-op that only advances the ledger clock.
+    /// A no-op that only advances the ledger clock. Unrelated to the ticks of a schedule.
     Tick,
     /// Requests that the holders of a lock release it. Each holder is notified with
     /// [`super::event::Event::RevokeRequested`].
@@ -203,8 +204,8 @@ pub enum Op {
         /// The new metadata.
         metadata: Vec<u8>,
     },
-    /// Opens a session that supersedes a live one. The caller proves ownership of the old session
-    /// by presenting its secret.
+    /// Session takeover: opens a new session and terminates a live one, typically after a process
+    /// restart. The caller proves ownership of the old session by presenting its secret.
     TakeOver {
         /// The old session's secret.
         old_secret: u128,

@@ -66,8 +66,8 @@ pub trait Component: Send {
         true
     }
 
-    /// Returns the feature level that introduced the operation. A cluster proposes the operation
-    /// only after all members support this level.
+    /// Returns the feature level (the version of the replicated feature set) that introduced the
+    /// operation. A cluster proposes the operation only after all members support this level.
     fn feature_level(_op: &Self::Op) -> FeatureLevel
     where
         Self: Sized,
@@ -153,8 +153,8 @@ pub trait Component: Send {
     /// Removes references to a session that the current operation has terminated.
     ///
     /// This cannot be deferred to [`Component::expire`]. The timing of the next `expire` call is
-    /// not replicated state and differs on a replica restored from a snapshot, so replicas would
-    /// diverge.
+    /// not replicated state, and it differs on a replica restored from a snapshot. Replicas would
+    /// remove the references at different log entries, and so diverge.
     fn remove_session(&mut self, _session: SessionId, _cx: &mut ComponentContext<'_>) {}
 }
 
@@ -238,7 +238,7 @@ impl ComponentContext<'_> {
     }
 
     /// Notifies a session's node that state relevant to it has changed. Session 0 addresses the
-    /// orchestrator's elected driver.
+    /// orchestrator's driver, the node that is elected to dispatch scheduled work.
     pub(super) fn wake(&mut self, session: SessionId) {
         self.to_wake.push(session);
     }

@@ -66,7 +66,8 @@ pub enum Event {
     /// Component state relevant to a node changed, and the node should reread it. This is only a
     /// wakeup: if it is missed, the node sees the change on its next read.
     Wake {
-        /// The node's session; 0 addresses the orchestrator's elected driver.
+        /// The node's session; 0 addresses the orchestrator's driver, the node that is elected to
+        /// dispatch scheduled work.
         session: SessionId,
     },
     /// A switchover command was issued to a session. The session's node must fetch the command.

@@ -2,8 +2,8 @@
 //! time.
 //!
 //! Applying a log entry is deterministic: the result depends only on the state and the entry. The
-//! ledger reads no local clock and uses no randomness. Neither hash table iteration order nor the
-//! number of lock-table stripes is observable.
+//! ledger reads no local clock and uses no randomness. No result depends on hash table iteration
+//! order, or on the number of *stripes* (partitions) of the lock table.
 
 mod acl;
 mod admission;

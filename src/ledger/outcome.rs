@@ -3,6 +3,9 @@
 //! All types here are persisted, because sessions cache outcomes to deduplicate retries. Within a
 //! codec version, variants and fields are append-only. All times are in milliseconds on the ledger
 //! clock.
+//!
+//! A *lock-delay* keeps a key unavailable for a while after its holder has lost it. A key's *first
+//! holder* is its oldest current grant; only shared locks and semaphores can have several holders.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{SessionId, Token, WireError};
@@ -117,7 +120,7 @@ pub enum Outcome {
         /// True if the request had already been granted, in which case the grant was released.
         was_granted: bool,
     },
-    /// The ledger clock tick was applied.
+    /// `Op::Tick`, the no-op that advances the ledger clock, was applied.
     Ticked,
     /// The operation was rejected. Nothing was changed.
     Rejected(Rejection),
@@ -134,8 +137,8 @@ pub enum Outcome {
         id: SessionId,
         /// The session's remaining TTL, in ms.
         remaining_ms: u64,
-        /// Upper bound on the tokens of the transferred grants. All later grants to the new
-        /// session have larger tokens.
+        /// Upper bound on the tokens of the grants that were transferred from the old session. All
+        /// later grants to the new session have larger tokens.
         max_token: Token,
     },
     /// `HandOver` found no eligible single-key waiter with the given name, or the caller's gate

@@ -27,7 +27,8 @@ pub struct Params {
     pub max_keys: u32,
     /// Minimum TTL, in ms.
     pub min_ttl_ms: u32,
-    /// Maximum TTL and maximum lock-delay, in ms.
+    /// Maximum TTL, in ms. Also the maximum lock-delay: the time for which a key stays unavailable
+    /// after its holder has lost it.
     pub max_ttl_ms: u32,
 }
 

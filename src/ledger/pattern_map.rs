@@ -1,4 +1,5 @@
-//! A map from watch patterns to values that finds all patterns matching a key without a scan.
+//! A map whose entries are indexed by watch pattern: an exact key or a key prefix. Given a key, it
+//! finds all matching patterns without scanning the whole map.
 
 use std::collections::BTreeMap;
 

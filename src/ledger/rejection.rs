@@ -20,7 +20,7 @@ pub enum LimitKind {
     Leases,
     /// The number of locks that one session takeover transfers.
     LocksPerTakeOver,
-    /// The number of jobs with claimed ticks.
+    /// The number of periodic jobs for which a tick (a scheduled fire time) has been claimed.
     Jobs,
 }
 
@@ -35,7 +35,8 @@ pub enum InvalidField {
     Units,
     /// The semaphore is in use with a different limit.
     SemaphoreLimit,
-    /// The key list is empty, has duplicates, or includes a lock that is granted by rank.
+    /// The key list is empty, has duplicates, or includes a lock that is granted by rank instead of
+    /// arrival order, such as the lock of a replica group's primary.
     Keys,
     /// The session or holder name is empty or exceeds the maximum length of a node ID.
     Name,

@@ -1,8 +1,10 @@
 //! Writes and restores ledger snapshots as a stream of parts. The encoding is canonical: equal
 //! states produce equal bytes, regardless of their memory layout.
 //!
-//! Sessions are sorted by ID, grants by token and waiters by ticket. Inserting them in that order
-//! reproduces every list and queue. Timers are not stored: they are rebuilt from the records.
+//! Sessions are sorted by ID, grants by token and waiters by ticket (a number that gives their
+//! arrival order). Inserting them in that order reproduces every list and queue. Timers are not
+//! stored: they are rebuilt from the grants and waiters, which are together called *records*. A
+//! *stripe* is a partition of the lock table.
 
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::mutant::mutant;
@@ -53,8 +55,8 @@ enum SnapshotPart {
     End {
         digest: u64,
     },
-    /// The feature level required to read the ledger. Always the first part. It is omitted at the
-    /// initial level, so that the first release can read the snapshot.
+    /// The feature level required to read the ledger. If present, it is the first part after the
+    /// header. It is omitted at the initial level, so that the first release can read the snapshot.
     Level(FeatureLevel),
 }
 

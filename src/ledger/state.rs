@@ -1,5 +1,9 @@
 //! [`Ledger`]: the complete replicated state. It applies log entries and produces outcomes and
 //! events.
+//!
+//! A *stripe* is one partition of the lock table. A *lock-delay* keeps a key unavailable for a
+//! while after its holder has lost it. A *forced recovery* restarts a cluster from a surviving
+//! member after permanent quorum loss, and may lose the latest log entries.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -252,7 +256,8 @@ impl Ledger {
     }
 
     /// Returns a lower bound on the next expiry, in ledger time, or `None` if nothing can expire. A
-    /// value at or before [`Ledger::clock_ms`] means that another clock tick is needed immediately.
+    /// value at or before [`Ledger::clock_ms`] means that items are already overdue, so another log
+    /// entry (such as an `Op::Tick`) is needed immediately to expire them.
     pub fn next_deadline(&self) -> Option<u64> {
         match self.common.next_deadline() {
             NEVER => None,
@@ -286,7 +291,9 @@ impl Ledger {
             self.common.last_token().max(last_known_token) + steps * RECOVERY_TOKEN_GAP,
         );
         self.common.sessions.index().serial += RECOVERY_SESSION_GAP;
-        // The time of the last renewals is unknown, so assume that they have just happened.
+        // The lost entries may have renewed sessions at unknown times, so assume that they have
+        // just done so. Without an anchor, the next stamp does not advance the clock, and the
+        // downtime does not count against the lock-delays that start below.
         self.clock.reset_anchor();
         let mut all_stripes = AllStripes {
             stripes: &mut self.stripes,

@@ -1,5 +1,7 @@
 //! Results of lock and session queries. An expired grant is never reported as held, even if the
 //! ledger has not removed it yet.
+//!
+//! A *lock-delay* keeps a key unavailable for a while after its holder has lost it.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, SessionId, Token};
@@ -190,8 +192,9 @@ pub struct HolderChange {
 }
 
 impl HolderChange {
-    /// Returns whether this change reports a component's revision in place of a token. Such a key
-    /// has no real holder, so only exact-key watches receive the change.
+    /// Returns whether the key is the watch key of a ledger component, such as the routing table.
+    /// For such a key, `holder` is a placeholder with session 0 whose token is the component's
+    /// revision. Such a key has no real holder, so only exact-key watches receive the change.
     pub(crate) fn is_revision(&self) -> bool {
         self.holder.as_ref().is_some_and(|holder| holder.session.0 == 0 && holder.name.is_empty())
     }

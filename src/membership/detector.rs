@@ -1,4 +1,8 @@
-//! The failure detector's inputs, outputs and timers.
+//! The failure detector's inputs, outputs and timers. The parent module describes the algorithm.
+//!
+//! The *directory* is the ledger's list of gossip participants, each with its session. A process is
+//! *listed* if it appears there. A peer's *incarnation* is a counter that the peer increments to
+//! refute a suspicion that it has failed.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -124,7 +128,8 @@ pub struct Detector {
     /// Source of timer and suspicion IDs.
     pub(super) last_id: u64,
     pub(super) probes: PendingProbes,
-    /// Lifeguard's local health score. 0 is healthy; higher values slow down probing.
+    /// Local health score, from the Lifeguard extensions to SWIM. It rises when there are signs
+    /// that this process is itself slow. 0 is healthy; higher values slow down probing.
     health: u64,
     /// Whether a gossip round is scheduled.
     gossip_scheduled: bool,
@@ -269,8 +274,8 @@ impl Detector {
         }
     }
 
-    /// Sends a message with piggybacked updates. If the recipient is not considered alive, that
-    /// update is written first, because only the recipient can refute it.
+    /// Sends a message with piggybacked updates. If this process considers the recipient suspect,
+    /// dead or departed, the first update says so, because only the recipient can refute that.
     pub(super) fn send(&mut self, to: PeerIndex, kind: MessageKind, seq: u32, target: PeerIndex) {
         if self.listing == OwnListing::Replaced {
             return;
@@ -288,7 +293,8 @@ impl Detector {
         if receiver.state != PeerState::Alive && !mutant!("suspect-not-notified") {
             writer.update(&receiver.update());
         }
-        // An update reaches all peers in about log2(n) rounds. Double that for packet loss.
+        // Limit how often each update is retransmitted. It reaches all n peers in about log2(n)
+        // rounds, and the limit is twice that to allow for packet loss.
         let limit = (2.0 * (table.len() as f64 + 2.0).log2()).ceil() as u32;
         self.broadcasts.piggyback(to, limit, |peer| writer.update(&table[peer].update()));
         self.out.messages.push(OutgoingGossip {
@@ -381,7 +387,8 @@ impl Detector {
             MessageKind::Nack => self.on_nack(sender, head.seq),
             MessageKind::Gossip => {}
         }
-        // A ping needs no separate notice: its ack already carries the update.
+        // If the sender is not considered alive, notify it so that it can refute that. After a ping
+        // this is unnecessary, because the ack already carries the same update.
         if head.kind != MessageKind::Ping {
             self.notify_accused(sender);
         }

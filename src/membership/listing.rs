@@ -1,4 +1,7 @@
 //! Applies directory changes: participants that join, restart or depart.
+//!
+//! The *directory* is the ledger's list of gossip participants. Each is *listed* under its name and
+//! its current session, so a restart appears as the same name with a higher session ID.
 
 use std::collections::HashMap;
 
@@ -60,7 +63,7 @@ impl Detector {
         let own = &mut self.table[LOCAL];
         self.listing = match host {
             Some(host) if host.session == own.session => OwnListing::Listed,
-            // The entry of a previous session has not been replaced yet.
+            // The directory still lists an earlier session under this process's name.
             Some(host) if host.session < own.session => OwnListing::Missing,
             Some(host) if *host.address == *own.address => {
                 // This process has opened a new session.

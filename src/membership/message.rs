@@ -4,13 +4,16 @@
 //! kind u8 | sender | incarnation u64 | rev u64 | seq u32 | target (pings) | n u8 | n updates
 //! update: state u8 | name | incarnation u64 | accuser (Suspect)          names: length u8, bytes
 //! ```
-//! Each gossip update describes one peer. Integers are little-endian. Decoding is strict: any
-//! deviation, including trailing bytes, is rejected.
+//! Each gossip update describes one peer. An *incarnation* is a counter that a peer increments to
+//! refute a suspicion, and the *accuser* is the process that suspects it. `rev` is the sender's
+//! revision of the *directory*, the ledger's list of participants. Integers are little-endian.
+//! Decoding is strict: any deviation, including trailing bytes, is rejected.
 
 use super::peer::PeerState;
 use crate::base::ids::NODE_ID_MAX;
 
-/// Maximum message size in bytes: a 1200-byte datagram minus the envelope.
+/// Maximum message size in bytes: a 1200-byte datagram minus the 37 bytes of encryption header and
+/// tag.
 pub const MESSAGE_MAX: usize = 1_163;
 /// Exclusive upper bound on incarnations.
 const INCARNATION_END: u64 = 1 << 62;

@@ -8,8 +8,9 @@
 //! The ledger defines the membership ([`Directory`]); gossip only tracks liveness. In each probe
 //! interval, a process pings one peer in shuffled round-robin order. If no ack arrives, it requests
 //! indirect probes from a few other peers. If those fail too, it marks the peer as suspect and
-//! gossips that. The peer can refute the suspicion by incrementing its incarnation number.
-//! Otherwise it is declared dead after the suspicion timeout.
+//! gossips that. The peer can refute the suspicion by incrementing its incarnation number. Only the
+//! peer itself increments this number, and an update with a higher one overrides older updates
+//! about that peer. Without a refutation, the peer is declared dead after the suspicion timeout.
 //!
 //! Lifeguard reduces false positives. A process that appears unhealthy itself probes more slowly.
 //! The suspicion timeout starts long and shrinks with independent confirmations. Every message to a

@@ -1,4 +1,8 @@
 //! Direct probes, indirect probes, and probes relayed for other peers.
+//!
+//! A *direct probe* is a ping. If no ack arrives, the prober (the *origin*) starts an *indirect
+//! probe*: it asks a few other peers, the *relays*, to ping the target. A relay forwards the
+//! target's ack, or sends a *nack* if it gets none.
 
 use super::detector::{Detector, GossipTimer};
 use super::message::MessageKind;
@@ -131,7 +135,9 @@ impl Detector {
 
     fn fail_probe(&mut self, probe: PendingProbe) {
         if !probe.is_extra {
-            // Missing nacks suggest a local fault, so each worsens the health score (Lifeguard).
+            // A relay should send a nack even if the target is dead. Each missing nack therefore
+            // suggests a fault in this process, and worsens its health score (Lifeguard). If there
+            // was no relay to ask, the score worsens by 1.
             let is_alone = probe.pending_relays.is_empty() && !probe.has_nack;
             self.adjust_health(if is_alone { 1 } else { probe.pending_relays.len() as i64 });
         }

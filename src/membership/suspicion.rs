@@ -1,5 +1,9 @@
 //! Lifeguard's dynamic suspicion timeout, which shrinks logarithmically as independent
 //! confirmations arrive.
+//!
+//! A peer that fails a probe is *suspected*, and is declared dead unless it refutes the suspicion
+//! before the timeout. An *accuser* is a process whose probe failed. Each accuser after the first
+//! is one *confirmation*. The parent module cites the Lifeguard paper.
 
 use std::sync::Arc;
 

@@ -1,4 +1,8 @@
 //! The peer table and the probe order.
+//!
+//! A peer is *listed* while it appears in the *directory*, the ledger's list of gossip
+//! participants. Its *incarnation* is a counter that it increments to refute a suspicion that it
+//! has failed.
 
 use std::collections::HashMap;
 use std::ops::Range;

@@ -1,4 +1,9 @@
 //! Handling of gossip updates: merging, suspicion and refutation.
+//!
+//! An *update* reports a peer's state at one *incarnation*, a counter that only that peer
+//! increments. A peer *refutes* a report that it is not alive by announcing a higher incarnation.
+//! Each session in the *directory*, the ledger's list of participants, has its own range of
+//! incarnations.
 
 use super::detector::{Detector, GossipRejection, GossipTimer};
 use super::listing::OwnListing;
@@ -186,8 +191,9 @@ impl Detector {
     }
 }
 
-/// Returns whether the session's range has a higher incarnation left. Negative updates that cannot
-/// be refuted are ignored; otherwise a single one could evict a live peer.
+/// Returns whether the session's range has a higher incarnation left. If not, the peer could never
+/// refute a report that it is suspect, dead or has left. Such a report is ignored, because it would
+/// mark a live peer as failed for the rest of its session.
 fn is_refutable(session: u64, incarnation: u64) -> bool {
     incarnation + 1 < incarnations_of(session).end
 }

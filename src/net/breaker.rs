@@ -1,7 +1,9 @@
 //! [`CircuitBreaker`]: fails calls immediately while a peer is connected but unresponsive.
 //!
-//! The breaker opens after several consecutive failures. While it is open, it admits one trial
-//! call per cooldown, with exponential backoff. Any data received from the peer closes it.
+//! As in an electrical circuit, a *closed* breaker lets calls through and an *open* breaker blocks
+//! them. The breaker opens after several consecutive failures. While it is open, it admits one
+//! trial call after each waiting period, the *cooldown*, which grows exponentially. Any data
+//! received from the peer closes it.
 //!
 //! A peer that is merely slow does not open the breaker: a call sends a ping halfway through its
 //! timeout, and a timeout counts as a failure only if no data arrived after the call was sent.

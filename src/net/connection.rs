@@ -1,9 +1,9 @@
 //! An established connection, which multiplexes concurrent requests and one-way events. Its I/O
-//! task is in [`super::driver`].
+//! task, the *driver*, is in [`super::driver`].
 //!
-//! The dialler sends requests and the acceptor responds. Both sides can send events. Every resource
-//! that a peer can consume is bounded: in-flight requests, unprocessed request bytes, and the send
-//! buffer.
+//! The *dialler*, the side that opened the connection, sends requests. The other side, the
+//! *acceptor*, responds. Both sides can send events. Every resource that a peer can consume is
+//! bounded: in-flight requests, unprocessed request bytes, and the send buffer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -242,7 +242,8 @@ impl ConnectionCore {
         self.buffered.load(Relaxed) + self.response_bytes.load(Relaxed)
     }
 
-    /// Sets the budget charge to the size of the buffers in `state` plus `driver_bytes`.
+    /// Updates the bytes that this connection counts against the memory budget shared by all
+    /// clients. They are the buffers in `state` plus `driver_bytes`, the I/O task's own buffers.
     pub fn update_charge(&self, state: &ConnectionState, driver_bytes: usize) {
         let Some(budget) = &self.budget else { return };
         let charge = if state.close_reason.is_some() {

@@ -1,4 +1,8 @@
-//! A connection's I/O task. No other task reads or writes the byte stream.
+//! A connection's I/O task, the *driver*. No other task reads or writes the byte stream.
+//!
+//! The *dialler* is the side that opened the connection and sends requests. The *acceptor* serves
+//! them. A *budgeted* connection is an incoming one from a non-member, whose buffers count against
+//! the memory budget shared by all clients.
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -393,7 +397,8 @@ fn serve(core: &Arc<ConnectionCore>, id: u64, request: IncomingRequest) {
     let from = Connection(core.clone());
     let reply = core.handler.handle(from, request);
     let guard = RequestGuard { core: core.clone(), id, responded: false };
-    // Hold the lock until the task is registered in `guard`, so that it cannot finish first.
+    // Hold the lock until the task is registered in `state.serving`. Otherwise the task could
+    // finish first, and its entry would never be removed.
     let mut state = core.state();
     let task = tokio::spawn(async move {
         let mut response = reply.await;

@@ -4,8 +4,8 @@
 //! ```text
 //! envelope header (12) | id u64 | method u16 | zero u16 | payload       (integers little-endian)
 //! ```
-//! `id` is the request ID, assigned by the dialler. `method` identifies the payload type for higher
-//! layers.
+//! `id` is the request ID, assigned by the dialler (the side that opened the connection). `method`
+//! identifies the payload type for higher layers.
 
 use bytes::{Buf, Bytes, BytesMut};
 

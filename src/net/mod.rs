@@ -15,6 +15,10 @@
 //! | `transport`, `socket` | byte streams over TCP or a simulated network |
 //! | `simulated_network` | in-memory network with injected loss, delay and partitions |
 //!
+//! The *dialler* of a connection is the side that opened it, and the *acceptor* is the other side.
+//! Each side identifies itself with a [`Hello`]. The hello includes the cluster's *incarnation*, a
+//! random ID that changes when the cluster is recovered from quorum loss.
+//!
 //! Each process instance has one [`Net`], whose tasks run on the tokio runtime that created it.
 //! With `simulated_network`, a paused clock and a seeded RNG, tests are deterministic: every run
 //! sends the same bytes.
@@ -266,8 +270,9 @@ impl NetCore {
         if member.incarnation == own.incarnation {
             return Ok(());
         }
-        // If `offered` is stale, a concurrent handshake has pinned another incarnation, which this
-        // member has not validated.
+        // Reject a member that does not know its incarnation yet (0). Also reject it if `offered`
+        // is out of date: a concurrent handshake has then pinned the client to another incarnation,
+        // which this member has not validated.
         if member.incarnation == 0 || offered != own.incarnation {
             let text = format!(
                 "{} does not belong to cluster incarnation {:032x}, to which this client is pinned",

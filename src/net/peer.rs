@@ -1,4 +1,8 @@
 //! Outgoing connections to one process: one per traffic class, each reconnected automatically.
+//!
+//! A *traffic class* ([`ConnectionClass`]) is a kind of message that gets its own connection. A
+//! *link* keeps one class connected, and outlives the individual connections. A link's circuit
+//! breaker is *open* while it rejects calls because the peer is unresponsive.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -22,7 +26,8 @@ use super::{NetCore, TransportSecurity};
 /// Grace period for in-flight requests on a connection that was replaced because of its age.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// DNS lookup timeout. It allows for resolvers, which retry an unresponsive server after 5 s.
+/// DNS lookup timeout. A resolver waits 5 s before it retries an unresponsive server, so this
+/// allows for several retries.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A link is idle after this long without a call. Idle links are redialled less often.
@@ -98,7 +103,8 @@ impl PeerCore {
         breakers.find(|(_, breaker)| breaker.is_open())
     }
 
-    /// Returns the peer's name, or else its addresses, if its breaker is open.
+    /// If the peer's breaker is open, returns the peer's name. A peer without a name is identified
+    /// by its addresses instead.
     pub fn unreachable_name(&self) -> Option<String> {
         let name = || self.target.node.as_ref().map(|node| node.as_str().to_owned());
         self.open_breaker().map(|_| name().unwrap_or_else(|| self.target.addresses.join(",")))
@@ -266,7 +272,8 @@ async fn attempt(
             }
         }
     }
-    // Keep this timeout short: the kernel retransmits a lost SYN with exponential backoff.
+    // Keep this timeout short. The kernel retransmits a lost SYN with exponential backoff, so a new
+    // attempt connects sooner than a long-running one once the network recovers.
     let limit = settings.connect_timeout;
     let stream = timeout(limit, shared.transport.dial(&resolved)).await.map_err(|_| {
         Error::new(Status::Unavailable, format!("cannot connect to {address} within {limit:?}"))
@@ -278,8 +285,9 @@ async fn attempt(
     Ok(shared.establish(stream, remote, super::ConnectionSide::Dialler, link.breaker.clone()))
 }
 
-/// Runs a potentially slow connection step for at most `limit`. After the connect timeout, calls
-/// stop waiting and fail with an error that names the step, but the step keeps running.
+/// Runs a potentially slow connection step, such as a DNS lookup, under two timeouts. After the
+/// connect timeout, the link is marked down, so calls that are waiting for it fail with an error
+/// that names the step. The step itself keeps running, and is abandoned only after `limit`.
 async fn slow_step<T>(
     shared: &NetCore,
     link: &ReconnectingLink,

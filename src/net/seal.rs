@@ -1,5 +1,6 @@
 //! Authenticated encryption and replay protection for datagrams. Only processes that hold a cluster
-//! key can create or read a datagram, and a receiver accepts each datagram at most once.
+//! key can create or read a datagram, and a receiver accepts each datagram at most once. To *seal*
+//! a message is to encrypt and authenticate it, and to *open* it is the reverse.
 //!
 //! ```text
 //! version u8 = 1 | key id u32 | instance ID u64 | counter u64 | sealed message | tag (16 bytes)

@@ -1,10 +1,11 @@
 //! Shared-secret authentication for plaintext connections. It keeps other users of the same machine
 //! from connecting.
 //!
-//! Authentication is mutual challenge-response. Each side sends an HMAC-SHA256 over its role
-//! (dialler or acceptor), a nonce chosen by the other side, and its own hello. The nonce prevents
-//! replay, and the role prevents reflection. The secret itself is never sent. Messages after the
-//! handshake are neither encrypted nor authenticated.
+//! Authentication is mutual challenge-response. Each side sends an HMAC-SHA256 over three values:
+//! its role, a nonce chosen by the other side, and its own *hello* (the handshake message that
+//! identifies it). The role is *dialler* for the side that opened the connection, and *acceptor*
+//! for the other. The nonce prevents replay, and the role prevents reflection. The secret itself is
+//! never sent. Messages after the handshake are neither encrypted nor authenticated.
 
 use std::fmt;
 use std::path::Path;

@@ -90,8 +90,9 @@ impl Tcp {
 }
 
 /// Returns the first connection that succeeds. Some of a machine's addresses may be unreachable, so
-/// each attempt starts as soon as the previous one fails or has been pending for [`STAGGER`]. On
-/// failure, returns the last error, or `None` if `addresses` is empty.
+/// the attempts overlap. The next address is tried as soon as an attempt fails, or after
+/// [`STAGGER`] without a result. On failure, returns the last error, or `None` if `addresses` is
+/// empty.
 async fn connect_any(addresses: Vec<SocketAddr>) -> std::result::Result<TcpStream, Option<Error>> {
     let mut addresses = addresses.into_iter();
     let (mut dials, mut last) = (JoinSet::new(), None);

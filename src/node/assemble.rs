@@ -1,4 +1,5 @@
-//! Selects and opens a node's engine according to its settings.
+//! Selects and opens a node's engine according to its settings. The *engine* executes the node's
+//! operations on the ledger, which may be in memory, on disk, in a cluster or in a lock service.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -2,7 +2,14 @@
 //! restores or live migrations, and a local clock that is slow against the ledger clock.
 //!
 //! A detection can close gates or trigger an early renewal, but never opens a gate. A false
-//! positive therefore costs only availability. RAW stands for `CLOCK_MONOTONIC_RAW`.
+//! positive therefore costs only availability.
+//!
+//! Three Linux clocks are compared. BOOTTIME (`CLOCK_BOOTTIME`) keeps counting during a suspend,
+//! and NTP may *slew* it, that is, change its rate. RAW (`CLOCK_MONOTONIC_RAW`) is never slewed,
+//! but stops during a suspend. REALTIME (`CLOCK_REALTIME`) is the wall clock, which can jump.
+//!
+//! A restore or clone is detected by a change of the machine's *identity*: the kernel's boot ID,
+//! and the VM generation ID that the hypervisor provides.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -16,13 +23,15 @@ use crate::base::mutant::mutant;
 use crate::base::{Clock, Config, Moment, Result};
 
 const MS: u64 = 1_000_000;
-/// A suspend is detected if BOOTTIME gains more than this on RAW between two checks, plus an eighth
-/// of the elapsed time. Slewing alone gains at most 10%.
+/// A suspend is detected if, between two checks, BOOTTIME advances further than RAW by more than
+/// this threshold plus an eighth of the elapsed time. The eighth allows for slewing, which changes
+/// the rate by at most 10%.
 const SUSPEND_THRESHOLD_NS: u64 = 100 * MS;
-/// A wall clock jump is detected if REALTIME and BOOTTIME diverge by more than this between two
-/// checks, plus an eighth of the elapsed time.
+/// A wall clock jump is detected if REALTIME and BOOTTIME diverge by more than this threshold plus
+/// an eighth of the elapsed time between two checks.
 const JUMP_THRESHOLD_NS: u64 = 500 * MS;
-/// Interval on RAW over which the rate of BOOTTIME is measured.
+/// Length of the window, measured on RAW, over which the rate of BOOTTIME is compared with that of
+/// RAW to detect slewing.
 const RATE_WINDOW_NS: u64 = 5_000 * MS;
 /// Interval at which the machine's identity is read.
 const IDENTITY_POLL_INTERVAL_NS: u64 = 1_000 * MS;
@@ -37,7 +46,8 @@ pub struct ClockStatus {
     /// Number of times the local clock fell behind the ledger clock by more than the safety
     /// margins. Each occurrence closes the gates.
     pub anomalies: u64,
-    /// Number of suspends, detected when BOOTTIME gains on RAW. Each closes the gates.
+    /// Number of suspends, detected when `CLOCK_BOOTTIME` advances further than
+    /// `CLOCK_MONOTONIC_RAW`. Each suspend closes the gates.
     pub suspends: u64,
     /// Number of wall clock jumps. They do not affect leases, but trigger an immediate renewal.
     pub wall_jumps: u64,
@@ -148,7 +158,7 @@ fn changed(before: &Option<Vec<u8>>, now: &Option<Vec<u8>>) -> bool {
     matches!((before, now), (Some(before), Some(now)) if before != now)
 }
 
-/// The clock and machine checks that the keeper runs in each round.
+/// The clock and machine checks that the keeper thread runs in each round.
 pub(super) struct ClockMonitor {
     clocks: ClockComparator,
     machine: MachineIdentity,
@@ -219,15 +229,17 @@ impl ClockMonitor {
 
 /// Number of past renewals that a new one is compared with.
 const SAMPLES_MAX: usize = 32;
-/// Number of clean renewals required after an anomaly before gates campaign again.
+/// After the local clock was found slow, this many renewals must show no discrepancy before gates
+/// request their leases again.
 const CLEAN_RENEWALS_REQUIRED: u32 = 3;
 /// Comparison tolerance. Both clocks are read in whole milliseconds, and the ledger clock advances
 /// only when an entry is timestamped.
 const TOLERANCE_MS: u64 = 10;
 
 /// Compares the local clock with the ledger clock over recent renewals. The ledger clock runs at
-/// most 1% fast and never catches up on missed time. If it has advanced further than that allows,
-/// the local clock is slow or was stopped.
+/// most 1% fast and never catches up on missed time. So if the ledger clock has advanced further
+/// than the local clock by more than the tolerated drift (1% for each clock), the local clock is
+/// slow or was stopped.
 #[derive(Default)]
 pub(super) struct LedgerClockCheck {
     samples: VecDeque<(Moment, u64)>,
@@ -240,8 +252,9 @@ impl LedgerClockCheck {
     /// local clock is slow against the ledger clock.
     pub(super) fn record_renewal(&mut self, sent: Moment, received: Moment, clock_ms: u64) -> bool {
         let is_slow = |(from, sample_clock_ms): &(Moment, u64)| {
-            // The span from sending the older renewal to receiving the newer one bounds the time
-            // between the two ledger timestamps, so network latency causes no false alarm.
+            // The span from sending the older renewal to receiving the newer one contains both
+            // ledger timestamps. Network latency can only lengthen that span, so it causes no false
+            // alarm.
             let local_ms = from.elapsed_ns(received) / MS;
             let ledger_ms = clock_ms.saturating_sub(*sample_clock_ms);
             local_ms + TOLERANCE_MS < ledger_ms * 98 / 100

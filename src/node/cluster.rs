@@ -39,8 +39,8 @@ pub enum GossipKeyChange {
 /// Cluster administration.
 ///
 /// All calls except [`Node::members`] and [`Node::survey`] are forwarded to the leader, and fail
-/// with [`Status::Unavailable`] if it does not respond within `request_timeout_ms`. Retrying a call
-/// does not alter work that it has already done.
+/// with [`Status::Unavailable`] if it does not respond within `request_timeout_ms`. A call is safe
+/// to retry: the retry leaves intact whatever an earlier attempt has completed.
 ///
 /// Common administration errors: [`Status::Misuse`] if the node is neither a member nor a client of
 /// a cluster, and [`Status::WouldDeadlock`] inside a callback.

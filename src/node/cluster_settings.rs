@@ -192,7 +192,7 @@ fn secret(config: &Config) -> Result<Option<Arc<Secret>>> {
     Secret::read(Path::new(file)).map(|secret| Some(Arc::new(secret)))
 }
 
-/// Reads the fallback client ACL, which applies while the cluster has none stored.
+/// Reads the fallback client ACL, which applies while no ACL is stored in the ledger.
 fn read_acl_file(config: &Config) -> Result<Arc<AclTable>> {
     let file = config.get("acl_file")?;
     if file.is_empty() {

@@ -93,7 +93,7 @@ pub struct ClusterStatus {
     pub log: LogStatus,
     /// Operations that have not reached the log yet.
     pub pending: PendingStatus,
-    /// Why other members reject this one, by their node ID. Normally empty.
+    /// For each member that rejects this member, its node ID and its reason. Normally empty.
     pub rejected_by: BTreeMap<String, String>,
     /// For each node, the index after the last log entry that it is known to have persisted. A node
     /// that restarts with a shorter log has lost data and is rejected.

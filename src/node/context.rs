@@ -1,4 +1,8 @@
 //! State shared by all components of a node. It holds no direct references to sessions or gates.
+//!
+//! A node is running, closed (shut down) or *poisoned*: disabled by a fatal error, after which
+//! every call except status and close fails. The *keeper* is the background thread that renews
+//! sessions and refreshes gates (see `keeper`).
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::SeqCst};
@@ -39,17 +43,20 @@ pub(super) struct NodeContext {
     pub(super) wake: Arc<WakeSignal>,
     pub(super) epochs: Arc<dyn EpochStore>,
     pub(super) subsystems: SubsystemRegistry,
-    /// Stores the default session's secret. `None` unless the `take_over` setting is enabled.
+    /// Stores the default session's secret, with which the next process can take the session over
+    /// (see `stores`). `None` unless the `take_over` setting is enabled.
     secrets: Option<SessionSecretStore>,
-    /// Thread for writes to the data directory. `None` in a manually stepped node.
+    /// Thread for writes to the data directory. `None` in a node that starts no threads
+    /// (`Env::manual`), where the caller runs these jobs itself.
     disk_jobs: Option<Arc<WorkerPool>>,
     /// Threads for one-off jobs, which may block indefinitely in host code.
     pub(super) workers: Arc<WorkerPool>,
     /// Serial numbers of the sessions that the keeper must visit in its next round.
     pub(super) urgent_sessions: Mutex<BTreeSet<u64>>,
-    /// Set while a shard host runs on this node.
+    /// Set while a shard host, the component that serves this node's shards, is running.
     pub(super) has_shard_host: AtomicBool,
-    /// Set while the node is drained or closing. Gates do not campaign.
+    /// Set while the node is drained or closing. During that time, gates do not request their
+    /// leases.
     pub(super) draining: AtomicBool,
     /// Why the `ops_listen` endpoint is not serving probes, if it has failed.
     pub(super) ops_listen_error: OnceLock<Arc<Mutex<Option<String>>>>,
@@ -157,7 +164,8 @@ impl NodeContext {
         "the session is not open: it has expired and is being reopened".to_owned()
     }
 
-    /// Returns the log's status, or `None` in a forked child, where its mutexes may never unlock.
+    /// Returns the log's status, or `None` in a forked child, where a mutex that another thread
+    /// held during the fork would stay locked forever.
     pub(super) fn storage(&self) -> Option<StorageStatus> {
         if self.is_forked() { None } else { self.engine.storage() }
     }
@@ -238,6 +246,7 @@ impl NodeContext {
 
     /// Persists the default session's secret if `take_over` is enabled, so that the next process
     /// can take the session over. Must be called before the session is opened with that secret.
+    /// Otherwise a crash could leave a live session whose secret is lost.
     pub(super) fn persist_secret(&self, session: &str, secret: u128) -> Result<()> {
         match &self.secrets {
             Some(secrets) if self.stores_secret_of(session) => secrets.put(secret),

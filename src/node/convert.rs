@@ -10,8 +10,8 @@ use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, Status, Token};
 use crate::ledger::{self, Outcome, Spec, WaitAbortReason};
 
-/// Validates the options and returns whether the session must always track the grant's deadline
-/// locally. For other grants, that depends on the engine.
+/// Validates the options and returns whether they require the session to track the grant's deadline
+/// locally. If they do not, the engine may still require it (see `Session::is_tracked`).
 #[inline]
 pub(super) fn needs_tracking(terms: &LockTerms<'_>) -> Result<bool> {
     terms.check()?;
@@ -85,7 +85,8 @@ impl TokenSlot {
 
     /// Waits for the result. Returns `None` on timeout or interruption.
     pub(super) fn wait(&self, timeout: Option<Duration>) -> Option<Result<Token>> {
-        // A zero timeout means "do not queue for the lock". The response still needs a commit.
+        // A zero timeout means "do not queue for the lock". The response still takes as long as a
+        // commit, so wait for it without a limit.
         let timeout = timeout.filter(|t| !t.is_zero()).unwrap_or(Duration::MAX);
         let deadline = Deadline::after(timeout);
         loop {

@@ -1,4 +1,8 @@
 //! The node's registry of sessions and gates, and the routing of engine events to them.
+//!
+//! A session has two identifiers. Its *serial number* is local to the node and never changes. Its
+//! *session ID* comes from the ledger, and changes when the session expires and is reopened. The
+//! *keeper* is the background thread that renews sessions and refreshes gates.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -43,7 +47,8 @@ pub(super) struct NodeCore {
     /// All sessions that the keeper maintains, open in the ledger or not, by serial number.
     all_sessions: RwLock<BTreeMap<u64, Arc<SessionState>>>,
     last_serial: AtomicU64,
-    /// Set when the engine has skipped events, until the keeper has verified the grants.
+    /// Set when the engine has skipped events, which may include lost grants. The keeper clears it
+    /// and checks each grant against the ledger.
     pub(super) missed_events: AtomicBool,
     pub(super) session_timers: Mutex<SessionTimers>,
 }
@@ -152,7 +157,8 @@ impl NodeCore {
         self.context.emit(Event::Poisoned { message: reason.to_owned() });
     }
 
-    /// Reports the losses that this member missed because it installed a snapshot.
+    /// Checks each grant against the local ledger replica and reports those that are lost. A member
+    /// that installs a snapshot skips log entries, and so misses their loss events.
     pub(super) fn verify_grants(&self) {
         for state in self.session_list() {
             let session = state.id();
@@ -188,8 +194,9 @@ impl NodeCore {
 
     fn grant_lost_in_ledger(&self, session: SessionId, key: Key, token: Token, reason: LossReason) {
         let session_state = self.session(session);
-        // Update the session's view first, so that a gate that is concurrently being granted this
-        // lease sees the loss. Notify the host only if that view has not already reported it.
+        // Record the loss in the session's grant table first. A gate that is concurrently receiving
+        // this lease checks that table, and so sees the loss. Notify the host only if the session
+        // has not already detected the loss on its own clock and reported it.
         let unnotified = session_state.filter(|s| s.grants.record_loss(token));
         if matches!(reason, LossReason::Forced | LossReason::Revoked) {
             // The ledger waits for this release before it reassigns a gate's lease.

@@ -1,5 +1,6 @@
 //! Delivers completions and events to the host through a single queue. The callbacks run either on
-//! a library thread or on a host thread.
+//! a library thread or on a host thread. A *completion* is the callback that receives the result of
+//! an asynchronous call. The *host* is the application that embeds the library.
 //!
 //! The design follows librdkafka's queue, which supports a callback thread, polling and an event
 //! file descriptor.
@@ -35,7 +36,8 @@ pub fn set_in_callback(is_inside: bool) {
     IN_CALLBACK.set(is_inside);
 }
 
-/// Fails inside a callback, where a blocking call could deadlock on the callback itself.
+/// Fails inside a callback, where a blocking call could deadlock: it might wait for another
+/// callback, which cannot run until the current one returns.
 pub(super) fn check_may_block() -> Result<()> {
     if in_callback() {
         return Err(Error::new(

@@ -1,4 +1,7 @@
 //! Node drain: transfers a running node's leases and Raft leadership to other nodes.
+//!
+//! A node drain includes a *gate drain* of each gate, which stops admitting writes and waits for
+//! those in flight. To *campaign* is to request a gate's lease and wait in its queue.
 
 use std::sync::TryLockError;
 use std::sync::atomic::Ordering::SeqCst;
@@ -62,9 +65,9 @@ impl Node {
         Ok(DrainReport { remaining, locks })
     }
 
-    /// Reverses [`Node::drain`]. Gates resume their campaigns, and those still draining admit
-    /// writes again as long as their leases are valid. A drained gate that is driven by heartbeats
-    /// needs a higher epoch to reopen.
+    /// Reverses [`Node::drain`]. Gates resume their campaigns, and gates that are still draining
+    /// admit writes again as long as their leases are valid. A drained gate that is driven by
+    /// heartbeats needs a higher epoch to reopen.
     ///
     /// # Errors
     /// The common errors; see [`Node`].

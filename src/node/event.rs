@@ -78,7 +78,7 @@ pub enum Event {
         key: Key,
         /// Fencing token of the grant.
         token: Token,
-        /// Remaining time in the holder's view.
+        /// Time until the grant expires, as the holder computes it from its local clocks.
         remaining: Duration,
     },
     /// A grant is lost. From now on another session may hold the lock.

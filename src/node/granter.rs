@@ -1,4 +1,8 @@
-//! Granters: controllers that issue leases to other nodes, extend them and promote successors.
+//! Granters: components that a controller uses to issue and extend leases and promote successors.
+//!
+//! A *controller* is the host's own service that chooses the primary. To *promote* a node is to
+//! assign it the lease under a higher epoch. A granter's *term* is the fencing token of its own
+//! lock, and is unrelated to Raft terms.
 //!
 //! A controller must not promote a successor while the old holder's lease may still be valid, even
 //! if the controller itself has failed over. It therefore acts only while holding its own lock, and
@@ -30,7 +34,8 @@ pub struct LeaseGrant {
     pub epoch: u64,
     /// How long the holder may act, measured from when it issued the nonce.
     pub ttl: Duration,
-    /// The holder's nonce.
+    /// The random number that the holder's gate issued for this heartbeat. The holder measures
+    /// `ttl` from the time at which it issued that number.
     pub nonce: Option<u64>,
     /// Name of the holder to send this grant to.
     pub holder: String,
@@ -114,7 +119,7 @@ impl Granter {
         self.granter_lock.token
     }
 
-    /// Returns whether the granter still holds its lock, in the holder's view.
+    /// Returns whether the granter still holds its lock, according to the local clocks.
     pub fn is_leader(&self) -> bool {
         self.session.is_held(self.granter_lock.key.as_bytes(), self.granter_lock.token)
     }
@@ -200,9 +205,9 @@ impl Granter {
     /// Extends the lease by `ttl` from now, and returns the grant to send to the holder.
     ///
     /// `nonce` comes from the holder: from [`super::Gate::next_nonce`] or its last heartbeat reply.
-    /// The lease starts when the nonce was issued, so a delayed message cannot outlast the recorded
-    /// lease. Without a nonce the lease starts on receipt, however late that is. See the
-    /// `granter_trust_receipt` setting.
+    /// The lease starts when the nonce was issued, so even if the grant is delayed in transit, the
+    /// holder's lease expires before the one recorded in the ledger. Without a nonce the lease
+    /// starts on receipt, however late that is. See the `granter_trust_receipt` setting.
     ///
     /// # Errors
     /// [`Status::Fenced`] if this granter has lost its lock; [`Status::NotHolder`] if the lease is

@@ -1,4 +1,5 @@
-//! The keeper thread: renews sessions, refreshes gates and drives expiry in the ledger.
+//! The keeper thread: renews sessions, refreshes gates and drives expiry in the ledger. One
+//! iteration of its loop is a *round*.
 //!
 //! The keeper never waits for a response. It submits renewals whose responses arrive on other
 //! threads, so a stalled disk cannot prevent it from closing a gate.
@@ -31,8 +32,9 @@ const SESSIONS_PER_SWEEP_MS: usize = 20;
 /// Decides which sessions a round visits.
 ///
 /// A node with many sessions runs many rounds per second, so a round visits only the sessions whose
-/// renewal is due. Periodic sweeps over all sessions find expired grants, which have no timers
-/// because acquiring a lock must stay cheap. With few sessions, every round is a sweep.
+/// renewal is due. Grants have no timers of their own, because acquiring a lock must stay cheap. To
+/// find expired grants, some rounds are *sweeps*, which visit all sessions. With few sessions,
+/// every round is a sweep.
 #[derive(Default)]
 pub(super) struct SessionTimers {
     /// Due time (BOOTTIME ns) and serial number of each session.
@@ -152,7 +154,8 @@ pub(super) fn run(core: &Weak<NodeCore>, wake: &WakeSignal) {
     loop {
         let next = {
             let Some(core) = core.upgrade() else { return };
-            // Must drop before `core`: the last reference closes the engine, which calls fsync.
+            // This guard must be dropped before `core`. Dropping the last reference to `core`
+            // closes the engine and calls fsync, which is not allowed under the guard.
             let _timekeeping = TimingCriticalGuard::enter();
             step(&core, core.context.now())
         };

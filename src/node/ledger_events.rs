@@ -13,7 +13,8 @@ use crate::ledger::{
 };
 
 /// If the offset between the wall clock and the ledger clock grows by this much, the ledger clock
-/// is assumed to have paused. Smaller increases reflect the age of the last log entry.
+/// is assumed to have paused. Smaller increases are normal: the ledger clock advances only with
+/// each log entry, so it lags between entries.
 const CLOCK_PAUSE_THRESHOLD_MS: u64 = 10_000;
 
 /// A cluster event recorded in the ledger.
@@ -85,8 +86,9 @@ impl Node {
         Ok(LedgerEvents { last: page.last, events })
     }
 
-    /// Estimates wall clock time minus ledger time. A ledger timestamp is as old as the last log
-    /// entry, so the smallest offset observed is the most accurate.
+    /// Estimates wall clock time minus ledger time. The ledger time that a query returns is that of
+    /// the last log entry, so it lags and inflates the offset. The smallest offset observed is
+    /// therefore the most accurate.
     fn wall_clock_offset_ms(&self, page: &HistoryPage) -> u64 {
         let now_ms = self.clock().realtime_ns() / NS_PER_MS;
         let observed_ms = now_ms.saturating_sub(page.clock_ms);

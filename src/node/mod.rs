@@ -212,7 +212,8 @@ impl OpenNode {
         let (context, core) = (&self.context, &self.core);
         let deadline = wake::Deadline::after(timeout);
         context.draining.store(true, SeqCst);
-        // Close subsystems first: runs need their locks and gates to finish and record a result.
+        // Close subsystems, such as orchestrators, first. Their running jobs still need locks and
+        // gates in order to finish and record a result.
         context.subsystems.close_all(&context.id, (timeout / 2).min(ORCHESTRATORS_TIMEOUT));
         core.gates.close_all();
         // Closing a session frees its leases for a successor, so in-flight writes must finish
@@ -367,7 +368,8 @@ impl Node {
         let keep = policy == TakeOverPolicy::Keep;
         let mut takeover = secrets.as_ref().map_or(Ok(None), |store| store.takeover(keep))?;
         if let Some(takeover) = &mut takeover {
-            // A cloned machine has the boot ID and the inodes of the original, which may still run.
+            // `predecessor_exited` was inferred from the boot ID and the data directory's inode. A
+            // cloned machine shares both with the original, whose process may still run.
             takeover.predecessor_exited &= !clock_monitor.restored;
         }
         let context = NodeContext::new(ContextParts {
@@ -468,10 +470,11 @@ impl Node {
     ///
     /// With `keep`, the old session's locks are transferred to the new session under new, higher
     /// tokens, and [`Session::inherited`] returns them. Otherwise the locks are lost and become
-    /// available after their lock-delays.
+    /// available after their lock-delays (see [`LockOptions::lock_delay`]).
     ///
-    /// Gate leases are never inherited. The old process may still be writing, so they remain
-    /// unavailable for one TTL. A lock with a pending forced revocation is not inherited either.
+    /// Gate leases are never inherited. The old process may still be writing, so these leases
+    /// remain unavailable for one TTL. A lock with a pending forced revocation is not inherited
+    /// either.
     ///
     /// # Errors
     /// See [`Node::open_session`]. Also [`Status::Expired`] if the old session no longer exists,

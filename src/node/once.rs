@@ -1,4 +1,8 @@
-//! Cluster-wide at-most-once execution of periodic jobs. A tick is one scheduled firing of a job.
+//! Cluster-wide at-most-once execution of periodic jobs.
+//!
+//! A *tick* is a scheduled fire time of a job. Before running the job, a caller *claims* the tick
+//! in the ledger. A claim succeeds only if its tick is later than the job's last claimed tick. A
+//! claim is *in doubt* if its response was lost.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -16,7 +20,8 @@ use crate::engine::LedgerReader;
 use crate::ledger::{ClaimOp, ClaimOutcome, ComponentOutcome, Outcome};
 
 /// Maximum time by which a tick may be ahead of this node's clock. Without this limit, a tick in
-/// the wrong unit would block all later claims.
+/// the wrong unit (microseconds, for example) would be recorded far in the future, and every
+/// correct tick would then be rejected as too old.
 pub const TICK_AHEAD_MAX: Duration = Duration::from_secs(86_400);
 
 /// Maximum number of in-doubt claims that a node remembers.
@@ -38,8 +43,9 @@ pub struct JobTick {
     pub age_ms: u64,
 }
 
-/// Nonces of claims whose responses were lost, by job and tick. Such a claim may have succeeded, so
-/// a retry reuses the nonce to get the same result.
+/// Nonces (random request IDs) of claims whose responses were lost, by job and tick. Such a claim
+/// may have succeeded. A retry reuses the nonce, so that the ledger recognizes the claim and
+/// returns the same result.
 #[derive(Default)]
 pub(super) struct InDoubtClaims(Mutex<BTreeMap<(Key, i64), u128>>);
 

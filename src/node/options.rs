@@ -10,7 +10,7 @@ use crate::ledger::{self, LockMode};
 pub const TTL_MIN: Duration = Duration::from_millis(100);
 /// Maximum TTL of a grant.
 pub const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Maximum lock-delay.
+/// Maximum lock-delay: the time for which a lock remains unavailable after its grant is lost.
 pub const LOCK_DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Maximum size of a grant's metadata, in bytes.
 pub const METADATA_MAX: usize = 1024;
@@ -37,8 +37,9 @@ pub struct LockOptions {
     pub ttl: Duration,
     /// Renewal mode. Default: automatic.
     pub renew: Renew,
-    /// How long the lock remains unavailable after this grant is lost. Does not apply to a normal
-    /// release. Default: zero.
+    /// How long the lock remains unavailable after this grant is lost. This *lock-delay* gives the
+    /// former holder's outstanding work time to finish. It does not apply to a normal release.
+    /// Default: zero.
     pub lock_delay: Duration,
     /// Makes an exclusive lock reentrant. The value identifies a thread, task or transaction within
     /// the session; 0, the default, means that the lock is not reentrant.

@@ -1,7 +1,11 @@
 //! Runs a planner on one cluster node at a time.
 //!
-//! A lock elects the node. The planner keeps a copy of replicated state and proposes operations to
-//! the ledger. Nothing here blocks: responses arrive on any thread and wake the owner's thread.
+//! A *planner* keeps a copy of replicated state, decides what should happen next, and submits its
+//! decisions to the ledger as *proposals*. It runs on the node that holds the election lock; the
+//! other nodes are *standbys*. The *owner* is the component that embeds the election and drives it
+//! from its own thread. A *term* here is one period of holding the lock, not a Raft term.
+//!
+//! Nothing here blocks: responses arrive on any thread and wake the owner's thread.
 //!
 //! The lock only avoids duplicate work. Safety comes from the ledger, which must validate every
 //! proposal, because a deposed planner may not yet know that it has lost the lock.
@@ -20,11 +24,13 @@ use crate::ledger::{Op, Outcome};
 
 /// Interval at which standby nodes check their ledger replica for a free lock.
 pub(super) const LOCK_POLL_INTERVAL_NS: u64 = 200 * NS_PER_MS;
-/// Interval at which standby nodes request the lock even if their replica shows a holder.
+/// Interval at which standby nodes request the lock even if their replica shows a holder, because
+/// the replica may be stale.
 const FORCED_ATTEMPT_INTERVAL_NS: u64 = 10_000 * NS_PER_MS;
 /// Default sleep of the elected node when nothing is scheduled.
 const IDLE_SLEEP_NS: u64 = 1_000 * NS_PER_MS;
-/// Maximum number of planning passes per round.
+/// Maximum number of calls of [`ElectedPlanner::plan`] (*passes*) in one call of
+/// [`PlannerElection::run`] (a *round*).
 const PASSES_MAX: usize = 16;
 
 /// Operation that a planner proposes to the ledger.
@@ -86,8 +92,8 @@ pub(super) struct PlannerElection<P: ElectedPlanner> {
 struct PlannerTerm<P: ElectedPlanner> {
     token: Token,
     planner: P,
-    /// Proposals whose responses have not been processed. Dropped with the lock, so that they do
-    /// not affect a later election of this node.
+    /// Proposals whose responses have not been processed. They are dropped when the lock is lost,
+    /// so that their responses cannot reach a later planner on this node.
     pending_batch: Option<ProposalBatch<P::Op>>,
 }
 

@@ -14,16 +14,17 @@ use crate::ledger::routes::{RouteTable, group_lock_key};
 use crate::ledger::{Query, QueryResult};
 use crate::shards::ReadLevel;
 
-/// Reads the ledger for one request. Below [`ReadLevel::Strong`], reads use the local replica, or
-/// on a client the connected member's. A bounded read falls back to a strong read if the replica is
-/// too stale.
+/// Reads the ledger for one request. At levels weaker than [`ReadLevel::Strong`], reads use the
+/// local ledger replica. A client uses the replica of the member that it is connected to. A bounded
+/// read falls back to a strong read if the replica is too stale.
 pub(crate) struct LevelReader<'a> {
     engine: &'a Engine,
     level: ReadLevel,
     age: Cell<Duration>,
 }
 
-/// A contiguous range of shards owned by one group.
+/// A contiguous range of shards owned by one *group*, a set of nodes that replicate the same
+/// shards.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RangeOverview {
     /// First shard.

@@ -37,9 +37,11 @@ const REPORT_GATES_MAX: usize = 500;
 const OVERVIEW_SCHEDULES_MAX: u32 = 200;
 /// Maximum number of history records per schedule.
 const OVERVIEW_RECORDS_MAX: u32 = 12;
-/// Maximum number of upcoming ticks per schedule, in addition to the next one.
+/// Maximum number of upcoming ticks (scheduled fire times) per schedule, in addition to the next
+/// one.
 const OVERVIEW_TICKS_MAX: usize = 48;
-/// Maximum number of groups in an overview, and the maximum shard count for per-shard owners.
+/// Maximum number of shard groups in an overview. Also the largest shard count for which the
+/// overview lists the owner of each shard.
 const OVERVIEW_GROUPS_MAX: usize = 64;
 const DAY_MS: i64 = 86_400_000;
 
@@ -50,8 +52,9 @@ pub struct NodeReport {
     pub status: NodeStatus,
     /// The process's wall clock time, in Unix ms.
     pub now_ms: u64,
-    /// p99 log fsync latency over the last one to two minutes, in microseconds, rounded up. Always
-    /// excludes the 4 slowest samples, and is `None` if there are no others.
+    /// p99 log fsync latency over the last one to two minutes, in microseconds, rounded up. The 4
+    /// slowest samples are always excluded as outliers, so this is `None` unless there are more
+    /// than 4 samples.
     pub fsync_p99_us: Option<u64>,
     /// Set while the disk has too little space for new sessions and locks.
     pub disk_full: bool,
@@ -189,7 +192,7 @@ pub struct LedgerOverview {
     pub routes: Option<RouteOverview>,
     /// The ledger's event history, oldest first.
     pub events: Vec<LedgerEvent>,
-    /// Catalog hosts.
+    /// The processes that are registered as users of the schema catalog.
     pub hosts: Vec<CatalogHostRow>,
 }
 
@@ -383,8 +386,8 @@ impl From<MemberResponse> for MemberReportResult {
     }
 }
 
-/// Converts a client's survey results. Unreachable members are named from the member list of the
-/// respondent with the highest term.
+/// Converts a client's survey results. Only the address of an unreachable member is known, so its
+/// name is looked up in the member list of the respondent with the highest Raft term.
 fn from_survey(surveyed: Vec<(String, Result<MemberReport>)>) -> Vec<MemberReportResult> {
     let latest =
         surveyed.iter().filter_map(|(_, result)| result.as_ref().ok()).max_by_key(|m| m.term);

@@ -13,7 +13,8 @@ use crate::base::rng::SeededRng;
 use crate::base::sync::lock;
 use crate::base::{Clock, Config, Result, VirtualClock};
 
-/// The maximum session TTL. It keeps renewals rare, and they are the only work between ticks.
+/// The maximum session TTL. Session renewals are the only work between scheduled fire times, so
+/// making them rare speeds up the simulation.
 const SESSION_TTL_MS: &str = "86400000";
 
 /// An in-memory node with a virtual clock. Time advances only in [`Simulation::next_task`],

@@ -31,8 +31,8 @@ pub struct NodeStatus {
     pub poisoned: String,
     /// Unsafe options in effect, ideally none. A gate's entries are prefixed with its name.
     pub unsafe_options: Vec<String>,
-    /// Number of sessions in the ledger. A client counts only its own here and in the next three
-    /// fields.
+    /// Number of sessions in the ledger. On a client, this field and the next three cover only the
+    /// client's own sessions.
     pub sessions: u64,
     /// Number of lock names in use.
     pub keys: u64,
@@ -40,7 +40,8 @@ pub struct NodeStatus {
     pub locks: u64,
     /// Last fencing token issued. On a client, the highest token that it has received.
     pub last_token: u64,
-    /// Number of times an advance of the ledger clock was clamped to the maximum step.
+    /// Number of times the ledger clock advanced by less than the leader had measured, because the
+    /// gap between two log entries exceeded the maximum advance per entry.
     pub clock_clamped: u64,
     /// Number of unreadable log entries skipped since the node was opened. Should be 0.
     pub skipped_entries: u64,
@@ -53,7 +54,7 @@ pub struct NodeStatus {
     pub lock_service: Option<LockServiceStatus>,
     /// Clock and machine anomaly counters.
     pub clock: ClockStatus,
-    /// Status of each gate that has not been closed.
+    /// Status of each gate, admitting writes or not, until it is shut down with `Gate::close`.
     pub gates: Vec<GateStatus>,
     /// This member's or client's view of the cluster.
     #[cfg(feature = "cluster")]

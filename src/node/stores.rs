@@ -1,5 +1,12 @@
 //! Metadata that a node persists in its data directory: the default session's secret, gate epochs
 //! and the VM generation ID.
+//!
+//! A session's *secret* is a random value that proves ownership of the session. In a *takeover*, a
+//! restarted process presents the stored secret to the ledger, and so replaces its predecessor's
+//! session without waiting for it to expire (see `session::takeover`).
+//!
+//! A gate's stored epoch is the highest that it has seen, so that it still rejects older ones after
+//! a restart. The hypervisor changes the *VM generation ID* when it restores or clones the machine.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex};
@@ -30,8 +37,10 @@ impl SessionSecretStore {
                 "cannot take over the previous session: its stored secret is not 16 bytes";
             return Err(Error::new(Status::DataCorrupt, message));
         };
-        // This process holds the directory's lock. That proves that the previous process has exited
-        // only if it used the same directory, not a copy, during the same boot.
+        // Only one process at a time can lock the data directory, and this process holds that lock.
+        // So if the previous process used this very directory during this boot, it has exited. If
+        // the stored location differs, the directory may be a copy, and the previous process may
+        // still be running on the original.
         let predecessor_exited = !self.location.is_empty()
             && self.values.get_meta(LOCATION)?.as_ref() == Some(&self.location);
         Ok(Some(Takeover { secret: u128::from_le_bytes(bytes), keep_locks, predecessor_exited }))
@@ -56,7 +65,8 @@ fn location(data_dir: &str, clock: &dyn Clock) -> Vec<u8> {
 pub(super) enum TakeOverPolicy {
     /// Let the session expire.
     Expire,
-    /// Terminate the session immediately. Its locks become available after their lock-delays.
+    /// Terminate the session immediately. Each of its locks becomes available after its lock-delay,
+    /// the waiting period that the holder requested in case the lock is lost.
     Release,
     /// Transfer the session's locks to the new process, under new tokens.
     Keep,

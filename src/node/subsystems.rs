@@ -10,8 +10,8 @@ use crate::base::histogram::DurationSummary;
 use crate::base::sync::lock;
 use crate::base::{NodeId, Result, SessionId};
 
-/// Receives schedule and run changes, with the session from [`crate::ledger::Event::Wake`]. Must
-/// not block. Returns false to unsubscribe.
+/// Called when a schedule or one of its runs changes. The argument is the affected session, from
+/// [`crate::ledger::Event::Wake`]. Must not block. Returns false to unsubscribe.
 pub(super) type ScheduleChangeListener = Box<dyn Fn(SessionId) -> bool + Send>;
 
 /// A subsystem that runs until it or its node is closed.
@@ -19,8 +19,8 @@ pub(super) trait NodeSubsystem: Any + Send + Sync {
     /// Closes the subsystem, waiting up to `timeout` for its work to finish.
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()>;
 
-    /// Returns the delays from ticks to the start of their runs on this node, or `None` if the
-    /// subsystem executes no runs.
+    /// Returns the delays between scheduled fire times and the start of the corresponding runs on
+    /// this node, or `None` if the subsystem executes no runs.
     fn start_lags(&self) -> Option<DurationSummary> {
         None
     }
@@ -76,8 +76,8 @@ impl SubsystemRegistry {
         lock(&self.listeners).push(listener);
     }
 
-    /// Notifies the listeners that the runs of `session` have changed. Session 0 addresses the node
-    /// that assigns work.
+    /// Notifies the listeners that the runs of `session` have changed. Session ID 0 is not a real
+    /// session: it means that the notification is for the node that assigns runs to workers.
     pub(super) fn schedules_changed(&self, session: SessionId) {
         lock(&self.listeners).retain(|listener| listener(session));
     }

@@ -1,4 +1,5 @@
-//! Operator API for listing gate leases and for planned switchover.
+//! Operator API for listing gate leases and for *switchover*, the planned transfer of a lease to a
+//! *candidate* (a node that is waiting in the lease's queue).
 //!
 //! Only the holder of a lease can drain its gate, but the operator may be connected to any node.
 //! The two therefore communicate through the ledger:
@@ -98,10 +99,11 @@ impl Node {
     /// holder drains its gate first, so the successor need not wait for the lease to expire. The
     /// former holder remains a candidate.
     ///
-    /// `timeout` covers the holder's entire part. A command that the holder has not started by then
-    /// is void, even if the holder reads it later. If in-flight writes do not finish in time, the
-    /// holder keeps the lease and resumes admitting writes. If the successor withdraws during the
-    /// drain, the lease goes to the next candidate, which may be the former holder.
+    /// `timeout` limits the total time that the holder has to accept the command and drain its
+    /// gate. A command that the holder has not started by then is void, even if the holder reads it
+    /// later. If in-flight writes do not finish in time, the holder keeps the lease and resumes
+    /// admitting writes. If the successor withdraws during the drain, the lease goes to the next
+    /// candidate, which may be the former holder.
     ///
     /// # Errors
     /// These errors mean that nothing was changed:

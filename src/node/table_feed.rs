@@ -108,8 +108,8 @@ pub(super) fn read_table<C: Default>(
     if let RouteQueryResult::Rows(page) = query_table(ledger, RouteQuery::Changes(rev))? {
         return Ok(TableUpdate::Changes(page));
     }
-    // The pages are read at different revisions. Replaying the changes since the first page makes
-    // the copy consistent.
+    // There are too many changes, so read the whole table page by page. The table can change
+    // between pages. Replaying all changes since the first page makes the copy consistent.
     let (mut copy, mut after, mut first) = (C::default(), None, None);
     loop {
         let RouteQueryResult::Rows(page) = query_table(ledger, RouteQuery::Page(after))? else {

@@ -205,8 +205,8 @@ fn member_unreachable(status: &StatusView) -> Vec<Finding> {
 }
 
 fn writes_rejected(status: &StatusView) -> Vec<Finding> {
-    // Standbys also reject writes. While another server has the gate open, that is a client error
-    // and not an outage.
+    // A standby's gate is closed, so it also rejects writes. If another server has the same gate
+    // open, those writes were merely sent to the wrong server, which is not an outage.
     let is_served =
         |name: &str| status.gates.iter().any(|gate| gate.name == name && gate.phase != "closed");
     let rejecting = status.gates.iter().filter(|g| g.rejected_recent > 0 && !is_served(&g.name));

@@ -1,4 +1,7 @@
 //! Node drain over HTTP. `POST` starts a drain and waits for it to finish; `DELETE` undoes it.
+//!
+//! Draining a node drains each of its gates, releases their leases and transfers Raft leadership,
+//! so that the process can be stopped without waiting for a lease to expire.
 
 use std::time::Duration;
 

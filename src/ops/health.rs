@@ -18,8 +18,9 @@ fn line(reason: NotReady) -> &'static str {
     }
 }
 
-/// Readiness probe. With `quorum=any`, a missing quorum is ignored. This is needed when each
-/// member is started only after the previous one is ready, because the first has no quorum alone.
+/// Readiness probe. With `quorum=any`, a missing quorum is ignored. Use this if a deployment starts
+/// each member only after the preceding member is ready. The first member cannot form a quorum
+/// alone, so it would otherwise never become ready.
 pub(super) fn ready(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     let ignore_quorum = request.parameter("quorum").as_deref() == Some("any");
     let mut reasons = node.not_ready();

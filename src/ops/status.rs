@@ -35,7 +35,8 @@ const LOCKS_MAX: usize = 1_000;
 const WAITERS_SHOWN: usize = 100;
 /// Maximum number of events in a status.
 const EVENTS_SHOWN: usize = 30;
-/// A schedule with more ticks per day than this is shown as an interval.
+/// A schedule with more ticks (scheduled times) per day than this is shown as an interval instead
+/// of a list.
 const TICKS_SHOWN: usize = 48;
 /// A migration is reported as stuck after this long without progress.
 const STALL_THRESHOLD: Duration = Duration::from_secs(60);
@@ -101,7 +102,8 @@ fn build(node: &Node, whole_cluster: bool, history: &mut StatusHistory) -> Statu
     let responses = if queries_members { node.member_reports(REPORT_TIMEOUT).ok() } else { None };
     let mut status = from_reports(&own, responses.as_deref(), history);
     status.whole_cluster = whole_cluster && (responses.is_some() || !queries_members);
-    // A client has no replica, so reading the ledger without a quorum would block.
+    // A client has no local copy of the ledger and must query the cluster, which would block
+    // without a quorum.
     if status.leader.is_some()
         && (queries_members || own.status.engine != "client")
         && let Ok(overview) = node.ledger_overview(LOCKS_SHOWN)
@@ -215,7 +217,8 @@ fn members(
     responses: Option<&[MemberReportResult]>,
     leader: Option<&str>,
 ) -> Vec<MemberRow> {
-    // Take membership and replication progress from the leader, or else from the highest term.
+    // Take membership and replication progress from the leader, or, without a leader, from the
+    // member with the highest Raft term.
     let known = reports.values().map(|(report, _)| report).chain([own]);
     let known = known.filter(|report| report.status.cluster.is_some());
     let best = known.max_by_key(|report| (report.is_leader(), term(report)));

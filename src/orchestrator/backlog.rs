@@ -1,11 +1,16 @@
 //! Backlog of starts that are blocked on a worker, a budget or the start rate limit.
 //!
+//! A *start* is a proposal to the ledger to start a run. A *worker* is a node that executes runs,
+//! and a *budget* is a named cluster-wide semaphore whose units a run holds. A start's *rank* is
+//! the time at which it began to wait, minus one second per priority level. The lowest rank is
+//! served first.
+//!
 //! The planner queues these starts in rank order instead of proposing them, and retries them when
 //! its cached state shows that the resource is free. There is no retry timer, so blocked starts
 //! cause no ledger traffic.
 //!
 //! Any start that fits may overtake a blocked one. To prevent starvation, a start that has waited
-//! for `STARVATION_MS` reserves its budgets against all lower-ranked starts.
+//! for `STARVATION_MS` reserves its budgets against all starts behind it in the queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +21,8 @@ use super::place::place;
 use super::proposals::RunProposal;
 
 /// Wait after which a start can no longer be overtaken by later starts that need the same budget,
-/// in ms. At one priority level per second, it then outranks any new start (priority 255 at most).
+/// in ms. Each second of waiting is worth one priority level, and the highest priority is 255.
+/// After 256 s, a start is therefore ahead of every new start.
 const STARVATION_MS: i64 = 256_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -182,9 +188,9 @@ impl ProposalBacklog {
         Some(proposal.assign_to(worker))
     }
 
-    /// Returns the best-ranked starving proposal that needs this budget, whichever resource it is
-    /// blocked on. A proposal that needs several resources thus reserves the free ones until all
-    /// are available.
+    /// Returns the rank of the first starving proposal that needs this budget, whichever resource
+    /// it is blocked on. A proposal that needs several resources thus reserves the free ones until
+    /// all are available.
     fn first_starving(
         &self,
         name: &str,
@@ -265,8 +271,9 @@ impl ProposalBacklog {
 }
 
 impl RunProposal {
-    /// Returns whether the proposal is starving and may reserve budgets. It must also be
-    /// satisfiable, or its reservation would block other runs forever.
+    /// Returns whether the proposal is starving and may reserve budgets. The proposal must also be
+    /// able to start eventually: it needs an eligible worker, and its amounts must fit the budget
+    /// limits. Otherwise its reservation would block other runs forever.
     fn is_starving(&self, capacity: &AvailableCapacity, now_ms: i64) -> bool {
         now_ms.saturating_sub(self.at_ms) >= STARVATION_MS
             && self.definition.budgets.iter().all(|(name, amount)| *amount <= capacity.limit(name))

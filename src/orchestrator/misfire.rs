@@ -1,4 +1,8 @@
 //! Misfire handling: decides which due ticks of a target to start and which to skip.
+//!
+//! A *tick* is a scheduled fire time, and a *misfire* is a tick that did not start on time. A
+//! schedule tracks its ticks separately for each *target*, such as a node. A target's *watermark*
+//! is the time up to which its ticks have been started, buffered or skipped.
 
 use crate::ledger::schedules::{MisfirePolicy, Schedule, SkipReason};
 
@@ -59,8 +63,9 @@ pub fn due_ticks(
         MisfirePolicy::Skip | MisfirePolicy::RunOnce => 1,
         MisfirePolicy::RunAll(n) => n.max(1) as usize,
     };
-    // After a clock correction, ticks that started early split the backlog into several ranges.
-    // The limit applies to the whole backlog, so the later ranges count against it.
+    // A clock that ran ahead may have started some ticks early. Those ticks split the overdue ticks
+    // into several ranges, and this call handles only the range before `end_ms`. `limit` applies to
+    // all ranges together, so subtract the ticks from `end_ms` on.
     let later = std::iter::successors(calendar.latest(now_ms), |tick| before(*tick));
     let keep = limit - later.take(limit).take_while(|tick| *tick >= end_ms).count();
     let mut at = Some(last);

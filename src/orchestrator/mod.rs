@@ -1,5 +1,8 @@
 //! Scheduling logic: calendars, and the planner, which works on a cached copy of the ledger's
 //! schedules. This module has no threads and does no I/O.
+//!
+//! A *calendar* computes a schedule's fire times. The *planner* decides which runs to start, and on
+//! which nodes.
 
 mod backlog;
 pub mod calendar;

@@ -1,5 +1,10 @@
 //! The planner: computes the proposals of the driver, which is the node that dispatches runs.
 //!
+//! A *proposal* asks the ledger to start or skip a run. A *claim* is a proposal to start the run
+//! for a *tick* (a scheduled fire time). A *worker* is a node that executes runs, and a *budget* is
+//! a named cluster-wide semaphore. A schedule has one *watermark* per target (such as a node): the
+//! time up to which that target's ticks have been started, buffered or skipped.
+//!
 //! The planner keeps an incrementally updated cache of the ledger's schedules, and a timer queue
 //! with the next evaluation time of each schedule. It proposes the starts that are due.
 //!
@@ -249,7 +254,8 @@ impl Planner {
                 all.extend(evaluated.all.into_iter().map(|proposal| (proposal, evaluated.slots)));
             }
             // Break rank ties by longest wait. Ranks include aging, so no proposal starves. The
-            // sort must be stable: each watermark update expects the result of the previous one.
+            // sort must be stable: each proposal names the watermark that it expects, which is the
+            // one set by the preceding proposal for the same target.
             all.sort_by_key(|(proposal, _)| (proposal.rank, proposal.at_ms));
             let mut started: BTreeMap<String, usize> = BTreeMap::new();
             for (proposal, slots) in all {
@@ -339,7 +345,8 @@ impl Planner {
             (OrchOutcome::Claimed { .. }, op) => self.record_assignment(op),
             (OrchOutcome::Done | OrchOutcome::Busy { due: false, .. }, _) => {}
             (OrchOutcome::Halted, OrchOp::Claim(claim)) => {
-                // The tick reached its failure limit, so skip it for this target.
+                // Too many runs of this tick have failed on other targets, so skip the tick for
+                // this target.
                 return Some(OrchOp::Skip {
                     schedule: claim.schedule.clone(),
                     target: claim.target.clone(),

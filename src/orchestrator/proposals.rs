@@ -1,5 +1,10 @@
 //! Computes the proposals for one schedule from the planner's cache: claims and skips for due
 //! ticks, and assignments for waiting runs.
+//!
+//! A *tick* is a scheduled fire time, and a *proposal* is an operation that the ledger may reject.
+//! A *claim* creates the run for a tick, and an *assignment* gives an existing run to a worker. A
+//! schedule has one *watermark* per target (such as a node): the time up to which that target's
+//! ticks have been started, buffered or skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,14 +72,16 @@ pub(super) struct CachedSchedule {
     created_ms: i64,
     paused: Option<Pause>,
     pub watermarks: BTreeMap<String, i64>,
-    /// Ticks that were started early by a fast clock, by target.
+    /// Ticks that were started before their time because a clock ran ahead, by target. They must
+    /// not start again when their time comes.
     early: BTreeMap<String, BTreeSet<i64>>,
     pub runs: Vec<CachedRun>,
     pub calendar: Option<Arc<Calendar>>,
     /// End of the backoff after a rejected proposal, in Unix ms.
     pub backoff_until_ms: i64,
     /// Oldest tick that has waited since the last start, by target. A tick that supersedes a missed
-    /// tick inherits its waiting time. Otherwise a frequent schedule would never gain priority.
+    /// tick inherits its waiting time. Otherwise each new tick would reset the waiting time, and a
+    /// frequent schedule would never gain priority by waiting.
     pub waiting_since: BTreeMap<String, i64>,
 }
 
@@ -125,8 +132,10 @@ impl CachedSchedule {
 /// A proposal that has no worker yet, or needs none.
 #[derive(Debug)]
 pub(super) struct RunProposal {
-    /// Sort key, lowest first: `at_ms` minus one second per priority level. This implements aging
-    /// at one level per second, and the relative order of two proposals never changes.
+    /// Sort key, lowest first: `at_ms` minus one second per priority level. `at_ms` is the time at
+    /// which the proposal started to wait, so each second of waiting is worth one priority level.
+    /// The key does not depend on the current time, so the relative order of two proposals never
+    /// changes.
     pub rank: i64,
     pub at_ms: i64,
     /// The definition against which the ledger validates the run.
@@ -339,8 +348,9 @@ fn propose_ticks(
         }
     };
     let mut end_ms = i64::MAX;
-    // Step the watermark over ticks that were started early. Stop evaluating at the next such
-    // tick, so that a skip range never includes a tick that ran.
+    // Advance the watermark past ticks that were started early, using skips with a count of 0
+    // because nothing was missed. Stop evaluating at the next such tick, so that a skip range never
+    // includes a tick that ran.
     if let Some(early) = cached.early.get(&target.name) {
         while let Some(tick) =
             calendar.next(from).filter(|tick| *tick <= now_ms && early.contains(tick))
@@ -420,7 +430,8 @@ fn rank(definition: &Schedule, at_ms: i64) -> i64 {
     at_ms.saturating_sub(i64::from(definition.priority) * 1_000)
 }
 
-/// Returns the tick's identity. It must be the nominal time, on which all nodes agree.
+/// Returns the tick's identity. It must be the scheduled time, on which all nodes agree. Using the
+/// current time is a deliberate bug that only mutation tests enable.
 fn nominal(tick_ms: i64, now_ms: i64) -> i64 {
     if mutant!("tick-from-wall-clock") { now_ms } else { tick_ms }
 }

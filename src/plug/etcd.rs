@@ -1,10 +1,11 @@
 //! A [`LockService`] backed by an existing etcd cluster.
 //!
 //! Each lock is a key prefix, with one key for the holder and one for each waiter. Every key is
-//! attached to its own lease. The key with the lowest create revision holds the lock, and that
-//! revision is the fencing token. Each waiter watches only its predecessor, which gives FIFO order
-//! without a thundering herd. Keep-alives are sent explicitly, so the holder can count its TTL from
-//! the time it sent one.
+//! attached to its own etcd lease, and etcd deletes the key when that lease expires. The key with
+//! the lowest create revision holds the lock, and that revision is the fencing token. Each waiter
+//! watches only its predecessor, which gives FIFO order without a thundering herd. Each renewal
+//! sends one keep-alive, and none are sent in the background for a held lock. The holder therefore
+//! knows the send time from which to count its TTL.
 //!
 //! A waiter's lease can expire while it waits. It therefore checks that its own key still exists
 //! before it considers the lock acquired.

@@ -119,9 +119,10 @@ pub struct ReportedHolder {
 /// The library calls it concurrently from its own threads. Acquire, renew and release calls for the
 /// same key never overlap, unless an earlier call was abandoned.
 ///
-/// A call that cannot complete within `timeout` should fail with [`Status::Unavailable`]. Otherwise
-/// the library abandons the call and its blocked thread, and returns [`Status::Unavailable`] to the
-/// caller. If an abandoned call later acquires a lock, the library releases it.
+/// A call that cannot complete within `timeout` should fail with [`Status::Unavailable`]. If it
+/// blocks for longer, the library *abandons* the call: it stops waiting, leaves the thread blocked,
+/// and returns [`Status::Unavailable`] to the caller. If an abandoned call later acquires a lock,
+/// the library releases it.
 ///
 /// Panics are caught and reported as [`Status::ServiceFailed`].
 pub trait LockService: Send + Sync + 'static {

@@ -1,5 +1,8 @@
 //! [`Balancer`]: plans the commands that repair groups, decommission nodes and balance load.
 //!
+//! A *group* is a set of replicas that store the same shards. A *cooldown* is a period after a move
+//! during which the rebalancer does not move the same thing again.
+//!
 //! Nodes fail, join and leave, and load shifts between shards. The rebalancer must restore each
 //! group's replica count and even out the load, without oscillating or overloading a node with
 //! copies. Each round computes a plan from the routing table and the nodes' load reports, in
@@ -12,8 +15,8 @@
 //! A later stage skips the groups that an earlier stage changes. `balance_max_migrations` limits
 //! the concurrent migrations per node.
 //!
-//! Safety does not depend on the plan. It consists of the same commands that an operator can issue,
-//! and the ledger validates each one against the current table.
+//! Safety does not depend on the plan. A plan consists of the same commands that an operator can
+//! issue, and the ledger validates each one against the current table.
 
 use std::collections::{BTreeMap, BTreeSet};
 

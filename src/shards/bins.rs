@@ -4,7 +4,8 @@
 //! - Hysteresis: balancing starts when the imbalance exceeds `balance_start`, and stops when it
 //!   falls to the lower threshold `balance_stop`.
 //! - A transfer never overshoots so far that it would justify a transfer back.
-//! - The imbalance is discounted by the measurement noise, so noise alone rarely moves anything.
+//! - A margin for measurement noise is subtracted from the imbalance, so noise alone rarely moves
+//!   anything.
 
 use super::options::ShardOptions;
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ pub(super) struct LoadBin {
     pub(super) variance: f64,
     /// Capacity relative to an ordinary bin; 0 excludes the bin from balancing.
     pub(super) capacity: f64,
-    /// The node whose migration limit applies.
+    /// Index of the node whose migration limit applies: the node itself, or the group's primary.
     pub(super) node: usize,
     pub(super) is_source: bool,
     pub(super) is_target: bool,
@@ -165,8 +166,9 @@ impl LoadBins<'_> {
     }
 
     /// Moves load out of the fullest bins. `is_active` carries the hysteresis state between rounds.
-    /// `choose` chooses a transfer from the given bin to one that is emptier by more than the given
-    /// gap.
+    /// `choose` receives the bins, the index of a source bin and a minimum gap. It returns a
+    /// transfer to a bin whose utilization is lower than the source's by more than that gap, or
+    /// `None`.
     pub(super) fn balance(
         mut self,
         &ShardOptions { balance_start: start, balance_stop: stop, .. }: &ShardOptions,

@@ -1,4 +1,9 @@
 //! Commands that the shard driver issues, and their results.
+//!
+//! The *driver* is a state machine without I/O; the node executes its commands. A *group* is a set
+//! of replicas that store the same shards. A *migration* copies shards to another group, and its
+//! *cutover* transfers their ownership. Just before the cutover the shards are *fenced*, and new
+//! writes to them are *parked* (held for a later retry).
 
 use crate::base::{Error, Token};
 use crate::ledger::routes::{
@@ -47,7 +52,8 @@ pub struct CopyProgress {
 pub struct Replication {
     /// Last position in the primary's log.
     pub position: u64,
-    /// Position that each replica has acknowledged, in request order.
+    /// Position that each replica has acknowledged, in the order of `replicas` in the
+    /// [`HostCall::Replication`] call.
     pub acked: Vec<u64>,
 }
 

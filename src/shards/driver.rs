@@ -1,5 +1,13 @@
 //! [`ShardDriver`]: a node's copy of the routing table, and the state machines that act on it.
 //!
+//! A *group* is a set of replicas that store the same shards. The driver does no I/O: it returns
+//! commands for the node to execute, and a *call* is a command whose result it expects back. For
+//! example, a `Refresh` call updates the local table with a linearizable read.
+//!
+//! Before its cutover, a migration *fences* its shards, which here means that it blocks writes to
+//! them. The host *parks* those writes: it holds them, and retries them when the driver issues
+//! `Unpark`.
+//!
 //! A node has one `ReplicaMachine` per replica, and one `MigrationMachine` per shard migration out
 //! of a group whose primary it is.
 
@@ -263,15 +271,18 @@ impl ShardDriver {
         if table.rev >= self.table.rev {
             let rev_delta = table.rev - self.table.rev;
             if self.table.rev != 0 && rev_delta > RECOVERY_REVISIONS / 2 {
-                // A forced recovery, and its confirmation, happened since the last read.
+                // A forced recovery advances the revision by `RECOVERY_REVISIONS`, so a jump this
+                // large means that one happened since the last read. The recovered table may have
+                // lost changes, so it must not cause data to be deleted. Checking `frozen` is not
+                // enough: an operator may already have confirmed the table, which unfreezes it.
                 self.groups.values_mut().for_each(ReplicaMachine::mark_table_suspect);
             }
             (self.table, self.clock) = (table, Some((clock_ms, now_us)));
         }
     }
 
-    /// Applies the changes since a revision that the local table has already reached. Ignores a
-    /// page that is older than the local table.
+    /// Applies a page of incremental changes. The page must start at or before the local table's
+    /// revision, so that no change is missed. Ignores a page that is older than the local table.
     pub fn update(&mut self, page: RoutePage, now_us: u64) {
         if page.rev < self.table.rev {
             return;
@@ -331,15 +342,17 @@ impl ShardDriver {
         self.groups.get(self.table.group_name(group)).and_then(ReplicaMachine::primary_epoch)
     }
 
-    /// Returns the replicas that must acknowledge a write before the client is acknowledged: the
-    /// in-sync replicas and any learner being admitted, excluding the primary. Returns `None` if
-    /// too few replicas are in sync to acknowledge any write.
+    /// Returns the group's *acknowledgement set*: the replicas that must have a write before the
+    /// primary acknowledges it to the client. The set contains the in-sync replicas other than the
+    /// primary. It also contains the replica, if any, that is being admitted to the in-sync set.
+    /// Returns `None` if too few replicas are in sync to acknowledge any write.
     ///
     /// A writer calls this after its write has a log position, and again while it waits.
     pub fn ack_set(&self, group: &str) -> Option<Vec<String>> {
         let row = self.table.group(group)?;
         let machine = self.groups.get(group);
-        // A primary that is still preparing acknowledges no writes, so the minimum does not apply.
+        // A newly elected primary is *preparing* until the host has applied and replicated its log.
+        // It acknowledges no client writes during that time, so `min_in_sync` does not apply.
         let is_preparing = machine.is_some_and(ReplicaMachine::is_preparing);
         if row.in_sync() < row.min_in_sync as usize && !is_preparing {
             return None;
@@ -352,9 +365,11 @@ impl ShardDriver {
         Some(replicas.map(|replica| replica.node.clone()).collect())
     }
 
-    /// Checks, on the target, a batch of copied data that the source primary sent under `epoch`.
-    /// Until the batch is written, the caller must not check another batch of the same migration or
-    /// delete the shards' data.
+    /// Checks whether this node, as the destination of migration `id`, may write a batch of copied
+    /// data. `epoch` is the epoch of the source primary that sent the batch.
+    ///
+    /// The check and the write must be atomic. Until the batch is written, the caller must
+    /// therefore not check another batch of the same migration or delete the shards' data.
     ///
     /// # Errors
     /// [`Status::Fenced`] if the migration no longer accepts data or the source has a newer
@@ -435,8 +450,9 @@ impl ShardDriver {
 
     /// Returns the commands due at `now_us`, and the latest time at which to poll again.
     ///
-    /// The caller must publish the current routing entries and acknowledgement sets before it
-    /// executes the commands.
+    /// Before it executes the commands, the caller must make the current routing entries and
+    /// acknowledgement sets ([`ShardDriver::ack_set`]) visible to the host's writers. A command may
+    /// wait for the writes in flight, and relies on all later writes using the new values.
     pub fn poll(&mut self, now_us: u64) -> (Vec<DriverCommand>, u64) {
         let overdue = self.calls.iter().filter(|(_, call)| call.deadline_us <= now_us);
         for call in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -460,7 +476,9 @@ impl ShardDriver {
             }
         }
         if self.registered_session == self.session && self.session.0 != 0 {
-            // From now on this process has the data, even if its session ends.
+            // A replica that is in sync under the current session has the group's data. Remember
+            // that, so that a registration under a later session does not report the data as
+            // missing.
             let has_data = |group: &&GroupRow| {
                 let local = group.replica(&self.name);
                 local.is_some_and(|replica| replica.in_sync && replica.session == self.session)
@@ -532,8 +550,8 @@ impl ShardDriver {
             let is_registered = self.registered_session == self.session
                 && node.is_some_and(|node| node.session == self.session)
                 && local.all(|replica| replica.session == self.session);
-            // Activate a new replica only after the data of the group's previous replica on this
-            // node is deleted.
+            // This node may have been removed from a group and then added again. Registering
+            // activates the new replica, so wait until the old replica's data has been deleted.
             let is_dropping =
                 |machine: &ReplicaMachine| machine.is_dropping_previous_replica(&self.name, table);
             if !is_registered && !self.groups.values().any(is_dropping) {

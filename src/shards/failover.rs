@@ -1,5 +1,10 @@
 //! Failover of a replica group. [`ReplicaMachine`] drives one node's replica of one group.
 //!
+//! A *group* is a set of replicas that store the same shards. Its *in-sync set* contains the
+//! replicas that have every acknowledged write. A *learner* is a replica outside that set (not a
+//! Raft learner). The primary *admits* replicas to the set and *excludes* them from it by proposing
+//! the change to the ledger.
+//!
 //! # Problem
 //!
 //! When a primary fails, a replica must take over without losing an acknowledged write, and two
@@ -13,9 +18,10 @@
 //! replica. The winner then:
 //! 1. Refreshes the routing table with a linearizable read, to see the current in-sync set and any
 //!    migration fence.
-//! 2. Calls the host to apply its log and replicate it to the other in-sync replicas. Meanwhile it
-//!    excludes unresponsive replicas, such as the failed primary.
-//! 3. Opens the gate. If the host fails or exceeds `lead_ms`, it releases the lease instead.
+//! 2. Calls the host to apply its log and replicate the log to the other in-sync replicas.
+//!    Meanwhile the winner excludes unresponsive replicas, such as the failed primary.
+//! 3. Opens the gate. If the host fails or exceeds `lead_ms`, the winner releases the lease
+//!    instead.
 //!
 //! The primary maintains the in-sync set. It excludes a replica that has lagged for `lag_ms` or
 //! lost its session, but never goes below `min_in_sync`. It admits a learner that has caught up.
@@ -53,8 +59,9 @@ const SLOW_RETRY_US: u64 = 1_000_000;
 /// After a switchover has timed out, the old primary delays its campaign by this much, so that
 /// another replica can take over.
 const CAMPAIGN_DELAY_US: u64 = 1_000_000;
-/// A replica is skipped as successor while the time since its first failed switchover is in this
-/// range. Before that, the switchover is retried.
+/// Measured from the first failed switchover to a replica. Until the start of this range, the
+/// switchover is retried. Within the range, the replica is not chosen as successor. After the
+/// range, it is eligible again.
 const SUCCESSOR_BACKOFF_US: Range<u64> = 2_000_000..12_000_000;
 /// Maximum number of shard ranges per `DropShards` call.
 const MAX_DROP_RANGES: usize = 1_024;
@@ -171,7 +178,9 @@ pub(super) struct ReplicaMachine {
     cleanup_pacer: CallPacer<Vec<ShardRange>>,
     /// True once the group has appeared in the table.
     is_in_table: bool,
-    /// True if the table has been frozen since it last listed this node as a replica.
+    /// True if a forced recovery of the cluster has frozen the routing table since the table last
+    /// listed this node as a replica. The recovered table may have lost changes, so it does not
+    /// justify deleting data.
     is_table_suspect: bool,
     /// True once deletion of all the group's data has started.
     is_dropping: bool,
@@ -317,7 +326,8 @@ impl ReplicaMachine {
             (GroupCall::Lead, ReplicaRole::Elected { epoch, .. }) => {
                 self.role = ReplicaRole::Declining(epoch);
             }
-            // Persisting the epoch may have failed here but succeed on another replica.
+            // Opening the gate can fail because this node cannot persist the epoch. Release the
+            // lease, because another replica may be able to.
             (GroupCall::Open, ReplicaRole::Ready(epoch)) => {
                 self.role = ReplicaRole::Declining(epoch)
             }
@@ -464,8 +474,9 @@ impl ReplicaMachine {
             self.role = ReplicaRole::Declining(epoch);
             return self.decline(group, epoch, context);
         }
-        // A failed primary is still in the in-sync set but acknowledges nothing. Excluding it may
-        // first require more in-sync replicas, so learners are admitted even at this stage.
+        // A failed primary is still in the in-sync set but acknowledges nothing. Excluding it must
+        // not take the set below `min_in_sync`, which may require another in-sync replica first.
+        // Therefore learners are admitted even at this stage.
         if self.exclude_laggard(group, epoch, 1, context)
             || self.poll_acks(group, context)
             || self.admit(group, epoch, context)
@@ -707,7 +718,8 @@ impl ReplicaMachine {
             }
             is_copying
         });
-        // Skip unassigned shards: their data may predate the groups.
+        // Skip unassigned shards (owner 0): the host may have stored their data before any group
+        // was created.
         let foreign = table.parts(&self.orphaned).filter(|(_, o)| *o != group.number && *o != 0);
         let is_incoming =
             |range: &ShardRange| self.incoming.values().flatten().any(|i| i.overlaps(*range));

@@ -73,8 +73,8 @@ impl LoadReport {
             .filter(|load| contains(primary_shards, load.shard))
             .copied()
             .collect();
-        // The host may report only some shards plus a total. Spread the remainder evenly over the
-        // rest.
+        // The host may report only some shards plus a total. Spread the bytes that are unaccounted
+        // for evenly over the unreported shards.
         let unreported_bytes = load.bytes.unwrap_or(0).saturating_sub(reported_bytes);
         let unreported_primary =
             count(primary_shards).saturating_sub(shards.len() as u64).min(unreported);

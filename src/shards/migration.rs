@@ -2,23 +2,26 @@
 //!
 //! # Problem
 //!
-//! Shards must move to another group without losing an acknowledged write and with only a short
-//! write pause. Either group may fail over at any time.
+//! A *group* is a set of replicas that store the same shards. Shards must move from a source group
+//! to a target group without losing an acknowledged write and with only a short write pause. Either
+//! group may fail over at any time.
 //!
 //! # Algorithm
 //!
 //! The current step is stored in the ledger, so a new source primary resumes the migration.
 //! 1. Copy. The host copies the data and then streams new writes, while the source keeps serving.
-//! 2. Fence. Once the lag is small enough, the primary records a write fence in the ledger, and new
-//!    writes to the shards are parked (held for a later retry). It waits for the writes in flight
-//!    (an RCU grace period), reads its log position, and waits for the target to acknowledge that
+//! 2. Fence. Once the lag (the bytes that the target has not received yet) is small enough, the
+//!    primary records a write fence in the ledger, and new writes to the shards are parked (held
+//!    for a later retry). The primary waits for the writes in flight to finish; this wait is the
+//!    *grace period*. It then reads its log position, and waits for the target to acknowledge that
 //!    position.
 //! 3. Cutover. One ledger operation transfers ownership to the target.
 //! 4. Cleanup. The source deletes its copy.
 //!
-//! If step 2 exceeds its pause budget, the primary lifts the fence and returns to step 1. The
-//! budget doubles every `ATTEMPTS_PER_DOUBLING` attempts, up to `pause_max_ms`. After
-//! `MAX_ATTEMPTS` attempts the migration is aborted.
+//! Each execution of step 2 is one cutover *attempt*, and its *pause budget* is the longest time
+//! for which it may pause writes. If an attempt exceeds its budget, the primary lifts the fence and
+//! returns to step 1. The budget doubles every `ATTEMPTS_PER_DOUBLING` attempts, up to
+//! `pause_max_ms`. After `MAX_ATTEMPTS` attempts the migration is aborted.
 //!
 //! # Why it is safe
 //! - The position is read after the grace period, so it covers every write that the source has
@@ -89,7 +92,8 @@ enum FenceStage {
 }
 
 impl FenceStage {
-    /// Returns whether the attempt proceeds even if its pause budget is exhausted.
+    /// Returns whether the attempt proceeds even if its pause budget is exhausted. At these stages
+    /// only one ledger operation remains, and lifting the fence would take one too.
     fn ignores_budget(self) -> bool {
         matches!(self, FenceStage::Cutover(_) | FenceStage::Abort)
     }
@@ -414,8 +418,8 @@ impl MigrationMachine {
     }
 
     /// Returns whether this migration may start copying: its source and its target must each have
-    /// fewer than `copies` earlier migrations. Migrations that no primary can drive are not
-    /// counted.
+    /// fewer than `copies` earlier migrations that have not cut over yet. Migrations that no
+    /// primary can drive are not counted.
     fn may_start(&self, to: u32, context: &PollContext<'_>) -> bool {
         let table = context.table;
         let earlier = table.migrations.range(..self.id).map(|(_, row)| row);

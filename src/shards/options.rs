@@ -1,4 +1,8 @@
 //! Options of a node that stores shards.
+//!
+//! A *group* is a set of replicas that store the same shards. A migration copies shards to another
+//! group, and then briefly pauses their writes for the *cutover*, which transfers ownership. A
+//! cutover attempt that exceeds its maximum pause is abandoned and retried.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +54,8 @@ pub struct ShardOptions {
     pub balance_stop: f64,
     /// Maximum number of concurrent migrations from a node, and to a node.
     pub balance_max_migrations: u32,
-    /// Cooldown after a shard, replica or primary role has moved, in multiples of `balance_ms`.
+    /// How long the rebalancer leaves a shard, replica or primary role in place after it has moved,
+    /// in multiples of `balance_ms`.
     pub balance_cooldown: u32,
     /// CPU utilization, from 0 to 1, above which a node receives no more load.
     pub balance_cpu: f32,

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use crate::base::{Error, Result};
 
-/// Number of responses retained per group. With only the latest one, a replica that always lags
-/// slightly could never serve a read.
+/// Number of responses retained per group. A replica that always lags slightly has never applied
+/// the position in the latest response. It can still serve a read from an older response that is
+/// recent enough.
 const MAX_RESPONSES: usize = 8;
 /// Maximum staleness bound, in seconds.
 const MAX_STALENESS_S: f64 = 86_400.0;

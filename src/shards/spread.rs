@@ -1,12 +1,15 @@
 //! [`LoadSpreader`]: plans the commands that balance load across nodes.
 //!
+//! A *group* is a set of replicas that store the same shards. A *bin* is a node or a group whose
+//! load is compared with that of the others.
+//!
 //! Load is balanced at three levels, cheapest first, each with the algorithm in [`super::bins`]:
 //! 1. Primary roles among the replicas of a group.
 //! 2. Shards among groups.
 //! 3. Replicas among nodes.
 //!
-//! Migrations in progress count as complete, so the same imbalance is not corrected twice. Whatever
-//! has moved stays in place for a cooldown.
+//! Migrations in progress count as complete, so the same imbalance is not corrected twice. A shard,
+//! replica or primary role that has moved is not moved again until its *cooldown* has expired.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -438,8 +441,9 @@ fn choose_shards(loads: &ShardLoads, movable: &[u32], max_load: f64, surplus: f6
         }
     }
     if 2.0 * unfilled > goal {
-        // The shards are too small to reach half the goal individually. Choose contiguous ranges
-        // instead, because a command is limited in ranges, not in shards.
+        // The individually chosen shards add up to less than half the goal. A command may list at
+        // most `RANGES_MAX` ranges, but a range may contain any number of shards, so choose
+        // contiguous ranges instead.
         let mut range_count = 0;
         (chosen, unfilled) = (Vec::new(), goal);
         for shard in movable {

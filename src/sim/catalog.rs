@@ -2,8 +2,9 @@
 //! schema changes and faults.
 //!
 //! The hosts follow the protocol of `node/catalog`. Their clock rates differ by up to 1%, messages
-//! are delayed, and processes are partitioned, paused and killed. The assertions are labelled with
-//! the rule that they check:
+//! are delayed, and processes are partitioned, paused and killed. A *family* is a root object with
+//! its children, which share one version. A *batch* is a list of steps that commit together. The
+//! assertions are labelled with the rule that they check:
 //!
 //! - K1: all replicas have the same catalog.
 //! - K2: a batch is applied atomically and at most once.

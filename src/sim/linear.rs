@@ -3,15 +3,16 @@
 //!
 //! An operation may take effect at any point between its invocation and its response. An operation
 //! without a response may or may not have taken effect. The checker searches for a valid order with
-//! Wing and Gong's backtracking algorithm. It uses Lowe's memoization to skip any pair of
-//! linearized set and lock state that it has already visited. Sources: Wing and Gong, "Testing and
-//! verifying concurrent objects", 1993; Lowe, "Testing for linearizability", 2017; the Porcupine
-//! checker.
+//! Wing and Gong's backtracking algorithm. It uses Lowe's memoization to skip states that it has
+//! already visited. A state is the set of operations ordered so far, together with the resulting
+//! lock state. Sources: Wing and Gong, "Testing and verifying concurrent objects", 1993; Lowe,
+//! "Testing for linearizability", 2017; the Porcupine checker.
 //!
 //! The model includes lease expiry. A lease may expire at any time from
 //! [`Op::Grant::earliest_expiry`] onwards, or never. The search expires it only when an operation
-//! requires that. An acquire with an unknown outcome may have held the lock temporarily, so it can
-//! explain a rejected acquire, but never a second holder.
+//! requires that. An acquire with an unknown outcome may have held the lock temporarily. The
+//! checker may therefore use it to explain why another acquire was rejected, but never to justify
+//! two conflicting holders.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -13,8 +13,9 @@
 //! incrementally.
 //!
 //! A leader ID is the pair of term and Raft ID, compared in that order. In openraft, a voter may
-//! switch its vote within a term to a candidate with a higher Raft ID, whose leadership then acts
-//! like a later term.
+//! switch its vote within a term to a candidate with a higher Raft ID (the numeric ID of a member).
+//! One term can therefore have several leaders, and the checker treats the one with the higher Raft
+//! ID as if it had a later term.
 //!
 //! A member is identified by its disk: a machine that restarts with an empty disk is a new member.
 //! The voter sets are derived from the membership entries in the log.

@@ -2,9 +2,10 @@
 //! clients and faults.
 //!
 //! A single [`Ledger`](crate::ledger::Ledger) applies all proposals in order. Each node has a
-//! lagging copy of the routing table, leases that expire locally before they do in the ledger, and
-//! a model of a host that replicates one log per group. Requests and responses can be delayed or
-//! reordered, and a response can be lost after its request was applied.
+//! lagging copy of the routing table, and its leases expire locally before they do in the ledger.
+//! Its *shard driver* is the set of state machines that act on that table. A model of the host
+//! replicates one log per *group*: a set of servers that store the same shards. Requests and
+//! responses can be delayed or reordered, and a response can be lost after its request was applied.
 //!
 //! | module | purpose |
 //! |---|---|

@@ -5,7 +5,8 @@
 //! readings are valid only until the next reboot, and until then the page cache holds them.
 //!
 //! A mark is ignored if it is torn, older than the log, or from before a reboot. The downtime then
-//! counts as zero. For the same reason, a missing or unwritable file is not an error.
+//! counts as zero. That is safe, because it only delays lease expiry. A missing or unwritable file
+//! has the same effect, and so is not an error.
 
 use std::sync::Arc;
 

@@ -52,7 +52,7 @@ pub struct DirectoryIdentity {
     /// Random ID generated when the directory was created. Also stored in the log and the state
     /// store.
     pub disk_id: u128,
-    /// Always 0. The ledger keeps its own recovery count.
+    /// Always 0. Recoveries from quorum loss are counted in the ledger, not here.
     pub generation: u64,
     /// Number of times that the directory has been opened.
     pub open_count: u64,
@@ -111,7 +111,8 @@ impl DirectoryLock {
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
         // Unlock explicitly. Closing is not enough, because a concurrently forked child may hold a
-        // copy of the descriptor. The generation check keeps a child from unlocking for its parent.
+        // copy of the descriptor. `generation` identifies the process that took the lock, so that a
+        // forked child does not release its parent's lock.
         if process::check_generation(self.generation).is_ok()
             && let Err(error) = self.disk.dir().and_then(std::fs::File::unlock)
         {
@@ -313,7 +314,8 @@ impl DataDir {
         };
         identity.open_count += 1;
         if let Err(error) = write_identity(disk.as_ref(), IDENTITY, &identity) {
-            // A node must be able to restart on a full disk, so free the ballast and retry.
+            // A node must be able to restart on a full disk, so delete the ballast file (a
+            // placeholder that reserves space; see `reserve`) and retry.
             if !is_out_of_space(error.os_errno()) || disk.remove(BALLAST).is_err() {
                 return Err(error);
             }

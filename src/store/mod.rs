@@ -7,8 +7,8 @@
 //! - Every stored value carries this library's own checksum, regardless of what the underlying
 //!   layer guarantees.
 //! - The first failed write or sync poisons a store permanently. In-progress writes may or may not
-//!   be durable, and only reopening the store reveals which. A write that is rejected for lack of
-//!   space does not poison the store.
+//!   be durable, and only reopening the store reveals which. As an exception, a write that is
+//!   rejected for lack of space does not poison the store.
 
 mod clock_mark;
 #[cfg(any(test, tenure_fuzz))]
@@ -44,7 +44,8 @@ pub trait LogStore: Send {
     ///
     /// # Errors
     /// - [`crate::base::Status::Limit`] if a record is too large or the disk is full. The log is
-    ///   unchanged and remains usable, unless the batch exceeded [`LogStore::max_batch`].
+    ///   unchanged and remains usable. The exception is a batch larger than
+    ///   [`LogStore::max_batch`], which may be partially written and then poisons the log.
     /// - [`crate::base::Status::Io`] if the write failed. Every later call then fails with
     ///   [`crate::base::Status::Poisoned`].
     fn append(&mut self, first_index: u64, records: &[&[u8]]) -> Result<()>;
@@ -57,9 +58,10 @@ pub trait LogStore: Send {
     /// may not be present when the log is reopened.
     fn sync(&mut self) -> Result<()>;
 
-    /// Like [`LogStore::sync`], but defers writing the sync marker to the next `sync` call, which
-    /// should follow once the records have been acknowledged. Until the marker is written,
-    /// recovery cannot distinguish corruption in these records from a torn write.
+    /// Like [`LogStore::sync`], but does not write the *sync marker*, the note in the log that
+    /// tells recovery that the preceding records were synced. The records are durable on return and
+    /// may be acknowledged. The caller should then call `sync`, which writes the marker. Until
+    /// then, recovery cannot distinguish corruption in these records from a torn write.
     ///
     /// # Errors
     /// Same as [`LogStore::sync`].

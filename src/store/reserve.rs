@@ -1,8 +1,8 @@
 //! Disk space reserve, and admission control that rejects new sessions and locks when space is low.
 //!
-//! The reserve is a ballast file, which is deleted when the log needs the space. Existing sessions
-//! and locks keep working while space is low: renewals and releases need little space, and the log
-//! recycles its segments after each snapshot.
+//! The reserve is the *ballast file*, a placeholder that only occupies space. It is deleted when
+//! the log needs the space. Existing sessions and locks keep working while space is low: renewals
+//! and releases need little space, and the log recycles its segments after each snapshot.
 
 use std::sync::Arc;
 

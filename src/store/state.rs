@@ -397,7 +397,8 @@ impl StateStore for RedbState {
         })
     }
 
-    // The methods below also run on host threads, whose stacks may be too small for redb.
+    // The methods below also run on threads of the host program, whose stacks may be too small for
+    // redb. `with_enough_stack` guards against a stack overflow.
 
     fn get_meta(&self, key: &str) -> Result<Option<Vec<u8>>> {
         let read = |db: &Database| {

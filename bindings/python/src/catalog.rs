@@ -1,4 +1,9 @@
 //! Catalog bindings, and the bridge to schema hosts implemented in Python.
+//!
+//! A *schema host* is the application's object that stores the catalog's definitions. A *change* is
+//! a list of *steps*, such as create or drop, that commit atomically. The host receives committed
+//! changes in *batches*, and its *position* records how far it has applied them. `host_calls`
+//! describes how calls reach Python.
 
 use std::sync::{Arc, Mutex};
 
@@ -124,7 +129,8 @@ impl CatalogPlug {
 type StepFields<'py> =
     (&'static str, String, String, Option<Bound<'py, PyBytes>>, Option<String>, Option<String>);
 
-/// Returns the fields of a step, or `None` for a schedule step, which hosts do not see.
+/// Returns the fields of a step, or `None` for a step that changes an orchestrator schedule. Hosts
+/// do not validate such steps.
 fn step_fields(py: Python<'_>, step: CatalogStep) -> Option<StepFields<'_>> {
     let ObjectName { kind, name } = step.name().clone();
     let kind = kind.into();

@@ -128,7 +128,8 @@ impl ReleasingMethod {
             return pop_and_exit(method, &holder, &arguments.get_slice(1, arguments.len()));
         }
         method.call(arguments, named).inspect_err(|error| {
-            // Without a traceback the method never started, because its arguments are invalid.
+            // An error without a traceback means that the method never started because its
+            // arguments were invalid. The locks are then kept.
             if error.traceback(py).is_some() && !is_tenure_error(py, error) {
                 // There is no way to report a second error.
                 drop(release(&holder));

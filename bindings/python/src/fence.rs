@@ -12,7 +12,8 @@ use crate::args;
 use crate::errors::{guard, raise};
 use crate::fork_safe::ForkSafe;
 
-/// Admits a write with `epoch`. Returns the record to store with it, and whether it has changed.
+/// Admits a write with `epoch`. Returns the fence record to store with the write, and whether that
+/// record differs from `stored`.
 #[pyfunction]
 pub fn admit_epoch<'py>(
     py: Python<'py>,

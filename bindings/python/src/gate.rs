@@ -117,7 +117,8 @@ impl Gate {
         ))
     }
 
-    /// Returns a nonce for the next heartbeat.
+    /// Returns a nonce for the controller's next heartbeat. That heartbeat's TTL counts from now,
+    /// so a delayed heartbeat cannot extend the lease.
     fn next_nonce(&self, py: Python<'_>) -> PyResult<u64> {
         self.0.call(py, node::Gate::next_nonce)
     }

@@ -1,9 +1,10 @@
-//! Queues that deliver completions, events and log records to Python.
+//! Queues that deliver completions, events and log records to Python. Together they form the
+//! *inbox*, of which each process has one.
 //!
 //! Core threads never enter the interpreter, because a native thread that does so during
 //! finalization is terminated or hangs. Instead they enqueue plain data. A Python thread dequeues
-//! it, and is stopped before the interpreter shuts down. Log records have a separate queue and
-//! thread, because a log handler may block, for example on a full pipe.
+//! the data. That thread is stopped before the interpreter shuts down. Log records have a separate
+//! queue and thread, because a log handler may block, for example on a full pipe.
 
 #![allow(unsafe_code)]
 

@@ -1,8 +1,8 @@
-//! The extension module `tenure._core`. It exposes the core to the Python package `tenure`, which
-//! defines the public API.
+//! The extension module `tenure._core`. It exposes the *core* (the Rust crate `tenure`) to the
+//! Python package `tenure`, which defines the public API.
 //!
-//! Every Python object defined here is frozen and may be used from any thread. Core threads never
-//! enter the interpreter: see `inbox`.
+//! Every Python object defined here is a PyO3 `frozen` class and may be used from any thread. Core
+//! threads never enter the interpreter: see `inbox`.
 
 mod args;
 mod catalog;
@@ -164,7 +164,8 @@ fn inbox_close() {
     }
 }
 
-/// Enqueues a barrier: a "done" item without a claim, which is delivered after all current items.
+/// Enqueues a barrier: a "done" item that carries no locks. It is delivered after all items that
+/// are queued now.
 #[pyfunction]
 fn inbox_mark(tag: u64) {
     inbox::push(InboxItem::Done { tag, outcome: OperationOutcome::Released });

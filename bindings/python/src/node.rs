@@ -132,8 +132,8 @@ impl Node {
         to_json(py, &survey)
     }
 
-    /// Returns recent cluster events as JSON. Includes ledger events only if their number is above
-    /// `after`.
+    /// Returns recent cluster events as JSON. Includes ledger events only if their sequence number
+    /// is above `after`.
     fn events(&self, py: Python<'_>, after: u64, timeout: &Bound<'_, PyAny>) -> PyResult<String> {
         let timeout = args::duration("timeout", timeout)?;
         let events = self.call(py, |n| Ok(ops::events::events(n, after, timeout)))?;
@@ -275,7 +275,8 @@ impl Node {
             .collect())
     }
 
-    /// Claims a job's tick. Returns the token, or 0 if the tick was already claimed.
+    /// Claims one *tick* (scheduled time) of a job. Returns the fencing token, or 0 if the tick was
+    /// already claimed.
     fn once(&self, py: Python<'_>, job: &Bound<'_, PyAny>, tick_ms: i64) -> PyResult<u64> {
         let job = args::bytes("job", job)?;
         self.call(py, |n| match n.once(job, tick_ms) {
@@ -336,7 +337,7 @@ impl Node {
         Ok(PeerWatch::new(watch, self.inner.get(py)?.clone()))
     }
 
-    /// Installs, activates, removes or rotates a gossip key. Returns the key's number.
+    /// Installs, activates, removes or rotates a gossip key. Returns the key's ID.
     fn gossip_key(&self, py: Python<'_>, action: &str, key: u32) -> PyResult<u32> {
         let change = match action {
             "install" => GossipKeyChange::Install,

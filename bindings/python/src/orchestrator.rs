@@ -1,4 +1,7 @@
 //! The orchestrator, its tasks, and its simulation in virtual time.
+//!
+//! A *tick* is a scheduled time, and a *run* executes a schedule's tasks for one tick. An *attempt*
+//! is one node's execution of a run, and a *try* is one call of a task's handler within an attempt.
 
 use std::sync::Arc;
 
@@ -204,7 +207,7 @@ impl Orchestrator {
         self.call(py, |o| o.reset(schedule))
     }
 
-    /// Sets a budget's limit.
+    /// Sets the limit of a *budget*: a cluster-wide semaphore that limits concurrent runs.
     fn set_budget(&self, py: Python<'_>, name: &str, limit: u32) -> PyResult<()> {
         self.call(py, |o| o.set_budget(name, limit))
     }

@@ -1,4 +1,5 @@
-//! Offline operations on the data directory of a stopped member.
+//! Recovery from permanent quorum loss. These functions work offline, on the data directory of a
+//! surviving member whose process has been stopped.
 
 use std::path::PathBuf;
 
@@ -16,7 +17,16 @@ pub fn inspect_member(py: Python<'_>, data_dir: PathBuf) -> PyResult<String> {
     to_json(py, &report)
 }
 
-/// Makes a stopped member the sole member of its cluster. Returns its new state as JSON.
+/// Recovers from permanent quorum loss by making a stopped member the sole member of its cluster.
+/// Returns the member's new state as JSON. The call first sleeps until any lock that the lost
+/// members may have granted has expired.
+///
+/// `tokens_above` is the highest fencing token known to have been granted, or 0 to rely on the data
+/// directory alone.
+///
+/// Recovery normally fails if another member's address accepts connections, because two clusters
+/// could then grant the same locks. `others_may_run` skips that safety check. Set it only if those
+/// addresses have been reassigned.
 #[pyfunction]
 pub fn recover_member(
     py: Python<'_>,

@@ -20,7 +20,8 @@ use crate::inbox::{self, InboxItem, OperationOutcome};
 pub const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum duration of one wait on a thread that does not run signal handlers.
 pub const MAX_WAIT_SLICE: Duration = Duration::from_secs(3600);
-/// Minimum duration of one wait. It applies after the timeout, while a response is in flight.
+/// Minimum duration of one wait. It prevents busy-waiting when the caller's timeout has elapsed but
+/// the response is still in flight.
 const MIN_WAIT_SLICE: Duration = Duration::from_millis(1);
 
 /// A session of a node.
@@ -101,8 +102,9 @@ impl Session {
         let started = Instant::now();
         let op = self.submit(py, &keys, options, timeout, done)?;
         if let Some(grant) = grant {
-            // `Lock.cancel` sets `_cancelled` and then reads `_request`. Doing the opposite here
-            // ensures that at least one side cancels the request.
+            // `Lock.cancel` sets `_cancelled` and then reads `_request`. This code sets `_request`
+            // and then reads `_cancelled`. In a race, at least one side therefore sees the other's
+            // write and cancels the request.
             grant.setattr(intern!(py, "_request"), op.0)?;
             if grant.getattr(intern!(py, "_cancelled"))?.is_truthy()? {
                 session.cancel(op);
@@ -441,7 +443,8 @@ impl Session {
     }
 
     /// Returns a lock's holders and waiters, as the fields of `Holder` and `Waiter`, and its
-    /// remaining lock-delay in seconds.
+    /// remaining lock-delay in seconds. The lock-delay is the time for which a lock stays
+    /// unavailable after its holder has lost it.
     fn contenders<'py>(
         &self,
         py: Python<'py>,
@@ -481,7 +484,8 @@ impl Session {
         Ok((local.holder.map(|h| holder_fields(py, h)), local.applied, local.age.as_secs_f64()))
     }
 
-    /// Returns the session secret, which proves ownership of the session.
+    /// Returns the session secret, which proves ownership of the session. Another process can use
+    /// it to take the session over.
     fn secret<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
         let secret = self.call(py, node::Session::secret)?;
         Ok(PyBytes::new(py, &secret.to_le_bytes()))

@@ -1,4 +1,7 @@
 //! Shard service bindings, and the bridge to shard hosts implemented in Python.
+//!
+//! A *shard host* is the application's object that stores and replicates shards. A *group* is a set
+//! of servers that replicate the same shards. `host_calls` describes how calls reach Python.
 
 use std::sync::Arc;
 use std::time::Duration;

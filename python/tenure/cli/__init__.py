@@ -294,6 +294,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except BrokenPipeError:
         # The reader closed the pipe. Redirect stdout, or the flush at interpreter exit fails too.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        # 128 + SIGPIPE: the status that a shell reports for a process killed by a broken pipe.
         return 141
     except (CommandLineError, tenure.Error, OSError, UnicodeError) as error:
         out.error(getattr(error, "status", type(error).__name__), _error_message(error))

@@ -193,7 +193,8 @@ def _check(args: argparse.Namespace, out: Output) -> int:
 def _publish(new_certificate: Path, certificate: Path, new_key: Path, key: Path) -> None:
     """Replaces a certificate and its key.
 
-    The two renames need not be atomic: a running node keeps its old pair until the files match.
+    The two renames are not atomic together. That is safe, because a running node keeps using its
+    old certificate and key until the two files match each other.
     """
     new_certificate.chmod(0o644)
     new_key.replace(key)

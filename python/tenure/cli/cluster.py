@@ -1,4 +1,8 @@
-"""Cluster administration: ``status``, ``locks``, ``members``, ``transfer`` and ``acl``."""
+"""Cluster administration: ``status``, ``locks``, ``members``, ``transfer`` and ``acl``.
+
+A *survey* queries each member directly instead of going through the leader, so it works even
+without a quorum.
+"""
 
 from __future__ import annotations
 

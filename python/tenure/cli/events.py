@@ -1,4 +1,9 @@
-"""``tenure events``: lists recent cluster events, one per line."""
+"""``tenure events``: lists recent cluster events, one per line.
+
+There are two sources. *Ledger events*, such as lost locks and failed runs, are replicated and have
+a sequence ``number``. *Member events* are kept in each member's memory and have no number, so each
+poll returns them again and this command removes the duplicates.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +73,8 @@ def _is_new(row: dict[str, Any], seen: dict[tuple[str | None, str], int]) -> boo
     """Records an event in ``seen``, and returns whether it is new."""
     if "number" in row:
         return True
-    # Every member reports a cluster-wide change, each with its own timestamp.
+    # `member` is None for a cluster-wide change. Every member reports such a change with its own
+    # timestamp, so reports within `_DEDUP_WINDOW_MS` count as one event.
     event = (row["member"], row["text"])
     previous_ms = seen.pop(event, None)
     seen[event] = max(row["at_ms"], previous_ms or 0)

@@ -1,4 +1,8 @@
-"""``tenure gates`` and ``switchover``: list gate leases, and hand one over to another node."""
+"""``tenure gates`` and ``switchover``: list gate leases, and hand one over to another node.
+
+A *gate* admits a server's writes while the server holds the gate's lease. A *candidate* is a node
+whose gate is campaigning for that lease, that is, waiting to acquire it.
+"""
 
 from __future__ import annotations
 

@@ -40,7 +40,8 @@ except OSError as error:
 """
 """Python script that sets up signals and then execs the user's program.
 
-PR_SET_PDEATHSIG makes the kernel signal the program if the lock-holding process dies. The script
+``prctl(1, number)`` is PR_SET_PDEATHSIG: the kernel sends that signal to the program if the
+lock-holding process dies. The ``getppid`` check covers a death just before that call. The script
 also undoes the signal changes that Python makes at startup. SIGPIPE is always reset to its default,
 because Python does not record whether it was originally ignored.
 """
@@ -218,6 +219,7 @@ def _supervise(
     child = signals.start(argv, environment)
     lost = _wait(child, grant, loss_signal, args.grace)
     status = child.returncode
+    # A negative status -N means that signal N killed the program. Report 128 + N, like a shell.
     return (128 - status if status < 0 else status), lost
 
 

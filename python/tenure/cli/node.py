@@ -130,7 +130,8 @@ def _member_settings(args: argparse.Namespace) -> Iterator[dict[str, Any]]:
             config["peers"] = f"{config['node_id']}={config.get('advertise') or config['listen']}"
             if not config.get("data_dir"):
                 temporary = stack.enter_context(tempfile.TemporaryDirectory(prefix="tenure-dev-"))
-                # Use a subdirectory, so that the marker file next to it is removed as well.
+                # The node writes a marker file next to its data directory, to detect a wiped
+                # directory. Use a subdirectory, so that the marker is removed as well.
                 config["data_dir"] = os.path.join(temporary, "data")
         for name in ("node_id", "data_dir", "listen"):
             if not config.get(name):
@@ -164,6 +165,7 @@ def _watch(node: tenure.Node, stop: threading.Event, out: Output, manager: Servi
         if status["poisoned"]:
             out.error(status["state"], f"the member has stopped: {status['poisoned']}")
             return 1
+        # The count of clock checks increases as long as the node's background thread runs.
         manager.ping_watchdog(status["clock"]["checks"])
         cluster = status["cluster"]
         if cluster is None:

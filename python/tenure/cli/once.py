@@ -1,5 +1,8 @@
 """``tenure once JOB --every 1h -- COMMAND``: runs a program on one host per tick.
 
+A *tick* is one scheduled fire time of the job. Every host (here, a machine) runs the same command
+and tries to *claim* the tick in the cluster. Only the host whose claim succeeds runs the program.
+
 ``tenure jobs`` shows when and where each job last started.
 """
 
@@ -146,7 +149,8 @@ def jobs_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, out: Output) -> int:
     """Execs the program if this host claims the tick. Otherwise returns an exit status."""
-    # Determine the tick first, so that a slow connection cannot shift it to the next one.
+    # Determine the tick before connecting. After a slow connection attempt, the following tick
+    # might already be due.
     tick = _tick(args)
     (job,) = args.job
     if not args.program:
@@ -209,7 +213,7 @@ def _exec(program: list[str], job: str, claimed: tenure.types.JobTick) -> int:
         "TENURE_TICK": claimed.tick.isoformat(),
         "TENURE_TOKEN": str(claimed.token),
     }
-    # Python ignores these signals, and exec would preserve that.
+    # Python ignores these signals, and the program would inherit that setting across exec.
     for number in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(number, signal.SIG_DFL)
     try:

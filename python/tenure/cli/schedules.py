@@ -1,4 +1,7 @@
-"""``tenure schedules``: inspects and controls the orchestrator's schedules."""
+"""``tenure schedules``: inspects and controls the orchestrator's schedules.
+
+A *tick* is one scheduled fire time, and a *run* is one execution of a schedule's tasks.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
 """Commands for shard placement and node maintenance.
 
+A *group* is a set of nodes that replicate the same shards, and one of them is its *primary*. A
+replica is *in sync* if it has every acknowledged write.
+
 ``tenure shards``, ``migrate``, ``evacuate``, ``restore``, ``decommission`` and ``roll``.
 """
 

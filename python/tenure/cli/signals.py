@@ -118,7 +118,8 @@ class Signals:
         if not self._deferring:
             raise Terminated(number)
         if self._child is None:
-            # If the child was already forked, it received the terminal's Ctrl-C directly.
+            # The program may be starting, so queue the signal for it. The exception is a Ctrl-C
+            # after the fork, which the terminal has already delivered to the child.
             if number != signal.SIGINT or not (_has_child() and _in_foreground()):
                 self._pending.append(number)
         elif number != signal.SIGINT or not _in_foreground():

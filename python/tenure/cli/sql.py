@@ -108,7 +108,7 @@ def run(args: argparse.Namespace, out: Output) -> int:
 
 
 def _copy(path: str, copy: Path) -> str:
-    """Makes a copy of a file that only the server's user can read. That user may not be ours."""
+    """Copies a file so that only the server's user, who may differ from ours, can read it."""
     content = Path(path).read_bytes()
     with open(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         os.fchown(file.fileno(), copy.parent.stat().st_uid, -1)

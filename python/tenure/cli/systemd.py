@@ -13,6 +13,7 @@ class ServiceManager:
 
     def __init__(self) -> None:
         self._address = os.environ.pop("NOTIFY_SOCKET", "")
+        # Ping four times per watchdog timeout. The interval is in seconds; 0 means no watchdog.
         self._interval = int(os.environ.pop("WATCHDOG_USEC", "0")) / 4e6
         self._next_ping = 0.0
         self._progress = -1
@@ -25,7 +26,7 @@ class ServiceManager:
             self._send("READY=1")
 
     def ping_watchdog(self, progress: int) -> None:
-        """Pings the watchdog if ``progress`` has changed. A healthy node keeps advancing it."""
+        """Pings the watchdog if ``progress``, a counter that a healthy node advances, changed."""
         now = time.monotonic()
         if self._interval and now >= self._next_ping and progress != self._progress:
             self._next_ping, self._progress = now + self._interval, progress

@@ -26,8 +26,9 @@ if TYPE_CHECKING:
 class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no types.
     """Executor that submits to ``inner`` only the runs that this process has claimed.
 
-    Each claim blocks the scheduler for one write to the cluster. Without a quorum, no run starts
-    and a warning is logged.
+    Every process tries to *claim* each run with ``Node.once``, and at most one succeeds. Each claim
+    blocks the scheduler for one write to the cluster. Without a quorum, no run starts and a warning
+    is logged.
     """
 
     def __init__(self, inner: BaseExecutor, node: tenure.Node) -> None:
@@ -53,6 +54,7 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         Raises ``ValueError`` if the job has a generated ID or jitter, because its runs would then
         differ between processes.
         """
+        # APScheduler generates a random ID of 32 hex digits for a job that has none.
         if re.fullmatch("[0-9a-f]{32}", job.id):
             raise ValueError(f"{job.name}: give the job an id that all processes share")
         if getattr(job.trigger, "jitter", None):
@@ -60,17 +62,20 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         self._inner.submit_job(job, run_times)
 
     def _do_submit_job(self, job: Job, run_times: Sequence[datetime]) -> None:
+        # A missed run needs no claim: the inner executor only reports it and does not start it.
         started = [at for at in run_times if _is_missed(job, at) or self._claims(job, at)]
         if started:
             self._submit(job, started)
         else:
-            # The caller increments the job's instance count regardless, so offset that.
+            # APScheduler increments the job's count of running instances after this call, even
+            # though nothing started. Report a completion, which decrements the count.
             self._inner._run_job_success(job.id, [])
 
     def _claims(self, job: Job, run_time: datetime) -> bool:
         tick = run_time
         if isinstance(job.trigger, IntervalTrigger):
-            # Without a start_date, intervals start at a different time in each process.
+            # Without a start_date, intervals start at a different time in each process. Round to a
+            # multiple of the interval since the Unix epoch, so that all claim the same time.
             tick = tenure.due(job.trigger.interval, now=run_time)
         try:
             return self._node.once(f"apscheduler/{job.id}", tick) is not None

@@ -23,6 +23,7 @@ _logger = get_logger(__name__)
 class OnceScheduler(PersistentScheduler):  # type: ignore[misc]  # The library has no types.
     """A ``celery beat`` scheduler that sends only the tasks that this process has claimed.
 
+    Every process tries to *claim* each due task with ``Node.once``, and at most one succeeds.
     Without a quorum, no task is sent and a warning is logged.
     """
 
@@ -55,7 +56,8 @@ def _tick(entry: ScheduleEntry) -> datetime:
     schedule = entry.schedule
     last = schedule.maybe_make_aware(entry.last_run_at)
     if isinstance(schedule, interval):
-        # Intervals start at a different time in each process.
+        # Intervals start at a different time in each process. Round to a multiple of the interval
+        # since the Unix epoch, so that all processes claim the same time.
         return tenure.due(schedule.run_every, now=last + schedule.run_every)
     now = schedule.maybe_make_aware(schedule.now())
     due = now + schedule.remaining_estimate(last)

@@ -30,7 +30,7 @@ fn initial_members_and_d() -> BTreeSet<String> {
     initial_members().into_iter().chain(["d".to_owned()]).collect()
 }
 
-// T1, I-20.
+// I-20.
 #[tokio::test(start_paused = true)]
 async fn duplicate_votes_from_one_voter_count_once() {
     let mut rig = ClusterRig::start(5, 40).await;
@@ -50,7 +50,7 @@ async fn duplicate_votes_from_one_voter_count_once() {
     rig.leader_among(&[one, other, third]).await;
 }
 
-// T3, I-33.
+// I-33.
 #[tokio::test(start_paused = true)]
 async fn join_survives_a_leader_crash() {
     let mut rig = ClusterRig::start(3, 41).await;
@@ -73,7 +73,7 @@ async fn join_survives_a_leader_crash() {
     rig.converge().await;
 }
 
-// T3, I-33.
+// I-33.
 #[tokio::test(start_paused = true)]
 async fn restarted_learner_is_promoted() {
     let mut rig = ClusterRig::start(3, 43).await;
@@ -96,7 +96,7 @@ async fn restarted_learner_is_promoted() {
     rig.converge().await;
 }
 
-// T3, I-33.
+// I-33.
 #[tokio::test(start_paused = true)]
 async fn next_leader_completes_a_joint_configuration() {
     let mut interrupted = 0;
@@ -126,7 +126,7 @@ async fn next_leader_completes_a_joint_configuration() {
     assert!(interrupted > 0, "I-35: no leader was killed between the two steps");
 }
 
-// T4, I-10.
+// I-10.
 #[tokio::test(start_paused = true)]
 async fn overwritten_entry_fails_its_operations() {
     let mut rig = ClusterRig::new(3, 42);

@@ -5,7 +5,7 @@
 //! using a lock before the service expires it.
 //!
 //! - Calls run on thread pools, so a hung call delays no deadline. A call that exceeds its timeout
-//!   is abandoned.
+//!   is *abandoned*: its thread may stay blocked, but the engine stops waiting for it.
 //! - A grant's TTL is measured from the send time of the call that acquired or last renewed it,
 //!   minus a safety margin. The service starts its own timer later, on receipt, so the local
 //!   deadline passes first.
@@ -13,8 +13,9 @@
 //!   deadline, the grant is reported as lost.
 //! - A grant that arrives with less than half of its TTL left is renewed before it is reported, if
 //!   the service supports renewal. A grant that has already expired is never reported.
-//! - A grant whose requester has cancelled or timed out is released, unless that could free a newer
-//!   grant on a service without fencing tokens.
+//! - A grant whose requester has cancelled or timed out is released. The exception is a service
+//!   without fencing tokens when this process has acquired the key again: the release could then
+//!   free the newer grant.
 
 mod service_locks;
 mod state_machine;

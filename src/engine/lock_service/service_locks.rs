@@ -1,7 +1,8 @@
 //! State of the locks that this process holds or has requested from the host's lock service. This
 //! module uses no I/O, threads or clocks.
 //!
-//! Each key has at most one mutating call in flight, not counting abandoned calls. Operations,
+//! Each key has at most one mutating call in flight, not counting *abandoned* calls, which the
+//! engine no longer waits for because they timed out or their request was withdrawn. Operations,
 //! responses and timers record their effects in a [`DeferredEffects`], which the engine executes
 //! after releasing the state lock.
 
@@ -84,7 +85,8 @@ impl DeferredEffects {
 pub(super) struct ServiceGrant {
     pub(super) session: SessionId,
     pub(super) req: u64,
-    /// The token reported to the host.
+    /// The token reported to the host. If the service has no fencing tokens, it comes from a local
+    /// counter.
     pub(super) token: Token,
     /// The token issued by the service. Equal to `token` if the service supports fencing tokens.
     pub(super) service_token: u64,
@@ -225,8 +227,9 @@ struct CompletionGroup {
     done: Option<(Completion, bool)>,
 }
 
-/// Splits `done` into `n` release completions. When all have run, `done` receives the last error if
-/// any failed, [`Outcome::Closed`] if `closing` is set, and otherwise the number of released locks.
+/// Returns `n` callbacks, one per release, and calls `done` when all of them have run. If any
+/// release failed, `done` receives the last error. Otherwise it receives [`Outcome::Closed`] if
+/// `closing` is set, or else the number of released locks.
 fn split_completion(n: usize, done: Completion, closing: bool) -> Vec<Completion> {
     let shared = Arc::new(Mutex::new(CompletionGroup {
         remaining: n,

@@ -1,5 +1,9 @@
 //! Per-key state machine of the lock service adapter: chooses the next call, and handles responses
 //! and timers.
+//!
+//! A *call* is a request to the host's lock service. The adapter *abandons* a call that times out:
+//! it stops waiting, although the response may still arrive. A grant is *reported* when the adapter
+//! returns it to the requester.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -370,8 +374,9 @@ impl ServiceLocks {
         }
     }
 
-    /// Returns whether a queued call should still be sent, and removes it otherwise, because it
-    /// will get no response. A release is sent even if abandoned.
+    /// Returns whether a call that was waiting for a thread should still be sent. An abandoned call
+    /// is not sent, unless it is a release. An unsent call is removed here, because no response
+    /// will arrive to remove it.
     pub(super) fn confirm_send(&mut self, id: u64) -> bool {
         let Some(call) = self.calls.get(&id) else { return false };
         let is_wanted = !call.is_abandoned || matches!(call.purpose, CallPurpose::Release { .. });

@@ -85,7 +85,8 @@ impl AclTable {
             Op::Component(ComponentOp::Routes(op)) => match op {
                 RouteOp::Join { .. } => self.require(client, Permission::Lock, GROUP_LOCK_PREFIX),
                 RouteOp::Command { .. } => self.require(client, Permission::Admin, ALL),
-                // Authorized on apply, by the token of the group's lock or the rebalancer's lock.
+                // These need no permission. When the ledger applies them, it checks that the caller
+                // holds the replica group's lock or the rebalancer's lock.
                 RouteOp::Primary { .. } | RouteOp::Rebalance { .. } => Ok(()),
             },
             Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => {
@@ -302,7 +303,8 @@ fn forbidden(client: Option<&str>, reason: &str) -> Error {
 }
 
 /// Returns the schedule that an operation targets. Returns the empty name, which denotes all
-/// schedules, for global operations and for those that only workers or the driver issue.
+/// schedules, for global operations and for those that only workers or the driver (the node that
+/// dispatches work) issue.
 fn schedule(op: &OrchOp) -> &str {
     match op {
         OrchOp::Define { schedule, .. } => &schedule.id,

@@ -10,7 +10,8 @@ use super::super::params::Params;
 use super::super::state::Ledger;
 use super::table::AclTable;
 
-/// One part in this many of each limit is reserved for the members' own sessions and locks.
+/// `max_sessions` and `max_locks` are divided by this to give the amount that is reserved for the
+/// cluster members' own sessions and locks. Clients cannot use that reserve.
 const MEMBER_RESERVE_DIVISOR: u64 = 32;
 
 /// The number of new sessions and locks that a request needs.
@@ -52,8 +53,9 @@ impl SubAssign for Demand {
 impl AclTable {
     /// Checks that `demand` fits within the client's quota and leaves the members' reserve intact.
     ///
-    /// `all` and `own` are the in-flight (not yet applied) demand of all clients and of this
-    /// client. A client without a certificate is anonymous and has no individual quota.
+    /// `all` is the demand of all clients' requests that are in flight (not yet applied), and `own`
+    /// is this client's part of it. A client without a certificate is anonymous and has no
+    /// individual quota.
     ///
     /// # Errors
     /// [`Status::Limit`], identifying the limit, its value and the client.

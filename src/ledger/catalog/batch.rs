@@ -1,5 +1,9 @@
 //! Atomic execution of a batch. Each step is validated and applied to the table in turn. If a step
 //! is rejected, an undo log rolls back the earlier steps.
+//!
+//! A *family* is a root object and its children, which are versioned and leased together. A *host*
+//! is a database process that has registered with the catalog and caches the schema. A change has
+//! *converged* once every live host has applied it and uses no older version.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -229,7 +233,8 @@ impl<'a> BatchExecutor<'a> {
         }
     }
 
-    /// Rejects a name whose previous object may still be in use on some host.
+    /// Rejects a name that was freed by a drop or rename that has not converged. Some host may
+    /// still use the name for the old object.
     fn check_name_available(&self, name: &ObjectName) -> StepResult {
         match self.unconverged.reserved_by(name) {
             Some(family) if !mutant!("change-without-wait") => {

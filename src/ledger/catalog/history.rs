@@ -1,4 +1,7 @@
 //! Bounded log of recent batches, which lagging hosts replay to catch up.
+//!
+//! A *batch* is one atomic change to the catalog. A *host* is a database process that has
+//! registered with the catalog and caches the schema.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,7 +10,8 @@ use super::object::{CatalogEffect, CatalogObject, CatalogRecord};
 use super::table::CatalogTable;
 use crate::base::codec;
 
-/// A batch is evicted only when the history exceeds both `RETAINED_BATCHES` and `RETAINED_BYTES`.
+/// Soft limit: the oldest batch is evicted when the history exceeds both `RETAINED_BATCHES` and
+/// `RETAINED_BYTES`. `BYTES_MAX` is the exception.
 const RETAINED_BATCHES: usize = 1_000;
 const RETAINED_BYTES: usize = 16 << 20;
 /// Hard limit, which applies even if fewer than `RETAINED_BATCHES` batches remain.

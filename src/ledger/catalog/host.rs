@@ -1,4 +1,8 @@
 //! Per-host progress, and tracking of the changes that have not converged.
+//!
+//! A *host* is a database process that has registered with the catalog and caches the schema. A
+//! *family* is a root object and its children, which are versioned and leased together. A change
+//! has *converged* once every live host has applied it and uses no older version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +20,7 @@ pub struct CatalogHost {
     /// Session name.
     pub(super) name: String,
     pub(super) kinds: Vec<String>,
-    /// Registration number.
+    /// Registration number, which increases each time a host registers under this session.
     pub(super) registration: u64,
     /// Sequence number of the latest report.
     pub(super) last_report_seq: u64,
@@ -63,7 +67,8 @@ impl CatalogHost {
     /// version.
     fn has_converged(&self, family: u64, change: &FamilyChange) -> bool {
         let uses_older = self.old_versions.get(&family).is_some_and(|used| *used < change.version);
-        // A host grants no leases below `start_version`, so earlier changes need not wait for it.
+        // A host grants no leases until it has applied `start_version`. It can thus never use a
+        // version that an earlier change superseded, so such changes need not wait for it.
         self.applied.max(self.start_version) >= change.since
             && (!uses_older || mutant!("old-versions-ignored"))
     }

@@ -2,29 +2,32 @@
 //!
 //! # Problem
 //!
-//! Every host caches the schema and applies changes at its own pace. An online schema change, such
-//! as adding an index in stages, is correct only if concurrent transactions are at most one stage
-//! apart. Transactions should not pay for a network round trip to guarantee that.
+//! Every *host* (here, a database process that uses the catalog) caches the schema and applies
+//! changes at its own pace. An online schema change, such as adding an index in stages, is correct
+//! only if concurrent transactions are at most one stage apart. Transactions should not pay for a
+//! network round trip to guarantee that.
 //!
 //! # Protocol
 //!
 //! A root object (one without a parent) and its children form a *family*. A family has one version,
-//! and transactions lease whole families. A *batch* of steps changes families atomically and
-//! increments the catalog's schema version.
+//! and a transaction *leases* whole families: it pins the versions that it uses, locally on its
+//! host. A *batch* is a list of *steps*, such as create, alter or drop. It is applied atomically
+//! and increments the *schema version*, a single counter for the whole catalog.
 //!
 //! Each host registers under a session and applies the batches in order. It reports the last schema
 //! version that it has applied and the superseded family versions that its leases still use. A
 //! change has *converged* once every live host has applied it and uses no older version. The ledger
-//! rejects the next change to a family until the previous one has converged. This is the
-//! two-version rule of F1 (Rae et al., "Online, Asynchronous Schema Change in F1", VLDB 2013).
+//! rejects the next change to a family until that family's previous change has converged. This is
+//! the two-version rule of F1 (Rae et al., "Online, Asynchronous Schema Change in F1", VLDB 2013).
 //!
 //! # Why it is safe
 //!
 //! A host never grants a new lease on a version that it has superseded, so a converged change stays
 //! converged. A new host grants no leases until it has applied the schema version at which it
-//! registered. The ledger stops waiting for a host when the host closes or its session ends. By
-//! then the host's leases already fail: they check the session's local deadline, which passes
-//! before the session expires in the ledger. `node::catalog` implements the host side.
+//! registered. The ledger stops waiting for a host when the host closes or its session ends. Expiry
+//! of the session is safe because each lease checks the host's local deadline for the session. That
+//! deadline passes before the session expires in the ledger, so the leases are already invalid by
+//! then. `node::catalog` implements the host side.
 //!
 //! Invariants after every operation:
 //! - A batch is applied atomically, and a retry with the same ID is not applied again.

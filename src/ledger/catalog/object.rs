@@ -1,4 +1,7 @@
 //! Catalog objects, and the records of committed batches.
+//!
+//! A *batch* is an atomic list of *steps*, such as create, alter or drop. A *family* is a root
+//! object and its children, which are versioned and leased together.
 
 use std::sync::Arc;
 

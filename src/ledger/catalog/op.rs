@@ -1,4 +1,9 @@
 //! Catalog operations, queries and their results.
+//!
+//! A *host* is a database process that has registered with the catalog and caches the schema. A
+//! *family* is a root object and its children, which are versioned and leased together. A change
+//! has *converged* once every live host has applied it and uses no older version. The catalog's
+//! *incarnation* is a random ID that changes after a forced recovery.
 
 use std::sync::Arc;
 

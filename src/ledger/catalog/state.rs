@@ -1,4 +1,12 @@
 //! [`CatalogState`]: the catalog's state machine, a component of the ledger.
+//!
+//! A *host* is a database process that has registered with the catalog and caches the schema. A
+//! *batch* is an atomic list of *steps*, such as create, alter or drop. A *family* is a root object
+//! and its children, which are versioned and leased together. A change has *converged* once every
+//! live host has applied it and uses no older version.
+//!
+//! The *incarnation* is a random ID of the catalog. A forced recovery (after permanent quorum loss)
+//! replaces it, which tells hosts that they must reload their cached schema.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -168,7 +176,8 @@ impl CatalogState {
         checks: bool,
     ) -> CatalogOpResult {
         let reset = self.needs_reset(position)?;
-        // A retry of the current registration gets the same version. An older one is rejected.
+        // A retry of the current registration gets the same start version as the original request.
+        // A request with a lower registration number is rejected.
         if let Some(host) = self.hosts.get(&session).filter(|host| host.registration >= seq) {
             return if host.registration == seq {
                 Ok(CatalogOutcome::Opened { version: host.start_version, reset })
@@ -511,7 +520,8 @@ impl Component for CatalogState {
     }
 
     fn write_snapshot(&self, out: &mut dyn FnMut(CatalogImage) -> Result<()>) -> Result<()> {
-        // A `Close` that overtakes the first `Open` leaves a tombstone, but no incarnation.
+        // Check the hosts too: a `Close` that arrives before the catalog's first `Open` leaves a
+        // host tombstone while the head still has its default value.
         if self.head == CatalogHead::default() && self.hosts.is_empty() {
             return Ok(());
         }

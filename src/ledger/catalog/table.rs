@@ -1,5 +1,9 @@
 //! [`CatalogTable`]: the catalog objects and their indexes. The ledger owns the authoritative
 //! table. Each host keeps a copy and updates it by replaying batch records.
+//!
+//! A host loads its copy page by page while the catalog keeps changing. Until the host has replayed
+//! the batches that were committed meanwhile, the copy can mix objects from different schema
+//! versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;

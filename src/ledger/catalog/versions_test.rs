@@ -1,5 +1,7 @@
 //! Bounded model check of the two-version rule: explores every interleaving of events on two hosts,
 //! up to a fixed depth.
+//!
+//! The rule is that live hosts use at most two consecutive versions of an object.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::{BTreeSet, HashSet, VecDeque};

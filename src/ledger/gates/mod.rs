@@ -1,12 +1,13 @@
 //! Gate campaigns and switchover commands.
 //!
 //! A gate's lease is an ordinary lock in the lock table. This component only records which locks
-//! are gate leases, and the names of the gates that campaign for them.
+//! are gate leases, and the names of the gates that *campaign* for them, that is, the candidates to
+//! hold them.
 //!
-//! A switchover command is addressed to the session that holds the lease. That session accepts the
-//! command, performs the switchover itself and reports the result. A command expires unless it is
-//! accepted before its deadline, so a process that resumes after a pause cannot execute a stale
-//! command.
+//! A *switchover* is a planned handover of the lease to a successor. A switchover command is
+//! addressed to the session that holds the lease. That session accepts the command, performs the
+//! switchover itself and reports the result. A command expires unless it is accepted before its
+//! deadline, so a process that resumes after a pause cannot execute a stale command.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
@@ -20,5 +21,6 @@ pub use op::{
 };
 pub use state::{GateCampaigns, SWITCHOVER_FAILURE_MAX};
 
-/// The watch key for changes to switchover commands. Its token is this component's revision.
+/// The watch key for changes to switchover commands. Watchers receive this component's revision in
+/// place of a fencing token.
 pub const GATES_WATCH_KEY: &[u8] = b"tenure/gates";

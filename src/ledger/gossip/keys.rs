@@ -1,8 +1,8 @@
 //! The gossip keyring and key rotation.
 //!
 //! Rotation is staged so that receivers know a key before senders use it. A new key is first
-//! accepted only for incoming datagrams. It becomes the active key after a minute, and older keys
-//! are removed a day after its installation.
+//! accepted only for incoming datagrams. After a minute it becomes the active key, which is used
+//! for outgoing datagrams. A day after the new key was installed, the older keys are removed.
 
 use super::GOSSIP_KEYS_MAX;
 use super::op::GossipOpRejection;

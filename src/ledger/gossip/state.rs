@@ -1,4 +1,7 @@
 //! [`GossipRegistry`]: the gossip participants and keys as a component of the ledger.
+//!
+//! A *participant* is a session that has joined gossip. A *departure* is the tombstone row that
+//! replaces a participant's row when its session ends, so that incremental readers see the removal.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -19,7 +22,8 @@ use crate::base::{Result, SessionId};
 pub(super) const PAGE_ROWS: usize = 512;
 /// Maximum number of tombstones retained for incremental readers.
 pub(super) const DEPARTURES_MAX: usize = 4_096;
-/// Exceeds the number of changes that a forced recovery can lose.
+/// A forced recovery adds this to the revision. It exceeds the number of changes that the recovery
+/// can have lost, so no revision is reused.
 const RECOVERY_REVISION_GAP: u64 = 1 << 32;
 
 /// The gossip participants and keys.

@@ -11,5 +11,6 @@ mod state;
 pub use entry::{HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage};
 pub use state::History;
 
-/// The watch key for new history events. Its token is the latest event's sequence number.
+/// The watch key for new history events. Watchers receive the latest event's sequence number in
+/// place of a fencing token.
 pub const HISTORY_WATCH_KEY: &[u8] = b"tenure/history";

@@ -11,8 +11,9 @@
 //! 2. [`IssuedLeaseOp::Promote`] installs a new holder with a higher epoch. It is rejected until
 //!    the recorded expiry has passed or [`IssuedLeaseOp::Acknowledge`] confirms that the holder has
 //!    stopped.
-//! 3. Every operation carries the granter's lock and fencing token. A granter that has lost the
-//!    lock cannot record anything further, but its earlier records remain valid.
+//! 3. Every operation names the lock that elects the active granter, and carries that lock's
+//!    fencing token. A granter that has lost the lock cannot record anything further, but its
+//!    earlier records remain valid.
 //!
 //! Every lease that was sent is covered by a record. Two holders therefore never act at the same
 //! time, regardless of which granter sent a lease or the order in which messages arrive.

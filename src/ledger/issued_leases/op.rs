@@ -1,4 +1,8 @@
 //! Operations and queries for granter-issued leases.
+//!
+//! A *granter* acts for an external controller: it chooses each lease's holder, and records the
+//! lease in the ledger before the lease is sent. Only the granter that holds the *granter's lock*
+//! may record leases. The parent module describes the protocol.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, Token};

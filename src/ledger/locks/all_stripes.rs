@@ -1,5 +1,9 @@
 //! Operations that need exclusive access to all stripes: multi-key requests, whole-session
 //! operations and expiry.
+//!
+//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. A
+//! grant's ID is its fencing token, and a waiter's ID is its *ticket*, which gives its arrival
+//! order. A *group* in an identifier is a multi-key request.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -65,7 +69,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         let common = self.common();
         let outcome = match &request.op {
             Op::Tick => Outcome::Ticked,
-            // A sequenced request falls through to its session, which deduplicates retries.
+            // A component request with a sequence number falls through to the last arm instead,
+            // where its session deduplicates retries.
             Op::Component(op) if request.seq == 0 => self.execute_component(request.session, op),
             Op::OpenSession { secret, name, ttl_ms } => self.open_session(*secret, name, *ttl_ms),
             Op::ForceRelease { key, token, delay_ms } => {
@@ -262,7 +267,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         if keys.is_empty() || keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
             return reject(Rejection::Invalid(InvalidField::Keys));
         }
-        // A lock that is granted by rank cannot be part of a multi-key request.
+        // A lock that is granted by rank (a priority that a component assigns) instead of arrival
+        // order cannot be part of a multi-key request.
         if keys.iter().any(|key| {
             key.is_reserved() && common.eligibility(key, session) != Eligibility::Unrestricted
         }) {
@@ -280,7 +286,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             return reject(Rejection::Cancelled);
         }
         let locations: Vec<(usize, HashedKey<'_>)> = keys.iter().map(|k| self.locate(k)).collect();
-        // Expire first: removing expired records can return reserved capacity to the global budget.
+        // Expire first: removing expired records frees capacity under `max_locks`, which the
+        // reservation below may need.
         self.expire_keys(&locations);
         if !self.reserve_capacity(locations[0].0, keys.len() as u64) {
             return reject(Rejection::Limit { kind: LimitKind::Locks, max: p.max_locks });
@@ -493,7 +500,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         let common = self.common();
         let mut budget = common.params.expiry_batch_size.max(1);
         let mut heads = self.due_heads(now);
-        // In a shared ledger, another thread may have terminated a session at any time.
+        // If several threads share the ledger, another thread may have terminated a session at any
+        // time.
         let mut sessions_ended = common.concurrent;
         while budget > 0 {
             // The previous step may have armed a timer that is already due, in any stripe.
@@ -629,15 +637,16 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             stripe.prune();
             next_deadline = next_deadline.min(stripe.next_deadline().unwrap_or(NEVER));
         }
-        // Orchestrator runs can start and sessions can terminate without any stripe lock. Hold the
-        // component and session index mutexes until the store below, or it could overwrite an
-        // earlier deadline.
+        // Orchestrator runs can start and sessions can terminate without any stripe lock. Both
+        // register a deadline. Hold the component and session index mutexes until
+        // `set_next_deadline` below, which could otherwise overwrite such a deadline with a later
+        // one.
         let components: Vec<_> = self.common().components.all().map(lock).collect();
         let deadlines = components.iter().filter_map(|component| component.deadline());
         next_deadline = deadlines.fold(next_deadline, u64::min);
         let mut index = self.common().sessions.index();
-        // Reschedule the timers of renewed sessions now, to avoid one needless clock tick per
-        // session.
+        // Reschedule the timers of renewed sessions now. Otherwise each outdated timer would cause
+        // a needless `Op::Tick` at the session's old deadline.
         index.due(&self.common().sessions, NEVER);
         next_deadline = next_deadline.min(index.next_deadline().unwrap_or(NEVER));
         self.common().set_next_deadline(next_deadline);

@@ -1,5 +1,9 @@
 //! State shared by all stripes: parameters, sessions, the token counter, the record budget,
 //! multi-key requests and the earliest deadline.
+//!
+//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. The
+//! *record budget* is the `max_locks` limit on the number of records. A grant's ID is its fencing
+//! token, and a waiter's ID is its *ticket*, which gives its arrival order.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -171,8 +175,9 @@ impl CommonState {
 
     /// Fast path that renews a session without visiting its locks.
     ///
-    /// Returns `None` if some of its grants may have expired since the last renewal. A renewal must
-    /// not revive them, so the caller must retry with access to all stripes.
+    /// A grant can have a shorter TTL than its session. Returns `None` if such a grant may have
+    /// expired since the last renewal. A renewal must not revive the grant, so the caller must
+    /// retry with access to all stripes.
     pub(crate) fn renew_session(&self, session: SessionId, now: u64) -> Option<Outcome> {
         let slot = self.sessions.find(session);
         if slot
@@ -247,8 +252,8 @@ pub(crate) struct OpContext<'a> {
     /// True if the caller has access to all stripes, which multi-key requests require.
     pub(crate) has_all_stripes: bool,
     pub(crate) events: Vec<Event>,
-    /// Multi-key requests to process, by first ticket. Each is at the head of a queue, and can
-    /// either acquire that key or must be aborted.
+    /// Multi-key requests to process, by first ticket. Each is at the head of one of its queues.
+    /// Either that key is now available to the request, or the request must be aborted.
     pub(crate) ready: Vec<u64>,
     /// Locks whose wait queues must be rechecked because a component changed eligibility.
     pub(crate) locks_to_recheck: Vec<Key>,

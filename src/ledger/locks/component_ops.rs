@@ -1,4 +1,7 @@
 //! Connects components to the lock and session tables: runs their operations and expiry.
+//!
+//! A *component* is a part of the ledger's state with its own operations, such as the routing
+//! table.
 
 use std::sync::Mutex;
 

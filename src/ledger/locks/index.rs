@@ -1,5 +1,8 @@
 //! Secondary indexes of a stripe. They keep operations and queries at O(log N), are derived from
 //! the records, and are not stored in snapshots.
+//!
+//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. An
+//! *entry* is the state of one key, not a log entry.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -18,7 +18,8 @@ pub(crate) struct KeyTable {
     partitions: Option<Box<[HashTable<u32>; PARTITIONS]>>,
 }
 
-/// Uses hash bits that are independent of the stripe, the bucket and hashbrown's tag.
+/// Selects a partition by bits 48 to 55 of the hash. Other bits select the lock-table stripe, the
+/// bucket and hashbrown's control tag, and reusing those would distribute the keys unevenly.
 #[inline(always)]
 fn partition_of(hash: u64) -> usize {
     (hash >> 48) as usize % PARTITIONS

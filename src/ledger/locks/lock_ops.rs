@@ -1,4 +1,10 @@
 //! Single-key lock operations.
+//!
+//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. A
+//! grant's ID is its fencing token, and a waiter's ID is its *ticket*, which gives its arrival
+//! order. An *entry* is the state of one key, not a log entry. A *lock-delay* keeps a key
+//! unavailable for a while after its holder has lost it. To *escalate* is to abandon an operation,
+//! so that the caller retries it with all stripes held.
 
 use crate::base::mutant::mutant;
 use hashbrown::hash_table::Entry as Bucket;
@@ -32,8 +38,9 @@ impl Stripe {
         wait: WaitLimit,
     ) -> Outcome {
         let (now, common) = (cx.now(), cx.common);
-        // Session cleanup needs this stripe, so it cannot run concurrently. Even if the session
-        // terminates now, cleanup will find the grant created here.
+        // The session may terminate right after this check. That is safe: its cleanup needs this
+        // stripe, which the caller holds, so the cleanup runs later and finds the grant created
+        // here.
         let Some(slot) = common.sessions.find_alive(origin.session, now) else {
             return reject(Rejection::NoSession);
         };
@@ -112,7 +119,8 @@ impl Stripe {
         self.expire_holders(cx, entry, kind == SEMAPHORE);
         let (waiting, delayed) =
             self.key_details(entry).map_or((0, false), |x| (x.waiting, x.delay_until != 0));
-        // If a ranked lock is free, all its waiters are ineligible, so they can be bypassed.
+        // A ranked lock goes to its best eligible waiter as soon as it is available. If it is
+        // available now, all its waiters must be ineligible, so this request may bypass them.
         let is_next = match eligibility {
             Eligibility::Unrestricted => waiting == 0,
             Eligibility::Rank(_) => true,
@@ -498,8 +506,9 @@ impl Stripe {
     /// Transfers a grant to another session, with a new token that fences off the old holder. The
     /// wait queue is unaffected.
     ///
-    /// Terminates the grant instead and returns false if the grant has expired, is being revoked or
-    /// may still back an open gate, or if the new session is ineligible.
+    /// Some grants cannot be transferred: one that has expired, one that is being revoked, the
+    /// lease of a gate that may still be open, and one for which the new session is ineligible.
+    /// Such a grant is terminated instead, and the function returns false.
     pub(crate) fn transfer(
         &mut self,
         cx: &mut OpContext<'_>,

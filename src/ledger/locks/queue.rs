@@ -1,4 +1,9 @@
 //! Maintains each key's holder list and wait queue.
+//!
+//! A *record* is a grant or a waiting request. A grant's ID is its fencing token, and a waiter's ID
+//! is its *ticket*, which gives its arrival order. An *entry* is the state of one key, not a log
+//! entry. A *group* in an identifier is a multi-key request. A *lock-delay* keeps a key unavailable
+//! for a while after its holder has lost it.
 
 use crate::base::Token;
 use crate::base::mutant::mutant;
@@ -313,7 +318,8 @@ impl Stripe {
         let mut delay = delay.unwrap_or(r.delay());
         if r.is(GATE) && reason == TerminationReason::Superseded && !mutant!("takeover-frees-gate")
         {
-            // The holder may still be running, with its gate open.
+            // The holder may still be running, with its gate open. Extend the lock-delay so that
+            // the key stays unavailable until the holder's lease has certainly expired.
             delay = delay.saturating_add(self.longest_lease(cx, record));
         }
         let (session, key) = (self.session_of(cx, record), self.entries[entry].name.key());

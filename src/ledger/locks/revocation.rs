@@ -5,14 +5,18 @@
 //! acknowledge writes. So revoking a gate's lease takes two steps:
 //!
 //! 1. The ledger reports the loss to the holder but keeps the grant. Session renewals still extend
-//!    it, because the holder may receive a renewal's response and miss the loss.
+//!    the grant: the holder may miss the report but receive the response to a renewal, and would
+//!    then keep its gate open for another TTL.
 //! 2. The grant ends when the holder confirms by releasing it, or when it expires.
 //!
 //! A holder that keeps renewing and never confirms would make the lease irrevocable. The ledger
-//! therefore terminates its session after a confirmation timeout. When a session is superseded
-//! while its holder may still be running, as here or in a takeover, one TTL is added to the
-//! lock-delay of its gate leases. No renewal succeeds after that point, so the delay outlasts the
-//! holder's view of the lease.
+//! therefore terminates its session after a confirmation timeout. The session is then *superseded*,
+//! as it is when a new process takes it over.
+//!
+//! The holder of a superseded session may still be running. The ledger therefore adds one TTL to
+//! the *lock-delay* of its gate leases, which is the time for which the key stays unavailable. No
+//! renewal succeeds once the session is superseded, so the lease expires for the holder before the
+//! lock-delay ends.
 
 use crate::base::Token;
 use crate::base::mutant::mutant;
@@ -48,7 +52,8 @@ impl Stripe {
         let timeout = now + u64::from(self.longest_lease(cx, record)) + u64::from(slot.ttl());
         self.records[record].set_revocation(Revocation::Unconfirmed { timeout });
         self.arm(cx, ExpiryTarget::Record(record), timeout);
-        // A record has only one timer, which the scheduled revocation may just have consumed.
+        // A record has only one timer. If that timer has just fired to start this revocation,
+        // nothing is left to expire the grant, so arm the expiry timer again.
         self.arm_grant_timer(cx, record, slot);
         if let Some(key) = self.entries[entry].name.key() {
             cx.report_loss(slot.id(), key, Token(token), reason);

@@ -8,6 +8,10 @@
 //! A terminated session keeps its slot until all its records have been removed, which may take
 //! several batches. A session ID combines the slot index with a serial number, so a stale ID never
 //! matches a reused slot.
+//!
+//! A *record* is a grant or a waiting request, and a *stripe* is one partition of the lock table. A
+//! session's *secret* is a random value that proves ownership of it. A session is *superseded* when
+//! a new session takes it over, or when it fails to confirm the revocation of a gate's lease.
 
 use crate::base::mutant::mutant;
 use std::cmp::Reverse;
@@ -29,8 +33,9 @@ const SLOT_BITS: u32 = 24;
 const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
 /// Number of low bits of a slot index that select the slot within its page.
 ///
-/// The table is a fixed-depth radix tree. Pages are allocated on first use and never move. They are
-/// small because each session in a snapshot can force one page allocation, whatever its ID (I-30).
+/// The table is a fixed-depth radix tree. Pages are allocated on first use and never move. Pages
+/// are small to bound the memory that a snapshot can demand: with scattered IDs, each of its
+/// sessions needs a page of its own (I-30).
 const PAGE_BITS: u32 = 6;
 const PAGE: usize = 1 << PAGE_BITS;
 const BRANCH_BITS: u32 = 9;
@@ -426,8 +431,8 @@ impl Sessions {
 
     fn try_terminate(&self, slot: &SessionSlot, from: u64, to: u64) -> bool {
         debug_assert!(from & TERMINATED == 0 && to & TERMINATED != 0, "a session terminates once");
-        // Lock first, so that holders of the index never see a terminated session that is missing
-        // from `terminated`.
+        // Lock first, so that a thread that holds the `SessionIndex` mutex never sees a terminated
+        // session that is missing from `terminated`.
         let mut index = self.index();
         let succeeded = slot.liveness.compare_exchange(from, to, AcqRel, Acquire).is_ok();
         if succeeded {

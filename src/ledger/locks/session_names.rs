@@ -1,5 +1,7 @@
 //! Resource usage per session name. It is derived from the sessions and their records, and is not
 //! stored in snapshots.
+//!
+//! A session's *records* are its grants and waiting requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 

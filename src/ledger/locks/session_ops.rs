@@ -1,4 +1,8 @@
 //! Whole-session operations: open, renew, close, take over and release all locks.
+//!
+//! In a *takeover*, a new session replaces a live one and can inherit its locks. The caller must
+//! present the old session's *secret*, a random value chosen when that session was opened. A
+//! *stripe* is one partition of the lock table. A *record* is a grant or a waiting request.
 
 use crate::base::{SessionId, Token};
 
@@ -11,7 +15,7 @@ use super::session::Sessions;
 use super::slab::{GATE, MANUAL, NONE, WAITING};
 use super::stripe::Requester;
 
-/// Maximum number of locks that a session takeover transfers. It bounds the work of one entry.
+/// Maximum number of locks that a session takeover transfers. It bounds the work of one log entry.
 const TAKE_OVER_MAX: u64 = 4_096;
 
 impl<S: StripeSet> AllStripes<'_, '_, S> {
@@ -112,7 +116,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         let mut budget = self.common().params.expiry_batch_size.max(1);
         self.reap(&mut budget);
         if self.common().sessions.index().next_deadline() == Some(0) {
-            // The batch was not enough. Request an immediate clock tick to continue the cleanup.
+            // The batch was not enough. Request an immediate `Op::Tick` to continue the cleanup.
             self.cx.has_earlier_deadline |= self.common().register_deadline(0);
         }
     }
@@ -160,11 +164,12 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             && Sessions::time_since_renewal(slot, now) > u64::from(slot.min_ttl())
         {
             // Grants whose TTL is shorter than the time since the last renewal have expired, and
-            // this renewal must not revive them. Their timers have already removed them unless a
-            // deadline is overdue.
+            // this renewal must not revive them. Normally their timers have already removed them,
+            // so this scan is needed only while some timer is overdue.
             //
-            // This block must have no other effects (I-13). A replica restored from a snapshot can
-            // have a higher `min_ttl()` bound and skip the block.
+            // This block must have no other effects (I-13). `min_ttl()` is only a lower bound and
+            // is not replicated. A replica restored from a snapshot can have a higher bound and
+            // skip the block, so any other effect would make the replicas diverge.
             for (_, stripe_index, record) in self.records_of(session) {
                 let stripe = self.stripes.stripe(stripe_index);
                 let (entry, renewed) =

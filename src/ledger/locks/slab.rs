@@ -1,4 +1,8 @@
 //! Slab storage for a stripe's records, which reference each other by index.
+//!
+//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. A
+//! grant's ID is its fencing token, and a waiter's ID is its *ticket*, which gives its arrival
+//! order. A *lock-delay* keeps a key unavailable for a while after its holder has lost it.
 
 use std::ops::{Index, IndexMut};
 
@@ -184,7 +188,8 @@ pub(crate) struct LockRecord {
     /// For a grant, the time from which its TTL is measured. For a waiter, its deadline.
     pub(crate) since: u64,
     pub(crate) req: u64,
-    /// The time of this slab slot's timer; 0 if there is none. The timer outlives the record.
+    /// The time of this slab slot's timer; 0 if there is none. The timer belongs to the slot: it
+    /// stays in the heap when the record is freed, and the slot's next record can reuse it.
     pub(crate) timer_at: u64,
     details: Option<Box<LockRecordDetails>>,
     pub(crate) ttl: u32,
@@ -592,7 +597,7 @@ impl SlabItem for KeyDetails {
 
 /// One session's grants and waiters in one stripe, as a single list sorted by record ID.
 pub(crate) struct SessionRecords {
-    /// The session's slot.
+    /// The index of the session's slot in the session table.
     pub(crate) slot: u32,
     pub(crate) first: u32,
     pub(crate) last: u32,

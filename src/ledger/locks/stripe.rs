@@ -6,6 +6,9 @@
 //! changes anything.
 //!
 //! Hot-path functions are `#[inline(always)]`, because a call would cost as much as their bodies.
+//!
+//! A *record* is a grant or a waiting request. An *entry* is the state of one key, not a log entry.
+//! A *session list* links one session's records in this stripe.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -26,8 +29,8 @@ use super::slab::{
 };
 use super::timer::{ExpiryTarget, LockTimer};
 
-/// Empty session lists are kept for reuse by the session's next lock. They are freed once their
-/// number exceeds half of all lists by this margin.
+/// Empty session lists are kept for reuse by the session's next lock. They are freed once there are
+/// more of them than this constant plus half the number of all lists.
 const IDLE_LISTS: u32 = 16;
 
 /// The session and request ID of a request.
@@ -152,7 +155,8 @@ impl Stripe {
             (session_expiry, TerminationReason::SessionExpired)
         };
         match record.revocation() {
-            // Revocation does not shorten a gate's lease; see `revocation`.
+            // A gate's lease is exempt, because the gate may admit writes until the lease expires.
+            // See the `revocation` module.
             Some(revocation) if revocation.due() < at && !record.is(GATE) => {
                 (revocation.due(), TerminationReason::Revoked)
             }

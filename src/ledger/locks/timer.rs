@@ -3,6 +3,10 @@
 //! A timer's time is only a lower bound on its target's deadline. When the timer is due, it is
 //! checked against the record, and rescheduled if the record has been renewed or replaced. Renewals
 //! and releases therefore never need to remove or move a timer.
+//!
+//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request.
+//! Records are stored in reusable slab slots. A timer is *stale* if its slot has since been given a
+//! different timer.
 
 use std::cmp::Reverse;
 
@@ -129,8 +133,9 @@ impl Stripe {
 
     /// Removes stale timers once there are many. They accumulate when TTLs vary widely.
     pub(crate) fn prune(&mut self) {
-        // A vacant slot keeps its timer for the next record, so the timers that survive are bounded
-        // by the slots, not by the records in use.
+        // A vacant slot keeps its timer for the next record, so pruning can leave one timer per
+        // slot. The threshold therefore depends on the number of slots, not on the number of
+        // records in use.
         let slots = self.records.slots() + self.key_details.slots();
         if self.timers.len() < STALE_MIN.max(2 * slots) {
             return;

@@ -11,7 +11,9 @@ use super::slab::{HashedKey, NONE};
 use super::stripe::Stripe;
 
 impl CommonState {
-    /// If `key` is a component's watch key, returns the component's revision as a pseudo-holder.
+    /// If `key` is a component's watch key, returns a placeholder holder whose token is the
+    /// component's revision. This lets lock watches also report changes to a component, such as the
+    /// routing table.
     fn component_holder(&self, key: KeyRef<'_>) -> Option<FirstHolder> {
         let mut watched =
             self.components.all().filter_map(|component| lock(component).watch_revision());

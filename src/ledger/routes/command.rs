@@ -1,4 +1,12 @@
 //! Node registration, and commands from operators and the rebalancer.
+//!
+//! A *group* is a set of replicas that store the same shards. Its *in-sync* replicas have every
+//! acknowledged write, and the others are *learners* (unrelated to Raft learners). A replica is
+//! *activated* when the table records its node's session for it, and only then can it become
+//! primary.
+//!
+//! A shard migration copies the data, *fences* the shards (pauses writes to them), and then *cuts
+//! over* (makes the target group their owner).
 
 use std::collections::BTreeSet;
 
@@ -17,7 +25,8 @@ use crate::base::{NodeId, SessionId, Token};
 
 impl RouteChange<'_> {
     /// Registers a node under its session. Its replicas in groups that changed after revision
-    /// `seen_rev` are not activated yet.
+    /// `seen_rev` are not activated yet, because the node may still be about to delete the data of
+    /// an earlier replica of the same group.
     pub(super) fn join(
         &mut self,
         node: NodeRow,
@@ -40,8 +49,8 @@ impl RouteChange<'_> {
         for group in groups {
             let mut changed = group.clone();
             for replica in changed.replicas.iter_mut().filter(|m| m.node == node.name) {
-                // After a restart, acknowledged writes survive only in a durable group with its
-                // data intact.
+                // A restarted replica still has all acknowledged writes only if the group is
+                // durable and the data is still on disk. Otherwise it becomes a learner.
                 let has_data = same_process || group.durable && data.includes(group.number);
                 replica.in_sync &= has_data || mutant!("restarted-replica-stays-in-sync");
                 if group.rev <= seen_rev {
@@ -520,8 +529,9 @@ impl RouteChange<'_> {
                 if node.is_empty() {
                     self.finish_migration(row, MigrationOutcome::Aborted(AbortReason::Requested));
                 } else {
-                    // The new replica may be primary by now, so the primary must complete the
-                    // rollback.
+                    // The new replica is in sync and may be primary by now, so it cannot simply be
+                    // removed here. The group's primary completes the rollback with
+                    // `RemoveReplica`.
                     self.put_migration(Migration { step: MigrationStep::Rollback, ..row });
                 }
                 Ok(self.done())

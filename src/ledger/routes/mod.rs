@@ -10,7 +10,9 @@
 //! primary proposes carries its epoch, so the ledger rejects changes from a deposed primary.
 //!
 //! This module is the ledger's side of failover and migration. `shards::failover` and
-//! `shards::migration` describe the two protocols and implement the node's side.
+//! `shards::migration` describe the two protocols and implement the node's side. A shard migration
+//! copies the data, *fences* the shards (pauses writes to them), and then *cuts over* (makes the
+//! target group their owner).
 //!
 //! Invariants after every operation:
 //! - A shard has at most one owner and at most one migration that has not reached cutover.
@@ -76,7 +78,8 @@ pub const HISTORY_MAX: usize = 256;
 
 /// Key prefix of the group locks.
 pub const GROUP_LOCK_PREFIX: &[u8] = b"tenure/group/";
-/// Watch key that fires on every change to the table. Its token is the table's revision.
+/// Watch key that fires on every change to the table. Watchers receive the table's revision in
+/// place of a fencing token.
 pub const ROUTES_WATCH_KEY: &[u8] = b"tenure/routes";
 
 /// Key prefix of the locks whose metadata carry the nodes' load reports.

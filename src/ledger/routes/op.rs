@@ -1,4 +1,13 @@
 //! Routing table operations, queries and their results.
+//!
+//! A *group* is a set of replicas that store the same shards. Its *in-sync* replicas have every
+//! acknowledged write, and the others are *learners* (unrelated to Raft learners). A replica is
+//! *activated* when the table records its node's session for it, and only then can it become
+//! primary.
+//!
+//! A shard migration copies the data, *fences* the shards (pauses writes to them), and then *cuts
+//! over* (makes the target group their owner). After a forced recovery, the table is *frozen*: it
+//! accepts only corrections until an operator confirms it.
 
 use std::collections::BTreeMap;
 
@@ -216,7 +225,8 @@ pub enum PrimaryOp {
         node: String,
         /// The node's session.
         session: SessionId,
-        /// Revision of the group's row. The admission is rejected if the row has changed since.
+        /// Revision of the group's row on which the primary based this admission. The admission is
+        /// rejected if the row has changed since.
         rev: u64,
     },
     /// Removes a replica from the in-sync set, so that writes no longer wait for it.

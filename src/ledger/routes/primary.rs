@@ -1,4 +1,11 @@
 //! Operations that a group's primary proposes: migration steps and changes to the in-sync set.
+//!
+//! A *group* is a set of replicas that store the same shards. Its *in-sync* replicas have every
+//! acknowledged write, and the others are *learners* (unrelated to Raft learners). The primary's
+//! *epoch* is the fencing token of the group's lock.
+//!
+//! A shard migration copies the data, *fences* the shards (pauses writes to them), and then *cuts
+//! over* (makes the target group their owner).
 
 use super::super::component::LockHolder;
 use super::super::issued_leases::RequiredLock;
@@ -103,8 +110,8 @@ impl RouteChange<'_> {
                 Ok(self.done())
             }
             PrimaryOp::Admit { node, session, rev } => {
-                // The replica may have been excluded since the proposal, and may have missed
-                // writes.
+                // If the group's row has changed since the primary proposed this admission, the
+                // replica may have been excluded in between and may have missed writes.
                 if group.rev != *rev && !mutant!("stale-admission-accepted") {
                     return Err(RouteRejection::Stale);
                 }
@@ -157,7 +164,8 @@ impl RouteChange<'_> {
         if self.table().inconsistency(&row).is_some() {
             return Err(RouteRejection::SeveralGroups);
         }
-        // Only the primary with `target_epoch` has confirmed the copy. Its successor has not.
+        // The copy was confirmed by the target group's primary at `target_epoch`. If that group has
+        // failed over since, its new primary has not confirmed the copy.
         let current = target.map_or(Token(0), |primary| primary.token);
         if current != target_epoch && !mutant!("cutover-with-stale-target-epoch") {
             return Err(RouteRejection::NotPrimary { current });
@@ -243,8 +251,9 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    /// Called after a node has lost a replica. If it was the last one, completes the node's
-    /// decommission, or deletes the row of an active node that has no session.
+    /// Called after a node has lost a replica. Does nothing while the node has other replicas.
+    /// Otherwise, a decommissioning node becomes decommissioned, and an active node without a
+    /// session is deleted from the table.
     pub(super) fn finish_decommission(&mut self, name: &str) {
         if self.table().groups_of(name).next().is_some() {
             return;

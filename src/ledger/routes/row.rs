@@ -1,4 +1,10 @@
 //! Rows of the routing table. Snapshots, pages and change lists all use these row types.
+//!
+//! A *group* is a set of replicas that store the same shards. Its *in-sync* replicas have every
+//! acknowledged write, and the others are *learners* (unrelated to Raft learners).
+//!
+//! A shard migration copies the data, *fences* the shards (pauses writes to them), and then *cuts
+//! over* (makes the target group their owner).
 
 use std::collections::BTreeMap;
 
@@ -157,7 +163,8 @@ pub enum MigrationStep {
     CatchUp,
     /// Replica migration: the new replica is in sync, and the old one is being removed.
     Replace,
-    /// Replica migration: aborted after admission, so the new replica is being removed.
+    /// Replica migration: aborted after the new replica joined the in-sync set, so that replica is
+    /// being removed again.
     Rollback,
 }
 

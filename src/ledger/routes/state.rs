@@ -1,4 +1,8 @@
 //! [`Routes`]: the routing table's state machine, a component of the ledger.
+//!
+//! A *group* is a set of replicas that store the same shards. Its primary is the holder of the
+//! group's lock, which goes to the eligible waiter with the lowest *rank*. After a forced recovery,
+//! the table is *frozen*: it accepts only corrections until an operator confirms it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -27,8 +31,8 @@ use crate::base::{Error, Key, Result, SessionId};
 
 /// Maximum number of entries in the change log.
 const CHANGE_LOG_MAX: usize = 4_096;
-/// Size at which a page is closed. The row that crosses it still fits within a client's message
-/// size limit.
+/// A page ends with the row that brings it to this size, in bytes. Even with that row, it fits
+/// within a client's message size limit.
 const PAGE_BYTES: usize = 256 << 10;
 /// Maximum size of a response to `RouteQuery::Changes`.
 const CHANGES_BYTES: usize = 512 << 10;
@@ -221,8 +225,8 @@ impl Routes {
         (result, group_locks.into_iter().collect())
     }
 
-    /// Clears references to terminated sessions. Deletes such a session's node if it is active and
-    /// has no replicas.
+    /// Clears references to terminated sessions. If the node of such a session is in the `Active`
+    /// state and has no replicas, deletes the node's row.
     fn remove_dead_sessions(&mut self, is_alive: &dyn Fn(SessionId) -> bool, now: u64) {
         let dead = |node: &&NodeRow| node.session.0 != 0 && !is_alive(node.session);
         let dead: Vec<NodeRow> = self.table.nodes.values().filter(dead).cloned().collect();

@@ -1,5 +1,8 @@
 //! [`RouteTable`]: the routing rows and their indexes. The ledger owns the authoritative table.
 //! Each node keeps a copy and updates it by applying changed rows.
+//!
+//! A *group* is a set of replicas that store the same shards. A migration *cuts over* when the
+//! target group becomes the owner of its shards.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,5 +1,9 @@
 //! Applies orchestrator operations. The result is deterministic: it depends only on the state, the
 //! ledger clock and the operation.
+//!
+//! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
+//! it runs for. A target's *watermark* is the time up to which its ticks have been started,
+//! buffered or skipped. The parent module defines runs, attempts, workers, budgets and the driver.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,7 +24,8 @@ use super::state::{
 };
 use super::tasks::{TaskRecord, unsuccessful_tasks};
 
-/// Size of `first_seen` above which the names of departed workers are pruned.
+/// Number of remembered worker names (`first_seen`) above which the names of departed workers are
+/// pruned.
 const NAMES_MAX: usize = 4096;
 
 /// Truncates a message, note or reason to [`MESSAGE_MAX`] bytes.
@@ -112,8 +117,9 @@ impl OrchestratorState {
             return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
         }
         self.definition_bytes = self.definition_bytes - before + after;
-        // This may become `created_ms`, the floor for due ticks. Every started tick is at or before
-        // this time or is recorded in `early`, so clearing the watermarks cannot repeat a tick.
+        // This time may become the schedule's `created_ms`, and only ticks after `created_ms` are
+        // due. Every tick that has started is either at or before this time, or recorded in `early`
+        // (see the `time` module). Clearing the watermarks below thus cannot repeat a tick.
         let now_ms = self.effective_time(now_ms).max(self.nominal_ms);
         // Revisions come from one global counter, so a recreated schedule never reuses one.
         self.last_revision += 1;
@@ -226,7 +232,8 @@ impl OrchestratorState {
         }
         let budget = self.budgets.entry(name.to_owned()).or_insert(RunBudget { limit, used: 0 });
         budget.limit = limit;
-        // A removed budget stays until its last unit is released; see `release_budgets`.
+        // A limit of 0 removes the budget, but its entry stays until its last unit is released; see
+        // `release_budgets`.
         if limit == 0 && budget.used == 0 {
             self.budgets.remove(name);
         }
@@ -423,6 +430,7 @@ impl OrchestratorState {
         self.detach(run);
         let Some(r) = self.runs.get_mut(&run) else { return };
         (r.state, r.reason, r.until) = (RunState::Due, reason, cx.now + after_ms);
+        // 99 is an arbitrary tag that marks this event as a requeue in the journal digest.
         let (schedule, target, words) = (
             r.schedule.clone(),
             r.target.clone(),

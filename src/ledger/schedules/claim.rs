@@ -2,6 +2,10 @@
 //!
 //! All start conditions are checked atomically in one log entry, before any host code runs. The
 //! parent module describes the protocol.
+//!
+//! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
+//! it runs for. A target's *watermark* is the time up to which its ticks have been started,
+//! buffered or skipped. To *claim* a tick is to advance the watermark to it and start its run.
 
 use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
@@ -39,8 +43,9 @@ impl OrchestratorState {
             self.counts.already_claimed += 1;
             return self.existing_claim(id, &claim.target, claim.tick_ms);
         }
-        // Compare-and-swap. The ledger has no calendar, so only a matching watermark shows that
-        // this claim does not jump over an unprocessed tick.
+        // Compare-and-swap. The ledger cannot compute ticks, so it relies on the proposer's
+        // guarantee that no tick lies between `from_ms` and the claimed tick. If the watermark is
+        // not `from_ms`, the claim might jump over an unprocessed tick.
         let watermark_ms = entry.watermarks.get(&claim.target).copied().unwrap_or(i64::MIN);
         if !mutant!("claim-without-check") && watermark_ms != claim.from_ms {
             return OrchOutcome::WatermarkMismatch { watermark_ms };
@@ -56,8 +61,9 @@ impl OrchestratorState {
         {
             return OrchOutcome::Halted;
         }
-        // Check overlap before parallelism. A run of the same target may hold the last slot, and
-        // the overlap policy must still apply.
+        // Check overlap before parallelism. The target's own active run may be what exhausts the
+        // parallelism limit. In the other order, the tick would then wait instead of being handled
+        // by the overlap policy.
         let (active_count, other) = self.active_runs(entry, &claim.target);
         if active_count >= Self::max_active_runs(&definition) {
             return self.apply_overlap(claim, other, now_ms, cx);
@@ -74,7 +80,8 @@ impl OrchestratorState {
         if let Some(rejection) = self.check_capacity(&definition, claim.worker, cx) {
             return rejection;
         }
-        // All checks passed. The rejections above, except overlap, leave the watermark unchanged.
+        // All checks passed. The rejections above leave the watermark unchanged. The exception is
+        // an overlap, which advances the watermark because it buffers or skips the tick.
         self.advance_watermark(id, &claim.target, claim.tick_ms);
         if let Some(entry) = self.schedules.get_mut(id)
             && entry.tick_failures.0 != claim.tick_ms
@@ -291,6 +298,7 @@ impl OrchestratorState {
             }
         }
         self.counts.claimed += 1;
+        // 100 is an arbitrary tag that marks this event as a start in the journal digest.
         self.journal(&schedule, &target, [tick_ms as u64, run, u64::from(attempt), token.0, 100]);
         self.touch(&schedule);
         cx.wake(worker);
@@ -320,7 +328,8 @@ impl OrchestratorState {
         })
     }
 
-    /// Advances a target's watermark past ticks that are skipped or were started early.
+    /// Advances a target's watermark past skipped ticks. With a `count` of 0, advances it past an
+    /// early tick instead: one that had already started when cluster time stepped back.
     pub(super) fn skip(&mut self, op: &OrchOp) -> OrchOutcome {
         let OrchOp::Skip { schedule, target, revision, from_ms, upto_ms, count, reason, now_ms } =
             op

@@ -5,12 +5,17 @@
 //!
 //! # Terms
 //!
-//! - A *tick* is a scheduled fire time, identified by its nominal UTC timestamp.
-//! - A *target* is the unit that a tick runs for: the whole cluster, one node or a host target.
-//! - A *run* executes one tick for one target. An *attempt* assigns a run to one worker. A *try* is
-//!   one handler call within an attempt.
+//! - A *tick* is a scheduled fire time, identified by its *nominal* time: the UTC time for which it
+//!   is scheduled, not the time at which it starts.
+//! - A *target* is the unit that a tick runs for: the whole cluster, one node, or a unit that the
+//!   host defines, such as a shard.
+//! - A *run* executes one tick for one target. An *attempt* assigns a run to one *worker*, which is
+//!   a session that has registered to execute runs. A *try* is one handler call within an attempt.
 //! - The *driver* is the node that dispatches work by proposing claims. It also computes ticks and
 //!   window status, which keeps cron and time zone logic out of the state machine.
+//!
+//! An operation's *proposer* is the node that submits it to the ledger. A *budget* is a named
+//! cluster-wide semaphore, of which a run holds some units while it is assigned to a worker.
 //!
 //! # Claiming ticks
 //!
@@ -29,7 +34,8 @@
 //! otherwise marked lost. Each attempt gets a higher fencing token, and the ledger rejects
 //! renewals, checkpoints and results that carry a stale token.
 //!
-//! Ticks are compared with cluster time, the median of the nodes' wall clocks; see `time`.
+//! Ticks are compared with cluster time, the median of the nodes' wall clocks; see the `time`
+//! module.
 
 mod apply;
 mod batch;

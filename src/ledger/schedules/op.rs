@@ -1,4 +1,9 @@
 //! Orchestrator operations and their outcomes.
+//!
+//! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
+//! it runs for. A target's *watermark* is the time up to which its ticks have been started,
+//! buffered or skipped. The *proposer* is the node that submits an operation. The parent module
+//! defines runs, attempts, workers and budgets.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +18,8 @@ pub const CHECKPOINT_MAX: usize = 64 << 10;
 /// Maximum stored length of a message, note or reason, in bytes. Longer text is truncated.
 pub const MESSAGE_MAX: usize = 256;
 
-/// Window status of one schedule revision at a point in time.
+/// Whether a schedule's windows (times at which runs may start) and blackouts (times at which they
+/// may not) allow a start. Applies to one schedule revision at one point in time.
 ///
 /// The proposer computes the status, because replicas may have different time zone data and would
 /// diverge. The ledger only checks that the revision is current.
@@ -168,8 +174,9 @@ pub enum OrchOp {
         from_ms: i64,
         /// New watermark, in Unix ms.
         upto_ms: i64,
-        /// Number of skipped ticks, possibly a lower bound. 0 only advances the watermark past a
-        /// tick that was started early.
+        /// Number of skipped ticks, possibly a lower bound. 0 is a special case that skips nothing:
+        /// it advances the watermark past a tick that had already started when cluster time stepped
+        /// back.
         count: u64,
         /// Why the ticks are skipped.
         reason: SkipReason,
@@ -286,8 +293,8 @@ pub enum OrchOp {
         /// The wall clock, in Unix ms.
         now_ms: i64,
     },
-    /// Rewinds future watermarks to the current time, to recover from a clock that ran ahead.
-    /// Ticks that were started early can then run a second time.
+    /// Rewinds future watermarks to the current time, to recover from a clock that ran ahead. Ticks
+    /// that the fast clock has already started can then run a second time.
     Reset {
         /// Schedule ID; `None` for all schedules.
         schedule: Option<String>,

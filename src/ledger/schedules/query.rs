@@ -1,6 +1,10 @@
 //! Orchestrator queries and their results.
 //!
 //! The C and Python APIs return these results as JSON, so the field names are public API.
+//!
+//! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
+//! it runs for. A target's *watermark* is the time up to which its ticks have been started,
+//! buffered or skipped. The *driver* is the node that dispatches work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -189,7 +193,7 @@ impl OrchestratorState {
                 let from = entry.history.len().saturating_sub(*limit as usize);
                 OrchQueryResult::History(entry.history.range(from..).cloned().collect())
             }),
-            // Run ID 0 would match the history records of skipped ticks.
+            // No run has ID 0. History records use it for skipped ticks, which must not match.
             OrchQuery::Run(0) => None,
             OrchQuery::Run(id) => match self.runs.get(id) {
                 Some(run) => Some(OrchQueryResult::ActiveRun(Box::new(self.run_info(run, now)))),
@@ -307,7 +311,8 @@ impl OrchestratorState {
         &self.time
     }
 
-    /// Returns, by target, the ticks of a schedule that were started early by a fast clock.
+    /// Returns, by target, the ticks of a schedule that have already started but are above the
+    /// watermark again, because cluster time stepped back.
     pub fn early(&self, schedule: &str) -> BTreeMap<String, BTreeSet<i64>> {
         self.early.get(schedule).cloned().unwrap_or_default()
     }

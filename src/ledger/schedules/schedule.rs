@@ -1,4 +1,7 @@
 //! The [`Schedule`] definition: its binary and JSON encodings, and its validation.
+//!
+//! A *tick* is a scheduled fire time. A *run* executes one tick for one *target*: the cluster, a
+//! node or a unit that the host defines. An *attempt* assigns a run to one worker.
 
 use std::collections::BTreeMap;
 
@@ -289,8 +292,8 @@ pub struct Schedule {
     pub start_deadline_ms: u64,
     /// Policy for ticks that are due during a run.
     pub overlap: OverlapPolicy,
-    /// Maximum start jitter, in ms. The delay is a hash of schedule, target and tick, and never
-    /// reaches the next tick.
+    /// Maximum start jitter, in ms. Each start is delayed by an amount derived from a hash of
+    /// schedule, target and tick. The delay always ends before the next tick.
     pub jitter_ms: u64,
     /// Units of each named budget that a run acquires when it starts. A budget is a cluster-wide
     /// semaphore.
@@ -399,8 +402,8 @@ impl Schedule {
         self.lost_retries.unwrap_or(if self.tasks.iter().all(|t| t.idempotent) { 3 } else { 0 })
     }
 
-    /// Validates the definition, except for the cron expression and time zone, which need a
-    /// calendar.
+    /// Validates the definition, except for the cron expression and time zone, which the ledger
+    /// does not interpret.
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`], naming the field.

@@ -1,4 +1,12 @@
 //! [`OrchestratorState`]: the orchestrator's part of the replicated state machine.
+//!
+//! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
+//! it runs for. A target's *watermark* is the time up to which its ticks have been started,
+//! buffered or skipped. A tick's *nominal* time is the time for which it is scheduled. The *driver*
+//! is the node that dispatches work. The parent module defines runs, attempts and workers.
+//!
+//! Nodes cache parts of this state. The *state version* increases with every change that those
+//! cached copies must see.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -313,8 +321,9 @@ pub struct ScheduleEntry {
     pub definition: Arc<Schedule>,
     /// Revision of the definition. Unique across all schedules in this ledger, and never reused.
     pub revision: u64,
-    /// Floor for all targets, in Unix ms: no tick at or before this time is due. Set when the
-    /// schedule is created or re-enabled, or when its calendar changes.
+    /// No tick at or before this time is due, for any target. In Unix ms. Despite the name, it is
+    /// not only the creation time. It is set when the schedule is created or re-enabled, and when a
+    /// setting that determines its ticks changes.
     pub created_ms: i64,
     /// Time of the last write, in Unix ms.
     pub updated_ms: i64,
@@ -345,8 +354,9 @@ impl ScheduleEntry {
                 .min_by_key(|(_, at)| **at)
                 .map(|(target, at)| (target.clone(), *at));
             if let Some((oldest, at)) = oldest {
-                // Raise the shared floor so that the evicted target's ticks cannot become due
-                // again. All other watermarks are at least this high.
+                // Raise `created_ms`, which applies to all targets, so that the evicted target's
+                // ticks cannot become due again. The remaining watermarks are at least this high,
+                // so their targets lose no ticks.
                 self.watermarks.remove(&oldest);
                 self.created_ms = self.created_ms.max(at);
             }
@@ -367,6 +377,8 @@ pub struct OrchestratorState {
     pub(super) early: EarlyTicks,
     pub(super) last_run: u64,
     pub(super) last_revision: u64,
+    /// The journal digest: an order-sensitive hash of all run starts and outcomes. The events
+    /// themselves are not stored in it.
     pub(super) journal: u64,
     pub(super) counts: OrchCounts,
     pub(super) paused: Option<Pause>,

@@ -1,19 +1,33 @@
 //! Cluster time: the wall time that schedules follow.
 //!
+//! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
+//! it runs for. A target's *watermark* is the time up to which its ticks have been started,
+//! buffered or skipped. An operation's *proposer* is the node that submits it, and the *driver* is
+//! the node that dispatches work.
+//!
 //! Ticks are wall-clock times, but any node's wall clock may be wrong. A single fast clock must not
-//! start ticks early or push a watermark far into the future.
+//! start ticks early. Nor may it push a watermark far into the future, because no tick before that
+//! watermark would run.
 //!
 //! Each node that runs an orchestrator reports its wall clock, and the ledger stores each report as
-//! an offset from the ledger clock. Cluster time is the ledger clock plus the median offset, so one
-//! wrong clock out of three has no effect. With an even number of reports, the middle offset closer
-//! to the previous one is used. A proposer's timestamp is accepted if it is within [`MAX_SKEW_MS`]
-//! of cluster time, and replaced by cluster time otherwise.
+//! an offset from the ledger clock (the replicated monotonic clock that expires leases). Cluster
+//! time is the ledger clock plus the median offset, so one wrong clock out of three has no effect.
+//! With an even number of reports, there are two middle offsets, and the ledger picks whichever is
+//! closer to the offset already in use.
+//!
+//! Many operations carry a reading of their proposer's wall clock. The ledger uses that reading if
+//! it is within [`MAX_SKEW_MS`] of cluster time, and uses cluster time otherwise.
 //!
 //! Cluster time can step backward, after a clock correction or on the first report. Watermarks that
 //! are then in the future are rewound, so that ticks skipped under the wrong time become due again.
-//! Ticks that were already started are recorded as *early* and are not started twice. If the
-//! history is too short to show which ticks were started, the watermark stays until an operator
-//! resets it. Run leases use only the ledger clock and are unaffected.
+//! A rewind can also pass over ticks that have already started. Those are recorded as *early*
+//! ticks, so that they do not start a second time.
+//!
+//! The rewind learns which ticks have started from the schedule's history, which has a limited
+//! length. If the records that it needs may have been evicted, the watermark stays in the future
+//! until an operator resets it.
+//!
+//! Run leases use only the ledger clock, so changes of cluster time do not affect them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +40,8 @@ use super::state::{HISTORY_MAX, OrchestratorState, ScheduleEntry};
 
 /// Maximum accepted skew between a proposer's clock and cluster time, in ms.
 pub const MAX_SKEW_MS: i64 = 5_000;
-/// Largest cluster time adjustment that does not increment the state version, in ms.
+/// Adjustments of cluster time up to this size, in ms, do not increment the state version. Clock
+/// jitter therefore does not make nodes refresh their cached copies of the state.
 const MINOR_ADJUSTMENT_MS: i64 = 1_000;
 /// Upper bound for reported times, in Unix ms: the year 9000.
 const LATEST_MS: i64 = 221_845_392_000_000;
@@ -48,7 +63,8 @@ pub struct ClusterTime {
     offset_ms: Option<i64>,
 }
 
-/// Ticks that were started before cluster time stepped back past them, by schedule and target.
+/// Ticks that have already started but are above their watermark again, because cluster time
+/// stepped back and the watermark was rewound. Keyed by schedule ID, then by target.
 pub(super) type EarlyTicks = BTreeMap<String, BTreeMap<String, BTreeSet<i64>>>;
 
 impl ClusterTime {
@@ -57,8 +73,9 @@ impl ClusterTime {
         self.offset_ms.map(|offset| offset.saturating_add(clock as i64))
     }
 
-    /// Returns the offsets of a session's wall clock from cluster time and from the ledger clock,
-    /// in ms, positive if ahead. Returns `None` if the session has not reported.
+    /// Returns how far a session's wall clock is ahead of cluster time, and how far it is ahead of
+    /// the ledger clock, in ms. A negative value means that it is behind. Returns `None` if the
+    /// session has not reported.
     pub fn offsets_of(&self, name: &str, session: SessionId) -> Option<(i64, i64)> {
         let report = self.reports.get(name).filter(|report| report.session == session)?;
         Some((report.offset_ms - self.offset_ms?, report.offset_ms))
@@ -95,7 +112,8 @@ impl OrchestratorState {
             return OrchOutcome::Invalid(OrchInvalidReason::Worker);
         };
         let before = self.time.offset_ms;
-        // Session expiry may lag, and reports from dead sessions must not affect the median.
+        // The reports of expired sessions may not have been removed yet. Remove them now, so that
+        // they do not affect the median.
         self.remove_sessions(&|session| !cx.is_alive(session));
         let offset_ms = now_ms.clamp(0, LATEST_MS).saturating_sub(cx.now as i64);
         let first = self.time.reports.insert(name, ClockReport { session, offset_ms }).is_none();
@@ -110,7 +128,8 @@ impl OrchestratorState {
         }
         if let Some(current_ms) = self.cluster_time_ms {
             let latest = current_ms.saturating_add(MAX_SKEW_MS);
-            // Recorded times in the future mean that cluster time has stepped back.
+            // The last dispatch time (`nominal_ms`) and the workers' join times were not in the
+            // future when they were recorded. If one is now, cluster time has stepped back.
             if self.nominal_ms > latest || self.first_seen.values().any(|since| *since > latest) {
                 self.rewind_all(current_ms);
             }
@@ -119,16 +138,18 @@ impl OrchestratorState {
     }
 
     /// Returns the effective wall time of a driver operation, in Unix ms, and records it in
-    /// `nominal_ms`. The result stays close to cluster time and is monotonic, except across
-    /// `rewind_all`.
+    /// `nominal_ms`. That field holds the latest time at which the driver dispatched work. The
+    /// result stays close to cluster time, and never decreases unless `rewind_all` has run since
+    /// the previous call.
     pub(super) fn advance_time(&mut self, now_ms: i64) -> i64 {
         let now_ms = self.correct_skew(now_ms);
         self.nominal_ms = self.nominal_ms.max(now_ms);
         self.nominal_ms
     }
 
-    /// Returns the effective wall time of a non-driver operation, in Unix ms. Does not advance
-    /// `nominal_ms` once cluster time is known.
+    /// Returns the effective wall time, in Unix ms, of an operation that does not dispatch work,
+    /// such as a schedule definition or a cancellation. Does not advance `nominal_ms` once cluster
+    /// time is known.
     pub(super) fn effective_time(&mut self, now_ms: i64) -> i64 {
         // Before the first clock report there is no other source of time.
         if self.cluster_time_ms.is_none() {
@@ -143,6 +164,8 @@ impl OrchestratorState {
         self.cluster_time_ms.unwrap_or(self.nominal_ms)
     }
 
+    /// Returns the proposer's reading `now_ms`, or cluster time if the two differ by more than
+    /// [`MAX_SKEW_MS`].
     pub(super) fn correct_skew(&self, now_ms: i64) -> i64 {
         match self.cluster_time_ms {
             Some(current_ms) if now_ms.abs_diff(current_ms) > MAX_SKEW_MS as u64 => current_ms,
@@ -158,7 +181,8 @@ impl OrchestratorState {
             .is_some_and(|ticks| ticks.contains(&tick_ms))
     }
 
-    /// Advances a target's watermark to `tick_ms` and drops the early ticks that it now covers.
+    /// Advances a target's watermark to `tick_ms` and forgets the early ticks up to that time,
+    /// because the watermark now keeps them from starting again.
     pub(super) fn advance_watermark(&mut self, schedule: &str, target: &str, tick_ms: i64) {
         if let Some(entry) = self.schedules.get_mut(schedule) {
             entry.set_watermark(target, tick_ms);
@@ -180,7 +204,8 @@ impl OrchestratorState {
     fn rewind_all(&mut self, current_ms: i64) {
         let latest = current_ms.saturating_add(MAX_SKEW_MS);
         self.nominal_ms = self.nominal_ms.min(current_ms);
-        // Clamp future join times: an `each_node` target has no ticks before its join time.
+        // In an `each_node` schedule, a worker gets no ticks from before it joined. A join time in
+        // the future would keep the worker idle, so move it back to the present.
         let new_workers: BTreeSet<String> = self
             .first_seen
             .iter()
@@ -201,6 +226,12 @@ impl OrchestratorState {
         self.touch_common();
     }
 
+    /// Rewinds the watermarks of one schedule. `new_workers` are the workers whose join time was in
+    /// the future.
+    ///
+    /// A rewind is *full* if the schedule's creation time or the target's join time was in the
+    /// future. All of the target's ticks were then processed under the wrong time, so its watermark
+    /// is removed instead of lowered.
     fn rewind_schedule(&mut self, id: &str, current_ms: i64, new_workers: &BTreeSet<String>) {
         let latest = current_ms.saturating_add(MAX_SKEW_MS);
         let Some(entry) = self.schedules.get_mut(id) else { return };
@@ -237,8 +268,11 @@ impl OrchestratorState {
         }
     }
 
-    /// Finds the watermark to rewind a target to. Returns `None` if no future tick was skipped, or
-    /// if the history is too short to rewind safely.
+    /// Finds the watermark to rewind a target to. Ticks after `latest` count as being in the
+    /// future.
+    ///
+    /// Returns `None` if the watermark must stay. That is the case if the history is too short to
+    /// rewind safely, or if the rewind is not full and no future tick was skipped.
     fn find_resume_point(
         &self,
         id: &str,
@@ -248,6 +282,7 @@ impl OrchestratorState {
     ) -> Option<ResumePoint> {
         let entry = self.schedules.get(id)?;
         let records = || entry.history.iter().filter(|record| record.target == target);
+        // A history record with run ID 0 stands for skipped ticks, which never had a run.
         let skipped = records()
             .filter(|record| record.run == 0 && record.tick_ms > latest)
             .map(|record| record.tick_ms)
@@ -262,7 +297,8 @@ impl OrchestratorState {
             self.early.get(id).and_then(|targets| targets.get(target)).into_iter().flatten(),
         );
         let watermark = processed.range(..first).next_back().copied();
-        // A full history may have evicted records of started ticks, which would then run twice.
+        // A history at its size limit may have evicted the records of started ticks. Without a
+        // watermark, those ticks would run a second time.
         if watermark.is_none() && entry.history.len() >= HISTORY_MAX {
             return None;
         }
@@ -301,11 +337,12 @@ impl OrchestratorState {
             }
             !undone
         });
+        // 98 is an arbitrary tag that marks this event as a rewind in the journal digest.
         self.journal(id, target, [watermark.unwrap_or(i64::MIN) as u64, 0, 0, 0, 98]);
     }
 
-    /// Rewinds future watermarks to the current time, for one schedule or for all. Ticks that were
-    /// started early can then run a second time.
+    /// Rewinds future watermarks to the current time, for one schedule or for all. This also
+    /// forgets the early ticks, so a tick that has already started can then run a second time.
     pub(super) fn reset(&mut self, schedule: Option<&str>) -> OrchOutcome {
         if schedule.is_some_and(|id| !self.schedules.contains_key(id)) {
             return OrchOutcome::NotFound;

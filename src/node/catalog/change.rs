@@ -1,4 +1,8 @@
 //! Catalog changes: building a batch of steps and committing it atomically.
+//!
+//! A *step* creates, alters or drops one object or schedule. A *family* is a root object with its
+//! children. A change has *converged* once every host has applied it and no transaction uses an
+//! earlier version. A host's *position* identifies the last change that it has applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -152,8 +156,8 @@ impl CatalogChange {
         self.session.ready()?;
         let deadline = Deadline::after(wait);
         let is_checked = std::mem::take(&mut self.is_checked);
-        // Skip the check on a retry: if the first attempt committed, the host might reject a
-        // repeat.
+        // Skip the host's check on a retry. The first attempt may have committed, and the host
+        // might then reject the same steps, for example because the object now exists.
         if !self.may_have_committed() {
             self.check(is_checked)?;
         }
@@ -222,7 +226,8 @@ impl CatalogChange {
         let result = outcome(self.session.context.engine.execute(&request));
         match &result {
             Ok(CatalogOutcome::Rejected { .. }) => self.stage = ChangeStage::Open,
-            // This attempt was definitely not applied, for example for lack of permission.
+            // This attempt was definitely not applied, for example for lack of permission. An
+            // earlier attempt may still have committed, so restore the previous stage.
             Err(error) if !error.status().is(MAYBE_APPLIED) && !error.status().is(FATAL) => {
                 self.stage = before;
             }

@@ -1,5 +1,8 @@
 //! Runs the local host's check for changes that were not created through this process's catalog:
 //! changes from clients, SQL statements and other members.
+//!
+//! The *check* is the callback `SchemaHost::check_batch`, with which the host accepts or rejects a
+//! schema change before it is committed.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

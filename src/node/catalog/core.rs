@@ -1,6 +1,10 @@
 //! The catalog thread: delivers batches to the host in order, publishes the new versions to leases,
 //! and reports the host's progress to the ledger.
 //!
+//! A *batch* is one committed schema change. A host's *position* identifies the last batch that it
+//! has applied. A *family* is a root object with its children, and a transaction holds a *lease* on
+//! the family versions that it reads. `ledger::catalog` describes the protocol.
+//!
 //! One thread, `tenure-catalog`, runs [`CatalogFollower::round`]. It wakes when the ledger's
 //! catalog changes and when the last lease on a superseded version is released. A cluster member
 //! reads batches from its local ledger replica, so it needs no extra round trip between a change
@@ -85,7 +89,8 @@ pub(super) struct CatalogCore {
     progress: Arc<ProgressSignal>,
     pub(super) wake: Arc<WakeSignal>,
     pub(super) is_closed: AtomicBool,
-    /// Session and registration number of the latest `Open`.
+    /// Session and sequence number of the latest `CatalogOp::Open`, which registers the host. The
+    /// number is 0 before the first registration.
     registration: Mutex<(SessionId, u64)>,
 }
 
@@ -477,8 +482,8 @@ impl CatalogFollower {
         true
     }
 
-    /// Returns whether the host has caught up with both its registration version and the local
-    /// table, and so may grant leases.
+    /// Returns whether the host may grant leases. It must have applied both the schema version at
+    /// which it registered and the version of the local table.
     fn is_ready(&self) -> bool {
         let min_version = self
             .registered
@@ -505,7 +510,8 @@ impl CatalogFollower {
             old_versions: self.publisher.old_versions(),
             last_error: self.last_error.clone(),
         };
-        // Never truncate `old_versions`: the ledger would treat the omitted versions as unused.
+        // Never truncate `old_versions`: the ledger would treat the omitted versions as unused. If
+        // the list is too long, send no report until it has shrunk.
         if report.old_versions.len() > OLD_VERSIONS_MAX || self.reported.as_ref() == Some(&report) {
             return Ok(());
         }

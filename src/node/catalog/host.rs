@@ -1,4 +1,8 @@
 //! The callbacks and options of a catalog host: a database that applies the catalog's schema.
+//!
+//! A *batch* is one committed schema change, and its *effects* are the objects that it creates,
+//! alters or drops. A host's *position* identifies the last batch that it has applied. A *family*
+//! is a root object with its children, which share one version.
 
 use std::sync::Arc;
 
@@ -56,8 +60,8 @@ pub trait SchemaHost: Send + Sync {
     }
 
     /// Called when a batch supersedes a family version that is still leased; `leases` is the number
-    /// of leases. They block the next change to the family, so the host may want to abort long
-    /// transactions. `object` is the family's root object at the superseded version.
+    /// of leases. These leases block the next change to the family, so the host may want to abort
+    /// long transactions. `object` is the family's root object at the superseded version.
     fn replaced(&self, _object: &Arc<CatalogObject>, _leases: u64) {}
 }
 

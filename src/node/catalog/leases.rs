@@ -1,5 +1,9 @@
 //! Catalog leases: the host's side of the two-version rule described in `ledger::catalog`.
 //!
+//! A *family* is a root object with its children, which share one version. A *batch* is one
+//! committed schema change. The *two-version rule* allows at most two consecutive versions of a
+//! family to be in use at a time.
+//!
 //! The ledger must not accept the next change to a family while a transaction still uses the
 //! version before the current one. To keep transactions cheap, leases are tracked locally: a lease
 //! takes no ledger lock and sends no message. It pins a snapshot of the catalog and increments a
@@ -10,8 +14,9 @@
 //! the last reference wakes the thread to report again.
 //!
 //! This is safe for two reasons:
-//! - The mark and the reference count share one atomic word. A lease either increments the count
-//!   before the mark is set, and is reported, or sees the mark and fails.
+//! - The mark and the reference count share one atomic word. If a lease increments the count before
+//!   the mark is set, the version is reported as still in use. Otherwise the lease sees the mark
+//!   and fails.
 //! - The ledger waits for a host only while its session is live. `get` and `finish` therefore check
 //!   the session's local deadline, which passes before the session expires in the ledger.
 
@@ -31,8 +36,9 @@ use crate::node::wake::WakeSignal;
 const REPLACED: u64 = 1 << 63;
 /// Number of partitions of the copy-on-write name index. A batch copies only those that it changes.
 const PARTITIONS: usize = 256;
-/// After checking both clocks, checking only `CLOCK_BOOTTIME` suffices for this long. The clocks
-/// cannot drift apart significantly in so short a time.
+/// A session's deadline is normally checked against both `CLOCK_BOOTTIME` and
+/// `CLOCK_MONOTONIC_RAW`. After such a check, reading only `CLOCK_BOOTTIME` suffices for this long.
+/// The clocks cannot drift apart significantly in so short a time.
 const SINGLE_CLOCK_WINDOW_NS: u64 = 1_000_000;
 
 /// One version of a family, with a count of the leases that use it.

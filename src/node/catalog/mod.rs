@@ -1,5 +1,9 @@
 //! The node's catalog API: registering a host, leasing schema objects for transactions, and
 //! committing schema changes. `ledger::catalog` describes the protocol.
+//!
+//! A *host* is a database process that applies the catalog's changes in order. Its *position*
+//! identifies the last change that it has applied. A catalog *lease* pins the object versions that
+//! one transaction reads.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
@@ -162,12 +166,14 @@ impl Session {
             let state = self.state.clone();
             process::spawn("tenure-catalog", move || {
                 run_loop(&weak, &wake, follower);
-                // Allow a new host only after the last callback to this one has returned.
+                // Allow a new host on this session only after the last callback to the old host has
+                // returned.
                 state.has_catalog.store(false, SeqCst);
             })
         });
         let thread = opened.inspect_err(|_| {
-            // The `Open` may have committed. A host that never reports would block changes.
+            // The registration may have committed despite the error. Deregister, because a
+            // registered host that never reports its progress would block changes.
             core.deregister();
             has_catalog.store(false, SeqCst);
         })?;

@@ -1,4 +1,8 @@
 //! Catalog queries, and conversion of the ledger's rejections into errors.
+//!
+//! A *batch* is one committed schema change, and a host's *position* identifies the last batch that
+//! it has applied. A change has *converged* once every host has applied it and no transaction uses
+//! an earlier version. A *family* is a root object with its children.
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};
@@ -120,8 +124,8 @@ pub(super) fn read_batches(
     {
         return Ok(Some(batches));
     }
-    // The local replica may be behind the host's data, so only a linearizable read may force a
-    // reload.
+    // The local replica may fail to find the position only because it lags behind the host. Confirm
+    // with a linearizable read before forcing a reload.
     Ok(later(query_catalog(engine, query)?))
 }
 

@@ -1,9 +1,9 @@
 //! Finds a host to validate a catalog change before it is proposed.
 //!
 //! A committed change cannot be rejected, so one host with a `check` callback must see it first. A
-//! client sends the change to a member. That member, like a member that starts a change itself,
-//! tries its own host and then the hosts of the other members. A member called by another member
-//! tries only its own host, so calls never form a cycle.
+//! client sends the change to a member. That member tries its own host first, and then the hosts of
+//! the other members. A member that starts a change itself does the same. A member called by
+//! another member tries only its own host, so calls never form a cycle.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc;
@@ -45,7 +45,8 @@ pub(super) fn checked_steps(request: &Request) -> Option<(u128, &[CatalogStep])>
 /// # Errors
 /// The host's rejection; [`Status::Unavailable`] if no host responds within `timeout`.
 pub(super) fn check(context: &NodeContext, change: &Request, timeout: Duration) -> Result<()> {
-    // Reserve a quarter of the timeout, so a client still receives the member's error.
+    // Give the member only three quarters of the timeout. If its check times out, its error then
+    // reaches the client before the client's own timeout.
     let verdict = match context.engine.call_cluster(payload(change, timeout * 3 / 4)?) {
         Some(response) => rpc::decode(&response?)?,
         None => check_on_any_host(context, change, timeout)?,
@@ -138,7 +139,8 @@ pub(super) fn check_on_member(
     }
     match context.engine.call_members(Some(member), payload(change, timeout)?, timeout)?.pop() {
         Some(response) => rpc::decode(&response.result?.0),
-        // The member was removed, and its session has not expired yet.
+        // The member was removed from the cluster. It is still listed as a checker only because its
+        // session has not expired yet.
         None => Ok(CheckVerdict::NoChecker),
     }
 }

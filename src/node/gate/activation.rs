@@ -1,5 +1,8 @@
-//! Campaigns that do not open the gate automatically. The owner is notified of each grant, and
-//! either activates the lease when it is ready to serve or declines it.
+//! Campaigns that do not open the gate automatically. A *campaign* is a gate's standing request for
+//! its lease (see `campaign`).
+//!
+//! The component that owns the gate is notified of each grant. It either *activates* the lease,
+//! which opens the gate, once it is ready to serve, or *declines* the lease, which releases it.
 
 use std::time::Duration;
 

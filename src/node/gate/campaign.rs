@@ -1,4 +1,5 @@
-//! A gate's campaign for its lease.
+//! A gate's *campaign*: it requests its lease, waits in the queue, and requests the lease again
+//! whenever it is lost.
 //!
 //! Several nodes run the same gate, and at most one of them may admit writes. The lease is an
 //! exclusive lock held by the node's default session, and the lock's fencing token becomes the
@@ -9,11 +10,11 @@
 //! 3. `Held`: the epoch is persisted, then the gate opens. Each acknowledged renewal extends the
 //!    gate's deadline. Losing the lock closes the gate and returns to `Idle`.
 //!
-//! The gate's deadline is the holder's view of the lease, which expires before the ledger's (see
-//! `session::grants`). A partitioned holder therefore closes its gate before the lock is granted
-//! again. A voluntary release waits until in-flight writes have finished or that deadline has
-//! passed. Each request carries a [`CampaignId`], so a late grant for an abandoned campaign is
-//! released and cannot open the gate.
+//! The holder computes the gate's deadline from its own clocks, such that the deadline passes
+//! before the lease expires in the ledger (see `session::grants`). A partitioned holder therefore
+//! closes its gate before the lock is granted again. A voluntary release waits until in-flight
+//! writes have finished or that deadline has passed. Each request carries a [`CampaignId`], so a
+//! late grant for an abandoned campaign is released and cannot open the gate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +40,8 @@ enum CampaignPhase {
     Held { lease: GateLeaseEntry, activated: bool },
 }
 
-/// Identifies a campaign by pointer. When a response arrives, the gate may already be campaigning
-/// for a different lease.
+/// Identifies a campaign; IDs are compared by pointer. Each request carries one, because the gate
+/// may already be campaigning for a different lease when the response arrives.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CampaignId(Arc<()>);
 
@@ -121,8 +122,8 @@ impl GateCampaign {
             CampaignPhase::Idle { retry_ns: now.boottime_ns.saturating_add(RETRY_DELAY_NS) };
     }
 
-    /// If `token` is the current grant, moves it into a separate value for the caller to release
-    /// later. The next request becomes due immediately.
+    /// If `token` is the current grant, moves the grant into a new `GateCampaign`, which the caller
+    /// keeps only to release the grant later. This campaign's next request becomes due immediately.
     pub(super) fn detach(&mut self, token: Token) -> Option<GateCampaign> {
         (self.held_token() == Some(token)).then(|| GateCampaign {
             key: self.key.clone(),

@@ -1,4 +1,6 @@
-//! Drains all gates of a node before shutdown, passing each lease to the next candidate.
+//! Drains all gates of a node before shutdown, passing each lease to the next candidate. To *drain*
+//! a gate is to stop admitting writes and wait for those in flight. A *candidate* is a node that is
+//! waiting in the queue for the lease.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! Persists the epochs of new gate leases in the background.
 //!
-//! A gate opens only after its epoch is durable. Grants arrive on the Raft or client thread, which
-//! must not wait for a disk, and a failover can deliver thousands at once. So grants are queued
-//! here, and each commit stores all epochs that have accumulated.
+//! A gate opens only after its epoch is durable, so that it still rejects older epochs after a
+//! restart. Grants arrive on the Raft or client thread, which must not wait for a disk, and a
+//! failover can deliver thousands at once. So grants are queued here, and each commit stores all
+//! epochs that have accumulated.
 
 use std::sync::{Arc, Mutex, Weak};
 
@@ -23,7 +24,8 @@ impl EpochWriter {
         let mut queue = lock(&self.queue);
         queue.push((Arc::downgrade(gate), token));
         if queue.len() > 1 {
-            // The flush for the first entry has not started, and will include this one.
+            // A flush was scheduled for the first queued entry and has not taken the queue yet, so
+            // it will store this entry too.
             return;
         }
         drop(queue);
@@ -33,8 +35,8 @@ impl EpochWriter {
         }
     }
 
-    /// Stores the queued epochs and opens their gates. If `started` is an error, fails them
-    /// instead.
+    /// Stores the queued epochs and opens their gates. `started` is an error if the disk job could
+    /// not be started. In that case nothing is stored, and the gates release their leases.
     fn flush(&self, context: &NodeContext, started: Result<()>) {
         let queued = std::mem::take(&mut *lock(&self.queue));
         let batch: Vec<_> =

@@ -1,4 +1,7 @@
 //! Coordinates concurrent callers of `Gate::grace`.
+//!
+//! As in RCU, a *grace period* ends when all writes that were in flight at its start have finished.
+//! The gate keeps admitting new writes meanwhile.
 
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;

@@ -2,11 +2,13 @@
 //!
 //! A gate stops a deposed primary from acknowledging writes. The host obtains a permit before each
 //! write and acknowledges the write only if the gate confirms the permit afterwards. The state
-//! machine and the hot path are in `crate::gate`. This module feeds that state machine's
-//! `Publisher` with a lease from one of two sources:
+//! machine and the hot path are in `crate::gate`. There, the `Publisher` tracks the lease and
+//! writes its deadline to the gate's *cell*, the shared memory that writers read. This module
+//! supplies the publisher with a lease from one of two sources:
 //!
 //! - heartbeats from an external controller ([`Gate::heartbeat`]), or
-//! - a lock that the gate campaigns for itself ([`Gate::hold`], implemented in `campaign`).
+//! - a lock that the gate itself *campaigns* for, that is, requests and waits for ([`Gate::hold`],
+//!   implemented in `campaign`).
 
 mod activation;
 #[cfg(test)]
@@ -210,9 +212,10 @@ impl Gate {
         self.step(|publisher, _, _| publisher.set_mode(mode))
     }
 
-    /// Applies a controller's heartbeat. The lease starts at the time the heartbeat's nonce was
-    /// issued. A valid heartbeat that does not renew the lease is not an error: the reply gives
-    /// the reason.
+    /// Applies a controller's heartbeat. The heartbeat echoes a *nonce*, a random number that this
+    /// gate issued earlier (see [`Gate::next_nonce`]). The lease starts at the time that nonce was
+    /// issued, so a delayed heartbeat cannot lengthen it. A valid heartbeat that does not renew the
+    /// lease is not an error: the reply gives the reason.
     ///
     /// # Errors
     /// - [`Status::Fenced`] if the epoch is lower than the highest seen or belongs to another node.
@@ -225,7 +228,8 @@ impl Gate {
                 !publisher.is_stored(heartbeat.epoch) && publisher.accepts(heartbeat, now.moment);
             Ok((now.moment, publisher.invalidations(), needs_store))
         })?;
-        // Persist between the two steps, so that the publisher is not locked during the fsync.
+        // Persist the epoch between the two calls of `step`, each of which locks the publisher, so
+        // that the lock is not held during the fsync.
         if needs_store && !self.state.is_watchdog_expired() {
             GateState::store_epochs(&self.context, [(&*self.state, heartbeat.epoch)])?;
         }
@@ -391,7 +395,8 @@ impl Gate {
         self.drain_then(timeout, |_| ())
     }
 
-    /// Drains the gate, then calls `take` on its campaign before a grant can reopen the gate.
+    /// Drains the gate, then calls `take` on its campaign. The campaign stays locked from the end
+    /// of the drain until `take` returns, so no grant can reopen the gate in between.
     fn drain_then<R>(
         &self,
         timeout: Duration,
@@ -421,9 +426,9 @@ impl Gate {
     /// new writes check, such as a blocked key range. On return, no write that missed the change is
     /// still running.
     ///
-    /// Uncounted writes are not waited for: [`WriteClass::Replication`], [`WriteClass::Bootstrap`],
-    /// and writes admitted in an unsafe mode before the mode changed. Concurrent callers may have
-    /// to wait for each other.
+    /// The call does not wait for writes that the gate does not count as in flight:
+    /// [`WriteClass::Replication`], [`WriteClass::Bootstrap`], and writes admitted in an unsafe
+    /// mode before the mode changed. Concurrent callers may have to wait for each other.
     ///
     /// # Errors
     /// - [`Status::Timeout`] if an earlier write is still in flight. Each call starts a new grace

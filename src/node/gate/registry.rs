@@ -1,4 +1,7 @@
 //! Registry of a node's gates, indexed by name and by lease token.
+//!
+//! In this file, an *open* gate is one that has not been shut down with `Gate::close`. It need not
+//! be admitting writes.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
@@ -69,7 +72,7 @@ impl GateRegistry {
         self.open.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
-    /// Closes a gate. Its lease is released after its last write finishes.
+    /// Closes a gate permanently. Its lease is released after its last write finishes.
     pub(super) fn close(&self, gate: &Arc<GateState>) {
         // Close before removing. Otherwise a concurrent node shutdown could miss this gate and
         // close the session while the gate still admits writes.
@@ -160,7 +163,8 @@ impl GateRegistry {
         self.leases.gate_of(token).is_some()
     }
 
-    /// Closes the gate that holds this lease, and releases the lease once no write is in flight.
+    /// Stops admitting writes at the gate that holds this lease, and releases the lease once no
+    /// write is in flight. The gate stays registered and campaigns again.
     pub(in crate::node) fn close_and_release(&self, token: Token) {
         if let Some(gate) = self.leases.gate_of(token) {
             gate.close_revoked(token);
@@ -168,7 +172,7 @@ impl GateRegistry {
         }
     }
 
-    /// Closes the gate, if any, whose lease was the lost grant.
+    /// Stops admitting writes at the gate, if any, whose lease was the lost grant.
     pub(in crate::node) fn lease_lost(&self, token: Token) {
         if let Some(gate) = self.leases.gate_of(token) {
             gate.handle_lease_loss(token);

@@ -1,5 +1,13 @@
-//! Per-gate state: drives the publisher and the campaign, and applies hard fencing (a watchdog
-//! device or a process abort).
+//! Per-gate state: drives the publisher and the campaign, and applies hard fencing.
+//!
+//! The *publisher* (`crate::gate::Publisher`) tracks the lease and writes its deadline to the
+//! memory that writers read. A *step* is one call into the publisher under its mutex. The
+//! *campaign* requests the lock that serves as the lease. The *keeper* is the node's background
+//! thread. *Hard fencing* stops writes that outlive the lease, by aborting the process or by
+//! letting a watchdog device reset the machine.
+//!
+//! There are two watchdogs. The host *pings* the gate to show that it is not hung (`last_ping_ns`,
+//! `watchdog_expired`). The gate *feeds* the kernel's watchdog device (`watchdog`).
 //!
 //! Lock order: `campaign`, then `publisher`. Opening the gate under a grant and releasing that
 //! grant both hold `campaign`, so a late response cannot reopen the gate after its lease was
@@ -46,7 +54,8 @@ pub(in crate::node) struct GateState {
     pub(super) session: Session,
     /// Tracks the holder of the lease most recently campaigned for.
     pub(super) leader_view: Mutex<Option<LeaderView>>,
-    /// Lease whose announcement failed. The keeper retries it.
+    /// Key of a lease that [`GateState::announce`] could not record in the ledger. The keeper
+    /// retries the announcement.
     unannounced: Mutex<Option<Key>>,
     on_expiry: OnExpiry,
     watchdog_timeout_ns: u64,
@@ -129,8 +138,8 @@ impl GateState {
         }
         for event in events {
             if matches!(event, GateEvent::Granted { .. }) {
-                // The keeper scheduled its next round while the gate was closed, and may sleep too
-                // long.
+                // The keeper scheduled its next round while the gate was closed. Wake it, or it may
+                // sleep past the time at which the gate's deadline must be refreshed.
                 self.context.wake.raise();
             }
             if event.is_warning() {
@@ -149,8 +158,8 @@ impl GateState {
         }
         let status = publisher.status(self.context.now());
         for event in events {
-            // One step can lose a lease and obtain the next, so the final status does not describe
-            // the transitions before it.
+            // One step can lose a lease and obtain the next, so the status after the step does not
+            // apply to every event. Derive the phase from the event where possible.
             let (phase, reason, epoch) = match *event {
                 GateEvent::Granted { epoch, .. } => (GatePhase::Open, None, epoch),
                 GateEvent::Lost { epoch, reason } => (GatePhase::Closed, Some(reason), epoch),
@@ -310,7 +319,7 @@ impl GateState {
         {
             return next;
         }
-        // Read `draining` under the mutex: either this sees the flag, or a concurrent
+        // Read `draining` under the mutex: either this thread sees the flag, or a concurrent
         // `GateState::cancel_lease_request` sees the new request.
         let request = lock(&self.campaign)
             .as_mut()
@@ -415,8 +424,9 @@ impl GateState {
             campaign.back_off(self.context.now());
             return false;
         }
-        // Add the gate to the lease index before checking the lease: a later loss then finds this
-        // gate, and the check catches an earlier loss.
+        // Add the gate to the lease index before checking that the lease is still held. If the
+        // lease is lost later, the loss handler finds this gate in the index. If it was lost
+        // earlier, the check below fails.
         let entry = self.leases.add(token, self);
         if self.lease_of(token).is_none() {
             campaign.back_off(self.context.now());
@@ -478,13 +488,15 @@ impl GateState {
         self.session.release_later(key.as_bytes(), token);
     }
 
-    /// Returns the duration (ns) and start of the lease in the holder's view, or `None` if the
-    /// grant is lost.
+    /// Returns the duration (ns) and start of the lease as computed from the local clocks, or
+    /// `None` if the grant is lost.
     fn lease_of(&self, token: Token) -> Option<(u64, Moment)> {
         self.session.state.grants.lease(token, self.context.now())
     }
 
     /// Copies the grant's lease to the gate. Returns false only if the publisher rejects the epoch.
+    /// A lease that is lost or predates a clock anomaly is not copied, but the result is still
+    /// true.
     fn extend(&self, token: Token) -> bool {
         let Some((ttl_ns, sent)) = self.lease_of(token) else { return true };
         if sent.boottime_ns < self.clock_anomaly_ns.load(SeqCst) {
@@ -650,8 +662,9 @@ impl GateState {
         let now_ns = self.context.clock.boottime_ns();
         let releasable: Vec<_> = {
             let mut pending_releases = lock(&self.pending_releases);
-            // Check with the list locked: every listed lease was added after the gate closed, so an
-            // idle gate has no write left under any of them.
+            // Check for in-flight writes with the list locked. A lease is listed only after the
+            // gate has stopped admitting writes under it. So if no write is in flight now, none
+            // remains under any listed lease.
             let idle = pending_releases.is_empty()
                 || self.cell.is_idle()
                 || mutant!("lease-released-before-drain");

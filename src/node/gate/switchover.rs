@@ -1,9 +1,11 @@
-//! The lease holder's side of a switchover. `node::switchover` describes the protocol.
+//! The lease holder's side of a *switchover*, a planned transfer of a gate's lease to another node.
+//! `node::switchover` describes the protocol.
 //!
 //! Switchover commands are stored in the ledger. A process with a ledger replica learns of them
 //! from ledger events, and a client from a watch. One worker reads this node's commands and
-//! executes them sequentially. It first accepts each command through the ledger, which rejects
-//! expired ones, so a holder that wakes up late does not start a stale switchover.
+//! executes them sequentially. Before executing a command, the worker records its acceptance in the
+//! ledger. The ledger rejects the acceptance if the command has expired, so a holder that wakes up
+//! late does not start a stale switchover.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -90,7 +92,8 @@ impl GateRegistry {
             }
         }
         self.switchovers.is_busy.store(false, SeqCst);
-        // A command that arrived since the last check may have found `is_busy` still set.
+        // A command that arrived since the last check may have found `is_busy` still set, and so
+        // started no worker. Wake the keeper thread to start one.
         if self.switchovers.is_unread.load(SeqCst) {
             context.wake.raise();
         }

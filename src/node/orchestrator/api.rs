@@ -1,4 +1,9 @@
 //! The orchestrator's public API for handlers, schedules, runs and budgets.
+//!
+//! A *tick* is a scheduled fire time. It starts one *run* for each *target* of the schedule, such
+//! as a node or a replica group; a *singleton* schedule has no targets and starts one run per tick.
+//! A *worker* is a node that executes runs. A *budget* is a named cluster-wide semaphore, whose
+//! units a run holds while it executes.
 
 use crate::base::sync::lock;
 use crate::engine::LedgerReader;
@@ -27,7 +32,7 @@ pub struct RunNow {
     /// Ignores the schedule's windows. Blackouts, pauses, overlap limits, budgets and locks still
     /// apply.
     pub force: bool,
-    /// Nominal time of the run, in Unix ms; `None` for now.
+    /// Scheduled time to record as the run's tick, in Unix ms; `None` for now.
     pub tick_ms: Option<i64>,
     /// Overrides the schedule's parameters, if set.
     pub params: Option<String>,
@@ -318,7 +323,9 @@ impl Orchestrator {
         self.execute_simple(OrchOp::Unpause { schedule: id.map(str::to_owned) }, id)
     }
 
-    /// Rewinds the future watermarks of a schedule, or of all schedules if `id` is `None`.
+    /// Rewinds the future watermarks of a schedule, or of all schedules if `id` is `None`. A
+    /// target's *watermark* is the time up to which its ticks have been started, buffered or
+    /// skipped.
     ///
     /// Use this when a clock that ran ahead has started or skipped future ticks, which leaves the
     /// schedule idle until real time catches up. After the reset, these ticks run at their
@@ -378,7 +385,8 @@ impl Orchestrator {
         self.0.core.engine().with_schedules(collect).unwrap_or_default()
     }
 
-    /// Returns the journal digest: an order-sensitive hash of all run starts and outcomes.
+    /// Returns the journal digest: a hash of all run starts and outcomes so far, which also depends
+    /// on their order.
     ///
     /// # Errors
     /// The common errors.

@@ -1,9 +1,12 @@
 //! Reports this node's wall clock to the ledger and estimates cluster time locally.
 //!
-//! Schedules follow cluster time, the median of the reported clocks. A node reports again when its
-//! session changes, when its wall clock steps or drifts, and when the ledger clock has stalled. If
-//! its clock is more than `MAX_SKEW_MS` from cluster time, the node corrects its readings by that
-//! offset. When uncertain, it uses the earlier time: a late tick is safer than an early one.
+//! Schedules follow *cluster time*, the median of the wall clocks that the nodes have reported. The
+//! ledger stores each report as an offset from the *ledger clock*, its own monotonic clock, which
+//! stalls while there is no Raft leader. BOOTTIME below is the local `CLOCK_BOOTTIME`, which never
+//! steps. A node reports again when its session changes, when its wall clock steps or drifts, and
+//! when the ledger clock has stalled. If its clock is more than `MAX_SKEW_MS` from cluster time,
+//! the node corrects its readings by that offset. When uncertain, it uses the earlier time: a late
+//! tick is safer than an early one.
 
 use std::sync::Arc;
 
@@ -34,9 +37,10 @@ pub(super) struct WallClockReport {
     /// How far this node's clock is ahead of cluster time, in ms; 0 if within `MAX_SKEW_MS`.
     /// Deliberately overestimated, so that ticks start late rather than early.
     ahead_ms: i64,
-    /// The uninterrupted period of the ledger clock in which that report was made;
-    /// `None` while a newer report is in flight. `ahead_ms` is updated only within this period: an
-    /// unknown time passes between periods, and other nodes' reports may already include it.
+    /// The uninterrupted period of the ledger clock in which that report was made; `None` while a
+    /// newer report is in flight. The ledger clock does not count the time between two periods.
+    /// Newer reports from other nodes may include that time, which would make this node's older
+    /// report appear behind. `ahead_ms` is therefore updated only while this period lasts.
     period: Option<ClockPeriod>,
     /// An acknowledged report that has not been read back from the local replica yet.
     acked: Option<AckedReport>,
@@ -144,8 +148,9 @@ impl OrchestratorCore {
 
     /// Sends a clock report without waiting for the response.
     ///
-    /// Also called before writing a schedule. Cluster time stalls while the ledger is closed, and a
-    /// stale creation time would make ticks from before the write due.
+    /// Also called before writing a schedule. Cluster time stalls while the ledger is shut down.
+    /// Without a fresh report, the schedule would get a creation time in the past, and its fire
+    /// times since then would be due immediately.
     pub(super) fn report_time(self: &Arc<Self>) {
         let session = self.session.id();
         if !self.is_worker || session.0 == 0 {

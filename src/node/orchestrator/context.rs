@@ -1,4 +1,8 @@
 //! [`TaskContext`]: a handler's access to its parameters, lease, checkpoint and stop signal.
+//!
+//! A *run* executes a schedule's tasks for one *tick* (a scheduled fire time). An *attempt* is one
+//! assignment of the run to a node, with its own lease and fencing token. A *try* is one invocation
+//! of a task's handler within an attempt.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering::*};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -221,14 +225,16 @@ pub(super) struct TaskTry {
 /// Leaky bucket for the byte rate limit, with a burst allowance of one second.
 #[derive(Default)]
 struct ThrottleBucket {
-    /// Debt in bytes, scaled by 10^9 so that frequent updates lose nothing to rounding.
+    /// Bytes that were added and have not drained yet, scaled by 10^9 so that frequent updates lose
+    /// nothing to rounding.
     debt: u128,
     /// Time up to which the bucket has been drained, in BOOTTIME ns.
     drained_ns: u64,
 }
 
 impl ThrottleBucket {
-    /// Adds bytes. Drains the bucket first, so that earlier idle time does not pay for them.
+    /// Adds bytes to the debt. Drains the bucket up to `now_ns` first; otherwise the idle time
+    /// before this call would later be credited against the new bytes.
     fn add(&mut self, bytes: u64, rate: u64, now_ns: u64) {
         self.drain(rate, now_ns);
         self.debt = self.debt.saturating_add(u128::from(bytes) * NS_PER_S);
@@ -336,7 +342,8 @@ impl TaskContext {
         self.0.attempt.schedule.tasks[self.0.task].name()
     }
 
-    /// Returns the run's tick, which is its nominal start time, in Unix ms.
+    /// Returns the run's tick, in Unix ms: the time for which the run was scheduled, however late
+    /// it actually started.
     pub fn tick_ms(&self) -> i64 {
         self.0.attempt.tick_ms
     }

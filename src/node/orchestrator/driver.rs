@@ -1,5 +1,10 @@
 //! The driver: dispatches scheduled work while this node holds the driver lock.
 //!
+//! A *tick* is a scheduled fire time. The driver's *planner* finds the ticks that are due and
+//! chooses a node for each run. The driver submits each decision as a *proposal*, which the ledger
+//! may reject. During *ramp-up*, the period just after its election, the driver limits how many
+//! runs it starts per second.
+//!
 //! Each round refreshes the planner's cache, proposes the starts that are due, and handles the
 //! responses that have arrived. Nothing in this module blocks.
 
@@ -16,7 +21,8 @@ use crate::node::convert::unexpected;
 use crate::node::planner_election::{ElectedPlanner, LOCK_POLL_INTERVAL_NS, Proposal};
 use crate::orchestrator::planner::{LedgerChanges, Planner};
 
-/// A backward time step larger than this resets the planner, in ms. Smaller steps are waited out.
+/// If cluster time steps back by more than this many ms, the driver resets the planner. After a
+/// smaller step, it waits for the time to catch up.
 const MAX_BACKWARD_STEP_MS: i64 = 1_000;
 
 pub(super) struct ScheduleDriver {

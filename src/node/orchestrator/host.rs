@@ -1,5 +1,9 @@
 //! Host callbacks for the orchestrator: run preconditions and the target topology.
 //!
+//! A *precondition* decides whether a run may start on this node now. The *topology* callback lists
+//! a schedule's *targets*: the things, such as shards, for which the schedule starts one run each
+//! at every *tick* (scheduled fire time).
+//!
 //! Callbacks run on separate threads with no lock held. If a precondition times out, the run is
 //! postponed. If the topology callback times out, the last known targets stay in use.
 
@@ -270,10 +274,11 @@ impl Orchestrator {
 
     /// Sets or removes the callback that lists the targets for `each_target` schedules.
     ///
-    /// The driver calls it on a separate thread before each tick of such a schedule, so set it on
-    /// every node that can become the driver. If the callback fails, panics, or takes longer than
-    /// 5 s, the last known targets stay in use, and the status and health reports show the error.
-    /// The schedule has no targets until the first successful call.
+    /// The driver (the node elected to dispatch runs) calls it on a separate thread before each
+    /// tick of such a schedule, so set it on every node that can become the driver. If the callback
+    /// fails, panics, or takes longer than 5 s, the last known targets stay in use, and the status
+    /// and health reports show the error. The schedule has no targets until the first successful
+    /// call.
     ///
     /// Without a callback, the targets are the groups in the [routing table](crate::node::shards),
     /// and each run executes on an in-sync replica.

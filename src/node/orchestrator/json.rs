@@ -1,4 +1,8 @@
 //! JSON forms of options, queries, status and health, shared by all language bindings.
+//!
+//! A *tick* is a scheduled fire time, a *worker* is a node that executes runs, and the *driver* is
+//! the node elected to dispatch them. ThemisDB is a database whose maintenance orchestrator this
+//! one can replace.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -14,7 +18,7 @@ use crate::base::{Error, Result};
 use crate::engine::LedgerReader;
 use crate::ledger::schedules::{MAX_SKEW_MS, OrchQuery};
 
-/// Maximum ramp-up, in ms: one day.
+/// Maximum `ramp_up_ms`, the time for which a new driver limits its start rate: one day.
 const RAMP_UP_MAX_MS: u64 = 86_400_000;
 /// Maximum absolute `wall_offset_ms`: one day.
 const OFFSET_MAX_MS: u64 = 86_400_000;

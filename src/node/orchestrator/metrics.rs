@@ -1,4 +1,7 @@
 //! Metrics of an orchestrator.
+//!
+//! An *attempt* is one execution of a run on a node, under a lease that the node renews. A
+//! *proposal* is a request to the ledger to start or skip a run.
 
 use crate::base::histogram::DurationSummary;
 
@@ -49,7 +52,7 @@ impl DurationHistogram {
 pub(super) struct OrchestratorMetrics {
     /// Number of attempts started on this node.
     pub started: u64,
-    /// Delay from a tick to the start of its attempt.
+    /// Delay from a run's scheduled time to the start of its attempt.
     pub lags: DurationHistogram,
     /// Sum of `lags`, in ms.
     pub lag_sum_ms: u64,

@@ -1,8 +1,14 @@
 //! The per-node orchestrator runtime: dispatches scheduled work and executes its tasks.
 //!
-//! Nodes elect one *driver*, which dispatches work, by competing for a lock. The lock only avoids
-//! redundant proposals. The ledger validates every proposal, so two concurrent drivers cannot start
-//! a tick twice; see [`crate::ledger::schedules`].
+//! A *tick* is a scheduled fire time, and a *run* executes a schedule's tasks for one tick. A
+//! *worker* is a node that executes runs. An *attempt* is one assignment of a run to a worker, with
+//! its own lease and fencing token. A *try* is one invocation of a task's handler within an
+//! attempt.
+//!
+//! Nodes elect one *driver*, which dispatches work, by competing for a lock. The driver sends the
+//! ledger a *proposal* for each run that should start. The lock only avoids redundant proposals.
+//! The ledger validates every proposal, so two concurrent drivers cannot start a tick twice; see
+//! [`crate::ledger::schedules`].
 //!
 //! An orchestrator has two threads. The main thread dispatches work and manages this node's
 //! attempts. The renewal thread only renews run leases. Neither blocks on the ledger: responses
@@ -134,6 +140,7 @@ impl Default for OrchestratorOptions {
 }
 
 /// Worker registration state. A registration is identified by (session, number of task kinds).
+/// Handlers are never removed, so the number changes whenever the set of kinds does.
 #[derive(Default)]
 struct WorkerRegistration {
     confirmed: (SessionId, usize),
@@ -165,8 +172,8 @@ pub(super) struct OrchestratorCore {
     /// Attempts by (run, token). An ordered map keeps simulation runs deterministic.
     runs: Mutex<BTreeMap<(u64, u64), AttemptState>>,
     /// Attempts of this session that must not start here: those that already finished on this node,
-    /// and those assigned before this orchestrator was opened, which a previous orchestrator may
-    /// have started. Their leases are left to expire.
+    /// and those assigned before this orchestrator was opened. A previous orchestrator on the same
+    /// session may have started the latter. Their leases are left to expire.
     excluded_attempts: Mutex<BTreeSet<(u64, u64)>>,
     /// Whether this orchestrator holds the session's `has_orchestrator` flag.
     claims_session: AtomicBool,
@@ -363,8 +370,9 @@ impl Session {
     }
 }
 
-/// Wakes the orchestrator if a ledger change concerns its session or the driver (session 0).
-/// Returns false once the orchestrator has been dropped.
+/// Wakes the orchestrator if a ledger change concerns its session. A `session` of 0 marks a change
+/// that concerns the driver, and wakes every orchestrator. Returns false once the orchestrator has
+/// been dropped.
 fn wake_if_relevant(core: &Weak<OrchestratorCore>, session: SessionId) -> bool {
     let Some(core) = core.upgrade() else { return false };
     if session.0 == 0 || session == core.session.id() {

@@ -1,5 +1,9 @@
 //! State machine of an attempt on this node.
 //!
+//! An *attempt* is one assignment of a run to a node, under a lease that the node must renew.
+//! *Preconditions* are host callbacks that can postpone the run. The *run lock* is an optional lock
+//! held around the run; see `run_lock`.
+//!
 //! ```text
 //! Confirming -> CheckingPreconditions -> AcquiringLock -> Running -> Stopping -> ReleasingLock
 //!     -> Reporting
@@ -128,7 +132,8 @@ pub(super) enum RunAction {
         /// Whether this is a retransmission.
         is_retry: bool,
     },
-    /// Remove an attempt that never started. It is adopted again if the ledger still lists it.
+    /// Remove an attempt that never started. If the ledger still assigns it to this node, the node
+    /// starts it again from `Confirming`.
     Discard,
     /// Remove the attempt and never start it again.
     Retire,
@@ -258,8 +263,9 @@ fn stopping(
     let grace_ns = u64::from(inputs.schedule.grace_ms) * NS_PER_MS;
     let remaining_ns = grace_ns.saturating_sub(inputs.now_ns.saturating_sub(since_ns));
     if remaining_ns > 0 {
-        // No task can start now, and a handler that stops wakes the thread. Ignore a lost lease:
-        // its remaining time of 0 would cause a busy loop.
+        // No task can start now, and a handler that stops wakes the thread. Normally, also wake up
+        // when the lease expires. A lost lease is the exception: its remaining time is 0, so
+        // waiting for that time would be a busy loop.
         let lease_ns =
             if inputs.stop == Stop::Lost { u64::MAX } else { inputs.lease_remaining_ns.max(1) };
         return (

@@ -1,8 +1,10 @@
 //! Optional distributed lock around each run, compatible with ThemisDB's orchestrator. A run is
 //! skipped if another holder has its lock.
 //!
-//! A lock prevents concurrent runs, not repeated ones. If it is the only coordination
-//! (`lock_only`), a tick can run on several nodes in turn; docs/orchestrator.md shows how often.
+//! A lock prevents concurrent runs, not repeated ones. Once a node has finished the run for a
+//! *tick* (a scheduled fire time) and released the lock, another node can acquire the lock for the
+//! same tick. If the lock is the only coordination (`lock_only`), a tick can run on several nodes
+//! in turn; docs/orchestrator.md shows how often.
 
 use std::collections::{HashMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -185,8 +187,8 @@ impl Drop for RunLockGuard {
             return;
         }
         let (locks, key, token) = (self.locks.clone(), self.key.clone(), self.token);
-        // Build the new guard inside the job. If `submit` fails and drops the job, a captured guard
-        // would re-enter this destructor.
+        // Build the new guard inside the job. If the job captured a guard instead, a failed
+        // `submit` would drop that guard and re-enter this destructor.
         let held = move || RunLockGuard {
             locks,
             key,
@@ -205,7 +207,9 @@ fn rejected(end: AttemptOutcome, message: String) -> HostResult {
     HostResult::Rejected(RunOutcome { end, message })
 }
 
-/// Returns the run lock TTL: ThemisDB's formula, with a 24-hour window for other schedules.
+/// Returns the run lock TTL: `lock_ttl_ms` if set, otherwise the length of the schedule's window
+/// plus 30 s, as in ThemisDB. A schedule not in ThemisDB's format counts as having a 24-hour
+/// window.
 fn ttl_of(schedule: &Schedule) -> Duration {
     Duration::from_millis(u64::try_from(themis::ttl_of(schedule)).unwrap_or(0))
 }

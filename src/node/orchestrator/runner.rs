@@ -1,16 +1,21 @@
 //! Executes the attempts assigned to this node: starts their handlers, enforces their time limits,
 //! renews their leases and reports their outcomes.
 //!
+//! A *worker* is a node that executes runs. An *attempt* is one assignment of a run to a worker,
+//! with its own lease and fencing token. A *try* is one invocation of a task's handler within an
+//! attempt.
+//!
 //! # Run leases
 //!
 //! A worker must stop relying on its lease before the ledger can reassign the run. The worker does
-//! not know when the ledger granted the lease, and its replica may be stale, so it sends a renewal
-//! and waits for the acknowledgement before it runs any host code. It then renews every TTL / 3.
+//! not know when the ledger granted the lease, and its copy of the ledger may be stale. It
+//! therefore sends a renewal and waits for the acknowledgement before it runs any host code. It
+//! then renews every TTL / 3.
 //!
 //! The worker measures the lease from the time it *sent* the last acknowledged renewal, minus a
-//! margin for clock drift. The ledger measures the full TTL from that renewal's log entry, which is
-//! later, so the local lease expires first. Handlers then see `Stop::Lost`. A handler that keeps
-//! running is fenced by its stale token.
+//! margin for clock drift. The ledger measures the full TTL from that renewal's log entry. The
+//! entry is written after the renewal was sent, so the local lease expires first. Handlers then see
+//! `Stop::Lost`. A handler that keeps running is fenced by its stale token.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -220,8 +225,8 @@ impl OrchestratorCore {
         }
     }
 
-    /// Removes a finished attempt and excludes it from adoption, because the ledger or the local
-    /// replica may still list it as assigned.
+    /// Removes a finished attempt and remembers its key. The ledger or its local replica may still
+    /// list the attempt as assigned, and `reconcile_runs` would otherwise start it again.
     fn retire(&self, runs: &mut AttemptTable, key: (u64, u64)) {
         runs.remove(&key);
         lock(&self.excluded_attempts).insert(key);

@@ -117,7 +117,8 @@ impl Orchestrator {
         if !active_only {
             for ScheduleInfo { definition, .. } in ledger.list_schedules("", LIST_MAX)? {
                 let history = ledger.schedule_history(&definition.id, LIST_MAX)?;
-                // Skipped ticks have a history record but no run.
+                // A fire time that was skipped has a history record with run ID 0. It is not a job,
+                // because no run was created.
                 let runs = history.iter().filter(|record| record.run != 0);
                 jobs.extend(runs.map(|record| themis::finished_job(&definition.id, record)));
             }

@@ -1,4 +1,5 @@
-//! The host-facing gossip API: the peer list, peer watches and status.
+//! The host-facing gossip API: the peer list, peer watches and status. A *peer* is another process
+//! that takes part in gossip, and may be a cluster member or a client.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, Weak};
@@ -56,7 +57,7 @@ impl FeedItem for PeerChange {
     }
 
     fn merge(&mut self, newer: PeerChange) {
-        // Keep the original `old`, which is the last state that the reader saw.
+        // Keep the original `old`, which is the last state that the watch's consumer received.
         *self = PeerChange { old: self.old, ..newer };
     }
 }

@@ -1,8 +1,12 @@
-//! Mirrors the ledger's directory of gossip participants, and registers this process in it.
+//! Mirrors the ledger's directory of gossip participants, and registers this process in it. The
+//! *directory* lists each participant's name, address and session, and holds the keys that encrypt
+//! gossip datagrams. `DirectoryFollower` keeps the local copy current; it is unrelated to Raft
+//! followers.
 //!
 //! Datagrams carry the sender's directory revision, so a process that missed a notification learns
-//! from its peers that it is behind. That revision is the sum of the participant list's revision
-//! and the routing table's. Both only increase, so a higher sum means that one of them is newer.
+//! from its peers that it is behind. That revision is the sum of the revisions of the participant
+//! list and of the shard routing table. Both only increase, so a higher sum means that the sender
+//! has a newer version of at least one of the two.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -36,7 +40,7 @@ const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Backoff after a registration is rejected for a limit or permission, which is unlikely to clear
 /// soon.
 const REJECTION_BACKOFF_US: u64 = 10_000_000;
-/// How long a departed session remains in the published directory.
+/// How long the local copy of the directory keeps listing a closed or expired session as departed.
 const DEPARTURE_RETENTION_US: u64 = 3_600_000_000;
 
 /// A copy of the ledger's gossip participants and keys.
@@ -104,7 +108,8 @@ impl HostList {
             ParticipantStatus::Closed => Departure::Closed,
             ParticipantStatus::Expired => Departure::Expired,
         };
-        // A reload also returns departures that are older than the participant's current session.
+        // A reload also returns departures of a participant's earlier sessions. Ignore those,
+        // because the participant has registered again since.
         self.hosts.get(&name).filter(|host| host.session <= session)?;
         let host = self.hosts.remove(&name)?;
         let departure = if host.session == session { departure } else { Departure::Expired };
@@ -224,13 +229,14 @@ impl DirectoryFollower {
         self.session.context.clock.monotonic_ns() / 1_000
     }
 
-    /// Returns whether a round is needed even without a change notification.
+    /// Returns whether the task must reread the directory or register this process (see `round`),
+    /// even without a change notification.
     fn is_due(&self) -> bool {
         self.is_stale.load(SeqCst) || self.is_registration_due(&lock(&self.state))
     }
 
     /// Returns whether this process must register its current session or supply the next gossip
-    /// key. The first process in the directory is responsible for supplying keys.
+    /// key. The process whose name sorts first in the directory is responsible for supplying keys.
     fn is_registration_due(&self, state: &FollowerState) -> bool {
         let (session, now_us) = (self.session.id(), self.now_us());
         let (clock_ms, last_read_us) = (state.list.clock_ms, state.last_read_us);
@@ -305,7 +311,7 @@ impl DirectoryFollower {
         let result = self.session.context.engine.execute(&request);
         let error = match result {
             Ok(Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Joined))) => {
-                // The next round reads the row.
+                // Make the next round reread the directory, which now lists this process.
                 self.is_stale.store(true, SeqCst);
                 state.registered_session = session;
                 return Ok(());

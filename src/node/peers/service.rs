@@ -1,4 +1,6 @@
-//! [`PeerService`]: the task that drives the failure detector.
+//! [`PeerService`]: the task that drives the failure detector (`crate::membership`). The detector
+//! learns its peers and encryption keys from the *directory*, which the ledger stores (see
+//! `directory`).
 //!
 //! The task runs on the engine's runtime. It reads the socket before checking deadlines, so a
 //! response that has already arrived still counts if the task is scheduled late.
@@ -42,8 +44,8 @@ pub struct PeerSettings {
     pub detector: DetectorOptions,
     /// Clock used for deadlines.
     pub clock: Arc<dyn Clock>,
-    /// Called at most once per second when peers have a newer directory or an unknown key. Must not
-    /// block.
+    /// Called at most once per second when a peer has a newer directory, or uses a key that this
+    /// process does not know. Must not block.
     pub refresh_directory: Box<dyn Fn() + Send + Sync>,
     /// Called with the name of a peer that has become unreachable. Must not block.
     pub on_unreachable: Box<dyn Fn(&str) + Send + Sync>,
@@ -159,9 +161,9 @@ impl PeerService {
         drop(removed);
     }
 
-    /// Returns when a peer became unreachable from this process, was declared dead or left, on the
-    /// clock of [`PeerService::now_ms`]. Returns `None` if it is healthy or only suspected by other
-    /// nodes.
+    /// Returns the time at which a peer became unreachable from this process, was declared dead or
+    /// left. The time is on the clock of [`PeerService::now_ms`]. Returns `None` if the peer is
+    /// healthy or only suspected by other nodes.
     pub fn unreachable_since_ms(&self, name: &str) -> Option<u64> {
         lock(&self.core.state).detector.unreachable_since_ms(name)
     }

@@ -2,8 +2,10 @@
 //! useful.
 //!
 //! A lease starts at the send time of the last request that extended it (I-03). After a long wait
-//! in the queue, a new grant may therefore be close to expiry in the holder's view. Such a grant is
-//! renewed first, and returned once the renewal is acknowledged (I-37).
+//! in the queue, a new grant may therefore be close to expiry in the *holder's view*, the deadline
+//! that the holder computes from its local clocks (see `grants`). Such a grant is *refreshed*: it
+//! is renewed first, and returned once the renewal is acknowledged (I-37). A grant with enough time
+//! left is *fresh*.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, mpsc};
@@ -32,8 +34,8 @@ pub struct AcquireId(pub u64);
 /// Receives the result of a request, exactly once.
 type AcquireCallback = Box<dyn FnOnce(Result<Token>) + Send>;
 
-/// Maximum number of attempts to refresh a new grant before releasing it. A grant is useless if
-/// responses take longer than half its TTL.
+/// Maximum number of attempts to refresh a new grant before releasing it. A grant must be returned
+/// with half its TTL left, so no attempt can succeed while responses take longer than that.
 const REFRESH_ATTEMPTS_MAX: u32 = 5;
 
 /// Lower bound of [`Session::min_response_wait`], which covers scheduling delays on a fast network.
@@ -44,7 +46,8 @@ pub(super) struct AcquireRequest {
     pub(super) session: SessionId,
     /// Request ID known to the caller.
     pub(super) caller_id: u64,
-    /// Request ID known to the ledger. Differs from `caller_id` during a probe for inherited locks.
+    /// Request ID known to the ledger. Differs from `caller_id` during the preliminary request that
+    /// checks for locks inherited from a previous process (see `takeover`).
     pub(super) ledger_id: u64,
     pub(super) options: LockOptions,
     /// The request is for the lease of a gate.
@@ -238,7 +241,8 @@ impl Session {
     }
 
     /// Returns whether the grant is tracked in the holder's view. A manually renewed grant needs no
-    /// tracking if the ledger can always be queried.
+    /// tracking if the ledger is in this process, because its remaining time can then always be
+    /// read from the ledger.
     fn is_tracked(&self, options: &LockOptions) -> Result<bool> {
         Ok(needs_tracking(&options.terms())?
             || self.context.engine.has_per_grant_deadlines()
@@ -270,7 +274,8 @@ impl Session {
         if !self.state.grants.add(key, token, ttl_ns, start, terms.renew == Renew::Auto) {
             return false;
         }
-        // Check after adding: if the session ends after this check, it removes the grant itself.
+        // Check the session ID after adding the grant. If the session has already ended, the grant
+        // is removed here. If it ends later, its termination handler removes the grant.
         if self.state.id() != session {
             self.state.grants.remove(token);
             return false;
@@ -339,7 +344,8 @@ impl Session {
         let ledger_id = self.request_locks(keys.clone(), options, timeout, done)?;
         let result = match slot.wait(timeout.map(|timeout| timeout.max(self.min_response_wait()))) {
             Some(result) => result,
-            // The ledger also times the wait out, but this bound holds even if it is unreachable.
+            // The ledger also times the wait out, but this local timeout applies even if the ledger
+            // is unreachable.
             None if self.cancel(ledger_id) => Err(Status::Timeout.into()),
             // Too late to cancel: the request has just completed and its result is imminent.
             None => interrupt::uninterruptible(|| slot.wait(None))
@@ -575,7 +581,8 @@ impl Session {
             let latency_ns = acquire.started.elapsed_ns(self.context.now());
             self.context.acquire_latency.record(latency_ns / 1_000);
         }
-        // Undo a possible grant by cancelling the request ID. The token may be unknown.
+        // The caller gets an error, but the ledger may have granted the lock. Release it by
+        // cancelling the request ID, because the grant's token may be unknown.
         if may_hold && result.is_err() {
             self.state.cancel_in_doubt(keys, acquire.ledger_id);
         }
@@ -583,8 +590,8 @@ impl Session {
     }
 
     /// Asynchronous form of [`Session::acquire_token`]. `done` is called exactly once, never from
-    /// within this call, on the thread selected by the `delivery` setting. It takes ownership of
-    /// the grant and is responsible for releasing it.
+    /// within this call, on the thread selected by the `delivery` setting. The callback takes
+    /// ownership of the grant and is responsible for releasing it.
     ///
     /// # Errors
     /// Invalid arguments, and a session that is not open. Later errors are passed to `done`.

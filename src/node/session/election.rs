@@ -1,5 +1,6 @@
 //! Leader election on top of a lock. The holder is the leader (unrelated to the Raft leader), and
-//! the grant's metadata is the leader's proclaimed value.
+//! the grant's metadata is the value that the leader *proclaims*, that is, publishes to observers
+//! (its address, for example).
 
 use std::time::Duration;
 

@@ -31,7 +31,8 @@ impl Grant {
         self.token
     }
 
-    /// Returns the remaining time in the holder's view, or zero if the lock is lost.
+    /// Returns the remaining time in the holder's view (see [`Session::remaining`]), or zero if the
+    /// lock is lost.
     pub fn remaining(&self) -> Duration {
         self.session.remaining(self.key.as_bytes(), self.token)
     }

@@ -9,8 +9,9 @@
 //!   the holder's view.
 //! - The holder uses 99/101 of the TTL (`base::clock::holder_ttl`), which tolerates 1% drift of
 //!   both its own clock and the ledger's.
-//! - Elapsed time is the larger of BOOTTIME and MONOTONIC_RAW, so neither a suspend nor slewing can
-//!   lengthen a lease.
+//! - Elapsed time is measured on both `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC_RAW`, and the larger
+//!   value counts. The first keeps running during a suspend, and NTP cannot slow the second, so
+//!   neither a suspend nor NTP can lengthen a lease.
 //! - A grant never outlives its session, and a late session renewal never revives an expired grant.
 //!
 //! As a result, a grant expires in this view no later than in the ledger (I-03). Each loss is
@@ -40,7 +41,8 @@ struct TrackedGrant {
     expired: bool,
 }
 
-/// Maps a key and an owner to the reentrant grant that the owner holds. Lock it after a stripe.
+/// Maps a key and an owner to the reentrant grant that the owner holds. Lock order: a `GrantStripe`
+/// first, then this index.
 type OwnerIndex = Mutex<HashMap<(Key, u64), Token>>;
 
 /// State of a reentrant grant. Dropping it removes the grant from the index, however it ends.
@@ -75,8 +77,8 @@ pub(super) enum LeaseStart {
 }
 
 /// Percentage of its TTL that a new grant must have left when it is returned. I-37 guarantees half,
-/// and the excess covers delivery to the caller. The excess is small so that a lock with a 10 s TTL
-/// can still be acquired when an fsync takes 4 s.
+/// and the extra 5% covers delivery to the caller. This margin is small so that a lock with a 10 s
+/// TTL can still be acquired when an fsync takes 4 s.
 const FRESH_PERCENT: u64 = 55;
 
 impl LeaseStart {
@@ -116,15 +118,15 @@ struct GrantTable {
     grants: HashMap<Token, TrackedGrant>,
     /// Losses reported to the host before the ledger reported them. Prevents duplicate events.
     reported: HashSet<Token>,
-    /// Recent losses that the ledger reported for untracked grants. The responses that would add
-    /// those grants may still be in flight.
+    /// Recent losses that the ledger reported for untracked grants. The response that announces
+    /// such a grant may still be in flight, and must not add the lost grant when it arrives.
     early_losses: VecDeque<Token>,
     /// Lets scans skip this table while none of its grants can be at risk. `None` forces a scan.
     quiet: Option<QuietPeriod>,
 }
 
 /// A period in which no grant of a table falls below a third of its TTL. Renewals of the session
-/// only lengthen leases, so they do not invalidate it.
+/// only lengthen leases, so the period remains valid after a renewal.
 #[derive(Clone, Copy)]
 struct QuietPeriod {
     since: Moment,
@@ -264,7 +266,8 @@ impl Grants {
         self.stripe(token).grants.remove(&token).is_some()
     }
 
-    /// Removes a grant that the caller named. A wrong key must not affect the token's real grant.
+    /// Removes the grant `token` only if it is for `key`. Both come from the caller, and a wrong
+    /// key must not remove the grant of another lock.
     pub(super) fn remove_matching(&self, key: &[u8], token: Token) {
         let mut stripe = self.stripe(token);
         if stripe.grants.get(&token).is_some_and(|grant| grant.key.as_bytes() == key) {
@@ -386,8 +389,9 @@ impl Grants {
     /// returned to the caller (I-37).
     pub(super) fn is_fresh(&self, ttl_ns: u64, start: LeaseStart, now: Moment) -> bool {
         let renewed = *lock(&self.renewed);
-        // The grant may have expired before the session's last renewal, while its notification was
-        // delayed on a lagging replica. That renewal did not extend it.
+        // A lagging replica can deliver a grant late. If the grant's TTL is shorter than the
+        // session's, the grant may have expired in the ledger before the session's last renewal,
+        // which then did not extend it. So count from the request, not from that renewal.
         let start = match start {
             LeaseStart::Session { requested_at }
                 if ttl_ns < self.session_ttl_ns && !mutant!("late-grant-counts-from-renewal") =>

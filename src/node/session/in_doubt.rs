@@ -22,8 +22,9 @@ use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Rejection};
 /// Time within which every replica applies a release, unless the leader fails.
 const CONFIRM_AFTER_NS: u64 = 400 * NS_PER_MS;
 
-/// Acknowledged releases that are not known to have committed. Two generations let one query cover
-/// many releases, each of which is at least [`CONFIRM_AFTER_NS`] old.
+/// Acknowledged releases that are not known to have committed. A release is added to `recent`. Each
+/// check queries the ledger for the releases in `aged`, then moves `recent` to `aged`. One query
+/// thus covers many releases, each of which is at least [`CONFIRM_AFTER_NS`] old.
 #[derive(Default)]
 pub(super) struct UnconfirmedReleases {
     recent: Vec<GrantId>,
@@ -133,7 +134,8 @@ impl SessionState {
                     match status {
                         GrantStatus::Ended => {}
                         GrantStatus::Unknown if mutant!("unapplied-release-dropped") => {}
-                        // A lagging replica may yet apply the grant, but not its release.
+                        // This replica lags and has not applied the grant yet, so it cannot tell
+                        // whether the release committed. Check again later.
                         GrantStatus::Unknown => state.confirm_later(grant),
                         GrantStatus::Held | GrantStatus::Revoked => {
                             state.release_lost(grant.key, grant.token);

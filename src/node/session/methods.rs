@@ -17,8 +17,9 @@ impl Session {
     /// receives [`crate::node::Event::RevokeRequested`] with this session's name and `reason` (at
     /// most 256 bytes). Returns the number of holders notified.
     ///
-    /// With `force_after`, grants still held after that time on the ledger clock are revoked and
-    /// the lock-delay starts. A later request can shorten this deadline but not extend it.
+    /// With `force_after`, grants still held after that time on the ledger clock are revoked. The
+    /// lock then remains unavailable for the grant's lock-delay. A later request can shorten this
+    /// deadline but not extend it.
     ///
     /// The lease of a gate is not reassigned until its holder confirms that the gate is closed, or
     /// until the lease expires.
@@ -124,8 +125,9 @@ impl Session {
         Ok(self.state.secret())
     }
 
-    /// Returns the locks inherited through a takeover, with their new tokens. Ownership passes to
-    /// the caller, and later calls return an empty list.
+    /// Returns the locks that this session inherited when it replaced an earlier session (see
+    /// [`crate::node::Node::take_over`]), with their new tokens. Ownership passes to the caller,
+    /// and later calls return an empty list.
     ///
     /// # Errors
     /// The common errors; see [`crate::node::Node`].
@@ -135,7 +137,8 @@ impl Session {
     }
 
     /// Fails unless the grant has at least `min_ttl` remaining in the holder's view, and returns
-    /// the remaining time (see [`Session::remaining`]). Call it before work that takes that long.
+    /// the remaining time (see [`Session::remaining`]). Call it before starting work that may take
+    /// up to `min_ttl`.
     ///
     /// # Errors
     /// [`Status::Expired`] if the grant is lost or has too little time left;

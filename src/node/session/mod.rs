@@ -1,4 +1,7 @@
 //! Sessions: the identities under which a host holds locks.
+//!
+//! The *holder's view* of a grant is the deadline that this process computes from its local clocks.
+//! It passes no later than the grant expires in the ledger (see `grants`).
 
 mod acquire;
 mod election;
@@ -219,7 +222,8 @@ impl Session {
         let result = self.context.engine.execute_op(session, op);
         match &result {
             Ok(Outcome::NoSuccessor) => return Ok(false),
-            // The caller must assume that the lock is gone, so it must not stay in the ledger.
+            // The outcome is unknown, so the caller must assume that it has lost the lock. Release
+            // it, or session renewals would keep it held if the transfer failed.
             Err(error) if in_doubt(error) => self.state.release_lost(key.clone(), token),
             Ok(_) | Err(_) => {}
         }

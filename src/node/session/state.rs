@@ -1,9 +1,10 @@
 //! Node-local state of a session: its renewals, grants and pending requests.
 //!
-//! A session is backed by one ledger session at a time. The keeper renews it at a third of the
-//! shortest TTL in use. If the ledger session expires, all its grants are reported lost and the
+//! The host's session is backed by one *ledger session* (a session record in the ledger) at a time.
+//! The *keeper*, the node's background thread, renews the ledger session at intervals of a third of
+//! the shortest TTL in use. If the ledger session expires, all its grants are reported lost and the
 //! keeper opens a new one under a new ID. See `grants` for the holder's view of a lease, and
-//! `takeover` for session takeover.
+//! `takeover` for how a new process replaces its predecessor's session.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::SeqCst};
@@ -113,7 +114,8 @@ pub(in crate::node) struct SessionState {
     /// Error of the last renewal, if it failed.
     renewal_error: Mutex<Option<Error>>,
     /// Start of the current renewal period (BOOTTIME): normally the send time of the last renewal
-    /// or open request. Shifted to schedule retries, so it can be negative. See also [`NEVER_NS`].
+    /// or open request. The next renewal is due one period later. A retry is scheduled by moving
+    /// this value back, so it can be negative. See also [`NEVER_NS`].
     period_start_ns: AtomicI64,
     pub(super) next_request_id: AtomicU64,
     pending: Mutex<HashMap<u64, PendingAcquire>>,
@@ -153,8 +155,8 @@ struct SessionIdentity {
     secret: u128,
     /// Old session to take over. `None` once this session is open.
     takeover: Option<Takeover>,
-    /// Highest inherited token. `None` if nothing was inherited or the host has already collected
-    /// the inherited locks.
+    /// Highest token of the locks inherited in a takeover. `None` if nothing was inherited or the
+    /// host has already collected the inherited locks.
     inherited: Option<Token>,
 }
 
@@ -172,8 +174,8 @@ impl SessionState {
         ttl_ms: u32,
         takeover: Option<Takeover>,
     ) -> SessionState {
-        // Start at a random ID, so that the ledger does not confuse these requests with those of a
-        // session whose locks are taken over.
+        // Start the request IDs at a random value, so that the ledger does not confuse this
+        // session's requests with those of a predecessor whose locks it takes over.
         let first_request_id = context.nonce() as u32;
         let session_ttl_ns = if context.engine.has_per_grant_deadlines() {
             u64::MAX
@@ -366,7 +368,8 @@ impl SessionState {
     pub(super) fn take_inherited(&self) -> Result<Vec<(Key, Token)>> {
         let Some(max_token) = self.identity().inherited else { return Ok(Vec::new()) };
         let held = self.context.engine.held_by(self.id())?;
-        // Consume the marker only after the query succeeds. One concurrent caller wins.
+        // Clear `inherited` only after the query succeeds, so that a failed call can be retried. Of
+        // several concurrent callers, only the one that clears it receives the locks.
         if self.identity().inherited.take().is_none() {
             return Ok(Vec::new());
         }
@@ -612,7 +615,8 @@ impl SessionState {
         let id = self.id();
         self.notify(|node| node.session_closed(self));
         for (index, (key, token)) in self.grants.take_all().into_iter().enumerate() {
-            // A gate must close before closing the session frees its lease.
+            // Closing the session frees the leases of its gates, so each gate must stop admitting
+            // writes first.
             self.notify(|node| node.grant_lost(token));
             self.log_loss(index, &key, token, LossReason::Closed);
             self.record_loss(id, key, token, LossReason::Closed);

@@ -1,8 +1,9 @@
 //! Session takeover, and the acquisition of inherited locks.
 //!
-//! Without takeover, a restarted process must wait for its predecessor's session to expire. Instead
-//! it can present that session's secret (see `node::stores`). In one operation, the ledger then
-//! terminates the old session, opens a new one and optionally transfers the locks to it.
+//! Without takeover, a restarted process must wait for its predecessor's session to expire. In a
+//! *takeover*, it instead presents that session's *secret*, a random value that proves ownership
+//! (see `node::stores`). In one operation, the ledger then terminates the old session, opens a new
+//! one and optionally transfers the locks to the new session. These are its *inherited* locks.
 //!
 //! The old process may still be running, so transferred locks get new, higher fencing tokens. Gate
 //! leases remain unavailable for one TTL, unless the old process is known to have exited.
@@ -90,8 +91,8 @@ impl Session {
                     this.transfer_to_self(session, key, token, caller_id);
                 }
                 (Some(token), _) => {
-                    // The outcome does not identify the key that has this token. Releasing the
-                    // other keys with it is a no-op.
+                    // The outcome does not say which key the token belongs to, so release every key
+                    // with this token. For the other keys, the release has no effect.
                     for key in &keys {
                         this.state.release_lost(key.clone(), token);
                     }
@@ -117,7 +118,7 @@ impl Session {
         let op = Op::HandOver { key: key.clone(), token, to: self.name().to_owned() };
         let this = self.clone();
         let done = move |outcome: Result<Outcome>| match outcome {
-            // The transfer overtook the request, so retry.
+            // The transfer reached the ledger before the lock request was queued, so retry.
             Ok(Outcome::NoSuccessor) if !this.pending_keys(caller_id).1 => {
                 this.transfer_to_self(session, key, token, caller_id)
             }

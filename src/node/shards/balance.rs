@@ -1,5 +1,8 @@
 //! Runs the rebalancer on a node. `shards::balance` describes the algorithm.
 //!
+//! The *rebalancer* replaces lost replicas and evens out load, by moving shards, replicas and
+//! primary roles. A *group* is a set of replicas that store the same shards.
+//!
 //! Every node publishes its load as the metadata of a lock that it holds. The nodes also compete
 //! for the rebalancer lock, whose holder reads the loads, plans, and proposes the resulting
 //! commands. Each command carries the lock's token and the table revision that the plan was based
@@ -53,7 +56,7 @@ pub(super) struct BalanceRunner {
     report: Mutex<Option<(Token, Vec<u8>)>>,
 }
 
-/// Schedule of tasks, on the node's monotonic clock.
+/// When the next load report and the next plan are due, on the node's monotonic clock.
 #[derive(Default)]
 struct BalanceSchedule {
     is_running: bool,
@@ -91,7 +94,8 @@ impl PlannedState {
     }
 }
 
-/// Guard for one task. Dropping it allows the next task, whether or not this one ran.
+/// Guard that allows only one task at a time. Dropping it allows the next task to start, even if
+/// the guarded task never ran.
 pub(super) struct BalanceTask(Arc<ShardsCore>);
 
 impl Drop for BalanceTask {

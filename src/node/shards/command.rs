@@ -14,7 +14,8 @@ pub enum ShardCommand {
     Change {
         /// The change.
         change: RouteCommand,
-        /// If set, the command fails if a row that it names has changed since this revision.
+        /// Makes the command conditional. It fails if a group, node or migration that it refers to
+        /// has changed since this revision of the routing table.
         revision: Option<u64>,
     },
     /// Runs the rebalancer once.
@@ -38,8 +39,12 @@ impl From<RouteCommand> for ShardCommand {
     }
 }
 
-/// The field that selects each command, and the other fields that it accepts besides `rev`. The
-/// first match wins, so a field that is also an argument comes after the commands that take it.
+/// One entry per command: the JSON field that selects the command, and the command's argument
+/// fields. The revision field, `rev`, is common to the commands and is not listed.
+///
+/// Order matters, because the parser uses the first entry whose selecting field is present. For
+/// example, `group` selects a command but is also an argument of `primary`, so the entry for
+/// `group` must come after the entry for `primary`.
 const COMMANDS: [(&str, &[&str]); 15] = [
     ("define", &[]),
     ("dissolve", &[]),

@@ -1,6 +1,11 @@
 //! The I/O layer around [`ShardDriver`]: keeps the node's copy of the routing table current,
 //! publishes the lock-free routing entries that writers read, and executes the driver's commands.
 //!
+//! The *driver* is a state machine without I/O that decides what this node does for failover and
+//! migration. A *group* is a set of replicas that store the same shards, and the holder of the
+//! group's lock is its primary. A group's *acknowledgement set* lists the replicas that must
+//! acknowledge each write.
+//!
 //! One thread, `tenure-shards`, runs [`ShardsCore::round`]. Calls that may block run on the
 //! `tenure-migrate` worker pool, and wake that thread when they complete.
 
@@ -74,7 +79,8 @@ pub(super) struct ShardsState {
     hints: PrimaryHints,
     publisher: Option<RoutePublisher>,
     gates: BTreeMap<String, GroupGate>,
-    /// Indexes of closed gates. No routing entry refers to them, so they can be reused.
+    /// Gate indexes that became free when this node's replica of a group was removed. No routing
+    /// entry refers to them, so they can be reused.
     free_indexes: Vec<u32>,
     /// Groups whose campaign failed to start, each with its retry time in microseconds.
     campaign_retries: BTreeMap<String, u64>,
@@ -396,8 +402,8 @@ impl ShardsCore {
     /// Passes the groups that the host already has data for to the driver.
     ///
     /// If the table does not know this node and assigns one of those groups to other nodes, the
-    /// node may be connected to the wrong cluster. It then stays unregistered, because registering
-    /// would delete its data.
+    /// node may be connected to the wrong cluster. It then stays unregistered, because after
+    /// registering it would treat its replicas as removed and delete their data.
     fn declare_stored_groups(&self, state: &mut ShardsState) {
         let (table, name) = (state.driver.table(), self.session.name());
         let is_foreign =
@@ -510,8 +516,9 @@ impl ShardsCore {
         let polled = state.driver.poll(now_us);
         let groups = state.gates.keys();
         let acks = groups.filter_map(|g| Some((g.clone(), Arc::new(state.driver.ack_set(g)?))));
-        // Publish before any command runs. A command may start an RCU grace period, and every write
-        // that finishes after it must have waited for the new acknowledgement set.
+        // Publish before any command runs. A command may start a grace period, which waits for the
+        // writes in flight. Every write that finishes after the grace period must have waited for
+        // the new acknowledgement set.
         *self.acks.write().unwrap_or_else(PoisonError::into_inner) = acks.collect();
         polled
     }

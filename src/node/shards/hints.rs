@@ -19,7 +19,8 @@ struct LatestEpoch {
 pub(super) struct PrimaryHints {
     peers: Option<Arc<NodePeers>>,
     /// Maximum time for which a primary is masked: twice the lease TTL. A node that is still
-    /// primary after that has renewed its lease, so only its gossip datagrams are being lost.
+    /// primary after this time must have renewed its lease. It is therefore alive, and only its
+    /// gossip datagrams are being lost.
     limit_ms: u64,
     epochs: BTreeMap<String, LatestEpoch>,
 }
@@ -53,7 +54,7 @@ impl PrimaryHints {
     }
 
     /// Returns whether a primary is masked as unreachable. An outage that started before its latest
-    /// election is ignored, because winning the election proved that it was alive.
+    /// election is ignored, because winning the election proved that the node was alive.
     pub(super) fn masks(&self, node: &str) -> bool {
         let Some(peers) = &self.peers else { return false };
         let elected_ms = self.epochs.get(node).map_or(0, |latest| latest.since_ms);

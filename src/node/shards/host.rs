@@ -1,4 +1,9 @@
 //! The callbacks that a host database implements to store shards, and validation of its options.
+//!
+//! A *group* is a set of replicas that store the same shards. A *migration* copies shards from a
+//! source group to a target group, and its *cutover* transfers their ownership. Just before the
+//! cutover the shards are *fenced*: the host *parks* new writes to them, which means that it holds
+//! them for a later retry. A *position* is an offset in the host's own replication log.
 
 use std::time::Duration;
 
@@ -85,7 +90,8 @@ pub trait ShardHost: Send + Sync {
     fn unpark(&self, shards: &[ShardRange]) -> Result<()>;
 
     /// Deletes the data of shards that the group does not own. Must keep data copied by a migration
-    /// whose ID is above `upto`.
+    /// whose ID is above `upto`, because such a later migration may be moving the shards to this
+    /// group.
     ///
     /// # Errors
     /// Any error; the call is retried.

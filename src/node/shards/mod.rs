@@ -1,5 +1,9 @@
 //! The node's sharding API: hosting replicas, routing requests, and administrative commands for
 //! groups, shards and nodes.
+//!
+//! A *shard* is a numbered partition of the host's data. A *group* is a set of replicas that store
+//! the same shards, and one of them is its primary. The *routing table* in the ledger records which
+//! group owns each shard.
 
 mod balance;
 mod command;
@@ -43,7 +47,8 @@ use crate::ledger::routes::{
 };
 use crate::shards::BalancePlan;
 
-/// A round no longer than this is not followed by a pause.
+/// A *round* is one iteration of the `tenure-shards` thread. The thread pauses only after a round
+/// that took longer than this.
 const SHORT_ROUND: Duration = Duration::from_millis(5);
 /// Maximum pause after a longer round.
 const MAX_ROUND_PAUSE: Duration = Duration::from_millis(20);

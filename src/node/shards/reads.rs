@@ -1,5 +1,9 @@
 //! The API for reads on replicas. `shards::reads` describes the protocol. The host carries the
 //! read-index requests and responses over its own replication connections.
+//!
+//! A *read index* is the position in the primary's replication log (not a Raft index) that a
+//! replica must apply before it serves a read. A *closed timestamp* is a time such that all writes
+//! that started before it have finished. A *group* is a set of replicas that store the same shards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -150,8 +154,10 @@ impl Shards {
                 states.push(GroupReadIndex { group, position, closed_ms });
             }
         }
-        // Read the revision after the positions, so that it includes the fence of any shard that
-        // migrated away before them.
+        // Read the table revision after the log positions. If a shard migrated away before its
+        // position was read, this revision includes the migration's write fence. The replica uses
+        // the response only once its own table has reached the revision, so it cannot serve that
+        // shard from stale data.
         let rev = core.with_state(|state| state.view().table.rev)?;
         codec::encode(EnvelopeKind::ShardReads, &ReadIndexResponse { sent_us, rev, groups: states })
     }

@@ -1,7 +1,10 @@
 //! Time-zone-aware cron expressions.
 //!
+//! A *tick* is a time at which the expression fires. A daylight saving time (DST) transition
+//! creates a *gap* (local times that do not occur) or a *fold* (local times that occur twice).
+//!
 //! The timeline is split into spans with a constant UTC offset. Within a span, every local time
-//! that `croner` matches is a tick. At span boundaries, the gap and fold policies apply.
+//! that the `croner` crate matches is a tick. At span boundaries, the gap and fold policies apply.
 
 use croner::parser::{CronParser, Seconds, Year};
 use jiff::Timestamp;

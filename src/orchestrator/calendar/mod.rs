@@ -1,8 +1,10 @@
 //! The calendar of a schedule: its ticks, and the windows in which runs may start.
 //!
-//! A tick is identified by its nominal UTC time. The `croner` crate matches cron expressions
-//! against local time, and the schedule's gap and fold policies handle DST transitions. The time
-//! zone database is bundled, so all builds of one library version agree; see [`zone_data`].
+//! A *tick* is a scheduled fire time. It is identified by its *nominal* time: the UTC time that the
+//! schedule specifies, before jitter or any other delay. The `croner` crate matches cron
+//! expressions against local time, and the schedule's gap and fold policies handle the local times
+//! that a daylight saving transition skips (a gap) or repeats (a fold). The time zone database is
+//! bundled, so all builds of one library version agree; see [`zone_data`].
 
 mod cron;
 mod windows;
@@ -30,8 +32,8 @@ const EARLIEST_MS: i64 = 0;
 const LATEST_MS: i64 = 221_845_392_000_000;
 
 /// How long before its nominal time [`Calendar::due`] treats a tick as due, in ms. Callers such as
-/// cron jobs start on whole minutes, so 30 s keeps the moment at which the due tick changes as far
-/// from their start as possible.
+/// cron jobs start on whole minutes. With 30 s, the due tick changes halfway between two minutes,
+/// so callers with slightly different clocks still get the same tick.
 const EARLY_MS: i64 = 30_000;
 
 #[derive(Debug)]

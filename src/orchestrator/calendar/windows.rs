@@ -1,4 +1,7 @@
 //! Windows and blackouts: ranges of local time, with one-minute resolution.
+//!
+//! If a schedule has *windows*, its runs may start only inside one of them. No run may start during
+//! a *blackout*, even inside a window.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -27,7 +30,7 @@ enum WindowKind {
 /// Returns whether a local time, in seconds, is within the window.
 fn contains(window: &TimeWindow, civil: i64) -> bool {
     let (day, minute) = (civil.div_euclid(DAY), civil.rem_euclid(DAY) / MINUTE);
-    // 1 January 1970 was a Thursday.
+    // Day 0, 1 January 1970, was a Thursday. Adding 4 makes Sunday bit 0 of `days`.
     let opens_on = |day: i64| window.days >> (day + 4).rem_euclid(7) & 1 == 1;
     let (from, to) = (i64::from(window.from_min), i64::from(window.to_min));
     if from < to {

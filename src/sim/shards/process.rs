@@ -1,5 +1,6 @@
 //! Model of a node's process: it maintains a session, group leases and gates, and executes the
-//! commands of the real shard driver.
+//! commands of the real shard driver (the state machines that act on the node's copy of the routing
+//! table).
 
 use std::collections::BTreeMap;
 

@@ -5,10 +5,12 @@
 //! recycled after their entries are purged, so a sync has no file system metadata to flush.
 //!
 //! The log is append-only: purges, truncations and clean shutdowns are recorded as frames too. When
-//! a segment is full, the log durably creates the next one, writes a `Next` frame, syncs, and only
-//! then writes to the new segment. Recovery can therefore tell that a segment is missing, and only
-//! the last segment with data can have a torn tail. After each sync the log writes a sync marker,
-//! which lets recovery distinguish corruption of synced frames from a torn write.
+//! a segment is full, the log durably creates the next one, writes a `Next` frame at the end of the
+//! full segment, and syncs it. Only then does it start writing to the new segment. Recovery can
+//! therefore tell that a segment is missing, and only the last segment with data can have a torn
+//! tail. After each sync the log writes a *sync marker*, a frame which shows that the earlier
+//! frames were synced. The marker lets recovery distinguish corruption of synced frames from a torn
+//! write.
 //!
 //! A failed write or sync poisons the log. Retrying would be unsafe, because the kernel may have
 //! discarded the dirty pages. A full disk does not poison the log, because the next segment is
@@ -37,9 +39,9 @@ use crate::base::{Error, Result, Rng, Status};
 pub use self::recover::WalRecovery;
 pub use self::segment::SegmentPreparation;
 
-/// Bytes per segment that are not available for records: the segment header, the `Start` and `Next`
-/// frames, the frame headers of one record and one purge, a sync marker for each of those two, and
-/// padding.
+/// Bytes per segment that are not available for records: the segment header, six frame headers, and
+/// 16 bytes for the body of the `Start` frame and for padding. The six frames are `Start`, `Next`,
+/// one record, one purge, and a sync marker each after the record and the purge.
 const OVERHEAD: usize = SEGMENT_HEADER + 6 * frame::FRAME_HEADER + 16;
 
 /// Maximum record size, in bytes. A record that does not fit in a normal segment gets a larger one.
@@ -67,7 +69,8 @@ pub struct Wal {
     base: u64,
     /// Offset of the next write in the active segment.
     position: u64,
-    /// Sequence number of the next sync.
+    /// Sequence number of the next sync. The frames written between two syncs form a *round*, and
+    /// carry this number.
     round: u64,
     /// Offset of the first frame written since the last sync, if any.
     round_start: Option<u32>,

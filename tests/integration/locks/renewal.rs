@@ -180,7 +180,7 @@ fn remaining_after_wait(
     remaining
 }
 
-// I-37, A1.
+// I-37.
 #[test]
 fn grant_after_a_wait_has_at_least_half_its_ttl() {
     let (v, seed) =
@@ -205,7 +205,7 @@ fn grant_after_a_wait_has_at_least_half_its_ttl() {
     }
 }
 
-// I-37, A1.
+// I-37.
 #[test]
 fn gate_opens_immediately_after_waiting_for_its_lease() {
     let v = VirtualNode::new();

@@ -45,7 +45,7 @@ fn started(workers: &Workers) -> usize {
     ticks.len()
 }
 
-// G1, D7.
+// G1.
 #[test]
 fn one_skewed_clock_of_three_is_ignored_and_reported() {
     for offset in [HOUR_MS, -HOUR_MS, 24 * HOUR_MS] {
@@ -248,7 +248,7 @@ impl BareLedger {
     }
 }
 
-// G1, D7: before the first clock report, any proposer can move the time far ahead.
+// G1: before the first clock report, any proposer can move the time far ahead.
 #[test]
 fn first_clock_report_rewinds_a_time_in_the_future() {
     let (mut bare, start) = (BareLedger::new(), START as i64);

@@ -4,7 +4,7 @@
 //! SQLite executes that over an in-memory copy of the rows. The two databases disagree on much:
 //! NULL ordering, `LIKE`, type coercion, arithmetic. The translator therefore **denies by
 //! default**. It accepts only constructs that it can map to PostgreSQL's semantics, and rejects
-//! everything else with `0A000`.
+//! everything else with SQLSTATE `0A000` (feature not supported).
 //!
 //! No client text reaches SQLite as SQL: literals are bound, and all identifiers are generated or
 //! come from the catalog.

@@ -3,9 +3,10 @@
 //! A cluster table must be the only relation in its query. Joins and subqueries exist for the
 //! `pg_catalog` queries of psql and the drivers.
 //!
-//! The most complex of those query indexes, constraints, policies and other objects that this
-//! server never has. A `SELECT` that inner-joins such a catalog has no rows whatever its
-//! expressions mean, so they need not be supported: see [`Translator::empty_select`].
+//! The most complex of those queries ask about indexes, constraints, policies and other objects
+//! that this server never has. The catalogs of such objects are empty, so a `SELECT` that
+//! inner-joins one returns no rows. Its expressions are never evaluated and need not be supported:
+//! see [`Translator::empty_select`].
 
 use std::fmt::Display;
 use std::ops::ControlFlow;

@@ -84,11 +84,14 @@ fn deep_queries_do_not_overflow_the_stack() {
             ("SELECT 1", " UNION SELECT 1", 2),
             ("SELECT 1 FROM locks", " CROSS JOIN locks", 3),
         ] {
-            // The longest chain that the parser accepts, then one far beyond it.
+            // A chain just under the parser's limit of 2,000 structural tokens must fail with an
+            // error instead of overflowing the stack. A much longer chain must be rejected as too
+            // complex (SQLSTATE 54001).
             assert_ne!(code(&format!("{start}{}", link.repeat(1_990 / tokens))), "00000", "{link}");
             assert_eq!(code(&format!("{start}{}", link.repeat(20_000))), "54001", "{link}");
         }
-        // Expressions of a query without rows are also visited and named.
+        // `pg_index` is always empty, but the translator still walks the expression to derive the
+        // column's name and type. That must not overflow the stack; the result is irrelevant.
         code(&format!("SELECT 1{} FROM pg_index", " + 1".repeat(1_990)));
         assert_eq!(code(&format!("SELECT 1 WHERE 1 IN (1{})", ", 2".repeat(5_000))), "00000");
         assert_eq!(code(&format!("SELECT 1 WHERE 1 = 0{}", " OR 1 = 2".repeat(200))), "00000");
