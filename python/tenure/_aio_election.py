@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
@@ -30,7 +31,7 @@ from tenure._sigterm import at_sigterm
 from tenure._threads import now, seconds
 from tenure._typing import Self
 from tenure._waiting import POLL_INTERVAL_S
-from tenure.errors import ClosedError, Error
+from tenure.errors import CancelledError, ClosedError, Error
 from tenure.types import DEFAULT_TTL, Duration, Key, Leader
 
 
@@ -43,7 +44,7 @@ class Stop(NonCopyable):
 
     def is_set(self) -> bool:
         """Returns whether the leader must stop. Never blocks."""
-        return self._stopping() or self._grant.lost.is_set()
+        return self._stopping() or self._grant._released or self._grant.lost.is_set()
 
     __bool__ = is_set
 
@@ -93,6 +94,7 @@ class Leadership(NonCopyable):
         await self.grant.release()
 
     async def __aenter__(self) -> Self:
+        self.grant._check_unreleased()
         return self
 
     async def __aexit__(self, *exc_info: Any) -> None:
@@ -135,6 +137,9 @@ class Election(NonCopyable):
         main thread, and only if the application has no handler of its own; otherwise use ``stop``.
         Cancelling ``run`` also resigns. See :meth:`tenure.Election.run`.
         """
+        if stop is not None and not inspect.iscoroutinefunction(stop.wait):
+            # Waiting for a `threading.Event` would block the event loop.
+            raise TypeError(f"stop: expected an asyncio.Event, not {stop!r}")
         loop, terminated = asyncio.get_running_loop(), asyncio.Event()
 
         def is_stopping() -> bool:
@@ -159,7 +164,7 @@ class Election(NonCopyable):
     async def _campaign_loop(
         self, work: Callable[[Leadership], Awaitable[object]], is_stopping: Callable[[], bool]
     ) -> None:
-        while True:
+        while not is_stopping():
             try:
                 leadership = Leadership((await self.campaign()).grant, is_stopping)
             except RETRYABLE_CAMPAIGN_ERRORS as error:
@@ -284,6 +289,8 @@ async def _run_until(
     others = [asyncio.ensure_future(trigger) for trigger in triggers]
     try:
         await asyncio.wait({main, *others}, return_when=asyncio.FIRST_COMPLETED)
+        if main.cancelled():
+            raise CancelledError("cannot finish the leader's work: it was cancelled unexpectedly")
     finally:
         for task in (main, *others):
             task.cancel()

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import Any, TypeVar
 
@@ -28,13 +28,27 @@ from tenure.types import Duration, Key
 
 T = TypeVar("T")
 
+_callback_tasks: set[asyncio.Task[object]] = set()
+"""Running coroutine callbacks. The event loop holds only weak references to its tasks."""
+
 
 def on_loop(
     loop: asyncio.AbstractEventLoop, callback: Callable[[T], object]
 ) -> Callable[[T], None]:
+    """Returns a thread-safe function that runs ``callback`` on ``loop``.
+
+    If ``callback`` returns a coroutine, the coroutine runs as a task.
+    """
+
+    def call(value: T) -> None:
+        if isinstance(result := callback(value), Coroutine):
+            task = loop.create_task(result)
+            _callback_tasks.add(task)
+            task.add_done_callback(_callback_tasks.discard)
+
     def notify(value: T) -> None:
         try:
-            loop.call_soon_threadsafe(callback, value)
+            loop.call_soon_threadsafe(call, value)
         except RuntimeError:
             # The loop is closed, so the callback cannot run.
             return
@@ -165,6 +179,7 @@ class Grant(BaseGrant):
                 core.annotate(self._key, self._token, metadata)
 
     async def __aenter__(self) -> Self:
+        self._check_unreleased()
         return self
 
     async def __aexit__(
@@ -219,16 +234,26 @@ class Grants(tuple[Grant, ...]):
 
     async def release(self) -> None:
         """Releases all grants. If any release fails, tries the rest and raises the first error."""
-        await _all(grant.release() for grant in self)
+        await _release_each(self, release)
 
     async def __aenter__(self) -> Self:
+        for grant in self:
+            grant._check_unreleased()
         return self
 
     async def __aexit__(self, *exc_info: Any) -> None:
-        await _all(grant.__aexit__(*exc_info) for grant in self)
+        await _release_each(self, lambda grant: grant.__aexit__(*exc_info))
 
 
-async def _all(releases: Iterable[Awaitable[None]]) -> None:
-    for result in await asyncio.gather(*releases, return_exceptions=True):
+async def _release_each(grants: Grants, release_one: Callable[[Grant], Awaitable[None]]) -> None:
+    try:
+        results = await asyncio.gather(*map(release_one, grants), return_exceptions=True)
+    except asyncio.CancelledError:
+        # `gather` runs each release as a task. A task that is cancelled before it starts never
+        # submits its release, so release those grants here.
+        for grant in grants:
+            grant._release_later()
+        raise
+    for result in results:
         if isinstance(result, BaseException):
             raise result

@@ -301,8 +301,10 @@ class Lock(_locks.BaseLock[Grant]):
     async def release(self, n: int = 1) -> None:
         """Undoes ``n`` acquisitions made through this object. See :meth:`tenure.Lock.release`."""
         self._check_release_count(n)
-        for _ in range(n):
+        if n == 1:
             await self._pop().release()
+        else:
+            await Grants(self._pop() for _ in range(n)).release()
 
     async def locked(self) -> bool:
         """Returns whether any process holds the lock. The read is linearizable."""

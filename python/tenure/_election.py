@@ -16,6 +16,7 @@ from typing import Any, Protocol
 
 from tenure import _waiting
 from tenure._core import exit_method, releasing
+from tenure._deferred import check_function, check_result
 from tenure._grant import Grant
 from tenure._locks import Lock, Locks
 from tenure._log import log
@@ -64,7 +65,7 @@ class Stop(NonCopyable):
 
     def is_set(self) -> bool:
         """Returns whether the leader must stop. Never blocks."""
-        return self._stopping() or self._grant.lost.is_set()
+        return self._stopping() or self._grant._released or self._grant.lost.is_set()
 
     __bool__ = is_set
 
@@ -121,6 +122,7 @@ class Leadership(NonCopyable):
 
     @releasing
     def __enter__(self) -> Self:
+        self.grant._check_unreleased()
         return self
 
     @releasing
@@ -171,6 +173,7 @@ class Election(NonCopyable):
         If ``work`` raises, the leader resigns and the exception propagates. In a server, use
         :meth:`start`, which campaigns again instead.
         """
+        check_function("run", work)
         terminated = Flag()
 
         def stopping() -> bool:
@@ -203,13 +206,14 @@ class Election(NonCopyable):
         If ``work`` raises, the exception is logged and the leader resigns, so that another
         candidate can take over. This candidate campaigns again one second later.
         """
+        check_function("run", work)
         return Candidate(self, work)
 
     def _lead(self, leadership: Leadership, work: Callable[[Leadership], object]) -> bool:
         """Runs ``work`` and resigns. Returns whether it finished without losing leadership."""
         grant = leadership.grant
         try:
-            work(leadership)
+            check_result("run", work, work(leadership))
         except LEADERSHIP_LOST_ERRORS:
             if not grant.lost.is_set():
                 raise

@@ -21,6 +21,7 @@ from types import TracebackType
 
 from tenure import _core
 from tenure._core import releasing
+from tenure._deferred import check_function
 from tenure._inbox import inbox
 from tenure._log import log
 from tenure._noncopyable import NonCopyable, public_name
@@ -219,6 +220,7 @@ class Lost(NonCopyable):
 
         If the loss is already known, the callback runs immediately on the calling thread.
         """
+        check_function("register", callback)
         self._callbacks.append(callback)
         if self._flag.is_set():
             if self._remove_callback(callback):
@@ -394,6 +396,11 @@ class BaseGrant(NonCopyable):
     def _already_released(self, verb: str, kind: type[Error] = NotHolderError) -> Error:
         return self._not_held(verb, None if self._lost is None else self._lost._reason, kind)
 
+    def _check_unreleased(self) -> None:
+        """Prevents a ``with`` block on a released grant, which would run without the lock."""
+        if self._released:
+            raise self._already_released("use")
+
     @contextlib.contextmanager
     def _operation(self, verb: str, kind: type[Error] = NotHolderError) -> Iterator[None]:
         """Rejects the use of a released grant, and adds the key and loss reason to errors."""
@@ -525,6 +532,7 @@ class Grant(BaseGrant):
 
     @releasing
     def __enter__(self) -> Grant:
+        self._check_unreleased()
         return self
 
     @releasing
@@ -585,6 +593,8 @@ class Grants(tuple[Grant, ...]):
 
     @releasing
     def __enter__(self) -> Grants:
+        for grant in self:
+            grant._check_unreleased()
         return self
 
     @releasing

@@ -35,12 +35,14 @@ SHARD_OPTIONS = """\
   no longer a replica.
 - ``lease_ttl``: TTL of a primary's lease. Default 2 s.
 - ``copies``: maximum concurrent shard copies out of a group, and into a group.
-- ``lag_bytes``: copy lag at or below which a cutover may start.
+- ``lag_bytes``: a migration may start its cutover, which pauses writes and changes the
+  shards' owner, once at most this many bytes remain to be copied.
 - ``pause``: maximum write pause of the first cutover attempt.
 - ``pause_max``: maximum write pause of later cutover attempts.
 - ``abort_after``: time without progress after which a migration is rolled back.
 - ``unreachable``: time after which a migration to an unreachable target is aborted.
-- ``lag``: how long writes wait for a lagging replica before it leaves the in-sync set.
+- ``lag``: how long writes wait for a lagging replica before that replica is removed from
+  the in-sync set, the replicas that must acknowledge each write.
 - ``lead``: time limit for the host to prepare to become primary.
 - ``replace_after``: time after which an unreachable replica is replaced. Default 5 min.
 - ``balance``: interval of load measurement and rebalancing. Default 30 s.
@@ -50,7 +52,8 @@ SHARD_OPTIONS = """\
   which rebalancing starts. Default 0.2.
 - ``balance_stop``: load spread at which rebalancing stops. Default 0.1.
 - ``balance_max_migrations``: maximum concurrent migrations from a node, and to a node.
-- ``balance_cooldown``: cooldown, in intervals, after a shard, replica or primary has moved.
+- ``balance_cooldown``: cooldown after a shard, replica or primary has moved, as a number of
+  ``balance`` intervals.
 - ``balance_cpu``: CPU utilization, 0 to 1, above which a node receives no more load.
   Default 0.8.
 """
@@ -68,14 +71,15 @@ SCHEDULE_FIELDS = """\
   ``("22:00", "04:00")`` or ``("22:00", "04:00", ["sat"])``.
 - ``on_window_close``: ``cancel`` (default), ``finish`` or ``checkpoint`` a run whose window
   closes.
-- ``misfire``: policy for missed ticks: ``run_once`` (default), ``skip`` or ``{"run_all":
-  n}``.
+- ``misfire``: policy for missed ticks (scheduled fire times): ``run_once`` (default),
+  ``skip`` or ``{"run_all": n}``.
 - ``start_deadline``: delay after which a tick counts as missed. Default: until the next
   tick.
 - ``overlap``: policy for a tick while a run is active: ``skip`` (default),
   ``cancel_other``, ``{"buffer": n}`` or ``{"allow": n}``.
 - ``jitter``: maximum deterministic delay of a start. Default 0.
-- ``budgets``: units of cluster-wide budgets that a run takes, by name.
+- ``budgets``: units that a run takes from each named budget. A budget is a cluster-wide
+  concurrency limit that schedules share.
 - ``priority``: 0 to 255.
 - ``max_parallel_tasks``: maximum concurrent tasks of a run. Default 1.
 - ``halt_on_failure``: stops the run when a task fails. Default ``False``.

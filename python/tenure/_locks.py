@@ -9,13 +9,13 @@ re-entrant lock, and is 0 for other locks.
 from __future__ import annotations
 
 import functools
-import inspect
 import threading
 from collections.abc import Callable, Iterable
 from typing import Generic, ParamSpec, TypeVar
 
 from tenure import _waiting
 from tenure._core import check_lock_options, exit_method
+from tenure._deferred import check_function, check_result
 from tenure._grant import BaseGrant, Grant, GrantOwner, Grants, release_grant
 from tenure._help import LOCK_OPTIONS, with_options
 from tenure._noncopyable import NonCopyable, public_name
@@ -330,6 +330,13 @@ class BaseLock(NonCopyable, Generic[G]):
     def _check_release_count(self, n: int) -> None:
         if n < 1:
             raise InvalidArgumentError(f"n: expected at least 1, not {n}")
+        if n == 1:
+            return
+        caller = self._caller()
+        held = sum(grant._owner_id in (0, caller) for grant in self._held.copy())
+        if held < n:
+            message = f"cannot release lock {self._key!r} {n} times: the caller holds {held}"
+            raise NotHolderError(message, key=self._key)
 
     def cancel(self) -> None:
         """Cancels the acquisitions that are waiting on this object. Never blocks.
@@ -413,22 +420,13 @@ class Lock(BaseLock[Grant]):
 
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
         """Wraps ``function`` so that each call holds the lock."""
-        if any(check(function) for check in _DEFERRED):
-            raise TypeError(
-                f"cannot decorate {function!r}: its body would run after the lock is released; "
-                "use a `with` block inside it, or tenure.aio for a coroutine function"
-            )
+        check_function("decorate", function)
 
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> T:
             with self:
-                return function(*args, **kwargs)
+                result = function(*args, **kwargs)
+                check_result("decorate", function, result)
+                return result
 
         return locked
-
-
-_DEFERRED: tuple[Callable[[object], bool], ...] = (
-    inspect.iscoroutinefunction,
-    inspect.isgeneratorfunction,
-    inspect.isasyncgenfunction,
-)

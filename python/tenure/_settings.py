@@ -71,8 +71,10 @@ def _addresses(name: str, value: Mapping[Any, Any] | Iterable[Any]) -> str:
     return ",".join(parts)
 
 
-def members(addresses: str | Iterable[str] | None) -> str:
+def members(addresses: str | Iterable[str] | None, connect_option: object = None) -> str:
     """Returns the addresses that a client connects to, by default from ``TENURE_CONNECT``."""
+    if connect_option is not None:
+        raise InvalidArgumentError("connect: pass the addresses as the first argument instead")
     if addresses is None:
         addresses = os.environ.get("TENURE_CONNECT", "")
         if not addresses:

@@ -72,13 +72,14 @@ _local = threading.local()
 
 def current_owner() -> int:
     """Returns the ID under which the calling thread or greenlet owns re-entrant locks."""
-    if greenlets():
-        # `_local` is shared by all greenlets if it was created before the monkey patch.
-        return threading.get_ident()
+    # With greenlets, store the ID on the greenlet itself, because all greenlets share `_local` if
+    # it was created before the monkey patch. A greenlet's ident cannot serve as the ID: it is a
+    # memory address, which the next greenlet often reuses.
+    state = sys.modules["greenlet"].getcurrent() if greenlets() else _local
     try:
-        owner: int = _local.owner
+        owner: int = state.tenure_owner
     except AttributeError:
-        owner = _local.owner = next(owner_ids)
+        owner = state.tenure_owner = next(owner_ids)
     return owner
 
 

@@ -138,6 +138,7 @@ class Node(LocksAndElections):
         self._service = lock_service
         self._options = options
         self._opened: _sync.Node | None = None
+        self._opening = asyncio.Lock()
         self._cancelled: dict[Any, asyncio.Future[JobTick | None]] = {}
 
     @property
@@ -151,10 +152,12 @@ class Node(LocksAndElections):
         return self._sync._may_block
 
     async def _open(self) -> Self:
-        if self._opened is None:
-            self._opened = await to_thread(
-                lambda: _sync.Node(lock_service=self._service, **self._options)
-            )
+        # Without the lock, concurrent tasks would each open a node of their own.
+        async with self._opening:
+            if self._opened is None:
+                self._opened = await to_thread(
+                    lambda: _sync.Node(lock_service=self._service, **self._options)
+                )
         return self
 
     def __await__(self) -> Generator[Any, None, Self]:
@@ -478,5 +481,5 @@ def connect(addresses: str | Iterable[str] | None = None, **options: Unpack[Node
 
     The arguments are the same as for :func:`tenure.connect`.
     """
-    options["connect"] = members(addresses)
+    options["connect"] = members(addresses, options.get("connect"))
     return Node(**options)

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, overload
 
 from tenure import _core
 from tenure._core import releasing
+from tenure._deferred import check_function
 from tenure._election import LocksAndElections
 from tenure._grant import BaseNode, LossTracker, keep_open, mark_closed
 from tenure._help import GATE_SETTINGS, NODE_SETTINGS, SHARD_OPTIONS, with_options
@@ -488,6 +489,7 @@ class Node(LocksAndElections, BaseNode):
         Callbacks run one at a time on the "tenure-inbox" thread and may call any method. Their
         exceptions are logged.
         """
+        check_function("register", callback)
         self._listeners.append(callback)
 
         def stop() -> None:
@@ -576,5 +578,5 @@ def connect(addresses: str | Iterable[str] | None = None, **options: Unpack[Node
     This function does not wait for a connection. The first call that needs one waits up to
     ``request_timeout`` and then raises ``UnavailableError``. Use ``wait_ready()`` to wait longer.
     """
-    options["connect"] = members(addresses)
+    options["connect"] = members(addresses, options.get("connect"))
     return Node(**options)

@@ -330,7 +330,7 @@ class HostRunner(CallRunner):
         except Error as error:
             plug.failed(number, error.code, str(error))
         except TimeoutError as error:
-            plug.failed(number, OperationTimeout.code, f"{method}: {error or 'not yet'}")
+            plug.failed(number, OperationTimeout.code, f"{method}: {str(error) or 'not yet'}")
         except OSError as error:
             plug.failed(number, UnavailableError.code, f"{method}: {error!r}")
         except BaseException as error:

@@ -202,7 +202,7 @@ class OrchestratorStatus(TypedDict):
     run_duration_p99_ms: int
     metrics: dict[str, Any]
     zone_data: str
-    shards: dict[str, Any]
+    targets: dict[str, Any]
     unsafe_options: list[str]
     warnings: list[str]
     closed: bool

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
+import threading
 import weakref
 
 import pytest
@@ -287,3 +289,121 @@ threading.Thread(target=outlive).start()
 def test_asyncio_works_after_the_main_thread_has_exited(program, tmp_path):
     result = program(OUTLIVES_MAIN, str(tmp_path / "data"))
     assert (result.stdout, result.stderr) == ("True\n", "")
+
+
+async def test_released_grant_cannot_be_entered(api, any_node):
+    for holder in (
+        await api(any_node.acquire("a")),
+        await api(any_node.acquire_all(["b", "c"])),
+        await api(any_node.election("d").campaign()),
+    ):
+        async with api.enter(holder):
+            pass
+        with pytest.raises(tenure.NotHolderError, match="already released"):
+            async with api.enter(holder):
+                pytest.fail("the block ran without the lock")
+
+
+async def test_releasing_more_than_is_held_has_no_effect(api, any_node):
+    lock = any_node.lock("k", reentrant=True)
+    async with api.enter(lock) as grant:
+        with pytest.raises(tenure.NotHolderError, match="2 times"):
+            await api(lock.release(2))
+        assert grant.held
+
+
+async def test_leader_must_stop_once_its_lock_is_released(api, any_node):
+    leadership = await api(any_node.election("e").campaign())
+    await api(any_node.release_all())
+    assert leadership.stop.is_set()
+
+
+async def test_connect_rejects_the_connect_setting(api):
+    with pytest.raises(tenure.InvalidArgumentError, match="first argument"):
+        (tenure.aio if api.is_async else tenure).connect("127.0.0.1:1", connect="127.0.0.1:2")
+
+
+def test_blocking_api_rejects_functions_whose_body_would_not_run(node):
+    async def coroutine(_=None):
+        pass
+
+    def generator(_=None):
+        yield
+
+    election = node.election("e")
+    with node.lock("held") as grant:
+        for call in (election.run, election.start, node.on_event, grant.lost.add_callback):
+            for function in (coroutine, generator):
+                with pytest.raises(TypeError, match="does not run its body"):
+                    call(function)
+    with pytest.raises(TypeError, match="does not run its body"):
+        election.run(lambda leadership: coroutine(leadership.token))
+    for wrapper in (lambda: coroutine(1), contextlib.contextmanager(generator)):
+        with pytest.raises(TypeError, match="does not run its body"):
+            node.lock("k")(wrapper)()
+    assert not node.locks()
+
+
+async def test_aio_coroutine_callbacks_run():
+    received = asyncio.Queue()
+    async with tenure.aio.Node() as node:
+        grant = await node.acquire("k")
+        grant.lost.add_callback(received.put)
+        node.on_event(received.put)
+        lose_lease(grant)
+        await wait_until_async(lambda: received.qsize() == 2)
+
+
+async def test_aio_concurrent_opens_share_one_node():
+    node = tenure.aio.Node()
+
+    async def node_id():
+        return (await node).node_id
+
+    assert len(set(await asyncio.gather(node_id(), node_id()))) == 1
+    await node.close()
+
+
+@pytest.mark.parametrize("kind", ["acquire_all", "release(2)"])
+async def test_aio_cancelled_release_releases_every_grant(kind, tmp_path):
+    async with tenure.aio.Node(data_dir=tmp_path / "data") as node:
+
+        async def work():
+            if kind == "acquire_all":
+                async with await node.acquire_all(["a", "b"]):
+                    asyncio.current_task().cancel()
+            else:
+                lock = node.lock("a", reentrant=True)
+                await lock.acquire()
+                await lock.acquire()
+                asyncio.current_task().cancel()
+                await lock.release(2)
+
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.create_task(work())
+        await (await node.acquire_all(["a", "b"], timeout=LIMIT)).release()
+
+
+async def test_aio_candidate_campaigns_again_after_a_stray_cancellation():
+    tokens = []
+
+    async def work(leadership):
+        tokens.append(leadership.token)
+        child = asyncio.create_task(asyncio.sleep(LIMIT))
+        child.cancel()
+        await child
+
+    async with tenure.aio.Node() as node, node.election("e").start(work):
+        await wait_until_async(lambda: len(tokens) >= 2)
+
+
+async def test_aio_run_checks_its_stop_event_before_it_campaigns():
+    blocking, stop = threading.Event(), asyncio.Event()
+    blocking.set()
+    stop.set()
+    async with tenure.aio.Node() as node:
+        with pytest.raises(TypeError, match="stop: expected"):
+            await node.election("e").run(asyncio.sleep, blocking)
+        elected = asyncio.Queue()
+        await node.election("e").run(elected.put, stop)
+        assert elected.empty()

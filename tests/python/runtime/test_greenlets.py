@@ -80,3 +80,31 @@ def test_blocked_greenlet_does_not_block_others(start, library, order):
     ).wait()
     assert (result.code, result.out) == (0, "end\n"), result.err
     assert "Traceback" not in result.err, result.err
+
+
+FINISHED_OWNER = """
+import tenure
+
+def acquire(key):
+    grants.append(node.try_acquire(key, reentrant=True))
+
+with tenure.Node() as node:
+    for key in map(str, range(20)):
+        grants = []
+        for count in (1, 2):
+            spawn(acquire, key)
+            while len(grants) < count:
+                green.sleep(0.001)
+        assert grants[1] is None, grants
+        grants[0].release()
+    with node.lock("k", reentrant=True), node.lock("k", reentrant=True, timeout=0):
+        print("end")
+"""
+
+
+@pytest.mark.parametrize("library", PATCHED)
+def test_reentrant_lock_is_not_inherited_from_a_finished_greenlet(program, library):
+    if importlib.util.find_spec(library) is None:
+        pytest.skip(f"{library} is not installed")
+    result = program(PATCHED[library] + FINISHED_OWNER)
+    assert result.stdout == "end\n", result.stderr

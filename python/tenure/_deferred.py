@@ -1,0 +1,43 @@
+"""Rejects functions whose body does not run when they are called.
+
+Calling a coroutine function or a generator function only creates an object that runs the body
+later. The blocking API would release the lock before that happens, or never run the body at all.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import AsyncGenerator, Callable, Generator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from typing import Any
+
+_LAZY_RESULTS = (Generator, AsyncGenerator, AbstractContextManager, AbstractAsyncContextManager)
+
+
+def _is_generator_function(function: object) -> bool:
+    return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+
+
+def _error(verb: str, function: object) -> TypeError:
+    return TypeError(
+        f"cannot {verb} {function!r}: calling it does not run its body; "
+        "use an ordinary function, or tenure.aio for a coroutine function"
+    )
+
+
+def check_function(verb: str, function: object) -> None:
+    """Raises ``TypeError`` for a coroutine function or a generator function."""
+    if inspect.iscoroutinefunction(function) or _is_generator_function(function):
+        raise _error(verb, function)
+
+
+def check_result(verb: str, function: Callable[..., Any], result: object) -> None:
+    """Like :func:`check_function`, for a function behind a lambda or another decorator.
+
+    Only the result shows whether such a wrapper has run the body, as ``asyncio.run`` would.
+    """
+    if inspect.iscoroutine(result):
+        result.close()
+        raise _error(verb, function)
+    if isinstance(result, _LAZY_RESULTS) and _is_generator_function(inspect.unwrap(function)):
+        raise _error(verb, function)
