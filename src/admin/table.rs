@@ -295,21 +295,21 @@ const MEMBERS: &[Column] = &[
     text("state", "`healthy`, `unreachable`, or `unknown` if not queried"),
     boolean("leader", "whether the member is the Raft leader"),
     boolean("voter", "whether the member is a voter"),
-    integer("behind", "replication lag, in log entries"),
+    integer("behind", "replication lag, in Raft log entries"),
     text("version", "library version"),
 ];
 
 const MIGRATIONS: &[Column] = &[
     integer("id", "migration ID"),
-    text("shard", "migrating shards; null for a replica migration"),
-    text("source", "source group or node"),
-    text("target", "destination group or node"),
+    text("shard", "shards being moved; null if a whole replica moves to another node"),
+    text("source", "group that the shards leave, or node that the replica leaves"),
+    text("target", "group that receives the shards, or node that receives the replica"),
     text("step", "`copy`, `fence`, `cleanup`, `catch_up`, `replace` or `rollback`"),
     integer("copied_bytes", "bytes copied"),
     integer("total_bytes", "total bytes to copy, if known"),
     integer("age_ms", "time since the migration was requested"),
     integer("idle_ms", "time since the last progress"),
-    text("note", "note from the source's primary"),
+    text("note", "explanation from the source's primary, such as why a cutover failed"),
 ];
 
 const PEERS: &[Column] = &[
@@ -327,9 +327,9 @@ const CHANGES: &[Column] = &[
     text("id", "change ID"),
     text("by", "name of the committing session"),
     integer("age_ms", "time since the commit"),
-    integer("steps", "number of steps in the change"),
+    integer("steps", "number of objects created, altered or dropped"),
     boolean("converged", "whether all hosts have stopped using older definitions"),
-    text("pending_hosts", "hosts that have not converged"),
+    text("pending_hosts", "hosts that still use older definitions"),
 ];
 
 const HOSTS: &[Column] = &[
@@ -346,7 +346,7 @@ const OBJECTS: &[Column] = &[
     text("name", "object name"),
     text("parent", "parent object"),
     integer("version", "object version"),
-    integer("changed", "schema version of the last change"),
+    integer("changed", "schema version at which the object was last changed"),
     text("payload", "definition, in a host-defined format"),
 ];
 
@@ -354,20 +354,20 @@ const RUNS: &[Column] = &[
     integer("run", "run ID"),
     integer("token", "fencing token of the attempt; null before it starts"),
     text("schedule", "schedule ID"),
-    text("target", "node or shard; null for a singleton"),
+    text("target", "node or target that the run is for; null for a singleton schedule"),
     timestamp("tick", "scheduled time"),
-    integer("attempt", "attempt number"),
+    integer("attempt", "attempt number, which increases when the run is reassigned"),
     text("node", "assigned node"),
-    text("state", "run state"),
-    real("progress", "from 0 to 1"),
+    text("state", "`due` (waiting for a worker), `running` or `cancelling`"),
+    real("progress", "fraction of the work done, as reported by the task, from 0 to 1"),
     text("reason", "why the run is waiting or stopping"),
 ];
 
 const SCHEDULES: &[Column] = &[
     text("id", "schedule ID"),
-    boolean("enabled", "whether the schedule is enabled"),
-    boolean("paused", "whether the schedule is paused"),
-    timestamp("next_fire", "next tick"),
+    boolean("enabled", "set in the definition; ticks that pass while disabled never run"),
+    boolean("paused", "set by a pause; on resume, missed ticks follow the misfire policy"),
+    timestamp("next_fire", "next scheduled fire time"),
     timestamp("last_tick", "scheduled time of the last finished run"),
     text("last_state", "final state of the last finished run"),
 ];
@@ -441,9 +441,9 @@ pub(super) const SCHEDULE_RUN: &[Column] = &[
 ];
 pub(super) const MIGRATION_COMMAND: &[Column] = &[
     integer("id", "migration ID; null if the migration has not started"),
-    text("shard", "migrating shards; null for a replica migration"),
-    text("source", "source group or node"),
-    text("target", "destination group or node"),
+    text("shard", "shards being moved; null if a whole replica moves to another node"),
+    text("source", "group that the shards leave, or node that the replica leaves"),
+    text("target", "group that receives the shards, or node that receives the replica"),
     text("state", "current step, `planned` or `aborted`"),
 ];
 pub(super) const DECOMMISSION: &[Column] = &[

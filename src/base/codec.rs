@@ -265,7 +265,7 @@ fn finish_decode<T>(
             Status::DataVersion,
             format!("{kind:?}: unknown variant {found} of {type_name}, written by a newer release"),
         )),
-        Err(cause) => Err(Error::new(Status::DataCorrupt, format!("{kind:?}: {cause}"))),
+        Err(cause) => Err(Error::new(Status::DataCorrupt, format!("corrupt {kind:?}: {cause}"))),
     }
 }
 

@@ -33,9 +33,13 @@ impl From<WireError> for Error {
     /// not valid in an error.
     fn from(wire: WireError) -> Error {
         match Status::from_code(wire.status) {
-            Some(Status::Ok) | None => {
-                Error::new(Status::Unavailable, format!("status {}: {}", wire.status, wire.message))
-            }
+            Some(Status::Ok) | None => Error::new(
+                Status::Unavailable,
+                format!(
+                    "the peer returned the unrecognized error code {}: {}",
+                    wire.status, wire.message
+                ),
+            ),
             Some(status) => Error::new(status, wire.message).with_token(wire.token),
         }
     }
@@ -59,7 +63,7 @@ mod tests {
         let error = Error::from(newer);
         assert_eq!(
             (error.status(), error.token(), error.message()),
-            (Status::Unavailable, 0, "status 299: m")
+            (Status::Unavailable, 0, "the peer returned the unrecognized error code 299: m")
         );
     }
 }

@@ -76,7 +76,8 @@ impl NodeRejection {
                 Status::DataLost,
                 format!(
                     "node {name}: its data directory is older than the cluster has recorded: \
-                     the open count or log end is {actual}, expected at least {required}"
+                     the open count or log end is {actual}, expected at least {required}; \
+                     remove the member and rejoin with an empty directory"
                 ),
             ),
             NodeRejection::Cloned => Error::new(

@@ -132,7 +132,7 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     /// Calls `read` once with the local replica's schedules and the ledger clock. Fails with
     /// [`Status::Misuse`] if the process has no replica.
     fn read_schedules(&self, _read: &mut dyn FnMut(&OrchestratorState, LedgerTime)) -> Result<()> {
-        Err(Error::new(Status::Misuse, "cannot run schedules: this node has no replica"))
+        Err(Error::new(Status::Misuse, "cannot run schedules: this node has no local ledger"))
     }
 
     /// Returns the data directory's metadata store, if any.

@@ -264,7 +264,10 @@ impl EpochFence {
             let Some(wait) = timeout.checked_sub(elapsed).filter(|w| !w.is_zero()) else {
                 return Err(Error::new(
                     Status::Timeout,
-                    format!("{lower} writes with lower epochs are still in flight"),
+                    format!(
+                        "cannot admit the write: {lower} writes with lower epochs are still in \
+                         flight"
+                    ),
                 ));
             };
             drop(self.0.write_finished.wait_timeout(state, interrupt::slice(wait)));

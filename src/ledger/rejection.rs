@@ -104,7 +104,8 @@ impl From<Rejection> for Error {
                         "limit: the semaphore is in use with a different limit"
                     }
                     InvalidField::Keys => {
-                        "keys: must be non-empty and free of duplicates and of ranked leases"
+                        "keys: must be non-empty, must not contain duplicates, and must not \
+                         include the lock of a replica group"
                     }
                     InvalidField::Name => "name: must be 1 to 64 bytes",
                     InvalidField::Reason => "reason: exceeds the limit of 256 bytes",

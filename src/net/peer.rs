@@ -79,7 +79,7 @@ impl Drop for PeerCore {
         for (link, task) in self.links.iter().filter_map(OnceLock::get) {
             task.abort();
             if let LinkState::Up(connection) = &*link.state.borrow() {
-                connection.close(Error::new(Status::Closed, "the peer was dropped"));
+                connection.close(Error::new(Status::Closed, "the local peer handle was dropped"));
             }
         }
     }

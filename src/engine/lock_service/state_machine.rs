@@ -523,7 +523,7 @@ impl ServiceLocks {
         }
         let error = Error::new(
             Status::Unavailable,
-            "the grant expired before the lock service confirmed it",
+            "cannot acquire the lock: the grant expired before the lock service confirmed it",
         );
         self.on_attempt_error(key, session, req, error, now, effects);
     }

@@ -77,8 +77,8 @@ impl AclTable {
                 return Err(Error::new(
                     Status::Limit,
                     format!(
-                        "{setting}: limit of {client_limit} reached; the rest is reserved for \
-                         members"
+                        "{setting}: limit of {client_limit} reached for all clients together; the \
+                         remaining capacity is reserved for cluster members"
                     ),
                 ));
             }

@@ -469,7 +469,7 @@ impl From<OrchOutcome> for Error {
             )
             .with_token(current),
             OrchOutcome::StaleToken { current } => {
-                Error::new(Status::Fenced, "stale token: not the run's current attempt")
+                Error::new(Status::Fenced, "stale token: this attempt of the run has ended")
                     .with_token(current.0)
             }
             OrchOutcome::NotFound => Error::new(Status::InvalidArgument, "no such schedule or run"),

@@ -79,7 +79,7 @@ impl HostList {
         }
         if page.floor > since {
             let message =
-                "cannot read the gossip participants: they change faster than they are read";
+                "cannot read the gossip participants: the list was compacted during the read";
             return Err(Error::new(Status::Unavailable, message));
         }
         let mut departed = Vec::new();

@@ -481,8 +481,8 @@ impl Session {
         let ttl_ms = acquire.options.ttl.as_millis() as u32;
         if acquire.refresh_attempts == REFRESH_ATTEMPTS_MAX {
             let message = format!(
-                "the lock was granted and released again: responses are too slow for a TTL of \
-                 {ttl_ms} ms; use a longer TTL"
+                "cannot acquire the lock: too little of its {ttl_ms} ms TTL remained when the \
+                 response arrived; use a longer TTL"
             );
             return self.complete(acquire, Err(Error::new(Status::Unavailable, message)));
         }

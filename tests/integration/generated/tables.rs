@@ -146,7 +146,8 @@ fn error_reference_is_current() {
          fencing token or\n\
          epoch. Codes are append-only and never reused. Handle an unknown code by its range \
          and its flags.\n\n\
-         - **retriable**: retrying the call with the same arguments may succeed.\n\
+         - **retriable**: a retry may succeed. After `CONFLICT`, read the state again first;\n  \
+         after `REPLACED`, restart the transaction.\n\
          - **maybe applied**: the operation may have taken effect although it did not \
          report success.\n\
          - **fatal**: the object can no longer be used.\n\n\
@@ -154,8 +155,8 @@ fn error_reference_is_current() {
          tests a flag.\n\
          In C++ a `tenure::Result` has `error()`, with `code()`, `name()`, `message()`, \
          `retriable()`,\n\
-         `maybe_applied()` and `fatal()`; `std::cerr << result.error()` prints it. \
-         `value()` throws it as a\n\
+         `maybe_applied()` and `fatal()`; `std::cerr << result.error()` prints it.\n\
+         Calling `value()` on a failed result throws the error as a\n\
          `tenure::Exception`, or aborts if exceptions are disabled.\n\
          In Python every class derives from\n\
          `tenure.Error`, with `code`, `status`, `retriable`, `maybe_applied`, `fatal`, \
