@@ -9,7 +9,8 @@
 //! dependencies.
 #![deny(unsafe_code)]
 #![cfg_attr(any(test, tenure_fuzz), allow(clippy::disallowed_methods, clippy::disallowed_types))]
-// The full build checks these lints. The minimal one omits the only users of many shared items.
+// Without the `cluster` feature, many shared items are unused because their callers are not
+// compiled. Only builds with that feature therefore check for unused code.
 #![cfg_attr(not(feature = "cluster"), allow(dead_code, unused_imports))]
 
 #[cfg(feature = "cluster")]

@@ -33,7 +33,8 @@ inline Result<uint64_t> read_epoch(std::string_view stored) {
   return detail::get<uint64_t>(tenure_epoch_read, stored);
 }
 
-/// A write in progress. The first write of a higher epoch waits for its destructor.
+/// A write that EpochFence::enter() has admitted. Keep this object until the write has finished:
+/// writes of a higher epoch to the same resource wait until it is destroyed.
 class EpochPass {
  public:
   explicit EpochPass(tenure_epoch_pass handle) noexcept : handle_(handle) {}

@@ -126,8 +126,9 @@ pub const SETTINGS: &[Setting] = &[
         name: "data_dir_create",
         value_type: BOOL,
         default: "true",
-        description: "Whether the node may initialize a data directory that is missing, or is \
-                      empty and unmarked. A directory that has lost its files is always rejected.",
+        description: "Whether the node may initialize a data directory that is missing or empty. \
+                      A marker file in the parent directory records that the directory was used \
+                      before; a directory that has lost its files is always rejected.",
     },
     Setting {
         name: "delivery",
@@ -141,11 +142,11 @@ pub const SETTINGS: &[Setting] = &[
         name: "election_max_ms",
         value_type: SettingType::Number(50, 60_000),
         default: "260",
-        description: "Maximum election timeout. A member starts an election when it has had no \
-                      leader contact for this long, plus a random time between `election_min_ms` \
-                      and this value, plus the measured round-trip times. On a LAN, an unreachable \
-                      leader is replaced after 1.5 to 2 times this value. Must be at least three \
-                      times `heartbeat_ms`.",
+        description: "Upper bound of the random part of the election timeout. The whole timeout \
+                      is the sum of this value, a random time between `election_min_ms` and this \
+                      value, and the measured round-trip times. On a LAN, an unreachable leader \
+                      is therefore replaced after 1.5 to 2 times this value. Must be at least \
+                      three times `heartbeat_ms`.",
     },
     Setting {
         name: "election_min_ms",
@@ -197,7 +198,8 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Number(1, 1 << 62),
         default: "1099511627776",
         description: "Maximum epoch increase in one heartbeat. A larger increase is rejected with \
-                      an error. `tenure recover` raises epochs by up to 549755813888.",
+                      an error. Keep it above 549755813888, because `tenure recover` can raise \
+                      epochs by that much.",
     },
     Setting {
         name: "gate.mode",
@@ -233,7 +235,9 @@ pub const SETTINGS: &[Setting] = &[
         value_type: BOOL,
         default: "false",
         description: "Unsafe option: accept heartbeats without a nonce, and count their TTL from \
-                      receipt. A delayed heartbeat then extends the lease too far.",
+                      receipt. The nonce is a value that the gate issues so that it can tell how \
+                      old a heartbeat is. Without it, a delayed heartbeat extends the lease too \
+                      far.",
     },
     Setting {
         name: "gate.ttl_max_ms",
@@ -324,9 +328,10 @@ pub const SETTINGS: &[Setting] = &[
         name: "granter_trust_receipt",
         value_type: BOOL,
         default: "false",
-        description: "Unsafe option: a granter may issue leases without a nonce, whose TTL the \
-                      holder counts from receipt. The holder's lease can then outlast the \
-                      granter's record of it by the message delay.",
+        description: "Unsafe option: a granter may issue leases without a nonce (see \
+                      `gate.trust_receipt`), whose TTL the holder counts from receipt. The \
+                      holder's lease can then outlast the granter's record of it by the message \
+                      delay.",
     },
     Setting {
         name: "heartbeat_ms",
@@ -354,8 +359,8 @@ pub const SETTINGS: &[Setting] = &[
         default: "auto",
         description: "Whether new members need a one-time join token. Takes effect at bootstrap \
                       and is then stored in the cluster. `auto` requires a token unless the \
-                      members communicate unencrypted over loopback. Outside that case, `off` is \
-                      an unsafe option.",
+                      members communicate unencrypted over loopback. `off` is an unsafe option \
+                      wherever `auto` would require a token.",
     },
     Setting {
         name: "listen",
@@ -505,12 +510,12 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Choice(&["off", "release", "keep"]),
         default: "off",
         description: "What a durable node does with the session left by its crashed predecessor, \
-                      provided that the predecessor also ran with this setting. `off`: the session \
-                      expires normally. `release`: its locks are lost immediately, and become \
-                      available after their lock delays. `keep`: this process takes over each lock \
-                      when it requests it, with a new fencing token. After a reboot, or in a copy \
-                      of the directory, the old process cannot be proven dead, so its gate leases \
-                      stay unavailable for one TTL.",
+                      provided that the predecessor also ran with this setting. `off`: the \
+                      session expires normally. `release`: its locks are lost immediately, and \
+                      become available after their lock delays. `keep`: the locks are reserved \
+                      for this process, which gets a new fencing token when it acquires each one. \
+                      After a reboot, or in a copy of the directory, the old process cannot be \
+                      proven dead, so its gate leases stay unavailable for one TTL.",
     },
     Setting {
         name: "tls_ca",

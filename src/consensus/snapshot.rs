@@ -221,7 +221,7 @@ pub(super) fn replay(
             if at.index != next {
                 return Err(Error::new(
                     Status::Internal,
-                    format!("read entry {}, expected entry {next}", at.index),
+                    format!("cannot replay the log: expected entry {next}, found {}", at.index),
                 ));
             }
             match encoding::decode_entry(record)?.payload {

@@ -26,7 +26,8 @@ struct TargetCollector {
 }
 
 /// Decides whether a run may start on this node. Returns #TENURE_OK to allow it. Any other status
-/// postpones the run, and `err->message` may give the reason. `target` is empty for a singleton.
+/// postpones the run, and `err->message` may give the reason. `target` is empty if the schedule
+/// runs once per cluster.
 ///
 /// The callback runs concurrently on library threads. Throwing or taking more than 5 s postpones
 /// the run. It must not call longjmp, exit its thread or close the orchestrator. Its arguments are
@@ -52,9 +53,9 @@ pub type tenure_target_fn = Option<
     ) -> i32,
 >;
 
-/// Lists the targets of a schedule by calling `add` with `targets` once for each. Returns
-/// #TENURE_OK, or any other status if they are unknown, in which case `err->message` may give the
-/// reason.
+/// Lists the targets of a schedule. Call `add` once for each target, passing the opaque pointer
+/// `targets` as its first argument. Returns #TENURE_OK, or any other status if they are unknown, in
+/// which case `err->message` may give the reason.
 ///
 /// The callback runs on a library thread, and an exception counts as a failure. It must not call
 /// longjmp, exit its thread or close the orchestrator.
@@ -108,9 +109,10 @@ pub unsafe extern "C" fn tenure_orchestrator_add_precondition(
     })
 }
 
-/// Sets the callback that lists the targets of each-target schedules. The driver calls it before
-/// each tick, so set it on every node that may become the driver. If it fails or takes more than 5
-/// s, the last known targets are used, and status and health report the failure.
+/// Sets the callback that lists the targets of schedules that run once per target. The driver,
+/// which is the node that currently dispatches runs, calls it before each tick, so set it on every
+/// node that may become the driver. If it fails or takes more than 5 s, the last known targets are
+/// used, and status and health report the failure.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param topology The callback, or NULL to remove it, in which case `free` is not called.

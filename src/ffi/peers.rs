@@ -15,7 +15,7 @@ use crate::node::{GossipKeyChange, PeerChange, PeerState};
 /// State of a gossip peer.
 #[repr(i32)]
 pub enum tenure_peer_state {
-    /// No state: the previous state in a peer's first change.
+    /// No state. This is the value of `old` in the first callback for a peer.
     None = 0,
     /// The peer is healthy.
     Alive = 1,
@@ -78,9 +78,10 @@ pub enum tenure_gossip_key {
     Rotate = 4,
 }
 
-/// Watches the gossip peers. The first changes report their current states, and later ones follow
-/// in order for each peer. A slow host may miss intermediate changes, but never the last one. Peer
-/// states are hints: a dead peer may still hold locks.
+/// Watches the gossip peers. The callback first runs once for each known peer, with its current
+/// state. After that, it receives the changes of each peer in order. A slow host may miss
+/// intermediate changes, but never the last one. Peer states are hints: a dead peer may still hold
+/// locks.
 ///
 /// @param node Node handle.
 /// @param on_change The callback.

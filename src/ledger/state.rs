@@ -56,7 +56,8 @@ pub struct Ledger {
     pub(super) clock: ReplicatedClock,
     pub(super) applied: LogId,
     pub(super) generation: u64,
-    /// The highest feature level of any applied operation.
+    /// The highest feature level of any applied operation. A *feature level* is a format version
+    /// that increases when a release adds operations; see `base::level`.
     pub(super) level: FeatureLevel,
 }
 
@@ -244,13 +245,15 @@ impl Ledger {
         self.clock.now()
     }
 
-    /// Returns the ledger time together with the `ClockPeriod` that it belongs to.
+    /// Returns the ledger time and its `ClockPeriod`: an interval in which the ledger clock counted
+    /// all elapsed time. Between two periods, such as at a leader change, uncounted time passes.
     pub fn clock_reading(&self) -> LedgerTime {
         self.clock.reading()
     }
 
-    /// Returns the stamp from which the next clock step is measured. The clock advances only
-    /// between stamps from the same process and term.
+    /// Returns the *anchor*: the latest leader timestamp that the ledger clock has accepted. The
+    /// next log entry advances the clock by the difference between its own stamp and the anchor,
+    /// but only if both come from the same process and Raft term.
     pub fn anchor(&self) -> Stamp {
         self.clock.anchor()
     }
@@ -280,9 +283,11 @@ impl Ledger {
     ///
     /// - Future tokens exceed `last_known_token` by at least `steps` * 2^32, so they exceed any
     ///   token that the lost entries can have issued. Session serial numbers skip 2^28 for the same
-    ///   reason.
-    /// - All sessions are closed. Each held lock gets a lock-delay equal to its longest possible
-    ///   lease plus its own lock-delay.
+    ///   reason. The caller picks `steps` at random, so that two members that are both recovered by
+    ///   mistake are unlikely to issue the same tokens.
+    /// - All sessions are closed. Their holders may not know that yet, so each held lock stays
+    ///   unavailable until its lease must have expired, and then for the lock-delay that its holder
+    ///   requested.
     /// - The routing table is frozen until an operator confirms it.
     /// - Catalog hosts and gossip participants must reload their cached state.
     pub fn recover(&mut self, last_known_token: u64, steps: u64) {
@@ -291,9 +296,10 @@ impl Ledger {
             self.common.last_token().max(last_known_token) + steps * RECOVERY_TOKEN_GAP,
         );
         self.common.sessions.index().serial += RECOVERY_SESSION_GAP;
-        // The lost entries may have renewed sessions at unknown times, so assume that they have
-        // just done so. Without an anchor, the next stamp does not advance the clock, and the
-        // downtime does not count against the lock-delays that start below.
+        // The lost entries may have renewed sessions at unknown times, so assume that every session
+        // was renewed just now. The lock-delays that start below must then run in full. Resetting
+        // the anchor keeps the next log entry from adding the downtime to the ledger clock, which
+        // would shorten them.
         self.clock.reset_anchor();
         let mut all_stripes = AllStripes {
             stripes: &mut self.stripes,
@@ -323,8 +329,9 @@ impl Ledger {
         self.sessions().iter().map(|session| u64::from(session.ttl_ms)).max().unwrap_or(0)
     }
 
-    /// Returns a lower bound on the TTLs that depend on this session's renewals, in ms. Returns 0
-    /// for an unknown session.
+    /// Returns the shortest TTL among the session and the grants that its renewals extend, in ms.
+    /// The result can be too low, because it does not rise when a grant is released. Returns 0 for
+    /// an unknown session.
     pub fn shortest_ttl_ms(&self, session: SessionId) -> u32 {
         self.common.sessions.find(session).map_or(0, |slot| slot.min_ttl())
     }
@@ -351,7 +358,8 @@ impl Ledger {
     }
 
     /// Returns whether `session` owns this grant, in which case a release is certain to remove it.
-    /// Expiry is not checked, because an expired grant does not block the lock either.
+    /// The leader uses this to acknowledge a release before applying it. Expiry is not checked:
+    /// whether the grant is released or has already expired, it no longer blocks the lock.
     pub fn owns_grant(&self, key: &Key, session: SessionId, token: Token) -> bool {
         let (stripe, hashed) = self.locate(key);
         stripe.owns_grant(&self.cx(), &hashed, session, token)

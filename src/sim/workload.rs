@@ -22,14 +22,17 @@ pub const CONTENDED_KEYS: [&str; 5] = ["a", "b", "shared", "semaphore", "reentra
 /// Locks that are held for the whole run, to check durability.
 pub const DURABLE_KEYS: [&str; 3] = ["kept-0", "kept-1", "kept-2"];
 const TTL: Duration = Duration::from_millis(2_000);
-/// Lock TTL. Shorter than an idle session's renewal interval, and shorter than most waits.
+/// The TTL that a third of the acquisitions use instead of `TTL`. It is shorter than the renewal
+/// interval of a session without locks, so such a grant survives only if the session renews sooner.
+/// It is also shorter than most wait timeouts, so a request can wait for longer than its TTL.
 const SHORT_TTL: Duration = Duration::from_millis(600);
 
 fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// Picks a random lock and acquire options, and builds the matching history line.
+/// Picks a random lock and acquire options. Also returns a record of the call for the *history*,
+/// the log of operations that is checked for linearizability.
 fn random_acquire(
     world: &World,
     rng: &mut SeededRng,

@@ -96,7 +96,9 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             if stripe.records[record].id != record_id || stripe.records[record].is(WAITING) {
                 continue;
             }
-            // An exited process has no open gate, so its leases can be treated as ordinary locks.
+            // A gate's lease is normally not transferred, and stays unavailable until it expires,
+            // because the old process may still admit writes. A process that has exited cannot, so
+            // its gate leases can be treated as ordinary locks.
             if predecessor_exited {
                 stripe.records[record].clear(GATE);
             }
@@ -121,8 +123,9 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         }
     }
 
-    /// Closes all sessions. Each held lock gets a lock-delay equal to its longest possible lease
-    /// plus its own lock-delay.
+    /// Closes all sessions. Their holders may not know that yet, so each held lock stays
+    /// unavailable until its lease must have expired, and then for the lock-delay that its holder
+    /// requested.
     pub(crate) fn close_all_sessions(&mut self) {
         let now = self.cx.now();
         let common = self.common();
@@ -167,9 +170,11 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             // this renewal must not revive them. Normally their timers have already removed them,
             // so this scan is needed only while some timer is overdue.
             //
-            // This block must have no other effects (I-13). `min_ttl()` is only a lower bound and
-            // is not replicated. A replica restored from a snapshot can have a higher bound and
-            // skip the block, so any other effect would make the replicas diverge.
+            // This block must do nothing but remove those grants, because not every member enters
+            // it. `min_ttl()` is the shortest TTL that the session's renewals have had to extend,
+            // including grants that were since released. A member that restores a snapshot does not
+            // see released grants, so it can have a higher value and skip the block. Any other
+            // effect would therefore make the members diverge (I-13).
             for (_, stripe_index, record) in self.records_of(session) {
                 let stripe = self.stripes.stripe(stripe_index);
                 let (entry, renewed) =
