@@ -275,6 +275,11 @@ impl Grants {
         }
     }
 
+    /// Returns whether `token` is a tracked grant of a lock other than `key`.
+    pub(super) fn is_for_another_key(&self, key: &[u8], token: Token) -> bool {
+        self.stripe(token).grants.get(&token).is_some_and(|grant| grant.key.as_bytes() != key)
+    }
+
     /// Makes a tracked grant reentrant for `owner`.
     #[cold]
     pub(super) fn set_owner(&self, token: Token, owner: u64) {

@@ -374,7 +374,7 @@ impl Session {
     /// ones. For other grants this queries the ledger, then subtracts the clock drift margin and
     /// the query's latency.
     pub fn remaining(&self, key: &[u8], token: Token) -> Duration {
-        if self.check().is_err() {
+        if self.check().is_err() || self.state.grants.is_for_another_key(key, token) {
             return Duration::ZERO;
         }
         if let Some(ns) = self.state.grants.remaining_ns(token, self.context.now()) {

@@ -396,5 +396,6 @@ fn wrong_key_does_not_affect_the_grant_with_that_token() {
         assert_eq!(error.status(), Status::NotHolder);
     }
     session.release_later(b"other", token);
+    assert!(session.is_held(b"k", token) && !session.is_held(b"other", token));
     assert_eq!(session.try_acquire_token(b"k", &options).unwrap(), token);
 }
