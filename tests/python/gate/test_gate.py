@@ -389,7 +389,9 @@ async def test_asyncio_lease_handover():
 def test_on_expiry_controls_whether_the_process_aborts(program, on_expiry, in_flight, aborted):
     result = program(
         textwrap.dedent(f"""
-        import time, tenure
+        import faulthandler, time, tenure
+        # Dumping the stacks of running threads can itself crash, which would mask the SIGABRT.
+        faulthandler.disable()
         with tenure.Node() as node:
             gate = node.gate("writes", on_expiry={on_expiry!r}, refresh_window=10)
             # Retry if the lease expires before it is accepted or before the write is admitted.
