@@ -14,10 +14,11 @@
  *
  * Common errors. Any function may return #TENURE_ERR_INVALID_ARGUMENT, #TENURE_ERR_BAD_HANDLE,
  * #TENURE_ERR_FORKED, #TENURE_ERR_CLOSED, #TENURE_ERR_LIMIT, #TENURE_ERR_POISONED, or
- * #TENURE_ERR_PANIC, which means that a bug was caught. A panic poisons the node, except in a
- * function that takes a task or no handle, where only that call or task fails. A function
- * that uses the ledger may also return #TENURE_ERR_UNAVAILABLE (no quorum in time, so the outcome
- * is unknown), #TENURE_ERR_IO, #TENURE_ERR_FORBIDDEN (denied by the ACL) or
+ * #TENURE_ERR_PANIC, which means that a bug was caught. A panic poisons the node: from then on it
+ * can only report its status and be closed. There are two exceptions. In a function that takes a
+ * task, only that task fails, and in a function that takes no handle, only that call fails. A
+ * function that uses the ledger may also return #TENURE_ERR_UNAVAILABLE (no quorum in time, so the
+ * outcome is unknown), #TENURE_ERR_IO, #TENURE_ERR_FORBIDDEN (denied by the ACL) or
  * #TENURE_ERR_UNSUPPORTED (not provided by the lock service or the minimal build).
  *
  * Parameters. Inputs come first, then callbacks, outputs (`out_*`) and `err`. Outputs are written
@@ -38,8 +39,9 @@
  * its node after it forks.
  *
  * File descriptors. While a node is open, do not close descriptors that you did not open, as
- * closefrom(3) does. A durable node detects the loss of its files: it is poisoned, and does not
- * write to files that reuse their numbers. Network connections cannot detect it.
+ * closefrom(3) does. A durable node detects that its files were closed. It is then poisoned, and
+ * does not write to other files that reuse the descriptor numbers. There is no such protection for
+ * network connections.
  *
  * Process state. The library's threads are named `tenure-*` and block all signals. The library
  * installs no signal handlers, never writes to descriptors 0 to 2, keeps its own descriptors at 3
@@ -71,7 +73,8 @@
 #define TENURE_FOREVER UINT64_MAX
 
 /**
- * Status property: the same call may succeed later.
+ * Status property: a retry may succeed. After #TENURE_ERR_CONFLICT, read the state again first;
+ * after #TENURE_ERR_REPLACED, restart the transaction.
  */
 #define TENURE_IS_RETRIABLE 1
 
@@ -134,7 +137,9 @@ enum tenure_status
    */
   TENURE_ERR_UNCERTAIN = 8,
   /**
-   * The previous holder lost the lock, and its lock-delay has not elapsed.
+   * The lock has no holder but cannot be acquired yet. Its previous holder lost it without
+   * releasing it, so it stays unavailable for the lock-delay: a waiting period that lets the
+   * requests of that holder finish.
    */
   TENURE_ERR_LOCK_DELAY = 9,
   /**
@@ -146,8 +151,10 @@ enum tenure_status
    */
   TENURE_ERR_CONFLICT = 11,
   /**
-   * The change would leave data with too few replicas or without a primary, or concurrent writes
-   * could miss it. The message names what is affected.
+   * The operation was rejected because it would endanger data or availability. For example, it
+   * would leave a group with too few replicas or without a primary, or it must wait for
+   * in-flight writes that the gate does not track in its current mode. The message gives the
+   * cause.
    */
   TENURE_ERR_UNSAFE = 12,
   /**
@@ -159,12 +166,12 @@ enum tenure_status
    */
   TENURE_ERR_NOT_FOUND = 14,
   /**
-   * The previous change to the object has not reached every host, or some hosts still use the
-   * older version. The message names the hosts.
+   * A catalog object cannot be changed again yet: some hosts have not applied its previous
+   * change, or still have transactions that use the older version. The message names the hosts.
    */
   TENURE_ERR_NOT_CONVERGED = 15,
   /**
-   * The object was modified after the transaction started. Restart the transaction.
+   * A catalog object was modified after the transaction started. Restart the transaction.
    */
   TENURE_ERR_REPLACED = 16,
   /**
@@ -214,8 +221,8 @@ enum tenure_status
    */
   TENURE_ERR_IO = 200,
   /**
-   * Required data is missing from the data directory and is not recreated. The message names the
-   * file.
+   * Required data is missing from the data directory. The library does not recreate it. The
+   * message names the file.
    */
   TENURE_ERR_DATA_LOST = 201,
   /**
@@ -254,7 +261,8 @@ enum tenure_status
    */
   TENURE_ERR_SERVICE_FAILED = 209,
   /**
-   * A panic was caught inside the library. The object is now poisoned.
+   * A panic was caught inside the library. The object is now poisoned, which means permanently
+   * disabled.
    */
   TENURE_ERR_PANIC = 900,
   /**
@@ -262,8 +270,8 @@ enum tenure_status
    */
   TENURE_ERR_INTERNAL = 901,
   /**
-   * An earlier failure has disabled the object. It rejects all writes and all calls except
-   * status and close.
+   * An earlier failure has disabled the object. It can still report its status and be closed,
+   * but every other call fails. The gates of a poisoned node reject all writes.
    */
   TENURE_ERR_POISONED = 902,
 };

@@ -3,6 +3,11 @@
  * @file
  * The schema catalog: definitions that all hosts apply in the same order. See docs/catalog.md.
  *
+ * A change is a list of steps, such as create or drop, that commit atomically. A host's position
+ * records how far it has applied the changes. A transaction holds a catalog lease on the objects
+ * that it reads. A change has converged once every host has applied it and no lease uses an older
+ * version.
+ *
  * @warning Experimental: this API may change in any release.
  */
 #ifndef TENURE_CATALOG_H
@@ -189,10 +194,10 @@ typedef struct tenure_catalog_step {
  * is returned to the committer with `err->message`. An exception counts as
  * #TENURE_ERR_SERVICE_FAILED.
  *
- * One host validates each change, including DDL statements: the host in the process that starts
- * the change or receives it from a client, or else that of another member. Hosts in clients
- * validate only their own changes. Without a result within `request_timeout_ms`, the change fails
- * with #TENURE_ERR_UNAVAILABLE.
+ * One host validates each change, including DDL statements. Normally it is the host in the process
+ * that starts the change or receives it from a client. If that process has none, the host of
+ * another member does it. A host that runs on a client node validates only its own changes.
+ * Without a result within `request_timeout_ms`, the change fails with #TENURE_ERR_UNAVAILABLE.
  *
  * The callback runs on the committing thread for this catalog's own changes. For other changes it
  * runs on up to 16 library threads concurrently, possibly twice per change. Blocking functions
@@ -344,9 +349,9 @@ extern "C" {
 #endif // __cplusplus
 
 /**
- * Registers this process as a catalog host. From then on, a change of an object waits until this
- * host has applied the previous change and its leases on older versions have ended, or until its
- * session expires.
+ * Registers this process as a catalog host. From then on, a change of an object waits for this
+ * host: the host must have applied the object's previous change, and its leases on older versions
+ * must have ended. The wait also ends if the host's session expires.
  *
  * @param node Node handle.
  * @param opts Options and callbacks. On success the library owns `opts->user` until it calls
@@ -366,8 +371,8 @@ int32_t tenure_catalog_open(tenure_node node,
                             tenure_error *err);
 
 /**
- * Closes the catalog. Changes no longer wait for its leases, so finishing those leases fails.
- * Idempotent.
+ * Closes the catalog. Changes no longer wait for this host's leases. Those leases therefore
+ * protect nothing, and tenure_catalog_lease_finish() fails for them. Idempotent.
  *
  * @param catalog Catalog handle.
  * @param timeout_ms Maximum wait for a running callback, in ms. A slower one is abandoned, and the
@@ -523,7 +528,8 @@ int32_t tenure_catalog_lease_replaced(struct tenure_catalog_lease lease,
  * @param lease Catalog lease handle.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK if the transaction may be acknowledged. After any error it must not be:
- *   #TENURE_ERR_EXPIRED means that the session has expired, so the objects may have changed twice.
+ *   #TENURE_ERR_EXPIRED means that the session has expired, so changes no longer waited for this
+ *   lease, and the transaction may have used definitions that are two or more versions old.
  * @note Thread-safe. May be called from a callback.
  */
 int32_t tenure_catalog_lease_finish(struct tenure_catalog_lease lease, tenure_error *err);

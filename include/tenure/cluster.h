@@ -20,7 +20,7 @@ enum tenure_peer_state
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
   /**
-   * No state: the previous state in a peer's first change.
+   * No state. This is the value of `old` in the first callback for a peer.
    */
   TENURE_PEER_STATE_NONE = 0,
   /**
@@ -333,9 +333,10 @@ int32_t tenure_node_switchover(tenure_node node,
                                tenure_error *err);
 
 /**
- * Watches the gossip peers. The first changes report their current states, and later ones follow
- * in order for each peer. A slow host may miss intermediate changes, but never the last one. Peer
- * states are hints: a dead peer may still hold locks.
+ * Watches the gossip peers. The callback first runs once for each known peer, with its current
+ * state. After that, it receives the changes of each peer in order. A slow host may miss
+ * intermediate changes, but never the last one. Peer states are hints: a dead peer may still hold
+ * locks.
  *
  * @param node Node handle.
  * @param on_change The callback.

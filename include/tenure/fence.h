@@ -123,8 +123,7 @@ int32_t tenure_epoch_fence_highest(struct tenure_epoch_fence fence,
  * Admits a write, which is in progress until tenure_epoch_pass_free().
  *
  * A higher epoch is persisted before this call returns, and lower epochs are rejected from then
- * on. The first pass of the higher epoch is issued only after all writes of lower epochs have
- * finished.
+ * on. A write of the higher epoch is admitted only after all writes of lower epochs have finished.
  *
  * @param fence Fence handle.
  * @param resource Resource name, at most 256 bytes of UTF-8. May be empty.

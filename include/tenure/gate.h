@@ -2,6 +2,14 @@
 /**
  * @file
  * Write gates: opening, leases, draining and status. The write path is in tenure/permit.h.
+ *
+ * A gate admits writes only while it holds a valid lease. The lease comes either from a lock
+ * (tenure_gate_hold()) or from the heartbeats of a controller, which is your own service that
+ * chooses the primary. A heartbeat echoes a nonce that the gate issued, and its TTL counts from
+ * the time of issue, so a delayed heartbeat cannot extend the lease.
+ *
+ * A gate without a valid lease is called closed, and reopens with its next lease. In contrast,
+ * tenure_gate_close() shuts a gate down permanently.
  */
 #ifndef TENURE_GATE_H
 #define TENURE_GATE_H
@@ -168,7 +176,7 @@ typedef struct tenure_heartbeat_reply {
    */
   uint64_t remaining_ms;
   /**
-   * Nonce for the next heartbeat, whose TTL counts from now.
+   * Nonce for the next heartbeat. That heartbeat's TTL counts from now.
    */
   uint64_t next_nonce;
   /**
@@ -509,8 +517,9 @@ int32_t tenure_gate_resign(struct tenure_gate gate, uint64_t timeout_ms, tenure_
  * @param to Name of a node or session that is campaigning for the same key.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNAVAILABLE if `to` is not a candidate: the gate is not drained or, if `to`
- *   withdrew during the drain, the lease is released. Otherwise #TENURE_OK or an error of
+ * @return #TENURE_ERR_UNAVAILABLE if `to` is not a candidate. If that is detected before the
+ *   drain, the gate keeps its lease and is not drained. If `to` withdraws during the drain, the
+ *   lease is released. Otherwise #TENURE_OK or an error of
  *   tenure_gate_resign().
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
  *   thread must not hold a permit of this gate.

@@ -1,7 +1,7 @@
 /* Generated from src/ffi by `make fix`. Do not edit. */
 /**
  * @file
- * Granters: controllers that issue leases to the gates of other nodes.
+ * Granters, which a controller uses to issue leases to the gates of other nodes.
  */
 #ifndef TENURE_GRANTER_H
 #define TENURE_GRANTER_H
@@ -49,11 +49,11 @@ typedef struct tenure_issued_lease {
    */
   uint64_t epoch;
   /**
-   * Maximum time for which the holder may still act.
+   * Maximum time for which the holder's gate may still admit writes under this lease.
    */
   uint64_t remaining_ms;
   /**
-   * Term of the granter that issued the lease.
+   * Term of the granter that issued the lease: the fencing token of its lock, not a Raft term.
    */
   uint64_t term;
   /**
@@ -68,8 +68,8 @@ extern "C" {
 
 /**
  * Makes this node the granter. Acquires the granter's lock, which the library renews until
- * tenure_granter_resign(). After the lock is lost, calls fail with #TENURE_ERR_FENCED, and issued
- * leases still bind the next granter.
+ * tenure_granter_resign(). After the lock is lost, calls fail with #TENURE_ERR_FENCED, and the
+ * next granter must still wait for the issued leases to end before it reassigns them.
  *
  * @param node Node handle.
  * @param lock Key of the granter's lock, 1 to 1024 bytes.
@@ -77,8 +77,8 @@ extern "C" {
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_granter Receives the handle. Free it with tenure_granter_free().
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_TIMEOUT; #TENURE_ERR_BUSY for a timeout of 0. Otherwise #TENURE_OK or a
- *   common error.
+ * @return #TENURE_ERR_TIMEOUT if the lock was not acquired in time; #TENURE_ERR_BUSY if the lock
+ *   is held and `timeout_ms` is 0. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_granter_open(tenure_node node,
@@ -131,9 +131,11 @@ int32_t tenure_granter_promote(struct tenure_granter granter,
  *
  * @param granter Granter handle.
  * @param key Lease key.
- * @param ttl_ms Lease TTL in ms, 100 to 86400000. The holder counts it from its nonce.
- * @param nonce The holder's nonce, from tenure_gate_next_nonce() or its last reply. May be NULL
- *   only with the setting `granter_trust_receipt`.
+ * @param ttl_ms Lease TTL in ms, 100 to 86400000. The holder counts it from the time at which it
+ *   issued the nonce.
+ * @param nonce A value that the holder's gate issued and that the heartbeat echoes. The holder
+ *   gets it from tenure_gate_next_nonce(), or from the gate's reply to the previous heartbeat.
+ *   May be NULL only with the setting `granter_trust_receipt`.
  * @param out_grant Receives the result. Free it with tenure_free().
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_HOLDER if the lease was never assigned or its holder has stepped down;
@@ -166,7 +168,7 @@ int32_t tenure_granter_acknowledge(struct tenure_granter granter,
 
 /**
  * Releases the granter's lock, so that another node can take over immediately. Issued leases
- * remain binding.
+ * remain valid, and the next granter must honor them.
  *
  * @param granter Granter handle.
  * @param err Receives error details. May be NULL.

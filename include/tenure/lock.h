@@ -79,8 +79,8 @@ typedef struct tenure_lock_opts {
    */
   uint64_t ttl_ms;
   /**
-   * Time for which the lock stays unavailable after this grant is lost, in ms; at most 3600000.
-   * It does not apply after a release.
+   * The lock delay: time for which the lock stays unavailable after this grant is lost, in ms;
+   * at most 3600000. It does not apply after a release.
    */
   uint64_t lock_delay_ms;
   /**
@@ -162,7 +162,8 @@ typedef struct tenure_contenders {
    */
   size_t waiter_count;
   /**
-   * Remaining lock delay in ms.
+   * Remaining lock delay in ms: the time for which the lock stays unavailable because its
+   * previous holder lost it.
    */
   uint64_t delay_ms;
 } tenure_contenders;
@@ -475,8 +476,9 @@ int32_t tenure_session_revoke(tenure_session session,
                               tenure_error *err);
 
 /**
- * Releases another holder's lock by force. The holder relies on its lease until it receives the
- * `lost` event, so only a delay of at least its TTL guarantees mutual exclusion.
+ * Releases another holder's lock by force. The holder may keep acting until it receives the `lost`
+ * event or its lease expires. Mutual exclusion is therefore guaranteed only if `delay_ms` is at
+ * least the holder's TTL.
  *
  * A gate's lease is not reassigned until its holder confirms that the gate is closed, or the lease
  * expires.
@@ -647,8 +649,8 @@ int32_t tenure_election_resign(tenure_session session,
                                tenure_error *err);
 
 /**
- * Claims one tick of a job. Exactly one caller in the cluster succeeds, and the tick is never
- * reassigned, even if that caller exits before it runs the job.
+ * Claims one tick (scheduled time) of a job. Exactly one caller in the cluster succeeds, and the
+ * tick is never reassigned, even if that caller exits before it runs the job.
  *
  * @param node Node handle.
  * @param job Job name, 1 to 1024 bytes. Jobs and locks have separate namespaces.
@@ -657,8 +659,8 @@ int32_t tenure_election_resign(tenure_session session,
  * @param out_token Receives the fencing token.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_BUSY if this tick or a later one is already claimed, with that claim's token
- *   in `err->token`; #TENURE_ERR_UNAVAILABLE, after which a retry on this node returns the tick if
- *   it was claimed. Otherwise #TENURE_OK or a common error.
+ *   in `err->token`; #TENURE_ERR_UNAVAILABLE if the outcome is unknown: retry on this node, which
+ *   succeeds if the first call claimed the tick. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_once(tenure_node node,

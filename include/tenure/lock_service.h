@@ -55,14 +55,16 @@ typedef struct tenure_lock_holder {
  *
  * Callbacks run on library threads with all signals blocked and 2 MiB of stack. They may run
  * concurrently, but `try_acquire`, `acquire`, `renew` and `release` are serialized per key. The
- * exception is a call that exceeds its timeout: it is abandoned and may overlap the next one, and
- * a grant that it still obtains is released. Callbacks must not call longjmp, exit their thread or
- * close the node. `key` and `err` are valid until the callback returns.
+ * exception is a call that exceeds its timeout. The library stops waiting for it, so it may
+ * overlap the next call for the key. If it acquires the lock after all, the library releases the
+ * lock. Callbacks must not call longjmp, exit their thread or close the node. `key` and `err` are
+ * valid until the callback returns.
  *
  * Each callback returns #TENURE_OK, a status that it documents, or #TENURE_ERR_UNAVAILABLE if the
- * outcome is unknown, in which case the library retries. Any other status is passed to the node's
- * caller. An exception or an unknown status counts as #TENURE_ERR_SERVICE_FAILED. A callback may
- * describe a failure in `err->message`, which is initially empty; the other fields are ignored.
+ * outcome is unknown, in which case the library retries. Any other Tenure status is passed to the
+ * node's caller. An exception, or a return value that is not a Tenure status, counts as
+ * #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which is
+ * initially empty; the other fields are ignored.
  */
 typedef struct tenure_lock_service {
   /**
@@ -94,8 +96,9 @@ typedef struct tenure_lock_service {
    */
   void *user;
   /**
-   * Required. Acquires the lock if it is free, and stores the token, or 0 without fencing.
-   * Otherwise returns #TENURE_ERR_BUSY, and may store the holder's token.
+   * Required. If the lock is free, acquires it and stores its fencing token in `out_token`. A
+   * service without fencing tokens stores 0. If the lock is held, returns #TENURE_ERR_BUSY, and
+   * may store the holder's token.
    */
   int32_t (*try_acquire)(void *user,
                          tenure_bytes key,

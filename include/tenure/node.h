@@ -45,7 +45,7 @@ enum tenure_event_kind
    */
   TENURE_EVENT_KIND_HELD = 5,
   /**
-   * A watched lock is free or in its lock delay: key.
+   * A watched lock has no holder: key. It may still be unavailable because of its lock delay.
    */
   TENURE_EVENT_KIND_FREED = 6,
   /**
@@ -78,7 +78,8 @@ enum tenure_event_kind
    */
   TENURE_EVENT_KIND_GATE_OVERRUN = 21,
   /**
-   * The gate has switched from the TSC to CLOCK_BOOTTIME.
+   * The gate has stopped using the CPU's time-stamp counter (TSC), and uses CLOCK_BOOTTIME
+   * instead.
    */
   TENURE_EVENT_KIND_GATE_CLOCK_FALLBACK = 22,
   /**

@@ -3,6 +3,10 @@
  * @file
  * The maintenance orchestrator: schedules, runs and task handlers. See docs/orchestrator.md.
  *
+ * A tick is a scheduled time. A run executes a schedule's tasks for one tick and one target: the
+ * whole cluster (a singleton), one node, or a named unit such as a shard group. A worker is a node
+ * that has task handlers, and the driver is the node that currently assigns runs to workers.
+ *
  * @warning Experimental: this API may change in any release.
  */
 #ifndef TENURE_ORCHESTRATOR_H
@@ -563,7 +567,8 @@ typedef struct tenure_schedule {
    */
   uint64_t bytes_per_s;
   /**
-   * Delay after which a tick counts as missed. 0 means none, or 60 s if misfires are skipped.
+   * Delay after which a tick that has not started counts as missed. 0 means no deadline, except
+   * that it means 60 s if the misfire policy skips missed ticks.
    */
   uint64_t start_deadline_ms;
   /**
@@ -575,12 +580,14 @@ typedef struct tenure_schedule {
    */
   uint64_t max_runtime_ms;
   /**
-   * Duty cycle of a run per mille, 1 to 1000. Default: 1000.
+   * Share of the time that a run may spend working instead of sleeping, in thousandths: 1 to
+   * 1000. Default: 1000.
    */
   uint32_t intensity;
   /**
-   * Maximum number of nodes or targets running concurrently: 0 for no limit, or -1 for 1 node or
-   * any number of targets. Not for singletons. Default: -1.
+   * Maximum number of nodes or targets running concurrently: 0 for no limit. -1 means one node
+   * at a time for each-node scope, and no limit for each-target scope. Does not apply to
+   * singletons. Default: -1.
    */
   int32_t max_parallel;
   /**
@@ -636,8 +643,8 @@ typedef struct tenure_schedule {
    */
   uint32_t grace_ms;
   /**
-   * Restarts after the run's lease expires, or -1 for 3 if all tasks are idempotent and
-   * otherwise 0. Default: -1.
+   * Maximum number of times that a run is restarted after its lease expires. -1 means 3 if all
+   * tasks are idempotent, and 0 otherwise. Default: -1.
    */
   int32_t lost_retries;
   /**
@@ -694,7 +701,8 @@ typedef struct tenure_run_opts {
 
 /**
  * Decides whether a run may start on this node. Returns #TENURE_OK to allow it. Any other status
- * postpones the run, and `err->message` may give the reason. `target` is empty for a singleton.
+ * postpones the run, and `err->message` may give the reason. `target` is empty if the schedule
+ * runs once per cluster.
  *
  * The callback runs concurrently on library threads. Throwing or taking more than 5 s postpones
  * the run. It must not call longjmp, exit its thread or close the orchestrator. Its arguments are
@@ -716,9 +724,9 @@ typedef int32_t (*tenure_target_fn)(void *targets,
                                     size_t count);
 
 /**
- * Lists the targets of a schedule by calling `add` with `targets` once for each. Returns
- * #TENURE_OK, or any other status if they are unknown, in which case `err->message` may give the
- * reason.
+ * Lists the targets of a schedule. Call `add` once for each target, passing the opaque pointer
+ * `targets` as its first argument. Returns #TENURE_OK, or any other status if they are unknown, in
+ * which case `err->message` may give the reason.
  *
  * The callback runs on a library thread, and an exception counts as a failure. It must not call
  * longjmp, exit its thread or close the orchestrator.
@@ -803,7 +811,8 @@ typedef struct tenure_task_info {
    */
   tenure_bytes idempotency_key;
   /**
-   * Parameters of the request, else of the task, else of the schedule.
+   * Handler parameters: those of the run request if it has any, otherwise the task's, otherwise
+   * the schedule's.
    */
   tenure_bytes params;
 } tenure_task_info;
@@ -1214,9 +1223,10 @@ int32_t tenure_orchestrator_add_precondition(struct tenure_orchestrator orchestr
                                              tenure_error *err);
 
 /**
- * Sets the callback that lists the targets of each-target schedules. The driver calls it before
- * each tick, so set it on every node that may become the driver. If it fails or takes more than 5
- * s, the last known targets are used, and status and health report the failure.
+ * Sets the callback that lists the targets of schedules that run once per target. The driver,
+ * which is the node that currently dispatches runs, calls it before each tick, so set it on every
+ * node that may become the driver. If it fails or takes more than 5 s, the last known targets are
+ * used, and status and health report the failure.
  *
  * @param orchestrator Orchestrator handle.
  * @param topology The callback, or NULL to remove it, in which case `free` is not called.

@@ -93,8 +93,9 @@ int32_t tenure_session_close(struct tenure_session session, tenure_error *err);
 void tenure_session_free(struct tenure_session session);
 
 /**
- * Returns the session secret, with which a later process can call tenure_node_take_over(). Store
- * it where only that process can read it. It changes when the session reopens after a loss.
+ * Returns the session secret: a value that proves ownership of the session, and with which a later
+ * process can call tenure_node_take_over(). Store it where only that process can read it. It
+ * changes when the session reopens after a loss.
  *
  * @param session Session handle.
  * @param out_secret Receives TENURE_SECRET_SIZE bytes.

@@ -4,6 +4,11 @@
  * Replica groups and shards: host callbacks, commands, routing and replica reads. See
  * docs/shards.md. The write path is in tenure/route.h.
  *
+ * A shard is a subset of the keys. A group is a set of servers that replicate the same shards; one
+ * of them is its primary. A replica is in sync if it has every acknowledged write. A migration
+ * copies shards to another group, and ends with a cutover: a short write pause during which
+ * ownership changes.
+ *
  * @warning Experimental: the host callbacks and routing queries will change.
  */
 #ifndef TENURE_SHARDS_H
@@ -264,14 +269,16 @@ typedef int32_t (*tenure_shard_load_fn)(void *loads,
  * callbacks except `load` and `free` are required.
  *
  * Callbacks run on library threads with all signals blocked, 2 MiB of stack and no library lock
- * held. They are serialized per migration and per group, except that `position`, `acked` and
- * `drop_shards` may run concurrently with others, and that a call is abandoned a second after its
- * timeout. They may call the library, but must not close the node or its shards, call longjmp or
- * exit their thread. Arguments are valid until the callback returns.
+ * held. They are serialized per migration and per group, with two exceptions. First, `position`,
+ * `acked` and `drop_shards` may run concurrently with other callbacks. Second, the library stops
+ * waiting for a call one second after its timeout, so that call may overlap later ones. They may
+ * call the library, but must not close the node or its shards, call longjmp or exit their thread.
+ * Arguments are valid until the callback returns.
  *
  * A callback returns #TENURE_OK, #TENURE_ERR_TIMEOUT if it is not ready yet, or another status on
- * failure. Both are retried, but repeated failures abort a migration. Callbacks must be
- * idempotent: they may be retried after a crash. An exception or an unknown status counts as
+ * failure. The library retries after a timeout and after a failure, but repeated failures abort a
+ * migration. Callbacks must be idempotent: they may be retried after a crash. An exception or an
+ * unknown status counts as
  * #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which is
  * initially empty; the other fields are ignored.
  */
@@ -349,16 +356,17 @@ typedef struct tenure_shard_host {
    */
   int32_t (*copy_cancel)(void *user, const struct tenure_shard_copy *copy, tenure_error *err);
   /**
-   * Retries the requests that were rejected with #TENURE_REASON_FROZEN. Each may find its shard
-   * open, away or frozen again. Called on all replicas of the source group.
+   * Retries the requests that were rejected with #TENURE_REASON_FROZEN. A retried request may be
+   * admitted, find that another group now owns the shard, or find the shard frozen again. Called
+   * on all replicas of the source group.
    */
   int32_t (*unpark)(void *user,
                     const struct tenure_shard_range *ranges,
                     size_t range_count,
                     tenure_error *err);
   /**
-   * Deletes shards that the group does not own, except data copied by a migration with an ID
-   * above `upto`.
+   * Deletes the data of shards that the group does not own. `upto` is a migration ID: keep any
+   * data that a later migration has copied here.
    */
   int32_t (*drop_shards)(void *user,
                          tenure_bytes group,
@@ -416,7 +424,8 @@ typedef struct tenure_shards_opts {
    */
   size_t label_count;
   /**
-   * Groups for which the host has data. The data of a group without a replica here is deleted.
+   * Groups for which the host has data. If the routing table gives this node no replica of a
+   * listed group, the host receives a call to delete that data.
    */
   const tenure_bytes *groups;
   /**
@@ -456,7 +465,8 @@ typedef struct tenure_shards_opts {
    */
   uint64_t lead_ms;
   /**
-   * A node's replicas are replaced after it has no session for this long. Default: 300000.
+   * A node's replicas are replaced once the node has been without a session for this long.
+   * Default: 300000.
    */
   uint64_t replace_after_ms;
   /**
@@ -582,7 +592,8 @@ typedef struct tenure_shard_command {
   uint32_t pause_ms;
   /**
    * Whether every replica, including the primary, acknowledges a write only after fsync. If not,
-   * a replica becomes a learner when its process restarts. Default: true.
+   * a restarted replica may have lost acknowledged writes, so it leaves the in-sync set until it
+   * has caught up. Default: true.
    */
   bool durable;
   /**
@@ -888,8 +899,9 @@ int32_t tenure_shards_explain(struct tenure_shards shards,
  * @param command The command.
  * @param out_id Receives the ID of the migration that started, or 0. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNSAFE if data or availability would be lost; #TENURE_ERR_BUSY if the
- *   migration `err->token` conflicts; #TENURE_ERR_CONFLICT if an affected row changed after
+ * @return #TENURE_ERR_UNSAFE if data or availability would be lost; #TENURE_ERR_BUSY if a
+ *   migration in progress conflicts, with its ID in `err->token`; #TENURE_ERR_CONFLICT if an
+ *   affected row changed after
  *   `revision`; #TENURE_ERR_MISUSE; #TENURE_ERR_REFUSED. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */

@@ -62,17 +62,18 @@ class NodeOptions(TypedDict, total=False):
     closes.
     """
     data_dir_create: bool | None
-    """Whether the node may initialize a data directory that is missing, or is empty and
-    unmarked. A directory that has lost its files is always rejected.
+    """Whether the node may initialize a data directory that is missing or empty. A marker file
+    in the parent directory records that the directory was used before; a directory that has
+    lost its files is always rejected.
     """
     delivery: Literal["thread", "fd"] | None
     """Where completion and event callbacks run: on the library's thread (`thread`), or inside
     the host's dispatch call once the event file descriptor is readable (`fd`).
     """
     election_max: Duration | None
-    """Maximum election timeout. A member starts an election when it has had no leader contact
-    for this long, plus a random time between `election_min_ms` and this value, plus the
-    measured round-trip times. On a LAN, an unreachable leader is replaced after 1.5 to 2
+    """Upper bound of the random part of the election timeout. The whole timeout is the sum of
+    this value, a random time between `election_min_ms` and this value, and the measured
+    round-trip times. On a LAN, an unreachable leader is therefore replaced after 1.5 to 2
     times this value. Must be at least three times `heartbeat_ms`.
     """
     election_max_ms: int | None
@@ -102,8 +103,8 @@ class NodeOptions(TypedDict, total=False):
     """
     gate_drain_budget_ms: int | None
     gate_epoch_jump_max: int | None
-    """Maximum epoch increase in one heartbeat. A larger increase is rejected with an error.
-    `tenure recover` raises epochs by up to 549755813888.
+    """Maximum epoch increase in one heartbeat. A larger increase is rejected with an error. Keep
+    it above 549755813888, because `tenure recover` can raise epochs by that much.
     """
     gate_mode: Literal["disabled", "log-only", "block-write"] | None
     """How a closed gate treats writes. `block-write` rejects them. `disabled` and `log-only` are
@@ -119,8 +120,9 @@ class NodeOptions(TypedDict, total=False):
     gate_start_open: bool | None
     """Unsafe option: the gate admits writes from its creation until its first lease grant."""
     gate_trust_receipt: bool | None
-    """Unsafe option: accept heartbeats without a nonce, and count their TTL from receipt. A
-    delayed heartbeat then extends the lease too far.
+    """Unsafe option: accept heartbeats without a nonce, and count their TTL from receipt. The
+    nonce is a value that the gate issues so that it can tell how old a heartbeat is. Without
+    it, a delayed heartbeat extends the lease too far.
     """
     gate_ttl_max: Duration | None
     """Maximum lease TTL in a heartbeat. A heartbeat with a longer TTL is rejected."""
@@ -170,9 +172,9 @@ class NodeOptions(TypedDict, total=False):
     """
     gossip_suspicion_min_ms: int | None
     granter_trust_receipt: bool | None
-    """Unsafe option: a granter may issue leases without a nonce, whose TTL the holder counts
-    from receipt. The holder's lease can then outlast the granter's record of it by the
-    message delay.
+    """Unsafe option: a granter may issue leases without a nonce (see `gate.trust_receipt`),
+    whose TTL the holder counts from receipt. The holder's lease can then outlast the
+    granter's record of it by the message delay.
     """
     heartbeat: Duration | None
     """Raft heartbeat interval."""
@@ -188,7 +190,7 @@ class NodeOptions(TypedDict, total=False):
     join_tokens: Literal["auto", "off", "required"] | None
     """Whether new members need a one-time join token. Takes effect at bootstrap and is then
     stored in the cluster. `auto` requires a token unless the members communicate unencrypted
-    over loopback. Outside that case, `off` is an unsafe option.
+    over loopback. `off` is an unsafe option wherever `auto` would require a token.
     """
     listen: str | None
     """Address on which this node accepts connections from members and clients. Requires `peers`
@@ -270,9 +272,9 @@ class NodeOptions(TypedDict, total=False):
     """What a durable node does with the session left by its crashed predecessor, provided that
     the predecessor also ran with this setting. `off`: the session expires normally.
     `release`: its locks are lost immediately, and become available after their lock delays.
-    `keep`: this process takes over each lock when it requests it, with a new fencing token.
-    After a reboot, or in a copy of the directory, the old process cannot be proven dead, so
-    its gate leases stay unavailable for one TTL.
+    `keep`: the locks are reserved for this process, which gets a new fencing token when it
+    acquires each one. After a reboot, or in a copy of the directory, the old process cannot
+    be proven dead, so its gate leases stay unavailable for one TTL.
     """
     tls_ca: Path | None
     """PEM file with the cluster's CA certificates. Together with `tls_cert` and `tls_key`, it
@@ -313,8 +315,8 @@ class GateOptions(TypedDict, total=False):
     """
     drain_budget_ms: int | None
     epoch_jump_max: int | None
-    """Maximum epoch increase in one heartbeat. A larger increase is rejected with an error.
-    `tenure recover` raises epochs by up to 549755813888.
+    """Maximum epoch increase in one heartbeat. A larger increase is rejected with an error. Keep
+    it above 549755813888, because `tenure recover` can raise epochs by that much.
     """
     on_expiry: Literal["none", "abort", "abort-always"] | None
     """Action when a lease expires without a switchover. `abort` terminates the process with
@@ -326,8 +328,9 @@ class GateOptions(TypedDict, total=False):
     start_open: bool | None
     """Unsafe option: the gate admits writes from its creation until its first lease grant."""
     trust_receipt: bool | None
-    """Unsafe option: accept heartbeats without a nonce, and count their TTL from receipt. A
-    delayed heartbeat then extends the lease too far.
+    """Unsafe option: accept heartbeats without a nonce, and count their TTL from receipt. The
+    nonce is a value that the gate issues so that it can tell how old a heartbeat is. Without
+    it, a delayed heartbeat extends the lease too far.
     """
     ttl_max: Duration | None
     """Maximum lease TTL in a heartbeat. A heartbeat with a longer TTL is rejected."""

@@ -205,7 +205,10 @@ class UncertainError(GateError):
 
 
 class LockDelayError(ContentionError):
-    """The previous holder lost the lock, and its lock-delay has not elapsed."""
+    """The lock has no holder but cannot be acquired yet. Its previous holder lost it without
+    releasing it, so it stays unavailable for the lock-delay: a waiting period that lets the
+    requests of that holder finish.
+    """
 
     code = 9
     status = "LOCK_DELAY"
@@ -235,8 +238,10 @@ class ConflictError(StateError):
 
 
 class UnsafeError(StateError):
-    """The change would leave data with too few replicas or without a primary, or concurrent
-    writes could miss it. The message names what is affected.
+    """The operation was rejected because it would endanger data or availability. For example, it
+    would leave a group with too few replicas or without a primary, or it must wait for
+    in-flight writes that the gate does not track in its current mode. The message gives the
+    cause.
     """
 
     code = 12
@@ -267,8 +272,9 @@ class NotFoundError(StateError, LookupError):
 
 
 class NotConvergedError(StateError):
-    """The previous change to the object has not reached every host, or some hosts still use the
-    older version. The message names the hosts.
+    """A catalog object cannot be changed again yet: some hosts have not applied its previous
+    change, or still have transactions that use the older version. The message names the
+    hosts.
     """
 
     code = 15
@@ -279,7 +285,7 @@ class NotConvergedError(StateError):
 
 
 class ReplacedError(StateError):
-    """The object was modified after the transaction started. Restart the transaction."""
+    """A catalog object was modified after the transaction started. Restart the transaction."""
 
     code = 16
     status = "REPLACED"
@@ -405,8 +411,8 @@ class IoError(StorageError, OSError):
 
 
 class DataLostError(StorageError):
-    """Required data is missing from the data directory and is not recreated. The message names
-    the file.
+    """Required data is missing from the data directory. The library does not recreate it. The
+    message names the file.
     """
 
     code = 201
@@ -502,7 +508,9 @@ class LockServiceError(Error):
 
 
 class PanicError(LibraryError):
-    """A panic was caught inside the library. The object is now poisoned."""
+    """A panic was caught inside the library. The object is now poisoned, which means permanently
+    disabled.
+    """
 
     code = 900
     status = "PANIC"
@@ -522,8 +530,8 @@ class InternalError(LibraryError):
 
 
 class PoisonedError(LibraryError):
-    """An earlier failure has disabled the object. It rejects all writes and all calls except
-    status and close.
+    """An earlier failure has disabled the object. It can still report its status and be closed,
+    but every other call fails. The gates of a poisoned node reject all writes.
     """
 
     code = 902
