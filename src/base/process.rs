@@ -21,6 +21,23 @@ extern "C" fn in_child() {
     super::close_on_fork::close_in_child();
 }
 
+/// Returns an ID of this process's PID namespace, which is unique within one boot; 0 if unknown.
+#[cfg(feature = "cluster")]
+pub fn pid_namespace() -> u64 {
+    use std::os::unix::fs::MetadataExt;
+
+    std::fs::metadata("/proc/self/ns/pid").map_or(0, |namespace| namespace.ino())
+}
+
+/// Returns whether this PID namespace certainly has no process `pid`.
+#[cfg(feature = "cluster")]
+pub fn has_exited(pid: u32) -> bool {
+    let Some(pid) = libc::pid_t::try_from(pid).ok().filter(|pid| *pid > 0) else { return false };
+    // SAFETY: signal 0 only tests for existence, and a positive PID names a single process.
+    let has_failed = unsafe { libc::kill(pid, 0) } != 0;
+    has_failed && std::io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
+}
+
 /// Returns the fork generation, which is incremented in every forked child. Costs one atomic load.
 ///
 /// Objects record the generation in which they were created. A mismatch means that the object was

@@ -53,6 +53,9 @@ pub enum Status {
     NotConverged = 15,
     /// A catalog object was modified after the transaction started. Restart the transaction.
     Replaced = 16,
+    /// The operation cannot complete yet, and nothing has failed. Call it again. A host's callback
+    /// returns this status to be called again within milliseconds.
+    Again = 17,
 
     /// An argument is out of range, malformed or unexpectedly NULL. The message names the argument.
     InvalidArgument = 100,
@@ -161,6 +164,7 @@ impl Status {
         Status::NotFound,
         Status::NotConverged,
         Status::Replaced,
+        Status::Again,
         Status::InvalidArgument,
         Status::Misuse,
         Status::WouldDeadlock,
@@ -290,6 +294,7 @@ impl Status {
                 RETRIABLE,
                 "the object was modified during the transaction"
             ),
+            Status::Again => spec!("AGAIN", "AgainError", "Error", RETRIABLE, "not ready yet"),
             Status::InvalidArgument => spec!(
                 "INVALID_ARGUMENT",
                 "InvalidArgumentError",

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::encoding::LogPosition;
+use super::encoding::RaftPosition;
 use super::roster::{Roster, RosterChange};
 use super::types::RaftCommand;
 use crate::base::codec::{self, EnvelopeKind};
@@ -71,7 +71,7 @@ impl RaftProposal {
 pub(super) struct ReplicatedState {
     pub ledger: Ledger,
     pub roster: Roster,
-    pub applied: Option<LogPosition>,
+    pub applied: Option<RaftPosition>,
 }
 
 impl ReplicatedState {
@@ -88,7 +88,7 @@ impl ReplicatedState {
     /// a command in a newer format, which must not be skipped because other members may apply it.
     pub fn apply(
         &mut self,
-        at: LogPosition,
+        at: RaftPosition,
         command: &[u8],
         outcomes: &mut Vec<Outcome>,
         events: &mut Vec<Event>,
@@ -170,6 +170,6 @@ pub(crate) fn sample_commands() -> Vec<Vec<u8>> {
 #[cfg(test)]
 pub(crate) fn is_command(bytes: &[u8]) -> bool {
     let mut state = ReplicatedState::new(Params::default());
-    let at = LogPosition { term: 1, leader: 1, index: 1 };
+    let at = RaftPosition { term: 1, leader: 1, index: 1 };
     state.apply(at, bytes, &mut Vec::new(), &mut Vec::new()).is_ok_and(|decoded| decoded)
 }

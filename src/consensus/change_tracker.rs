@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::encoding::LogPosition;
+use super::encoding::RaftPosition;
 use super::types::StoredMembership;
 
 /// The leader and membership that were last reported.
@@ -11,7 +11,7 @@ pub(super) struct ClusterChangeTracker {
     /// Raft ID and term of the last leader.
     leader: Option<(u64, u64)>,
     /// Log position of the membership in `members`.
-    membership_position: Option<LogPosition>,
+    membership_position: Option<RaftPosition>,
     /// Member names, each mapped to whether the member is a voter.
     members: BTreeMap<String, bool>,
 }
@@ -26,7 +26,7 @@ impl ClusterChangeTracker {
         members: &StoredMembership,
     ) -> Vec<String> {
         let mut changes = Vec::new();
-        let membership_position = members.log_id().map(LogPosition::from);
+        let membership_position = members.log_id().map(RaftPosition::from);
         if membership_position != self.membership_position {
             let voters: Vec<u64> = members.voter_ids().collect();
             let row = |(raft_id, member): (&u64, &super::types::MemberIdentity)| {

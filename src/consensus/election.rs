@@ -36,7 +36,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
 use super::core::{MemberCore, RaftRole};
-use super::encoding::{LogPosition, StoredVote};
+use super::encoding::{RaftPosition, StoredVote};
 use super::options::ElectionTiming;
 use super::runtime::{now, spawn};
 use super::vote_timeout::VOTE_TIMEOUT;
@@ -142,7 +142,7 @@ impl MemberCore {
     }
 
     /// Decides a pre-vote for a candidate whose log ends at `last`.
-    pub fn grants_pre_vote(&self, last: Option<LogPosition>) -> bool {
+    pub fn grants_pre_vote(&self, last: Option<RaftPosition>) -> bool {
         self.may_elect() && self.shared.log.ends().0 <= last
     }
 

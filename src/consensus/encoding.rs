@@ -20,20 +20,20 @@ const MEMBERSHIP_CAP: usize = 8 << 20;
 
 /// Log position of an entry. `term` and `leader` identify the leader that proposed it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(super) struct LogPosition {
+pub(super) struct RaftPosition {
     pub term: u64,
     pub leader: u64,
     pub index: u64,
 }
 
-impl From<RaftEntryId> for LogPosition {
-    fn from(id: RaftEntryId) -> LogPosition {
-        LogPosition { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
+impl From<RaftEntryId> for RaftPosition {
+    fn from(id: RaftEntryId) -> RaftPosition {
+        RaftPosition { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
     }
 }
 
-impl From<LogPosition> for RaftEntryId {
-    fn from(p: LogPosition) -> RaftEntryId {
+impl From<RaftPosition> for RaftEntryId {
+    fn from(p: RaftPosition) -> RaftEntryId {
         RaftEntryId::new(LeaderId { term: p.term, node_id: p.leader }, p.index)
     }
 }
@@ -89,13 +89,13 @@ impl TryFrom<EncodedMembership> for Membership {
 /// A membership and the position of its log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct LoggedMembership {
-    at: Option<LogPosition>,
+    at: Option<RaftPosition>,
     members: EncodedMembership,
 }
 
 impl From<&StoredMembership> for LoggedMembership {
     fn from(m: &StoredMembership) -> LoggedMembership {
-        LoggedMembership { at: m.log_id().map(LogPosition::from), members: m.membership().into() }
+        LoggedMembership { at: m.log_id().map(RaftPosition::from), members: m.membership().into() }
     }
 }
 
@@ -125,7 +125,7 @@ pub(super) fn encode_entry(entry: &Entry) -> Result<Bytes> {
             (MEMBERSHIP, codec::encode(EnvelopeKind::Meta, &EncodedMembership::from(m))?.into())
         }
     };
-    let at = LogPosition::from(entry.log_id);
+    let at = RaftPosition::from(entry.log_id);
     let mut out = BytesMut::with_capacity(RECORD_HEADER + body.len());
     out.put_u8(kind);
     out.put_u64_le(at.index);
@@ -136,12 +136,12 @@ pub(super) fn encode_entry(entry: &Entry) -> Result<Bytes> {
 }
 
 /// Decodes only the log position of an entry record.
-pub(super) fn decode_position(record: &[u8]) -> Result<LogPosition> {
+pub(super) fn decode_position(record: &[u8]) -> Result<RaftPosition> {
     let word =
         |at: usize| record.get(at..at + 8).and_then(|b| b.try_into().ok()).map(u64::from_le_bytes);
     match (record.first(), word(1), word(9), word(17)) {
         (Some(&(BLANK | COMMAND | MEMBERSHIP)), Some(index), Some(term), Some(leader)) => {
-            Ok(LogPosition { term, leader, index })
+            Ok(RaftPosition { term, leader, index })
         }
         _ => Err(Error::new(Status::DataCorrupt, "not a log entry record")),
     }
@@ -184,7 +184,7 @@ mod tests {
             BTreeMap::from([(5, member.clone()), (6, member)]),
         )
         .unwrap();
-        let at = RaftEntryId::from(LogPosition { term: 3, leader: 9, index: 12 });
+        let at = RaftEntryId::from(RaftPosition { term: 3, leader: 9, index: 12 });
         for payload in [
             EntryPayload::Blank,
             EntryPayload::Normal(RaftCommand::new(Bytes::from_static(b"x"))),
@@ -194,7 +194,7 @@ mod tests {
             let bytes = encode_entry(&before).unwrap();
             assert_eq!(
                 decode_position(&bytes).unwrap(),
-                LogPosition { term: 3, leader: 9, index: 12 }
+                RaftPosition { term: 3, leader: 9, index: 12 }
             );
             assert_eq!(decode_entry(&bytes).unwrap(), before);
         }

@@ -20,7 +20,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 
 use super::core::{MemberCore, RaftRole};
-use super::encoding::{LogPosition, StoredVote};
+use super::encoding::{RaftPosition, StoredVote};
 use super::errors::fatal;
 use super::types::MemberIdentity;
 use super::wire::{MessageLane, PeerRequest, PeerResponse};
@@ -62,7 +62,7 @@ async fn dead_leader(core: &MemberCore) -> Option<MemberIdentity> {
 pub(super) async fn confirms_leader_exit(
     core: &MemberCore,
     ballot: StoredVote,
-    last: Option<LogPosition>,
+    last: Option<RaftPosition>,
 ) -> Result<bool> {
     let vote = core.raft()?.server_metrics().borrow_watched().vote;
     Ok(StoredVote::from(&vote) == ballot

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::encoding::{self, LogPosition, STATE, StoredVote};
+use super::encoding::{self, RaftPosition, STATE, StoredVote};
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::{Error, Result, Status};
 use crate::store::LogStore;
@@ -28,9 +28,9 @@ const CACHE_BYTES: usize = 12 << 20;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct StoredRaftState {
     pub vote: Option<StoredVote>,
-    pub committed: Option<LogPosition>,
+    pub committed: Option<RaftPosition>,
     /// The last entry purged from the log. It and all earlier entries exist only in the snapshot.
-    pub purged: Option<LogPosition>,
+    pub purged: Option<RaftPosition>,
     /// Index after the last entry.
     pub end: u64,
 }
@@ -146,17 +146,17 @@ impl JournalIndex {
     }
 
     /// Position of the last entry, even if that entry is purged.
-    pub fn last(&self) -> Option<LogPosition> {
+    pub fn last(&self) -> Option<RaftPosition> {
         match self.entries.back() {
             Some(entry) => {
-                Some(LogPosition { term: entry.term, leader: entry.leader, index: self.end() - 1 })
+                Some(RaftPosition { term: entry.term, leader: entry.leader, index: self.end() - 1 })
             }
             None => self.raft_state.purged,
         }
     }
 
     /// Appends an entry, which must directly follow the last one.
-    pub fn push(&mut self, position: LogPosition, record: Bytes) -> Result<()> {
+    pub fn push(&mut self, position: RaftPosition, record: Bytes) -> Result<()> {
         if self.entries.is_empty() && self.raft_state.purged.is_none() {
             self.first = position.index;
         }
@@ -214,7 +214,7 @@ impl JournalIndex {
     }
 
     /// Drops the entries up to and including `upto`, which may be past the end of the log.
-    pub fn purge(&mut self, upto: LogPosition) {
+    pub fn purge(&mut self, upto: RaftPosition) {
         if self.raft_state.purged.is_none_or(|p| p.index < upto.index) {
             self.raft_state.purged = Some(upto);
         }
@@ -269,9 +269,9 @@ impl JournalIndex {
 #[cfg(test)]
 impl JournalIndex {
     /// Returns the position of the entry at `index`, if the log contains it.
-    pub fn position(&self, index: u64) -> Option<LogPosition> {
+    pub fn position(&self, index: u64) -> Option<RaftPosition> {
         let entry = self.entries.get(index.checked_sub(self.first)? as usize)?;
-        Some(LogPosition { term: entry.term, leader: entry.leader, index })
+        Some(RaftPosition { term: entry.term, leader: entry.leader, index })
     }
 
     /// Index of the first entry.
@@ -294,8 +294,8 @@ mod tests {
     use super::*;
     use openraft::EntryPayload;
 
-    fn entry(index: u64) -> (LogPosition, Bytes) {
-        let position = LogPosition { term: 1, leader: 2, index };
+    fn entry(index: u64) -> (RaftPosition, Bytes) {
+        let position = RaftPosition { term: 1, leader: 2, index };
         let payload =
             EntryPayload::Normal(RaftCommand::new(Bytes::from(index.to_le_bytes().to_vec())));
         (position, encoding::encode_entry(&Entry { log_id: position.into(), payload }).unwrap())
@@ -373,7 +373,7 @@ mod tests {
     fn evicted_entries_remain_in_the_log() {
         let mut index = JournalIndex::load(&MemoryLog::default()).unwrap();
         for i in 0..5 {
-            let position = LogPosition { term: 1, leader: 2, index: i };
+            let position = RaftPosition { term: 1, leader: 2, index: i };
             index.push(position, Bytes::from(vec![0; CACHE_BYTES / 2])).unwrap();
         }
         assert!(index.cached_bytes() <= CACHE_BYTES);

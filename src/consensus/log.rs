@@ -30,7 +30,7 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
 use super::disk_space::DiskSpace;
-use super::encoding::{self, LogPosition, StoredVote};
+use super::encoding::{self, RaftPosition, StoredVote};
 use super::journal::{JournalIndex, RecordLocation};
 use super::types::{Entry, RaftEntryId, TypeConfig, Vote};
 use crate::base::sync::lock;
@@ -54,7 +54,7 @@ const GROUP_COMMIT_MAX: usize = 4096;
 /// Upper bound on the store's framing overhead per record, in bytes.
 const RECORD_OVERHEAD: usize = 64;
 
-type WriteCallback = Box<dyn FnOnce(&Result<()>) + Send>;
+type FlushCallback = Box<dyn FnOnce(&Result<()>) + Send>;
 type ReadCallback = Box<dyn FnOnce(Result<Vec<Bytes>>) + Send>;
 
 enum LogJob {
@@ -63,14 +63,14 @@ enum LogJob {
     Write {
         records: Vec<Bytes>,
         purge: Option<u64>,
-        callback: WriteCallback,
+        callback: FlushCallback,
     },
     Read {
         numbers: Vec<u64>,
         callback: ReadCallback,
     },
     Close {
-        callback: WriteCallback,
+        callback: FlushCallback,
     },
 }
 
@@ -155,13 +155,13 @@ impl RaftLog {
     }
 
     /// Returns the positions of the last entry and of the last entry known to be committed.
-    pub fn ends(&self) -> (Option<LogPosition>, Option<LogPosition>) {
+    pub fn ends(&self) -> (Option<RaftPosition>, Option<RaftPosition>) {
         let inner = self.lock();
         (inner.index.last(), inner.index.raft_state.committed)
     }
 
     /// Returns the position of the last purged entry.
-    pub fn purged(&self) -> Option<LogPosition> {
+    pub fn purged(&self) -> Option<RaftPosition> {
         self.lock().index.raft_state.purged
     }
 
@@ -232,7 +232,7 @@ impl RaftLog {
         &self,
         purge: bool,
         change: impl FnOnce(&mut JournalIndex),
-        callback: WriteCallback,
+        callback: FlushCallback,
     ) -> io::Result<()> {
         let mut inner = self.lock();
         change(&mut inner.index);
@@ -326,7 +326,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         );
         // Persisted lazily, with the next state record (see `STATE_RECORD_INTERVAL`). After a
         // restart the member learns the current commit index from the leader.
-        self.lock().index.raft_state.committed = committed.map(LogPosition::from);
+        self.lock().index.raft_state.committed = committed.map(RaftPosition::from);
         Ok(())
     }
 
@@ -351,7 +351,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             inner.entries_since_state_record = 0;
             records.push(inner.index.state_record().map_err(|e| to_io(&e))?.0);
         }
-        let on_written: WriteCallback =
+        let on_written: FlushCallback =
             Box::new(move |result| callback.io_completed(result.clone().map_err(|e| to_io(&e))));
         #[cfg(test)]
         let on_written = inspection::delay_callback(inner.sync_time, on_written);
@@ -462,7 +462,7 @@ impl LogWriterState {
     fn flush(
         &mut self,
         records: &mut Vec<Bytes>,
-        callbacks: &mut Vec<WriteCallback>,
+        callbacks: &mut Vec<FlushCallback>,
         purge: &mut Option<u64>,
     ) {
         if callbacks.is_empty() {

@@ -13,7 +13,7 @@ use super::super::journal::{JournalIndex, StoredRaftState};
 use super::super::node::ConsensusHandle;
 use super::super::runtime::spawn;
 use super::super::snapshot;
-use super::{LogWriter, RaftLog, Result, WriteCallback};
+use super::{FlushCallback, LogWriter, RaftLog, Result};
 use crate::base::codec::{self, EnvelopeKind};
 use crate::store::{LogStore, StateStore};
 
@@ -51,7 +51,7 @@ impl RaftLog {
 }
 
 /// Wraps `callback` so that it runs after `delay`.
-pub(super) fn delay_callback(delay: Duration, callback: WriteCallback) -> WriteCallback {
+pub(super) fn delay_callback(delay: Duration, callback: FlushCallback) -> FlushCallback {
     if delay.is_zero() {
         return callback;
     }
@@ -73,7 +73,7 @@ pub(crate) struct ObservedPosition {
 }
 
 impl ObservedPosition {
-    pub(in super::super) fn of(p: encoding::LogPosition) -> ObservedPosition {
+    pub(in super::super) fn of(p: encoding::RaftPosition) -> ObservedPosition {
         ObservedPosition { term: p.term, leader: p.leader, index: p.index }
     }
 }

@@ -15,7 +15,7 @@ use super::change_tracker::ClusterChangeTracker;
 use super::core::{MemberCore, RaftRole};
 use super::disk_space::DiskSpace;
 use super::election;
-use super::encoding::LogPosition;
+use super::encoding::RaftPosition;
 use super::errors::{error_for_callers, fatal, unavailable};
 use super::log::RaftLog;
 use super::members;
@@ -152,7 +152,7 @@ impl RunningMember {
                 applied_at: now(),
             },
         };
-        let end = |last: Option<LogPosition>| last.map_or(0, |last| last.index + 1);
+        let end = |last: Option<RaftPosition>| last.map_or(0, |last| last.index + 1);
         let (state_end, log_start) = (end(applied.state.applied), end(log.purged()));
         if state_end < log_start {
             return Err(Error::new(

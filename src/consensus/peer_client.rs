@@ -17,7 +17,7 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
 use super::commit_demand::CoalescedCommits;
 use super::core::MemberCore;
-use super::encoding::{self, LogPosition, StoredVote};
+use super::encoding::{self, RaftPosition, StoredVote};
 use super::runtime::now;
 use super::snapshot::{RaftSnapshot, SnapshotContent, parts};
 use super::types::{MemberIdentity, RaftEntryId, TypeConfig, Vote};
@@ -100,8 +100,8 @@ impl PeerClient {
             .map_err(|e| rpc_error(&e))?;
         let request = PeerRequest::Append {
             ballot: (&rpc.vote).into(),
-            prev: rpc.prev_log_id.map(LogPosition::from),
-            commit: rpc.leader_commit.map(LogPosition::from),
+            prev: rpc.prev_log_id.map(RaftPosition::from),
+            commit: rpc.leader_commit.map(RaftPosition::from),
         };
         let (links, raft_id) = (&self.core.links, raft_id_of(self.to.disk_id));
         let timeout = match self.lane {
@@ -137,7 +137,7 @@ impl PeerClient {
         &self,
         rpc: VoteRequest<TypeConfig>,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        let last = rpc.last_log_id.map(LogPosition::from);
+        let last = rpc.last_log_id.map(RaftPosition::from);
         let request = PeerRequest::Vote {
             ballot: (&rpc.vote).into(),
             last,
@@ -312,7 +312,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let request = PeerRequest::TransferLeader {
             ballot: rpc.from_leader().into(),
             to: *rpc.to_node_id(),
-            last: rpc.last_log_id().map(|l| LogPosition::from(*l)),
+            last: rpc.last_log_id().map(|l| RaftPosition::from(*l)),
         };
         match self
             .send_request(MessageLane::Control, &request, &[], option.hard_ttl())

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::change::ReplicatedState;
 use super::disk_space::DiskSpace;
-use super::encoding::{LogPosition, LoggedMembership};
+use super::encoding::{LoggedMembership, RaftPosition};
 use super::log::RaftLog;
 use super::snapshot;
 use super::types::{MemberIdentity, Membership, RaftEntryId, StoredMembership};
@@ -45,7 +45,7 @@ pub struct Survivor {
     state: ReplicatedState,
     /// The latest membership in the log, committed or not.
     membership: StoredMembership,
-    last: LogPosition,
+    last: RaftPosition,
     /// Index after the last entry known to be committed.
     committed_end: u64,
     disk_id: u128,
@@ -89,7 +89,7 @@ impl Survivor {
             Some((header, state)) => (state, header.membership.try_into()?),
             None => (ReplicatedState::new(Params::default()), StoredMembership::default()),
         };
-        let end = |at: Option<LogPosition>| at.map_or(0, |at| at.index + 1);
+        let end = |at: Option<RaftPosition>| at.map_or(0, |at| at.index + 1);
         let committed_end = end(committed).max(end(state.applied));
         if let Some(last) = last {
             snapshot::replay(&mut state, &log, last.index, &mut |members| membership = members)?;

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::admission;
 use super::core::{MemberCore, RaftRole};
-use super::encoding::{self, LogPosition};
+use super::encoding::{self, RaftPosition};
 use super::errors::{error_for_peers, fatal, unavailable, undecodable};
 use super::fast_failover;
 use super::levels;
@@ -129,7 +129,7 @@ async fn handle_request(
     Ok(match request {
         PeerRequest::Append { ballot, prev, commit } => {
             let entries = records.iter().map(encoding::decode_entry).collect::<Result<Vec<_>>>()?;
-            let last = entries.last().map(|entry| LogPosition::from(entry.log_id)).or(prev);
+            let last = entries.last().map(|entry| RaftPosition::from(entry.log_id)).or(prev);
             let rpc = AppendEntriesRequest {
                 vote: ballot.into(),
                 prev_log_id: prev.map(RaftEntryId::from),
@@ -144,7 +144,7 @@ async fn handle_request(
                 AppendEntriesResponse::Success if core.needs_commits() => PeerResponse::Appended,
                 AppendEntriesResponse::Success => PeerResponse::AppendedUpTo(last),
                 AppendEntriesResponse::PartialSuccess(upto) => {
-                    PeerResponse::AppendedUpTo(upto.map(LogPosition::from))
+                    PeerResponse::AppendedUpTo(upto.map(RaftPosition::from))
                 }
                 AppendEntriesResponse::Conflict => PeerResponse::Conflict,
                 AppendEntriesResponse::HigherVote(vote) => PeerResponse::HigherVote((&vote).into()),
@@ -184,7 +184,7 @@ async fn handle_request(
             let VoteResponse { vote, vote_granted: granted, last_log_id } = voted.map_err(fatal)?;
             PeerResponse::Voted {
                 ballot: (&vote).into(),
-                last: last_log_id.map(LogPosition::from),
+                last: last_log_id.map(RaftPosition::from),
                 granted,
             }
         }
@@ -200,8 +200,8 @@ async fn handle_request(
                 }
                 Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
                     PeerResponse::NotFlushed {
-                        expected: expected.map(LogPosition::from),
-                        actual: actual.map(LogPosition::from),
+                        expected: expected.map(RaftPosition::from),
+                        actual: actual.map(RaftPosition::from),
                     }
                 }
             }

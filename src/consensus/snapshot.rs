@@ -12,7 +12,7 @@ use openraft::{EntryPayload, SnapshotMeta as Meta};
 use tokio::sync::{mpsc, oneshot};
 
 use super::change::ReplicatedState;
-use super::encoding::{self, LogPosition, LoggedMembership};
+use super::encoding::{self, LoggedMembership, RaftPosition};
 use super::log::RaftLog;
 use super::roster::Roster;
 use super::runtime::now;
@@ -34,7 +34,7 @@ const BUFFERED_PARTS: usize = 4;
 /// First part of a snapshot. The ledger's parts follow.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) struct ClusterSnapshotHeader {
-    pub last: LogPosition,
+    pub last: RaftPosition,
     pub membership: LoggedMembership,
     pub roster: Roster,
 }
@@ -251,7 +251,7 @@ pub(super) fn rebuild(
     base: &dyn StateStore,
     log: &RaftLog,
     params: Params,
-    upto: LogPosition,
+    upto: RaftPosition,
     membership: &StoredMembership,
     saving: &Mutex<()>,
 ) -> Result<Option<(ClusterSnapshotHeader, u64)>> {

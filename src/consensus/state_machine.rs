@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::change::ReplicatedState;
 use super::disk_space::DiskSpace;
-use super::encoding::{LogPosition, LoggedMembership};
+use super::encoding::{LoggedMembership, RaftPosition};
 use super::log::RaftLog;
 use super::runtime::now;
 use super::snapshot::{
@@ -153,7 +153,7 @@ impl LedgerStateMachine {
 
     /// Returns the number of events that the entry produced.
     fn apply_one(&mut self, (entry, responder): EntryResponder<TypeConfig>) -> Result<usize> {
-        let at = LogPosition::from(entry.log_id);
+        let at = RaftPosition::from(entry.log_id);
         #[cfg(test)]
         super::simulated::on_apply(&entry);
         let mut outcomes = Vec::new();
@@ -314,7 +314,7 @@ fn stored_snapshot(
 /// Builds a snapshot of the state that was applied when openraft requested the builder.
 pub(super) struct LedgerSnapshotBuilder {
     shared: StateMachineContext,
-    upto: Option<LogPosition>,
+    upto: Option<RaftPosition>,
     membership: StoredMembership,
     params: crate::ledger::Params,
 }

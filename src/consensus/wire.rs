@@ -7,7 +7,7 @@
 
 use bytes::{Buf, Bytes};
 
-use super::encoding::{LogPosition, StoredVote};
+use super::encoding::{RaftPosition, StoredVote};
 use super::roster::NodeInstance;
 use super::types::MemberIdentity;
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
@@ -63,22 +63,22 @@ pub(super) enum PeerRequest {
     /// AppendEntries, or a heartbeat if there are no entries. The entry records follow the message.
     Append {
         ballot: StoredVote,
-        prev: Option<LogPosition>,
-        commit: Option<LogPosition>,
+        prev: Option<RaftPosition>,
+        commit: Option<RaftPosition>,
     },
     /// RequestVote. `transfer` bypasses the leader lease, and `pre` makes it a pre-vote. With both
     /// set, it queries whether the process of the leader of `ballot` has exited; see
     /// [`super::fast_failover`].
     Vote {
         ballot: StoredVote,
-        last: Option<LogPosition>,
+        last: Option<RaftPosition>,
         transfer: bool,
         pre: bool,
     },
     TransferLeader {
         ballot: StoredVote,
         to: u64,
-        last: Option<LogPosition>,
+        last: Option<RaftPosition>,
     },
     SnapshotBegin {
         id: u64,
@@ -137,12 +137,12 @@ pub(super) enum PeerResponse {
     Appended,
     /// The entries are persisted up to this position. If that covers the whole request, commit
     /// updates to the follower may be deferred.
-    AppendedUpTo(Option<LogPosition>),
+    AppendedUpTo(Option<RaftPosition>),
     Conflict,
     HigherVote(StoredVote),
     Voted {
         ballot: StoredVote,
-        last: Option<LogPosition>,
+        last: Option<RaftPosition>,
         granted: bool,
     },
     LeaderTransferred,
@@ -151,8 +151,8 @@ pub(super) enum PeerResponse {
         actual: StoredVote,
     },
     NotFlushed {
-        expected: Option<LogPosition>,
-        actual: Option<LogPosition>,
+        expected: Option<RaftPosition>,
+        actual: Option<RaftPosition>,
     },
     Installed(StoredVote),
     Operations(Vec<OpResult>),
@@ -297,7 +297,7 @@ pub(crate) fn sample_messages() -> Vec<Vec<u8>> {
     let operation =
         Request { session: crate::base::SessionId(1), seq: 4, op: crate::ledger::Op::RenewSession };
     let requests = [
-        PeerRequest::Append { ballot, prev: Some(LogPosition::default()), commit: None },
+        PeerRequest::Append { ballot, prev: Some(RaftPosition::default()), commit: None },
         PeerRequest::Vote { ballot, last: None, transfer: false, pre: true },
         PeerRequest::SnapshotPart { id: 1, number: 2, bytes: vec![1, 2, 3] },
         PeerRequest::Operations { ops: vec![operation], timeout_ms: 500, early: vec![false] },
@@ -337,7 +337,7 @@ mod tests {
         let request = PeerRequest::Append {
             ballot: StoredVote { term: 1, node: 2, elected: true },
             prev: None,
-            commit: Some(LogPosition::default()),
+            commit: Some(RaftPosition::default()),
         };
         let records = vec![Bytes::from_static(b"one"), Bytes::new(), Bytes::from_static(b"three")];
         let bytes = encode_request(&sender(), &request, &records).unwrap();

@@ -164,10 +164,28 @@ pub struct Permit(RawPermit);
 unsafe impl Send for Permit {}
 
 impl Permit {
+    /// Takes over a permit from C.
+    ///
+    /// # Safety
+    /// `raw` must be a released permit, or one that a gate has issued and nothing else releases.
+    pub unsafe fn from_raw(raw: RawPermit) -> Permit {
+        Permit(raw)
+    }
+
+    /// Passes the permit to C, which must release it.
+    pub fn into_raw(mut self) -> RawPermit {
+        std::mem::take(&mut self.0)
+    }
+
     /// Returns the epoch to store with the write. It is 0 if the write was admitted without a
     /// lease: under an unsafe option, as a replicated write, or as an empty batch.
     pub fn epoch(&self) -> u64 {
         self.0.epoch
+    }
+
+    /// Returns the gate that issued the permit.
+    pub fn gate(&self) -> Option<GateRef> {
+        self.0.cell()
     }
 
     /// Returns the verdict the write would get if it completed now. Call this immediately before

@@ -57,6 +57,8 @@ pub enum RouteDenial {
     Frozen,
     /// The shard does not exist, or its placement is not known yet.
     Unknown,
+    /// A write to all shards of a group is not possible while one of them is migrating.
+    Migrating,
 }
 
 impl RouteDenial {
@@ -67,6 +69,7 @@ impl RouteDenial {
             RouteDenial::Away => 32,
             RouteDenial::Frozen => 33,
             RouteDenial::Unknown => 34,
+            RouteDenial::Migrating => 35,
         }
     }
 
@@ -77,6 +80,7 @@ impl RouteDenial {
             RouteDenial::Away => "away",
             RouteDenial::Frozen => "frozen",
             RouteDenial::Unknown => "unknown_shard",
+            RouteDenial::Migrating => "migrating",
         }
     }
 }
@@ -186,6 +190,15 @@ impl RouteRef {
         }
     }
 
+    /// Returns the gate of `shard`, whether or not it is open. A permit of that gate that was taken
+    /// before this call covers the shard.
+    ///
+    /// # Errors
+    /// The reason why the routing entry rejects writes.
+    pub fn gate(self, shard: u32) -> std::result::Result<GateRef, RouteDenial> {
+        self.decode(self.entry(shard).ok_or(RouteDenial::Unknown)?.load(Acquire))
+    }
+
     /// Returns a stamp if this process currently owns `shard` and may serve reads. Call it before
     /// and after a read: equal stamps prove ownership throughout the read.
     ///
@@ -225,8 +238,7 @@ impl RoutePermit {
     /// # Errors
     /// Same as [`RouteRef::enter`]; [`RouteDenial::Away`] if the shard belongs to another group.
     pub fn extend(&self, shard: u32) -> std::result::Result<(), RouteDenial> {
-        let word = self.routes.entry(shard).ok_or(RouteDenial::Unknown)?.load(Acquire);
-        if self.routes.decode(word)? == self.gate { Ok(()) } else { Err(RouteDenial::Away) }
+        if self.routes.gate(shard)? == self.gate { Ok(()) } else { Err(RouteDenial::Away) }
     }
 
     /// Converts to a plain gate permit, which covers the same shards but cannot be extended.

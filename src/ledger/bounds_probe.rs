@@ -17,8 +17,9 @@ use super::gates::{GateOp, SWITCHOVER_FAILURE_MAX, SwitchoverResult};
 use super::gossip::{GOSSIP_ADDRESS_MAX, GossipOp, GossipSecret};
 use super::issued_leases::{IssuedLeaseOp, RequiredLock};
 use super::routes::{
-    COMMAND_NODES_MAX, GROUP_NAME_MAX, GroupSpec, MISSING_MAX, NODE_LABELS_MAX, NODE_TEXT_MAX,
-    NOTE_MAX, PrimaryOp, RANGES_MAX, REPLICAS_MAX, RetainedData, RouteCommand, RouteOp, ShardRange,
+    CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, CallbackError, GROUP_NAME_MAX, GroupChange, GroupSpec,
+    NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, NodeSpec, PositionReport, PrimaryOp, RANGES_MAX,
+    REPLICAS_MAX, REPORTS_MAX, ReplicaPosition, RouteCommand, RouteOp, ShardRange,
 };
 use super::schedules::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, NAME_MAX, OrchOp, PARAMS_MAX, RunScope, Schedule,
@@ -154,16 +155,18 @@ pub(super) fn routes(op: RouteOp) -> Op {
     Op::Component(ComponentOp::Routes(op))
 }
 
-pub(super) fn join_routes(address: String, labels: BTreeMap<String, String>) -> RouteOp {
-    RouteOp::Join {
-        address,
-        labels,
-        weight: 1,
-        max_groups: 0,
-        process: 1,
-        seen_rev: 0,
-        data: RetainedData::AllExcept(vec![]),
-    }
+pub(super) fn join_routes(spec: NodeSpec) -> Op {
+    routes(RouteOp::Join { spec, exited: 0 })
+}
+
+fn join_with_error(error: CallbackError) -> Op {
+    join_routes(NodeSpec { errors: vec![error], ..NodeSpec::default() })
+}
+
+pub(super) fn position_reports(count: usize) -> Op {
+    let position = ReplicaPosition::Empty;
+    let report = PositionReport { group: 1, position, detached_in: None, has_regressed: false };
+    routes(RouteOp::Report { process: 0, seq: 1, seen_rev: 0, reports: vec![report; count] })
 }
 
 pub(super) fn route_command(command: RouteCommand) -> Op {
@@ -294,32 +297,100 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "address",
         max: NODE_TEXT_MAX,
-        op: |n| routes(join_routes(text(n), BTreeMap::new())),
+        op: |n| join_routes(NodeSpec { address: text(n), ..NodeSpec::default() }),
     },
     BoundedField {
         name: "labels",
         max: NODE_LABELS_MAX,
         op: |n| {
             let labels = names(n).map(|name| (name, String::new())).collect();
-            routes(join_routes(String::new(), labels))
+            join_routes(NodeSpec { labels, ..NodeSpec::default() })
         },
     },
     BoundedField {
         name: "labels",
         max: NODE_TEXT_MAX,
-        op: |n| routes(join_routes(String::new(), [(text(n), text(n))].into())),
-    },
-    BoundedField {
-        name: "missing groups",
-        max: MISSING_MAX,
         op: |n| {
-            let mut join = join_routes(String::new(), BTreeMap::new());
-            if let RouteOp::Join { data, .. } = &mut join {
-                *data = RetainedData::AllExcept((0..n as u32).collect());
-            }
-            routes(join)
+            join_routes(NodeSpec { labels: [(text(n), text(n))].into(), ..NodeSpec::default() })
         },
     },
+    BoundedField {
+        name: "group",
+        max: GROUP_NAME_MAX,
+        op: |n| join_routes(NodeSpec { only_group: text(n), ..NodeSpec::default() }),
+    },
+    BoundedField {
+        name: "errors",
+        max: CALLBACK_ERRORS_MAX,
+        op: |n| {
+            join_routes(NodeSpec {
+                errors: vec![CallbackError::default(); n],
+                ..NodeSpec::default()
+            })
+        },
+    },
+    BoundedField {
+        name: "errors",
+        max: NOTE_MAX,
+        op: |n| join_with_error(CallbackError { callback: text(n), ..CallbackError::default() }),
+    },
+    BoundedField {
+        name: "errors",
+        max: NOTE_MAX,
+        op: |n| join_with_error(CallbackError { group: text(n), ..CallbackError::default() }),
+    },
+    BoundedField {
+        name: "errors",
+        max: NOTE_MAX,
+        op: |n| join_with_error(CallbackError { message: text(n), ..CallbackError::default() }),
+    },
+    BoundedField { name: "group", max: GROUP_NAME_MAX, op: |n| routes(RouteOp::Dropped(text(n))) },
+    BoundedField {
+        name: "primary",
+        max: NODE_ID_MAX,
+        op: |n| {
+            route_command(RouteCommand::CreateGroup(GroupSpec {
+                primary: text(n),
+                ..GroupSpec::default()
+            }))
+        },
+    },
+    BoundedField {
+        name: "group",
+        max: NODE_ID_MAX,
+        op: |n| {
+            route_command(RouteCommand::AlterGroup(GroupChange {
+                group: text(n),
+                ..GroupChange::default()
+            }))
+        },
+    },
+    BoundedField {
+        name: "note",
+        max: NOTE_MAX,
+        op: |n| primary_op(PrimaryOp::CancelSwitchover(text(n))),
+    },
+    BoundedField {
+        name: "node",
+        max: NODE_ID_MAX,
+        op: |n| primary_op(PrimaryOp::RequestSwitchover(text(n))),
+    },
+    BoundedField {
+        name: "node",
+        max: NODE_ID_MAX,
+        op: |n| primary_op(PrimaryOp::Admit { node: text(n), rev: 0 }),
+    },
+    BoundedField {
+        name: "holders",
+        max: REPLICAS_MAX,
+        op: |n| primary_op(PrimaryOp::ConfirmMembership { holders: names(n).collect(), rev: 0 }),
+    },
+    BoundedField {
+        name: "holders",
+        max: NODE_ID_MAX,
+        op: |n| primary_op(PrimaryOp::ConfirmMembership { holders: vec![text(n)], rev: 0 }),
+    },
+    BoundedField { name: "reports", max: REPORTS_MAX, op: position_reports },
     BoundedField {
         name: "gossip",
         max: GOSSIP_ADDRESS_MAX,
@@ -406,7 +477,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "note",
         max: NOTE_MAX,
-        op: |n| primary_op(PrimaryOp::Progress { id: 1, bytes: 0, total: 0, note: text(n) }),
+        op: |n| primary_op(PrimaryOp::Progress { id: 1, copied: 0, total: 0, note: text(n) }),
     },
     BoundedField {
         name: "node",

@@ -123,8 +123,8 @@ pub trait Component: Send {
     where
         Self: Sized;
 
-    /// Returns whether a session may be granted a lock, and with what priority. Called only for
-    /// reserved keys; see [`Key::is_reserved`].
+    /// Returns whether a session may be granted a lock. Called only for reserved keys; see
+    /// [`Key::is_reserved`].
     fn eligibility(&self, _lock: &Key, _session: SessionId) -> Eligibility {
         Eligibility::Unrestricted
     }
@@ -163,9 +163,8 @@ pub trait Component: Send {
 pub enum Eligibility {
     /// The normal granting rules apply.
     Unrestricted,
-    /// The session is eligible. The waiter with the lowest rank is granted the lock, regardless of
-    /// arrival order.
-    Rank(u32),
+    /// The session is the only one that may be granted the lock, regardless of arrival order.
+    Chosen,
     /// The session is not currently eligible, but may wait for the lock.
     Excluded,
 }

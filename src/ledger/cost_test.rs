@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use super::bounds_probe::{self as probe, SESSION};
 use super::catalog::{CatalogOp, CatalogQuery};
 use super::gossip::{GossipKeyOp, GossipOp, GossipSecret};
-use super::routes::{PrimaryOp, RouteCommand, RouteOp, RouteQuery};
+use super::routes::{NodeSpec, PrimaryOp, RouteCommand, RouteOp, RouteQuery};
 use super::schedules::{AttemptOutcome, OrchOp, OrchQuery, WindowStatus};
 use super::*;
 use crate::base::{Key, SessionId, Token, codec, work};
@@ -239,12 +239,16 @@ fn operations() -> Vec<CostRow<Op>> {
             Component(C::Acl(AclOp::Set("ops * admin".into())));
         Component(C::Claims(ClaimOp::Claim { .. })) => ScaledLedger::claim("job");
 
-        Component(C::Routes(RouteOp::Join { .. })) =>
-            probe::routes(probe::join_routes("h:1".into(), BTreeMap::new()));
+        Component(C::Routes(RouteOp::Join { .. })) => probe::join_routes(NodeSpec::default());
+        Component(C::Routes(RouteOp::Report { .. })) => probe::position_reports(1);
+        Component(C::Routes(RouteOp::OpenElection { .. })) =>
+            probe::routes(RouteOp::OpenElection { group: 1, round: 1 });
+        Component(C::Routes(RouteOp::Dropped(_))) => probe::routes(RouteOp::Dropped(text()));
+        Component(C::Routes(RouteOp::Leave(_))) => probe::routes(RouteOp::Leave(0));
         Component(C::Routes(RouteOp::Command { .. })) =>
             probe::route_command(RouteCommand::DefineShards(16));
         Component(C::Routes(RouteOp::Primary { .. })) =>
-            probe::primary_op(PrimaryOp::ClearSuccessor);
+            probe::primary_op(PrimaryOp::CancelSwitchover(text()));
         Component(C::Routes(RouteOp::Rebalance { .. })) => probe::routes(RouteOp::Rebalance {
             lock: f.granter.clone(), command: RouteCommand::Confirm, expected: 0,
         });
@@ -321,6 +325,8 @@ fn queries() -> Vec<CostRow<Query>> {
         Component(C::Routes(RouteQuery::Rejections(_))) =>
             Component(C::Routes(RouteQuery::Rejections(RouteCommand::Confirm)));
         Component(C::Routes(RouteQuery::Revision)) => Component(C::Routes(RouteQuery::Revision));
+        Component(C::Routes(RouteQuery::Progress(_))) =>
+            Component(C::Routes(RouteQuery::Progress(vec![1])));
         Component(C::Gossip(_)) => Component(C::Gossip(0));
 
         Component(C::Gates(GateQuery::Leases { .. })) =>

@@ -55,6 +55,8 @@ pub(super) struct NodeContext {
     pub(super) urgent_sessions: Mutex<BTreeSet<u64>>,
     /// Set while a shard host, the component that serves this node's shards, is running.
     pub(super) has_shard_host: AtomicBool,
+    /// The last version issued in a `RoutingChanged` event.
+    pub(super) routing_version: std::sync::atomic::AtomicU64,
     /// Set while the node is drained or closing. During that time, gates do not request their
     /// leases.
     pub(super) draining: AtomicBool,
@@ -110,6 +112,7 @@ impl NodeContext {
             workers: WorkerPool::unbounded("tenure-worker"),
             urgent_sessions: Mutex::default(),
             has_shard_host: AtomicBool::new(false),
+            routing_version: Default::default(),
             draining: AtomicBool::new(false),
             ops_listen_error: OnceLock::new(),
             shard_node_state: Mutex::default(),

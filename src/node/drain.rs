@@ -19,8 +19,9 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Result of [`Node::drain`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DrainReport {
-    /// One message for each gate that still has in-flight writes or a lease, and one if Raft
-    /// leadership could not be transferred. Empty if the drain is complete.
+    /// One message for each gate that still has in-flight writes or a lease, one for each group
+    /// whose primary is still this node, and one if Raft leadership could not be transferred. Empty
+    /// if the drain is complete.
     pub remaining: Vec<String>,
     /// Number of locks that the node's sessions still hold. Only the host can release them.
     pub locks: usize,
@@ -31,6 +32,9 @@ impl Node {
     /// waits for in-flight writes and releases its lease, so that successors need not wait for
     /// expiry. Raft leadership is then transferred to another member. No gate campaigns until
     /// [`Node::undrain`]. Concurrent calls are serialized.
+    ///
+    /// A replica group's primary switches over to a replica once that has caught up. If none does,
+    /// it keeps its lease and continues to admit writes.
     ///
     /// `timeout` limits the wait for in-flight writes. Call again to resume an incomplete drain.
     ///
@@ -58,6 +62,7 @@ impl Node {
             }
         };
         let mut remaining = core.gates.drain_all(context, &deadline);
+        remaining.extend(context.subsystems.drain_all(&deadline));
         if let Err(error) = self.resign_raft_leadership() {
             remaining.push(format!("Raft leadership: {}", error.message()));
         }

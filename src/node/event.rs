@@ -130,6 +130,12 @@ pub enum Event {
         /// The current step of a continuing migration, or why it was rolled back, with details.
         note: String,
     },
+    /// The routing of requests may have changed: a shard was fenced, unfenced or migrated, a group
+    /// changed its primary, or a group's gate on this node opened or closed. Retry held requests.
+    RoutingChanged {
+        /// The new routing version.
+        version: u64,
+    },
     /// The node is poisoned: every call except status and close now fails.
     Poisoned {
         /// Cause of the poisoning.

@@ -113,7 +113,9 @@ fn scope_of(event: &Event) -> EventScope {
 /// Returns an event's severity and text, or `None` if it is of no interest to operators.
 fn describe(event: &Event) -> Option<(&'static str, String)> {
     Some(match event {
-        Event::Lost { reason: LossReason::Closed, .. } | Event::AtRisk { .. } => return None,
+        Event::Lost { reason: LossReason::Closed, .. }
+        | Event::AtRisk { .. }
+        | Event::RoutingChanged { .. } => return None,
         Event::Lost { key, reason, .. } => {
             ("warning", format!("Lock {key} was lost: {}.", reason.as_str()))
         }

@@ -8,6 +8,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::engine::LedgerReader;
+use crate::ledger::routes::GROUP_LOCK_PREFIX;
 use crate::ledger::{
     ComponentQuery, ComponentResult, HistoryEntry, HistoryKind, HistoryPage, Query, QueryResult,
 };
@@ -25,7 +26,8 @@ pub struct LedgerEvent {
     /// Time of the event, in Unix ms. The ledger clock pauses while there is no quorum, so an event
     /// that preceded an outage appears later than it was.
     pub at_ms: u64,
-    /// `lock_lost`, `run_failed`, `switchover_requested`, `handed_over` or `switchover_failed`.
+    /// `lock_lost`, `run_failed`, `switchover_requested`, `handed_over`, `switchover_failed` or
+    /// `failover`.
     pub kind: &'static str,
     /// Name of the lock or of the schedule.
     pub name: String,
@@ -43,6 +45,16 @@ pub struct LedgerEvent {
     pub successor: String,
     /// Write downtime of a switchover, in microseconds. 0 for other events.
     pub downtime_us: u64,
+    /// For a failover, an upper bound on the acknowledged writes that were lost, as a time span in
+    /// ms. `None` if an unbounded loss was accepted, and for other events.
+    pub max_loss_ms: Option<u64>,
+}
+
+impl LedgerEvent {
+    /// Returns the name of the replica group, if the event is about a group's lease.
+    pub fn group(&self) -> Option<&str> {
+        std::str::from_utf8(self.name.as_bytes().strip_prefix(GROUP_LOCK_PREFIX)?).ok()
+    }
 }
 
 /// Result of [`Node::ledger_events`].
@@ -66,7 +78,7 @@ impl Node {
     }
 
     /// Like [`Node::ledger_events`], but reads from `ledger`.
-    pub(super) fn read_events(
+    pub(crate) fn read_events(
         &self,
         ledger: &impl LedgerReader,
         after: u64,
@@ -106,7 +118,12 @@ impl Node {
 
 fn convert_entry(entry: HistoryEntry, offset_ms: u64) -> LedgerEvent {
     let (mut downtime_us, mut reason) = (0, entry.event.note);
+    let mut max_loss_ms = None;
     let kind = match entry.event.kind {
+        HistoryKind::Failover { max_loss_ms: bound } => {
+            max_loss_ms = bound;
+            "failover"
+        }
         HistoryKind::LockLost(cause) => {
             reason = LossReason::from(cause).as_str().to_owned();
             "lock_lost"
@@ -130,5 +147,6 @@ fn convert_entry(entry: HistoryEntry, offset_ms: u64) -> LedgerEvent {
         more: entry.coalesced,
         successor: entry.event.successor,
         downtime_us,
+        max_loss_ms,
     }
 }

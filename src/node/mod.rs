@@ -104,8 +104,8 @@ pub use readiness::NotReady;
 pub(crate) use report::next_ticks;
 #[cfg(feature = "cluster")]
 pub use report::{
-    BusyLock, GroupOverview, LedgerOverview, MemberReportResult, MigrationOverview, NodeMetrics,
-    NodeReport, RouteOverview, ScheduleOverview,
+    BusyLock, GroupOverview, LedgerOverview, MemberReportResult, MigrationOverview,
+    NodeCallbackError, NodeMetrics, NodeReport, RouteOverview, ScheduleOverview,
 };
 pub use session::{AcquireId, Election, Grant, Leader, Leadership, Session};
 #[cfg(feature = "cluster")]

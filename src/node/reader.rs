@@ -1,18 +1,21 @@
 //! Ledger reads at a consistency level chosen by the caller.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Node;
-use super::report::{MigrationOverview, migration_overview};
-use super::table_feed::{TableUpdate, read_table};
-use crate::base::{Result, Token};
+use super::report::{MigrationOverview, NodeCallbackError, callback_errors, migration_overview};
+use super::shards::GroupStatus;
+use super::table_feed::{TableUpdate, read_progress, read_table};
+use crate::base::{Key, Result, Token};
 use crate::engine::{Engine, LedgerReader};
-use crate::ledger::routes::{RouteTable, group_lock_key};
-use crate::ledger::{Query, QueryResult};
+use crate::ledger::routes::{GROUP_LOCK_PREFIX, GroupRow, RouteTable, group_lock_key};
+use crate::ledger::{LockView, Query, QueryResult};
 use crate::shards::ReadLevel;
+
+/// Page size for scans of the group locks.
+const LOCK_PAGE_SIZE: usize = 1_000;
 
 /// Reads the ledger for one request. At levels weaker than [`ReadLevel::Strong`], reads use the
 /// local ledger replica. A client uses the replica of the member that it is connected to. A bounded
@@ -89,35 +92,43 @@ impl LevelReader<'_> {
         let (table, _) = self.routes()?;
         let contains =
             |first: u32, last: u32| shard.is_none_or(|shard| (first..=last).contains(&shard));
-        let mut primaries: BTreeMap<u32, Option<(String, Token)>> = BTreeMap::new();
+        let parts: Vec<_> =
+            table.ranges(0).filter(|(range, _)| contains(range.first, range.last)).collect();
+        let owners: BTreeSet<u32> = parts.iter().map(|(_, owner)| *owner).collect();
+        let primaries = read_primaries(self, owners.iter().filter_map(|n| table.groups.get(n)))?;
         let mut ranges = Vec::new();
-        for (shard_range, owner) in
-            table.ranges(0).filter(|(shard_range, _)| contains(shard_range.first, shard_range.last))
-        {
-            let mut range = RangeOverview {
-                first: shard_range.first,
-                last: shard_range.last,
-                ..Default::default()
-            };
+        for (part, owner) in parts {
+            let mut range =
+                RangeOverview { first: part.first, last: part.last, ..Default::default() };
             if let Some(group) = table.groups.get(&owner) {
-                range.group = group.name.clone();
-                range.replicas =
-                    group.replicas.iter().map(|replica| replica.node.clone()).collect();
-                if let Entry::Vacant(vacant) = primaries.entry(owner) {
-                    let lock = group_lock_key(&group.name)
-                        .map(|lease_key| self.lock(&lease_key))
-                        .transpose()?;
-                    let holder = lock.flatten().and_then(|lock| lock.holders.into_iter().next());
-                    vacant.insert(holder.map(|holder| (holder.name, holder.token)));
+                (range.group, range.replicas) = (group.name.clone(), group.members());
+                if primaries.contains(&owner) {
+                    range.primary = Some((group.primary.clone(), group.epoch));
+                    range.address = table.address(&group.primary).to_owned();
                 }
-                range.primary = primaries.get(&owner).cloned().flatten();
-            }
-            if let Some(node) = range.primary.as_ref().and_then(|(name, _)| table.nodes.get(name)) {
-                range.address = node.address.clone();
             }
             ranges.push(range);
         }
         Ok((table.settings.shards, ranges))
+    }
+
+    /// Returns the status of the groups whose names start with `prefix`, sorted by name.
+    ///
+    /// # Errors
+    /// Any engine error.
+    pub fn groups(&self, prefix: &[u8]) -> Result<Vec<GroupStatus>> {
+        let (table, _) = self.routes()?;
+        let groups = table.groups.values().filter(|g| g.name.as_bytes().starts_with(prefix));
+        let primaries = read_primaries(self, groups.clone())?;
+        read_groups(self, &table, groups.collect(), &primaries)
+    }
+
+    /// Returns the last error of each host callback on each node, those that persist first.
+    ///
+    /// # Errors
+    /// Any engine error.
+    pub fn callback_errors(&self) -> Result<Vec<NodeCallbackError>> {
+        Ok(callback_errors(&self.routes()?.0))
     }
 
     /// Returns the migrations in progress.
@@ -128,4 +139,50 @@ impl LevelReader<'_> {
         let (table, clock_ms) = self.routes()?;
         Ok(table.migrations.values().map(|row| migration_overview(&table, row, clock_ms)).collect())
     }
+}
+
+/// Returns the IDs of the groups that have a primary. Holding the group's lock is not enough: an
+/// elected replica holds it before its promotion, under an epoch that the table does not have yet.
+///
+/// # Errors
+/// Any engine error.
+pub(super) fn read_primaries<'a>(
+    ledger: &impl LedgerReader,
+    groups: impl Iterator<Item = &'a GroupRow>,
+) -> Result<BTreeSet<u32>> {
+    let serving: Vec<&GroupRow> = groups.filter(|group| group.serving().is_some()).collect();
+    let mut locks: BTreeMap<Key, LockView> = BTreeMap::new();
+    let mut has_more = serving.len() > 1;
+    while has_more {
+        let page = ledger.locks(GROUP_LOCK_PREFIX, locks.keys().next_back(), LOCK_PAGE_SIZE)?;
+        has_more = page.len() == LOCK_PAGE_SIZE;
+        locks.extend(page.into_iter().map(|lock| (lock.key.clone(), lock)));
+    }
+    let mut primaries = BTreeSet::new();
+    for group in serving {
+        let Some(key) = group_lock_key(&group.name) else { continue };
+        // A scan omits the locks that a client may not read. Reading such a lock fails instead, so
+        // that the group is not reported as having no primary.
+        let lock = locks.remove(&key).map_or_else(|| ledger.lock(&key), |lock| Ok(Some(lock)))?;
+        if lock.is_some_and(|lock| lock.holders.iter().any(|holder| holder.token == group.epoch)) {
+            primaries.insert(group.number);
+        }
+    }
+    Ok(primaries)
+}
+
+/// Returns the status of `groups`, sorted by name. `primaries` comes from [`read_primaries`].
+///
+/// # Errors
+/// Any engine error.
+pub(super) fn read_groups(
+    ledger: &impl LedgerReader,
+    table: &RouteTable,
+    mut groups: Vec<&GroupRow>,
+    primaries: &BTreeSet<u32>,
+) -> Result<Vec<GroupStatus>> {
+    groups.sort_by_key(|group| &group.name);
+    let page = read_progress(ledger, &Vec::from_iter(groups.iter().map(|group| group.number)))?;
+    let status = |g: &GroupRow| GroupStatus::new(table, g, primaries.contains(&g.number), &page);
+    Ok(groups.into_iter().map(status).collect())
 }

@@ -14,8 +14,9 @@ use super::core::NodeCore;
 use super::history::RecentEvent;
 use super::ledger_events::LedgerEvent;
 use super::options::{Contenders, contenders};
+use super::reader::{read_groups, read_primaries};
 use super::rpc::{self, NodeCall};
-use super::shards::format_ranges;
+use super::shards::{GroupStatus, format_ranges};
 use super::status::{self, NodeStatus};
 use super::table_feed::{TableUpdate, read_table};
 use crate::base::clock::NS_PER_MS;
@@ -26,7 +27,9 @@ use crate::client::MemberReport;
 use crate::consensus::MemberResponse;
 use crate::engine::{CallOrigin, ClusterEngine, LedgerReader, LocalLedger};
 use crate::ledger::catalog::CatalogHostRow;
-use crate::ledger::routes::{Migration, MigrationKind, RouteTable, group_lock_key};
+use crate::ledger::routes::{
+    CallbackError, GroupReplica, GroupRow, Migration, MigrationKind, RouteTable,
+};
 use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};
 use crate::ledger::{BusiestLocks, PAGE_MAX, Permission, Query, QueryResult};
 use crate::orchestrator::calendar::Calendar;
@@ -40,9 +43,11 @@ const OVERVIEW_RECORDS_MAX: u32 = 12;
 /// Maximum number of upcoming ticks (scheduled fire times) per schedule, in addition to the next
 /// one.
 const OVERVIEW_TICKS_MAX: usize = 48;
-/// Maximum number of shard groups in an overview. Also the largest shard count for which the
+/// Maximum number of groups in an overview's shard map. Also the largest shard count for which the
 /// overview lists the owner of each shard.
 const OVERVIEW_GROUPS_MAX: usize = 64;
+/// Maximum number of group statuses, and of callback errors, in an overview.
+const OVERVIEW_STATUSES_MAX: usize = 200;
 const DAY_MS: i64 = 86_400_000;
 
 /// One process's report for operators.
@@ -150,8 +155,10 @@ pub struct MigrationOverview {
     pub to: String,
     /// Current step: `copy`, `fence`, `cleanup`, `catch_up`, `replace` or `rollback`.
     pub step: &'static str,
-    /// Bytes copied so far, and the total as far as it is known.
-    pub bytes: (u64, u64),
+    /// Amount of existing data copied so far, in the host's own unit.
+    pub copied: u64,
+    /// Estimated total amount, in the same unit; 0 if unknown.
+    pub total: u64,
     /// Time since the migration was requested.
     pub age: Duration,
     /// Time since the last progress.
@@ -160,15 +167,31 @@ pub struct MigrationOverview {
     pub note: String,
 }
 
-/// Shards of the host's database, in a [`LedgerOverview`].
+/// The last error of a host callback on one node, in a [`RouteOverview`].
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct NodeCallbackError {
+    /// Name of the node.
+    pub node: String,
+    /// The error.
+    #[serde(flatten)]
+    pub error: CallbackError,
+}
+
+/// Replica groups and shards of the host's database, in a [`LedgerOverview`].
 #[derive(Clone, Debug, Default)]
 pub struct RouteOverview {
-    /// Number of shards.
+    /// Number of shards; 0 if none are defined.
     pub shards: u32,
     /// For each shard, the index of its owner in `groups`. Empty if there are more than 64 shards.
     pub owners: Vec<Option<usize>>,
     /// The first 64 groups.
     pub groups: Vec<GroupOverview>,
+    /// Total number of groups.
+    pub group_count: u64,
+    /// The status of up to 200 groups, sorted by name. The least healthy groups take precedence.
+    pub statuses: Vec<GroupStatus>,
+    /// Up to 200 callback errors, those that persist first.
+    pub callback_errors: Vec<NodeCallbackError>,
     /// Migrations in progress.
     pub migrations: Vec<MigrationOverview>,
 }
@@ -188,7 +211,7 @@ pub struct LedgerOverview {
     pub orchestrator: Option<OrchestratorStatus>,
     /// The first 200 schedules.
     pub schedules: Vec<ScheduleOverview>,
-    /// The shards; `None` if none are defined.
+    /// The groups and shards; `None` if they cannot be read.
     pub routes: Option<RouteOverview>,
     /// The ledger's event history, oldest first.
     pub events: Vec<LedgerEvent>,
@@ -303,13 +326,13 @@ impl Node {
             busiest: busiest.unwrap_or_default(),
             schedules: schedules.unwrap_or_default(),
             orchestrator,
-            routes: self.routes(&ledger).unwrap_or_default(),
+            routes: self.routes(&ledger).ok(),
             events: self.read_events(&ledger, 0).unwrap_or_default().events,
             hosts: super::catalog::read_hosts(&ledger).unwrap_or_default(),
         })
     }
 
-    fn routes(&self, ledger: &LocalLedger<'_>) -> Result<Option<RouteOverview>> {
+    fn routes(&self, ledger: &LocalLedger<'_>) -> Result<RouteOverview> {
         let mut table = lock(&self.0.operations.routes);
         let clock_ms = match read_table(ledger, table.rev, RouteTable::put)? {
             TableUpdate::Changes(page) => {
@@ -323,17 +346,17 @@ impl Node {
                 page.clock_ms
             }
         };
-        if table.settings.shards == 0 {
-            return Ok(None);
-        }
-        let primary = |group: &str| {
-            let read = ledger.0.lock_local(&group_lock_key(group)?).ok()?;
-            read.value?.holders.into_iter().next().map(|holder| holder.name)
-        };
+        let primaries = read_primaries(ledger, table.groups.values())?;
+        let has_primary = |group: &GroupRow| primaries.contains(&group.number);
+        let mut listed: Vec<&GroupRow> = table.groups.values().collect();
+        listed.sort_by_cached_key(|group| (has_primary(group), !needs_attention(group)));
+        listed.truncate(OVERVIEW_STATUSES_MAX);
+        let mut callback_errors = callback_errors(&table);
+        callback_errors.truncate(OVERVIEW_STATUSES_MAX);
         let groups = table.groups.values().take(OVERVIEW_GROUPS_MAX).map(|group| GroupOverview {
             name: group.name.clone(),
-            primary: primary(&group.name),
-            replicas: group.replicas.iter().map(|replica| replica.node.clone()).collect(),
+            primary: has_primary(group).then(|| group.primary.clone()),
+            replicas: group.members(),
             size: group.size,
             shards: table.owned(group.number),
         });
@@ -341,16 +364,19 @@ impl Node {
         let group_index =
             |owner: u32| table.groups.keys().take(OVERVIEW_GROUPS_MAX).position(|n| *n == owner);
         let listed_shards = if shards as usize <= OVERVIEW_GROUPS_MAX { 0..shards } else { 0..0 };
-        Ok(Some(RouteOverview {
+        Ok(RouteOverview {
             shards,
             owners: listed_shards.map(|shard| table.owner(shard).and_then(group_index)).collect(),
             groups: groups.collect(),
+            group_count: table.groups.len() as u64,
+            statuses: read_groups(ledger, &table, listed, &primaries)?,
+            callback_errors,
             migrations: table
                 .migrations
                 .values()
                 .map(|row| migration_overview(&table, row, clock_ms))
                 .collect(),
-        }))
+        })
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {
@@ -457,6 +483,26 @@ pub(crate) fn next_ticks(schedule: &Schedule, now_ms: i64) -> Vec<i64> {
     ticks.take(OVERVIEW_TICKS_MAX + 1).collect()
 }
 
+/// Returns whether a group is under-replicated or has an unsafe option enabled.
+fn needs_attention(group: &GroupRow) -> bool {
+    let is_current = |r: &&GroupReplica| r.session.0 != 0 && r.in_sync && r.is_proven();
+    group.replicas.iter().filter(is_current).count() < group.size as usize
+        || group.unclean_election
+        || group.trust_restarted_disks
+}
+
+/// Returns the callback errors of all nodes, those that persist first. This includes nodes without
+/// a group, which may be failing to delete the data of a former one.
+pub(super) fn callback_errors(table: &RouteTable) -> Vec<NodeCallbackError> {
+    let mut errors = Vec::new();
+    for node in table.nodes.values() {
+        let row = |error| NodeCallbackError { node: node.name.clone(), error };
+        errors.extend(node.spec.errors.iter().cloned().map(row));
+    }
+    errors.sort_by_key(|row| !row.error.is_failing);
+    errors
+}
+
 pub(super) fn migration_overview(
     table: &RouteTable,
     row: &Migration,
@@ -478,7 +524,8 @@ pub(super) fn migration_overview(
         from,
         to,
         step: row.step.as_str(),
-        bytes: (row.bytes, row.total),
+        copied: row.copied,
+        total: row.total,
         age: since(row.started_ms),
         idle: since(row.progress_ms),
         note: row.note.clone(),

@@ -19,6 +19,12 @@ pub(super) trait NodeSubsystem: Any + Send + Sync {
     /// Closes the subsystem, waiting up to `timeout` for its work to finish.
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()>;
 
+    /// Waits until the subsystem has transferred its responsibilities to other nodes, which it does
+    /// while the node is draining. Returns a message for each one that remains.
+    fn drain(&self, _deadline: &Deadline) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns the delays between scheduled fire times and the start of the corresponding runs on
     /// this node, or `None` if the subsystem executes no runs.
     fn start_lags(&self) -> Option<DurationSummary> {
@@ -55,6 +61,12 @@ impl SubsystemRegistry {
                 tracing::warn!(%node, %error, "cannot close a subsystem during node shutdown");
             }
         }
+    }
+
+    /// Calls [`NodeSubsystem::drain`] on every subsystem.
+    pub(super) fn drain_all(&self, deadline: &Deadline) -> Vec<String> {
+        let open = lock(&self.open).clone();
+        open.iter().filter_map(Weak::upgrade).flat_map(|open| open.drain(deadline)).collect()
     }
 
     /// Returns the [`NodeSubsystem::start_lags`] of the first subsystem that reports them.

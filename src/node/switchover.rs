@@ -232,8 +232,8 @@ impl Node {
             .map_err(|e| Error::new(e.status(), e.message().replace("key", "gate")))?;
         if let Some(group) = group_of(&key) {
             let message = format!(
-                "cannot switch over {key}: it is a shard group's lease; execute the shard command \
-                 {{\"primary\": NODE, \"group\": \"{group}\"}} instead"
+                "cannot switch over {key}: it is a replica group's lease; run `tenure group \
+                 switchover {group}` instead"
             );
             return Err(Error::new(Status::Misuse, message));
         }

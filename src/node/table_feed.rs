@@ -3,7 +3,9 @@
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::{Error, Result, Status};
 use crate::engine::{Engine, KeyWatch, LedgerReader};
-use crate::ledger::routes::{RoutePage, RouteQuery, RouteQueryResult, RouteRow};
+use crate::ledger::routes::{
+    ProgressPage, REPORTS_MAX, RoutePage, RouteQuery, RouteQueryResult, RouteRow,
+};
 use crate::ledger::{
     ComponentQuery, ComponentResult, HolderChange, KeyPattern, Query, QueryResult,
 };
@@ -131,4 +133,24 @@ pub(super) fn read_table<C: Default>(
     };
     std::mem::take(&mut page.rows).into_iter().for_each(|row| put(&mut copy, row));
     Ok(TableUpdate::Copy(copy, page))
+}
+
+/// Reads the reported positions of the groups with these IDs. If that takes several queries, the
+/// result carries the revision of the first.
+///
+/// # Errors
+/// Any engine error.
+pub(super) fn read_progress(ledger: &impl LedgerReader, groups: &[u32]) -> Result<ProgressPage> {
+    let mut all: Option<ProgressPage> = None;
+    for groups in groups.chunks(REPORTS_MAX) {
+        let query = RouteQuery::Progress(groups.to_vec());
+        let RouteQueryResult::Progress(page) = query_table(ledger, query)? else {
+            return Err(Error::new(Status::Internal, "unexpected result of a progress query"));
+        };
+        match &mut all {
+            Some(all) => all.groups.extend(page.groups),
+            None => all = Some(page),
+        }
+    }
+    Ok(all.unwrap_or_default())
 }

@@ -21,7 +21,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::bins::MigrationLimiter;
-use super::driver::GroupPrimary;
+use super::context::GroupPrimary;
 use super::load::LoadReport;
 use super::options::ShardOptions;
 use super::spread::LoadSpreader;
@@ -129,7 +129,9 @@ impl<'a> BalanceRound<'a> {
 
     /// Returns whether a replica migration can start in a group.
     pub(super) fn may_replace(&self, group: &GroupRow) -> bool {
-        self.is_available(group) && !self.replica_migrations.contains_key(&group.number)
+        self.is_available(group)
+            && !self.replica_migrations.contains_key(&group.number)
+            && group.previous_members.is_empty()
     }
 
     /// Plans a replica change, unless the group is busy or the new node is at its copy limit.

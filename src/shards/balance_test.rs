@@ -8,8 +8,9 @@ use super::{
 };
 use crate::base::{Rng, SeededRng, SessionId, Token};
 use crate::ledger::routes::{
-    FinishedMigration, GroupReplica, GroupRow, Migration, MigrationKind, MigrationOutcome, NodeRow,
-    NodeState, Placement, RouteCommand, RouteRow, RouteSettings, RouteTable, ShardRange,
+    FinishedMigration, GroupPhase, GroupReplica, GroupRow, Migration, MigrationKind,
+    MigrationOutcome, NodeRow, NodeSpec, NodeState, Placement, RouteCommand, RouteRow,
+    RouteSettings, RouteTable, ShardRange,
 };
 
 /// Interval between rounds, in ms.
@@ -45,8 +46,8 @@ impl BalanceModel {
     fn start(&mut self, number: u64) -> String {
         let name = format!("n{number}");
         let known = self.table.nodes.remove(&name).unwrap_or_default();
-        let row =
-            NodeRow { name: name.clone(), session: SessionId(number), weight: 1_000, ..known };
+        let spec = NodeSpec { weight: 1_000, ..NodeSpec::default() };
+        let row = NodeRow { name: name.clone(), session: SessionId(number), spec, ..known };
         self.table.put(RouteRow::Node(row));
         name
     }
@@ -71,6 +72,7 @@ impl BalanceModel {
             node: format!("n{number}"),
             session: SessionId(*number),
             in_sync: true,
+            unproven_rev: 0,
         };
         self.table.settings.last_group = self.table.settings.last_group.max(number);
         self.table.put(RouteRow::Group(GroupRow {
@@ -79,6 +81,8 @@ impl BalanceModel {
             replicas: replicas.iter().map(replica).collect(),
             size: replicas.len() as u32,
             min_in_sync: 1,
+            phase: GroupPhase::Serving,
+            epoch: Token(1),
             ..GroupRow::default()
         }));
         if let Some(last) = shards.clone().last() {
@@ -103,6 +107,11 @@ impl BalanceModel {
                 self.primaries.insert(group.name.clone(), primary);
             }
         }
+        for group in self.table.groups.values_mut() {
+            if let Some(primary) = self.primaries.get(&group.name) {
+                group.primary.clone_from(&primary.node);
+            }
+        }
     }
 
     /// Plans a round, executes its commands and advances the clock.
@@ -123,9 +132,11 @@ impl BalanceModel {
         for group in self.table.groups.values_mut() {
             group.successor.clear();
         }
+        self.table.nodes.values_mut().for_each(|node| node.drops.clear());
         for row in std::mem::take(&mut self.table.migrations).into_values() {
             self.finish(row);
         }
+        self.elect();
         self.now_ms += ROUND;
         plan
     }
@@ -416,6 +427,67 @@ fn new_node_receives_replicas_then_primaries() {
     assert!(["n1", "n2", "n3"].iter().all(|node| (2..=3).contains(&primary_count(&model, node))));
 }
 
+#[test]
+fn node_with_data_of_its_own_never_receives_a_replica() {
+    let mut model = BalanceModel::new(64);
+    (1..=3).for_each(|number| drop(model.start(number)));
+    model.node("n3").spec.has_data = true;
+    for group in 0..8 {
+        model.group(group + 1, &[1, 2], 8 * group..8 * group + 8);
+    }
+    let replicas_after_rounds = |model: &mut BalanceModel| {
+        (0..30).for_each(|_| drop(model.round()));
+        model.table.groups_of("n3").count()
+    };
+    assert_eq!(replicas_after_rounds(&mut model), 0, "to balance load");
+    model.table.groups.get_mut(&1).unwrap().size = 3;
+    assert_eq!(replicas_after_rounds(&mut model), 0, "to reach the target size");
+    model.stop("n2");
+    assert_eq!(replicas_after_rounds(&mut model), 0, "to replace a lost replica");
+    model.node("n3").spec.has_data = false;
+    assert_eq!(replicas_after_rounds(&mut model), 8);
+}
+
+#[test]
+fn migrations_respect_the_range_limit_of_both_groups() {
+    for limited in ["n1", "n2"] {
+        let mut model = BalanceModel::new(64);
+        for number in 1..=2 {
+            model.start(number);
+            model.group(number as u32, &[number], 0..0);
+        }
+        // The first group owns 16 separate ranges of 3 shards.
+        for shard in 0..64 {
+            let range = ShardRange { first: shard, last: shard };
+            model.table.set_owner(range, if shard % 4 == 0 { 2 } else { 1 });
+        }
+        model.node(limited).spec.max_ranges = 1;
+        for command in (0..30).flat_map(|_| model.round().commands) {
+            assert!(matches!(&command, RouteCommand::Migrate { ranges, .. } if ranges.len() == 1));
+        }
+        assert!(model.table.owned(2) >= 28, "{}", model.table.owned(2));
+    }
+}
+
+#[test]
+fn replica_hosts_receive_no_shards_and_join_only_their_own_group() {
+    let mut model = BalanceModel::new(64);
+    for (number, only_group) in [(1, ""), (2, "g2"), (3, "g3"), (4, "")] {
+        let name = model.start(number);
+        model.node(&name).spec.only_group = only_group.to_owned();
+    }
+    model.group(1, &[1], 0..32);
+    model.group(2, &[2], 0..0);
+    model.table.groups.values_mut().for_each(|group| group.size = 2);
+    (0..30).for_each(|_| drop(model.round()));
+    assert_eq!((model.table.owned(1), model.table.owned(2)), (64, 0));
+    assert_eq!(model.table.groups[&1].members(), ["n1", "n4"]);
+    assert_eq!(model.table.groups[&2].members(), ["n2"]);
+    model.node("n3").spec.only_group = "g2".to_owned();
+    model.round();
+    assert_eq!(model.table.groups[&2].members(), ["n2", "n3"]);
+}
+
 /// Stops and decommissions nodes at random. Eventually every replica on such a node must be
 /// replaced, unless no node can take it.
 #[test]
@@ -430,10 +502,10 @@ fn replicas_on_lost_and_decommissioned_nodes_are_replaced() {
         let (zones, max_groups) = (pick(4), pick(2) * (2 + pick(3)));
         for number in 1..=nodes {
             let name = model.start(number);
-            model.node(&name).max_groups = max_groups as u32;
+            model.node(&name).spec.max_groups = max_groups as u32;
             if zones > 0 {
                 let zone = format!("z{}", number % zones);
-                model.node(&name).labels.insert("zone".into(), zone);
+                model.node(&name).spec.labels.insert("zone".into(), zone);
             }
         }
         for group in 0..1 + pick(6) as u32 {

@@ -1,13 +1,12 @@
 //! Commands that the shard driver issues, and their results.
 //!
-//! The *driver* is a state machine without I/O; the node executes its commands. A *group* is a set
-//! of replicas that store the same shards. A *migration* copies shards to another group, and its
-//! *cutover* transfers their ownership. Just before the cutover the shards are *fenced*, and new
-//! writes to them are *parked* (held for a later retry).
+//! The *driver* is a state machine without I/O; the node executes its commands. A *group* is a
+//! primary and its replicas. A *migration* copies shards to another group, and its *cutover*
+//! transfers their ownership.
 
 use crate::base::{Error, Token};
 use crate::ledger::routes::{
-    AbortReason, MigrationStep, PrimaryOp, RetainedData, RouteOutcome, ShardRange,
+    AbortReason, MigrationStep, ProgressPage, ReplicaPosition, RouteOp, RouteOutcome, ShardRange,
 };
 
 /// ID of a command that expects a result.
@@ -37,93 +36,134 @@ pub struct ShardCopy {
 /// Progress of a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CopyProgress {
-    /// Bytes copied so far.
-    pub done: u64,
-    /// Estimated total bytes to copy.
+    /// Amount of existing data copied so far, in any unit. It must increase as the copy proceeds.
+    pub copied: u64,
+    /// Estimated total amount of existing data, in the same unit.
     pub total: u64,
-    /// Bytes written at the source that have not reached the target yet.
-    pub lag: u64,
+    /// The offset in the source's log up to which the target has confirmed all writes to the
+    /// shards; `None` until it has the existing data. It must also advance over records of other
+    /// shards.
+    pub offset: Option<u64>,
     /// True if the target is reachable.
     pub reachable: bool,
 }
 
-/// A group's replication state, as seen by its primary.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Replication {
-    /// Last position in the primary's log.
-    pub position: u64,
-    /// Position that each replica has acknowledged, in the order of `replicas` in the
-    /// [`HostCall::Replication`] call.
-    pub acked: Vec<u64>,
+/// How a copy ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyOutcome {
+    /// The target owns the shards.
+    Completed,
+    /// The migration was aborted, and the source keeps the shards.
+    Aborted,
+    /// This node is no longer the source's primary. The next primary may resume the migration.
+    Interrupted,
 }
 
-/// A call to the host.
+impl CopyOutcome {
+    /// Returns `completed`, `aborted` or `interrupted`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            CopyOutcome::Completed => "completed",
+            CopyOutcome::Aborted => "aborted",
+            CopyOutcome::Interrupted => "interrupted",
+        }
+    }
+}
+
+/// The primary that a replica is to follow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Upstream {
+    /// Name of the primary's node.
+    pub node: String,
+    /// The primary's address.
+    pub address: String,
+    /// Identifies this replica's process. In `sync` mode, the replica sends it to the primary,
+    /// which passes it to `confirmed`. A name would not do, because a clone has the same name.
+    pub replica_id: u64,
+}
+
+/// A call to the host. `node::shards::ReplicaHost` and `ShardHost` describe the callbacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostCall {
-    /// Start replicating a group from its primary. Must not block.
+    /// Return the end of the local log.
+    Position {
+        /// The group; empty to ask about data that belongs to no group.
+        group: String,
+    },
+    /// Replicate from a primary, or detach.
     Follow {
         /// The group.
         group: String,
-        /// The group's primary.
-        primary: String,
-        /// Address at which the host's clients reach the primary.
-        address: String,
-        /// The primary's epoch.
+        /// The primary; `None` to detach.
+        primary: Option<Upstream>,
+        /// Epoch of the group's last promoted primary.
         epoch: Token,
     },
-    /// Prepare to become primary: apply all received log entries, and wait for the other replicas
-    /// to acknowledge them. A timeout means "not yet", and the call is retried.
-    Lead {
+    /// Become primary.
+    Promote {
         /// The group.
         group: String,
         /// The new epoch.
         epoch: Token,
-        /// Timeout of the call, in ms.
-        timeout_ms: u64,
     },
-    /// Return the replication state.
-    Replication {
-        /// The group.
-        group: String,
-        /// The replicas whose acknowledged positions to return.
-        replicas: Vec<String>,
-    },
-    /// Start or resume copying shards. Replaces an earlier copy with the same migration ID. Data
-    /// that an earlier migration left on the target must not become part of the copy.
+    /// Start or resume copying shards.
     CopyBegin(ShardCopy),
     /// Return the progress of a copy.
     CopyPoll(ShardCopy),
-    /// Wait until all in-sync replicas of the target have acknowledged the copy up to `position`.
+    /// Succeed once the target has confirmed the copy up to `offset`.
     CopyFinish {
         /// The copy.
         copy: ShardCopy,
-        /// Position in the source's log.
-        position: u64,
-        /// Timeout of the call, in ms.
-        timeout_ms: u64,
+        /// Offset in the source's log.
+        offset: u64,
     },
-    /// Release the source's resources for a copy. Also called after a successful cutover, so it
-    /// must not delete data on the target.
-    CopyCancel(ShardCopy),
-    /// Retry the requests that were parked while these shards were fenced.
-    Unpark {
-        /// The shards.
-        ranges: Vec<ShardRange>,
-    },
+    /// Release the source's resources for a copy.
+    CopyEnd(ShardCopy, CopyOutcome),
     /// Delete the data of shards that a group does not own.
     DropShards {
         /// The group.
         group: String,
         /// The shards.
         ranges: Vec<ShardRange>,
-        /// Keep data copied by a migration whose ID is above this one.
-        upto: u64,
     },
     /// Delete all data of a group that no longer has a replica on this node.
     DropGroup {
         /// The group.
         group: String,
     },
+    /// Measure the node's load for the rebalancer.
+    Load,
+}
+
+impl HostCall {
+    /// Returns the name of the callback, and the group for which it is called.
+    pub fn target(&self) -> (&'static str, &str) {
+        match self {
+            HostCall::Position { group } => ("position", group),
+            HostCall::Follow { group, .. } => ("follow", group),
+            HostCall::Promote { group, .. } => ("promote", group),
+            HostCall::CopyBegin(copy) => ("copy_begin", &copy.from),
+            HostCall::CopyPoll(copy) => ("copy_poll", &copy.from),
+            HostCall::CopyFinish { copy, .. } => ("copy_finish", &copy.from),
+            HostCall::CopyEnd(copy, _) => ("copy_end", &copy.from),
+            HostCall::DropShards { group, .. } => ("drop_shards", group),
+            HostCall::DropGroup { group } => ("drop_group", group),
+            HostCall::Load => ("load", ""),
+        }
+    }
+
+    /// Returns whether the call counts as failed at its deadline. The other calls have nothing to
+    /// fall back on, so a late result is still accepted.
+    pub(super) fn fails_at_deadline(&self) -> bool {
+        matches!(
+            self,
+            HostCall::Position { .. }
+                | HostCall::Promote { .. }
+                | HostCall::CopyBegin(_)
+                | HostCall::CopyPoll(_)
+                | HostCall::CopyFinish { .. }
+        )
+    }
 }
 
 /// A migration event, for logs and event subscribers.
@@ -157,21 +197,10 @@ pub enum DriverCommand {
         /// The group.
         group: String,
     },
-    /// Release a group's lock and stop campaigning.
+    /// Close a group's gate, release its lock after the last write in flight, and stop campaigning.
     Withdraw {
         /// The group.
         group: String,
-    },
-    /// Refresh the table with a linearizable read.
-    Refresh(CallId),
-    /// Register the node under its current session.
-    Register {
-        /// Call ID.
-        call: CallId,
-        /// Table revision up to which the node has seen its replica assignments.
-        seen_rev: u64,
-        /// Groups whose data the host has.
-        data: RetainedData,
     },
     /// Notify a group's gate that another node is primary.
     Observe {
@@ -191,23 +220,25 @@ pub enum DriverCommand {
         /// Epoch of the lease.
         epoch: Token,
     },
-    /// Release a lease without opening the gate, and campaign again after a backoff.
-    Decline {
-        /// The group.
-        group: String,
-        /// Epoch of the lease.
-        epoch: Token,
-    },
-    /// Switchover: drain a group's gate and transfer the lease to another replica. Succeeds once
-    /// this node no longer holds the lease, whoever acquires it. A timeout means that writes are
-    /// still in flight, and the gate stays closed. After any other failure the gate remains open.
-    Switchover {
+    /// Stop admitting writes at a group's gate, and wait for the writes in flight. The lease stays
+    /// valid, and the gate stays closed whatever the result.
+    Drain {
         /// Call ID.
         call: CallId,
         /// The group.
         group: String,
-        /// The intended successor.
-        to: String,
+        /// Timeout, in ms.
+        timeout_ms: u64,
+    },
+    /// Admit writes again after a `Drain`.
+    Resume {
+        /// The group.
+        group: String,
+    },
+    /// Release the lease of a drained gate, and continue to campaign.
+    Release {
+        /// The group.
+        group: String,
     },
     /// Wait for a grace period: until all writes currently in flight have finished.
     WaitGracePeriod {
@@ -220,17 +251,11 @@ pub enum DriverCommand {
     },
     /// Call the host.
     Host(CallId, HostCall),
-    /// Propose a change to the group's rows.
-    Propose {
-        /// Call ID.
-        call: CallId,
-        /// The group.
-        group: String,
-        /// Epoch under which the change is proposed.
-        epoch: Token,
-        /// The change.
-        op: PrimaryOp,
-    },
+    /// Submit an operation to the ledger under the node's session.
+    Submit(CallId, RouteOp),
+    /// Read the reported positions of the groups with these IDs, with linearizable reads. If that
+    /// takes several queries, the result carries the revision of the first.
+    ReadProgress(CallId, Vec<u32>),
     /// Notify the host of a migration event, and log it.
     Report(MigrationNotice),
 }
@@ -240,12 +265,14 @@ pub enum DriverCommand {
 pub enum CallResult {
     /// The command succeeded.
     Done,
-    /// Result of [`HostCall::Replication`].
-    Replication(Replication),
+    /// Result of [`HostCall::Position`].
+    Position(ReplicaPosition),
     /// Result of [`HostCall::CopyPoll`].
     Copy(CopyProgress),
-    /// Result of [`DriverCommand::Propose`] or [`DriverCommand::Register`].
-    Proposed(RouteOutcome),
-    /// The command failed.
+    /// Result of [`DriverCommand::Submit`].
+    Submitted(RouteOutcome),
+    /// Result of [`DriverCommand::ReadProgress`].
+    Progress(ProgressPage),
+    /// The command failed. For a host call, `Status::Again` means that it is not complete yet.
     Failed(Error),
 }

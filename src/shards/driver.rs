@@ -1,218 +1,37 @@
 //! [`ShardDriver`]: a node's copy of the routing table, and the state machines that act on it.
 //!
-//! A *group* is a set of replicas that store the same shards. The driver does no I/O: it returns
-//! commands for the node to execute, and a *call* is a command whose result it expects back. For
-//! example, a `Refresh` call updates the local table with a linearizable read.
-//!
-//! Before its cutover, a migration *fences* its shards, which here means that it blocks writes to
-//! them. The host *parks* those writes: it holds them, and retries them when the driver issues
-//! `Unpark`.
-//!
+//! The driver does no I/O: it returns commands for the node to execute, and receives their results.
 //! A node has one `ReplicaMachine` per replica, and one `MigrationMachine` per shard migration out
 //! of a group whose primary it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::acks::AckRule;
+use super::calls::{CallCompletion, CallLane, CallPacer, CallTable};
 use super::command::{CallId, CallResult, DriverCommand, HostCall};
+use super::context::{CloseDeadlines, GroupPrimary, ImportBatch, PollContext, overlap};
 use super::failover::ReplicaMachine;
 use super::migration::MigrationMachine;
 use super::options::ShardOptions;
+use super::registration::NodeRegistration;
+use super::sampler::SentReport;
 use crate::base::mutant::mutant;
-use crate::base::text::truncated;
 use crate::base::{Error, Result, SessionId, Status, Token};
 use crate::ledger::routes::{
-    GroupRow, MISSING_MAX, Migration, MigrationKind, MigrationStep, NOTE_MAX, PrimaryOp,
-    RECOVERY_REVISIONS, RetainedData, RouteOutcome, RoutePage, RouteTable, ShardRange,
+    GroupPhase, GroupProgress, LogPosition, Migration, MigrationKind, NodeSpec, ProcessIdentity,
+    REPORTS_MAX, RouteOp, RoutePage, RouteRejection, RouteRow, RouteTable,
 };
 
-/// Backoff after a failed table read or `Unpark` call.
-const READ_RETRY_US: u64 = 50_000;
-/// Backoff after a failed registration.
-const REGISTER_RETRY_US: u64 = 2_000_000;
-/// Minimum interval between successful registrations.
-const REGISTER_INTERVAL_US: u64 = 200_000;
-/// A call counts as failed once it has overrun its own timeout by this much.
-const CALL_TIMEOUT_MARGIN_US: u64 = 1_000_000;
-
-/// A group's primary: the holder of the group's lock.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupPrimary {
-    /// Name of the node.
-    pub node: String,
-    /// The primary's epoch, which is the lock's fencing token.
-    pub epoch: Token,
+/// The exclusive right to write one batch of a migration, from [`ShardDriver::begin_import`].
+#[derive(Debug, PartialEq, Eq)]
+pub struct ImportTicket {
+    id: u64,
+    /// The group that receives the batch.
+    pub group: String,
 }
 
-/// The recipient of a pending call's result.
-#[derive(Clone, Debug)]
-enum CallOwner {
-    Table,
-    Registration,
-    Group(String),
-    Migration(u64),
-    /// The `Unpark` call for this migration.
-    Parked(u64),
-}
-
-#[derive(Debug)]
-struct PendingCall {
-    owner: CallOwner,
-    /// Deadline after which the call counts as failed.
-    deadline_us: u64,
-}
-
-/// Shards that a migration has fenced, tracked until their parked requests have been retried.
-#[derive(Debug)]
-struct ParkedShards {
-    ranges: Vec<ShardRange>,
-    /// True if requests may have been parked since the last `Unpark` call was issued.
-    needs_unpark: bool,
-    pacer: CallPacer<()>,
-}
-
-/// Flow control for a state machine: at most one call in flight, and no new call until the local
-/// table reflects the machine's last change. `K` identifies the kind of call.
-#[derive(Debug)]
-pub(super) struct CallPacer<K> {
-    /// The call in flight. Its kind is `None` if the result is to be ignored.
-    call: Option<(CallId, Option<K>)>,
-    /// Revision that the local table must reach before the next call.
-    pub(super) rev: u64,
-    /// Earliest time of the next call.
-    pub(super) retry_us: u64,
-}
-
-impl<K> Default for CallPacer<K> {
-    fn default() -> CallPacer<K> {
-        CallPacer { call: None, rev: 0, retry_us: 0 }
-    }
-}
-
-impl<K> CallPacer<K> {
-    /// Returns the kind of the call in flight.
-    pub(super) fn kind(&self) -> Option<&K> {
-        self.call.as_ref().and_then(|(_, kind)| kind.as_ref())
-    }
-
-    /// Completes a call. Returns its kind, unless the result is to be ignored.
-    pub(super) fn complete(&mut self, call: CallId) -> Option<K> {
-        self.call.take_if(|(id, _)| *id == call).and_then(|(_, kind)| kind)
-    }
-
-    /// Ignores the result of the call in flight. The next call still waits for it to complete.
-    pub(super) fn ignore_result(&mut self) {
-        if let Some((_, kind)) = &mut self.call {
-            *kind = None;
-        }
-    }
-}
-
-/// Context of one poll: the state that the machines read, and the commands that they issue.
-pub(super) struct PollContext<'a> {
-    pub(super) name: &'a str,
-    pub(super) options: &'a ShardOptions,
-    pub(super) table: &'a RouteTable,
-    pub(super) primaries: &'a BTreeMap<String, GroupPrimary>,
-    pub(super) now_us: u64,
-    /// Local estimate of the ledger clock.
-    pub(super) clock_ms: u64,
-    /// Number of switchovers in progress on this node.
-    pub(super) switchovers: usize,
-    pub(super) commands: Vec<DriverCommand>,
-    /// The state machine that is currently running.
-    owner: CallOwner,
-    calls: &'a mut BTreeMap<CallId, PendingCall>,
-    last_call: &'a mut CallId,
-    /// ID of the last successful `Refresh` call.
-    last_refresh: CallId,
-    /// True if a state machine is waiting for a `Refresh`.
-    needs_refresh: bool,
-    /// Earliest wake-up time that any state machine has requested.
-    wake_us: u64,
-}
-
-impl PollContext<'_> {
-    /// Returns whether a machine may issue a call now. Schedules a wake-up if it is backing off.
-    pub(super) fn can_call<K>(&mut self, pacer: &CallPacer<K>) -> bool {
-        if pacer.retry_us > self.now_us {
-            self.wake_at(pacer.retry_us);
-            return false;
-        }
-        pacer.call.is_none() && pacer.rev <= self.table.rev
-    }
-
-    /// Registers a call without a timeout and returns its ID.
-    pub(super) fn call<K>(&mut self, pacer: &mut CallPacer<K>, kind: K) -> CallId {
-        self.call_with_deadline(pacer, kind, u64::MAX)
-    }
-
-    /// Like [`PollContext::call`], for a call that must complete within `timeout_ms`.
-    pub(super) fn call_with_timeout<K>(
-        &mut self,
-        pacer: &mut CallPacer<K>,
-        kind: K,
-        timeout_ms: u64,
-    ) -> CallId {
-        self.call_with_deadline(
-            pacer,
-            kind,
-            self.now_us + timeout_ms * 1_000 + CALL_TIMEOUT_MARGIN_US,
-        )
-    }
-
-    fn call_with_deadline<K>(
-        &mut self,
-        pacer: &mut CallPacer<K>,
-        kind: K,
-        deadline_us: u64,
-    ) -> CallId {
-        *self.last_call += 1;
-        self.calls.insert(*self.last_call, PendingCall { owner: self.owner.clone(), deadline_us });
-        pacer.call = Some((*self.last_call, Some(kind)));
-        *self.last_call
-    }
-
-    pub(super) fn call_host<K>(&mut self, pacer: &mut CallPacer<K>, kind: K, call: HostCall) {
-        let id = match call {
-            HostCall::Lead { timeout_ms, .. } | HostCall::CopyFinish { timeout_ms, .. } => {
-                self.call_with_timeout(pacer, kind, timeout_ms)
-            }
-            _ => self.call(pacer, kind),
-        };
-        self.commands.push(DriverCommand::Host(id, call));
-    }
-
-    pub(super) fn propose<K>(
-        &mut self,
-        pacer: &mut CallPacer<K>,
-        kind: K,
-        group: &str,
-        epoch: Token,
-        op: PrimaryOp,
-    ) {
-        let (call, group) = (self.call(pacer, kind), group.to_owned());
-        self.commands.push(DriverCommand::Propose { call, group, epoch, op });
-    }
-
-    /// Returns whether a `Refresh` issued after `call` has succeeded. If not, requests one.
-    pub(super) fn is_refreshed_after(&mut self, call: CallId) -> bool {
-        let is_refreshed = self.last_refresh > call || mutant!("primary-uses-stale-table");
-        self.needs_refresh |= !is_refreshed;
-        is_refreshed
-    }
-
-    /// Requests a poll no later than `at_us`.
-    pub(super) fn wake_at(&mut self, at_us: u64) {
-        self.wake_us = self.wake_us.min(at_us);
-    }
-
-    /// Returns the number of groups whose primary is `node`.
-    pub(super) fn primary_count(&self, node: &str) -> usize {
-        self.primaries.values().filter(|primary| primary.node == node).count()
-    }
-}
-
-/// The sharding state machine of one node. Call [`ShardDriver::poll`] after every input.
+/// The replica group and sharding state machine of one node. Call [`ShardDriver::poll`] after every
+/// input.
 #[derive(Debug, Default)]
 pub struct ShardDriver {
     name: String,
@@ -221,37 +40,98 @@ pub struct ShardDriver {
     /// Ledger time in ms at the last table read, and the local time of that read in microseconds.
     /// `None` until the first read.
     clock: Option<(u64, u64)>,
-    /// Primaries, by group name.
+    /// The holders of the groups' locks, by group name.
+    holders: BTreeMap<String, GroupPrimary>,
+    /// The holders that have been promoted.
     primaries: BTreeMap<String, GroupPrimary>,
+    registration: NodeRegistration,
     groups: BTreeMap<String, ReplicaMachine>,
-    /// Groups whose data this node has.
-    stored_groups: BTreeSet<String>,
     migrations: BTreeMap<u64, MigrationMachine>,
-    /// Shards that may have parked requests on this node, by migration ID.
-    parked: BTreeMap<u64, ParkedShards>,
+    calls: CallTable,
+    /// Holds the reports in flight, by group name.
+    report_pacer: CallPacer<Vec<(String, SentReport)>>,
+    /// The last group that a full report included, so that the next one starts after it.
+    report_cursor: String,
+    /// The last progress read of each group whose primary is this node, with its table revision.
+    progress: BTreeMap<u32, (u64, GroupProgress)>,
+    wanted_progress: BTreeSet<u32>,
+    progress_pacer: CallPacer<()>,
+    load_pacer: CallPacer<()>,
+    /// The batches that the host is writing, by ticket ID.
+    imports: BTreeMap<u64, ImportBatch>,
+    last_ticket: u64,
     /// Highest source epoch seen for each incoming migration.
     source_epochs: BTreeMap<u64, Token>,
-    calls: BTreeMap<CallId, PendingCall>,
-    last_call: CallId,
-    /// The node's session; 0 while none is open.
-    session: SessionId,
-    /// Session under which this driver last registered the node.
-    registered_session: SessionId,
-    register_pacer: CallPacer<SessionId>,
-    refresh_pacer: CallPacer<()>,
-    /// ID of the last successful `Refresh` call.
-    last_refresh: CallId,
+    closing: Option<CloseDeadlines>,
+}
+
+impl ShardOptions {
+    /// Returns what a node with these options declares when it registers. `only_group` is empty for
+    /// a host that stores shards.
+    pub fn node_spec(&self, only_group: &str, process: ProcessIdentity) -> NodeSpec {
+        NodeSpec {
+            address: self.address.clone(),
+            labels: self.labels.clone(),
+            weight: self.weight.max(1),
+            max_groups: self.max_groups,
+            max_ranges: self.max_ranges,
+            only_group: only_group.to_owned(),
+            process,
+            ..NodeSpec::default()
+        }
+    }
 }
 
 impl ShardDriver {
-    /// Creates the driver for the node `name`.
-    pub fn new(name: &str, options: ShardOptions) -> ShardDriver {
-        ShardDriver { name: name.to_owned(), options, ..ShardDriver::default() }
+    /// Creates the driver for the node `name`, which registers as `spec`.
+    pub fn new(name: &str, options: ShardOptions, spec: NodeSpec) -> ShardDriver {
+        let registration = NodeRegistration::new(spec);
+        ShardDriver { name: name.to_owned(), options, registration, ..ShardDriver::default() }
     }
 
     /// Sets the node's current session; 0 if none is open.
     pub fn set_session(&mut self, session: SessionId) {
-        self.session = session;
+        self.registration.session = session;
+    }
+
+    /// Sets whether the node is draining, in which case it transfers its primary roles.
+    pub fn set_draining(&mut self, is_draining: bool) {
+        self.registration.spec.is_draining = is_draining;
+    }
+
+    /// Declares that the process with this ID has exited, so that this one can replace its
+    /// registration without waiting for its session to end.
+    pub fn set_exited(&mut self, process: u64) {
+        self.registration.exited = process;
+    }
+
+    /// Returns whether this process is registered under its current session.
+    pub fn is_registered(&self) -> bool {
+        self.registration.registered_session(&self.name, &self.table).0 != 0
+    }
+
+    /// Returns why the ledger rejected this process's last registration.
+    pub fn registration_rejection(&self) -> Option<RouteRejection> {
+        self.registration.rejection
+    }
+
+    /// Starts a graceful close that should be complete by `now_us + timeout_us`: the node transfers
+    /// its primary roles, or else protects its last writes, and then leaves.
+    pub fn close(&mut self, now_us: u64, timeout_us: u64) {
+        let at = |quarters: u64| now_us.saturating_add(timeout_us / 4 * quarters);
+        let limit_us = 1_000 * self.options.switchover_timeout_ms;
+        let switchover_us = at(2).min(now_us + limit_us);
+        let drain_us = at(3).min(switchover_us + limit_us);
+        self.closing.get_or_insert(CloseDeadlines { switchover_us, drain_us });
+    }
+
+    /// Returns whether the close is complete.
+    pub fn is_closed(&self) -> bool {
+        self.registration.has_left || self.closing.is_some() && !self.is_active()
+    }
+
+    fn is_active(&self) -> bool {
+        self.clock.is_some() && !self.table.settings.frozen
     }
 
     /// Returns this node's copy of the table.
@@ -269,15 +149,8 @@ impl ShardDriver {
     /// than the current one.
     pub fn replace(&mut self, table: RouteTable, clock_ms: u64, now_us: u64) {
         if table.rev >= self.table.rev {
-            let rev_delta = table.rev - self.table.rev;
-            if self.table.rev != 0 && rev_delta > RECOVERY_REVISIONS / 2 {
-                // A forced recovery advances the revision by `RECOVERY_REVISIONS`, so a jump this
-                // large means that one happened since the last read. The recovered table may have
-                // lost changes, so it must not cause data to be deleted. Checking `frozen` is not
-                // enough: an operator may already have confirmed the table, which unfreezes it.
-                self.groups.values_mut().for_each(ReplicaMachine::mark_table_suspect);
-            }
             (self.table, self.clock) = (table, Some((clock_ms, now_us)));
+            self.update_primaries();
         }
     }
 
@@ -287,45 +160,49 @@ impl ShardDriver {
         if page.rev < self.table.rev {
             return;
         }
-        for row in page.rows {
-            self.table.put(row);
-        }
+        let is_group =
+            |row: &RouteRow| matches!(row, RouteRow::Group(_) | RouteRow::GroupDeleted(_));
+        let has_groups = page.rows.iter().any(is_group);
+        page.rows.into_iter().for_each(|row| self.table.put(row));
         (self.table.rev, self.clock) = (page.rev, Some((page.clock_ms, now_us)));
-    }
-
-    /// Declares that the node has data for `group` from before it started. Call this only after the
-    /// table has been read.
-    ///
-    /// The data is deleted if the group exists and no longer has a replica on this node. If the
-    /// group does not exist, the data is kept, because it may belong to another ledger.
-    pub fn add_stored_group(&mut self, group: &str) {
-        self.groups.entry(group.to_owned()).or_insert_with(|| ReplicaMachine::new(group));
-        self.stored_groups.insert(group.to_owned());
-    }
-
-    /// Sets a group's current primary; `None` if it has none.
-    pub fn set_primary(&mut self, group: &str, primary: Option<GroupPrimary>) {
-        match primary {
-            Some(primary) => drop(self.primaries.insert(group.to_owned(), primary)),
-            None => drop(self.primaries.remove(group)),
+        if has_groups {
+            self.update_primaries();
         }
     }
 
-    /// Returns the primaries known to this node, by group name.
+    /// Sets the holder of a group's lock; `None` if the lock is free.
+    pub fn set_holder(&mut self, group: &str, holder: Option<GroupPrimary>) {
+        self.holders.remove(group);
+        self.primaries.remove(group);
+        if let Some(holder) = holder {
+            if is_promoted(&self.table, group, &holder) {
+                self.primaries.insert(group.to_owned(), holder.clone());
+            }
+            self.holders.insert(group.to_owned(), holder);
+        }
+    }
+
+    /// Sets the holders of all group locks, by group name.
+    pub fn set_holders(&mut self, holders: BTreeMap<String, GroupPrimary>) {
+        self.holders = holders;
+        self.update_primaries();
+    }
+
+    fn update_primaries(&mut self) {
+        self.primaries.clone_from(&self.holders);
+        self.primaries.retain(|group, holder| is_promoted(&self.table, group, holder));
+    }
+
+    /// Returns the primaries known to this node, by group name. Each has been promoted and holds
+    /// its lease.
     pub fn primaries(&self) -> &BTreeMap<String, GroupPrimary> {
         &self.primaries
-    }
-
-    /// Returns a group's primary, if this node knows it.
-    #[cfg(test)]
-    pub fn primary(&self, group: &str) -> Option<&GroupPrimary> {
-        self.primaries.get(group)
     }
 
     /// Records that this node has acquired a group's lease. The gate is still closed.
     pub fn on_elected(&mut self, group: &str, epoch: Token, now_us: u64) {
         if let Some(machine) = self.groups.get_mut(group) {
-            machine.on_elected(epoch, self.last_call, now_us);
+            machine.on_elected(epoch, now_us);
         }
     }
 
@@ -336,296 +213,284 @@ impl ShardDriver {
         }
     }
 
-    /// Returns this node's epoch as the group's primary, once the gate is open.
-    #[cfg(test)]
-    pub fn primary_epoch(&self, group: u32) -> Option<Token> {
-        self.groups.get(self.table.group_name(group)).and_then(ReplicaMachine::primary_epoch)
+    /// Returns this node's epoch as a group's primary, once it has opened the gate.
+    pub fn primary_epoch(&self, group: &str) -> Option<Token> {
+        self.groups.get(group).and_then(ReplicaMachine::primary_epoch)
     }
 
-    /// Returns the group's *acknowledgement set*: the replicas that must have a write before the
-    /// primary acknowledges it to the client. The set contains the in-sync replicas other than the
-    /// primary. It also contains the replica, if any, that is being admitted to the in-sync set.
-    /// Returns `None` if too few replicas are in sync to acknowledge any write.
-    ///
-    /// A writer calls this after its write has a log position, and again while it waits.
-    pub fn ack_set(&self, group: &str) -> Option<Vec<String>> {
-        let row = self.table.group(group)?;
-        let machine = self.groups.get(group);
-        // A newly elected primary is *preparing* until the host has applied and replicated its log.
-        // It acknowledges no client writes during that time, so `min_in_sync` does not apply.
-        let is_preparing = machine.is_some_and(ReplicaMachine::is_preparing);
-        if row.in_sync() < row.min_in_sync as usize && !is_preparing {
-            return None;
-        }
-        let admitting = machine.and_then(ReplicaMachine::admitting);
-        let must_ack =
-            |node: &str, in_sync: bool| node != self.name && (in_sync || admitting == Some(node));
-        let replicas =
-            row.replicas.iter().filter(|replica| must_ack(&replica.node, replica.in_sync));
-        Some(replicas.map(|replica| replica.node.clone()).collect())
+    /// Returns the groups whose lease this node holds.
+    pub fn leases(&self) -> impl Iterator<Item = &str> {
+        let held = self.groups.iter().filter(|(_, machine)| machine.lease_epoch().is_some());
+        held.map(|(name, _)| name.as_str())
     }
 
-    /// Checks whether this node, as the destination of migration `id`, may write a batch of copied
-    /// data. `epoch` is the epoch of the source primary that sent the batch.
-    ///
-    /// The check and the write must be atomic. Until the batch is written, the caller must
-    /// therefore not check another batch of the same migration or delete the shards' data.
+    /// Returns what this node's writes to a group must wait for.
+    pub fn ack_rule(&self, group: &str) -> AckRule {
+        let rule = || {
+            let (row, primary) = (self.table.group(group)?, self.groups.get(group)?.primary()?);
+            let floor = self.progress.get(&row.number).and_then(|(_, progress)| progress.floor);
+            Some(primary.ack_rule(row, floor))
+        };
+        rule().unwrap_or_default()
+    }
+
+    /// Admits a batch of copied data for migration `id`, of which this node is the target. `epoch`
+    /// is the epoch of the source primary that sent it. Pass the ticket to
+    /// [`ShardDriver::end_import`] once the batch has been written.
     ///
     /// # Errors
-    /// [`Status::Fenced`] if the migration no longer accepts data or the source has a newer
-    /// primary. [`Status::Timeout`] if this node has not seen the migration yet, in which case
-    /// retry.
-    pub fn may_copy(&mut self, id: u64, epoch: Token) -> Result<()> {
+    /// [`Status::Fenced`] if the migration no longer accepts data here or the source has a newer
+    /// primary; [`Status::Again`] if the batch has to wait.
+    pub fn begin_import(&mut self, id: u64, epoch: Token) -> Result<ImportTicket> {
         let table = &self.table;
-        let fenced = |reason: &str| {
-            Err(Error::new(
-                Status::Fenced,
-                format!("cannot accept data for migration {id}: {reason}"),
-            ))
+        let error = |status: Status, reason: &str| {
+            Err(Error::new(status, format!("cannot accept data for migration {id}: {reason}")))
         };
-        let Some(row) = table.migrations.get(&id) else {
-            if table.last_migration_id() >= id {
-                return fenced("it has finished");
+        let row = match table.migrations.get(&id) {
+            Some(row) if row.is_abortable() && !row.ranges().is_empty() => row,
+            Some(_) => return error(Status::Fenced, "it has already cut over"),
+            None if table.last_migration_id() >= id => {
+                return error(Status::Fenced, "it has finished");
             }
-            return Err(Error::new(
-                Status::Timeout,
-                format!("this node has not seen migration {id} yet; retry"),
-            ));
+            None => return error(Status::Again, "this node has not seen it yet"),
         };
-        if !matches!(row.step, MigrationStep::Copy | MigrationStep::Fence) {
-            return fenced("it has already cut over");
-        }
-        let primary = self.primaries.get(table.group_name(row.group()));
+        let source = self.holders.get(table.group_name(row.group()));
         let latest = self.source_epochs.entry(id).or_default();
-        *latest = epoch.max(*latest).max(primary.map_or(Token(0), |primary| primary.epoch));
+        *latest = epoch.max(*latest).max(source.map_or(Token(0), |holder| holder.epoch));
         if epoch < *latest && !mutant!("deposed-source-copies") {
-            return fenced("the source group has a newer primary");
+            return error(Status::Fenced, "the source group has a newer primary");
         }
-        Ok(())
+        let group = table.group_name(row.target());
+        let machine = self.groups.get(group).filter(|machine| machine.lease_epoch().is_some());
+        let Some(machine) = machine else {
+            return error(Status::Fenced, "this node is not the target's primary");
+        };
+        if !machine.primary().is_some_and(|primary| primary.cleanup.is_ready(id)) {
+            return error(Status::Again, "earlier writes are still in flight");
+        }
+        let conflicts = |name: &str, ranges| name == group && overlap(ranges, row.ranges());
+        let is_dropping = |call: &HostCall| {
+            matches!(call, HostCall::DropShards { group: name, ranges }
+                if name == group && overlap(ranges, row.ranges()))
+        };
+        if self.calls.running().any(is_dropping) && !mutant!("import-during-drop") {
+            return error(Status::Again, "old data of its shards is being deleted");
+        }
+        if self.imports.values().any(|batch| conflicts(&batch.group, &batch.ranges)) {
+            return error(Status::Again, "another batch is being written");
+        }
+        self.last_ticket += 1;
+        let batch = ImportBatch { group: group.to_owned(), ranges: row.ranges().to_vec() };
+        self.imports.insert(self.last_ticket, batch);
+        Ok(ImportTicket { id: self.last_ticket, group: group.to_owned() })
+    }
+
+    /// Records that a batch has been written or abandoned.
+    pub fn end_import(&mut self, ticket: ImportTicket) {
+        self.imports.remove(&ticket.id);
     }
 
     /// Delivers the result of a call.
     pub fn on_result(&mut self, call: CallId, result: CallResult, now_us: u64) {
-        match self.calls.remove(&call).map(|call| call.owner) {
-            Some(CallOwner::Table) => {
-                self.refresh_pacer.complete(call);
-                match result {
-                    CallResult::Failed(_) => self.refresh_pacer.retry_us = now_us + READ_RETRY_US,
-                    _ => self.last_refresh = call,
+        let timeout_us = 1_000 * self.options.callback_timeout_ms;
+        if let Some((lane, completion)) = self.calls.finish(call, result, (now_us, timeout_us)) {
+            self.deliver(call, &lane, completion, now_us);
+        }
+    }
+
+    fn deliver(&mut self, call: CallId, lane: &CallLane, completion: CallCompletion, now_us: u64) {
+        match lane {
+            CallLane::Group(name) | CallLane::Cleanup(name) => {
+                if let Some(machine) = self.groups.get_mut(name) {
+                    machine.on_result(call, completion, now_us);
                 }
             }
-            Some(CallOwner::Registration) => {
-                let session = self.register_pacer.complete(call).unwrap_or_default();
-                if let CallResult::Proposed(RouteOutcome::Done { rev }) = result {
-                    (self.registered_session, self.register_pacer.rev) = (session, rev);
-                    self.register_pacer.retry_us = now_us + REGISTER_INTERVAL_US;
-                } else {
-                    self.register_pacer.retry_us = now_us + REGISTER_RETRY_US;
+            CallLane::Migration(id) => {
+                if let Some(machine) = self.migrations.get_mut(id) {
+                    machine.on_result(call, completion, now_us);
                 }
             }
-            Some(CallOwner::Group(name)) => {
-                if let Some(machine) = self.groups.get_mut(&name) {
-                    machine.on_result(call, result, now_us);
+            CallLane::Load => {
+                if self.load_pacer.complete(call, completion, now_us).is_some() {
+                    self.load_pacer.retry_us = now_us + 1_000 * self.options.balance_ms;
                 }
             }
-            Some(CallOwner::Migration(id)) => {
-                if let Some(machine) = self.migrations.get_mut(&id) {
-                    machine.on_result(call, result, now_us);
-                }
-            }
-            Some(CallOwner::Parked(id)) => {
-                if let Some(parked) = self.parked.get_mut(&id) {
-                    parked.pacer.complete(call);
-                    if let CallResult::Failed(_) = result {
-                        (parked.needs_unpark, parked.pacer.retry_us) =
-                            (true, now_us + READ_RETRY_US);
-                    } else if !parked.needs_unpark {
-                        self.parked.remove(&id);
+            CallLane::Node if self.report_pacer.awaits(call) => {
+                let completed = self.report_pacer.complete(call, completion, now_us);
+                let recorded = completed.filter(|(_, result)| result.is_success());
+                // A report does not depend on the table, so the next one need not wait for it.
+                self.report_pacer.rev = 0;
+                for (name, sent) in recorded.into_iter().flat_map(|(reports, _)| reports) {
+                    if let Some(machine) = self.groups.get_mut(&name) {
+                        machine.sampler.on_recorded(sent);
                     }
                 }
             }
-            None => {}
+            CallLane::Node if self.progress_pacer.awaits(call) => {
+                let completed = self.progress_pacer.complete(call, completion, now_us);
+                if let Some((_, CallResult::Progress(page))) = completed {
+                    let entry = |progress: GroupProgress| (progress.group, (page.rev, progress));
+                    self.progress.extend(page.groups.into_iter().map(entry));
+                }
+            }
+            CallLane::Node => self.registration.on_result(call, completion, now_us),
+        }
+    }
+
+    /// Creates the state machines that the table calls for, and discards those that are done.
+    fn update_machines(&mut self) {
+        let (table, calls) = (&self.table, &mut self.calls);
+        self.groups.retain(|name, machine| {
+            if machine.is_done {
+                calls.forget(&CallLane::Group(name.clone()));
+                calls.forget(&CallLane::Cleanup(name.clone()));
+                calls.resolve_errors(|error| error.group == *name);
+            }
+            !machine.is_done
+        });
+        self.migrations.retain(|id, machine| {
+            if machine.is_done() {
+                let group = table.group_name(machine.group);
+                calls.forget(&CallLane::Migration(*id));
+                calls.resolve_errors(|e| e.group == group && e.callback.starts_with("copy"));
+            }
+            !machine.is_done()
+        });
+        self.source_epochs.retain(|id, _| table.migrations.contains_key(id));
+        let epoch_of = |groups: &BTreeMap<String, ReplicaMachine>, group: u32| {
+            groups.get(table.group_name(group))?.primary_epoch()
+        };
+        self.progress.retain(|group, _| epoch_of(&self.groups, *group).is_some());
+        let only_group = &self.registration.spec.only_group;
+        if let Some(node) = table.nodes.get(&self.name).filter(|_| self.is_registered()) {
+            let names = table.groups_of(&self.name).map(|group| &group.name).chain(&node.drops);
+            for name in names.filter(|name| only_group.is_empty() || *name == only_group) {
+                if !self.groups.contains_key(name) {
+                    self.groups.insert(name.clone(), ReplicaMachine::new(name));
+                }
+            }
+        }
+        let is_shards = |row: &&Migration| matches!(row.kind, MigrationKind::Shards { .. });
+        for row in table.migrations.values().filter(is_shards) {
+            if let Some(epoch) = epoch_of(&self.groups, row.group()) {
+                self.migrations.entry(row.id).or_insert_with(|| MigrationMachine::new(row, epoch));
+            }
         }
     }
 
     /// Returns the commands due at `now_us`, and the latest time at which to poll again.
+    /// `confirmations` returns the position that a replica's session has confirmed in a group.
     ///
     /// Before it executes the commands, the caller must make the current routing entries and
-    /// acknowledgement sets ([`ShardDriver::ack_set`]) visible to the host's writers. A command may
+    /// [`ShardDriver::ack_rule`] visible to the host's writers. A command may read the position or
     /// wait for the writes in flight, and relies on all later writes using the new values.
-    pub fn poll(&mut self, now_us: u64) -> (Vec<DriverCommand>, u64) {
-        let overdue = self.calls.iter().filter(|(_, call)| call.deadline_us <= now_us);
-        for call in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
-            let error = Error::new(Status::Timeout, "the host callback timed out");
-            self.on_result(call, CallResult::Failed(error), now_us);
+    pub fn poll(
+        &mut self,
+        now_us: u64,
+        confirmations: &dyn Fn(&str, SessionId) -> Option<LogPosition>,
+    ) -> (Vec<DriverCommand>, u64) {
+        for (call, lane, completion) in self.calls.expire(now_us) {
+            self.deliver(call, &lane, completion, now_us);
         }
-        if self.table.settings.frozen {
-            self.groups.values_mut().for_each(ReplicaMachine::mark_table_suspect);
-            let overdue_us = self.calls.values().map(|call| call.deadline_us).min();
-            return (Vec::new(), overdue_us.unwrap_or(u64::MAX));
+        if self.clock.is_none() {
+            return (Vec::new(), u64::MAX);
         }
-        let table = &self.table;
-        let dropping = self.groups.iter().filter(|(_, machine)| machine.is_dropping());
-        dropping.for_each(|(name, _)| _ = self.stored_groups.remove(name));
-        self.groups.retain(|_, machine| !machine.is_done());
-        self.migrations.retain(|_, machine| !machine.is_done());
-        self.source_epochs.retain(|id, _| table.migrations.contains_key(id));
-        for group in table.groups_of(&self.name) {
-            if !self.groups.contains_key(&group.name) {
-                self.groups.insert(group.name.clone(), ReplicaMachine::new(&group.name));
-            }
-        }
-        if self.registered_session == self.session && self.session.0 != 0 {
-            // A replica that is in sync under the current session has the group's data. Remember
-            // that, so that a registration under a later session does not report the data as
-            // missing.
-            let has_data = |group: &&GroupRow| {
-                let local = group.replica(&self.name);
-                local.is_some_and(|replica| replica.in_sync && replica.session == self.session)
-            };
-            let groups = table.groups_of(&self.name).filter(has_data);
-            self.stored_groups.extend(groups.map(|group| group.name.clone()));
-        }
-        let clock_ms = self.clock_ms(now_us);
+        self.update_machines();
+        let (table, is_active) = (&self.table, self.is_active());
+        let session = self.registration.registered_session(&self.name, table);
+        let is_switching = |machine: &&ReplicaMachine| {
+            machine.primary().is_some_and(|primary| primary.switchover.is_active())
+        };
         let mut context = PollContext {
             name: &self.name,
+            session,
             options: &self.options,
             table,
+            holders: &self.holders,
             primaries: &self.primaries,
+            progress: &self.progress,
+            confirmations,
+            imports: &self.imports,
+            closing: self.closing,
             now_us,
-            clock_ms,
-            switchovers: self.groups.values().filter(|machine| machine.is_switching_over()).count(),
+            clock_ms: self.clock_ms(now_us),
+            switchovers: self.groups.values().filter(is_switching).count(),
             commands: Vec::new(),
-            owner: CallOwner::Table,
+            lane: CallLane::Node,
+            wanted_progress: &mut self.wanted_progress,
             calls: &mut self.calls,
-            last_call: &mut self.last_call,
-            last_refresh: self.last_refresh,
-            needs_refresh: false,
             wake_us: u64::MAX,
         };
         for (name, machine) in &mut self.groups {
-            context.owner = CallOwner::Group(name.clone());
-            if context.can_call(&machine.pacer) {
-                machine.step(&mut context);
-            }
-        }
-        let epoch_of = |group: u32| self.groups.get(table.group_name(group))?.primary_epoch();
-        for row in table.migrations.values() {
-            if let MigrationKind::Shards { from, .. } = row.kind
-                && let Some(epoch) = epoch_of(from)
-            {
-                self.migrations.entry(row.id).or_insert_with(|| MigrationMachine::new(row, epoch));
-            }
+            context.lane = CallLane::Group(name.clone());
+            machine.step(&mut context);
         }
         for (id, machine) in &mut self.migrations {
-            context.owner = CallOwner::Migration(*id);
+            context.lane = CallLane::Migration(*id);
             if context.can_call(&machine.pacer) {
-                machine.step(epoch_of(machine.group), &mut context);
+                let source = self.groups.get(table.group_name(machine.group));
+                machine.step(source.and_then(ReplicaMachine::primary_epoch), &mut context);
             }
         }
-        let is_fenced = |row: &Migration| row.step == MigrationStep::Fence;
-        for row in table.migrations.values().filter(|row| is_fenced(row)) {
-            // Only replicas of the source group park requests.
-            if self.groups.contains_key(table.group_name(row.group())) {
-                let parked = self.parked.entry(row.id).or_insert_with(|| ParkedShards {
-                    ranges: row.ranges().to_vec(),
-                    needs_unpark: true,
-                    pacer: CallPacer::default(),
-                });
-                parked.needs_unpark = true;
+        context.lane = CallLane::Node;
+        if is_active {
+            let has_lease = self.groups.values().any(|machine| machine.lease_epoch().is_some());
+            self.registration.step(!has_lease && self.migrations.is_empty(), &mut context);
+        }
+        if session.0 != 0 {
+            let process = self.registration.spec.process.id;
+            let (pacer, cursor) = (&mut self.report_pacer, &mut self.report_cursor);
+            send_reports(&mut self.groups, (pacer, cursor), process, &mut context);
+            read_progress(&mut self.progress_pacer, &mut context);
+            context.lane = CallLane::Load;
+            if self.registration.spec.stores_shards() && context.can_call(&self.load_pacer) {
+                context.call_host(&mut self.load_pacer, (), HostCall::Load);
             }
         }
-        for (id, parked) in &mut self.parked {
-            context.owner = CallOwner::Parked(*id);
-            if !table.migrations.get(id).is_some_and(is_fenced) && context.can_call(&parked.pacer) {
-                parked.needs_unpark = false;
-                let call = HostCall::Unpark { ranges: parked.ranges.clone() };
-                context.call_host(&mut parked.pacer, (), call);
-            }
-        }
-        if self.session.0 != 0 && self.clock.is_some() && context.can_call(&self.register_pacer) {
-            let node = table.nodes.get(&self.name);
-            let local = table.groups_of(&self.name).flat_map(|group| &group.replicas);
-            let mut local = local.filter(|replica| replica.node == self.name);
-            let is_registered = self.registered_session == self.session
-                && node.is_some_and(|node| node.session == self.session)
-                && local.all(|replica| replica.session == self.session);
-            // This node may have been removed from a group and then added again. Registering
-            // activates the new replica, so wait until the old replica's data has been deleted.
-            let is_dropping =
-                |machine: &ReplicaMachine| machine.is_dropping_previous_replica(&self.name, table);
-            if !is_registered && !self.groups.values().any(is_dropping) {
-                context.owner = CallOwner::Registration;
-                let call = context.call(&mut self.register_pacer, self.session);
-                let is_missing = |group: &&GroupRow| {
-                    let is_in_sync =
-                        group.replica(&self.name).is_some_and(|replica| replica.in_sync);
-                    is_in_sync && !self.stored_groups.contains(&group.name)
-                };
-                let missing = table.groups_of(&self.name).filter(is_missing);
-                let missing: Vec<u32> = missing.map(|group| group.number).collect();
-                let data = if missing.len() > MISSING_MAX {
-                    RetainedData::Nothing
-                } else {
-                    RetainedData::AllExcept(missing)
-                };
-                context.commands.push(DriverCommand::Register { call, seen_rev: table.rev, data });
-            }
-        }
-        if context.needs_refresh && context.can_call(&self.refresh_pacer) {
-            context.owner = CallOwner::Table;
-            let call = context.call(&mut self.refresh_pacer, ());
-            context.commands.push(DriverCommand::Refresh(call));
+        // A finished machine is discarded by the next poll, which other machines may be waiting for.
+        if self.groups.values().any(|m| m.is_done) || self.migrations.values().any(|m| m.is_done())
+        {
+            context.wake_at(now_us);
         }
         let (commands, wake_us) = (context.commands, context.wake_us);
-        let overdue_us = self.calls.values().map(|call| call.deadline_us).min();
-        (commands, wake_us.min(overdue_us.unwrap_or(u64::MAX)))
+        (commands, wake_us.min(self.calls.next_deadline_us()))
     }
 }
 
-/// Truncates a note to [`NOTE_MAX`] bytes.
-pub(super) fn truncate_note(mut note: String) -> String {
-    note.truncate(truncated(&note, NOTE_MAX).len());
-    note
+fn is_promoted(table: &RouteTable, group: &str, holder: &GroupPrimary) -> bool {
+    let group = table.group(group);
+    group.is_some_and(|group| group.phase == GroupPhase::Serving && group.epoch == holder.epoch)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ledger::routes::{GroupReplica, RouteRow, RouteSettings};
-
-    fn table(rev: u64, frozen: bool, replica: &str) -> RouteTable {
-        let mut table = RouteTable::default();
-        let settings = RouteSettings { shards: 4, frozen, ..RouteSettings::default() };
-        table.put(RouteRow::Settings(settings));
-        let replica = GroupReplica { node: replica.into(), session: SessionId(1), in_sync: true };
-        table.put(RouteRow::Group(GroupRow {
-            number: 1,
-            name: "g1".into(),
-            replicas: vec![replica],
-            size: 1,
-            min_in_sync: 1,
-            ..GroupRow::default()
-        }));
-        table.rev = rev;
-        table
+/// Submits the pending position reports in one operation. If they do not all fit, `cursor` lets the
+/// groups take turns.
+fn send_reports(
+    groups: &mut BTreeMap<String, ReplicaMachine>,
+    (pacer, cursor): (&mut CallPacer<Vec<(String, SentReport)>>, &mut String),
+    process: u64,
+    context: &mut PollContext<'_>,
+) {
+    if !context.can_call(pacer) {
+        return;
     }
+    let mut machines: Vec<_> = groups.iter_mut().collect();
+    let first = machines.partition_point(|(name, _)| **name <= *cursor);
+    machines.rotate_left(first);
+    let pending = machines.into_iter().filter_map(|(name, machine)| {
+        machine.next_report(context).map(|sent| (name.clone(), sent))
+    });
+    let sent: Vec<(String, SentReport)> = pending.take(REPORTS_MAX).collect();
+    let Some((last, _)) = sent.last() else { return };
+    cursor.clone_from(last);
+    let reports = sent.iter().map(|(_, sent)| sent.report).collect();
+    let (seq, seen_rev) = (context.calls.last_call + 1, context.table.rev);
+    context.submit(pacer, sent, RouteOp::Report { process, seq, seen_rev, reports });
+}
 
-    // I-24.
-    #[test]
-    fn recovered_table_does_not_delete_group_data() {
-        for (rev, frozen) in [(2, true), (2 + RECOVERY_REVISIONS, false), (2, false)] {
-            let was_recovered = frozen || rev > 2;
-            let mut driver = ShardDriver::new("n1", ShardOptions::default());
-            driver.replace(table(1, false, "n1"), 0, 0);
-            let is_campaign = |c: &DriverCommand| matches!(c, DriverCommand::Campaign { .. });
-            assert!(driver.poll(1).0.iter().any(is_campaign));
-            driver.replace(table(rev, frozen, "n2"), 0, 0);
-            let is_drop =
-                |c: &DriverCommand| matches!(c, DriverCommand::Host(_, HostCall::DropGroup { .. }));
-            assert_eq!(driver.poll(2).0.iter().any(is_drop), !was_recovered);
-            driver.replace(table(rev + 1, false, "n2"), 0, 0);
-            assert!(!driver.poll(3).0.iter().any(is_drop), "no later or repeated deletion");
-        }
+/// Reads the reported positions that state machines have requested.
+fn read_progress(pacer: &mut CallPacer<()>, context: &mut PollContext<'_>) {
+    if !context.wanted_progress.is_empty() && context.can_call(pacer) {
+        let groups = std::mem::take(context.wanted_progress).into_iter().collect();
+        context.call(pacer, (), |call| DriverCommand::ReadProgress(call, groups));
     }
 }

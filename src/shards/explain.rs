@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use super::driver::GroupPrimary;
+use super::context::GroupPrimary;
 use crate::ledger::routes::{
-    GroupRow, Migration, MigrationKind, MigrationStep, NodeState, Placement, RouteTable,
+    ElectionBlocker, GroupPhase, GroupProgress, GroupReplica, GroupRow, Migration, MigrationKind,
+    MigrationStep, NodeState, Placement, RouteTable,
 };
 
 /// Returns (subject, explanation) pairs for the group or node `name` and for the migration `id`.
-/// Covers all subjects if `name` is empty and `id` is 0.
+/// Covers all subjects if `name` is empty and `id` is 0. `progress` is keyed by group ID.
 pub fn explain(
     table: &RouteTable,
     primaries: &BTreeMap<String, GroupPrimary>,
+    progress: &BTreeMap<u32, GroupProgress>,
     name: &str,
     id: u64,
 ) -> Vec<(String, String)> {
@@ -25,13 +27,26 @@ pub fn explain(
     for group in table.groups.values().filter(|group| all || group.name == name) {
         let subject = format!("group {}", group.name);
         reasons.extend(
-            explain_group(table, primaries, group)
-                .into_iter()
-                .map(|reason| (subject.clone(), reason)),
+            explain_group(
+                table,
+                primaries.contains_key(&group.name),
+                group,
+                progress.get(&group.number),
+            )
+            .into_iter()
+            .map(|reason| (subject.clone(), reason)),
         );
     }
     for node in table.nodes.values().filter(|node| all || node.name == name) {
-        if !matches!(node.state, NodeState::Evacuating | NodeState::Decommissioning) {
+        for error in node.spec.errors.iter().filter(|error| error.is_failing) {
+            let reason = format!("callback {} fails: {}", error.callback, error.message);
+            reasons.push((format!("node {}", node.name), reason));
+        }
+        if node.spec.has_data {
+            let reason = "has data but no group, so it is never assigned automatically";
+            reasons.push((format!("node {}", node.name), reason.to_owned()));
+        }
+        if table.is_available(&node.name) {
             continue;
         }
         for group in table.groups_of(&node.name) {
@@ -41,7 +56,7 @@ pub fn explain(
                 let others = group.replicas.iter().filter(|r| r.node != node.name);
                 match others.filter(|replica| table.is_primary_candidate(replica)).count() {
                     0 => format!(
-                        "primary of group {}, which has no other in-sync replica",
+                        "primary of group {}, which has no available in-sync replica",
                         group.name
                     ),
                     _ => format!("switching over group {}", group.name),
@@ -60,32 +75,50 @@ pub fn explain(
     reasons
 }
 
-fn explain_group(
+/// Returns the reasons why a group is unhealthy; empty if it is healthy.
+pub fn explain_group(
     table: &RouteTable,
-    primaries: &BTreeMap<String, GroupPrimary>,
+    has_primary: bool,
     group: &GroupRow,
+    progress: Option<&GroupProgress>,
 ) -> Vec<String> {
+    let no_progress = GroupProgress::default();
+    let progress = progress.unwrap_or(&no_progress);
     let mut reasons = Vec::new();
-    if !primaries.contains_key(&group.name) {
-        let in_sync: Vec<&str> =
-            group.replicas.iter().filter(|r| r.in_sync).map(|r| r.node.as_str()).collect();
-        let alive = group.replicas.iter().any(|r| r.in_sync && r.session.0 != 0);
-        reasons.push(if in_sync.is_empty() {
-            "no primary: no replica is known to have every write; run the accept_loss command"
-                .to_owned()
-        } else if alive {
-            format!("no primary: election in progress among {}", in_sync.join(", "))
-        } else {
-            format!(
-                "no primary: start one of the in-sync replicas ({}), or run the accept_loss \
-                 command",
-                in_sync.join(", ")
-            )
-        });
+    match &group.phase {
+        GroupPhase::Serving if has_primary => {}
+        GroupPhase::Serving => {
+            reasons.push(format!(
+                "no primary: {} is unreachable or has lost its lease",
+                group.primary
+            ));
+        }
+        GroupPhase::Elected(elect) => {
+            reasons.push(format!("no primary: {} is being promoted", elect.node));
+        }
+        GroupPhase::Electing if table.settings.frozen => {
+            let reason = "no primary: the routing table is frozen after a cluster recovery; \
+                 compare it with the data on the servers, then run `tenure shards confirm`";
+            reasons.push(reason.to_owned());
+        }
+        GroupPhase::Electing => reasons.push(explain_election(table, group, progress)),
     }
-    for replica in group.replicas.iter().filter(|replica| !replica.in_sync) {
-        let reason = if replica.session.0 == 0 { "it is down" } else { "it is catching up" };
-        reasons.push(format!("{} is not in sync: {reason}", replica.node));
+    for replica in group.replicas.iter().filter(|_| has_primary) {
+        let cause = match (replica.session.0, progress.position(&replica.node)) {
+            (0, _) => "it is down".to_owned(),
+            (_, Some(position)) => format!("it is catching up (position: {position})"),
+            (_, None) => "it has not reported its position".to_owned(),
+        };
+        if !replica.in_sync {
+            reasons.push(format!("{} is not in sync: {cause}", replica.node));
+        } else if !replica.is_proven() {
+            reasons.push(format!("{} has restarted or lost records: {cause}", replica.node));
+        } else if replica.session.0 == 0 {
+            reasons.push(format!("{} is down, and still in the in-sync set", replica.node));
+        }
+    }
+    if !group.successor.is_empty() {
+        reasons.push(format!("switching over to {}, which must catch up first", group.successor));
     }
     if group.replicas.len() < group.size as usize && table.replica_migration(group.number).is_none()
     {
@@ -93,6 +126,32 @@ fn explain_group(
         reasons.push(format!("{have} of {want} replicas, and no migration is adding one"));
     }
     reasons
+}
+
+/// Explains a blocked election. Includes the replicas' positions, which an operator needs in order
+/// to choose a remedy.
+fn explain_election(table: &RouteTable, group: &GroupRow, progress: &GroupProgress) -> String {
+    let Some(blocker) = table.election_blocker(group, progress) else {
+        return "no primary: an election is in progress".to_owned();
+    };
+    let describe = |replica: &GroupReplica| {
+        let position = progress.position(&replica.node);
+        let position = position.map_or("not reported".to_owned(), |position| position.to_string());
+        let state = match replica.session.0 {
+            0 => " (down)",
+            _ if !replica.is_proven() && group.epoch.0 != 0 => " (unproven)",
+            _ => "",
+        };
+        format!("{} {position}{state}", replica.node)
+    };
+    let positions = group.replicas.iter().map(describe).collect::<Vec<_>>().join(", ");
+    let remedy = match blocker {
+        ElectionBlocker::MissingReports(_) | ElectionBlocker::BehindFloor(_) => {
+            "; restore a replica that has the data, or accept the loss"
+        }
+        ElectionBlocker::NeedsFirstPrimary(_) | ElectionBlocker::EmptyFirstPrimary(_) => "",
+    };
+    format!("no primary: {blocker}{remedy}; positions: {positions}")
 }
 
 fn explain_decommission(table: &RouteTable, group: &GroupRow, node: &str) -> String {
@@ -132,11 +191,8 @@ fn explain_migration(
             if !primaries.contains_key(to) {
                 return format!("waiting for a primary of group {to}");
             }
-            let (done, total) = (row.bytes, row.total);
-            format!(
-                "copying to group {to}, {done} of {total} bytes, attempt {}{note}",
-                row.attempt + 1
-            )
+            let (done, total) = (row.copied, row.total);
+            format!("copying to group {to}, {done} of {total}, attempt {}{note}", row.attempt + 1)
         }
         (_, MigrationStep::Fence) => format!("copying the final writes{note}"),
         (_, MigrationStep::Cleanup) => format!("group {group} is deleting its copy{note}"),

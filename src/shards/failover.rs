@@ -1,190 +1,109 @@
 //! Failover of a replica group. [`ReplicaMachine`] drives one node's replica of one group.
 //!
-//! A *group* is a set of replicas that store the same shards. Its *in-sync set* contains the
-//! replicas that have every acknowledged write. A *learner* is a replica outside that set (not a
-//! Raft learner). The primary *admits* replicas to the set and *excludes* them from it by proposing
-//! the change to the ledger.
+//! The ledger chooses the primary; `ledger::routes::election` describes the rules and why they are
+//! safe. This module keeps the host in the role that the group's phase requires:
 //!
-//! # Problem
+//! - `Serving`: the replica follows the primary. When the lease is free, it opens an election.
+//! - `Electing`: the replica *detaches* (stops accepting and serving log records), then reads its
+//!   position, then reports it.
+//! - `Elected`: the winner acquires the lease, checks its position, promotes the host, checks that
+//!   the log ends in the new epoch, records the promotion and opens the gate.
 //!
-//! When a primary fails, a replica must take over without losing an acknowledged write, and two
-//! primaries must never acknowledge writes at the same time. The host replicates the data; the
-//! ledger stores only the lease and the in-sync set. The design resembles Kafka's in-sync replicas
-//! (ISR).
-//!
-//! # Algorithm
-//!
-//! Every replica campaigns for the group's lock, and the ledger grants it only to an in-sync
-//! replica. The winner then:
-//! 1. Refreshes the routing table with a linearizable read, to see the current in-sync set and any
-//!    migration fence.
-//! 2. Calls the host to apply its log and replicate the log to the other in-sync replicas.
-//!    Meanwhile the winner excludes unresponsive replicas, such as the failed primary.
-//! 3. Opens the gate. If the host fails or exceeds `lead_ms`, the winner releases the lease
-//!    instead.
-//!
-//! The primary maintains the in-sync set. It excludes a replica that has lagged for `lag_ms` or
-//! lost its session, but never goes below `min_in_sync`. It admits a learner that has caught up.
-//! For a switchover, it drains its gate and transfers the lease.
+//! A winner or primary whose host fails *steps down*: it releases the lease and abstains from the
+//! next election for a moment, so that another replica can win.
 //!
 //! # Why it is safe
-//! - A write is acknowledged only after all in-sync replicas have it, so any replica that can be
-//!   elected has every acknowledged write.
-//! - Writes keep waiting for a lagging replica until the ledger has committed its exclusion.
-//! - Writes start waiting for a learner before its admission is proposed. The proposal is sent only
-//!   after the learner has also acknowledged all earlier writes.
+//! - A group's `follow` calls, `promote` calls and the `position` calls whose results are reported
+//!   never overlap, even if one misses its deadline. A report therefore describes a host that has
+//!   finished detaching.
+//! - A process that is not registered detaches. A cloned or replaced process therefore neither
+//!   serves nor confirms records.
+//! - The gate opens only once the local routing table includes this node's promotion. The table
+//!   then also includes every replica admission and migration fence of the previous primaries.
 //! - The gate closes before the lease expires in the ledger, so a deposed primary cannot
 //!   acknowledge a write. The ledger rejects its proposals, because they carry its old epoch.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
-
-use super::command::{CallId, CallResult, DriverCommand, HostCall, Replication};
-use super::driver::{CallPacer, PollContext};
+use super::calls::{CallCompletion, CallPacer, RETRY_US};
+use super::command::{CallId, CallResult, DriverCommand, HostCall, Upstream};
+use super::context::PollContext;
+use super::primary::PrimaryMachine;
+use super::sampler::{PositionSample, PositionSampler, SentReport};
 use crate::base::mutant::mutant;
-use crate::base::{Error, Status, Token};
+use crate::base::{Status, Token};
 use crate::ledger::routes::{
-    AbortReason, GroupReplica, GroupRow, MigrationKind, MigrationStep, NodeState, PrimaryOp,
-    RouteOutcome, RouteTable, ShardRange,
+    GroupPhase, GroupRow, PrimaryElect, PrimaryOp, ReplicaPosition, ReplicationMode, RouteOp,
+    RouteOutcome,
 };
 
-/// Backoff after a failed call.
-const RETRY_US: u64 = 200_000;
-/// Backoff before retrying `Lead` on a host that is not ready yet.
-const LEAD_RETRY_US: u64 = 20_000;
-/// Maximum number of concurrent switchovers per node.
-const MAX_SWITCHOVERS: usize = 16;
-/// Backoff after a failed admission or deletion.
-const SLOW_RETRY_US: u64 = 1_000_000;
-/// After a switchover has timed out, the old primary delays its campaign by this much, so that
-/// another replica can take over.
-const CAMPAIGN_DELAY_US: u64 = 1_000_000;
-/// Measured from the first failed switchover to a replica. Until the start of this range, the
-/// switchover is retried. Within the range, the replica is not chosen as successor. After the
-/// range, it is eligible again.
-const SUCCESSOR_BACKOFF_US: Range<u64> = 2_000_000..12_000_000;
-/// Maximum number of shard ranges per `DropShards` call.
-const MAX_DROP_RANGES: usize = 1_024;
-/// Number of replication polls per `lag_ms`.
-const POLLS_PER_LAG: u32 = 4;
+/// How long a replica abstains from elections after it has failed as winner or primary.
+const ABSTAIN_US: u64 = 1_000_000;
+/// How long the replicas wait for the winner of an election to acquire the lease.
+const ACQUIRE_TIMEOUT_US: u64 = 500_000;
 
-/// This node's role in the group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum ReplicaRole {
-    /// Another replica is primary, or none is.
-    #[default]
-    Replica,
-    /// This node holds the lease and is preparing. The gate is closed.
-    Elected {
+/// The host's current replication role.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum HostRole {
+    /// No callback has been issued yet. The host starts detached.
+    Initial,
+    /// A callback is running or has failed.
+    Changing,
+    Detached,
+    Following(Upstream, Token),
+    Promoted(Token),
+}
+
+/// This node's relationship to the group's lease.
+#[derive(Debug)]
+enum LeaseRole {
+    None,
+    /// This node holds the lease, and is promoting the host. The gate is closed.
+    Winner {
         epoch: Token,
-        /// Time of the election.
         since_us: u64,
-        /// ID of the last call issued before the election.
-        after: CallId,
     },
-    /// This node holds the lease but cannot serve as primary.
-    Declining(Token),
-    /// The host is ready, and the gate is being opened.
-    Ready(Token),
-    /// The gate is open.
-    Primary(Token),
-    /// A switchover closed the gate, but the writes in flight did not finish in time.
-    Drained(Token),
-}
-
-impl ReplicaRole {
-    fn epoch(self) -> Option<Token> {
-        match self {
-            ReplicaRole::Replica => None,
-            ReplicaRole::Elected { epoch, .. }
-            | ReplicaRole::Declining(epoch)
-            | ReplicaRole::Ready(epoch)
-            | ReplicaRole::Primary(epoch)
-            | ReplicaRole::Drained(epoch) => Some(epoch),
-        }
-    }
+    Primary(Box<PrimaryMachine>),
 }
 
 #[derive(Debug)]
-pub(super) enum GroupCall {
-    Follow,
-    Lead,
-    /// Polls the acknowledged positions of these replicas.
-    PollAcks(Vec<String>),
-    Open,
-    /// Transfers the lease to this replica.
-    Switchover(String),
-    Propose,
+enum ReplicaCall {
+    /// Changes the host's role to this one.
+    Role(HostRole),
+    /// Reads the position. Holds the time at which the call was issued.
+    Position(u64),
+    /// Records the promotion under this epoch in the ledger.
+    Promoted(Token),
+    Open(Token),
     DropGroup,
-}
-
-/// An admission in progress. The learner is already in the acknowledgement set.
-#[derive(Debug)]
-struct LearnerAdmission {
-    replica: GroupReplica,
-    started_us: u64,
-    /// Position that the learner must acknowledge. It covers all writes that did not wait for the
-    /// learner.
-    required: Option<u64>,
-    /// True once the learner has acknowledged `required`. From then on it has every acknowledged
-    /// write, and writes must keep waiting for it until the ledger has decided on the admission.
-    confirmed: bool,
-}
-
-/// A replica to which a switchover has failed.
-#[derive(Debug)]
-struct FailedSwitchover {
-    node: String,
-    /// Time of the first failure.
-    since_us: u64,
-}
-
-/// Tracks one replica's replication lag.
-#[derive(Clone, Copy, Debug)]
-struct LagTracker {
-    /// Position that the replica must acknowledge.
-    required: u64,
-    /// Number of consecutive polls in which `required` was unacknowledged. Counting polls instead
-    /// of time keeps a stall of this process from being blamed on the replica.
-    missed_polls: u32,
+    Dropped,
 }
 
 #[derive(Debug)]
 pub(super) struct ReplicaMachine {
     name: String,
-    pub(super) pacer: CallPacer<GroupCall>,
-    role: ReplicaRole,
-    /// True while this node campaigns for the group's lock.
+    pacer: CallPacer<ReplicaCall>,
+    election_pacer: CallPacer<()>,
+    host: HostRole,
+    /// Earliest time of the next `follow` call. Positions are still read until then.
+    next_follow_us: u64,
+    lease: LeaseRole,
+    /// The reason to step down, once there is one.
+    failure: Option<String>,
+    /// Since when the `position` callback has been failing.
+    failing_since_us: Option<u64>,
+    /// Time of the first `position` call since the last successful one.
+    reading_since_us: Option<u64>,
     is_campaigning: bool,
-    /// Earliest time to campaign again, unless another replica has become primary.
-    next_campaign_us: u64,
-    /// The primary that the host follows, and its epoch.
-    followed: Option<(String, Token)>,
-    admission: Option<LearnerAdmission>,
-    /// Earliest time of the next admission attempt.
-    next_admission_us: u64,
-    acks: BTreeMap<String, LagTracker>,
-    /// The target of the last failed switchover.
-    failed_switchover: Option<FailedSwitchover>,
-    /// Time of the next replication poll.
-    next_poll_us: u64,
-    /// ID of the migration whose learner has no session, and since when, in microseconds.
-    learner_down: Option<(u64, u64)>,
-    /// Shards being copied to this group, by migration ID.
-    incoming: BTreeMap<u64, Vec<ShardRange>>,
-    /// Shards that may have leftover data here, to be deleted if another group owns them.
-    orphaned: Vec<ShardRange>,
-    /// Separate flow control for deletions, which may be slow. Holds the ranges being deleted.
-    cleanup_pacer: CallPacer<Vec<ShardRange>>,
-    /// True once the group has appeared in the table.
-    is_in_table: bool,
-    /// True if a forced recovery of the cluster has frozen the routing table since the table last
-    /// listed this node as a replica. The recovered table may have lost changes, so it does not
-    /// justify deleting data.
-    is_table_suspect: bool,
-    /// True once deletion of all the group's data has started.
-    is_dropping: bool,
-    is_done: bool,
+    /// The group's last seen round (`GroupRow::round`), and the time at which it was first seen.
+    round: (u64, u64),
+    /// The round in which this node was elected, until it has been promoted.
+    won_round: Option<u64>,
+    /// The round in which this node last stepped down.
+    failed_round: Option<u64>,
+    abstains_until_us: u64,
+    pub(super) sampler: PositionSampler,
+    /// True once the host has deleted the data of the removed replica.
+    is_dropped: bool,
+    pub(super) is_done: bool,
 }
 
 impl ReplicaMachine {
@@ -192,566 +111,436 @@ impl ReplicaMachine {
         ReplicaMachine {
             name: name.to_owned(),
             pacer: CallPacer::default(),
-            role: ReplicaRole::Replica,
+            election_pacer: CallPacer::default(),
+            host: HostRole::Initial,
+            next_follow_us: 0,
+            lease: LeaseRole::None,
+            failure: None,
+            failing_since_us: None,
+            reading_since_us: None,
             is_campaigning: false,
-            next_campaign_us: 0,
-            followed: None,
-            admission: None,
-            next_admission_us: 0,
-            acks: BTreeMap::new(),
-            failed_switchover: None,
-            next_poll_us: 0,
-            learner_down: None,
-            incoming: BTreeMap::new(),
-            orphaned: Vec::new(),
-            cleanup_pacer: CallPacer::default(),
-            is_in_table: false,
-            is_table_suspect: false,
-            is_dropping: false,
+            round: (0, 0),
+            won_round: None,
+            failed_round: None,
+            abstains_until_us: 0,
+            sampler: PositionSampler::default(),
+            is_dropped: false,
             is_done: false,
         }
     }
 
-    /// Records a newly acquired lease. `after` is the ID of the last call issued before the
-    /// election.
-    pub(super) fn on_elected(&mut self, epoch: Token, after: CallId, now_us: u64) {
-        self.pacer.ignore_result();
-        *self = ReplicaMachine {
-            name: std::mem::take(&mut self.name),
-            pacer: std::mem::take(&mut self.pacer),
-            role: ReplicaRole::Elected { epoch, since_us: now_us, after },
-            is_campaigning: self.is_campaigning,
-            cleanup_pacer: std::mem::take(&mut self.cleanup_pacer),
-            is_in_table: self.is_in_table,
-            ..ReplicaMachine::new("")
-        };
-        self.pacer.retry_us = 0;
-    }
-
-    /// Records that the table was frozen by a forced recovery. The host then keeps the group's
-    /// data, even if the recovered table does not list this node as a replica.
-    pub(super) fn mark_table_suspect(&mut self) {
-        self.is_table_suspect = true;
-    }
-
-    pub(super) fn on_lease_lost(&mut self, epoch: Token) {
-        if self.role.epoch() == Some(epoch) {
-            (self.role, self.admission) = (ReplicaRole::Replica, None);
+    /// Records a newly acquired lease.
+    pub(super) fn on_elected(&mut self, epoch: Token, now_us: u64) {
+        // Ignore a grant that arrives after the campaign was withdrawn: the withdrawal has already
+        // released that lease.
+        if self.is_campaigning {
+            (self.lease, self.failure) = (LeaseRole::Winner { epoch, since_us: now_us }, None);
         }
     }
 
-    /// Returns the epoch if this node is primary and its gate is open.
-    pub(super) fn primary_epoch(&self) -> Option<Token> {
-        match self.role {
-            ReplicaRole::Primary(epoch) => Some(epoch),
+    pub(super) fn on_lease_lost(&mut self, epoch: Token) {
+        if self.lease_epoch() == Some(epoch) {
+            self.lease = LeaseRole::None;
+        }
+    }
+
+    /// Returns the epoch of the lease that this node holds.
+    pub(super) fn lease_epoch(&self) -> Option<Token> {
+        match &self.lease {
+            LeaseRole::None => None,
+            LeaseRole::Winner { epoch, .. } => Some(*epoch),
+            LeaseRole::Primary(primary) => Some(primary.epoch),
+        }
+    }
+
+    pub(super) fn primary(&self) -> Option<&PrimaryMachine> {
+        match &self.lease {
+            LeaseRole::Primary(primary) => Some(primary),
             _ => None,
         }
     }
 
-    /// Returns whether this node holds the lease and is still preparing the host.
-    pub(super) fn is_preparing(&self) -> bool {
-        matches!(self.role, ReplicaRole::Elected { .. })
+    /// Returns the epoch if this node is primary and has opened its gate.
+    pub(super) fn primary_epoch(&self) -> Option<Token> {
+        self.primary().filter(|primary| primary.is_open).map(|primary| primary.epoch)
     }
 
-    /// Returns the learner that is being admitted.
-    pub(super) fn admitting(&self) -> Option<&str> {
-        self.admission.as_ref().map(|admission| admission.replica.node.as_str())
-    }
-
-    pub(super) fn is_switching_over(&self) -> bool {
-        matches!(self.pacer.kind(), Some(GroupCall::Switchover(_)))
-    }
-
-    /// Returns whether the node has been assigned to the group again while the data of its previous
-    /// replica is still being deleted.
-    pub(super) fn is_dropping_previous_replica(&self, node: &str, table: &RouteTable) -> bool {
-        self.is_dropping
-            && table.group(&self.name).is_some_and(|group| group.replica(node).is_some())
-    }
-
-    pub(super) fn is_done(&self) -> bool {
-        self.is_done
-    }
-
-    /// Returns whether deletion of all the group's data has started.
-    pub(super) fn is_dropping(&self) -> bool {
-        self.is_dropping
-    }
-
-    pub(super) fn on_result(&mut self, call: CallId, result: CallResult, now_us: u64) {
-        if let Some(ranges) = self.cleanup_pacer.complete(call) {
-            if let CallResult::Failed(_) = result {
-                self.orphaned.extend(ranges);
-                self.cleanup_pacer.retry_us = now_us + SLOW_RETRY_US;
+    pub(super) fn on_result(&mut self, call: CallId, completion: CallCompletion, now_us: u64) {
+        if self.election_pacer.awaits(call) {
+            self.election_pacer.complete(call, completion, now_us);
+        } else if self.pacer.awaits(call) {
+            if let Some((kind, result)) = self.pacer.complete(call, completion, now_us) {
+                self.on_own_result((call, kind), result, now_us);
             }
-            return;
-        }
-        let Some(kind) = self.pacer.complete(call) else { return };
-        match (kind, result) {
-            (kind, CallResult::Failed(error)) => self.on_failure(&kind, &error, now_us),
-            (GroupCall::Lead, _) => {
-                if let ReplicaRole::Elected { epoch, .. } = self.role {
-                    self.role = ReplicaRole::Ready(epoch);
-                }
-            }
-            (GroupCall::Open, _) => {
-                if let ReplicaRole::Ready(epoch) = self.role {
-                    self.role = ReplicaRole::Primary(epoch);
-                    // Previous primaries may have left data of any shard behind.
-                    self.orphaned = vec![ShardRange { first: 0, last: u32::MAX }];
-                }
-            }
-            (GroupCall::PollAcks(replicas), CallResult::Replication(state)) => {
-                self.on_replication_state(replicas, &state);
-            }
-            (GroupCall::Switchover(_), _) => {
-                (self.role, self.admission) = (ReplicaRole::Replica, None);
-            }
-            (GroupCall::Propose, CallResult::Proposed(outcome)) => match outcome {
-                RouteOutcome::Done { rev } => self.pacer.rev = rev,
-                RouteOutcome::Migrating { .. } => {}
-                RouteOutcome::Rejected(_) => self.pacer.retry_us = now_us + RETRY_US,
-            },
-            (GroupCall::DropGroup, _) => self.is_done = true,
-            _ => {}
+        } else if let LeaseRole::Primary(primary) = &mut self.lease {
+            primary.on_result(call, completion, now_us);
         }
     }
 
-    fn on_failure(&mut self, kind: &GroupCall, error: &Error, now_us: u64) {
-        self.pacer.retry_us = now_us + RETRY_US;
-        let is_timeout = error.status() == Status::Timeout;
-        match (kind, self.role) {
-            (GroupCall::Follow, _) => self.followed = None,
-            (GroupCall::Lead, _) if is_timeout => self.pacer.retry_us = now_us + LEAD_RETRY_US,
-            (GroupCall::Lead, ReplicaRole::Elected { epoch, .. }) => {
-                self.role = ReplicaRole::Declining(epoch);
-            }
-            // Opening the gate can fail because this node cannot persist the epoch. Release the
-            // lease, because another replica may be able to.
-            (GroupCall::Open, ReplicaRole::Ready(epoch)) => {
-                self.role = ReplicaRole::Declining(epoch)
-            }
-            (GroupCall::Switchover(_), ReplicaRole::Primary(epoch)) if is_timeout => {
-                self.role = ReplicaRole::Drained(epoch);
-            }
-            // The successor may not be campaigning, for example because an operator drained its
-            // gate.
-            (GroupCall::Switchover(successor), _) => {
-                let is_recent = |failure: &FailedSwitchover| {
-                    now_us < failure.since_us + SUCCESSOR_BACKOFF_US.end
-                };
-                let existing = self
-                    .failed_switchover
-                    .take()
-                    .filter(|failure| failure.node == *successor && is_recent(failure));
-                let new_failure = || FailedSwitchover { node: successor.clone(), since_us: now_us };
-                self.failed_switchover = Some(existing.unwrap_or_else(new_failure));
-            }
-            _ => {}
-        }
-    }
-
-    /// Processes the result of a replication poll.
-    fn on_replication_state(&mut self, replicas: Vec<String>, state: &Replication) {
-        let position = state.position;
-        for (node, acked) in replicas.into_iter().zip(&state.acked) {
-            if let Some(admission) = self.admission.as_mut().filter(|a| a.replica.node == node) {
-                let required = *admission.required.get_or_insert(position);
-                admission.confirmed |= *acked >= required || mutant!("admit-unconfirmed");
-            }
-            let tracker =
-                self.acks.entry(node).or_insert(LagTracker { required: position, missed_polls: 0 });
-            if *acked >= tracker.required {
-                *tracker = LagTracker { required: position, missed_polls: 0 };
-            } else {
-                tracker.missed_polls += 1;
-            }
-        }
-    }
-
-    fn propose(&mut self, epoch: Token, op: PrimaryOp, context: &mut PollContext<'_>) {
-        context.propose(&mut self.pacer, GroupCall::Propose, &self.name, epoch, op);
-    }
-
-    /// Issues the next call.
-    pub(super) fn step(&mut self, context: &mut PollContext<'_>) {
-        let group = context.table.group(&self.name);
-        self.is_in_table |= group.is_some();
-        let local =
-            group.filter(|group| group.replica(context.name).is_some() && !self.is_dropping);
-        let Some(group) = local else { return self.drop_replica(context) };
-        self.is_table_suspect = false;
-        if !self.is_campaigning {
-            let has_other_primary =
-                context.primaries.get(&self.name).is_some_and(|p| p.node != context.name);
-            if has_other_primary || context.now_us >= self.next_campaign_us {
-                self.is_campaigning = true;
-                context.commands.push(DriverCommand::Campaign { group: self.name.clone() });
-            } else {
-                context.wake_at(self.next_campaign_us);
-            }
-        }
-        match self.role {
-            ReplicaRole::Replica => self.follow(group, context),
-            ReplicaRole::Elected { epoch, since_us, after } => {
-                // An older copy of the table could miss an admission or a fence by the previous
-                // primary.
-                if context.is_refreshed_after(after) {
-                    self.prepare(group, epoch, since_us, context);
-                }
-            }
-            ReplicaRole::Declining(epoch) => self.decline(group, epoch, context),
-            ReplicaRole::Ready(epoch) => {
-                let call = context.call(&mut self.pacer, GroupCall::Open);
-                context.commands.push(DriverCommand::Open {
-                    call,
-                    group: self.name.clone(),
-                    epoch,
-                });
-            }
-            ReplicaRole::Primary(epoch) => self.run_primary(group, epoch, context),
-            ReplicaRole::Drained(_) => {
-                // The lease is released once the last write has finished. Other replicas get the
-                // first chance; if none takes over, this node reopens the gate under a new epoch.
-                (self.role, self.is_campaigning) = (ReplicaRole::Replica, false);
-                self.next_campaign_us = context.now_us + CAMPAIGN_DELAY_US;
-                context.commands.push(DriverCommand::Withdraw { group: self.name.clone() });
-                context.wake_at(self.next_campaign_us);
-            }
-        }
-    }
-
-    /// Stops campaigning and deletes the data, after this node's replica has been removed.
-    fn drop_replica(&mut self, context: &mut PollContext<'_>) {
-        let group = self.name.clone();
-        if std::mem::take(&mut self.is_campaigning) {
-            context.commands.push(DriverCommand::Withdraw { group: group.clone() });
-        }
-        (self.role, self.followed, self.admission) = (ReplicaRole::Replica, None, None);
-        if !self.is_in_table || self.is_table_suspect {
-            // Keep the data: the group may belong to another ledger, or a recovery may have lost
-            // changes.
-            tracing::warn!(group, "keeping the data of a group that is not assigned to this node");
-            self.is_done = true;
-            return;
-        }
-        self.is_dropping = true;
-        context.call_host(&mut self.pacer, GroupCall::DropGroup, HostCall::DropGroup { group });
-    }
-
-    fn follow(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
-        let Some(primary) = context.primaries.get(&group.name).filter(|p| p.node != context.name)
-        else {
-            return;
-        };
-        let current = (primary.node.clone(), primary.epoch);
-        if self.followed.as_ref() == Some(&current) {
-            return;
-        }
-        let address = context.table.nodes.get(&primary.node).map(|node| node.address.clone());
-        let call = HostCall::Follow {
-            group: group.name.clone(),
-            primary: primary.node.clone(),
-            address: address.unwrap_or_default(),
-            epoch: primary.epoch,
-        };
-        let (group, epoch, node) = (group.name.clone(), primary.epoch, primary.node.clone());
-        context.commands.push(DriverCommand::Observe { group, epoch, node });
-        self.followed = Some(current);
-        context.call_host(&mut self.pacer, GroupCall::Follow, call);
-    }
-
-    /// Prepares the host to become primary, before the gate opens.
-    fn prepare(
+    fn on_own_result(
         &mut self,
-        group: &GroupRow,
-        epoch: Token,
-        since_us: u64,
-        context: &mut PollContext<'_>,
+        (call, kind): (CallId, ReplicaCall),
+        result: CallResult,
+        now_us: u64,
     ) {
-        let timed_out = context.now_us.saturating_sub(since_us) > context.options.lead_ms * 1_000;
-        if timed_out || group.replica(context.name).is_none_or(|replica| !replica.in_sync) {
-            self.role = ReplicaRole::Declining(epoch);
-            return self.decline(group, epoch, context);
-        }
-        // A failed primary is still in the in-sync set but acknowledges nothing. Excluding it must
-        // not take the set below `min_in_sync`, which may require another in-sync replica first.
-        // Therefore learners are admitted even at this stage.
-        if self.exclude_laggard(group, epoch, 1, context)
-            || self.poll_acks(group, context)
-            || self.admit(group, epoch, context)
-        {
-            return;
-        }
-        let (group, timeout_ms) =
-            (self.name.clone(), context.options.lag_ms / u64::from(POLLS_PER_LAG));
-        context.call_host(
-            &mut self.pacer,
-            GroupCall::Lead,
-            HostCall::Lead { group, epoch, timeout_ms },
-        );
-    }
-
-    /// Releases a lease under which the gate never opened.
-    fn decline(&mut self, group: &GroupRow, epoch: Token, context: &mut PollContext<'_>) {
-        if group.successor == context.name {
-            // Clear the switchover request first, or the next primary would hand the lease back.
-            return self.propose(epoch, PrimaryOp::ClearSuccessor, context);
-        }
-        self.role = ReplicaRole::Replica;
-        context.commands.push(DriverCommand::Decline { group: self.name.clone(), epoch });
-    }
-
-    fn run_primary(&mut self, group: &GroupRow, epoch: Token, context: &mut PollContext<'_>) {
-        let _ = self.exclude_laggard(group, epoch, POLLS_PER_LAG, context)
-            || self.poll_acks(group, context)
-            || self.advance_topology_change(group, epoch, context)
-            || self.admit(group, epoch, context);
-        self.clean_up(group, context);
-    }
-
-    /// Polls the other replicas' acknowledged positions if a poll is due. Returns whether it did.
-    fn poll_acks(&mut self, group: &GroupRow, context: &mut PollContext<'_>) -> bool {
-        if context.now_us < self.next_poll_us {
-            context.wake_at(self.next_poll_us);
-            return false;
-        }
-        let others = group.replicas.iter().filter(|r| r.node != context.name && r.session.0 != 0);
-        let replicas: Vec<String> = others.map(|replica| replica.node.clone()).collect();
-        if replicas.is_empty() {
-            return false;
-        }
-        self.next_poll_us =
-            context.now_us + context.options.lag_ms * 1_000 / u64::from(POLLS_PER_LAG);
-        let call = HostCall::Replication { group: self.name.clone(), replicas: replicas.clone() };
-        context.call_host(&mut self.pacer, GroupCall::PollAcks(replicas), call);
-        true
-    }
-
-    /// Proposes to exclude an in-sync replica that has no session, or has lagged for more than
-    /// `max_missed_polls` consecutive polls. Returns whether it did.
-    fn exclude_laggard(
-        &mut self,
-        group: &GroupRow,
-        epoch: Token,
-        max_missed_polls: u32,
-        context: &mut PollContext<'_>,
-    ) -> bool {
-        if group.in_sync() <= group.min_in_sync as usize && !mutant!("too-few-in-sync") {
-            return false;
-        }
-        let missed_polls = |replica: &GroupReplica| match replica.session.0 {
-            0 => u32::MAX,
-            _ => self.acks.get(&replica.node).map_or(0, |tracker| tracker.missed_polls),
-        };
-        let others = group.replicas.iter().filter(|r| r.node != context.name && r.in_sync);
-        let worst = others.max_by_key(|replica| missed_polls(replica));
-        let Some(replica) = worst.filter(|replica| missed_polls(replica) > max_missed_polls) else {
-            return false;
-        };
-        let node = replica.node.clone();
-        self.propose(epoch, PrimaryOp::Exclude { node }, context);
-        true
-    }
-
-    /// Advances a requested switchover, replica migration or evacuation. Returns whether it issued
-    /// a call.
-    fn advance_topology_change(
-        &mut self,
-        group: &GroupRow,
-        epoch: Token,
-        context: &mut PollContext<'_>,
-    ) -> bool {
-        if !group.successor.is_empty() {
-            if self.is_eligible_successor(group, &group.successor, context) {
-                return self.switch_over(group.successor.clone(), context);
+        match (kind, result) {
+            (ReplicaCall::Role(HostRole::Promoted(epoch)), CallResult::Failed(error)) => {
+                self.fail(epoch, format!("promote failed: {}", error.message()));
             }
-            self.propose(epoch, PrimaryOp::ClearSuccessor, context);
-            return true;
-        }
-        let node = context.table.nodes.get(context.name);
-        self.advance_replica_migration(group, epoch, context)
-            || node.is_some_and(|node| node.state != NodeState::Active)
-                && self.switch_over_to_any(group, context)
-    }
-
-    /// Advances the group's replica migration.
-    fn advance_replica_migration(
-        &mut self,
-        group: &GroupRow,
-        epoch: Token,
-        context: &mut PollContext<'_>,
-    ) -> bool {
-        let Some(row) = context.table.replica_migration(group.number) else { return false };
-        let MigrationKind::Replica { node, replaces, .. } = &row.kind else { return false };
-        let (removed, successor) = match row.step {
-            MigrationStep::Replace => (replaces, node),
-            MigrationStep::Rollback => (node, replaces),
-            _ => return self.abort_if_learner_down(group, row.id, node, epoch, context),
-        };
-        if removed == context.name {
-            return if self.is_eligible_successor(group, successor, context) {
-                self.switch_over(successor.clone(), context)
-            } else {
-                self.switch_over_to_any(group, context)
-            };
-        }
-        let remaining = group.replicas.iter().filter(|r| r.in_sync && r.node != *removed).count();
-        if remaining < group.min_in_sync as usize {
-            return false;
-        }
-        self.propose(epoch, PrimaryOp::RemoveReplica(row.id), context);
-        true
-    }
-
-    /// Aborts a replica migration whose learner has had no session for `unreachable_ms`.
-    fn abort_if_learner_down(
-        &mut self,
-        group: &GroupRow,
-        id: u64,
-        node: &str,
-        epoch: Token,
-        context: &mut PollContext<'_>,
-    ) -> bool {
-        if group.replica(node).is_some_and(|replica| replica.session.0 != 0) {
-            self.learner_down = None;
-            return false;
-        }
-        let since = self
-            .learner_down
-            .filter(|(existing, _)| *existing == id)
-            .unwrap_or((id, context.now_us));
-        self.learner_down = Some(since);
-        let timeout_ms = context.options.unreachable_ms;
-        let until_us = since.1 + timeout_ms * 1_000;
-        if context.now_us < until_us {
-            context.wake_at(until_us);
-            return false;
-        }
-        let note = format!("node {node} has been down for {} s", timeout_ms / 1_000);
-        self.propose(
-            epoch,
-            PrimaryOp::Abort { id, reason: AbortReason::Unreachable, note },
-            context,
-        );
-        true
-    }
-
-    /// Starts a switchover to the eligible replica that is primary of the fewest groups.
-    fn switch_over_to_any(&mut self, group: &GroupRow, context: &mut PollContext<'_>) -> bool {
-        let others =
-            group.replicas.iter().filter(|r| self.is_eligible_successor(group, &r.node, context));
-        let Some(successor) = others.min_by_key(|replica| context.primary_count(&replica.node))
-        else {
-            return false;
-        };
-        self.switch_over(successor.node.clone(), context)
-    }
-
-    fn switch_over(&mut self, to: String, context: &mut PollContext<'_>) -> bool {
-        if context.switchovers >= MAX_SWITCHOVERS {
-            context.wake_at(context.now_us + RETRY_US);
-            return false;
-        }
-        context.switchovers += 1;
-        let call = context.call(&mut self.pacer, GroupCall::Switchover(to.clone()));
-        context.commands.push(DriverCommand::Switchover { call, group: self.name.clone(), to });
-        true
-    }
-
-    /// Starts or advances the admission of a learner. Returns whether it issued a call.
-    fn admit(&mut self, group: &GroupRow, epoch: Token, context: &mut PollContext<'_>) -> bool {
-        let now_us = context.now_us;
-        if let Some(admission) = &self.admission {
-            let replica = &admission.replica;
-            if !group.replicas.contains(replica) {
-                // The learner is now in sync, was removed, or has a different session.
-                self.admission = None;
-            } else if admission.confirmed {
-                let (node, session, rev) = (replica.node.clone(), replica.session, group.rev);
-                self.propose(epoch, PrimaryOp::Admit { node, session, rev }, context);
-                return true;
-            } else if now_us.saturating_sub(admission.started_us) > 2_000 * context.options.lag_ms {
-                // Not caught up within twice `lag_ms`. Stop making writes wait for it.
-                (self.admission, self.next_admission_us) = (None, now_us + SLOW_RETRY_US);
+            (ReplicaCall::Role(_), CallResult::Failed(_)) => {
+                (self.next_follow_us, self.pacer.retry_us) = (now_us + RETRY_US, now_us);
             }
-            return false;
+            (ReplicaCall::Role(role), _) => {
+                self.host = role;
+                self.sampler.invalidate();
+            }
+            (ReplicaCall::Position(issued_us), CallResult::Position(position)) => {
+                (self.failing_since_us, self.reading_since_us) = (None, None);
+                if self.sampler.on_read(Some(position), issued_us)
+                    && let Some(epoch) = self.lease_epoch()
+                    && !mutant!("regressed-primary-keeps-lease")
+                {
+                    // Step down, or this primary would write different records at offsets that its
+                    // replicas already have.
+                    self.fail(epoch, format!("the log has gone back to \"{position}\""));
+                }
+                if let LeaseRole::Primary(primary) = &mut self.lease {
+                    primary.sample = Some(PositionSample { position, call, issued_us });
+                }
+            }
+            (ReplicaCall::Position(issued_us), result) => {
+                self.sampler.on_read(None, issued_us);
+                let has_timed_out =
+                    matches!(result, CallResult::Failed(e) if e.status() == Status::Timeout);
+                let since_us = self.failing_since_us.unwrap_or(issued_us);
+                self.failing_since_us = Some(if has_timed_out { 0 } else { since_us });
+            }
+            (ReplicaCall::Promoted(epoch), CallResult::Submitted(RouteOutcome::Rejected(_))) => {
+                self.fail(epoch, "the election is no longer valid".to_owned());
+            }
+            // This node may be unable to persist the epoch. Step down so that another replica can
+            // try.
+            (ReplicaCall::Open(epoch), CallResult::Failed(error)) => {
+                self.fail(epoch, error.message().to_owned());
+            }
+            (ReplicaCall::Open(epoch), _) => {
+                if let LeaseRole::Primary(primary) = &mut self.lease {
+                    primary.is_open |= primary.epoch == epoch;
+                }
+            }
+            (ReplicaCall::DropGroup, result) => self.is_dropped = result.is_success(),
+            (ReplicaCall::Promoted(_) | ReplicaCall::Dropped, _) => {}
         }
-        if now_us < self.next_admission_us {
-            context.wake_at(self.next_admission_us);
-            return false;
-        }
-        let is_caught_up = |replica: &&GroupReplica| {
-            let tracker = self.acks.get(&replica.node);
-            !replica.in_sync
-                && replica.session.0 != 0
-                && tracker.is_some_and(|t| t.missed_polls == 0)
-        };
-        let learner = group.replicas.iter().find(is_caught_up).cloned();
-        self.admission = learner.map(|replica| LearnerAdmission {
-            replica,
-            started_us: now_us,
-            required: None,
-            confirmed: false,
-        });
-        false
     }
 
-    /// Deletes data that migrations have left here for shards that another group owns.
-    fn clean_up(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
-        if !context.can_call(&self.cleanup_pacer) {
-            return;
+    fn fail(&mut self, epoch: Token, reason: String) {
+        if self.lease_epoch() == Some(epoch) {
+            self.failure = Some(reason);
         }
+    }
+
+    /// Issues the next calls.
+    pub(super) fn step(&mut self, context: &mut PollContext<'_>) {
         let table = context.table;
-        for row in table.migrations.values() {
-            if let MigrationKind::Shards { ranges, to, .. } = &row.kind
-                && *to == group.number
-            {
-                self.incoming.entry(row.id).or_insert_with(|| ranges.clone());
+        let group = table.group(&self.name).filter(|group| group.replica(context.name).is_some());
+        let Some(group) = group.filter(|_| context.session.0 != 0) else {
+            return self.retire(group.is_none(), context);
+        };
+        self.is_dropped = false;
+        self.track_round(group, context);
+        self.update_lease(group, context);
+        let wants_lease = match context.closing {
+            Some(_) => self.primary().is_some(),
+            None => self.failed_round != Some(group.round),
+        };
+        self.set_campaign(wants_lease, context);
+        if let LeaseRole::Primary(primary) = &mut self.lease
+            && primary.is_open
+        {
+            primary.step(group, context);
+            if primary.switchover.is_closed {
+                self.set_campaign(false, context);
             }
         }
-        self.incoming.retain(|id, ranges| {
-            let is_copying =
-                table.migrations.get(id).is_some_and(|row| row.step != MigrationStep::Cleanup);
-            if !is_copying {
-                self.orphaned.append(ranges);
-            }
-            is_copying
-        });
-        // Skip unassigned shards (owner 0): the host may have stored their data before any group
-        // was created.
-        let foreign = table.parts(&self.orphaned).filter(|(_, o)| *o != group.number && *o != 0);
-        let is_incoming =
-            |range: &ShardRange| self.incoming.values().flatten().any(|i| i.overlaps(*range));
-        let (mut deferred, mut ranges): (Vec<_>, Vec<_>) =
-            foreign.map(|(range, _)| range).partition(is_incoming);
-        deferred.extend(ranges.drain(ranges.len().min(MAX_DROP_RANGES)..));
-        self.orphaned = deferred;
-        if !ranges.is_empty() {
-            let (group, upto) = (self.name.clone(), table.last_migration_id());
-            let call = HostCall::DropShards { group, ranges: ranges.clone(), upto };
-            context.call_host(&mut self.cleanup_pacer, ranges, call);
+        if context.closing.is_some() && self.primary().is_none() {
+            return;
+        }
+        self.open_election(group, context);
+        if context.can_call(&self.pacer) {
+            self.drive_host(group, context);
         }
     }
 
-    /// Returns whether `node` is another replica that can become primary now. A replica to which
-    /// switchovers keep failing is skipped for a while.
-    fn is_eligible_successor(
-        &self,
-        group: &GroupRow,
-        node: &str,
+    fn own_election<'a>(
+        group: &'a GroupRow,
         context: &PollContext<'_>,
-    ) -> bool {
-        let since_failure_us = self
-            .failed_switchover
-            .as_ref()
-            .filter(|failed_switchover| failed_switchover.node == node);
-        let since_failure_us =
-            since_failure_us.map_or(0, |failure| context.now_us.saturating_sub(failure.since_us));
-        node != context.name
-            && !SUCCESSOR_BACKOFF_US.contains(&since_failure_us)
-            && group
-                .replica(node)
-                .is_some_and(|replica| context.table.is_primary_candidate(replica))
+    ) -> Option<&'a PrimaryElect> {
+        match &group.phase {
+            GroupPhase::Elected(elect) if elect.session == context.session => Some(elect),
+            _ => None,
+        }
+    }
+
+    fn track_round(&mut self, group: &GroupRow, context: &PollContext<'_>) {
+        if self.round.0 == group.round {
+            return;
+        }
+        self.round = (group.round, context.now_us);
+        if self.won_round.is_some() && group.phase == GroupPhase::Electing {
+            // Without this, a winner that cannot acquire the lease would win every election.
+            self.abstains_until_us = context.now_us + ABSTAIN_US;
+        }
+        self.won_round = ReplicaMachine::own_election(group, context).map(|_| group.round);
+        if self.won_round.is_some() {
+            // The host may have lost records since the ledger or the old primary saw its position.
+            self.sampler.invalidate();
+        }
+    }
+
+    /// Turns the winner into the primary once its promotion is recorded. Releases the lease after a
+    /// handover or a failure, or when this node is no longer the group's primary.
+    fn update_lease(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
+        let Some(epoch) = self.lease_epoch() else { return };
+        let is_serving = group.phase == GroupPhase::Serving && group.epoch == epoch;
+        match &self.lease {
+            LeaseRole::Winner { .. } if is_serving => {
+                self.lease =
+                    LeaseRole::Primary(Box::new(PrimaryMachine::new(group, context.now_us)));
+            }
+            LeaseRole::Winner { since_us, .. } => {
+                let timeout_ms = context.options.callback_timeout_ms;
+                if context.is_due(since_us + 1_000 * timeout_ms) {
+                    self.fail(epoch, format!("the promotion took longer than {timeout_ms} ms"));
+                }
+                if let Some(elect) = ReplicaMachine::own_election(group, context) {
+                    self.check_winner(epoch, elect);
+                } else if matches!(&group.phase, GroupPhase::Elected(e) if e.session.0 == 0)
+                    && self.won_round == Some(group.round)
+                {
+                    self.fail(epoch, "the election is no longer valid".to_owned());
+                }
+            }
+            LeaseRole::Primary(primary) if !is_serving && primary.switchover.is_drained() => {
+                self.lease = LeaseRole::None;
+                return context.commands.push(DriverCommand::Release { group: self.name.clone() });
+            }
+            LeaseRole::Primary(_) if !is_serving => return self.set_campaign(false, context),
+            _ => {}
+        }
+        if self.host == HostRole::Promoted(epoch) && !mutant!("failing-primary-keeps-lease") {
+            self.check_host(group, epoch, context);
+        }
+        if let Some(reason) = self.failure.take() {
+            tracing::warn!(group = self.name, epoch = epoch.0, reason, "stepping down as primary");
+            self.failed_round = Some(group.round);
+            self.abstains_until_us = context.now_us + ABSTAIN_US;
+            self.set_campaign(false, context);
+        }
+    }
+
+    /// Steps down if the host is behind the position at which it was elected, or cannot return its
+    /// position.
+    fn check_winner(&mut self, epoch: Token, elect: &PrimaryElect) {
+        match self.sampler.position() {
+            Some(position) if position < elect.position && !mutant!("winner-not-verified") => {
+                self.fail(
+                    epoch,
+                    format!("the log is at \"{position}\", not at {}", elect.position),
+                );
+            }
+            None if self.failing_since_us.is_some() => {
+                self.fail(epoch, "the position callback has failed".to_owned());
+            }
+            _ => {}
+        }
+    }
+
+    /// Steps down if the promoted host cannot return its position, or its log does not end in
+    /// `epoch`.
+    fn check_host(&mut self, group: &GroupRow, epoch: Token, context: &mut PollContext<'_>) {
+        let tolerance_us = 1_000 * context.options.lease_ttl_ms;
+        if self.failing_since_us.is_some_and(|since_us| context.is_due(since_us + tolerance_us)) {
+            self.fail(epoch, "the position callback keeps failing".to_owned());
+        }
+        // An `async` primary that cannot read its own position would exclude every replica once the
+        // lag limit has elapsed, and none of them could then be elected. Step down before that.
+        let limit_us = context.options.lag_us(group.mode) / 4 * 3;
+        if group.mode == ReplicationMode::Async
+            && group.in_sync() > 1
+            && self.reading_since_us.is_some_and(|since_us| context.is_due(since_us + limit_us))
+        {
+            let reason = format!("no position within {} ms", limit_us / 1_000);
+            context.calls.record_error("position", &self.name, &reason);
+            self.fail(epoch, reason);
+        }
+        let in_epoch =
+            |position: &ReplicaPosition| position.log().is_some_and(|p| p.epoch == epoch.0);
+        if let Some(position) = self.sampler.position().filter(|position| !in_epoch(position)) {
+            let reason = format!(
+                "after promote, the log must end in epoch {epoch}, but the position is \
+                 \"{position}\""
+            );
+            context.calls.record_error("promote", &self.name, &reason);
+            self.fail(epoch, reason);
+        }
+    }
+
+    /// Starts or stops the campaign for the lease. Stopping also gives up the lease.
+    fn set_campaign(&mut self, is_wanted: bool, context: &mut PollContext<'_>) {
+        if std::mem::replace(&mut self.is_campaigning, is_wanted) == is_wanted {
+            return;
+        }
+        let group = self.name.clone();
+        if is_wanted {
+            context.commands.push(DriverCommand::Campaign { group });
+        } else {
+            self.lease = LeaseRole::None;
+            context.commands.push(DriverCommand::Withdraw { group });
+        }
+    }
+
+    /// Opens an election if the group's lease appears to be free. The ledger verifies that it is.
+    fn open_election(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
+        if context.holders.contains_key(&self.name) || self.lease_epoch().is_some() {
+            return;
+        }
+        let is_abandoned = match &group.phase {
+            GroupPhase::Electing => false,
+            GroupPhase::Serving => true,
+            GroupPhase::Elected(elect) => {
+                elect.session.0 == 0
+                    || self.failed_round == Some(group.round)
+                    || context.is_due(self.round.1 + ACQUIRE_TIMEOUT_US)
+            }
+        };
+        if is_abandoned && context.can_call(&self.election_pacer) {
+            let op = RouteOp::OpenElection { group: group.number, round: group.round };
+            context.submit(&mut self.election_pacer, (), op);
+        }
+    }
+
+    /// Returns the role that the host needs while this node has no lease; `None` to keep its role.
+    fn replica_role(&self, group: &GroupRow, context: &PollContext<'_>) -> Option<HostRole> {
+        let follow = |node: &str, epoch: Token| {
+            let address = context.table.address(node).to_owned();
+            let upstream =
+                Upstream { node: node.to_owned(), address, replica_id: context.session.0 };
+            Some(HostRole::Following(upstream, epoch))
+        };
+        let is_settled = !matches!(self.host, HostRole::Initial | HostRole::Changing);
+        match (&group.phase, context.holders.get(&self.name)) {
+            (GroupPhase::Serving, _) if group.primary != context.name => {
+                follow(&group.primary, group.epoch)
+            }
+            (GroupPhase::Serving, _) => Some(HostRole::Detached),
+            (GroupPhase::Elected(elect), Some(holder))
+                if holder.node == elect.node
+                    && holder.node != context.name
+                    && mutant!("follow-before-promotion") =>
+            {
+                follow(&holder.node, holder.epoch)
+            }
+            (GroupPhase::Electing, _) if is_settled && mutant!("report-without-detaching") => None,
+            // After a handover, the other replicas switch to the new primary without detaching
+            // first.
+            (GroupPhase::Elected(_), _) if is_settled => None,
+            _ => Some(HostRole::Detached),
+        }
+    }
+
+    /// Issues the next call in the group's lane (see `CallLane`).
+    fn drive_host(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
+        let name = self.name.clone();
+        let mut needs_sample = false;
+        match &mut self.lease {
+            LeaseRole::None => {
+                if let Some(role) = self.replica_role(group, context).filter(|r| *r != self.host)
+                    && context.is_due(self.next_follow_us)
+                {
+                    return self.change_role(role, group.epoch, context);
+                }
+            }
+            // The grant can arrive before the table shows the election.
+            LeaseRole::Winner { .. } if ReplicaMachine::own_election(group, context).is_none() => {
+                return;
+            }
+            LeaseRole::Winner { epoch, .. } => {
+                let epoch = *epoch;
+                if self.host != HostRole::Promoted(epoch) {
+                    if self.sampler.position().is_some() {
+                        return self.change_role(HostRole::Promoted(epoch), epoch, context);
+                    }
+                } else if self.sampler.position().is_some() {
+                    let max_loss_ms = context.options.max_loss_ms(group.mode);
+                    let (kind, op) =
+                        (ReplicaCall::Promoted(epoch), PrimaryOp::Promoted { max_loss_ms });
+                    return context.propose(&mut self.pacer, kind, &name, epoch, op);
+                }
+            }
+            LeaseRole::Primary(primary) if !primary.is_open => {
+                let epoch = primary.epoch;
+                let command = |call| DriverCommand::Open { call, group: name, epoch };
+                return context.call(&mut self.pacer, ReplicaCall::Open(epoch), command);
+            }
+            LeaseRole::Primary(primary) => needs_sample = primary.needs_sample(),
+        }
+        if self.sampler.is_due(group, context) || needs_sample {
+            self.reading_since_us.get_or_insert(context.now_us);
+            let kind = ReplicaCall::Position(context.now_us);
+            context.call_host(&mut self.pacer, kind, HostCall::Position { group: name });
+        }
+    }
+
+    fn change_role(&mut self, role: HostRole, epoch: Token, context: &mut PollContext<'_>) {
+        let group = self.name.clone();
+        let call = match role.clone() {
+            HostRole::Promoted(epoch) => HostCall::Promote { group, epoch },
+            HostRole::Following(primary, epoch) => {
+                let node = primary.node.clone();
+                context.commands.push(DriverCommand::Observe { group: group.clone(), epoch, node });
+                HostCall::Follow { group, primary: Some(primary), epoch }
+            }
+            _ => HostCall::Follow { group, primary: None, epoch },
+        };
+        self.host = HostRole::Changing;
+        context.call_host(&mut self.pacer, ReplicaCall::Role(role), call);
+    }
+
+    /// Returns the position report to send, if any.
+    pub(super) fn next_report(&mut self, context: &mut PollContext<'_>) -> Option<SentReport> {
+        let group = context.table.group(&self.name)?;
+        group.replica(context.name)?;
+        let is_detached = self.host == HostRole::Detached || mutant!("report-without-detaching");
+        let can_vote = is_detached && context.is_due(self.abstains_until_us);
+        self.sampler.next_report(group, can_vote, context)
+    }
+
+    /// Detaches the host if this process is not registered or its replica has been removed
+    /// (`is_removed`). For a removed replica, also deletes the data if the ledger requires it.
+    fn retire(&mut self, is_removed: bool, context: &mut PollContext<'_>) {
+        self.set_campaign(false, context);
+        if context.closing.is_some() || !context.can_call(&self.pacer) {
+            return;
+        }
+        let node = context.table.nodes.get(context.name).filter(|_| context.session.0 != 0);
+        let must_drop = is_removed && node.is_some_and(|node| node.is_dropping(&self.name));
+        let group = self.name.clone();
+        if !matches!(self.host, HostRole::Initial | HostRole::Detached) {
+            if context.is_due(self.next_follow_us) {
+                let epoch = context.table.group(&group).map_or(Token(0), |row| row.epoch);
+                self.change_role(HostRole::Detached, epoch, context);
+            }
+        } else if !must_drop {
+            self.is_done = is_removed && !context.calls.running().any(|c| c.target().1 == group);
+        } else if self.is_dropped {
+            context.submit(&mut self.pacer, ReplicaCall::Dropped, RouteOp::Dropped(group));
+        } else if !context.calls.running().any(|call| call.target().1 == group) {
+            self.sampler = PositionSampler::default();
+            context.call_host(
+                &mut self.pacer,
+                ReplicaCall::DropGroup,
+                HostCall::DropGroup { group },
+            );
+        }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::driver::GroupPrimary;
+use super::context::GroupPrimary;
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::{Error, Result, Status};
 use crate::ledger::routes::{RouteTable, ShardRange};

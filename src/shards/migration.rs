@@ -10,18 +10,17 @@
 //!
 //! The current step is stored in the ledger, so a new source primary resumes the migration.
 //! 1. Copy. The host copies the data and then streams new writes, while the source keeps serving.
-//! 2. Fence. Once the lag (the bytes that the target has not received yet) is small enough, the
-//!    primary records a write fence in the ledger, and new writes to the shards are parked (held
-//!    for a later retry). The primary waits for the writes in flight to finish; this wait is the
-//!    *grace period*. It then reads its log position, and waits for the target to acknowledge that
-//!    position.
+//! 2. Fence. Once the lag (the age of the oldest write that the target lacks) is small enough, the
+//!    primary records a write fence in the ledger, and the host holds new writes to the shards for
+//!    a later retry. The primary waits for the writes in flight to finish; this wait is the *grace
+//!    period*. It then reads its log position, and waits for the target to confirm that position.
 //! 3. Cutover. One ledger operation transfers ownership to the target.
-//! 4. Cleanup. The source deletes its copy.
+//! 4. Cleanup. Once its replicas have seen the cutover, the source deletes its copy.
 //!
-//! Each execution of step 2 is one cutover *attempt*, and its *pause budget* is the longest time
-//! for which it may pause writes. If an attempt exceeds its budget, the primary lifts the fence and
-//! returns to step 1. The budget doubles every `ATTEMPTS_PER_DOUBLING` attempts, up to
-//! `pause_max_ms`. After `MAX_ATTEMPTS` attempts the migration is aborted.
+//! Each execution of step 2 is one cutover *attempt*, and its *pause budget* is its maximum write
+//! pause. If an attempt exceeds its budget, the primary lifts the fence and returns to step 1. The
+//! budget doubles every `ATTEMPTS_PER_DOUBLING` attempts, up to `pause_max_ms`. After
+//! `MAX_ATTEMPTS` attempts the migration is aborted.
 //!
 //! # Why it is safe
 //! - The position is read after the grace period, so it covers every write that the source has
@@ -31,32 +30,41 @@
 //! - A cutover names the epochs of both primaries, and the ledger rejects it if either has changed.
 //! - A new source primary sees the fence before it opens its gate. It lifts the fence instead of
 //!   completing its predecessor's attempt.
-//! - The target rejects copied data from a deposed source primary (`ShardDriver::may_copy`).
+//! - The target rejects copied data from a deposed source primary (`ShardDriver::begin_import`).
+//! - A write to all shards of a group, such as `FLUSHALL`, is rejected until the cutover. Both
+//!   primaries wait for a grace period before the copy, so no such write is in flight either.
+//! - The target's primary acknowledges the fence before the cutover, and then holds requests for
+//!   the shards. It therefore never redirects a client to a source that redirects it back.
 
+use super::calls::{CallCompletion, CallPacer};
+use super::cleanup::droppable;
 use super::command::{
-    CallId, CallResult, CopyProgress, DriverCommand, HostCall, MigrationEvent, MigrationNotice,
-    ShardCopy,
+    CallId, CallResult, CopyOutcome, CopyProgress, DriverCommand, HostCall, MigrationEvent,
+    MigrationNotice, ShardCopy,
 };
-use super::driver::{CallPacer, PollContext, truncate_note};
+use super::context::{PollContext, truncate_note};
 use super::options::ShardOptions;
 use crate::base::mutant::mutant;
 use crate::base::{Error, Status, Token};
 use crate::ledger::routes::{
-    AbortReason, Migration, MigrationKind, MigrationOutcome, MigrationStep, PrimaryOp,
-    RouteOutcome, RouteRejection, ShardRange,
+    AbortReason, GroupReplica, LogPosition, Migration, MigrationKind, MigrationOutcome,
+    MigrationStep, PositionHistory, PrimaryOp, RouteOutcome, RouteRejection, ShardRange,
 };
 
-/// Interval between polls of a copy's progress.
+/// Interval between polls while the existing data is being copied.
 const POLL_INTERVAL_US: u64 = 200_000;
+/// Interval between polls once the existing data has been copied and the lag is within the maximum
+/// pause. This is the resolution of the measured lag.
+const LAG_POLL_INTERVAL_US: u64 = 20_000;
+/// A lag up to this value always allows a fence, however short the pause budget is.
+const MIN_ALLOWED_LAG_US: u64 = 3 * LAG_POLL_INTERVAL_US;
 /// Minimum interval between progress updates in the ledger.
 const PROGRESS_INTERVAL_US: u64 = 10_000_000;
-/// Backoff after a failed call.
-const RETRY_US: u64 = 200_000;
 /// Number of consecutive polls that must find the lag small enough before fencing.
 const CAUGHT_UP_POLLS: u32 = 3;
-/// If the lag has not reached a new minimum for this long, fence anyway, provided that the
-/// remainder can be copied within the maximum pause.
-const LAG_PLATEAU_US: u64 = 30_000_000;
+/// If the lag has not reached a new minimum for this long, fence anyway, provided that the lag
+/// is within the maximum pause.
+const LAG_PLATEAU_US: u64 = 3_000_000;
 /// Number of failed cutover attempts after which the migration is aborted with `PauseExceeded`.
 const MAX_ATTEMPTS: u32 = 12;
 /// The pause budget doubles after this many attempts.
@@ -64,13 +72,17 @@ const ATTEMPTS_PER_DOUBLING: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MigrationCall {
+    /// The grace period before the copy starts.
+    InitialGrace,
+    /// Reads the position against which the next poll measures the lag.
+    Sample,
     Begin,
     Poll,
     Grace,
     Position,
     Finish,
     Propose,
-    Cancel,
+    End,
     Drop,
 }
 
@@ -81,22 +93,14 @@ enum FenceStage {
     Grace,
     /// Read the log position that the target must reach.
     Position,
-    /// Wait for the target to acknowledge this position.
+    /// Wait for the target to confirm this offset.
     Finish(u64),
-    /// Propose the cutover. The target has all writes up to this position.
+    /// Propose the cutover. The target has all writes up to this offset.
     Cutover(u64),
     /// Lift the fence, so that writes resume.
     Unfence,
     /// Abort the migration, because this node cannot determine when its writes have finished.
     Abort,
-}
-
-impl FenceStage {
-    /// Returns whether the attempt proceeds even if its pause budget is exhausted. At these stages
-    /// only one ledger operation remains, and lifting the fence would take one too.
-    fn ignores_budget(self) -> bool {
-        matches!(self, FenceStage::Cutover(_) | FenceStage::Abort)
-    }
 }
 
 /// One cutover attempt, during which the shards are fenced.
@@ -115,16 +119,18 @@ struct CopyTracker {
     /// True once the host has started the copy.
     is_started: bool,
     progress: CopyProgress,
-    /// Time of the last poll result; 0 before the first.
-    polled_us: u64,
+    /// Samples of the source's log offset, taken after the existing data has been copied.
+    history: PositionHistory,
+    /// True if the source's position has been read for the next poll.
+    is_sampled: bool,
+    /// The lag at the last poll, in microseconds; `None` while the existing data is being copied.
+    lag_us: Option<u64>,
     /// True if `should_fence` has not evaluated the last poll result yet.
-    has_new_sample: bool,
-    /// Peak throughput so far, in bytes/s.
-    peak_rate: u64,
-    /// The poll result with the lowest lag so far, and its time in microseconds.
-    min_lag: (CopyProgress, u64),
-    /// True if the lag has reached a new minimum since the last progress update in the ledger.
-    lag_improved: bool,
+    has_new_lag: bool,
+    /// The lowest lag so far, and the time at which it was measured.
+    min_lag: (u64, u64),
+    /// True if the copy has advanced since the last progress update in the ledger.
+    has_advanced: bool,
     /// Number of consecutive polls that found the lag small enough.
     caught_up_polls: u32,
 }
@@ -135,54 +141,51 @@ impl CopyTracker {
             copy,
             is_started: false,
             progress: CopyProgress::default(),
-            polled_us: 0,
-            has_new_sample: false,
-            peak_rate: 0,
-            min_lag: (CopyProgress { lag: u64::MAX, ..CopyProgress::default() }, 0),
-            lag_improved: false,
+            history: PositionHistory::default(),
+            is_sampled: false,
+            lag_us: None,
+            has_new_lag: false,
+            min_lag: (u64::MAX, 0),
+            has_advanced: false,
             caught_up_polls: 0,
         }
     }
 
     fn on_progress(&mut self, progress: CopyProgress, now_us: u64) {
-        if self.polled_us != 0 {
-            let copied = progress.done.saturating_sub(self.progress.done);
-            let elapsed_us = now_us.saturating_sub(self.polled_us).max(1);
-            self.peak_rate = self.peak_rate.max(copied.saturating_mul(1_000_000) / elapsed_us);
+        let reached = progress.offset.map(|offset| LogPosition { epoch: 0, offset });
+        let since_us = self.history.caught_up_at(reached).or(self.history.behind_since(reached));
+        self.lag_us = reached.and(since_us).map(|since_us| now_us.saturating_sub(since_us));
+        self.has_advanced |= progress.copied > self.progress.copied;
+        // Until the target has reached a sample, the lag is only a lower bound.
+        let is_measured = self.history.caught_up_at(reached).is_some();
+        if let Some(lag_us) = self.lag_us.filter(|lag_us| is_measured && *lag_us < self.min_lag.0) {
+            (self.min_lag, self.has_advanced) = ((lag_us, now_us), true);
         }
-        if progress.lag < self.min_lag.0.lag {
-            (self.min_lag, self.lag_improved) = ((progress, now_us), true);
-        }
-        (self.progress, self.polled_us, self.has_new_sample) = (progress, now_us, true);
-    }
-
-    /// Estimates the time to copy the remaining lag at peak throughput; 0 if throughput is unknown.
-    fn remaining_ms(&self) -> u64 {
-        self.progress.lag.saturating_mul(1_000).checked_div(self.peak_rate).unwrap_or(0)
+        (self.progress, self.has_new_lag, self.is_sampled) = (progress, is_measured, false);
     }
 
     /// Evaluates the last poll result. Returns whether to fence the shards now, given a pause
     /// budget of `budget_ms` for copying the remaining writes.
     fn should_fence(&mut self, budget_ms: u64, options: &ShardOptions, now_us: u64) -> bool {
-        if !std::mem::take(&mut self.has_new_sample) || !self.progress.reachable {
-            return false;
-        }
-        let (lag, remaining_ms) = (self.progress.lag, self.remaining_ms());
-        let caught_up = lag <= options.lag_bytes && remaining_ms <= budget_ms / 2;
-        self.caught_up_polls = if caught_up { self.caught_up_polls + 1 } else { 0 };
-        let has_plateaued =
-            now_us.saturating_sub(self.min_lag.1) >= LAG_PLATEAU_US && self.peak_rate != 0;
-        let should_fence = self.caught_up_polls >= CAUGHT_UP_POLLS
-            || has_plateaued && remaining_ms <= options.max_pause_ms().max(1);
+        let is_new = std::mem::take(&mut self.has_new_lag) && self.progress.reachable;
+        let Some(lag_us) = self.lag_us.filter(|_| is_new) else { return false };
+        let has_plateaued = now_us.saturating_sub(self.min_lag.1) >= LAG_PLATEAU_US;
+        let allowed_ms = if has_plateaued { options.max_pause_ms() } else { 0 }.max(budget_ms);
+        let is_caught_up = lag_us <= MIN_ALLOWED_LAG_US.max(1_000 * allowed_ms);
+        self.caught_up_polls = if is_caught_up { self.caught_up_polls + 1 } else { 0 };
+        let should_fence = self.caught_up_polls >= CAUGHT_UP_POLLS;
         if should_fence {
-            (self.caught_up_polls, self.min_lag.1) = (0, now_us);
+            self.caught_up_polls = 0;
         }
         should_fence
     }
 
-    /// Describes the lag and throughput for operators.
+    /// Describes the state of the copy for operators.
     fn describe(&self) -> String {
-        format!("lag {} bytes, peak throughput {} bytes/s", self.progress.lag, self.peak_rate)
+        match self.lag_us {
+            Some(lag_us) => format!("the target lags by {} ms", lag_us / 1_000),
+            None => format!("copied {} of {}", self.progress.copied, self.progress.total),
+        }
     }
 }
 
@@ -194,12 +197,15 @@ pub(super) struct MigrationMachine {
     pub(super) pacer: CallPacer<MigrationCall>,
     /// Epoch under which this node drives the migration.
     epoch: Token,
-    /// False if the migration was inherited from another primary and `Resumed` is not reported yet.
+    /// False if the migration was inherited from another primary and the `Resumed` event has not
+    /// been reported yet.
     resume_reported: bool,
     /// True once an inconsistency in the migration's row has been logged.
     fault_logged: bool,
     /// Ledger time at which the migration was last queued behind other migrations.
     queued_ms: u64,
+    /// True once the writes that were in flight when the migration appeared have finished.
+    is_grace_over: bool,
     copy: Option<CopyTracker>,
     /// Time of the next poll.
     next_poll_us: u64,
@@ -210,6 +216,8 @@ pub(super) struct MigrationMachine {
     blocked_since_us: Option<u64>,
     /// True if the last failed copy call was a rejection rather than a timeout or an outage.
     is_rejected: bool,
+    /// True if the migration can never succeed.
+    is_impossible: bool,
     fence: Option<FenceAttempt>,
     /// True once the source has deleted its copy.
     dropped: bool,
@@ -228,11 +236,13 @@ impl MigrationMachine {
             resume_reported: row.primary_epoch.0 == 0 || row.primary_epoch == epoch,
             fault_logged: false,
             queued_ms: 0,
+            is_grace_over: false,
             copy: None,
             next_poll_us: 0,
             next_progress_us: 0,
             blocked_since_us: None,
             is_rejected: false,
+            is_impossible: false,
             fence: None,
             dropped: false,
             note: String::new(),
@@ -244,10 +254,28 @@ impl MigrationMachine {
         self.is_done
     }
 
-    pub(super) fn on_result(&mut self, call: CallId, result: CallResult, now_us: u64) {
-        let Some(kind) = self.pacer.complete(call) else { return };
+    pub(super) fn on_result(&mut self, call: CallId, completion: CallCompletion, now_us: u64) {
+        let Some((kind, result)) = self.pacer.complete(call, completion, now_us) else { return };
         match (kind, result) {
             (_, CallResult::Failed(error)) => self.on_failure(kind, &error, now_us),
+            (MigrationCall::InitialGrace, _) => self.is_grace_over = true,
+            (MigrationCall::Sample | MigrationCall::Position, CallResult::Position(position)) => {
+                match position.log() {
+                    Some(log) if kind == MigrationCall::Position => {
+                        self.set_stage(FenceStage::Finish(log.offset));
+                    }
+                    Some(log) => {
+                        if let Some(tracker) = &mut self.copy {
+                            tracker.history.push(now_us, LogPosition { epoch: 0, ..log });
+                            tracker.is_sampled = true;
+                        }
+                    }
+                    None => {
+                        let message = format!("the source's position is \"{position}\"");
+                        self.on_failure(kind, &Error::new(Status::Unavailable, message), now_us);
+                    }
+                }
+            }
             (MigrationCall::Begin, _) => {
                 self.next_poll_us = now_us;
                 if let Some(tracker) = &mut self.copy {
@@ -265,26 +293,22 @@ impl MigrationMachine {
                 }
             }
             (MigrationCall::Grace, _) => self.set_stage(FenceStage::Position),
-            (MigrationCall::Position, CallResult::Replication(state)) => {
-                self.set_stage(FenceStage::Finish(state.position));
-            }
             (MigrationCall::Finish, _) => {
                 if let Some(FenceAttempt { stage: FenceStage::Finish(position), .. }) = self.fence {
                     self.set_stage(FenceStage::Cutover(position));
                 }
             }
-            (MigrationCall::Propose, CallResult::Proposed(outcome)) => match outcome {
-                RouteOutcome::Done { rev } => self.pacer.rev = rev,
-                RouteOutcome::Migrating { .. } => {}
-                RouteOutcome::Rejected(RouteRejection::NotPrimary { .. })
-                    if self.is_cutting_over() =>
-                {
-                    self.note = "the target's primary changed".to_owned();
-                    self.set_stage(FenceStage::Unfence);
-                }
-                RouteOutcome::Rejected(_) => self.pacer.retry_us = now_us + RETRY_US,
-            },
-            (MigrationCall::Cancel, _) => self.copy = None,
+            (
+                MigrationCall::Propose,
+                CallResult::Submitted(RouteOutcome::Rejected(RouteRejection::NotPrimary {
+                    ..
+                })),
+            ) if self.is_cutting_over() => {
+                self.note = "the target's primary changed".to_owned();
+                self.pacer.retry_us = now_us;
+                self.set_stage(FenceStage::Unfence);
+            }
+            (MigrationCall::End, _) => self.copy = None,
             (MigrationCall::Drop, _) => self.dropped = true,
             _ => {}
         }
@@ -292,8 +316,11 @@ impl MigrationMachine {
 
     fn on_failure(&mut self, kind: MigrationCall, error: &Error, now_us: u64) {
         let is_transient = matches!(error.status(), Status::Timeout | Status::Unavailable);
-        self.pacer.retry_us = now_us + RETRY_US;
         match kind {
+            // The gate's mode does not track writes in flight, so no cutover could succeed.
+            MigrationCall::InitialGrace if error.status() == Status::Unsafe => {
+                (self.note, self.is_impossible) = (error.message().to_owned(), true);
+            }
             MigrationCall::Begin | MigrationCall::Poll => {
                 self.note = error.message().to_owned();
                 self.is_rejected = !is_transient;
@@ -324,7 +351,11 @@ impl MigrationMachine {
                     _ => FenceStage::Unfence,
                 });
             }
-            MigrationCall::Propose | MigrationCall::Cancel | MigrationCall::Drop => {}
+            MigrationCall::InitialGrace
+            | MigrationCall::Sample
+            | MigrationCall::Propose
+            | MigrationCall::End
+            | MigrationCall::Drop => {}
         }
     }
 
@@ -359,7 +390,7 @@ impl MigrationMachine {
         let row = table.migrations.get(&self.id);
         let must_stop =
             primary_epoch != Some(self.epoch) || row.is_none_or(|row| !row.is_abortable());
-        if must_stop && self.stop_copy(context) {
+        if must_stop && self.end_copy(context) {
             return;
         }
         let (Some(row), Some(epoch)) = (row, primary_epoch) else {
@@ -393,11 +424,19 @@ impl MigrationMachine {
         }
     }
 
-    /// Cancels the host's copy. Returns false if there is none.
-    fn stop_copy(&mut self, context: &mut PollContext<'_>) -> bool {
+    /// Ends the host's copy. Returns false if there is none.
+    fn end_copy(&mut self, context: &mut PollContext<'_>) -> bool {
         let Some(tracker) = &self.copy else { return false };
-        let call = HostCall::CopyCancel(tracker.copy.clone());
-        context.call_host(&mut self.pacer, MigrationCall::Cancel, call);
+        let table = context.table;
+        let finished = table.history.iter().find(|finished| finished.row.id == self.id);
+        let outcome = match (table.migrations.get(&self.id), finished.map(|f| f.end)) {
+            (Some(row), _) if !row.is_abortable() => CopyOutcome::Completed,
+            (None, Some(MigrationOutcome::Done)) => CopyOutcome::Completed,
+            (None, Some(MigrationOutcome::Aborted(_))) => CopyOutcome::Aborted,
+            _ => CopyOutcome::Interrupted,
+        };
+        let call = HostCall::CopyEnd(tracker.copy.clone(), outcome);
+        context.call_host(&mut self.pacer, MigrationCall::End, call);
         true
     }
 
@@ -417,9 +456,9 @@ impl MigrationMachine {
         }
     }
 
-    /// Returns whether this migration may start copying: its source and its target must each have
-    /// fewer than `copies` earlier migrations that have not cut over yet. Migrations that no
-    /// primary can drive are not counted.
+    /// Returns whether this migration may start copying. Of the earlier migrations that have not
+    /// cut over, fewer than the `copies` option may share its source, and fewer than that may share
+    /// its target. Migrations that no primary can drive are not counted.
     fn may_start(&self, to: u32, context: &PollContext<'_>) -> bool {
         let table = context.table;
         let earlier = table.migrations.range(..self.id).map(|(_, row)| row);
@@ -444,8 +483,8 @@ impl MigrationMachine {
         true
     }
 
-    /// Aborts the migration if it has exhausted its attempts or its time limit. Returns whether it
-    /// did.
+    /// Aborts the migration if it can never succeed, has exhausted its attempts, or has been
+    /// stalled or blocked for too long. Returns whether it proposed the abort.
     fn abort_if_exhausted(
         &mut self,
         row: &Migration,
@@ -456,7 +495,9 @@ impl MigrationMachine {
         let idle_ms = context.clock_ms.saturating_sub(row.progress_ms);
         let blocked_us =
             self.blocked_since_us.map_or(0, |since_us| context.now_us.saturating_sub(since_us));
-        let reason = if row.attempt >= MAX_ATTEMPTS {
+        let reason = if self.is_impossible {
+            AbortReason::Rejected
+        } else if row.attempt >= MAX_ATTEMPTS {
             let max_pause_ms = budget_ms(row, options);
             self.note = format!(
                 "{MAX_ATTEMPTS} cutover attempts failed, the last with a {max_pause_ms} ms \
@@ -465,12 +506,16 @@ impl MigrationMachine {
             );
             AbortReason::PauseExceeded
         } else if idle_ms >= options.abort_after_ms {
-            let tracker = self.copy.as_ref().filter(|t| t.progress.done > t.min_lag.0.done);
+            let tracker = self.copy.as_ref();
             let state =
                 tracker.map_or_else(String::new, |tracker| format!(": {}", tracker.describe()));
             self.note = format!("no progress for {} s{state}", idle_ms / 1_000);
-            // If bytes were copied without reducing the lag, new writes are outpacing the copy.
-            if tracker.is_some() { AbortReason::PauseExceeded } else { AbortReason::Stalled }
+            // If only new writes remain to be copied, they are outpacing the copy.
+            if tracker.is_some_and(|tracker| tracker.lag_us.is_some()) {
+                AbortReason::PauseExceeded
+            } else {
+                AbortReason::Stalled
+            }
         } else if blocked_us >= options.unreachable_ms * 1_000 {
             let (name, elapsed_s) = (context.table.group_name(to), blocked_us / 1_000_000);
             if self.is_rejected {
@@ -502,11 +547,16 @@ impl MigrationMachine {
         }
         if row.progress_ms < self.queued_ms {
             // Time spent in the queue is not a stall, so reset the stall timer.
-            let (bytes, total, note) = (row.bytes, row.total, String::new());
-            return self.propose(PrimaryOp::Progress { id: self.id, bytes, total, note }, context);
+            let (copied, total, note) = (row.copied, row.total, String::new());
+            return self.propose(PrimaryOp::Progress { id: self.id, copied, total, note }, context);
         }
         if self.abort_if_exhausted(row, to, context) {
             return;
+        }
+        if !self.is_grace_over && !mutant!("copy-before-grace") {
+            let group = context.table.group_name(self.group);
+            let (kind, timeout_ms) = (MigrationCall::InitialGrace, options.callback_timeout_ms);
+            return context.wait_grace_period(&mut self.pacer, kind, group, timeout_ms);
         }
         let Some(primary) = context.primaries.get(context.table.group_name(to)) else {
             self.blocked_since_us.get_or_insert(now_us);
@@ -517,8 +567,6 @@ impl MigrationMachine {
                 tracker
             }
             _ => {
-                let address =
-                    context.table.nodes.get(&primary.node).map(|node| node.address.clone());
                 let copy = ShardCopy {
                     id: self.id,
                     ranges: ranges.to_vec(),
@@ -526,7 +574,7 @@ impl MigrationMachine {
                     epoch: self.epoch,
                     to: context.table.group_name(to).to_owned(),
                     target: primary.node.clone(),
-                    address: address.unwrap_or_default(),
+                    address: context.table.address(&primary.node).to_owned(),
                     target_epoch: primary.epoch,
                 };
                 let existing = self.copy.take().filter(|t| t.copy.target_epoch == primary.epoch);
@@ -541,16 +589,24 @@ impl MigrationMachine {
         if tracker.should_fence(budget_ms(row, options), options, now_us) {
             return self.propose(PrimaryOp::Fence { id: self.id, attempt: row.attempt }, context);
         }
-        if now_us >= self.next_progress_us && std::mem::take(&mut tracker.lag_improved) {
+        if now_us >= self.next_progress_us && std::mem::take(&mut tracker.has_advanced) {
             self.next_progress_us = now_us + PROGRESS_INTERVAL_US;
-            let CopyProgress { done: bytes, total, .. } = tracker.progress;
-            let op = PrimaryOp::Progress { id: self.id, bytes, total, note: String::new() };
+            let CopyProgress { copied, total, .. } = tracker.progress;
+            let op = PrimaryOp::Progress { id: self.id, copied, total, note: String::new() };
             return self.propose(op, context);
         }
         if now_us < self.next_poll_us {
             return context.wake_at(self.next_poll_us);
         }
-        self.next_poll_us = now_us + POLL_INTERVAL_US;
+        let is_streaming = tracker.progress.offset.is_some();
+        if is_streaming && !tracker.is_sampled {
+            let call = HostCall::Position { group: tracker.copy.from.clone() };
+            return context.call_host(&mut self.pacer, MigrationCall::Sample, call);
+        }
+        // A copy that is far behind needs no precise measurement.
+        let is_close = tracker.lag_us.is_none_or(|lag_us| lag_us <= 1_000 * options.max_pause_ms());
+        let is_fast = is_streaming && is_close;
+        self.next_poll_us = now_us + if is_fast { LAG_POLL_INTERVAL_US } else { POLL_INTERVAL_US };
         let call = HostCall::CopyPoll(tracker.copy.clone());
         context.call_host(&mut self.pacer, MigrationCall::Poll, call);
     }
@@ -571,8 +627,15 @@ impl MigrationMachine {
         let budget_us = 1_000 * budget_ms(row, context.options);
         let spent_us = now_us.saturating_sub(fence.started_us);
         let copy = self.copy.as_ref().map(|tracker| &tracker.copy);
+        let is_acknowledged = copy.is_some_and(|copy| copy.target_epoch == row.target_epoch);
+        // Once only one ledger operation remains, the attempt proceeds even if its budget is
+        // exhausted, because lifting the fence would also take one ledger operation.
+        let is_last_step = match fence.stage {
+            FenceStage::Cutover(_) => is_acknowledged,
+            stage => stage == FenceStage::Abort,
+        };
         let copy = match copy.filter(|_| row.primary_epoch == self.epoch) {
-            Some(copy) if spent_us < budget_us || fence.stage.ignores_budget() => copy,
+            Some(copy) if spent_us < budget_us || is_last_step => copy,
             // The fence was set by a previous primary, or the pause budget is exhausted.
             _ => {
                 fence.stage = FenceStage::Unfence;
@@ -582,21 +645,26 @@ impl MigrationMachine {
         };
         self.fence = Some(fence);
         let timeout_ms = budget_us.saturating_sub(spent_us).div_ceil(1_000);
-        let group = copy.from.clone();
+        context.wake_at(now_us + 1_000 * timeout_ms);
         match fence.stage {
             FenceStage::Grace => {
-                let call =
-                    context.call_with_timeout(&mut self.pacer, MigrationCall::Grace, timeout_ms);
-                context.commands.push(DriverCommand::WaitGracePeriod { call, group, timeout_ms });
+                let kind = MigrationCall::Grace;
+                context.wait_grace_period(&mut self.pacer, kind, &copy.from, timeout_ms);
             }
             FenceStage::Position => {
-                let call = HostCall::Replication { group, replicas: Vec::new() };
-                context.call_host(&mut self.pacer, MigrationCall::Position, call);
+                let call = HostCall::Position { group: copy.from.clone() };
+                context.call_host_within(
+                    &mut self.pacer,
+                    MigrationCall::Position,
+                    call,
+                    timeout_ms,
+                );
             }
-            FenceStage::Finish(position) => {
-                let call = HostCall::CopyFinish { copy: copy.clone(), position, timeout_ms };
-                context.call_host(&mut self.pacer, MigrationCall::Finish, call);
+            FenceStage::Finish(offset) => {
+                let call = HostCall::CopyFinish { copy: copy.clone(), offset };
+                context.call_host_within(&mut self.pacer, MigrationCall::Finish, call, timeout_ms);
             }
+            FenceStage::Cutover(_) if !is_acknowledged => {}
             FenceStage::Cutover(position) => {
                 let (target_epoch, pause_us) = (copy.target_epoch, spent_us);
                 self.propose(
@@ -612,7 +680,10 @@ impl MigrationMachine {
     fn unfence(&mut self, row: &Migration, context: &mut PollContext<'_>) {
         let note = match std::mem::take(&mut self.note) {
             _ if row.primary_epoch != self.epoch => "the source's primary changed".to_owned(),
-            note if note.is_empty() => "the final writes were not copied in time".to_owned(),
+            note if note.is_empty() => {
+                let state = self.copy.as_ref().map(CopyTracker::describe).unwrap_or_default();
+                format!("the target did not confirm the final writes in time: {state}")
+            }
             note => truncate_note(note),
         };
         self.propose(PrimaryOp::Unfence { id: self.id, attempt: row.attempt, note }, context);
@@ -628,15 +699,32 @@ impl MigrationMachine {
         if self.dropped {
             return self.propose(PrimaryOp::CleanupDone(self.id), context);
         }
-        // Keep the shards that have migrated back to the source in the meantime.
-        let parts = context.table.parts(ranges).filter(|(_, owner)| *owner != self.group);
-        let ranges: Vec<ShardRange> = parts.map(|(range, _)| range).collect();
+        let table = context.table;
+        let Some(group) = table.groups.get(&self.group) else { return };
+        // Wait until the replicas have seen the cutover. The deletion reaches them through the log,
+        // and a replica whose routing table predates the cutover would serve the shards as empty.
+        let progress = context.progress(group, row.rev);
+        let has_seen = |replica: &GroupReplica| {
+            let report = progress.and_then(|progress| progress.replicas.get(&replica.node));
+            replica.node == context.name
+                || replica.session.0 == 0
+                || report.is_some_and(|report| report.seen_rev >= row.rev)
+                // A process that has never reported has not caught up since it started, so it
+                // serves no reads.
+                || progress.is_some_and(|progress| progress.position(&replica.node).is_none())
+        };
+        if !group.replicas.iter().all(has_seen) {
+            context.request_progress(group);
+            let waited_us = 1_000 * context.clock_ms.saturating_sub(row.progress_ms);
+            let backoff_us = (waited_us / 4).clamp(LAG_POLL_INTERVAL_US, PROGRESS_INTERVAL_US);
+            self.pacer.retry_us = context.now_us + backoff_us;
+            return context.wake_at(self.pacer.retry_us);
+        }
+        let ranges = droppable(table, self.group, ranges);
         if ranges.is_empty() {
             return self.propose(PrimaryOp::CleanupDone(self.id), context);
         }
-        let group = context.table.group_name(self.group).to_owned();
-        let call = HostCall::DropShards { group, ranges, upto: row.id };
-        context.call_host(&mut self.pacer, MigrationCall::Drop, call);
+        context.drop_shards(&mut self.pacer, MigrationCall::Drop, &group.name, ranges);
     }
 }
 

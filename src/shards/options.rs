@@ -1,14 +1,16 @@
-//! Options of a node that stores shards.
+//! Options of a node that stores replicas.
 //!
-//! A *group* is a set of replicas that store the same shards. A migration copies shards to another
-//! group, and then briefly pauses their writes for the *cutover*, which transfers ownership. A
-//! cutover attempt that exceeds its maximum pause is abandoned and retried.
+//! A migration copies shards to another group, and then briefly pauses their writes for the
+//! *cutover*, which transfers ownership. A cutover attempt that exceeds its maximum pause is
+//! abandoned and retried.
 
 use std::collections::BTreeMap;
 
 use super::load::LoadWeights;
+use crate::ledger::routes::ReplicationMode;
 
-/// Options of a node that stores shards.
+/// Options of a node that stores replicas. A host without shards uses only `address`, `labels`,
+/// `lease_ttl_ms`, `lag_ms`, `unreachable_ms`, `replace_after_ms` and the two timeouts.
 #[derive(Clone, Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ShardOptions {
@@ -18,17 +20,15 @@ pub struct ShardOptions {
     pub labels: BTreeMap<String, String>,
     /// Relative capacity of this node; an ordinary node has 1000.
     pub weight: u32,
-    /// Maximum number of groups with a replica on this node; 0 for no limit.
+    /// Maximum number of groups with a replica on this node; 0 for no limit. The default of 1 suits
+    /// a host with a single log.
     pub max_groups: u32,
-    /// Groups for which the host already has data at startup. A group's data is deleted if the
-    /// group no longer has a replica on this node.
-    pub groups: Vec<String>,
+    /// Maximum number of shard ranges in a migration from or to this node; 0 for the limit of 64.
+    pub max_ranges: u32,
     /// TTL of a primary's lease, in ms.
     pub lease_ttl_ms: u64,
     /// Maximum number of concurrent shard copies out of a group, and into a group.
     pub copies: usize,
-    /// Copy lag at or below which a cutover may start, in bytes.
-    pub lag_bytes: u64,
     /// Maximum write pause of the first cutover attempt, in ms.
     pub pause_ms: u64,
     /// Maximum write pause of later cutover attempts, in ms.
@@ -37,10 +37,13 @@ pub struct ShardOptions {
     pub abort_after_ms: u64,
     /// A migration is aborted after its target has been unreachable for this long, in ms.
     pub unreachable_ms: u64,
-    /// How long writes wait for a lagging replica before it is removed from the in-sync set, in ms.
+    /// The *lag limit*: how far a replica may lag before it is removed from the in-sync set, in ms.
+    /// 0 selects 1 s for `sync` groups, whose writes wait this long, and 5 s for `async` groups.
     pub lag_ms: u64,
-    /// Maximum time that the host may take to prepare to become primary, in ms.
-    pub lead_ms: u64,
+    /// Deadline of a host callback, including its repetitions after `Again`, in ms.
+    pub callback_timeout_ms: u64,
+    /// A switchover is cancelled if the successor has not caught up within this time, in ms.
+    pub switchover_timeout_ms: u64,
     /// A node's replicas are replaced after it has had no session for this long, in ms.
     pub replace_after_ms: u64,
     /// Weights of the metrics that make up a shard's load.
@@ -67,17 +70,17 @@ impl Default for ShardOptions {
             address: String::new(),
             labels: BTreeMap::new(),
             weight: 1_000,
-            max_groups: 0,
-            groups: Vec::new(),
+            max_groups: 1,
+            max_ranges: 0,
             lease_ttl_ms: 2_000,
             copies: 2,
-            lag_bytes: 1 << 20,
             pause_ms: 200,
             pause_max_ms: 2_000,
             abort_after_ms: 3_600_000,
             unreachable_ms: 30_000,
-            lag_ms: 1_000,
-            lead_ms: 10_000,
+            lag_ms: 0,
+            callback_timeout_ms: 10_000,
+            switchover_timeout_ms: 5_000,
             replace_after_ms: 300_000,
             balance_weights: LoadWeights::default(),
             balance_ms: 30_000,
@@ -91,6 +94,32 @@ impl Default for ShardOptions {
 }
 
 impl ShardOptions {
+    /// Returns the lag limit for a group, in microseconds.
+    pub(super) fn lag_us(&self, mode: ReplicationMode) -> u64 {
+        1_000
+            * match (self.lag_ms, mode) {
+                (0, ReplicationMode::Sync) => 1_000,
+                (0, ReplicationMode::Async) => 5_000,
+                (lag_ms, _) => lag_ms,
+            }
+    }
+
+    /// Returns the *reporting interval*, at which a replica reads and reports its position: 250 ms
+    /// by default. In `async` mode, positions reach the primary through the ledger, which adds up
+    /// to three intervals to the lag that it measures.
+    pub(super) fn report_interval_us(&self, mode: ReplicationMode) -> u64 {
+        let reports_per_lag = if mode == ReplicationMode::Sync { 4 } else { 20 };
+        (self.lag_us(mode) / reports_per_lag).max(1_000)
+    }
+
+    /// Returns an upper bound on the writes that are lost if this node fails as primary, in ms.
+    pub(super) fn max_loss_ms(&self, mode: ReplicationMode) -> u64 {
+        match mode {
+            ReplicationMode::Sync => 0,
+            ReplicationMode::Async => self.lag_us(mode) / 1_000 + self.lease_ttl_ms,
+        }
+    }
+
     /// Returns the maximum write pause of any cutover attempt, which is at least that of the first.
     pub(super) fn max_pause_ms(&self) -> u64 {
         self.pause_max_ms.max(self.pause_ms)

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::base::{Error, Result};
+use crate::ledger::routes::LogPosition;
 
 /// Number of responses retained per group. A replica that always lags slightly has never applied
 /// the position in the latest response. It can still serve a read from an older response that is
@@ -69,7 +70,7 @@ pub enum ReadDecision {
     /// Serve the read now.
     Serve,
     /// Serve the read after applying the log up to this position.
-    Wait(u64),
+    Wait(LogPosition),
     /// No read-index response is recent enough. Send a request, or wait for the next response.
     Request,
     /// Forward the read to the primary.
@@ -81,7 +82,7 @@ pub enum ReadDecision {
 struct ReadIndexEntry {
     /// Send time of the request, on this replica's clock.
     sent_us: u64,
-    position: u64,
+    position: LogPosition,
     /// Revision of the primary's routing table. The response is usable only once the local table
     /// has reached it, because a shard may have migrated away.
     rev: u64,
@@ -95,7 +96,7 @@ pub struct ReadIndexCache {
 
 impl ReadIndexCache {
     /// Records the primary's response to a read-index request sent at `sent_us`.
-    pub fn record(&mut self, group: u32, sent_us: u64, position: u64, rev: u64) {
+    pub fn record(&mut self, group: u32, sent_us: u64, position: LogPosition, rev: u64) {
         let entries = self.entries.entry(group).or_default();
         // Responses can arrive out of order.
         let index = entries.partition_point(|entry| entry.sent_us < sent_us);
@@ -115,7 +116,7 @@ impl ReadIndexCache {
         (group, gained_us): (u32, u64),
         level: ReadLevel,
         (started_us, now_us): (u64, u64),
-        applied: u64,
+        applied: LogPosition,
         rev: u64,
     ) -> ReadDecision {
         let since_us = match level {
@@ -155,30 +156,32 @@ mod tests {
     #[test]
     fn replica_serves_reads_only_when_recent_enough() {
         let mut entries = ReadIndexCache::default();
-        let second = 1_000_000;
+        let (second, at) = (1_000_000, |offset| LogPosition { epoch: 2, offset });
         let decide = |entries: &ReadIndexCache, level, now_us, applied, rev| {
-            entries.decide((1, 0), level, (10 * second, now_us), applied, rev)
+            entries.decide((1, 0), level, (10 * second, now_us), at(applied), rev)
         };
         let bounded = ReadLevel::Bounded(Duration::from_secs(2));
         assert_eq!(decide(&entries, bounded, 10 * second, 99, 5), ReadDecision::Request);
-        entries.record(1, 9 * second, 50, 5);
-        entries.record(1, 8 * second, 40, 5);
+        entries.record(1, 9 * second, at(50), 5);
+        entries.record(1, 8 * second, at(40), 5);
         assert_eq!(decide(&entries, bounded, 10 * second, 45, 5), ReadDecision::Serve);
         assert_eq!(
             decide(&entries, bounded, 10 * second, 45, 4),
             ReadDecision::Request,
             "stale routing table"
         );
-        assert_eq!(decide(&entries, bounded, 11 * second, 45, 5), ReadDecision::Wait(50));
+        assert_eq!(decide(&entries, bounded, 11 * second, 45, 5), ReadDecision::Wait(at(50)));
         assert_eq!(decide(&entries, ReadLevel::Strong, 11 * second, 99, 5), ReadDecision::Request);
         let times = (10 * second, 10 * second);
-        let after_migration = entries.decide((1, 9 * second + 1), bounded, times, 99, 5);
+        let diverged = LogPosition { epoch: 1, offset: 99 };
+        assert_eq!(entries.decide((1, 0), bounded, times, diverged, 5), ReadDecision::Wait(at(40)));
+        let after_migration = entries.decide((1, 9 * second + 1), bounded, times, at(99), 5);
         assert_eq!(
             after_migration,
             ReadDecision::Request,
             "the response may predate the migrated data"
         );
-        entries.record(1, 10 * second, 60, 5);
+        entries.record(1, 10 * second, at(60), 5);
         assert_eq!(decide(&entries, ReadLevel::Strong, 12 * second, 60, 5), ReadDecision::Serve);
         assert_eq!(decide(&entries, ReadLevel::Eventual, 99 * second, 0, 0), ReadDecision::Serve);
     }

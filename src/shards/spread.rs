@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use super::balance::{BalancePlan, BalanceRound};
 use super::bins::{LoadBin, LoadBins, LoadTransfer, MigrationLimiter};
-use super::driver::GroupPrimary;
+use super::context::GroupPrimary;
 use super::load::{LoadEstimate, LoadReport, ShardLoads};
 use super::options::ShardOptions;
 use crate::ledger::routes::{
@@ -195,8 +195,8 @@ impl LoadSpreader {
             let replicas =
                 group.row.replicas.iter().filter_map(|replica| round.node_index(&replica.node));
             let replicas = replicas.map(|node| round.rows[node]);
-            let weight = replicas.clone().map(|node| node.weight.max(1)).min();
-            let is_source = round.is_available(group.row);
+            let weight = replicas.clone().map(|node| node.spec.weight.max(1)).min();
+            let is_source = round.is_available(group.row) && round.table.can_own_shards(group.row);
             LoadBin {
                 load: group.load,
                 variance: group.variance,
@@ -216,7 +216,11 @@ impl LoadSpreader {
         let bin = |(node, row): (usize, &&NodeRow)| {
             let is_available = row.state == NodeState::Active && row.session.0 != 0;
             LoadBin {
-                capacity: if is_available { f64::from(row.weight.max(1)) / 1_000.0 } else { 0.0 },
+                capacity: if is_available {
+                    f64::from(row.spec.weight.max(1)) / 1_000.0
+                } else {
+                    0.0
+                },
                 node,
                 is_source: is_available,
                 is_target: is_available && !self.overloaded.contains_key(&row.name),
@@ -310,12 +314,15 @@ impl LoadSpreader {
         groups: &mut [LoadedGroup<'_>],
     ) {
         let (bins, loads, mut chosen) = (self.group_bins(round, groups), &self.loads, Vec::new());
+        let table = round.table;
         let choose = |bins: &LoadBins<'_>, from: usize, min_gap: f64| {
             let to = bins.targets().next().filter(|to| bins.gap(from, *to) > min_gap)?;
             let (max_load, surplus) =
                 (bins.max_transfer(from, to, min_gap), bins.surplus(from, to));
+            let max_ranges =
+                table.max_ranges(groups[from].row).min(table.max_ranges(groups[to].row));
             let movable = &mut groups[from].movable;
-            let shards = choose_shards(loads, movable, max_load, surplus);
+            let shards = choose_shards(loads, movable, (max_load, surplus), max_ranges);
             if shards.is_empty() {
                 return None;
             }
@@ -372,7 +379,8 @@ impl LoadSpreader {
         let choose = |bins: &LoadBins<'_>, from: usize, min_gap: f64| {
             let candidates = bins.targets().take_while(|to| bins.gap(from, *to) > min_gap);
             let has_capacity = |to: &usize| {
-                rows[*to].max_groups == 0 || hosted[*to].len() < rows[*to].max_groups as usize
+                rows[*to].spec.max_groups == 0
+                    || hosted[*to].len() < rows[*to].spec.max_groups as usize
             };
             let (index, to) = candidates.filter(has_capacity).find_map(|to| {
                 let is_other_zone =
@@ -382,6 +390,7 @@ impl LoadSpreader {
                     movable[*index]
                         && bins.can_transfer(from, to, group.load, min_gap)
                         && !replicas.contains(&to)
+                        && placement.is_spare_for(rows[to], group.row)
                         && (zones[to].is_empty()
                             || !placement.is_zoned(group.row)
                             || replicas.iter().all(is_other_zone))
@@ -422,7 +431,13 @@ fn plan_migration(plan: &mut BalancePlan, shards: &[u32], to: &GroupRow) {
 
 /// Chooses shards to migrate from the sorted list `movable`: the largest shard with a load of at
 /// most `max_load`, then more shards while the total stays within both `surplus` and `max_load`.
-fn choose_shards(loads: &ShardLoads, movable: &[u32], max_load: f64, surplus: f64) -> Vec<u32> {
+/// The result forms at most `max_ranges` ranges.
+fn choose_shards(
+    loads: &ShardLoads,
+    movable: &[u32],
+    (max_load, surplus): (f64, f64),
+    max_ranges: usize,
+) -> Vec<u32> {
     let load = |shard: &u32| f64::from(loads.get(*shard).mean);
     let mut largest: Vec<u32> =
         movable.iter().filter(|shard| load(shard) <= max_load).copied().collect();
@@ -436,20 +451,20 @@ fn choose_shards(loads: &ShardLoads, movable: &[u32], max_load: f64, surplus: f6
             unfilled -= load;
             chosen.push(shard);
         }
-        if chosen.len() == RANGES_MAX {
+        if chosen.len() == max_ranges {
             break;
         }
     }
     if 2.0 * unfilled > goal {
         // The individually chosen shards add up to less than half the goal. A command may list at
-        // most `RANGES_MAX` ranges, but a range may contain any number of shards, so choose
+        // most `max_ranges` ranges, but a range may contain any number of shards, so choose
         // contiguous ranges instead.
         let mut range_count = 0;
         (chosen, unfilled) = (Vec::new(), goal);
         for shard in movable {
             let load = load(shard);
             let is_contiguous = chosen.last().is_some_and(|last| last + 1 == *shard);
-            if load <= unfilled && (is_contiguous || range_count < RANGES_MAX) {
+            if load <= unfilled && (is_contiguous || range_count < max_ranges) {
                 range_count += usize::from(!is_contiguous);
                 unfilled -= load;
                 chosen.push(*shard);

@@ -2,7 +2,7 @@
 
 fn main() {
     let root = std::path::Path::new("../..");
-    println!("cargo::rerun-if-changed=../c/fuzz.c");
+    println!("cargo::rerun-if-changed=../c");
     cc::Build::new()
         .file(root.join("tests/c/fuzz.c"))
         .include(root.join("include"))

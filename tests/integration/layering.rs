@@ -131,7 +131,15 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("membership::", &["src/membership/", "src/node/mod.rs", "src/node/peers/", "src/fuzz.rs"]),
     ("Datagrams", &["src/net/", "src/node/peers/"]),
     ("NodePeers", &["src/node/core.rs", "src/node/mod.rs", "src/node/peers/", "src/node/shards/"]),
-    (".masks(", &["src/node/shards/views.rs", "src/node/shards/mod.rs"]),
+    (
+        ".masks(",
+        &[
+            "src/node/shards/core.rs",
+            "src/node/shards/groups.rs",
+            "src/node/shards/routing.rs",
+            "src/node/shards/views.rs",
+        ],
+    ),
 ];
 
 #[test]

@@ -57,6 +57,7 @@ fn status_lists_locks_gates_and_events() {
     assert_eq!(first["health"]["headline"], "Ready. No locks or leases are held.");
     assert_eq!(first["members"][0]["state"], "healthy");
     assert_eq!(first["shards"], Value::Null);
+    assert_eq!((&first["groups"], &first["callback_errors"]), (&json!([]), &json!([])));
 
     let ttl = Duration::from_secs(60);
     let (session, other) = (v.node.session(), v.node.open_session("peer", ttl).unwrap());

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use openraft::raft::VoteRequest;
 
-use super::super::encoding::{LogPosition, StoredVote};
+use super::super::encoding::{RaftPosition, StoredVote};
 use super::super::types::{RaftEntryId, Vote};
 use super::super::wire::MessageLane;
 use super::rig::{ClusterRig, acquire, key};
@@ -467,7 +467,7 @@ async fn restarted_member_does_not_vote_twice_in_a_term() {
     rig.net.partition(&["a", "b", "c"], &["a", "b", "c"]);
     let request_vote = async |rig: &ClusterRig, candidate: u64| {
         let ballot = StoredVote { term: TERM, node: candidate, elected: false };
-        let ahead = LogPosition { term: TERM, leader: candidate, index: 1 << 40 };
+        let ahead = RaftPosition { term: TERM, leader: candidate, index: 1 << 40 };
         let mut request = VoteRequest::new(Vote::from(ballot), Some(RaftEntryId::from(ahead)));
         // Bypass the voter's leader lease.
         request.leadership_transfer = true;

@@ -9,7 +9,7 @@ use openraft::EntryPayload;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::change::ReplicatedState;
-use super::super::encoding::{self, LogPosition};
+use super::super::encoding::{self, RaftPosition};
 use super::super::log::inspection::{LogView, ObservedEntry};
 use super::super::node::status;
 use super::rig::{ClusterRig, key, stores};
@@ -64,7 +64,7 @@ fn records(rig: &ClusterRig, i: usize, from: u64) -> Vec<Bytes> {
     }
 }
 
-fn position(record: &Bytes) -> LogPosition {
+fn position(record: &Bytes) -> RaftPosition {
     encoding::decode_position(record).unwrap()
 }
 

@@ -83,7 +83,13 @@ impl AclTable {
             }
             Op::Component(ComponentOp::Acl(_)) => self.require(client, Permission::Admin, ALL),
             Op::Component(ComponentOp::Routes(op)) => match op {
-                RouteOp::Join { .. } => self.require(client, Permission::Lock, GROUP_LOCK_PREFIX),
+                RouteOp::Join { .. }
+                | RouteOp::Leave(_)
+                | RouteOp::Dropped(_)
+                | RouteOp::Report { .. }
+                | RouteOp::OpenElection { .. } => {
+                    self.require(client, Permission::Lock, GROUP_LOCK_PREFIX)
+                }
                 RouteOp::Command { .. } => self.require(client, Permission::Admin, ALL),
                 // These need no permission. When the ledger applies them, it checks that the caller
                 // holds the replica group's lock or the rebalancer's lock.

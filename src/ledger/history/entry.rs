@@ -25,6 +25,12 @@ pub enum HistoryKind {
     },
     /// A switchover of a gate's lease failed. The note contains the reason.
     SwitchoverFailed,
+    /// A replica group promoted a new primary after an election. The note contains the positions.
+    Failover {
+        /// Upper bound on the acknowledged writes that were lost, as a time span in ms; `None` if
+        /// an operator or an unsafe option accepted an unbounded loss.
+        max_loss_ms: Option<u64>,
+    },
 }
 
 /// A cluster event, before the history assigns it a sequence number and timestamp.

@@ -191,8 +191,8 @@ impl CommonState {
         })
     }
 
-    /// Returns whether a session may be granted a reserved lock, and with what priority. The most
-    /// restrictive component decides.
+    /// Returns whether a session may be granted a reserved lock. The most restrictive component
+    /// decides.
     #[cold]
     pub(crate) fn eligibility(&self, key: &Key, session: SessionId) -> Eligibility {
         let rules =

@@ -123,7 +123,7 @@ impl Stripe {
         // available now, all its waiters must be ineligible, so this request may bypass them.
         let is_next = match eligibility {
             Eligibility::Unrestricted => waiting == 0,
-            Eligibility::Rank(_) => true,
+            Eligibility::Chosen => true,
             Eligibility::Excluded => false,
         };
         let outcome = if is_next && !delayed && self.is_compatible(entry, kind, terms.amount) {

@@ -364,9 +364,9 @@ impl Stripe {
     }
 
     /// Grants the key to waiters in FIFO order, stopping at the first one that must keep waiting.
-    /// Expired waiters are dequeued. Some reserved locks use [`Eligibility::Rank`] order instead.
+    /// Expired waiters are dequeued. A replica group's lock goes to the chosen session instead.
     pub(crate) fn grant_waiters(&mut self, cx: &mut OpContext<'_>, entry: u32) {
-        if self.entries[entry].name.is_reserved() && self.grant_by_rank(cx, entry) {
+        if self.entries[entry].name.is_reserved() && self.grant_to_chosen(cx, entry) {
             return;
         }
         loop {
@@ -406,13 +406,14 @@ impl Stripe {
         }
     }
 
-    /// Processes the wait queue of a lock that is granted by rank. Returns false for other locks.
+    /// Processes the wait queue of a lock whose holder a component chooses. Returns false for other
+    /// locks.
     #[cold]
-    fn grant_by_rank(&mut self, cx: &mut OpContext<'_>, entry: u32) -> bool {
+    fn grant_to_chosen(&mut self, cx: &mut OpContext<'_>, entry: u32) -> bool {
         let Some(key) = self.entries[entry].name.key() else { return false };
         let now = cx.now();
         let mut waiter = self.key_details(entry).map_or(NONE, |x| x.first_waiter);
-        let mut best: Option<(u32, u32, &SessionSlot)> = None;
+        let mut chosen: Option<(u32, &SessionSlot)> = None;
         while waiter != NONE {
             let (next, timed_out) =
                 (self.records[waiter].next(), self.records[waiter].since <= now);
@@ -422,15 +423,13 @@ impl Stripe {
                 Eligibility::Unrestricted => return false,
                 _ if !alive => self.abort_wait(cx, waiter, termination_reasons(slot.liveness()).1),
                 _ if timed_out => self.abort_wait(cx, waiter, WaitAbortReason::Timeout),
-                Eligibility::Rank(rank) if best.is_none_or(|(best_rank, ..)| rank < best_rank) => {
-                    best = Some((rank, waiter, slot));
-                }
-                Eligibility::Rank(_) | Eligibility::Excluded => {}
+                Eligibility::Chosen => chosen = chosen.or(Some((waiter, slot))),
+                Eligibility::Excluded => {}
             }
             waiter = next;
         }
         let delay_until = self.key_details(entry).map_or(0, |x| x.delay_until);
-        if let Some((_, waiter, slot)) = best {
+        if let Some((waiter, slot)) = chosen {
             let r = &self.records[waiter];
             if delay_until <= now && self.is_compatible(entry, r.kind(), r.amount()) {
                 self.grant_to_waiter(cx, waiter, slot);

@@ -1,9 +1,7 @@
-//! Node registration, and commands from operators and the rebalancer.
+//! Commands from operators and the rebalancer.
 //!
-//! A *group* is a set of replicas that store the same shards. Its *in-sync* replicas have every
-//! acknowledged write, and the others are *learners* (unrelated to Raft learners). A replica is
-//! *activated* when the table records its node's session for it, and only then can it become
-//! primary.
+//! A *group* is a primary and its replicas. A replica outside the group's in-sync set is a
+//! *learner* (unrelated to Raft learners).
 //!
 //! A shard migration copies the data, *fences* the shards (pauses writes to them), and then *cuts
 //! over* (makes the target group their owner).
@@ -11,64 +9,19 @@
 use std::collections::BTreeSet;
 
 use super::op::{
-    GroupSpec, RetainedData, RouteCommand, RouteOpResult, RouteOutcome, RouteRejection,
+    GroupChange, GroupSpec, RouteCommand, RouteOpResult, RouteOutcome, RouteRejection,
 };
 use super::placement::Placement;
 use super::row::{
-    AbortReason, GroupReplica, GroupRow, Migration, MigrationKind, MigrationOutcome, MigrationStep,
-    NodeRow, NodeState, ShardRange,
+    AbortReason, ElectionBasis, GroupPhase, GroupReplica, GroupRow, Migration, MigrationKind,
+    MigrationOutcome, MigrationStep, NodeRow, NodeState, ReplicationMode, ShardRange,
 };
 use super::state::RouteChange;
-use super::{GROUPS_MAX, MIGRATIONS_MAX, NODES_MAX, SHARDS_MAX};
+use super::{GROUPS_MAX, MIGRATIONS_MAX, REPLICAS_MAX, SHARDS_MAX};
 use crate::base::mutant::mutant;
-use crate::base::{NodeId, SessionId, Token};
+use crate::base::{NodeId, Token};
 
 impl RouteChange<'_> {
-    /// Registers a node under its session. Its replicas in groups that changed after revision
-    /// `seen_rev` are not activated yet, because the node may still be about to delete the data of
-    /// an earlier replica of the same group.
-    pub(super) fn join(
-        &mut self,
-        node: NodeRow,
-        seen_rev: u64,
-        data: &RetainedData,
-    ) -> RouteOpResult {
-        let existing = self.table().nodes.get(&node.name);
-        if existing.is_none() && self.table().nodes.len() >= NODES_MAX {
-            return Err(RouteRejection::Full);
-        }
-        let (state, rev) =
-            existing.map_or_else(Default::default, |existing| (existing.state, existing.rev));
-        if state == NodeState::Decommissioned {
-            return Err(RouteRejection::Decommissioned);
-        }
-        let same_process = existing.is_some_and(|existing| existing.process == node.process);
-        let node = NodeRow { state, rev, ..node };
-        let is_known = existing == Some(&node);
-        let groups: Vec<GroupRow> = self.table().groups_of(&node.name).cloned().collect();
-        for group in groups {
-            let mut changed = group.clone();
-            for replica in changed.replicas.iter_mut().filter(|m| m.node == node.name) {
-                // A restarted replica still has all acknowledged writes only if the group is
-                // durable and the data is still on disk. Otherwise it becomes a learner.
-                let has_data = same_process || group.durable && data.includes(group.number);
-                replica.in_sync &= has_data || mutant!("restarted-replica-stays-in-sync");
-                if group.rev <= seen_rev {
-                    replica.session = node.session;
-                } else if !same_process {
-                    replica.session = SessionId(0);
-                }
-            }
-            if changed != group {
-                self.put_group(changed);
-            }
-        }
-        if !is_known {
-            self.put_node(node);
-        }
-        Ok(self.done())
-    }
-
     /// Executes a command. `has_primary` is whether the target group of a shard migration has a
     /// primary. `next_id` allocates a migration ID.
     pub(super) fn execute(
@@ -86,6 +39,7 @@ impl RouteChange<'_> {
         match command {
             RouteCommand::DefineShards(shards) => self.define_shards(*shards),
             RouteCommand::CreateGroup(group) => self.create_group(group),
+            RouteCommand::AlterGroup(change) => self.alter_group(change),
             RouteCommand::DropGroup(group) => self.drop_group(group),
             RouteCommand::Migrate { ranges, to, budget_ms } => {
                 self.migrate_shards(ranges, to, *budget_ms, has_primary, next_id)
@@ -93,7 +47,9 @@ impl RouteChange<'_> {
             RouteCommand::ChangeReplica { group, node, replaces } => {
                 self.change_replica(group, node, replaces, next_id)
             }
-            RouteCommand::Switchover { group, node } => self.request_switchover(group, node),
+            RouteCommand::Switchover { group, node } => {
+                self.request_switchover(self.find_group(group)?, node)
+            }
             RouteCommand::Evacuate(node) => self.set_state(node, NodeState::Evacuating),
             RouteCommand::Restore(node) => self.set_state(node, NodeState::Active),
             RouteCommand::Decommission(nodes) => self.decommission(nodes),
@@ -121,7 +77,7 @@ impl RouteChange<'_> {
     /// Assigns shards to the group that has their data, after a forced recovery. Aborts their
     /// migrations, because the table may not show their actual progress.
     fn assign(&mut self, ranges: &[ShardRange], to: &str) -> RouteOpResult {
-        let group = self.find_group(to)?.number;
+        let group = self.find_shard_group(to)?.number;
         if ranges.iter().any(|range| range.last >= self.table().settings.shards) {
             return Err(RouteRejection::NoShard);
         }
@@ -156,6 +112,7 @@ impl RouteChange<'_> {
             RouteCommand::Switchover { group: name, node: new }
             | RouteCommand::AcceptLoss { group: name, node: new } => group(name).max(node(new)),
             RouteCommand::DropGroup(name) | RouteCommand::Assign { to: name, .. } => group(name),
+            RouteCommand::AlterGroup(change) => group(&change.group),
             RouteCommand::Evacuate(name) | RouteCommand::Restore(name) => node(name),
             RouteCommand::Decommission(names) => names.iter().filter_map(|name| node(name)).max(),
             RouteCommand::Abort(id) => table.migrations.get(id).map(|row| row.rev),
@@ -166,8 +123,10 @@ impl RouteChange<'_> {
         }
     }
 
-    fn find_group(&self, group: &str) -> Result<GroupRow, RouteRejection> {
-        self.table().group(group).cloned().ok_or(RouteRejection::NoGroup)
+    /// Returns a group that can own shards.
+    fn find_shard_group(&self, name: &str) -> Result<GroupRow, RouteRejection> {
+        let group = self.find_group(name)?;
+        if self.table().can_own_shards(&group) { Ok(group) } else { Err(RouteRejection::WrongHost) }
     }
 
     fn define_shards(&mut self, shards: u32) -> RouteOpResult {
@@ -202,11 +161,15 @@ impl RouteChange<'_> {
             let same = existing.replicas.iter().map(|m| &m.node).eq(&spec.replicas)
                 && [0, existing.size].contains(&spec.size)
                 && [0, existing.min_in_sync].contains(&spec.min_in_sync)
-                && spec.durable == existing.durable;
+                && spec.mode == existing.mode
+                && spec.durable.is_none_or(|durable| durable == existing.durable);
             if !same {
                 return Err(RouteRejection::Exists);
             }
             // A retry: shards that have migrated to other groups in the meantime stay there.
+            if !spec.ranges.is_empty() && !table.can_own_shards(existing) {
+                return Err(RouteRejection::WrongHost);
+            }
             let number = existing.number;
             let free: Vec<ShardRange> =
                 table.parts(&spec.ranges).filter(|(_, owner)| *owner == 0).map(|p| p.0).collect();
@@ -220,49 +183,90 @@ impl RouteChange<'_> {
         if NodeId::new(&spec.name).is_err()
             || names.is_empty()
             || names.len() != spec.replicas.len()
+            || !spec.primary.is_empty() && !names.contains(&spec.primary)
         {
             return Err(RouteRejection::NoReplica);
         }
-        let (placement, mut replicas) = (Placement::new(table, []), Vec::new());
-        for name in &spec.replicas {
-            let node = table.nodes.get(name).filter(|node| node.session.0 != 0);
-            let node = node.ok_or(RouteRejection::NoNode)?;
-            if node.state != NodeState::Active {
-                return Err(RouteRejection::NotActive);
-            }
-            if !placement.has_capacity(node) {
-                return Err(RouteRejection::NodeFull);
-            }
-            // A new group has no data, so all its replicas start in sync.
-            replicas.push(GroupReplica {
-                node: name.clone(),
-                session: node.session,
-                in_sync: true,
-            });
-        }
-        if !spec.ranges.is_empty() && self.owner_of(&spec.ranges)? != 0 {
+        let placement = Placement::new(table, []);
+        let has_shards = !spec.ranges.is_empty();
+        let replica = |name: &String| self.new_replica(name, &spec.name, has_shards, &placement);
+        let replicas = spec.replicas.iter().map(replica).collect::<Result<Vec<_>, _>>()?;
+        if has_shards && self.owner_of(&spec.ranges)? != 0 {
             return Err(RouteRejection::InUse);
         }
+        let is_sync = spec.mode == ReplicationMode::Sync;
         let size = if spec.size == 0 { replicas.len() as u32 } else { spec.size };
-        let min_in_sync = if spec.min_in_sync == 0 { size.div_ceil(2) } else { spec.min_in_sync };
-        if min_in_sync as usize > replicas.len() || min_in_sync > size {
-            return Err(RouteRejection::TooFewInSync);
-        }
-        let settings = self.settings();
-        settings.last_group += 1;
-        let number = settings.last_group;
-        self.put_group(GroupRow {
-            number,
+        let default_min = if is_sync { size.div_ceil(2) } else { 1 };
+        let row = GroupRow {
+            number: table.settings.last_group + 1,
             name: spec.name.clone(),
             replicas,
             size,
-            min_in_sync,
-            durable: spec.durable,
-            successor: String::new(),
-            rev: 0,
-        });
+            min_in_sync: if spec.min_in_sync == 0 { default_min } else { spec.min_in_sync },
+            mode: spec.mode,
+            durable: spec.durable.unwrap_or(is_sync),
+            basis: match spec.primary.as_str() {
+                "" => ElectionBasis::AllEmpty,
+                primary => ElectionBasis::FirstPrimary(primary.to_owned()),
+            },
+            ..GroupRow::default()
+        };
+        check_settings(&row)?;
+        let number = row.number;
+        self.settings().last_group = number;
+        self.set_phase(row, GroupPhase::Electing);
         for range in &spec.ranges {
             self.set_owner(*range, number);
+        }
+        Ok(self.done())
+    }
+
+    /// Returns a learner on the node `name`, if that node can join `group`.
+    fn new_replica(
+        &self,
+        name: &str,
+        group: &str,
+        has_shards: bool,
+        placement: &Placement<'_>,
+    ) -> Result<GroupReplica, RouteRejection> {
+        let node = self.table().nodes.get(name).filter(|node| node.session.0 != 0);
+        let node = node.ok_or(RouteRejection::NoNode)?;
+        if node.state != NodeState::Active {
+            return Err(RouteRejection::NotActive);
+        }
+        if !node.spec.stores_shards() && (has_shards || node.spec.only_group != group) {
+            return Err(RouteRejection::WrongHost);
+        }
+        let has_capacity = placement.has_capacity(node);
+        if node.is_dropping(group) || !has_capacity && !node.drops.is_empty() {
+            return Err(RouteRejection::StillDropping);
+        }
+        if !has_capacity {
+            return Err(RouteRejection::NodeFull);
+        }
+        let (node, session) = (name.to_owned(), node.session);
+        Ok(GroupReplica { node, session, in_sync: false, unproven_rev: self.rev })
+    }
+
+    fn alter_group(&mut self, change: &GroupChange) -> RouteOpResult {
+        let old = self.find_group(&change.group)?;
+        let row = GroupRow {
+            size: change.size.unwrap_or(old.size),
+            min_in_sync: change.min_in_sync.unwrap_or(old.min_in_sync),
+            unclean_election: change.unclean_election.unwrap_or(old.unclean_election),
+            trust_restarted_disks: change
+                .trust_restarted_disks
+                .unwrap_or(old.trust_restarted_disks),
+            ..old.clone()
+        };
+        check_settings(&row)?;
+        if row.min_in_sync > old.min_in_sync && row.in_sync() < row.min_in_sync as usize {
+            // The change would stop all writes.
+            return Err(RouteRejection::TooFewInSync);
+        }
+        if row != old {
+            self.put_group(row);
+            self.evaluate_election(old.number);
         }
         Ok(self.done())
     }
@@ -270,17 +274,14 @@ impl RouteChange<'_> {
     fn drop_group(&mut self, name: &str) -> RouteOpResult {
         let Some(group) = self.table().group(name).cloned() else { return Ok(self.done()) };
         let number = group.number;
-        let uses_group = |row: &Migration| match row.kind {
-            MigrationKind::Shards { from, to, .. } => from == number || to == number,
-            MigrationKind::Replica { group, .. } => group == number,
-        };
+        let uses_group = |row: &Migration| row.group() == number || row.target() == number;
         let in_use =
             self.table().owned(number) != 0 || self.table().migrations.values().any(uses_group);
         if in_use && !mutant!("group-in-use-dropped") {
             return Err(RouteRejection::InUse);
         }
         self.remove_group(number);
-        group.replicas.iter().for_each(|replica| self.finish_decommission(&replica.node));
+        group.replicas.iter().for_each(|replica| self.release_replica(&replica.node, &group));
         Ok(self.done())
     }
 
@@ -303,7 +304,7 @@ impl RouteChange<'_> {
             primary_epoch: Token(0),
             target_epoch: Token(0),
             position: 0,
-            bytes: 0,
+            copied: 0,
             total: 0,
             budget_ms,
             pause_us: 0,
@@ -323,7 +324,7 @@ impl RouteChange<'_> {
         has_primary: bool,
         next_id: &dyn Fn() -> u64,
     ) -> RouteOpResult {
-        let to = self.find_group(to)?;
+        let to = self.find_shard_group(to)?;
         let from = self.owner_of(ranges)?;
         if from == to.number {
             return Ok(self.done());
@@ -347,6 +348,11 @@ impl RouteChange<'_> {
                 Err(RouteRejection::Busy { id })
             };
         }
+        let source = self.table().groups.get(&from).unwrap_or(&to);
+        let max = self.table().max_ranges(source).min(self.table().max_ranges(&to));
+        if ranges.len() > max {
+            return Err(RouteRejection::TooManyRanges { max: max as u32 });
+        }
         if !has_primary {
             return Err(RouteRejection::NoPrimary);
         }
@@ -363,7 +369,9 @@ impl RouteChange<'_> {
             return Err(RouteRejection::NotActive);
         }
         let kind = MigrationKind::Shards { ranges: ranges.to_vec(), from, to: to.number };
-        self.start_migration(kind, MigrationStep::Copy, next_id(), budget_ms)
+        let outcome = self.start_migration(kind, MigrationStep::Copy, next_id(), budget_ms)?;
+        self.record_import(to, ranges);
+        Ok(outcome)
     }
 
     fn change_replica(
@@ -415,40 +423,48 @@ impl RouteChange<'_> {
         if row.replica(node).is_some() {
             return if replaces.is_empty() { Ok(self.done()) } else { Err(RouteRejection::Exists) };
         }
-        let new = self.table().nodes.get(node).filter(|new| new.session.0 != 0);
-        let new = new.ok_or(RouteRejection::NoNode)?;
-        if new.state != NodeState::Active {
-            return Err(RouteRejection::NotActive);
-        }
-        if !Placement::new(self.table(), []).has_capacity(new) {
-            return Err(RouteRejection::NodeFull);
-        }
-        if row.replicas.len() >= super::REPLICAS_MAX {
+        let (table, number) = (self.table(), row.number);
+        let has_shards = table.owned(number) != 0 || table.imports(number).next().is_some();
+        let replica = self.new_replica(node, group, has_shards, &Placement::new(table, []))?;
+        if row.replicas.len() >= REPLICAS_MAX {
             return Err(RouteRejection::Full);
         }
-        let session = new.session;
+        if !row.previous_members.is_empty() {
+            return Err(RouteRejection::MembershipChanging);
+        }
+        if row.epoch.0 == 0 {
+            // The new replica has no primary to catch up with, and could win the first election.
+            return Err(RouteRejection::NoPrimary);
+        }
         let outcome = self.start_migration(kind, MigrationStep::CatchUp, next_id(), 0)?;
-        // The replica stays inactive until its node has seen this row and sends `Join` again.
-        let inactive = !mutant!("replica-activated-early");
-        let session = if inactive { SessionId(0) } else { session };
-        let node = node.to_owned();
-        row.replicas.push(GroupReplica { node, session, in_sync: false });
+        row.set_replicas([row.replicas.as_slice(), &[replica]].concat());
         self.put_group(row);
         Ok(outcome)
     }
 
-    fn request_switchover(&mut self, group: &str, node: &str) -> RouteOpResult {
-        let mut row = self.find_group(group)?;
+    pub(super) fn request_switchover(&mut self, mut row: GroupRow, node: &str) -> RouteOpResult {
         let replica = row.replica(node).ok_or(RouteRejection::NoReplica)?;
-        if !replica.in_sync {
-            return Err(RouteRejection::NoReplica);
-        }
-        if !self.table().is_primary_candidate(replica) {
-            return Err(RouteRejection::NotActive);
-        }
-        if row.successor != node {
-            row.successor = node.to_owned();
-            self.put_group(row);
+        let number = row.number;
+        match (&row.phase, &row.basis) {
+            (GroupPhase::Serving, _) if row.primary == node && row.successor.is_empty() => {}
+            (GroupPhase::Serving, _) if !replica.in_sync => return Err(RouteRejection::NotInSync),
+            (GroupPhase::Serving, _) if !self.table().is_primary_candidate(replica) => {
+                return Err(RouteRejection::NotActive);
+            }
+            (GroupPhase::Serving, _) if row.successor == node => {}
+            (GroupPhase::Serving, _) => {
+                // Naming the primary itself withdraws a pending request.
+                row.successor = if row.primary == node { String::new() } else { node.to_owned() };
+                row.switchover_error.clear();
+                self.put_group(row);
+            }
+            (GroupPhase::Elected(elect), _) if elect.node == node => {}
+            (GroupPhase::Electing, ElectionBasis::AllEmpty | ElectionBasis::FirstPrimary(_)) => {
+                row.basis = ElectionBasis::FirstPrimary(node.to_owned());
+                self.put_group(row);
+                self.evaluate_election(number);
+            }
+            _ => return Err(RouteRejection::NoPrimary),
         }
         Ok(self.done())
     }
@@ -536,11 +552,24 @@ impl RouteChange<'_> {
                 }
                 Ok(self.done())
             }
+            MigrationStep::CatchUp if self.is_learner_elected(&row) => {
+                Err(RouteRejection::IsPrimary)
+            }
             MigrationStep::Copy | MigrationStep::Fence | MigrationStep::CatchUp => {
                 self.roll_back(row, AbortReason::Requested);
                 Ok(self.done())
             }
         }
+    }
+
+    /// Returns whether an election has chosen the learner that a migration has added.
+    fn is_learner_elected(&self, row: &Migration) -> bool {
+        let phase = self.table().groups.get(&row.group()).map(|group| &group.phase);
+        matches!(
+            (&row.kind, phase),
+            (MigrationKind::Replica { node, .. }, Some(GroupPhase::Elected(elect)))
+                if elect.node == *node
+        )
     }
 
     /// Aborts a migration that has not yet changed a shard's owner or the in-sync set, and removes
@@ -549,31 +578,28 @@ impl RouteChange<'_> {
         if let MigrationKind::Replica { group, node, .. } = &row.kind
             && let Some(mut group) = self.table().groups.get(group).cloned()
         {
-            group.replicas.retain(|replica| replica.node != *node || replica.in_sync);
-            self.put_group(group);
-            self.finish_decommission(node);
+            let is_removed = |r: &GroupReplica| r.node == *node && !r.in_sync;
+            if group.replicas.iter().any(is_removed) {
+                // If the addition is still in progress, this swaps the old and the new membership,
+                // and an election continues to need both.
+                let remaining = group.replicas.iter().filter(|r| !is_removed(r)).cloned();
+                group.set_replicas(remaining.collect());
+                self.put_group(group.clone());
+                self.release_replica(node, &group);
+                self.evaluate_election(group.number);
+            }
         }
         self.finish_migration(row, MigrationOutcome::Aborted(reason));
     }
+}
 
-    fn accept_loss(&mut self, group: &str, node: &str) -> RouteOpResult {
-        let mut row = self.find_group(group)?;
-        if row.replicas.iter().any(|replica| replica.in_sync && replica.session.0 != 0) {
-            // An in-sync replica is alive, so there is no need to lose data.
-            let done = row.replica(node).is_some_and(|replica| replica.in_sync);
-            return if done { Ok(self.done()) } else { Err(RouteRejection::InUse) };
-        }
-        if row.replica(node).is_none_or(|replica| replica.session.0 == 0) {
-            return Err(RouteRejection::NoReplica);
-        }
-        for replica in &mut row.replicas {
-            replica.in_sync = replica.node == node;
-        }
-        let number = row.number;
-        self.put_group(row);
-        self.finish_catch_up(number, node);
-        Ok(self.done())
-    }
+/// Checks that a group's settings are consistent with each other.
+fn check_settings(group: &GroupRow) -> Result<(), RouteRejection> {
+    let max_in_sync = if group.mode == ReplicationMode::Sync { group.size } else { 1 };
+    let is_valid = (1..=REPLICAS_MAX as u32).contains(&group.size)
+        && (1..=max_in_sync).contains(&group.min_in_sync)
+        && (group.durable || !group.trust_restarted_disks);
+    if is_valid { Ok(()) } else { Err(RouteRejection::InvalidSettings) }
 }
 
 /// Returns the number of in-sync replicas, not counting the replica on the given node.

@@ -1,49 +1,59 @@
-//! The routing table: shards, the replica groups that store them, and migrations.
+//! The routing table: replica groups, the shards that they store, and migrations.
 //!
-//! The host database stores and replicates the data. The ledger decides which group owns each shard
-//! and which replicas may become primary. As in Kafka, each group has a set of in-sync replicas,
-//! which have every acknowledged write. The other replicas are *learners* (unrelated to Raft
-//! learners).
+//! The host database stores and replicates the data. The ledger decides which replica of a group
+//! becomes primary, and which group owns each shard. As in Kafka, each group has a set of *in-sync*
+//! replicas. The others are *learners* (unrelated to Raft learners).
 //!
-//! The primary is not stored in the table: it is the holder of the group's lock
-//! ([`group_lock_key`]). The lock's fencing token is the primary's *epoch*. Every change that a
-//! primary proposes carries its epoch, so the ledger rejects changes from a deposed primary.
+//! A primary holds the group's lock ([`group_lock_key`]), whose fencing token is its *epoch*. Every
+//! change that a primary proposes carries its epoch, so the ledger rejects changes from a deposed
+//! primary.
 //!
-//! This module is the ledger's side of failover and migration. `shards::failover` and
-//! `shards::migration` describe the two protocols and implement the node's side. A shard migration
-//! copies the data, *fences* the shards (pauses writes to them), and then *cuts over* (makes the
-//! target group their owner).
+//! This module is the ledger's side of failover and migration. `election` describes how a primary
+//! is chosen, and `shards::migration` how shards move. A shard migration copies the data, *fences*
+//! the shards (pauses writes to them), and then *cuts over* (makes the target group their owner).
 //!
 //! Invariants after every operation:
 //! - A shard has at most one owner and at most one migration that has not reached cutover.
-//! - Only an in-sync replica is granted the group's lock.
-//! - A learner joins the in-sync set only when the primary admits it, or when an operator accepts
-//!   data loss.
+//! - The group's lock is granted only to the process that an election or a switchover has chosen.
+//! - A learner joins the in-sync set only when the primary admits it, or when it becomes primary.
 //! - From `Fence` until `Cutover` or `Unfence`, a migrating shard stays fenced against writes, even
 //!   across a failover.
 //! - A group that owns shards cannot be deleted, nor can a node that has replicas.
 
 mod command;
+mod election;
+#[cfg(test)]
+mod election_test;
+#[cfg(test)]
+mod fixture_test;
+mod limits;
 mod op;
 mod placement;
+mod position;
 mod primary;
+mod progress;
+mod registration;
 #[cfg(test)]
 mod routes_test;
 mod row;
 mod state;
 mod table;
 
+pub use election::{ElectionBlocker, REPORT_WAIT_MS, UNSAFE_WAIT_MS};
 pub use op::{
-    GroupSpec, PrimaryOp, RetainedData, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery,
-    RouteQueryResult, RouteRejection,
+    GroupChange, GroupSpec, PositionReport, PrimaryOp, ProgressPage, RouteCommand, RouteOp,
+    RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection,
 };
 pub use placement::{Placement, Replacement};
+pub use position::{LogPosition, PositionHistory, ReplicaPosition};
+pub use progress::{GroupProgress, ReplicaProgress};
 pub use row::{
-    AbortReason, FinishedMigration, GroupReplica, GroupRow, Migration, MigrationKind,
-    MigrationOutcome, MigrationStep, NodeRow, NodeState, PageCursor, RouteRow, RouteSettings,
-    ShardRange,
+    AbortReason, CallbackError, ElectionBasis, FinishedMigration, GroupPhase, GroupReplica,
+    GroupRow, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, NodeSpec,
+    NodeState, PageCursor, PrimaryElect, ProcessIdentity, PromotionCause, ReplicationMode,
+    RouteRow, RouteSettings, ShardRange,
 };
-pub use state::{RECOVERY_REVISIONS, Routes};
+pub use state::{RECOVERY_REVISIONS, Routes, RoutesImage};
 pub use table::RouteTable;
 
 use crate::base::Key;
@@ -65,13 +75,18 @@ pub const REPLICAS_MAX: usize = 16;
 pub const RANGES_MAX: usize = 64;
 /// Maximum number of nodes in one command.
 pub const COMMAND_NODES_MAX: usize = 1_024;
-/// Maximum number of groups that a node can report as missing from its disk.
-pub const MISSING_MAX: usize = 1_024;
+/// Maximum number of former groups whose data a node has yet to delete. The node keeps the data of
+/// any further groups.
+pub const DROPS_MAX: usize = 1_024;
+/// Maximum number of groups in one position report or progress query.
+pub const REPORTS_MAX: usize = 64;
+/// Maximum number of callback errors in a node's registration.
+pub const CALLBACK_ERRORS_MAX: usize = 16;
 /// Maximum number of labels on a node.
 pub const NODE_LABELS_MAX: usize = 16;
 /// Maximum length of a node's address, a label name or a label value, in bytes.
 pub const NODE_TEXT_MAX: usize = 256;
-/// Maximum length of a migration's note, in bytes.
+/// Maximum length of a note or an error message, in bytes.
 pub const NOTE_MAX: usize = 256;
 /// Number of finished migrations that the table retains.
 pub const HISTORY_MAX: usize = 256;

@@ -1,36 +1,31 @@
 //! Routing table operations, queries and their results.
 //!
-//! A *group* is a set of replicas that store the same shards. Its *in-sync* replicas have every
-//! acknowledged write, and the others are *learners* (unrelated to Raft learners). A replica is
-//! *activated* when the table records its node's session for it, and only then can it become
-//! primary.
+//! A *group* is a primary and its replicas. A replica outside the group's in-sync set is a
+//! *learner* (unrelated to Raft learners).
 //!
 //! A shard migration copies the data, *fences* the shards (pauses writes to them), and then *cuts
 //! over* (makes the target group their owner). After a forced recovery, the table is *frozen*: it
 //! accepts only corrections until an operator confirms it.
 
-use std::collections::BTreeMap;
-
 use super::super::issued_leases::RequiredLock;
-use super::row::{AbortReason, PageCursor, RouteRow, ShardRange};
+use super::position::{LogPosition, ReplicaPosition};
+use super::progress::GroupProgress;
+use super::row::{AbortReason, NodeSpec, PageCursor, ReplicationMode, RouteRow, ShardRange};
+use crate::base::Token;
 use crate::base::codec::{Decode, Encode};
-use crate::base::{SessionId, Token};
 
-/// The groups whose data is still on a node's disk. Only the groups in which the node is in sync
-/// matter.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum RetainedData {
-    /// No groups.
-    Nothing,
-    /// All groups except those with these IDs, at most [`MISSING_MAX`](super::MISSING_MAX).
-    AllExcept(Vec<u32>),
-}
-
-impl RetainedData {
-    /// Returns whether the host has the data of a group.
-    pub fn includes(&self, group: u32) -> bool {
-        matches!(self, RetainedData::AllExcept(missing) if !missing.contains(&group))
-    }
+/// A replica's report of its log position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct PositionReport {
+    /// Group ID.
+    pub group: u32,
+    /// The position.
+    pub position: ReplicaPosition,
+    /// The election round ([`super::GroupRow::round`]) for which the replica detached before it
+    /// read the position; `None` if the report does not count in an election.
+    pub detached_in: Option<u64>,
+    /// True if the replica has lost records or started a resynchronization since its last report.
+    pub has_regressed: bool,
 }
 
 /// An operation on the routing table.
@@ -38,23 +33,34 @@ impl RetainedData {
 pub enum RouteOp {
     /// Registers the calling session's node, or updates its row.
     Join {
-        /// Address at which the host's clients reach the node.
-        address: String,
-        /// Node labels.
-        labels: BTreeMap<String, String>,
-        /// Relative capacity; an ordinary node has 1000.
-        weight: u32,
-        /// Maximum number of groups with a replica on this node; 0 for no limit.
-        max_groups: u32,
-        /// Random process ID, which distinguishes a restart from a new session.
+        /// What the node declares.
+        spec: NodeSpec,
+        /// ID of the previously registered process, if the caller has verified that this process
+        /// has exited; otherwise 0.
+        exited: u64,
+    },
+    /// Clears the registration of the process with this ID.
+    Leave(u64),
+    /// Records that the calling node has deleted the data of this former group.
+    Dropped(String),
+    /// Records the calling node's log positions.
+    Report {
+        /// ID of the reporting process.
         process: u64,
-        /// Table revision that the node has seen. Its replicas in groups that changed after this
-        /// revision are not activated yet: the node may be about to delete the data of an earlier
-        /// replica of the same group.
+        /// Increases with each report of the process, so that a delayed report is ignored.
+        seq: u64,
+        /// Table revision that the node has seen.
         seen_rev: u64,
-        /// The groups whose data the host still has. In any other group, a restarted process
-        /// rejoins as a learner, because its disk may have been replaced.
-        data: RetainedData,
+        /// One report per group.
+        reports: Vec<PositionReport>,
+    },
+    /// Starts an election in a group whose lease is free.
+    OpenElection {
+        /// Group ID.
+        group: u32,
+        /// The group's round as the caller saw it. The operation does nothing if the round has
+        /// changed.
+        round: u64,
     },
     /// Executes a command from an operator or the rebalancer.
     Command {
@@ -91,13 +97,36 @@ pub struct GroupSpec {
     pub replicas: Vec<String>,
     /// Target number of replicas; 0 for the length of `replicas`.
     pub size: u32,
-    /// Minimum number of in-sync replicas required to acknowledge writes; 0 for half of `size`,
-    /// rounded up.
+    /// Minimum number of in-sync replicas required to acknowledge writes in `sync` mode; 0 for half
+    /// of `size`, rounded up.
     pub min_in_sync: u32,
-    /// True if replicas acknowledge a write only after persisting it.
-    pub durable: bool,
+    /// When a write is acknowledged.
+    pub mode: ReplicationMode,
+    /// Whether replicas confirm and report only what they have persisted. The default is true in
+    /// `sync` mode and false in `async` mode.
+    pub durable: Option<bool>,
+    /// The first primary: the replica whose existing data replaces that of the other replicas. If
+    /// this name is empty, the group starts only if no replica has data.
+    pub primary: String,
     /// Unassigned shards to assign to the new group.
     pub ranges: Vec<ShardRange>,
+}
+
+/// New settings for a group. `None` keeps the current value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct GroupChange {
+    /// Name of the group.
+    pub group: String,
+    /// Target number of replicas. Lowering it removes no replica.
+    pub size: Option<u32>,
+    /// Minimum number of in-sync replicas required to acknowledge writes in `sync` mode.
+    pub min_in_sync: Option<u32>,
+    /// Unsafe option: if no safe election is possible for 10 s, elect the furthest replica anyway.
+    pub unclean_election: Option<bool>,
+    /// Unsafe option for durable groups: if no safe election is possible for 10 s, assume that
+    /// restarted replicas have lost no records. A disk rollback by less than one reporting interval
+    /// (250 ms by default) then goes undetected.
+    pub trust_restarted_disks: Option<bool>,
 }
 
 /// A command that changes groups, shards or nodes.
@@ -107,6 +136,8 @@ pub enum RouteCommand {
     DefineShards(u32),
     /// Creates a group.
     CreateGroup(GroupSpec),
+    /// Changes the settings of a group.
+    AlterGroup(GroupChange),
     /// Deletes a group that owns no shards.
     DropGroup(String),
     /// Migrates shards to a group.
@@ -128,7 +159,8 @@ pub enum RouteCommand {
         /// Node of the replica to remove; empty for none.
         replaces: String,
     },
-    /// Requests a switchover to an in-sync replica.
+    /// Requests a switchover to an in-sync replica. In a group that has never had a primary, names
+    /// the first primary instead.
     Switchover {
         /// Name of the group.
         group: String,
@@ -144,12 +176,12 @@ pub enum RouteCommand {
     Decommission(Vec<String>),
     /// Aborts the migration with this ID.
     Abort(u64),
-    /// Makes a learner the only in-sync replica after all in-sync replicas are lost, like Kafka's
-    /// unclean leader election. Acknowledged writes may be lost.
+    /// Makes a replica the primary of a group whose election is blocked, like Kafka's unclean
+    /// leader election. The writes that this replica lacks are lost.
     AcceptLoss {
         /// Name of the group.
         group: String,
-        /// Node of the learner.
+        /// Node of the replica.
         node: String,
     },
     /// Enables or disables automatic load balancing.
@@ -168,8 +200,21 @@ pub enum RouteCommand {
 /// A change that a group's primary proposes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PrimaryOp {
+    /// Records that the elected replica has promoted its host.
+    Promoted {
+        /// Upper bound on the time span of the writes that are lost if this primary fails, in ms.
+        max_loss_ms: u64,
+    },
     /// Fences the migrating shards, which pauses writes to them.
     Fence {
+        /// Migration ID.
+        id: u64,
+        /// Cutover attempt number.
+        attempt: u32,
+    },
+    /// Records that the target group's primary has seen a fence. From then on, that primary does
+    /// not redirect requests for the migrating shards to the source.
+    AcknowledgeFence {
         /// Migration ID.
         id: u64,
         /// Cutover attempt number.
@@ -192,7 +237,7 @@ pub enum PrimaryOp {
         attempt: u32,
         /// Epoch of the target primary that confirmed the copy.
         target_epoch: Token,
-        /// Source log position up to which the target has all writes.
+        /// Source log offset up to which the target has all writes.
         position: u64,
         /// Duration of the write pause, in microseconds.
         pause_us: u64,
@@ -201,9 +246,9 @@ pub enum PrimaryOp {
     Progress {
         /// Migration ID.
         id: u64,
-        /// Bytes copied so far.
-        bytes: u64,
-        /// Total bytes to copy.
+        /// Amount of existing data copied so far.
+        copied: u64,
+        /// Estimated total amount of existing data.
         total: u64,
         /// Human-readable status.
         note: String,
@@ -219,12 +264,11 @@ pub enum PrimaryOp {
         /// Human-readable explanation.
         note: String,
     },
-    /// Admits a learner to the in-sync set.
+    /// Adds a replica that has caught up to the in-sync set, and marks it as proven (see
+    /// [`super::GroupReplica::is_proven`]).
     Admit {
-        /// Node of the learner.
+        /// Node of the replica.
         node: String,
-        /// The node's session.
-        session: SessionId,
         /// Revision of the group's row on which the primary based this admission. The admission is
         /// rejected if the row has changed since.
         rev: u64,
@@ -234,10 +278,37 @@ pub enum PrimaryOp {
         /// Node of the replica.
         node: String,
     },
-    /// Removes the replica that this migration replaces or, after an abort, the one that it added.
+    /// Removes the replica that the migration with this ID replaces or, if the migration was
+    /// aborted, the replica that it added.
     RemoveReplica(u64),
-    /// Clears the group's switchover request, which has completed or been abandoned.
-    ClearSuccessor,
+    /// Completes a membership change in `async` mode.
+    ConfirmMembership {
+        /// The replicas that hold the log up to the change.
+        holders: Vec<String>,
+        /// Revision of the group's row, as for `Admit`.
+        rev: u64,
+    },
+    /// Requests a switchover to the replica on this node.
+    RequestSwitchover(String),
+    /// Completes a switchover: the primary has drained its gate, and the successor has caught up.
+    HandOver {
+        /// The primary's final position.
+        position: LogPosition,
+        /// How long writes have been paused, in microseconds.
+        pause_us: u64,
+        /// Revision of the group's row, as for `Admit`.
+        rev: u64,
+    },
+    /// Abandons a switchover, for this reason.
+    CancelSwitchover(String),
+    /// Raises the group's floor ([`GroupProgress::floor`]) to the position of a primary that is
+    /// closing without a successor.
+    RaiseFloor {
+        /// The primary's position.
+        position: LogPosition,
+        /// False if writes were still in flight, in which case the position may not cover them.
+        is_final: bool,
+    },
 }
 
 /// Reason for rejecting an operation. A rejected operation changes nothing.
@@ -254,7 +325,7 @@ pub enum RouteRejection {
         /// Token of the lock's current holder; 0 if none.
         current: Token,
     },
-    /// The migration is at a different step or attempt, or no longer exists.
+    /// The migration or the group is no longer in the state that the operation assumes.
     Stale,
     /// A migration in progress involves the same shards, or changes the same group's replicas.
     Busy {
@@ -274,17 +345,38 @@ pub enum RouteRejection {
     NoGroup,
     /// The node is not registered or has no live session.
     NoNode,
-    /// The node is not active.
+    /// The node is not active, or the target of a switchover is down or draining.
     NotActive,
     /// The node has reached its maximum number of groups.
     NodeFull,
     /// The node has been decommissioned.
     Decommissioned,
-    /// The group has no such replica, or the replica is not in sync.
+    /// Another process with a live session is registered under the node's name.
+    NameInUse,
+    /// The node has yet to delete the data of a former replica: either of this group, or of any
+    /// group if the node has no spare capacity.
+    StillDropping,
+    /// The node was started for a different group, or its host cannot store shards.
+    WrongHost,
+    /// The migration has more shard ranges than one of its nodes supports.
+    TooManyRanges {
+        /// The lowest limit among those nodes.
+        max: u32,
+    },
+    /// The previous membership change of the group is still in progress.
+    MembershipChanging,
+    /// The settings of the group contradict each other.
+    InvalidSettings,
+    /// The group has a primary, or can elect one without losing data.
+    HasPrimary,
+    /// The replica is not in sync.
+    NotInSync,
+    /// The group has no such replica, or a name in the command is missing, invalid or duplicated.
     NoReplica,
-    /// The node already has a replica of the group, or a different group has this name.
+    /// The node already has a replica of the group, or a group with this name exists with different
+    /// replicas or settings.
     Exists,
-    /// The target group has no primary.
+    /// The group has no primary.
     NoPrimary,
     /// The group would have fewer than `min_in_sync` in-sync replicas.
     TooFewInSync,
@@ -297,8 +389,8 @@ pub enum RouteRejection {
     },
     /// Other nodes are being decommissioned.
     DecommissionInProgress,
-    /// The group to delete has shards or a migration, the shards for a new group already have an
-    /// owner, or `AcceptLoss` names a group that has a live in-sync replica.
+    /// The group to delete has shards or a migration, or the shards for a new group already have an
+    /// owner.
     InUse,
     /// The migration has already cut over.
     PastCutover,
@@ -342,6 +434,20 @@ pub enum RouteQuery {
     Rejections(RouteCommand),
     /// An empty page, which carries the table's revision.
     Revision,
+    /// The reported positions of the groups with these IDs, at most
+    /// [`REPORTS_MAX`](super::REPORTS_MAX).
+    Progress(Vec<u32>),
+}
+
+/// The reported positions of some groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ProgressPage {
+    /// Table revision at the time of the read.
+    pub rev: u64,
+    /// Ledger time of the read, in ms.
+    pub clock_ms: u64,
+    /// One entry for each requested group that exists.
+    pub groups: Vec<GroupProgress>,
 }
 
 /// A set of rows read from the routing table.
@@ -366,4 +472,6 @@ pub enum RouteQueryResult {
     Compacted,
     /// Human-readable messages.
     Messages(Vec<String>),
+    /// Reported positions.
+    Progress(ProgressPage),
 }

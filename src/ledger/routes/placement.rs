@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::row::{GroupRow, NodeRow, NodeState};
 use super::table::RouteTable;
+use crate::base::mutant::mutant;
 
 /// Replacement of one replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,12 +51,26 @@ impl<'a> Placement<'a> {
     }
 
     fn load(&self, node: &NodeRow) -> u32 {
-        self.load.get(node.name.as_str()).copied().unwrap_or(0)
+        // A former group occupies the node until its data has been deleted.
+        self.load.get(node.name.as_str()).copied().unwrap_or(0) + node.drops.len() as u32
     }
 
     /// Returns whether a node can take one more replica.
     pub fn has_capacity(&self, node: &NodeRow) -> bool {
-        node.max_groups == 0 || self.load(node) < node.max_groups
+        node.spec.max_groups == 0 || self.load(node) < node.spec.max_groups
+    }
+
+    /// Returns whether a node may receive a replica of `group` without an operator's command. A new
+    /// replica replaces the node's data, so the node must have none of its own.
+    pub fn is_spare_for(&self, node: &NodeRow, group: &GroupRow) -> bool {
+        let has_same_host = match node.spec.stores_shards() {
+            true => self.table.can_own_shards(group),
+            false => node.spec.only_group == group.name && self.table.owned(group.number) == 0,
+        };
+        has_same_host
+            && (!node.spec.has_data || mutant!("server-with-data-assigned"))
+            && !node.spec.is_draining
+            && !node.is_dropping(&group.name)
     }
 
     /// Returns whether the group's replicas must be in distinct zones.
@@ -78,10 +93,11 @@ impl<'a> Placement<'a> {
                 && !other_nodes.contains(&node.name.as_str())
                 && !(is_zoned && used_zones.contains(node.zone()))
                 && self.has_capacity(node)
+                && self.is_spare_for(node, group)
         };
         // Choose the node with the fewest replicas relative to its weight. Ties are broken by name.
         let relative_load = |node: &&NodeRow| {
-            u64::from(self.load(node)) * 1_000_000 / u64::from(node.weight.max(1))
+            u64::from(self.load(node)) * 1_000_000 / u64::from(node.spec.weight.max(1))
         };
         self.table.nodes.values().filter(fits).min_by_key(relative_load)
     }

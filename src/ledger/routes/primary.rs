@@ -1,40 +1,62 @@
-//! Operations that a group's primary proposes: migration steps and changes to the in-sync set.
+//! Operations that a group's primary proposes: migration steps, changes to the in-sync set, and
+//! switchovers.
 //!
-//! A *group* is a set of replicas that store the same shards. Its *in-sync* replicas have every
-//! acknowledged write, and the others are *learners* (unrelated to Raft learners). The primary's
-//! *epoch* is the fencing token of the group's lock.
-//!
-//! A shard migration copies the data, *fences* the shards (pauses writes to them), and then *cuts
-//! over* (makes the target group their owner).
+//! A *group* is a primary and its replicas. The primary's *epoch* is the fencing token of the
+//! group's lock. A shard migration copies the data, *fences* the shards (pauses writes to them),
+//! and then *cuts over* (makes the target group their owner).
 
 use super::super::component::LockHolder;
+use super::super::history::HistoryKind;
 use super::super::issued_leases::RequiredLock;
 use super::command::in_sync_without;
 use super::group_of;
 use super::op::{PrimaryOp, RouteOpResult, RouteRejection};
+use super::position::{LogPosition, ReplicaPosition};
 use super::row::{
-    AbortReason, GroupRow, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow,
-    NodeState,
+    AbortReason, GroupPhase, GroupRow, Migration, MigrationKind, MigrationOutcome, MigrationStep,
+    PrimaryElect, PromotionCause, ReplicationMode,
 };
 use super::state::RouteChange;
 use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
 
 impl RouteChange<'_> {
-    /// Applies an operation from a group's primary: the node `name`, which holds `lock`. For a
-    /// cutover, `target` is the current primary of the target group.
+    /// Applies an operation from `session`, which holds a group's `lock`. For a cutover, `target`
+    /// is the holder of the target group's lock.
     pub(super) fn apply_primary_op(
         &mut self,
         lock: &RequiredLock,
-        name: &str,
+        session: SessionId,
         step: &PrimaryOp,
         target: Option<LockHolder>,
-        is_alive: &dyn Fn(SessionId) -> bool,
     ) -> RouteOpResult {
-        let group = group_of(&lock.key).and_then(|group| self.table().group(group));
-        let group = group.cloned().ok_or(RouteRejection::NoGroup)?;
+        let mut group = self.find_group(group_of(&lock.key).unwrap_or_default())?;
         let primary_epoch = lock.token;
         match step {
+            PrimaryOp::Promoted { max_loss_ms } => {
+                self.record_promotion(group, (session, primary_epoch), *max_loss_ms)
+            }
+            // The lock's holder is not the primary before its promotion, nor after its handover.
+            _ if group.phase != GroupPhase::Serving => Err(RouteRejection::Stale),
+            // If the group's row has changed, a replica may have restarted or been excluded after
+            // the primary saw it catch up.
+            PrimaryOp::Admit { rev, .. }
+            | PrimaryOp::ConfirmMembership { rev, .. }
+            | PrimaryOp::HandOver { rev, .. }
+                if group.rev != *rev && !mutant!("stale-admission-accepted") =>
+            {
+                Err(RouteRejection::Changed { rev: group.rev })
+            }
+            PrimaryOp::AcknowledgeFence { id, attempt } => {
+                let is_fenced = |row: &&Migration| {
+                    (row.target(), row.step, row.attempt)
+                        == (group.number, MigrationStep::Fence, *attempt)
+                };
+                let row = self.table().migrations.get(id).filter(is_fenced).cloned();
+                let row = row.ok_or(RouteRejection::Stale)?;
+                self.put_migration(Migration { target_epoch: primary_epoch, ..row });
+                Ok(self.done())
+            }
             PrimaryOp::Fence { id, attempt } => {
                 let row = self.owned_migration(*id, &group)?;
                 match row.step {
@@ -59,6 +81,7 @@ impl RouteChange<'_> {
                             step,
                             attempt,
                             primary_epoch,
+                            target_epoch: Token(0),
                             note: note.clone(),
                             ..row
                         });
@@ -84,10 +107,10 @@ impl RouteChange<'_> {
                 self.put_progress(Migration { step: MigrationStep::Cleanup, ..row });
                 Ok(self.done())
             }
-            PrimaryOp::Progress { id, bytes, total, note } => {
+            PrimaryOp::Progress { id, copied, total, note } => {
                 let row = self.owned_migration(*id, &group)?;
-                let (bytes, total, note) = (*bytes, *total, note.clone());
-                self.put_progress(Migration { bytes, total, note, primary_epoch, ..row });
+                let (copied, total, note) = (*copied, *total, note.clone());
+                self.put_progress(Migration { copied, total, note, primary_epoch, ..row });
                 Ok(self.done())
             }
             PrimaryOp::CleanupDone(id) => {
@@ -109,23 +132,71 @@ impl RouteChange<'_> {
                 self.roll_back(Migration { note: note.clone(), primary_epoch, ..row }, *reason);
                 Ok(self.done())
             }
-            PrimaryOp::Admit { node, session, rev } => {
-                // If the group's row has changed since the primary proposed this admission, the
-                // replica may have been excluded in between and may have missed writes.
-                if group.rev != *rev && !mutant!("stale-admission-accepted") {
-                    return Err(RouteRejection::Stale);
-                }
-                self.admit(group, node, *session, is_alive)
+            PrimaryOp::Admit { node, .. } => self.admit(group, node),
+            PrimaryOp::Exclude { node } => self.exclude(group, node),
+            PrimaryOp::RemoveReplica(id) => self.remove_replica(*id, group),
+            PrimaryOp::ConfirmMembership { holders, .. } => self.confirm_membership(group, holders),
+            PrimaryOp::RequestSwitchover(node) => self.request_switchover(group, node),
+            PrimaryOp::HandOver { position, pause_us, .. } => {
+                self.hand_over(group, *position, *pause_us)
             }
-            PrimaryOp::Exclude { node } => self.exclude(group, name, node),
-            PrimaryOp::RemoveReplica(id) => self.remove_replica(*id, group, name),
-            PrimaryOp::ClearSuccessor => {
-                if !group.successor.is_empty() {
-                    self.put_group(GroupRow { successor: String::new(), ..group });
+            PrimaryOp::CancelSwitchover(reason) => {
+                let successor = std::mem::take(&mut group.successor);
+                if !successor.is_empty() {
+                    let (kind, reason) = (HistoryKind::SwitchoverFailed, reason.clone());
+                    self.record_event(&group, kind, (&successor, primary_epoch), reason.clone());
+                    self.put_group(GroupRow { switchover_error: reason, ..group });
+                }
+                Ok(self.done())
+            }
+            PrimaryOp::RaiseFloor { position, is_final } => {
+                let progress = self.progress(group.number);
+                progress.floor = progress.floor.max(Some(*position));
+                if *is_final {
+                    // The next primary will have every write.
+                    self.put_group(GroupRow { max_loss_ms: 0, ..group });
                 }
                 Ok(self.done())
             }
         }
+    }
+
+    fn hand_over(
+        &mut self,
+        group: GroupRow,
+        position: LogPosition,
+        pause_us: u64,
+    ) -> RouteOpResult {
+        let successor = group.replica(&group.successor).ok_or(RouteRejection::NoReplica)?;
+        let elect = PrimaryElect {
+            node: successor.node.clone(),
+            session: successor.session,
+            position: ReplicaPosition::At(position),
+            cause: PromotionCause::Switchover { pause_us },
+            since_ms: self.now,
+        };
+        if group.mode == ReplicationMode::Async {
+            // If the successor fails before its promotion, no lagging replica may take its place.
+            let progress = self.progress(group.number);
+            progress.floor = progress.floor.max(Some(position));
+        }
+        self.set_phase(group, GroupPhase::Elected(elect));
+        Ok(self.done())
+    }
+
+    fn confirm_membership(&mut self, mut group: GroupRow, holders: &[String]) -> RouteOpResult {
+        let behind: Vec<String> =
+            group.members().into_iter().filter(|node| !holders.contains(node)).collect();
+        if 2 * behind.len() >= group.replicas.len() {
+            // Half of the replicas could hold an election without any holder among them. Marking
+            // them as unproven prevents that, and lets the repair of a degraded group continue.
+            for node in behind {
+                group.mark_unproven(&node, self.rev);
+                self.progress(group.number).replicas.entry(node).or_default().before_restart = None;
+            }
+        }
+        self.put_group(GroupRow { previous_members: Vec::new(), ..group });
+        Ok(self.done())
     }
 
     fn put_progress(&mut self, row: Migration) {
@@ -170,25 +241,20 @@ impl RouteChange<'_> {
         if current != target_epoch && !mutant!("cutover-with-stale-target-epoch") {
             return Err(RouteRejection::NotPrimary { current });
         }
+        if row.target_epoch != target_epoch && !mutant!("cutover-with-stale-target-epoch") {
+            return Err(RouteRejection::Stale);
+        }
         Ok(Some(row))
     }
 
-    fn admit(
-        &mut self,
-        mut group: GroupRow,
-        node: &str,
-        session: SessionId,
-        is_alive: &dyn Fn(SessionId) -> bool,
-    ) -> RouteOpResult {
-        let replica = group.replicas.iter_mut().find(|m| m.node == node && m.session == session);
+    fn admit(&mut self, mut group: GroupRow, node: &str) -> RouteOpResult {
+        let replica = group.replicas.iter_mut().find(|replica| replica.node == node);
         let replica = replica.ok_or(RouteRejection::NoReplica)?;
-        if session.0 == 0 || !is_alive(session) {
-            return Err(RouteRejection::NoNode);
-        }
-        if !std::mem::replace(&mut replica.in_sync, true) {
-            self.put_group(group.clone());
-        }
-        self.finish_catch_up(group.number, node);
+        (replica.in_sync, replica.unproven_rev) = (true, 0);
+        let number = group.number;
+        self.progress(number).replicas.entry(node.to_owned()).or_default().before_restart = None;
+        self.put_group(group);
+        self.finish_catch_up(number, node);
         Ok(self.done())
     }
 
@@ -206,8 +272,8 @@ impl RouteChange<'_> {
         }
     }
 
-    fn exclude(&mut self, mut group: GroupRow, primary: &str, node: &str) -> RouteOpResult {
-        if node == primary {
+    fn exclude(&mut self, mut group: GroupRow, node: &str) -> RouteOpResult {
+        if node == group.primary {
             return Err(RouteRejection::IsPrimary);
         }
         let enough = in_sync_without(&group, node) >= group.min_in_sync as usize;
@@ -221,12 +287,12 @@ impl RouteChange<'_> {
             return Err(RouteRejection::TooFewInSync);
         }
         replica.in_sync = false;
-        debug_assert!(group.in_sync() >= group.min_in_sync as usize, "the write quorum remains");
+        self.raise_floor(&group);
         self.put_group(group);
         Ok(self.done())
     }
 
-    fn remove_replica(&mut self, id: u64, mut group: GroupRow, primary: &str) -> RouteOpResult {
+    fn remove_replica(&mut self, id: u64, mut group: GroupRow) -> RouteOpResult {
         let Ok(row) = self.owned_migration(id, &group) else { return Ok(self.done()) };
         let MigrationKind::Replica { node, replaces, .. } = &row.kind else {
             return Err(RouteRejection::Stale);
@@ -238,33 +304,19 @@ impl RouteChange<'_> {
             }
             _ => return Err(RouteRejection::Stale),
         };
-        if removed == primary {
+        if removed == group.primary {
             return Err(RouteRejection::IsPrimary);
         }
         if in_sync_without(&group, &removed) < group.min_in_sync as usize {
             return Err(RouteRejection::TooFewInSync);
         }
-        group.replicas.retain(|replica| replica.node != removed);
-        self.put_group(group);
+        if !group.previous_members.is_empty() {
+            return Err(RouteRejection::MembershipChanging);
+        }
+        group.set_replicas(group.replicas.iter().filter(|r| r.node != removed).cloned().collect());
+        self.put_group(group.clone());
         self.finish_migration(row, outcome);
-        self.finish_decommission(&removed);
+        self.release_replica(&removed, &group);
         Ok(self.done())
-    }
-
-    /// Called after a node has lost a replica. Does nothing while the node has other replicas.
-    /// Otherwise, a decommissioning node becomes decommissioned, and an active node without a
-    /// session is deleted from the table.
-    pub(super) fn finish_decommission(&mut self, name: &str) {
-        if self.table().groups_of(name).next().is_some() {
-            return;
-        }
-        let Some(node) = self.table().nodes.get(name).cloned() else { return };
-        match node.state {
-            NodeState::Decommissioning => {
-                self.put_node(NodeRow { state: NodeState::Decommissioned, ..node })
-            }
-            NodeState::Active if node.session.0 == 0 => self.remove_node(node.name),
-            _ => {}
-        }
     }
 }

@@ -1,190 +1,10 @@
-//! Routing table tests, run through the ledger.
+//! Tests of registration, commands and migrations, run through the ledger.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
-use std::collections::BTreeMap;
-
+use super::fixture_test::{RoutesFixture, TTL_MS};
 use super::*;
-use crate::base::{Rng, SeededRng, SessionId, Token};
-use crate::ledger::{
-    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, Ledger, LogEntry, LogId,
-    Op, Outcome, Params, Query, QueryResult, Request, RequiredLock, Spec, Stamp,
-};
-
-/// A ledger with a session for each node.
-struct RoutesFixture {
-    ledger: Ledger,
-    ticks_ms: u64,
-    sessions: BTreeMap<String, SessionId>,
-    /// Holder and token of each group's lock, tracked from grant events.
-    primaries: BTreeMap<String, (SessionId, Token)>,
-}
-
-impl RoutesFixture {
-    /// Creates a cluster with nodes `n1`, `n2`, ... and 16 shards.
-    fn new(nodes: usize) -> RoutesFixture {
-        let mut cluster = RoutesFixture {
-            ledger: Ledger::new(Params::default()),
-            ticks_ms: 1_000,
-            sessions: BTreeMap::new(),
-            primaries: BTreeMap::new(),
-        };
-        for n in 1..=nodes {
-            cluster.start(&format!("n{n}"));
-        }
-        cluster.execute(RouteCommand::DefineShards(16)).unwrap();
-        cluster
-    }
-
-    fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
-        let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
-        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
-        let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
-        let (mut outcomes, mut events) = (Vec::new(), Vec::new());
-        self.ledger.apply(at, &entry, &mut outcomes, &mut events);
-        for event in events {
-            if let Event::Granted { session, token, req, .. } = event {
-                self.primaries.insert(format!("g{req}"), (session, token));
-            }
-        }
-        outcomes[0]
-    }
-
-    /// Opens a session for a node and registers the node.
-    fn start(&mut self, name: &str) {
-        self.open(name);
-        self.join(name);
-    }
-
-    fn open(&mut self, name: &str) {
-        let secret = u128::from(self.ledger.applied().index) + 1;
-        let op = Op::OpenSession { secret, name: name.into(), ttl_ms: 5_000 };
-        let Outcome::Session { id, .. } = self.apply(SessionId(0), op) else { panic!("{name}") };
-        self.sessions.insert(name.into(), id);
-    }
-
-    /// Registers a node that has seen the current table.
-    fn join(&mut self, name: &str) {
-        self.join_with(name, RetainedData::AllExcept(vec![]));
-    }
-
-    /// Like [`RoutesFixture::join`], for a node whose disk holds `data`.
-    fn join_with(&mut self, name: &str, data: RetainedData) {
-        let labels = BTreeMap::from([("zone".to_owned(), format!("z{name}"))]);
-        let join = RouteOp::Join {
-            address: format!("{name}:1"),
-            labels,
-            weight: 1_000,
-            max_groups: 1,
-            process: self.sessions[name].0,
-            seen_rev: u64::MAX,
-            data,
-        };
-        assert!(matches!(self.routes(name, join), RouteOutcome::Done { .. }));
-    }
-
-    fn stop(&mut self, name: &str) {
-        let session = self.sessions[name];
-        assert_eq!(self.apply(session, Op::CloseSession), Outcome::Closed);
-    }
-
-    fn routes(&mut self, by: &str, op: RouteOp) -> RouteOutcome {
-        let session = self.sessions.get(by).copied().unwrap_or_default();
-        match self.apply(session, Op::Component(ComponentOp::Routes(op))) {
-            Outcome::Component(ComponentOutcome::Routes(outcome)) => outcome,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn execute(&mut self, command: RouteCommand) -> Result<u64, RouteRejection> {
-        match self.routes("", RouteOp::Command { command, expected: None }) {
-            RouteOutcome::Done { .. } => Ok(0),
-            RouteOutcome::Migrating { id } => Ok(id),
-            RouteOutcome::Rejected(reason) => Err(reason),
-        }
-    }
-
-    /// Creates the group `g{number}` with the shards `first..=last`.
-    fn group(&mut self, number: u32, replicas: &[&str], first: u32, last: u32) {
-        let command = GroupSpec {
-            name: format!("g{number}"),
-            replicas: replicas.iter().map(|m| (*m).to_owned()).collect(),
-            durable: true,
-            ranges: vec![ShardRange { first, last }],
-            ..GroupSpec::default()
-        };
-        self.execute(RouteCommand::CreateGroup(command)).unwrap();
-    }
-
-    /// Requests a group's lock, and queues if it is not granted.
-    fn campaign(&mut self, group: u32, node: &str) -> Outcome {
-        let key = group_lock_key(&format!("g{group}")).unwrap();
-        let (spec, req) = (Spec { ttl_ms: 2_000, ..Spec::default() }, u64::from(group));
-        let session = self.sessions[node];
-        let outcome = self.apply(session, Op::Acquire { key, spec, wait_ms: Some(u64::MAX), req });
-        if let Outcome::Granted { token, .. } = outcome {
-            self.primaries.insert(format!("g{group}"), (session, token));
-        }
-        outcome
-    }
-
-    fn primary(&self, group: u32) -> &str {
-        let key = group_lock_key(&format!("g{group}")).unwrap();
-        let holder = self.ledger.lock(&key).and_then(|lock| lock.holders.into_iter().next());
-        let session = holder.map(|holder| holder.session);
-        self.sessions.iter().find(|(_, id)| Some(**id) == session).map_or("", |(name, _)| name)
-    }
-
-    /// Proposes `step` as the group's current primary.
-    fn propose(&mut self, group: u32, step: PrimaryOp) -> Result<(), RouteRejection> {
-        let (primary, token) =
-            (self.primary(group).to_owned(), self.primaries[&format!("g{group}")].1);
-        self.propose_as(&primary, group, token, step)
-    }
-
-    /// Admits a learner to the in-sync set.
-    fn admit(&mut self, group: u32, node: &str) -> Result<(), RouteRejection> {
-        let (session, rev) = (self.sessions[node], self.table().groups[&group].rev);
-        self.propose(group, PrimaryOp::Admit { node: node.into(), session, rev })
-    }
-
-    fn propose_as(
-        &mut self,
-        node: &str,
-        group: u32,
-        token: Token,
-        step: PrimaryOp,
-    ) -> Result<(), RouteRejection> {
-        let lock = RequiredLock { key: group_lock_key(&format!("g{group}")).unwrap(), token };
-        match self.routes(node, RouteOp::Primary { lock, step }) {
-            RouteOutcome::Rejected(reason) => Err(reason),
-            _ => Ok(()),
-        }
-    }
-
-    fn query(&self, query: RouteQuery) -> RouteQueryResult {
-        let query = Query::Component(ComponentQuery::Routes(query));
-        match self.ledger.query(&query) {
-            QueryResult::Component(ComponentResult::Routes(result)) => result,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    /// Reads the whole table page by page.
-    fn table(&self) -> RouteTable {
-        let (mut table, mut after) = (RouteTable::default(), None);
-        loop {
-            let RouteQueryResult::Rows(page) = self.query(RouteQuery::Page(after)) else {
-                panic!("no page")
-            };
-            page.rows.into_iter().for_each(|row| table.put(row));
-            table.rev = page.rev;
-            after = page.next;
-            if after.is_none() {
-                return table;
-            }
-        }
-    }
-}
+use crate::base::{Rng, SeededRng, SessionId};
+use crate::ledger::{Op, Outcome, RequiredLock, Spec};
 
 fn range(first: u32, last: u32) -> Vec<ShardRange> {
     vec![ShardRange { first, last }]
@@ -199,55 +19,133 @@ fn two_groups() -> RoutesFixture {
     let mut c = RoutesFixture::new(5);
     c.group(1, &["n1", "n2"], 0, 7);
     c.group(2, &["n3", "n4"], 8, 15);
-    for (group, node) in [(1, "n1"), (1, "n2"), (2, "n3"), (2, "n4")] {
-        c.campaign(group, node);
-    }
     assert_eq!((c.primary(1), c.primary(2)), ("n1", "n3"));
     c
 }
 
-#[test]
-fn primary_is_the_first_in_sync_replica() {
-    let mut c = RoutesFixture::new(4);
-    c.group(1, &["n1", "n2"], 0, 15);
-    let replica = |node: &str| RouteCommand::ChangeReplica {
-        group: "g1".into(),
-        node: node.into(),
-        replaces: String::new(),
-    };
-    c.execute(replica("n3")).unwrap();
-    assert!(matches!(c.campaign(1, "n4"), Outcome::Queued { .. }), "a non-replica waits");
-    assert!(matches!(c.campaign(1, "n3"), Outcome::Queued { .. }), "a learner waits");
-    assert_eq!(c.primary(1), "");
-    assert!(matches!(c.campaign(1, "n2"), Outcome::Granted { .. }));
-    assert!(matches!(c.campaign(1, "n1"), Outcome::Queued { .. }));
-    // Once admitted, the learner becomes primary when all other replicas have stopped.
-    assert_eq!(c.admit(1, "n3"), Err(RouteRejection::NoReplica), "n3 has not seen its assignment");
-    c.join("n3");
-    let (session, rev) = (c.sessions["n3"], c.table().groups[&1].rev);
-    c.admit(1, "n3").unwrap();
-    c.propose(1, PrimaryOp::Exclude { node: "n3".into() }).unwrap();
-    let late = PrimaryOp::Admit { node: "n3".into(), session, rev };
-    assert_eq!(c.propose(1, late), Err(RouteRejection::Stale), "it was excluded since");
-    c.admit(1, "n3").unwrap();
-    c.stop("n2");
-    assert_eq!(c.primary(1), "n1", "the most preferred replica");
-    c.stop("n1");
-    assert_eq!(c.primary(1), "n3");
+fn change_replica(node: &str, replaces: &str) -> RouteCommand {
+    RouteCommand::ChangeReplica { group: "g1".into(), node: node.into(), replaces: replaces.into() }
 }
 
 #[test]
-fn waiting_replica_becomes_primary_once_eligible() {
+fn admission_is_rejected_if_the_group_has_changed() {
+    let mut c = two_groups();
+    c.execute(change_replica("n5", "")).unwrap();
+    let late = PrimaryOp::Admit { node: "n5".into(), rev: c.row(1).rev };
+    c.restart("n5");
+    assert_eq!(c.propose(1, late), Err(RouteRejection::Changed { rev: c.row(1).rev }));
+    assert_eq!(c.row(1).in_sync(), 2);
+    c.admit(1, "n5").unwrap();
+    assert_eq!(c.row(1).in_sync(), 3);
+}
+
+#[test]
+fn second_process_registers_only_after_the_first_has_ended() {
+    for end in ["session", "leave", "exit"] {
+        let mut c = two_groups();
+        let (first_session, first) = (c.sessions["n2"], c.spec("n2").process.id);
+        c.open("n2");
+        let spec = c.spec("n2");
+        assert_eq!(c.join_with("n2", spec.clone()), Err(RouteRejection::NameInUse));
+        c.submit("n2", RouteOp::Leave(spec.process.id)).unwrap();
+        let report = |process| RouteOp::Report { process, seq: 1, seen_rev: 0, reports: vec![] };
+        assert_eq!(c.submit("n2", report(first)), Err(RouteRejection::NoNode));
+        assert_eq!(c.row(1).replicas[1].session, first_session, "the clone has changed nothing");
+        match end {
+            "session" => _ = c.apply(first_session, Op::CloseSession),
+            "leave" => c.submit("n2", RouteOp::Leave(first)).unwrap(),
+            _ => {}
+        }
+        let exited = if end == "exit" { first } else { 0 };
+        c.submit("n2", RouteOp::Join { spec, exited }).unwrap();
+        let replica = &c.row(1).replicas[1];
+        assert!(replica.session == c.sessions["n2"] && !replica.is_proven(), "{end}: {replica:?}");
+    }
+}
+
+#[test]
+fn replica_stays_proven_when_its_process_opens_a_new_session() {
+    let mut c = two_groups();
+    let spec = c.spec("n2");
+    c.stop("n2");
+    c.open("n2");
+    c.join_with("n2", spec).unwrap();
+    let replica = &c.row(1).replicas[1];
+    assert!(replica.session == c.sessions["n2"] && replica.is_proven(), "{replica:?}");
+}
+
+#[test]
+fn callback_errors_do_not_invalidate_conditional_commands() {
+    let mut c = two_groups();
+    let (expected, errors) = (Some(c.table().rev), vec![CallbackError::default()]);
+    c.join_with("n5", NodeSpec { errors: errors.clone(), ..c.spec("n5") }).unwrap();
+    assert_eq!(c.table().nodes["n5"].spec.errors, errors);
+    let command = RouteCommand::Evacuate("n5".into());
+    c.submit("", RouteOp::Command { command, expected }).unwrap();
+}
+
+#[test]
+fn removed_replica_occupies_its_node_until_the_data_is_dropped() {
+    let mut c = two_groups();
+    let id = c.execute(change_replica("", "n2")).unwrap();
+    c.propose(1, PrimaryOp::RemoveReplica(id)).unwrap();
+    c.restart("n2");
+    assert_eq!(c.table().nodes["n2"].drops, ["g1"], "a pending drop survives a restart");
+    assert_eq!(c.execute(change_replica("n2", "")), Err(RouteRejection::StillDropping));
+    assert_eq!(c.create(3, &["n2"], GroupSpec::default()), Err(RouteRejection::StillDropping));
+    c.submit("n2", RouteOp::Dropped("g1".into())).unwrap();
+    c.execute(change_replica("n2", "")).unwrap();
+}
+
+#[test]
+fn dropping_a_group_that_never_had_a_primary_deletes_no_data() {
     let mut c = RoutesFixture::new(2);
-    c.group(1, &["n1", "n2"], 0, 15);
-    c.campaign(1, "n1");
-    c.campaign(1, "n2");
-    c.propose(1, PrimaryOp::Exclude { node: "n2".into() }).unwrap();
-    c.stop("n1");
-    assert_eq!(c.primary(1), "", "n2 lacks writes");
-    let accept = RouteCommand::AcceptLoss { group: "g1".into(), node: "n2".into() };
-    c.execute(accept).unwrap();
-    assert_eq!(c.primary(1), "n2");
+    c.create(1, &["n1"], GroupSpec::default()).unwrap();
+    c.bootstrap(2, &["n2"], GroupSpec::default());
+    for group in ["g1", "g2"] {
+        c.execute(RouteCommand::DropGroup(group.into())).unwrap();
+    }
+    assert_eq!(["n1", "n2"].map(|node| c.table().nodes[node].drops.len()), [0, 1]);
+}
+
+#[test]
+fn replica_host_joins_only_its_own_group_and_owns_no_shards() {
+    let mut c = RoutesFixture::new(1);
+    c.join_with("n1", NodeSpec { only_group: "g1".into(), ..c.spec("n1") }).unwrap();
+    assert_eq!(c.create(2, &["n1"], GroupSpec::default()), Err(RouteRejection::WrongHost));
+    let with_shards = GroupSpec { ranges: range(0, 3), ..GroupSpec::default() };
+    assert_eq!(c.create(1, &["n1"], with_shards), Err(RouteRejection::WrongHost));
+    c.bootstrap(1, &["n1"], GroupSpec::default());
+    assert_eq!(c.execute(migrate("g1", 0, 3)), Err(RouteRejection::WrongHost));
+}
+
+#[test]
+fn migration_is_limited_to_the_ranges_that_every_node_supports() {
+    for node in ["n2", "n4"] {
+        let mut c = two_groups();
+        c.join_with(node, NodeSpec { max_ranges: 1, ..c.spec(node) }).unwrap();
+        let ranges = [range(0, 1), range(4, 5)].concat();
+        let command = RouteCommand::Migrate { ranges, to: "g2".into(), budget_ms: 0 };
+        assert_eq!(c.execute(command), Err(RouteRejection::TooManyRanges { max: 1 }));
+        c.execute(migrate("g2", 0, 5)).unwrap();
+    }
+}
+
+#[test]
+fn altered_settings_are_consistent_and_keep_the_group_writable() {
+    let mut c = two_groups();
+    let mut alter = |size, min_in_sync| {
+        let change =
+            GroupChange { group: "g1".into(), size, min_in_sync, ..GroupChange::default() };
+        c.execute(RouteCommand::AlterGroup(change)).map(|_| (c.row(1).size, c.row(1).min_in_sync))
+    };
+    assert_eq!(alter(None, Some(3)), Err(RouteRejection::InvalidSettings));
+    assert_eq!(alter(Some(0), None), Err(RouteRejection::InvalidSettings));
+    assert_eq!(alter(Some(3), Some(3)), Err(RouteRejection::TooFewInSync));
+    assert_eq!(alter(Some(3), None), Ok((3, 1)));
+    assert_eq!(alter(None, Some(2)), Ok((3, 2)));
+    let exclude = PrimaryOp::Exclude { node: "n2".into() };
+    assert_eq!(c.propose(1, exclude), Err(RouteRejection::TooFewInSync));
 }
 
 #[test]
@@ -271,7 +169,9 @@ fn cutover_requires_both_current_primaries() {
     assert_eq!(c.propose(1, cutover(0, epoch)), Err(RouteRejection::Stale), "reopened");
     c.propose(1, PrimaryOp::Fence { id, attempt: 1 }).unwrap();
     let old_epoch = c.primaries["g1"].1;
+    c.propose(2, PrimaryOp::AcknowledgeFence { id, attempt: 1 }).unwrap();
     c.stop("n1");
+    c.fail_over(1);
     assert_eq!(c.primary(1), "n2");
     assert_eq!(
         c.propose_as("n2", 1, old_epoch, cutover(1, epoch)),
@@ -284,12 +184,15 @@ fn cutover_requires_both_current_primaries() {
         "the successor keeps the fence"
     );
     c.stop("n3");
+    c.fail_over(2);
     assert_eq!(
         c.propose(1, cutover(1, epoch)),
         Err(RouteRejection::NotPrimary { current: c.primaries["g2"].1 }),
         "the former target primary confirmed the copy"
     );
     let epoch = c.primaries["g2"].1;
+    assert_eq!(c.propose(1, cutover(1, epoch)), Err(RouteRejection::Stale), "not acknowledged");
+    c.propose(2, PrimaryOp::AcknowledgeFence { id, attempt: 1 }).unwrap();
     c.propose(1, cutover(1, epoch)).unwrap();
     c.propose(1, cutover(1, epoch)).unwrap();
     assert_eq!(
@@ -333,18 +236,14 @@ fn rebalance_requires_the_balancer_lock() {
 fn aborted_replica_change_is_rolled_back() {
     let mut c = two_groups();
     let before = c.table().groups[&1].clone();
-    let replace = || RouteCommand::ChangeReplica {
-        group: "g1".into(),
-        node: "n5".into(),
-        replaces: "n1".into(),
-    };
+    let replace = || change_replica("n5", "n1");
     let id = c.execute(replace()).unwrap();
     assert_eq!(c.table().groups[&1].replicas.len(), 3);
     c.execute(RouteCommand::Abort(id)).unwrap();
     assert_eq!(c.table().groups[&1].replicas, before.replicas);
     // After admission, an abort requires the primary to remove the new replica.
+    c.submit("n5", RouteOp::Dropped("g1".into())).unwrap();
     let id = c.execute(replace()).unwrap();
-    c.join("n5");
     c.admit(1, "n5").unwrap();
     assert_eq!(
         c.propose(1, PrimaryOp::RemoveReplica(id)),
@@ -372,68 +271,18 @@ fn decommission_is_rejected_if_too_few_nodes_remain() {
     assert_eq!(c.table().nodes["n2"].state, NodeState::Active, "the command had no effect");
     c.execute(decommission(&["n2"])).unwrap();
     assert_eq!(c.execute(decommission(&["n4"])), Err(RouteRejection::DecommissionInProgress));
-    let replace = |replaces: &str| RouteCommand::ChangeReplica {
-        group: "g1".into(),
-        node: "n5".into(),
-        replaces: replaces.into(),
-    };
-    let id = c.execute(replace("n2")).unwrap();
-    c.join("n5");
+    let id = c.execute(change_replica("n5", "n2")).unwrap();
     c.admit(1, "n5").unwrap();
     c.propose(1, PrimaryOp::RemoveReplica(id)).unwrap();
     assert_eq!(c.table().nodes["n2"].state, NodeState::Decommissioned);
-    let (address, labels) = (String::new(), BTreeMap::new());
-    let data = RetainedData::Nothing;
-    let join =
-        RouteOp::Join { address, labels, weight: 0, max_groups: 0, process: 0, seen_rev: 0, data };
-    assert_eq!(c.routes("n2", join), RouteOutcome::Rejected(RouteRejection::Decommissioned));
+    assert_eq!(c.join_with("n2", c.spec("n2")), Err(RouteRejection::Decommissioned));
     c.execute(RouteCommand::Restore("n2".into())).unwrap();
-}
-
-#[test]
-fn restarted_replica_of_non_durable_group_is_a_learner() {
-    let mut c = RoutesFixture::new(2);
-    let command = GroupSpec {
-        name: "g1".into(),
-        replicas: vec!["n1".into(), "n2".into()],
-        ..GroupSpec::default()
-    };
-    c.execute(RouteCommand::CreateGroup(command)).unwrap();
-    c.stop("n2");
-    assert_eq!(c.table().groups[&1].replicas[1].session, SessionId(0));
-    c.start("n2");
-    let in_sync: Vec<bool> = c.table().groups[&1].replicas.iter().map(|m| m.in_sync).collect();
-    assert_eq!(in_sync, [true, false], "the group is not durable");
-}
-
-#[test]
-fn replica_with_replaced_disk_is_a_learner() {
-    let all = RetainedData::AllExcept(vec![]);
-    for (data, is_kept) in [
-        (all.clone(), true),
-        (RetainedData::AllExcept(vec![2]), true),
-        (RetainedData::AllExcept(vec![1]), false),
-        (RetainedData::Nothing, false),
-    ] {
-        let mut c = two_groups();
-        c.stop("n2");
-        c.open("n2");
-        c.join_with("n2", data);
-        let is_in_sync = |c: &RoutesFixture| c.table().groups[&1].replica("n2").unwrap().in_sync;
-        assert_eq!(is_in_sync(&c), is_kept);
-        // A second `Join` from the same process does not change its in-sync status.
-        c.join_with("n2", if is_kept { RetainedData::Nothing } else { all.clone() });
-        assert_eq!(is_in_sync(&c), is_kept);
-    }
 }
 
 #[test]
 fn expired_node_is_removed_unless_it_has_replicas() {
     let mut c = two_groups();
-    for _ in 0..5 {
-        c.ticks_ms += 2_000;
-        c.apply(SessionId(0), Op::Tick);
-    }
+    c.advance(2 * u64::from(TTL_MS));
     let nodes = c.table().nodes;
     assert_eq!(nodes["n1"].session, SessionId(0));
     assert!(!nodes.contains_key("n5"));
@@ -480,11 +329,12 @@ fn incremental_copy_matches_the_table() {
             4 => _ = c.execute(RouteCommand::Restore(node)),
             5 => _ = c.execute(RouteCommand::Switchover { group, node }),
             6 => {
-                c.stop(&node);
-                c.start(&node);
-                (1..3).for_each(|group| _ = c.campaign(group, &node));
+                c.restart(&node);
+                for group in c.table().nodes[&node].drops.clone() {
+                    c.submit(&node, RouteOp::Dropped(group)).unwrap();
+                }
             }
-            _ if c.primary(number).is_empty() => {}
+            _ if c.primary(number).is_empty() => c.fail_over(number),
             7 => _ = c.admit(number, &node),
             8 => _ = c.propose(number, PrimaryOp::Exclude { node }),
             9 | 10 => {
@@ -492,6 +342,10 @@ fn incremental_copy_matches_the_table() {
                 for row in migrations.iter().filter(|row| row.group() == number) {
                     let target_epoch = c.primaries[&format!("g{}", 3 - number)].1;
                     let (id, position, pause_us) = (row.id, 0, 0);
+                    if !c.primary(3 - number).is_empty() {
+                        let step = PrimaryOp::AcknowledgeFence { id, attempt: row.attempt };
+                        _ = c.propose(3 - number, step);
+                    }
                     let step = match row.step {
                         MigrationStep::Copy => PrimaryOp::Fence { id, attempt: row.attempt },
                         MigrationStep::Fence if attempt == 0 => {
@@ -512,7 +366,7 @@ fn incremental_copy_matches_the_table() {
                     _ = c.propose(number, step);
                 }
             }
-            _ => _ = c.propose(number, PrimaryOp::ClearSuccessor),
+            _ => _ = c.propose(number, PrimaryOp::CancelSwitchover(String::new())),
         }
         let table = c.table();
         match c.query(RouteQuery::Changes(copy.rev)) {
@@ -545,10 +399,10 @@ fn recovered_table_is_frozen_until_confirmed() {
     c.group(2, &["n2"], 8, 15);
     assert_eq!(c.execute(RouteCommand::Confirm), Err(RouteRejection::NotFrozen));
     // Set up a migration that has cut over, but whose source has not deleted its copy yet.
-    [(1, "n1"), (2, "n2")].iter().for_each(|(group, node)| _ = c.campaign(*group, node));
     let id = c.execute(migrate("g2", 4, 5)).unwrap();
     let (target_epoch, attempt) = (c.primaries["g2"].1, 0);
     c.propose(1, PrimaryOp::Fence { id, attempt }).unwrap();
+    c.propose(2, PrimaryOp::AcknowledgeFence { id, attempt }).unwrap();
     c.propose(1, PrimaryOp::Cutover { id, attempt, target_epoch, position: 0, pause_us: 0 })
         .unwrap();
     ["n1", "n2"].iter().for_each(|node| c.stop(node));
@@ -558,16 +412,7 @@ fn recovered_table_is_frozen_until_confirmed() {
     assert_eq!(c.query(RouteQuery::Changes(before.rev)), RouteQueryResult::Compacted);
 
     c.open("n1");
-    let join = RouteOp::Join {
-        address: String::new(),
-        labels: BTreeMap::new(),
-        weight: 1_000,
-        max_groups: 0,
-        process: 1,
-        seen_rev: u64::MAX,
-        data: RetainedData::AllExcept(vec![]),
-    };
-    assert_eq!(c.routes("n1", join), RouteOutcome::Rejected(RouteRejection::Frozen));
+    assert_eq!(c.join_with("n1", c.spec("n1")), Err(RouteRejection::Frozen));
     let ranges = vec![ShardRange { first: 0, last: 3 }];
     let command = RouteCommand::Migrate { ranges: ranges.clone(), to: "g2".into(), budget_ms: 0 };
     assert_eq!(c.execute(command), Err(RouteRejection::Frozen));
@@ -581,6 +426,7 @@ fn recovered_table_is_frozen_until_confirmed() {
     c.execute(RouteCommand::Confirm).unwrap();
     assert_eq!([0, 3, 4, 8].map(|shard| c.table().owner(shard)), [2, 2, 1, 2].map(Some));
     c.join("n1");
+    c.fail_over(1);
     assert_eq!(c.primary(1), "n1");
     let assign = RouteCommand::Assign { ranges: Vec::new(), to: "g2".into() };
     assert_eq!(c.execute(assign), Err(RouteRejection::NotFrozen));

@@ -1,15 +1,17 @@
 //! Rows of the routing table. Snapshots, pages and change lists all use these row types.
 //!
-//! A *group* is a set of replicas that store the same shards. Its *in-sync* replicas have every
-//! acknowledged write, and the others are *learners* (unrelated to Raft learners).
+//! A *group* is a primary and its replicas. In `sync` mode, its *in-sync* replicas have every
+//! acknowledged write. In `async` mode, they lag by at most the *lag limit* (the `lag_ms` option).
+//! The other replicas are *learners* (unrelated to Raft learners).
 //!
 //! A shard migration copies the data, *fences* the shards (pauses writes to them), and then *cuts
 //! over* (makes the target group their owner).
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
+use super::position::ReplicaPosition;
 use crate::base::codec::{Decode, Encode};
 use crate::base::{SessionId, Token};
 
@@ -49,13 +51,34 @@ pub enum NodeState {
     Decommissioned,
 }
 
-/// A node that can store replicas.
+/// Identifies the process that is registered under a node's name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct ProcessIdentity {
+    /// Random ID, which distinguishes a restart from a new session.
+    pub id: u64,
+    /// Identifies the current boot of the machine and the PID namespace; 0 if unknown.
+    pub namespace: u64,
+    /// Process ID within that namespace. A later process on the same machine uses it to verify that
+    /// this process has exited.
+    pub pid: u32,
+}
+
+/// The last error of one of a host's callbacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
-pub struct NodeRow {
-    /// Node name, which is the name of its session.
-    pub name: String,
-    /// Session under which the node is registered; 0 after the session has ended.
-    pub session: SessionId,
+pub struct CallbackError {
+    /// Name of the callback.
+    pub callback: String,
+    /// The group for which it was called; empty if none.
+    pub group: String,
+    /// The error message.
+    pub message: String,
+    /// False if the callback has since succeeded for that group, or is no longer needed.
+    pub is_failing: bool,
+}
+
+/// What a node declares when it registers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct NodeSpec {
     /// Address at which the host's clients reach the node.
     pub address: String,
     /// Node labels. A group's replicas are spread across distinct values of `zone`.
@@ -64,51 +87,201 @@ pub struct NodeRow {
     pub weight: u32,
     /// Maximum number of groups with a replica on this node; 0 for no limit.
     pub max_groups: u32,
-    /// Random ID of the node's process.
-    pub process: u64,
+    /// Maximum number of shard ranges in a migration from or to this node; 0 for no limit.
+    pub max_ranges: u32,
+    /// For a host that cannot migrate shards, the only group that it can join. Otherwise empty.
+    pub only_group: String,
+    /// The node's process.
+    pub process: ProcessIdentity,
+    /// True if the node belongs to no group and may have data. It is then never assigned to a group
+    /// automatically.
+    pub has_data: bool,
+    /// True while the process is draining or closing. It then transfers its primary roles.
+    pub is_draining: bool,
+    /// The last error of each callback that has ever failed in this process.
+    pub errors: Vec<CallbackError>,
+}
+
+impl NodeSpec {
+    /// Returns whether the host implements the callbacks that copy and delete shards.
+    pub fn stores_shards(&self) -> bool {
+        self.only_group.is_empty()
+    }
+}
+
+/// A node that can store replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct NodeRow {
+    /// Node name, which is the name of its session.
+    pub name: String,
+    /// Session under which the node is registered; 0 after the session has ended.
+    pub session: SessionId,
+    /// What the node declared when it last registered.
+    pub spec: NodeSpec,
     /// Administrative state.
     pub state: NodeState,
-    /// Table revision at which the row last changed.
+    /// Former groups whose data the node has yet to delete. It cannot rejoin them until then.
+    pub drops: Vec<String>,
+    /// Table revision at which the row last changed, ignoring changes to its callback errors.
     pub rev: u64,
 }
 
 impl NodeRow {
     /// Returns the node's zone; empty if it has none.
     pub fn zone(&self) -> &str {
-        self.labels.get("zone").map_or("", String::as_str)
+        self.spec.labels.get("zone").map_or("", String::as_str)
+    }
+
+    /// Returns whether the node has yet to delete the data of its former replica of `group`.
+    pub fn is_dropping(&self, group: &str) -> bool {
+        self.drops.iter().any(|name| name == group)
     }
 }
 
 /// A replica of a group.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GroupReplica {
     /// Name of the node.
     pub node: String,
-    /// Session under which the replica is active. 0 until the node has seen its assignment, and
-    /// after the session has ended.
+    /// Session under which the node is registered; 0 after the session has ended.
     pub session: SessionId,
-    /// True if the replica has every acknowledged write. Otherwise it is a learner.
+    /// True if the replica is in the in-sync set. Otherwise it is a learner.
     pub in_sync: bool,
+    /// Table revision at which the replica last restarted, resynchronized or lost records; 0 if the
+    /// primary has seen it catch up since.
+    pub unproven_rev: u64,
 }
 
-/// A replica group: nodes that store the same shards and replicate them among themselves.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+impl GroupReplica {
+    /// Returns whether the replica is known to still have every record that it has confirmed.
+    pub fn is_proven(&self) -> bool {
+        self.unproven_rev == 0
+    }
+}
+
+/// When a group acknowledges a write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicationMode {
+    /// Once all in-sync replicas have it. A failover loses no acknowledged write.
+    #[default]
+    Sync,
+    /// Immediately. A failover loses at most the lag limit plus one lease TTL of writes.
+    Async,
+}
+
+impl ReplicationMode {
+    /// Returns `sync` or `async`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            ReplicationMode::Sync => "sync",
+            ReplicationMode::Async => "async",
+        }
+    }
+}
+
+/// How a replica was chosen to become primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum PromotionCause {
+    /// It won an election.
+    Election {
+        /// Upper bound on the time span of the lost writes, in ms; `None` if there is no bound.
+        max_loss_ms: Option<u64>,
+    },
+    /// The primary handed over to it.
+    Switchover {
+        /// How long writes had been paused by then, in microseconds.
+        pause_us: u64,
+    },
+}
+
+/// A replica that has been chosen as primary and has not been promoted yet.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct PrimaryElect {
+    /// Name of the node.
+    pub node: String,
+    /// The only session that can acquire the group's lock; 0 if the choice has been invalidated.
+    pub session: SessionId,
+    /// The replica's position when it was chosen.
+    pub position: ReplicaPosition,
+    /// How it was chosen.
+    pub cause: PromotionCause,
+    /// Ledger time at which it was chosen, in ms.
+    pub since_ms: u64,
+}
+
+/// The phase of a group's failover cycle.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum GroupPhase {
+    /// There is no primary. The replicas detach and report their positions.
+    #[default]
+    Electing,
+    /// A replica has been chosen. It acquires the lease and promotes its host.
+    Elected(PrimaryElect),
+    /// [`GroupRow::primary`] has been promoted, and the other replicas follow it.
+    Serving,
+}
+
+/// The rule by which a group's next primary is elected.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum ElectionBasis {
+    /// The replica with the highest position wins, once enough replicas have reported.
+    #[default]
+    Positions,
+    /// The group is new. A replica is elected once all replicas have reported that they are empty.
+    AllEmpty,
+    /// The group is new, and an operator has named the replica that has its data.
+    FirstPrimary(String),
+    /// An operator has named a replica, and accepts the loss of the writes that it lacks.
+    AcceptedLoss(String),
+    /// Like `Positions`, but a loss has been accepted since the last promotion.
+    Unclean,
+}
+
+/// A replica group: nodes that replicate one log among themselves.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GroupRow {
     /// Group ID. IDs start at 1 and are never reused.
     pub number: u32,
     /// Name of the group.
     pub name: String,
-    /// The replicas, in order of preference for becoming primary.
+    /// The replicas. An election prefers the earlier of two replicas that rank equally by position,
+    /// node availability, having been the last primary, and being in sync.
     pub replicas: Vec<GroupReplica>,
     /// Target number of replicas.
     pub size: u32,
-    /// Minimum number of in-sync replicas required to acknowledge writes.
+    /// Minimum number of in-sync replicas required to acknowledge writes; 1 in `async` mode.
     pub min_in_sync: u32,
-    /// True if replicas acknowledge a write only after persisting it. Otherwise a replica whose
-    /// process restarts rejoins as a learner.
+    /// When a write is acknowledged.
+    pub mode: ReplicationMode,
+    /// True if replicas confirm and report only what they have persisted.
     pub durable: bool,
+    /// Unsafe option: if no safe election is possible, elect the furthest replica anyway.
+    pub unclean_election: bool,
+    /// Unsafe option: if no safe election is possible, count restarted replicas as proven.
+    pub trust_restarted_disks: bool,
+    /// The phase of the failover cycle.
+    pub phase: GroupPhase,
+    /// The *round*: the table revision at which the current phase started. It distinguishes this
+    /// phase from earlier ones of the same kind.
+    pub round: u64,
+    /// The rule for the next election.
+    pub basis: ElectionBasis,
+    /// The last replica that was promoted; empty if none was.
+    pub primary: String,
+    /// Epoch of that promotion; 0 if there was none.
+    pub epoch: Token,
+    /// Upper bound on the time span of the writes that are lost if that primary fails, in ms.
+    pub max_loss_ms: u64,
+    /// In `async` mode, the replicas before the membership change in progress; empty if none is.
+    pub previous_members: Vec<String>,
+    /// The smallest range that covers the shards of all migrations into the group. Outside this
+    /// range, any local data of another group's shards predates this group and is never deleted.
+    pub imported: Option<ShardRange>,
     /// Target node of a pending switchover; empty if none.
     pub successor: String,
+    /// Why the last switchover failed; empty if it did not.
+    pub switchover_error: String,
     /// Table revision at which the row last changed.
     pub rev: u64,
 }
@@ -119,9 +292,49 @@ impl GroupRow {
         self.replicas.iter().find(|replica| replica.node == node)
     }
 
+    /// Returns the node names of the replicas.
+    pub fn members(&self) -> Vec<String> {
+        self.replicas.iter().map(|replica| replica.node.clone()).collect()
+    }
+
     /// Returns the number of in-sync replicas.
     pub fn in_sync(&self) -> usize {
         self.replicas.iter().filter(|replica| replica.in_sync).count()
+    }
+
+    /// Returns the promoted primary if the phase is `Serving`. Its lease may have just expired; to
+    /// rule that out, compare the token of the group's lock with [`GroupRow::epoch`].
+    pub fn serving(&self) -> Option<&str> {
+        (self.phase == GroupPhase::Serving).then_some(&self.primary)
+    }
+
+    pub(super) fn mark_unproven(&mut self, node: &str, rev: u64) {
+        for replica in self.replicas.iter_mut().filter(|replica| replica.node == node) {
+            replica.unproven_rev = rev;
+        }
+        self.void_election_of(node);
+        if matches!(&self.basis, ElectionBasis::AcceptedLoss(named) if named == node) {
+            // The operator's choice applied only to the data that the replica had at that time.
+            self.basis = ElectionBasis::Unclean;
+        }
+    }
+
+    /// Prevents the promotion of `node` if it has been elected, because its process or its data is
+    /// no longer what the election has validated.
+    pub(super) fn void_election_of(&mut self, node: &str) {
+        if let GroupPhase::Elected(elect) = &mut self.phase
+            && elect.node == node
+        {
+            elect.session = SessionId(0);
+        }
+    }
+
+    /// Replaces the replicas, which starts a membership change in `async` mode.
+    pub(super) fn set_replicas(&mut self, replicas: Vec<GroupReplica>) {
+        if self.mode == ReplicationMode::Async && self.epoch.0 != 0 {
+            self.previous_members = self.members();
+        }
+        self.replicas = replicas;
     }
 }
 
@@ -195,13 +408,13 @@ pub struct Migration {
     pub attempt: u32,
     /// Epoch of the primary that last updated the row.
     pub primary_epoch: Token,
-    /// Epoch of the target's primary at cutover.
+    /// Epoch of the target's primary that has acknowledged the current fence; 0 if none has.
     pub target_epoch: Token,
-    /// Source log position up to which the target has all writes.
+    /// Source log offset up to which the target has all writes.
     pub position: u64,
-    /// Bytes copied so far.
-    pub bytes: u64,
-    /// Total bytes to copy, as estimated by the host.
+    /// Amount of existing data copied so far, in the host's own unit.
+    pub copied: u64,
+    /// Estimated total amount of existing data, in the same unit.
     pub total: u64,
     /// Maximum write pause of the first cutover attempt, in ms; 0 for the source's `pause_ms`
     /// option.
@@ -229,6 +442,14 @@ impl Migration {
     pub fn group(&self) -> u32 {
         match self.kind {
             MigrationKind::Shards { from, .. } => from,
+            MigrationKind::Replica { group, .. } => group,
+        }
+    }
+
+    /// Returns the ID of the group that receives the shards or the replica.
+    pub fn target(&self) -> u32 {
+        match self.kind {
+            MigrationKind::Shards { to, .. } => to,
             MigrationKind::Replica { group, .. } => group,
         }
     }

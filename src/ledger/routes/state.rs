@@ -1,33 +1,31 @@
 //! [`Routes`]: the routing table's state machine, a component of the ledger.
 //!
-//! A *group* is a set of replicas that store the same shards. Its primary is the holder of the
-//! group's lock, which goes to the eligible waiter with the lowest *rank*. After a forced recovery,
-//! the table is *frozen*: it accepts only corrections until an operator confirms it.
+//! A *group* is a primary and its replicas. After a forced recovery, the table is *frozen*: it
+//! accepts only corrections until an operator confirms it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::super::bounds::{check_bytes, check_count};
 use super::super::component::{Component, ComponentContext, Eligibility, QueryContext};
+use super::super::history::HistoryEvent;
 use super::super::issued_leases::RequiredLock;
+use super::super::parts::split;
 use super::super::rejection::Rejection;
 use super::op::{
-    PrimaryOp, RetainedData, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery,
+    PrimaryOp, ProgressPage, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery,
     RouteQueryResult, RouteRejection,
 };
 use super::placement::Placement;
+use super::progress::GroupProgress;
 use super::row::{
-    FinishedMigration, GroupReplica, GroupRow, Migration, MigrationKind, MigrationOutcome,
-    MigrationStep, NodeRow, NodeState, PageCursor, RouteRow, RouteSettings, ShardRange,
+    ElectionBasis, FinishedMigration, GroupPhase, GroupRow, Migration, MigrationKind,
+    MigrationOutcome, MigrationStep, NodeRow, PageCursor, ProcessIdentity, RouteRow, RouteSettings,
+    ShardRange,
 };
 use super::table::RouteTable;
-use super::{
-    BALANCER_KEY, COMMAND_NODES_MAX, GROUP_NAME_MAX, MISSING_MAX, NODE_LABELS_MAX, NODE_TEXT_MAX,
-    NOTE_MAX, RANGES_MAX, REPLICAS_MAX, ROUTES_WATCH_KEY, group_lock_key, group_of,
-};
-use crate::base::codec;
-use crate::base::ids::NODE_ID_MAX;
+use super::{REPORTS_MAX, ROUTES_WATCH_KEY, group_lock_key, group_of, limits};
+use crate::base::codec::{self, Decode, Encode};
 use crate::base::mutant::mutant;
-use crate::base::{Error, Key, Result, SessionId};
+use crate::base::{Key, Result, SessionId};
 
 /// Maximum number of entries in the change log.
 const CHANGE_LOG_MAX: usize = 4_096;
@@ -36,8 +34,6 @@ const CHANGE_LOG_MAX: usize = 4_096;
 const PAGE_BYTES: usize = 256 << 10;
 /// Maximum size of a response to `RouteQuery::Changes`.
 const CHANGES_BYTES: usize = 512 << 10;
-/// Added to the election rank of a replica on an evacuated node, so that it ranks last.
-const EVACUATED_RANK: u32 = 1 << 16;
 /// A forced recovery adds this to the revision. It exceeds the number of changes that the recovery
 /// can have lost, so no revision is reused.
 pub const RECOVERY_REVISIONS: u64 = 1 << 32;
@@ -52,26 +48,53 @@ enum RouteKey {
     Shards(ShardRange),
 }
 
-/// The routing table and a log of its recent changes.
+/// The routing table, a log of its recent changes, and the replicas' positions.
 #[derive(Debug, Default)]
 pub struct Routes {
     pub(super) table: RouteTable,
+    /// Reported positions, by group ID.
+    pub(super) progress: BTreeMap<u32, GroupProgress>,
+    /// Index of [`GroupProgress::timer_ms`], as (ledger time, group ID).
+    timers: BTreeSet<(u64, u32)>,
     /// Change log for incremental reads: the revision and key of each changed row, oldest first.
     changes: VecDeque<(u64, RouteKey)>,
     /// `changes` contains every change after this revision.
-    floor: u64,
+    compacted_rev: u64,
+}
+
+/// One snapshot part of [`Routes`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum RoutesImage {
+    /// Rows of the table.
+    Rows(Vec<RouteRow>),
+    /// Reported positions.
+    Progress(Vec<GroupProgress>),
+}
+
+/// The effects of an operation on other parts of the ledger.
+#[derive(Default)]
+pub(super) struct RouteEffects {
+    /// Group locks whose waiters may have become eligible.
+    group_locks: BTreeSet<Key>,
+    pub(super) events: Vec<HistoryEvent>,
+}
+
+impl RouteEffects {
+    fn apply(self, cx: &mut ComponentContext<'_>) {
+        cx.locks_to_recheck.extend(self.group_locks);
+        cx.history_events.extend(self.events);
+    }
 }
 
 /// Context of one operation on the table. Tracks the rows that the operation changes.
 pub(super) struct RouteChange<'a> {
-    routes: &'a mut Routes,
+    pub(super) routes: &'a mut Routes,
     /// Ledger time, in ms.
     pub(super) now: u64,
     /// The table's new revision if the operation changes anything.
-    rev: u64,
+    pub(super) rev: u64,
     changed: bool,
-    /// Group locks whose waiters may have become eligible.
-    group_locks: BTreeSet<Key>,
+    pub(super) effects: RouteEffects,
 }
 
 impl RouteChange<'_> {
@@ -79,12 +102,30 @@ impl RouteChange<'_> {
         &self.routes.table
     }
 
+    pub(super) fn find_group(&self, name: &str) -> std::result::Result<GroupRow, RouteRejection> {
+        self.table().group(name).cloned().ok_or(RouteRejection::NoGroup)
+    }
+
+    /// Returns the reported positions of an existing group.
+    pub(super) fn progress(&mut self, group: u32) -> &mut GroupProgress {
+        let new = || GroupProgress { group, ..GroupProgress::default() };
+        self.routes.progress.entry(group).or_insert_with(new)
+    }
+
+    /// Sets or clears the time at which a group's election is evaluated again.
+    pub(super) fn set_timer(&mut self, group: u32, timer_ms: Option<u64>) {
+        if let Some(old_ms) = std::mem::replace(&mut self.progress(group).timer_ms, timer_ms) {
+            self.routes.timers.remove(&(old_ms, group));
+        }
+        self.routes.timers.extend(timer_ms.map(|at_ms| (at_ms, group)));
+    }
+
     fn log_change(&mut self, key: RouteKey) {
         self.changed = true;
         self.routes.changes.push_back((self.rev, key));
         while self.routes.changes.len() > CHANGE_LOG_MAX {
             if let Some((rev, _)) = self.routes.changes.pop_front() {
-                self.routes.floor = rev;
+                self.routes.compacted_rev = rev;
             }
         }
     }
@@ -101,11 +142,13 @@ impl RouteChange<'_> {
     }
 
     pub(super) fn put_node(&mut self, row: NodeRow) {
+        self.put_node_unversioned(NodeRow { rev: self.rev, ..row });
+    }
+
+    /// Like [`RouteChange::put_node`], but keeps the row's own revision.
+    pub(super) fn put_node_unversioned(&mut self, row: NodeRow) {
         self.log_change(RouteKey::Node(row.name.clone()));
-        for group in self.routes.table.groups_of(&row.name) {
-            self.group_locks.extend(group_lock_key(&group.name));
-        }
-        self.routes.table.put(RouteRow::Node(NodeRow { rev: self.rev, ..row }));
+        self.routes.table.put(RouteRow::Node(row));
     }
 
     pub(super) fn remove_node(&mut self, name: String) {
@@ -130,13 +173,32 @@ impl RouteChange<'_> {
         );
         debug_assert!((1..=row.size).contains(&row.min_in_sync), "the write quorum is reachable");
         self.log_change(RouteKey::Group(row.number));
-        self.group_locks.extend(group_lock_key(&row.name));
+        if matches!(row.phase, GroupPhase::Elected(_)) {
+            self.effects.group_locks.extend(group_lock_key(&row.name));
+        }
+        self.progress(row.number).replicas.retain(|node, _| row.replica(node).is_some());
         self.routes.table.put(RouteRow::Group(GroupRow { rev: self.rev, ..row }));
+    }
+
+    /// Records that a migration may write `ranges` to a group. This keeps the row's own revision, so
+    /// that the other commands of a rebalancer plan remain valid.
+    pub(super) fn record_import(&mut self, mut group: GroupRow, ranges: &[ShardRange]) {
+        let span = |a: ShardRange, b: ShardRange| ShardRange {
+            first: a.first.min(b.first),
+            last: a.last.max(b.last),
+        };
+        let imported = ranges.iter().copied().chain(group.imported).reduce(span);
+        if std::mem::replace(&mut group.imported, imported) != imported {
+            self.log_change(RouteKey::Group(group.number));
+            self.routes.table.put(RouteRow::Group(group));
+        }
     }
 
     pub(super) fn remove_group(&mut self, number: u32) {
         debug_assert!(self.table().owned(number) == 0, "a deleted group has no shards");
         self.log_change(RouteKey::Group(number));
+        self.set_timer(number, None);
+        self.routes.progress.remove(&number);
         self.routes.table.put(RouteRow::GroupDeleted(number));
     }
 
@@ -190,13 +252,36 @@ impl Routes {
     pub(in crate::ledger) fn freeze(&mut self) {
         self.table.rev += RECOVERY_REVISIONS;
         self.table.settings.frozen = true;
+        let rev = self.table.rev;
         for node in self.table.nodes.values_mut() {
-            // The process may have deleted data since, so treat its next `Join` as a restart.
-            node.process = 0;
+            // The node may have deleted data, or rejoined a former group, since this state.
+            (node.spec.process, node.drops) = (ProcessIdentity::default(), Vec::new());
         }
+        for group in self.table.groups.values_mut() {
+            (group.phase, group.round, group.rev) = (GroupPhase::Electing, rev, rev);
+            group.successor.clear();
+            // The replica that an operator named in this state may no longer have the same data.
+            group.basis = match &group.basis {
+                ElectionBasis::FirstPrimary(_) => ElectionBasis::AllEmpty,
+                ElectionBasis::AcceptedLoss(_) => ElectionBasis::Unclean,
+                basis => basis.clone(),
+            };
+            // The in-sync set may be out of date, so the election must hear from every replica.
+            for replica in &mut group.replicas {
+                (replica.in_sync, replica.unproven_rev) = (true, rev);
+            }
+        }
+        for progress in self.progress.values_mut() {
+            let (group, floor) = (progress.group, progress.floor);
+            // Any replica may have been promoted in the changes that were lost.
+            let winners = self.table.groups.get(&group).into_iter().flat_map(GroupRow::members);
+            *progress =
+                GroupProgress { group, floor, winners: winners.collect(), ..Default::default() };
+        }
+        self.timers.clear();
         // Cached copies may have seen different changes at the same revisions. Force a full read.
         self.changes.clear();
-        self.floor = self.table.rev;
+        self.compacted_rev = rev;
     }
 
     /// Returns whether an operation must be rejected because the table is frozen.
@@ -208,50 +293,25 @@ impl Routes {
         self.table.settings.frozen && !is_allowed
     }
 
-    /// Runs an operation. Returns its result and the locks whose waiters may have become eligible.
+    /// Runs an operation, and increments the revision if it changes a row.
     fn change<R>(
         &mut self,
         now: u64,
         action: impl FnOnce(&mut RouteChange<'_>) -> R,
-    ) -> (R, Vec<Key>) {
-        let rev = self.table.rev + 1;
-        let mut change =
-            RouteChange { routes: self, now, rev, changed: false, group_locks: BTreeSet::new() };
+    ) -> (R, RouteEffects) {
+        let (rev, effects) = (self.table.rev + 1, RouteEffects::default());
+        let mut change = RouteChange { routes: self, now, rev, changed: false, effects };
         let result = action(&mut change);
-        let (changed, group_locks) = (change.changed, change.group_locks);
+        let RouteChange { changed, effects, .. } = change;
         if changed {
             self.table.rev = rev;
         }
-        (result, group_locks.into_iter().collect())
-    }
-
-    /// Clears references to terminated sessions. If the node of such a session is in the `Active`
-    /// state and has no replicas, deletes the node's row.
-    fn remove_dead_sessions(&mut self, is_alive: &dyn Fn(SessionId) -> bool, now: u64) {
-        let dead = |node: &&NodeRow| node.session.0 != 0 && !is_alive(node.session);
-        let dead: Vec<NodeRow> = self.table.nodes.values().filter(dead).cloned().collect();
-        self.change(now, |change| {
-            for mut node in dead {
-                node.session = SessionId(0);
-                let groups: Vec<GroupRow> = change.table().groups_of(&node.name).cloned().collect();
-                if groups.is_empty() && node.state == NodeState::Active {
-                    change.remove_node(node.name);
-                    continue;
-                }
-                change.put_node(node.clone());
-                for mut group in groups {
-                    for replica in group.replicas.iter_mut().filter(|m| m.node == node.name) {
-                        replica.session = SessionId(0);
-                    }
-                    change.put_group(group);
-                }
-            }
-        });
+        (result, effects)
     }
 
     /// Returns the current state of each row that changed after revision `since`.
     fn changes_after(&self, since: u64, clock_ms: u64) -> RouteQueryResult {
-        if since < self.floor || since > self.table.rev {
+        if since < self.compacted_rev || since > self.table.rev {
             return RouteQueryResult::Compacted;
         }
         let later = self.changes.iter().rev().take_while(|(rev, _)| *rev > since);
@@ -387,111 +447,15 @@ impl Routes {
     }
 }
 
-/// Checks that shard ranges are within the limit, well-formed, ascending and disjoint.
-fn check_ranges(ranges: &[ShardRange]) -> Result<()> {
-    check_count("shards", ranges.len(), RANGES_MAX)?;
-    let disjoint = ranges.windows(2).all(|pair| pair[0].last < pair[1].first);
-    if !disjoint || ranges.iter().any(|range| range.first > range.last) {
-        return Err(Error::invalid("shards", "ranges must be ascending and must not overlap"));
-    }
-    Ok(())
-}
-
-fn check_command(command: &RouteCommand) -> Result<()> {
-    let name = |field: &str, name: &str| check_bytes(field, name, NODE_ID_MAX);
-    match command {
-        RouteCommand::CreateGroup(group) => {
-            check_bytes("group", &group.name, GROUP_NAME_MAX)?;
-            check_count("replicas", group.replicas.len(), REPLICAS_MAX)?;
-            group.replicas.iter().try_for_each(|node| name("replicas", node))?;
-            check_ranges(&group.ranges)
-        }
-        RouteCommand::Migrate { ranges, to, .. } => {
-            name("to", to)?;
-            check_ranges(ranges)
-        }
-        RouteCommand::ChangeReplica { group, node, replaces } => {
-            name("group", group)?;
-            name("replica", node)?;
-            name("replaces", replaces)
-        }
-        RouteCommand::Switchover { group, node } | RouteCommand::AcceptLoss { group, node } => {
-            name("group", group)?;
-            name("node", node)
-        }
-        RouteCommand::DropGroup(group) => name("group", group),
-        RouteCommand::Evacuate(node) | RouteCommand::Restore(node) => name("node", node),
-        RouteCommand::Decommission(nodes) => {
-            check_count("nodes", nodes.len(), COMMAND_NODES_MAX)?;
-            nodes.iter().try_for_each(|node| name("nodes", node))
-        }
-        RouteCommand::Assign { ranges, to } => {
-            name("to", to)?;
-            check_ranges(ranges)
-        }
-        RouteCommand::DefineShards(_)
-        | RouteCommand::Abort(_)
-        | RouteCommand::Balance(_)
-        | RouteCommand::Confirm => Ok(()),
-    }
-}
-
-fn check_primary_op(step: &PrimaryOp) -> Result<()> {
-    match step {
-        PrimaryOp::Unfence { note, .. }
-        | PrimaryOp::Progress { note, .. }
-        | PrimaryOp::Abort { note, .. } => check_bytes("note", note, NOTE_MAX),
-        PrimaryOp::Admit { node, .. } | PrimaryOp::Exclude { node } => {
-            check_bytes("node", node, NODE_ID_MAX)
-        }
-        PrimaryOp::Fence { .. }
-        | PrimaryOp::Cutover { .. }
-        | PrimaryOp::CleanupDone(_)
-        | PrimaryOp::RemoveReplica(_)
-        | PrimaryOp::ClearSuccessor => Ok(()),
-    }
-}
-
-fn check_labels(labels: &BTreeMap<String, String>) -> Result<()> {
-    check_count("labels", labels.len(), NODE_LABELS_MAX)?;
-    labels
-        .iter()
-        .flat_map(|(name, value)| [name, value])
-        .try_for_each(|text| check_bytes("labels", text, NODE_TEXT_MAX))
-}
-
 impl Component for Routes {
     type Op = RouteOp;
     type Outcome = RouteOutcome;
     type Query = RouteQuery;
     type QueryResult = RouteQueryResult;
-    type Image = Vec<RouteRow>;
+    type Image = RoutesImage;
 
     fn check(op: &RouteOp) -> Result<()> {
-        match op {
-            RouteOp::Join { address, labels, data, .. } => {
-                check_bytes("address", address, NODE_TEXT_MAX)?;
-                if let RetainedData::AllExcept(missing) = data {
-                    check_count("missing groups", missing.len(), MISSING_MAX)?;
-                }
-                check_labels(labels)
-            }
-            RouteOp::Command { command, .. } => check_command(command),
-            RouteOp::Primary { step, .. } => check_primary_op(step),
-            RouteOp::Rebalance { lock, command, .. } => {
-                let is_allowed = matches!(
-                    command,
-                    RouteCommand::Migrate { .. }
-                        | RouteCommand::ChangeReplica { .. }
-                        | RouteCommand::Switchover { .. }
-                        | RouteCommand::Abort(_)
-                );
-                if !is_allowed || lock.key.as_bytes() != BALANCER_KEY {
-                    return Err(Error::invalid("command", "not a valid rebalancer command"));
-                }
-                check_command(command)
-            }
-        }
+        limits::check_op(op)
     }
 
     fn is_idempotent(op: &RouteOp) -> bool {
@@ -506,14 +470,14 @@ impl Component for Routes {
     }
 
     fn grows_state(op: &RouteOp) -> bool {
-        // Work in progress must be able to finish even when disk space is low.
-        !matches!(op, RouteOp::Primary { .. })
+        // Failover and work in progress must be able to finish even when disk space is low.
+        matches!(op, RouteOp::Join { .. } | RouteOp::Command { .. } | RouteOp::Rebalance { .. })
     }
 
     fn required_lock(op: &RouteOp) -> Option<&RequiredLock> {
         match op {
             RouteOp::Primary { lock, .. } | RouteOp::Rebalance { lock, .. } => Some(lock),
-            RouteOp::Join { .. } | RouteOp::Command { .. } => None,
+            _ => None,
         }
     }
 
@@ -524,8 +488,9 @@ impl Component for Routes {
                 Some(to.as_str())
             }
             RouteOp::Primary { step: PrimaryOp::Cutover { id, .. }, .. } => {
-                self.table.migrations.get(id).map(|row| self.target_of(row))
+                self.table.migrations.get(id).map(|row| self.table.group_name(row.target()))
             }
+            RouteOp::OpenElection { group, .. } => Some(self.table.group_name(*group)),
             _ => None,
         };
         group.and_then(group_lock_key).into_iter().collect()
@@ -539,49 +504,44 @@ impl Component for Routes {
         if self.is_frozen_for(op) {
             return Ok(RouteOutcome::Rejected(RouteRejection::Frozen));
         }
-        let (now, requester, rev) = (cx.now, cx.requester.clone(), self.table.rev);
-        let target_primary = cx.lock_holders.first().copied().flatten();
+        let (now, rev) = (cx.now, self.table.rev);
+        let requester = cx.requester.as_ref().map(|(session, name)| (*session, name.as_str()));
+        let requester = requester.ok_or(Rejection::NoSession);
+        // The holder of the lock in `locks_read`.
+        let holder = cx.lock_holders.first().copied().flatten();
         let is_alive = |session: SessionId| cx.ledger.is_session_alive(session, now);
         let next_id = || cx.ledger.next_token().0;
-        let (result, group_locks) = self.change(now, |change| match op {
-            RouteOp::Join { address, labels, weight, max_groups, process, seen_rev, data } => {
-                let Some((session, name)) = requester else { return Err(Rejection::NoSession) };
-                let node = NodeRow {
-                    name,
-                    session,
-                    address: address.clone(),
-                    labels: labels.clone(),
-                    weight: (*weight).max(1),
-                    max_groups: *max_groups,
-                    process: *process,
-                    ..NodeRow::default()
-                };
-                Ok(change.join(node, *seen_rev, data))
-            }
-            RouteOp::Command { command, expected } => {
-                Ok(change.execute(command, *expected, target_primary.is_some(), &next_id))
-            }
-            RouteOp::Rebalance { command, expected, .. } => match cx.lock_check {
-                Ok(()) => {
-                    Ok(change.execute(command, Some(*expected), target_primary.is_some(), &next_id))
+        let (result, effects) = self.change(now, |change| {
+            Ok(match op {
+                RouteOp::Join { spec, exited } => change.join(requester?, spec, *exited, &is_alive),
+                RouteOp::Leave(process) => change.leave(requester?.1, *process),
+                RouteOp::Dropped(group) => change.record_drop(requester?.1, group),
+                RouteOp::Report { process, seq, seen_rev, reports } => {
+                    change.report(requester?, *process, (*seq, *seen_rev), reports)
                 }
-                Err(current) => Ok(Err(RouteRejection::NotPrimary { current })),
-            },
-            RouteOp::Primary { lock, step } => {
-                let Some((_, name)) = requester else { return Err(Rejection::NoSession) };
-                if let Err(current) = cx.lock_check
-                    && !mutant!("stale-primary-accepted")
-                {
-                    return Ok(Err(RouteRejection::NotPrimary { current }));
+                RouteOp::OpenElection { group, round } => {
+                    change.open_election(*group, *round, holder.is_some())
                 }
-                Ok(change.apply_primary_op(lock, &name, step, target_primary, &is_alive))
-            }
+                RouteOp::Command { command, expected } => {
+                    change.execute(command, *expected, holder.is_some(), &next_id)
+                }
+                RouteOp::Rebalance { command, expected, .. } => match cx.lock_check {
+                    Ok(()) => change.execute(command, Some(*expected), holder.is_some(), &next_id),
+                    Err(current) => Err(RouteRejection::NotPrimary { current }),
+                },
+                RouteOp::Primary { lock, step } => match (requester?, cx.lock_check) {
+                    (_, Err(current)) if !mutant!("stale-primary-accepted") => {
+                        Err(RouteRejection::NotPrimary { current })
+                    }
+                    ((session, _), _) => change.apply_primary_op(lock, session, step, holder),
+                },
+            })
         });
         debug_assert!(
             matches!(result, Ok(Ok(_))) || self.table.rev == rev,
             "a rejected operation changes nothing"
         );
-        cx.locks_to_recheck.extend(group_locks);
+        effects.apply(cx);
         result.map(|outcome| outcome.unwrap_or_else(RouteOutcome::Rejected))
     }
 
@@ -591,6 +551,11 @@ impl Component for Routes {
             RouteQuery::Changes(since) => self.changes_after(*since, cx.now),
             RouteQuery::Rejections(command) => RouteQueryResult::Messages(self.rejections(command)),
             RouteQuery::Revision => self.changes_after(self.table.rev, cx.now),
+            RouteQuery::Progress(groups) => {
+                let groups = groups.iter().take(REPORTS_MAX).filter_map(|g| self.progress.get(g));
+                let (rev, groups) = (self.table.rev, groups.cloned().collect());
+                RouteQueryResult::Progress(ProgressPage { rev, clock_ms: cx.now, groups })
+            }
         }
     }
 
@@ -598,45 +563,42 @@ impl Component for Routes {
         if self.table.rev == 0 {
             return Ok(());
         }
+        split(self.progress.values().cloned(), REPORTS_MAX, |part| {
+            out(RoutesImage::Progress(part))
+        })?;
         let mut after = None;
         loop {
             let page = self.page(after.as_ref(), 0);
-            out(page.rows)?;
+            out(RoutesImage::Rows(page.rows))?;
             match page.next {
                 Some(cursor) => after = Some(cursor),
-                None => return out(vec![RouteRow::Revision(self.table.rev)]),
+                None => return out(RoutesImage::Rows(vec![RouteRow::Revision(self.table.rev)])),
             }
         }
     }
 
     fn load_snapshot_part(&mut self, image: Self::Image) {
-        for row in image {
-            self.table.put(row);
+        match image {
+            RoutesImage::Rows(rows) => rows.into_iter().for_each(|row| self.table.put(row)),
+            RoutesImage::Progress(groups) => {
+                for progress in groups {
+                    self.timers.extend(progress.timer_ms.map(|at_ms| (at_ms, progress.group)));
+                    self.progress.insert(progress.group, progress);
+                }
+            }
         }
         // Snapshots omit the change log, so lagging readers must read the whole table.
-        self.floor = self.table.rev;
+        self.compacted_rev = self.table.rev;
     }
 
     fn eligibility(&self, lock: &Key, session: SessionId) -> Eligibility {
         let Some(name) = group_of(lock) else { return Eligibility::Unrestricted };
-        if self.table.settings.frozen {
-            return Eligibility::Excluded;
+        match self.table.group(name).map(|group| &group.phase) {
+            Some(GroupPhase::Elected(elect)) if elect.session == session && session.0 != 0 => {
+                Eligibility::Chosen
+            }
+            _ => Eligibility::Excluded,
         }
-        let Some(group) = self.table.group(name) else { return Eligibility::Excluded };
-        let mut replicas = group.replicas.iter();
-        let is_eligible = |replica: &GroupReplica| {
-            (replica.in_sync || mutant!("learner-becomes-primary")) && replica.session == session
-        };
-        let Some(position) = replicas.position(is_eligible).filter(|_| session.0 != 0) else {
-            return Eligibility::Excluded;
-        };
-        let (replica, position) = (&group.replicas[position], position as u32 + 1);
-        Eligibility::Rank(match self.table.is_primary_candidate(replica) {
-            true if replica.node == group.successor => 0,
-            true => position,
-            // An evacuated node becomes primary only if no other replica can.
-            false => EVACUATED_RANK + position,
-        })
     }
 
     fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
@@ -647,13 +609,24 @@ impl Component for Routes {
         self.table.nodes.values().any(|node| node.session.0 != 0 && !is_alive(node.session))
     }
 
-    fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
+    fn deadline(&self) -> Option<u64> {
+        self.timers.first().map(|(at_ms, _)| *at_ms)
+    }
+
+    fn expire(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
         let (now, ledger) = (cx.now, cx.ledger);
-        self.remove_dead_sessions(&|session| ledger.is_session_alive(session, now), now);
+        let due = self.timers.iter().take_while(|(at_ms, _)| *at_ms <= now).take(limit as usize);
+        let due: Vec<u32> = due.map(|(_, group)| *group).collect();
+        let ((), effects) = self.change(now, |change| {
+            change.remove_dead_sessions(&|session| ledger.is_session_alive(session, now));
+            due.into_iter().for_each(|group| change.evaluate_election(group));
+        });
+        effects.apply(cx);
     }
 
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
-        self.remove_dead_sessions(&|other| other != session, cx.now);
+        let remove = |change: &mut RouteChange<'_>| change.remove_dead_sessions(&|s| s != session);
+        self.change(cx.now, remove).1.apply(cx);
     }
 }
 
@@ -676,14 +649,5 @@ impl RouteTable {
         let (outcome, _) =
             routes.change(now_ms, |change| change.execute(command, None, has_primary, &|| next));
         outcome.map(|_| routes.table)
-    }
-}
-
-impl Routes {
-    fn target_of(&self, row: &Migration) -> &str {
-        match row.kind {
-            MigrationKind::Shards { to, .. } => self.table.group_name(to),
-            MigrationKind::Replica { group, .. } => self.table.group_name(group),
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! [`RouteTable`]: the routing rows and their indexes. The ledger owns the authoritative table.
 //! Each node keeps a copy and updates it by applying changed rows.
 //!
-//! A *group* is a set of replicas that store the same shards. A migration *cuts over* when the
+//! A *group* is a primary and its replicas. A migration *cuts over* when the
 //! target group becomes the owner of its shards.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -10,7 +10,7 @@ use super::row::{
     FinishedMigration, GroupReplica, GroupRow, Migration, MigrationKind, NodeRow, NodeState,
     RouteRow, RouteSettings, ShardRange,
 };
-use super::{HISTORY_MAX, SHARDS_MAX};
+use super::{HISTORY_MAX, RANGES_MAX, SHARDS_MAX};
 
 /// The routing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -130,12 +130,44 @@ impl RouteTable {
         self.groups.values().filter(move |group| group.replica(node).is_some())
     }
 
-    /// Returns whether a replica is a regular candidate for primary: it is in sync, has a session
-    /// and is on an active node.
+    /// Returns whether a node is active and not draining, so that it wants primary roles.
+    pub fn is_available(&self, node: &str) -> bool {
+        let is_available = |row: &NodeRow| row.state == NodeState::Active && !row.spec.is_draining;
+        self.nodes.get(node).is_some_and(is_available)
+    }
+
+    /// Returns whether a replica can be the target of a switchover: it is in sync, has a session
+    /// and is on an available node.
     pub fn is_primary_candidate(&self, replica: &GroupReplica) -> bool {
-        replica.in_sync
-            && replica.session.0 != 0
-            && self.nodes.get(&replica.node).is_some_and(|node| node.state == NodeState::Active)
+        replica.in_sync && replica.session.0 != 0 && self.is_available(&replica.node)
+    }
+
+    /// Returns the address at which the host's clients reach a node; empty if it is unknown.
+    pub fn address(&self, node: &str) -> &str {
+        self.nodes.get(node).map_or("", |node| &node.spec.address)
+    }
+
+    fn nodes_of<'a>(&'a self, group: &'a GroupRow) -> impl Iterator<Item = &'a NodeRow> {
+        group.replicas.iter().filter_map(|replica| self.nodes.get(&replica.node))
+    }
+
+    /// Returns whether the hosts of all of a group's replicas can store shards.
+    pub fn can_own_shards(&self, group: &GroupRow) -> bool {
+        self.nodes_of(group).all(|node| node.spec.stores_shards())
+    }
+
+    /// Returns the maximum number of shard ranges in a migration from or to a group.
+    pub fn max_ranges(&self, group: &GroupRow) -> usize {
+        let limits = self.nodes_of(group).map(|node| node.spec.max_ranges as usize);
+        limits.filter(|limit| *limit != 0).fold(RANGES_MAX, usize::min)
+    }
+
+    /// Returns the shard migrations into a group that have not cut over.
+    pub fn imports(&self, group: u32) -> impl Iterator<Item = &Migration> {
+        let is_import = move |row: &&Migration| {
+            row.target() == group && row.is_abortable() && !row.ranges().is_empty()
+        };
+        self.migrations.values().filter(is_import)
     }
 
     /// Returns a human-readable description of the problem if a migration's row is inconsistent

@@ -76,9 +76,10 @@ impl SchemaHost for SchemaStore {
         if crash != Some(CrashPoint::BeforeCommit) {
             let mut next = lock(&self.data).clone();
             next.apply(batch);
-            *lock(&self.data) = next;
+            // Tests wait for the position and then read `batches`, so the position changes last.
             let version = if batch.is_reset { 0 } else { batch.position.version };
             lock(&self.batches).push(version);
+            *lock(&self.data) = next;
         }
         if crash.is_some() {
             self.has_crashed.store(true, SeqCst);

@@ -1,16 +1,36 @@
-//! Campaigns that do not open the gate automatically. A *campaign* is a gate's standing request for
-//! its lease (see `campaign`).
+//! The gates of replica groups, whose campaigns do not open the gate automatically. A *campaign* is
+//! a gate's standing request for its lease (see `campaign`).
 //!
 //! The component that owns the gate is notified of each grant. It either *activates* the lease,
-//! which opens the gate, once it is ready to serve, or *declines* the lease, which releases it.
+//! which opens the gate, once it is ready to serve, or withdraws from the campaign.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use super::campaign::ElectedCallback;
 use super::state::GateState;
 use super::{Gate, GateRegistry};
-use crate::base::{Key, Result, Token};
+use crate::base::{Config, Error, Key, Result, Status, Token};
+use crate::gate::GatePhase;
+use crate::node::session::Session;
+use crate::node::wake::Deadline;
+
 impl Gate {
+    /// Opens the gate of a replica group.
+    ///
+    /// # Errors
+    /// See [`crate::node::Node::gate`].
+    pub(in crate::node) fn open_for_group(
+        registry: &Arc<GateRegistry>,
+        session: &Session,
+        group: &str,
+    ) -> Result<Gate> {
+        let gate = Gate::open(registry, session, &format!("g/{group}"), &Config::new())?;
+        gate.state.is_managed.store(true, SeqCst);
+        Ok(gate)
+    }
+
     /// Like [`Gate::hold_as`], but accepts reserved names and leaves the gate closed when the lock
     /// is granted. `on_elected` receives each grant, on any thread, with no gate mutex held. If the
     /// lease is lost, the gate closes and campaigns again.
@@ -30,20 +50,52 @@ impl Gate {
     /// Activates the lease granted under `token`: persists the epoch, then opens the gate.
     ///
     /// # Errors
-    /// [`crate::base::Status::NotHolder`] if the lease is lost; [`crate::base::Status::Denied`]
-    /// during a drain; [`crate::base::Status::Fenced`] if a higher epoch has been seen; a storage
-    /// error if the epoch cannot be persisted. An error does not release the lease.
+    /// [`Status::NotHolder`] if the lease is lost; [`Status::Fenced`] if a higher epoch has been
+    /// seen; a storage error if the epoch cannot be persisted. An error does not release the lease.
     pub(in crate::node) fn activate_lease(&self, token: Token) -> Result<()> {
         self.context.check()?;
+        if self.status().phase == GatePhase::Draining {
+            // The previous lease was lost in the middle of a switchover.
+            self.cancel_drain()?;
+        }
         self.state.activate(token)
     }
 
-    /// Releases a lease that was never activated, and campaigns again after `backoff`. Does nothing
-    /// if the lease is already lost.
-    pub(in crate::node) fn decline_lease(&self, token: Token, backoff: Duration) {
-        if self.context.check().is_ok() {
-            self.state.decline(token, backoff);
+    /// Stops admitting writes, without blocking. [`Gate::cancel_drain`] reverses it.
+    ///
+    /// # Errors
+    /// The common errors.
+    pub(in crate::node) fn begin_drain(&self) -> Result<()> {
+        self.step(|publisher, now, events| publisher.begin_drain(now.moment, events))
+    }
+
+    /// Waits for the writes in flight after [`Gate::begin_drain`]. Unlike [`Gate::drain`], this
+    /// keeps the lease usable, so the drain can still be cancelled.
+    ///
+    /// # Errors
+    /// [`Status::Timeout`] if writes are still in flight.
+    pub(in crate::node) fn wait_idle(&self, timeout: Duration) -> Result<()> {
+        let deadline = Deadline::after(timeout);
+        let is_over = || deadline.remaining().is_zero() || self.state.is_closed();
+        if self.state.cell.wait_idle(is_over) {
+            Ok(())
+        } else {
+            Err(Error::new(Status::Timeout, "writes are still in flight"))
         }
+    }
+
+    /// Completes a drain after [`Gate::wait_idle`], and releases the lease without waiting for the
+    /// response. The gate continues to campaign.
+    ///
+    /// # Errors
+    /// See [`Gate::drain`].
+    pub(in crate::node) fn release_drained(&self) -> Result<()> {
+        let grant = self.drain_then(Duration::ZERO, |campaign| campaign.as_mut()?.take_grant(0))?;
+        if let Some((key, token)) = grant {
+            self.state.session.release_later(key.as_bytes(), token);
+        }
+        self.context.wake.raise();
+        Ok(())
     }
 
     /// Closes the gate and stops its campaign. The lease is released when the last in-flight write
@@ -54,16 +106,8 @@ impl Gate {
         }
     }
 
-    /// Like [`Gate::resign_to`], but the gate remains a candidate for the lease.
-    ///
-    /// # Errors
-    /// See [`Gate::resign_to`].
-    pub(in crate::node) fn transfer_lease_to(&self, to: &str, timeout: Duration) -> Result<()> {
-        self.timed_transfer_to(to, timeout).map(drop)
-    }
-
-    /// Like [`Gate::transfer_lease_to`], but returns the write downtime: the time from the start of
-    /// the drain until the successor held the lease.
+    /// Like [`Gate::resign_to`], but the gate remains a candidate for the lease. Returns the write
+    /// downtime: the time from the start of the drain until the successor held the lease.
     ///
     /// # Errors
     /// See [`Gate::resign_to`].

@@ -1,4 +1,4 @@
-//! Virtual-time tests of leases that their owner activates or declines.
+//! Virtual-time tests of leases that their owner activates, drains and releases.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::sync::mpsc::{self, Receiver};
@@ -14,6 +14,8 @@ use crate::store::crash_disk::{CrashDisk, DiskFault};
 use crate::waiting::wait_until;
 
 const TTL: Duration = Duration::from_secs(2);
+/// The Raft engine expires leases in real time, while a manually stepped node does not renew them.
+const LONG_TTL: Duration = Duration::from_secs(300);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct GateFixture {
@@ -63,8 +65,12 @@ fn lease_key(gate: &Gate) -> Key {
 }
 
 fn campaign(gate: &Gate) -> Receiver<Token> {
+    campaign_with_ttl(gate, TTL)
+}
+
+fn campaign_with_ttl(gate: &Gate, ttl: Duration) -> Receiver<Token> {
     let (sender, receiver) = mpsc::channel();
-    gate.campaign(lease_key(gate), TTL, b"", Arc::new(move |token| sender.send(token).unwrap()))
+    gate.campaign(lease_key(gate), ttl, b"", Arc::new(move |token| sender.send(token).unwrap()))
         .unwrap();
     receiver
 }
@@ -90,23 +96,34 @@ fn gate_opens_only_after_lease_activation() {
     fixture.advance(5_000);
     let permit = gate.enter().unwrap();
     assert_eq!((permit.epoch(), permit.finish()), (token.0, Verdict::Held));
-    gate.decline_lease(token, TIMEOUT);
-    assert_eq!(gate.lease_token(), Some(token), "an active lease cannot be declined");
 }
 
 #[test]
-fn declined_lease_is_not_requested_during_backoff() {
+fn drain_keeps_the_lease_until_it_is_released() {
     let fixture = GateFixture::new();
     let (gate, elected) = fixture.gate();
-    let (peer, first) = (fixture.peer(), elected.try_recv().unwrap());
-    gate.decline_lease(first, Duration::from_secs(10));
-    assert_eq!(gate.activate_lease(first).unwrap_err().status(), Status::NotHolder);
-    let peer_grant = request_lease(&peer, &gate).try_recv().unwrap();
-    peer.release(lease_key(&gate).as_bytes(), peer_grant).unwrap();
-    fixture.advance(9_900);
-    assert_eq!((gate.lease_token(), elected.try_recv().ok()), (None, None));
-    fixture.advance(1_000);
-    assert!(elected.try_recv().unwrap() > peer_grant);
+    let first = elected.try_recv().unwrap();
+    gate.activate_lease(first).unwrap();
+    let (peer, write) = (fixture.peer(), gate.enter().unwrap());
+    let peer_grant = request_lease(&peer, &gate);
+    gate.begin_drain().unwrap();
+    assert!(gate.enter().is_err());
+    assert_eq!(gate.wait_idle(Duration::ZERO).unwrap_err().status(), Status::Timeout);
+    assert_eq!(write.finish(), Verdict::Held);
+    gate.wait_idle(TIMEOUT).unwrap();
+    gate.cancel_drain().unwrap();
+    assert_eq!(gate.enter().unwrap().epoch(), first.0, "a completed drain can be cancelled");
+    assert!(peer_grant.try_recv().is_err());
+
+    gate.begin_drain().unwrap();
+    gate.wait_idle(TIMEOUT).unwrap();
+    gate.release_drained().unwrap();
+    fixture.advance(100);
+    peer.release(lease_key(&gate).as_bytes(), peer_grant.try_recv().unwrap()).unwrap();
+    fixture.advance(100);
+    let second = elected.try_recv().unwrap();
+    gate.activate_lease(second).unwrap();
+    assert_eq!(gate.enter().unwrap().epoch(), second.0, "the gate has continued to campaign");
 }
 
 // I-21.
@@ -158,11 +175,11 @@ fn former_holder_can_be_reelected_after_transfer() {
     let (gate, elected) = fixture.gate();
     let first = elected.try_recv().unwrap();
     gate.activate_lease(first).unwrap();
-    assert_eq!(gate.transfer_lease_to("peer", TIMEOUT).unwrap_err().status(), Status::Unavailable);
+    assert_eq!(gate.timed_transfer_to("peer", TIMEOUT).unwrap_err().status(), Status::Unavailable);
     assert!(gate.enter().is_ok(), "the gate was not drained");
     let peer = fixture.peer();
     let peer_grant = request_lease(&peer, &gate);
-    gate.transfer_lease_to("peer", TIMEOUT).unwrap();
+    gate.timed_transfer_to("peer", TIMEOUT).unwrap();
     let peer_grant = peer_grant.try_recv().unwrap();
     fixture.advance(5_000);
     assert!(gate.enter().is_err() && elected.try_recv().is_err());
@@ -212,7 +229,9 @@ fn standalone_node(disk: &CrashDisk, clock: &VirtualClock) -> Node {
         snapshot_bytes: 8 << 20,
     };
     let engine = |sink| RaftEngine::open_in_memory((disk, 1), options, sink).map(Engine::boxed);
-    Node::open_with_engine(&config(), env(clock), |sink| Ok((engine(sink)?, node))).unwrap()
+    let mut config = config();
+    config.set("session_ttl_ms", &LONG_TTL.as_millis().to_string()).unwrap();
+    Node::open_with_engine(&config, env(clock), |sink| Ok((engine(sink)?, node))).unwrap()
 }
 
 #[test]
@@ -221,7 +240,7 @@ fn thousand_leases_are_activated_in_one_commit() {
     let node = standalone_node(&disk, &clock);
     let open = |n: u32| node.gate(&format!("g{n}"), &Config::new()).unwrap();
     let gates: Vec<_> = (0..1_001).map(open).collect();
-    let campaigns: Vec<_> = gates.iter().map(campaign).collect();
+    let campaigns: Vec<_> = gates.iter().map(|gate| campaign_with_ttl(gate, LONG_TTL)).collect();
     node.step();
     let tokens = campaigns.iter().map(|elected| elected.recv_timeout(TIMEOUT).unwrap());
     let leases: Vec<_> = gates.iter().cloned().zip(tokens).collect();

@@ -3,8 +3,10 @@
 //! waiting in the queue for the lease.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use super::state::GateState;
 use super::{Gate, GateRegistry};
 use crate::base::{Error, Result, Status};
 use crate::gate::GatePhase;
@@ -12,6 +14,10 @@ use crate::node::context::NodeContext;
 use crate::node::wake::Deadline;
 
 impl GateRegistry {
+    fn unmanaged(&self) -> impl Iterator<Item = Arc<GateState>> {
+        self.iter().filter(|gate| !gate.is_managed.load(SeqCst))
+    }
+
     /// Drains the gates sequentially and releases their leases. Each gate gets an equal part of the
     /// remaining time, so one slow write cannot hold up every lease. Returns a message for each
     /// gate that still has in-flight writes or a lease.
@@ -22,7 +28,7 @@ impl GateRegistry {
         context: &Arc<NodeContext>,
         deadline: &Deadline,
     ) -> Vec<String> {
-        let gates: Vec<_> = self.iter().collect();
+        let gates: Vec<_> = self.unmanaged().collect();
         gates.iter().for_each(|gate| gate.cancel_lease_request());
         let mut unfinished = Vec::new();
         for (index, state) in gates.iter().enumerate() {
@@ -40,7 +46,7 @@ impl GateRegistry {
     /// Cancels the drains that [`GateRegistry::drain_all`] left unfinished. Those gates admit
     /// writes again as long as their leases are valid.
     pub(in crate::node) fn cancel_drains(&self) {
-        for gate in self.iter() {
+        for gate in self.unmanaged() {
             if gate.status().phase == GatePhase::Draining
                 && let Err(error) =
                     gate.step(|publisher, now, events| publisher.cancel_drain(now, events))

@@ -73,6 +73,9 @@ pub(in crate::node) struct GateState {
     pending_releases: Mutex<Vec<(GateCampaign, u64)>>,
     watchdog: Option<Mutex<Watchdog>>,
     pub(super) grace: GracePeriods,
+    /// Set for the gate of a replica group. A node drain leaves such a gate alone, because its
+    /// lease may move only after a replica has caught up.
+    pub(super) is_managed: AtomicBool,
 }
 
 impl GateState {
@@ -97,6 +100,7 @@ impl GateState {
             watchdog: (!watchdog_device.is_empty())
                 .then(|| Mutex::new(Watchdog::new(watchdog_device))),
             grace: GracePeriods::default(),
+            is_managed: AtomicBool::new(false),
             name: name.to_owned(),
             cell: publisher.cell(),
             publisher: Mutex::new(publisher),
@@ -323,7 +327,7 @@ impl GateState {
         // `GateState::cancel_lease_request` sees the new request.
         let request = lock(&self.campaign)
             .as_mut()
-            .filter(|_| !self.context.draining.load(SeqCst))
+            .filter(|_| !self.context.draining.load(SeqCst) || self.is_managed.load(SeqCst))
             .and_then(|campaign| campaign.next_request(self.context.now()));
         if let Some((campaign_id, key, options)) = request {
             self.request_lease(&campaign_id, &key, &options);
@@ -551,21 +555,6 @@ impl GateState {
         }
         campaign.activate();
         Ok(())
-    }
-
-    /// Releases a lease that was never activated, and campaigns again after `backoff`.
-    pub(super) fn decline(&self, token: Token, backoff: Duration) {
-        let backoff_ns = u64::try_from(backoff.as_nanos()).unwrap_or(u64::MAX);
-        let retry_ns = self.context.now().boottime_ns.saturating_add(backoff_ns);
-        let declined = lock(&self.campaign)
-            .as_mut()
-            .filter(|campaign| {
-                campaign.held_token() == Some(token) && campaign.active_token().is_none()
-            })
-            .and_then(|campaign| campaign.take_grant(retry_ns));
-        if let Some((key, token)) = declined {
-            self.session.release_later(key.as_bytes(), token);
-        }
     }
 
     /// Extends the gate's deadline after a renewal of its session.

@@ -9,8 +9,7 @@
 //! on. The ledger therefore rejects commands from a deposed rebalancer, and commands whose rows
 //! have changed since.
 //!
-//! The work runs as tasks on the shard worker pool, because calls to the host and the ledger may
-//! block.
+//! The work runs as tasks on the shard worker pool, because calls to the ledger may block.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -30,7 +29,7 @@ use crate::node::options::LockOptions;
 use crate::node::planner_election::{ElectedPlanner, PlannerElection, Proposal};
 use crate::node::session::Session;
 use crate::node::wake::WakeSignal;
-use crate::shards::{BalancePlan, Balancer, GroupPrimary, LoadReport};
+use crate::shards::{BalancePlan, Balancer, GroupPrimary, LoadReport, NodeLoad};
 
 /// Debounce delay between a topology change and the next plan. Also the interval at which the other
 /// nodes try to become the rebalancer.
@@ -54,9 +53,11 @@ pub(super) struct BalanceRunner {
     schedule: Mutex<BalanceSchedule>,
     /// Token of this node's load lock, and the last report published in it.
     report: Mutex<Option<(Token, Vec<u8>)>>,
+    /// The host's last measurement, until it has been published.
+    load: Mutex<Option<NodeLoad>>,
 }
 
-/// When the next load report and the next plan are due, on the node's monotonic clock.
+/// When the next plan is due, on the node's monotonic clock.
 #[derive(Default)]
 struct BalanceSchedule {
     is_running: bool,
@@ -65,8 +66,6 @@ struct BalanceSchedule {
     is_elected: bool,
     /// Time of the next plan or election attempt.
     next_plan_us: u64,
-    /// Time of the next load report.
-    next_report_us: u64,
     planned: PlannedState,
 }
 
@@ -134,7 +133,13 @@ impl BalanceRunner {
             election: Mutex::new(election),
             schedule: Mutex::default(),
             report: Mutex::default(),
+            load: Mutex::default(),
         }
+    }
+
+    /// Queues a load measurement for the next task to publish.
+    pub(super) fn set_load(&self, load: Option<NodeLoad>) {
+        *lock(&self.load) = load;
     }
 
     /// Returns a task if one is due, and the time at which to call again, in microseconds.
@@ -153,9 +158,8 @@ impl BalanceRunner {
         {
             schedule.next_plan_us = now_us + DEBOUNCE_US;
         }
-        let next_us = schedule.next_plan_us.min(schedule.next_report_us);
-        if next_us > now_us {
-            return (None, next_us);
+        if schedule.next_plan_us > now_us && lock(&core.balance.load).is_none() {
+            return (None, schedule.next_plan_us);
         }
         schedule.is_running = true;
         (Some(BalanceTask(core.clone())), u64::MAX)
@@ -184,15 +188,8 @@ impl BalanceRunner {
     fn run_due(&self, core: &ShardsCore) {
         let round_us = core.options.balance_ms.saturating_mul(1_000);
         let now_us = core.now_us();
-        let (report_due, plan_due) = {
-            let mut schedule = lock(&self.schedule);
-            let report_due = schedule.next_report_us <= now_us;
-            if report_due {
-                schedule.next_report_us = now_us + round_us;
-            }
-            (report_due, schedule.next_plan_us <= now_us)
-        };
-        if report_due && let Err(error) = self.report(core) {
+        let plan_due = lock(&self.schedule).next_plan_us <= now_us;
+        if let Err(error) = self.report(core) {
             tracing::debug!(node = core.session.name(), %error, "cannot publish the load report");
         }
         if !plan_due {
@@ -212,7 +209,7 @@ impl BalanceRunner {
 
     /// Publishes this node's load for the rebalancer.
     fn report(&self, core: &ShardsCore) -> Result<()> {
-        let Some(load) = core.host().map_or(Ok(None), |host| host.load())? else { return Ok(()) };
+        let Some(load) = lock(&self.load).take() else { return Ok(()) };
         let (session, key) = (&core.session, report_key(&core.session)?);
         let (primary_shards, replica_shards) = core.with_state(|state| {
             let view = state.view();

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::base::json::{self, JsonObject};
 use crate::base::{Error, Result};
-use crate::ledger::routes::{GroupSpec, RouteCommand, ShardRange};
+use crate::ledger::routes::{GroupChange, GroupSpec, ReplicationMode, RouteCommand, ShardRange};
 
 /// A command for [`super::Shards::execute`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl From<RouteCommand> for ShardCommand {
 /// Order matters, because the parser uses the first entry whose selecting field is present. For
 /// example, `group` selects a command but is also an argument of `primary`, so the entry for
 /// `group` must come after the entry for `primary`.
-const COMMANDS: [(&str, &[&str]); 15] = [
+const COMMANDS: [(&str, &[&str]); 16] = [
     ("define", &[]),
     ("dissolve", &[]),
     ("migrate", &["to", "pause_ms"]),
@@ -60,7 +60,8 @@ const COMMANDS: [(&str, &[&str]); 15] = [
     ("balance", &[]),
     ("assign", &["to"]),
     ("confirm", &[]),
-    ("group", &["replicas", "size", "min_in_sync", "durable", "shards"]),
+    ("alter", &["size", "min_in_sync", "unclean_election", "trust_restarted_disks"]),
+    ("group", &["replicas", "mode", "first_primary", "size", "min_in_sync", "durable", "shards"]),
 ];
 
 impl ShardCommand {
@@ -109,12 +110,21 @@ impl ShardCommand {
             }
             "confirm" if field(object, name)? => RouteCommand::Confirm,
             "confirm" => return Err(Error::invalid(name, "expected true")),
+            "alter" => RouteCommand::AlterGroup(GroupChange {
+                group: string(name)?,
+                size: field(object, "size")?,
+                min_in_sync: field(object, "min_in_sync")?,
+                unclean_election: field(object, "unclean_election")?,
+                trust_restarted_disks: field(object, "trust_restarted_disks")?,
+            }),
             _ => RouteCommand::CreateGroup(GroupSpec {
                 name: string(name)?,
                 replicas: field(object, "replicas")?,
                 size: number("size")?,
                 min_in_sync: number("min_in_sync")?,
-                durable: field::<Option<bool>>(object, "durable")?.unwrap_or(true),
+                mode: field::<Option<ReplicationMode>>(object, "mode")?.unwrap_or_default(),
+                durable: field(object, "durable")?,
+                primary: optional("first_primary")?.unwrap_or_default(),
                 ranges: optional("shards")?.as_deref().map_or(Ok(Vec::new()), parse_ranges)?,
             }),
         };
@@ -232,7 +242,10 @@ mod tests {
         r#"{"balance":"on"}"#,
         r#"{"assign":"1","to":"g1"}"#,
         r#"{"confirm":true}"#,
-        r#"{"group":"g1","replicas":["n1"],"size":2,"min_in_sync":1,"durable":false,"shards":"1"}"#,
+        r#"{"alter":"g1","size":2,"min_in_sync":1,"unclean_election":true,
+            "trust_restarted_disks":true}"#,
+        r#"{"group":"g1","replicas":["n1"],"mode":"async","first_primary":"n1","size":2,
+            "min_in_sync":1,"durable":false,"shards":"1"}"#,
     ];
 
     #[test]

@@ -1,38 +1,33 @@
-//! The I/O layer around [`ShardDriver`]: keeps the node's copy of the routing table current,
-//! publishes the lock-free routing entries that writers read, and executes the driver's commands.
+//! The I/O layer around [`ShardDriver`]: keeps the node's copy of the routing table current, polls
+//! the driver, and publishes what the host's writers read.
 //!
 //! The *driver* is a state machine without I/O that decides what this node does for failover and
-//! migration. A *group* is a set of replicas that store the same shards, and the holder of the
-//! group's lock is its primary. A group's *acknowledgement set* lists the replicas that must
-//! acknowledge each write.
-//!
-//! One thread, `tenure-shards`, runs [`ShardsCore::round`]. Calls that may block run on the
-//! `tenure-migrate` worker pool, and wake that thread when they complete.
+//! migration. One thread, `tenure-shards`, runs [`ShardsCore::round`]. `execute` runs the driver's
+//! commands; those that may block run on the `tenure-replica` worker pool.
 
-use std::collections::{BTreeMap, HashMap};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::balance::{BalanceRunner, ShardsSnapshot};
+use super::execute::PositionQueue;
+use super::gates::GroupGates;
 use super::hints::PrimaryHints;
-use super::host::ShardHost;
+use super::host::HostKind;
 use super::views::TableView;
+use super::writes::PendingWrites;
 use crate::base::change_feed::FeedReadyCallback;
-use crate::base::interrupt;
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{Config, Error, Key, Result, SessionId, Status, Token};
+use crate::base::{Error, Key, Result, SessionId, Status, Token, interrupt, process};
 use crate::engine::{Engine, LedgerReader};
-use crate::gate::{RoutePublisher, RouteState};
 use crate::ledger::routes::{
-    self, GroupRow, MigrationStep, PrimaryOp, RetainedData, RouteOp, RouteOutcome, RouteQuery,
-    RouteQueryResult, RouteRow, RouteTable,
+    self, ProcessIdentity, RouteOp, RouteOutcome, RouteQuery, RouteQueryResult, RouteRejection,
+    RouteRow, RouteTable,
 };
-use crate::ledger::{
-    ComponentOp, ComponentOutcome, KeyPattern, Op, Outcome, Request, RequiredLock,
-};
+use crate::ledger::{ComponentOutcome, KeyPattern, Outcome};
 use crate::node::convert::unexpected;
 use crate::node::event::Event;
 use crate::node::gate::{Gate, GateRegistry};
@@ -40,66 +35,47 @@ use crate::node::peers::NodePeers;
 use crate::node::session::Session;
 use crate::node::table_feed::{LockFeed, TableUpdate, query_table, read_table};
 use crate::node::wake::{Deadline, WakeSignal};
-use crate::shards::{
-    CallId, CallResult, DriverCommand, GroupPrimary, HostCall, MigrationEvent, MigrationNotice,
-    Replication, ShardDriver, ShardOptions,
-};
+use crate::shards::{CallId, CallResult, DriverCommand, GroupPrimary, ShardDriver, ShardOptions};
 
 /// Maximum sleep between rounds.
-const MAX_SLEEP_MS: u64 = 1_000;
+pub(super) const MAX_SLEEP_US: u64 = 1_000_000;
 /// Fallback poll interval: the table is read this often even without a notification.
 const TABLE_POLL_INTERVAL_US: u64 = 30_000_000;
 /// Page size for reading the group locks.
 const LOCK_PAGE_SIZE: usize = 1_000;
 /// Backoff after a failed read of the table.
-const RETRY_MS: u64 = 200;
-/// Backoff before campaigning again after declining a lease.
-const CAMPAIGN_BACKOFF: Duration = Duration::from_secs(10);
-/// Maximum time that a switchover waits for writes in flight.
-const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_US: u64 = 200_000;
 
 /// Input for the shard driver, queued by other threads.
-enum DriverInput {
+pub(super) enum DriverInput {
     Elected(String, Token),
     Completed(CallId, CallResult),
 }
 
-/// The gate of a group that has a replica on this node.
-struct GroupGate {
-    gate: Gate,
-    /// The gate's index in the lock-free routing entries.
-    index: u32,
-    /// Epoch of the lease that was last reported to the driver.
-    epoch: Option<Token>,
-}
-
 /// State written by the `tenure-shards` thread and read by callers.
 pub(super) struct ShardsState {
-    driver: ShardDriver,
+    pub(super) driver: ShardDriver,
     hints: PrimaryHints,
-    publisher: Option<RoutePublisher>,
-    gates: BTreeMap<String, GroupGate>,
-    /// Gate indexes that became free when this node's replica of a group was removed. No routing
-    /// entry refers to them, so they can be reused.
-    free_indexes: Vec<u32>,
-    /// Groups whose campaign failed to start, each with its retry time in microseconds.
-    campaign_retries: BTreeMap<String, u64>,
-    /// Table revision and `gate_generation` at which the routing entries were last published.
-    published: Option<(u64, u64)>,
-    /// Incremented whenever a gate is added to `gates`.
-    gate_generation: u64,
+    pub(super) gates: GroupGates,
+    /// Increases whenever `routing_digest` changes.
+    pub(super) routing_version: u64,
+    /// Hash of everything that determines where requests go.
+    routing_digest: u64,
     /// True once the table has been read.
-    synced: bool,
+    pub(super) synced: bool,
     /// True if the table may have changed since the last read.
     stale: bool,
+    /// True until the holders of the group locks have been read while their watch was open. A new
+    /// watch does not report earlier releases, and a stale holder would prevent an election.
+    stale_holders: bool,
     /// Time of the last read of the table.
     last_read_us: u64,
     /// Time at which this node last saw each group gain shards, by group ID.
     gained_us: BTreeMap<u32, u64>,
     /// Time of the last full read of the table.
     last_full_read_us: u64,
-    /// True if the table may belong to the wrong cluster. The node then does not register.
-    is_foreign_cluster: bool,
+    /// The rejection of this node's registration that was logged last.
+    logged_rejection: Option<RouteRejection>,
     /// Error from the last read of the table, if it failed.
     read_error: Option<Error>,
 }
@@ -119,25 +95,38 @@ impl ShardsState {
 
 pub(super) struct ShardsCore {
     pub(super) session: Session,
-    registry: Arc<GateRegistry>,
-    host: Option<Arc<dyn ShardHost>>,
+    pub(super) registry: Arc<GateRegistry>,
+    host: Option<HostKind>,
     pub(super) options: ShardOptions,
-    state: Mutex<ShardsState>,
+    pub(super) state: Mutex<ShardsState>,
     pub(super) balance: BalanceRunner,
     /// Signalled after each round.
     round_done: Condvar,
-    /// Replicas that must acknowledge a write, by group name.
-    acks: RwLock<HashMap<String, Arc<Vec<String>>>>,
-    inputs: Mutex<Vec<DriverInput>>,
-    /// Random instance ID, with which the ledger distinguishes a restart from a new session.
-    instance_id: u64,
+    pub(super) writes: PendingWrites,
+    pub(super) inputs: Mutex<Vec<DriverInput>>,
+    pub(super) positions: Mutex<PositionQueue>,
+    process: ProcessIdentity,
     /// Watch on the routing table.
     table_feed: Mutex<LockFeed>,
     /// Watch on the group locks.
     lease_feed: Mutex<LockFeed>,
-    pool: Arc<WorkerPool>,
+    /// Unbounded, so that slow callbacks delay nothing else. The driver limits the number of jobs
+    /// to a few per group and migration.
+    pub(super) pool: Arc<WorkerPool>,
     pub(super) wake: Arc<WakeSignal>,
+    /// True once the host may be called.
+    pub(super) started: AtomicBool,
     pub(super) closed: AtomicBool,
+}
+
+/// Returns the identity under which this process registers.
+fn identify(session: &Session) -> ProcessIdentity {
+    let (boot, namespace) = (session.context.clock.origin_id(), process::pid_namespace());
+    ProcessIdentity {
+        id: session.context.with_rng(|rng| rng.next_u64()).max(1),
+        namespace: if boot == 0 || namespace == 0 { 0 } else { boot ^ namespace },
+        pid: std::process::id(),
+    }
 }
 
 impl ShardsCore {
@@ -145,56 +134,49 @@ impl ShardsCore {
         session: &Session,
         registry: &Arc<GateRegistry>,
         peers: Option<Arc<NodePeers>>,
-        host: Option<Arc<dyn ShardHost>>,
+        host: Option<HostKind>,
         options: &ShardOptions,
     ) -> Result<ShardsCore> {
         let wake: Arc<WakeSignal> = Arc::default();
-        let ready = || -> FeedReadyCallback {
+        let feed = |pattern: KeyPattern| {
             let wake = wake.clone();
-            Arc::new(move || wake.raise())
+            let ready: FeedReadyCallback = Arc::new(move || wake.raise());
+            Mutex::new(LockFeed::new(pattern, ready))
         };
-        // Only a node with a host has writers, so other nodes do not allocate routing entries.
-        let publisher =
-            host.as_ref().map(|_| RoutePublisher::new(routes::SHARDS_MAX)).transpose()?;
+        let (process, only_group) = (identify(session), host.as_ref().map(HostKind::only_group));
+        let spec = options.node_spec(only_group.unwrap_or_default(), process);
+        spec.check()?;
         Ok(ShardsCore {
-            table_feed: LockFeed::new(
-                KeyPattern::Key(Key::new(routes::ROUTES_WATCH_KEY)?),
-                ready(),
-            )
-            .into(),
-            lease_feed: LockFeed::new(
-                KeyPattern::Prefix(routes::GROUP_LOCK_PREFIX.to_vec()),
-                ready(),
-            )
-            .into(),
+            table_feed: feed(KeyPattern::Key(Key::new(routes::ROUTES_WATCH_KEY)?)),
+            lease_feed: feed(KeyPattern::Prefix(routes::GROUP_LOCK_PREFIX.to_vec())),
             session: session.clone(),
             registry: registry.clone(),
-            host,
             options: options.clone(),
             balance: BalanceRunner::new(session, &wake),
             state: Mutex::new(ShardsState {
-                driver: ShardDriver::new(session.name(), options.clone()),
+                driver: ShardDriver::new(session.name(), options.clone(), spec),
                 hints: PrimaryHints::new(peers, options.lease_ttl_ms),
-                publisher,
-                gates: BTreeMap::new(),
-                free_indexes: Vec::new(),
-                campaign_retries: BTreeMap::new(),
-                published: None,
-                gate_generation: 0,
+                gates: GroupGates::new(matches!(host, Some(HostKind::Shards(_))))?,
+                routing_version: 0,
+                routing_digest: 0,
                 synced: false,
                 stale: true,
+                stale_holders: true,
                 last_read_us: 0,
                 gained_us: BTreeMap::new(),
                 last_full_read_us: 0,
-                is_foreign_cluster: false,
+                logged_rejection: None,
                 read_error: None,
             }),
+            host,
             round_done: Condvar::new(),
-            acks: RwLock::default(),
+            writes: PendingWrites::default(),
             inputs: Mutex::default(),
-            instance_id: session.context.with_rng(|rng| rng.next_u64()),
-            pool: WorkerPool::new("tenure-migrate", 8),
+            positions: Mutex::default(),
+            process,
+            pool: WorkerPool::unbounded("tenure-replica"),
             wake,
+            started: AtomicBool::new(false),
             closed: AtomicBool::new(false),
         })
     }
@@ -249,35 +231,44 @@ impl ShardsCore {
         })
     }
 
-    /// As [`super::Shards::may_copy`].
-    pub(super) fn may_copy(&self, id: u64, epoch: Token) -> Result<()> {
-        self.with_state(|_| ())?;
-        lock(&self.state).driver.may_copy(id, epoch)
-    }
-
     /// Waits up to `timeout` for the next round.
     fn wait_round(&self, state: MutexGuard<'_, ShardsState>, timeout: Duration) -> Result<()> {
         drop(self.round_done.wait_timeout(state, timeout.min(Duration::from_millis(200))));
         interrupt::check()
     }
 
-    /// Waits up to `timeout` for `done` to return `Some`.
+    /// Waits for the first read of the table, and then up to `timeout` for `done` to return `Some`.
     ///
     /// # Errors
     /// As [`ShardsCore::with_state`].
     pub(super) fn wait_for<R>(
         &self,
         timeout: Duration,
-        done: impl Fn(&ShardsState) -> Option<R>,
+        mut done: impl FnMut(&ShardsState) -> Option<R>,
     ) -> Result<Option<R>> {
         self.with_state(|_| ())?;
+        self.wait_until(timeout, |state| done(state))
+    }
+
+    /// Waits up to `timeout` for `done` to return `Some`. It is called after each round.
+    ///
+    /// # Errors
+    /// The common errors.
+    pub(super) fn wait_until<R>(
+        &self,
+        timeout: Duration,
+        mut done: impl FnMut(&mut ShardsState) -> Option<R>,
+    ) -> Result<Option<R>> {
         let deadline = Deadline::after(timeout);
         loop {
-            let state = lock(&self.state);
-            if let Some(result) = done(&state) {
+            self.session.context.check()?;
+            let mut state = lock(&self.state);
+            if let Some(result) = done(&mut state) {
                 return Ok(Some(result));
             }
-            self.session.context.check()?;
+            if self.closed.load(SeqCst) {
+                return Err(Status::Closed.into());
+            }
             let remaining = deadline.remaining();
             if remaining.is_zero() {
                 return Ok(None);
@@ -286,13 +277,18 @@ impl ShardsCore {
         }
     }
 
-    pub(super) fn routes(&self) -> Option<crate::gate::RouteRef> {
-        lock(&self.state).publisher.as_ref().map(RoutePublisher::routes)
+    /// Returns the host.
+    ///
+    /// # Errors
+    /// [`Status::Misuse`] if there is none.
+    pub(super) fn host(&self) -> Result<&HostKind> {
+        let error = || Error::new(Status::Misuse, "these shards were opened without a host");
+        self.host.as_ref().ok_or_else(error)
     }
 
-    /// Returns the replicas that must acknowledge a write to a group.
-    pub(super) fn ack_set(&self, group: &str) -> Option<Arc<Vec<String>>> {
-        self.acks.read().unwrap_or_else(PoisonError::into_inner).get(group).cloned()
+    /// Returns the gate of a group that has a replica on this node.
+    pub(super) fn gate(&self, group: &str) -> Option<Gate> {
+        lock(&self.state).gates.get(group).cloned()
     }
 
     /// Executes an operation on the routing table.
@@ -314,29 +310,26 @@ impl ShardsCore {
     /// Runs one round: updates the copy of the table, polls the driver and executes its commands.
     /// Returns the time until the next round is due.
     pub(super) fn round(self: &Arc<Self>) -> Duration {
-        let mut next_ms = MAX_SLEEP_MS;
-        if self.poll_feeds().is_err() {
-            next_ms = RETRY_MS;
-        }
-        if self.host.is_some() {
+        let mut sleep_us = if self.poll_feeds().is_ok() { MAX_SLEEP_US } else { RETRY_US };
+        if self.started.load(SeqCst) {
             self.retry_campaigns();
             let now_us = self.now_us();
             let (commands, wake_us) = self.poll(now_us);
-            let until_ms = wake_us.saturating_sub(now_us).div_ceil(1_000);
-            next_ms = next_ms.min(until_ms.max(1));
             self.execute_commands(commands);
-            next_ms = next_ms.min(self.balance(now_us));
+            let wake_us = wake_us.min(self.balance(now_us)).min(self.run_position_calls());
+            sleep_us = sleep_us.min(wake_us.saturating_sub(self.now_us()));
         }
+        self.announce_routing();
         self.round_done.notify_all();
-        if lock(&self.inputs).is_empty() { Duration::from_millis(next_ms) } else { Duration::ZERO }
+        if lock(&self.inputs).is_empty() { Duration::from_micros(sleep_us) } else { Duration::ZERO }
     }
 
-    /// Starts a rebalancer task if one is due. Returns the time until the next call, in ms.
+    /// Starts a rebalancer task if one is due. Returns the time at which to call again.
     fn balance(self: &Arc<Self>, now_us: u64) -> u64 {
         let (task, next_us) = {
             let state = lock(&self.state);
-            if !state.synced {
-                return MAX_SLEEP_MS;
+            if !state.driver.is_registered() {
+                return u64::MAX;
             }
             BalanceRunner::next_task(self, state.driver.table(), now_us)
         };
@@ -345,7 +338,25 @@ impl ShardsCore {
         {
             tracing::warn!(node = self.session.name(), %error, "cannot start the rebalancer task");
         }
-        next_us.saturating_sub(now_us).div_ceil(1_000)
+        next_us
+    }
+
+    /// Emits [`Event::RoutingChanged`] if a held request may now be served or redirected.
+    fn announce_routing(&self) {
+        let mut state = lock(&self.state);
+        let mut hasher = DefaultHasher::new();
+        (state.synced, state.driver.table().rev).hash(&mut hasher);
+        for primary in state.driver.primaries().values() {
+            (primary.epoch.0, state.hints.masks(&primary.node)).hash(&mut hasher);
+        }
+        state.gates.iter().for_each(|gate| gate.cell().check().ok().hash(&mut hasher));
+        let digest = hasher.finish();
+        if state.synced && std::mem::replace(&mut state.routing_digest, digest) != digest {
+            let version = self.session.context.routing_version.fetch_add(1, SeqCst) + 1;
+            state.routing_version = version;
+            drop(state);
+            self.session.context.emit(Event::RoutingChanged { version });
+        }
     }
 
     /// Updates the local copies of the table and of the groups' primaries.
@@ -354,74 +365,49 @@ impl ShardsCore {
         let take = |feed: &Mutex<LockFeed>| lock(feed).take(self.engine(), now_us);
         let (changes, leases) = (take(&self.table_feed), take(&self.lease_feed));
         let missed_lease_events = leases.is_none();
-        let is_stale = {
+        let (is_stale, has_stale_holders) = {
             let mut state = lock(&self.state);
             for change in leases.into_iter().flatten() {
                 let Some(group) = routes::group_of(&change.key) else { continue };
                 let primary = change.holder.map(|h| GroupPrimary { node: h.name, epoch: h.token });
-                state.driver.set_primary(group, primary);
+                state.driver.set_holder(group, primary);
             }
+            state.stale_holders |= missed_lease_events;
             let rev = state.driver.table().rev;
             // Notifications can be lost, or delayed by a lagging member, so also use gossip and
             // polling.
             state.stale |= changes.is_none_or(|changes| !changes.is_empty())
                 || state.hints.has_newer_table(rev)
                 || now_us.saturating_sub(state.last_read_us) > TABLE_POLL_INTERVAL_US;
-            state.stale
+            // Do not wait for the notification of this node's own change.
+            state.stale |= lock(&self.inputs).iter().any(|input| {
+                matches!(input, DriverInput::Completed(_, CallResult::Submitted(outcome))
+                    if matches!(outcome, RouteOutcome::Done { rev: new } if *new > rev))
+            });
+            (state.stale, state.stale_holders)
         };
-        if is_stale {
-            self.sync()?;
-        }
-        if missed_lease_events {
-            self.read_primaries()?;
+        if is_stale || has_stale_holders {
+            self.sync(has_stale_holders)?;
         }
         let state = &mut *lock(&self.state);
+        state.stale_holders = missed_lease_events;
         state.hints.update(state.driver.primaries());
         Ok(())
     }
 
-    /// Reads the table's changes. The first call also reads the primaries.
-    fn sync(&self) -> Result<()> {
-        let first = !lock(&self.state).synced;
-        let primaries = |()| if first { self.read_primaries() } else { Ok(()) };
+    /// Reads the table's changes and, if `reads_holders`, the holders of the group locks.
+    fn sync(&self, reads_holders: bool) -> Result<()> {
+        let primaries = |()| if reads_holders { self.read_primaries() } else { Ok(()) };
         let read = self.read_changes().and_then(primaries);
         let mut state = lock(&self.state);
         match read {
             Ok(()) => {
                 (state.stale, state.last_read_us) = (false, self.now_us());
-                if !std::mem::replace(&mut state.synced, true) {
-                    self.declare_stored_groups(&mut state);
-                }
-                state.read_error = None;
+                (state.synced, state.read_error) = (true, None);
             }
             Err(ref error) => state.read_error = Some(error.clone()),
         }
         read
-    }
-
-    /// Passes the groups that the host already has data for to the driver.
-    ///
-    /// If the table does not know this node and assigns one of those groups to other nodes, the
-    /// node may be connected to the wrong cluster. It then stays unregistered, because after
-    /// registering it would treat its replicas as removed and delete their data.
-    fn declare_stored_groups(&self, state: &mut ShardsState) {
-        let (table, name) = (state.driver.table(), self.session.name());
-        let is_foreign =
-            |group: &&String| table.group(group).is_some_and(|group| group.replica(name).is_none());
-        let groups = &self.options.groups;
-        if !table.nodes.contains_key(name)
-            && let Some(group) = groups.iter().find(is_foreign)
-        {
-            tracing::error!(
-                node = name,
-                group,
-                "cannot register the node: it has data for a group that this cluster assigns \
-                 to other nodes; connect to the right cluster, or delete the data"
-            );
-            state.is_foreign_cluster = true;
-            return;
-        }
-        groups.iter().for_each(|group| state.driver.add_stored_group(group));
     }
 
     fn read_changes(&self) -> Result<()> {
@@ -447,7 +433,7 @@ impl ShardsCore {
         Ok(())
     }
 
-    /// Reads the primaries of all groups. Subsequent changes arrive through the watch, which may
+    /// Reads the holders of all group locks. Subsequent changes arrive through the watch, which may
     /// lag.
     fn read_primaries(&self) -> Result<()> {
         let (mut primaries, mut after) = (BTreeMap::new(), None);
@@ -464,18 +450,11 @@ impl ShardsCore {
                 }
             }
         }
-        let mut state = lock(&self.state);
-        let known: Vec<String> = state.driver.primaries().keys().cloned().collect();
-        for group in known.iter().filter(|group| !primaries.contains_key(*group)) {
-            state.driver.set_primary(group, None);
-        }
-        for (group, primary) in primaries {
-            state.driver.set_primary(&group, Some(primary));
-        }
+        lock(&self.state).driver.set_holders(primaries);
         Ok(())
     }
 
-    /// Publishes the routing entries, polls the driver and publishes the acknowledgement sets.
+    /// Publishes the routing entries, polls the driver and publishes what writes must wait for.
     /// Returns the driver's commands and its next wake-up time.
     fn poll(&self, now_us: u64) -> (Vec<DriverCommand>, u64) {
         let inputs = std::mem::take(&mut *lock(&self.inputs));
@@ -484,316 +463,89 @@ impl ShardsCore {
         for input in inputs {
             match input {
                 DriverInput::Elected(group, epoch) => {
-                    if let Some(gate) = state.gates.get_mut(&group) {
-                        gate.epoch = Some(epoch);
-                    }
+                    state.gates.record_grant(&group, epoch);
                     state.driver.on_elected(&group, epoch, now_us);
-                    // Do not wait for the watch to report this election.
-                    let primary = GroupPrimary { node: self.session.name().to_owned(), epoch };
-                    state.driver.set_primary(&group, Some(primary));
                 }
                 DriverInput::Completed(call, result) => {
                     state.driver.on_result(call, result, now_us)
                 }
             }
         }
-        for (group, gate) in &mut state.gates {
-            if let Some(epoch) = gate.epoch.filter(|epoch| gate.gate.lease_token() != Some(*epoch))
-            {
-                gate.epoch = None;
-                state.driver.on_lease_lost(group, epoch);
-            }
+        for (group, epoch) in state.gates.take_lost_leases() {
+            state.driver.on_lease_lost(&group, epoch);
         }
         if !state.synced {
-            return (Vec::new(), now_us + RETRY_MS * 1_000);
+            return (Vec::new(), now_us + RETRY_US);
         }
-        let is_closed = self.closed.load(SeqCst);
-        let stays_unregistered = is_closed || state.is_foreign_cluster;
-        state.driver.set_session(if stays_unregistered { SessionId(0) } else { self.session.id() });
-        publish(state, self.session.name());
-        let row = state.driver.table().nodes.get(self.session.name());
-        *lock(&self.session.context.shard_node_state) = row.map(|row| row.state);
-        let polled = state.driver.poll(now_us);
-        let groups = state.gates.keys();
-        let acks = groups.filter_map(|g| Some((g.clone(), Arc::new(state.driver.ack_set(g)?))));
-        // Publish before any command runs. A command may start a grace period, which waits for the
-        // writes in flight. Every write that finishes after the grace period must have waited for
-        // the new acknowledgement set.
-        *self.acks.write().unwrap_or_else(PoisonError::into_inner) = acks.collect();
+        self.update_registration(state);
+        let only_group = self.host.as_ref().map_or("", HostKind::only_group);
+        state.gates.publish(state.driver.table(), self.session.name(), only_group);
+        let polled = state.driver.poll(now_us, &|group, id| self.writes.confirmed(group, id));
+        // Publish before any command runs. A command may read the position, and every write beyond
+        // that position must wait for the new acknowledgement set.
+        let completed = self.writes.update(&state.gates, &state.driver, now_us);
+        drop(guard);
+        if !completed.is_empty()
+            && let Err(error) = self.pool.submit(Box::new(|| drop(completed)))
+        {
+            tracing::warn!(%error, "cannot start a thread to complete writes");
+        }
         polled
     }
 
-    fn queue_result(&self, call: CallId, result: CallResult) {
-        lock(&self.inputs).push(DriverInput::Completed(call, result));
-    }
-
-    fn execute_commands(self: &Arc<Self>, commands: Vec<DriverCommand>) {
-        let (mut opens, mut observed) = (Vec::new(), Vec::new());
-        for command in commands {
-            match command {
-                DriverCommand::Campaign { group } => self.campaign(&group),
-                DriverCommand::Withdraw { group } => {
-                    lock(&self.state).campaign_retries.remove(&group);
-                    if let Some(gate) = self.gate(&group) {
-                        gate.withdraw();
-                    }
-                }
-                DriverCommand::Refresh(call) => {
-                    self.queue_result(
-                        call,
-                        self.sync().map_or_else(CallResult::Failed, |()| CallResult::Done),
-                    );
-                }
-                DriverCommand::Register { call, seen_rev, data } => {
-                    self.register(call, seen_rev, data)
-                }
-                DriverCommand::Observe { group, epoch, node } => {
-                    observed.extend(self.gate(&group).map(|gate| (gate, epoch, node)));
-                }
-                DriverCommand::Open { call, group, epoch } => match self.gate(&group) {
-                    Some(gate) => opens.push((call, gate, epoch)),
-                    None => self.queue_result(call, CallResult::Failed(Status::Closed.into())),
-                },
-                DriverCommand::Decline { group, epoch } => {
-                    if let Some(gate) = self.gate(&group) {
-                        tracing::warn!(
-                            group,
-                            epoch = epoch.0,
-                            "not ready to become primary; releasing the lease"
-                        );
-                        gate.decline_lease(epoch, CAMPAIGN_BACKOFF);
-                    }
-                }
-                DriverCommand::Switchover { call, group, to } => {
-                    self.with_gate(call, group, move |gate| {
-                        let lease = gate.lease_token();
-                        let transferred = gate.transfer_lease_to(&to, SWITCHOVER_TIMEOUT);
-                        // Any lease change completes the switchover, even if `to` did not get the
-                        // lease.
-                        if gate.lease_token() == lease { transferred } else { Ok(()) }
-                    });
-                }
-                DriverCommand::WaitGracePeriod { call, group, timeout_ms } => {
-                    let timeout = Duration::from_millis(timeout_ms);
-                    self.with_gate(call, group, move |gate| gate.grace(timeout));
-                }
-                DriverCommand::Host(call, request) => self.call_host(call, request),
-                DriverCommand::Propose { call, group, epoch, op } => {
-                    self.propose(call, &group, epoch, op);
-                }
-                DriverCommand::Report(notice) => self.report(notice),
-            }
+    /// Passes the node's state to the driver, and logs a rejected registration.
+    fn update_registration(&self, state: &mut ShardsState) {
+        let (context, driver) = (&self.session.context, &mut state.driver);
+        driver.set_session(self.session.id());
+        driver.set_draining(context.draining.load(SeqCst));
+        let row = driver.table().nodes.get(self.session.name());
+        *lock(&context.shard_node_state) = row.map(|row| row.state);
+        let is_neighbor = |other: &ProcessIdentity| {
+            other.id != self.process.id
+                && other.namespace == self.process.namespace
+                && other.namespace != 0
+        };
+        let predecessor = row.map(|row| row.spec.process).filter(is_neighbor);
+        if let Some(exited) = predecessor.filter(|other| process::has_exited(other.pid)) {
+            driver.set_exited(exited.id);
         }
-        self.observe(&observed);
-        self.open_gates(opens);
-    }
-
-    pub(super) fn host(&self) -> Option<&dyn ShardHost> {
-        self.host.as_deref()
-    }
-
-    /// Returns the gate of a group that has a replica on this node.
-    pub(super) fn gate(&self, group: &str) -> Option<Gate> {
-        lock(&self.state).gates.get(group).map(|gate| gate.gate.clone())
-    }
-
-    /// Creates the group's gate if necessary and campaigns for the group's lock. Schedules a retry
-    /// on failure.
-    fn campaign(self: &Arc<Self>, group: &str) {
-        if let Err(error) = self.try_campaign(group) {
-            tracing::error!(group, %error, "cannot campaign for the group's lease; retrying");
-            let retry_us = self.now_us() + 1_000 * MAX_SLEEP_MS;
-            lock(&self.state).campaign_retries.insert(group.to_owned(), retry_us);
+        let rejection = driver.registration_rejection();
+        if let Some(reason) = rejection.filter(|_| state.logged_rejection != rejection) {
+            let error = super::errors::rejection_error(reason, None, driver.table(), &[]);
+            tracing::error!(node = self.session.name(), %error, "cannot register the node");
         }
+        state.logged_rejection = rejection;
     }
 
-    /// Retries the campaigns that failed to start.
-    fn retry_campaigns(self: &Arc<Self>) {
-        let now_us = self.now_us();
-        let due: Vec<String> = {
-            let mut state = lock(&self.state);
-            let due = state.campaign_retries.iter().filter(|(_, retry_us)| **retry_us <= now_us);
-            let due: Vec<String> = due.map(|(group, _)| group.clone()).collect();
-            due.iter().for_each(|group| _ = state.campaign_retries.remove(group));
-            due
-        };
-        due.iter().for_each(|group| self.campaign(group));
-    }
-
-    fn try_campaign(self: &Arc<Self>, group: &str) -> Result<()> {
-        let gate = match self.gate(group) {
-            Some(gate) => gate,
-            None => {
-                let name = format!("g/{group}");
-                let gate = Gate::open(&self.registry, &self.session, &name, &Config::new())?;
-                let mut state = lock(&self.state);
-                // If the free list is empty, the gates use exactly the indexes `0..gates.len()`.
-                let index = state.free_indexes.pop().unwrap_or(state.gates.len() as u32);
-                if let Some(publisher) = &mut state.publisher {
-                    publisher.set_gate(index, gate.cell())?;
-                }
-                let entry = GroupGate { gate: gate.clone(), index, epoch: None };
-                state.gates.insert(group.to_owned(), entry);
-                state.gate_generation += 1;
-                drop(state);
-                if self.closed.load(SeqCst) {
-                    // A concurrent `shutdown` may have missed this gate.
-                    return gate.close();
-                }
-                gate
-            }
-        };
-        let key = routes::group_lock_key(group)
-            .ok_or_else(|| Error::invalid("group", "the name is not valid in a lease key"))?;
-        let (core, name): (Weak<ShardsCore>, _) = (Arc::downgrade(self), group.to_owned());
-        let elected = move |epoch| {
-            let Some(core) = core.upgrade() else { return };
-            lock(&core.inputs).push(DriverInput::Elected(name.clone(), epoch));
-            core.wake.raise();
-        };
-        gate.campaign(key, self.options.lease_ttl(), b"", Arc::new(elected))
-    }
-
-    /// Notifies gates of epochs held by other nodes. Persists all the epochs in one commit.
-    fn observe(&self, observed: &[(Gate, Token, String)]) {
-        if observed.is_empty() {
+    /// Transfers the node's primary roles and clears its registration, as far as `timeout` allows.
+    pub(super) fn leave(&self, timeout: Duration) {
+        if !self.started.load(SeqCst) || timeout.is_zero() {
             return;
         }
-        let epochs: Vec<_> =
-            observed.iter().map(|(gate, epoch, _)| (gate.name(), epoch.0)).collect();
-        let stored = self.session.context.epochs.persist_all(&epochs);
-        for (gate, epoch, node) in observed {
-            if let Err(error) = stored.clone().and_then(|()| gate.observe(epoch.0, node)) {
-                tracing::warn!(gate = gate.name(), %error, "cannot record the new primary's epoch");
-            }
+        let timeout_us = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
+        lock(&self.state).driver.close(self.now_us(), timeout_us);
+        self.wake.raise();
+        let left = self.wait_until(timeout, |state| state.driver.is_closed().then_some(()));
+        if !matches!(left, Ok(Some(()))) {
+            tracing::warn!(
+                node = self.session.name(),
+                "cannot leave the replica groups gracefully"
+            );
         }
     }
 
-    fn open_gates(&self, opens: Vec<(CallId, Gate, Token)>) {
-        let leases: Vec<_> = opens.iter().map(|(_, gate, epoch)| (gate.clone(), *epoch)).collect();
-        let opened = GateRegistry::activate_leases(&leases);
-        for ((call, ..), result) in opens.into_iter().zip(opened) {
-            self.queue_result(call, result.map_or_else(CallResult::Failed, |()| CallResult::Done));
-        }
-    }
-
-    /// Runs `action` on the group's gate in the worker pool, and queues the result for the driver.
-    fn with_gate(
-        self: &Arc<Self>,
-        call: CallId,
-        group: String,
-        action: impl FnOnce(&Gate) -> Result<()> + Send + 'static,
-    ) {
-        let gate = self.gate(&group);
-        self.spawn_call(call, move |_| {
-            action(&gate.ok_or(Status::Closed)?)?;
-            Ok(CallResult::Done)
-        });
-    }
-
-    /// Runs a job in the worker pool, and queues the result for the driver.
-    fn spawn_call(
-        self: &Arc<Self>,
-        call: CallId,
-        job: impl FnOnce(&ShardsCore) -> Result<CallResult> + Send + 'static,
-    ) {
-        let core = self.clone();
-        let submitted = self.pool.submit(Box::new(move || {
-            let result = catch_unwind(AssertUnwindSafe(|| job(&core)));
-            let result = result.unwrap_or_else(|_| {
-                Err(Error::new(Status::ServiceFailed, "a host callback panicked"))
-            });
-            core.queue_result(call, result.unwrap_or_else(CallResult::Failed));
-            core.wake.raise();
-        }));
-        if let Err(error) = submitted {
-            self.queue_result(call, CallResult::Failed(error));
-        }
-    }
-
-    fn call_host(self: &Arc<Self>, call: CallId, request: HostCall) {
-        self.spawn_call(call, move |core| {
-            let host = core.host.as_deref().ok_or(Status::Closed)?;
-            dispatch_to_host(host, request)
-        });
-    }
-
-    fn propose(self: &Arc<Self>, call: CallId, group: &str, epoch: Token, op: PrimaryOp) {
-        let Some(key) = routes::group_lock_key(group) else { return };
-        self.submit(call, RouteOp::Primary { lock: RequiredLock { key, token: epoch }, step: op });
-    }
-
-    /// Registers this node under its current session.
-    fn register(self: &Arc<Self>, call: CallId, seen_rev: u64, data: RetainedData) {
-        let ShardOptions { address, labels, weight, max_groups, .. } = self.options.clone();
-        let instance_id = self.instance_id;
-        let op = RouteOp::Join {
-            address,
-            labels,
-            weight,
-            max_groups,
-            process: instance_id,
-            seen_rev,
-            data,
-        };
-        self.submit(call, op);
-    }
-
-    /// Submits a table operation under this node's session, and queues the result for the driver.
-    fn submit(self: &Arc<Self>, call: CallId, op: RouteOp) {
-        let (core, session) = (Arc::downgrade(self), self.session.id());
-        let is_registration = matches!(op, RouteOp::Join { .. });
-        let request = Request { session, seq: 0, op: Op::Component(ComponentOp::Routes(op)) };
-        self.engine().submit(
-            &request,
-            Box::new(move |result| {
-                let Some(core) = core.upgrade() else { return };
-                let result = outcome(result);
-                if let (true, Ok(RouteOutcome::Rejected(reason))) = (is_registration, &result) {
-                    let state = lock(&core.state);
-                    let error =
-                        super::errors::rejection_error(*reason, None, state.driver.table(), &[]);
-                    let node = core.session.name();
-                    tracing::error!(node, %error, "cannot register the node to store shards");
-                }
-                core.queue_result(
-                    call,
-                    result.map_or_else(CallResult::Failed, CallResult::Proposed),
-                );
-                core.wake.raise();
-            }),
-        );
-    }
-
-    fn report(&self, notice: MigrationNotice) {
-        let (event, detail) = match notice.event {
-            MigrationEvent::Resumed(step) => ("resumed", step.as_str().to_owned()),
-            MigrationEvent::CleanedUp => ("cleaned_up", String::new()),
-            MigrationEvent::Aborted(reason) => {
-                ("aborted", super::errors::abort_reason_name(reason))
-            }
-        };
-        let parts = [detail, notice.note];
-        let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-        let (id, note) = (notice.id, parts.join(": "));
-        tracing::info!(migration_id = id, event, note, "shard migration event");
-        self.session.context.emit(Event::ShardMigration { id, event, note });
-    }
-
-    /// Closes the gates and stops the worker pool. Waits up to `timeout` for running host calls.
-    pub(super) fn shutdown(&self, timeout: Duration) {
-        let gates: Vec<Gate> = {
-            let state = lock(&self.state);
-            state.gates.values().map(|gate| gate.gate.clone()).collect()
-        };
+    /// Closes the gates, abandons the waiting writes and stops the worker pool.
+    pub(super) fn shutdown(&self) {
+        let gates: Vec<Gate> = lock(&self.state).gates.iter().cloned().collect();
         for gate in gates {
             if let Err(error) = gate.close() {
                 tracing::debug!(gate = gate.name(), %error, "cannot close a group's gate");
             }
         }
+        drop(self.writes.close());
         self.balance.close(&self.session);
         self.pool.stop();
-        self.pool.wait(timeout);
+        self.round_done.notify_all();
     }
 }
 
@@ -803,72 +555,4 @@ pub(super) fn outcome(result: Result<Outcome>) -> Result<RouteOutcome> {
         Outcome::Component(ComponentOutcome::Routes(outcome)) => Ok(outcome),
         other => Err(unexpected(other)),
     }
-}
-
-/// Publishes every shard's routing entry from the local copy of the table. Then closes the gates of
-/// groups that no longer have a replica on node `name`.
-fn publish(state: &mut ShardsState, name: &str) {
-    let Some(publisher) = &mut state.publisher else { return };
-    let (table, gates) = (state.driver.table(), &mut state.gates);
-    let version = (table.rev, state.gate_generation);
-    if state.published == Some(version) {
-        return;
-    }
-    let has_replica = |group: &&GroupRow| group.replica(name).is_some();
-    let gate_of = |owner: u32| {
-        let group = table.groups.get(&owner).filter(has_replica);
-        group.and_then(|group| gates.get(&group.name)).map(|gate| gate.index)
-    };
-    let fenced = table.migrations.values().filter(|row| row.step == MigrationStep::Fence);
-    let fenced: Vec<_> = fenced.flat_map(|row| row.ranges()).copied().collect();
-    let entries = table.ranges(0).flat_map(|(range, owner)| {
-        let (gate, fenced) = (gate_of(owner), &fenced);
-        range.shards().map(move |shard| match gate {
-            None => (RouteState::Away, 0),
-            Some(gate) if fenced.iter().any(|f| f.shards().contains(&shard)) => {
-                (RouteState::Frozen, gate)
-            }
-            Some(gate) => (RouteState::Open, gate),
-        })
-    });
-    publisher.publish(entries);
-    state.published = Some(version);
-    gates.retain(|group, gate| {
-        let is_needed =
-            table.group(group).filter(has_replica).is_some() || gate.gate.lease_token().is_some();
-        if !is_needed {
-            state.free_indexes.push(gate.index);
-            if let Err(error) = gate.gate.close() {
-                tracing::debug!(group, %error, "cannot close a removed replica's gate");
-            }
-        }
-        is_needed
-    });
-}
-
-/// Dispatches a driver request to the host.
-fn dispatch_to_host(host: &dyn ShardHost, request: HostCall) -> Result<CallResult> {
-    match request {
-        HostCall::Follow { group, primary, address, epoch } => {
-            host.follow(&group, &primary, &address, epoch.0)?;
-        }
-        HostCall::Lead { group, epoch, timeout_ms } => {
-            host.lead(&group, epoch.0, Duration::from_millis(timeout_ms))?;
-        }
-        HostCall::Replication { group, replicas } => {
-            let acked = replicas.iter().map(|node| host.acked(&group, node).unwrap_or(0)).collect();
-            let position = host.position(&group)?;
-            return Ok(CallResult::Replication(Replication { position, acked }));
-        }
-        HostCall::CopyBegin(copy) => host.copy_begin(&copy)?,
-        HostCall::CopyPoll(copy) => return Ok(CallResult::Copy(host.copy_poll(&copy)?)),
-        HostCall::CopyFinish { copy, position, timeout_ms } => {
-            host.copy_finish(&copy, position, Duration::from_millis(timeout_ms))?;
-        }
-        HostCall::CopyCancel(copy) => host.copy_cancel(&copy)?,
-        HostCall::Unpark { ranges } => host.unpark(&ranges)?,
-        HostCall::DropShards { group, ranges, upto } => host.drop_shards(&group, &ranges, upto)?,
-        HostCall::DropGroup { group } => host.drop_group(&group)?,
-    }
-    Ok(CallResult::Done)
 }

@@ -2,7 +2,7 @@
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Status};
-use crate::ledger::routes::{AbortReason, RouteCommand, RouteRejection, RouteTable};
+use crate::ledger::routes::{AbortReason, REPLICAS_MAX, RouteCommand, RouteRejection, RouteTable};
 
 /// Returns the name of an abort reason, as it appears in JSON.
 pub(super) fn abort_reason_name(reason: AbortReason) -> String {
@@ -15,12 +15,12 @@ pub(super) fn unknown_group_error(name: &str, table: &RouteTable) -> Error {
     Error::invalid("group", format_args!("{name:?} does not exist{hint}"))
 }
 
-/// Lists the command's nodes that are not registered, or all its nodes if none is missing.
+/// Lists the command's nodes that have no row in the table, or all its nodes if each has a row.
 fn missing_nodes(command: &RouteCommand, table: &RouteTable) -> String {
     let named: Vec<&str> = match command {
         RouteCommand::CreateGroup(group) => group.replicas.iter().map(String::as_str).collect(),
         RouteCommand::Decommission(nodes) => nodes.iter().map(String::as_str).collect(),
-        RouteCommand::ChangeReplica { node, replaces, .. } => vec![node, replaces],
+        RouteCommand::ChangeReplica { node, .. } => vec![node],
         RouteCommand::Switchover { node, .. }
         | RouteCommand::AcceptLoss { node, .. }
         | RouteCommand::Evacuate(node)
@@ -43,6 +43,7 @@ fn named_group(command: &RouteCommand) -> Option<&str> {
         | RouteCommand::Switchover { group, .. }
         | RouteCommand::AcceptLoss { group, .. }
         | RouteCommand::Assign { to: group, .. } => Some(group),
+        RouteCommand::AlterGroup(change) => Some(&change.group),
         _ => None,
     }
 }
@@ -102,29 +103,75 @@ pub(super) fn rejection_error(
             None => invalid("group: does not exist"),
         },
         RouteRejection::NoNode => invalid(&format!(
-            "node: {} is not registered; a node registers shortly after it opens its shards",
+            "node: {} is not registered; a node registers shortly after it starts",
             command.map_or_else(String::new, |command| missing_nodes(command, table))
         )),
         RouteRejection::NotActive => error(
             Status::Unsafe,
-            "the node is evacuated or being decommissioned; restore it, or choose another node"
+            "the node is down, draining, evacuated or being decommissioned; restore it, or choose \
+             another node"
                 .to_owned(),
         ),
-        RouteRejection::NodeFull => {
-            error(Status::Limit, "the node has reached its `max_groups` limit".to_owned())
-        }
+        RouteRejection::NodeFull => error(
+            Status::Limit,
+            "the node has reached its `max_groups` limit (1 by default)".to_owned(),
+        ),
         RouteRejection::Decommissioned => error(
             Status::Refused,
             "the node has been decommissioned; restore it to let it rejoin".to_owned(),
         ),
         RouteRejection::NoReplica => {
-            invalid("replica: the node is not in the group, is not in sync, or has no valid name")
+            invalid("replica: the node is not in the group, or a name is invalid or listed twice")
         }
-        RouteRejection::Exists => {
-            error(Status::Misuse, "the group already exists with different replicas".to_owned())
+        RouteRejection::NotInSync => error(
+            Status::Unsafe,
+            "cannot switch over: the replica is not in sync; wait until it has caught up"
+                .to_owned(),
+        ),
+        RouteRejection::NameInUse => error(
+            Status::Refused,
+            "another process is registered under this node ID; stop it, or give each server its \
+             own node_id (after a crash, registration succeeds once the old session has expired)"
+                .to_owned(),
+        ),
+        RouteRejection::StillDropping => error(
+            Status::Busy,
+            "cannot add the replica: the node is still deleting the data of a former group; retry"
+                .to_owned(),
+        ),
+        RouteRejection::WrongHost => invalid(
+            "replica: the node was started for another group, or its host cannot store shards",
+        ),
+        RouteRejection::TooManyRanges { max } => error(
+            Status::Limit,
+            format!(
+                "cannot migrate: the hosts accept at most {max} shard ranges; split the command"
+            ),
+        ),
+        RouteRejection::MembershipChanging => error(
+            Status::Busy,
+            "cannot add the replica: the group's last membership change has not been replicated \
+             yet; retry"
+                .to_owned(),
+        ),
+        RouteRejection::InvalidSettings => invalid(&format!(
+            "group: size must be 1 to {REPLICAS_MAX}, min_in_sync must be 1 to size (1 in async \
+             mode), and trust_restarted_disks requires a durable group"
+        )),
+        RouteRejection::HasPrimary => error(
+            Status::Unsafe,
+            "cannot accept data loss: the group has a primary, or can elect one safely".to_owned(),
+        ),
+        RouteRejection::Exists if matches!(command, Some(RouteCommand::ChangeReplica { .. })) => {
+            invalid("replica: the node already has a replica of the group")
         }
+        RouteRejection::Exists => error(
+            Status::Misuse,
+            "the group already exists with different replicas or settings".to_owned(),
+        ),
         RouteRejection::NoPrimary => {
-            error(Status::Unsafe, "the target group has no primary".to_owned())
+            let group = command.and_then(named_group).unwrap_or_default();
+            error(Status::Unsafe, format!("group {group} has no primary; retry once it has one"))
         }
         RouteRejection::TooFewInSync => {
             error(Status::Unsafe, "too few replicas of the group would be in sync".to_owned())
@@ -146,18 +193,11 @@ pub(super) fn rejection_error(
         ),
         RouteRejection::InUse => {
             let message = match command {
-                Some(RouteCommand::AcceptLoss { .. }) => {
-                    "cannot accept data loss: a live replica has every write and will become \
-                     primary"
-                }
                 Some(RouteCommand::CreateGroup(_)) => {
                     "the shards belong to another group; create the group without shards, then \
                      migrate them"
                 }
-                _ => {
-                    "the group still has shards, an in-sync replica or a migration; migrate \
-                     its shards first"
-                }
+                _ => "the group still has shards or a migration; migrate its shards first",
             };
             error(Status::Unsafe, message.to_owned())
         }

@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
-use super::{CopyProgress, ShardCommand, ShardCopy, ShardHost, ShardOptions, ShardRange, Shards};
+use super::{
+    CopyOutcome, CopyProgress, LogPosition, ReplicaHost, ReplicaPosition, ShardCommand, ShardCopy,
+    ShardHost, ShardOptions, ShardRange, Shards, Upstream,
+};
 use crate::base::{Config, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::routes::{NodeState, RouteQuery, RouteQueryResult, RouteRow};
@@ -27,38 +29,43 @@ const SLOW_GOSSIP: &[(&str, &str)] = &[
 const FAST_GOSSIP: &[(&str, &str)] =
     &[("gossip_interval_ms", "250"), ("gossip_direct_ms", "100"), ("gossip_indirect_ms", "100")];
 
-/// A host without data.
-struct IdleHost;
+/// A host whose logs contain only the record of their last promotion.
+#[derive(Default)]
+struct IdleHost(Mutex<BTreeMap<String, LogPosition>>);
+
+impl ReplicaHost for IdleHost {
+    fn position(&self, group: &str) -> Result<ReplicaPosition> {
+        Ok(self
+            .0
+            .lock()
+            .unwrap()
+            .get(group)
+            .copied()
+            .map_or(ReplicaPosition::Empty, ReplicaPosition::At))
+    }
+    fn follow(&self, _: &str, _: Option<&Upstream>, _: u64) -> Result<()> {
+        Ok(())
+    }
+    fn promote(&self, group: &str, epoch: u64) -> Result<()> {
+        self.0.lock().unwrap().insert(group.to_owned(), LogPosition { epoch, offset: 0 });
+        Ok(())
+    }
+}
 
 impl ShardHost for IdleHost {
-    fn follow(&self, _: &str, _: &str, _: &str, _: u64) -> Result<()> {
-        Ok(())
-    }
-    fn lead(&self, _: &str, _: u64, _: Duration) -> Result<()> {
-        Ok(())
-    }
-    fn position(&self, _: &str) -> Result<u64> {
-        Ok(1)
-    }
-    fn acked(&self, _: &str, _: &str) -> Result<u64> {
-        Ok(1)
-    }
     fn copy_begin(&self, _: &ShardCopy) -> Result<()> {
         Ok(())
     }
     fn copy_poll(&self, _: &ShardCopy) -> Result<CopyProgress> {
         Err(Status::Unavailable.into())
     }
-    fn copy_finish(&self, _: &ShardCopy, _: u64, _: Duration) -> Result<()> {
+    fn copy_finish(&self, _: &ShardCopy, _: u64) -> Result<()> {
         Ok(())
     }
-    fn copy_cancel(&self, _: &ShardCopy) -> Result<()> {
+    fn copy_end(&self, _: &ShardCopy, _: CopyOutcome) -> Result<()> {
         Ok(())
     }
-    fn unpark(&self, _: &[ShardRange]) -> Result<()> {
-        Ok(())
-    }
-    fn drop_shards(&self, _: &str, _: &[ShardRange], _: u64) -> Result<()> {
+    fn drop_shards(&self, _: &str, _: &[ShardRange]) -> Result<()> {
         Ok(())
     }
     fn drop_group(&self, _: &str) -> Result<()> {
@@ -93,8 +100,13 @@ impl SmallCluster {
             .map(|(name, specific)| (name, open(name, specific, gossip)))
             .into();
         // A busy machine may stall a server for longer than the default lease TTL.
-        let options = ShardOptions { lease_ttl_ms: scaled_ms(30_000), ..ShardOptions::default() };
-        let server = nodes["s"].shards(Some(Arc::new(IdleHost)), &options).unwrap();
+        let options = ShardOptions {
+            lease_ttl_ms: scaled_ms(30_000),
+            max_groups: 2,
+            ..ShardOptions::default()
+        };
+        let server = nodes["s"].shards(Some(Arc::new(IdleHost::default())), &options).unwrap();
+        server.start().unwrap();
         let router = nodes["r"].shards(None, &options).unwrap();
         wait_until("the shards", || {
             router.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).ok()

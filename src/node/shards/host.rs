@@ -1,61 +1,82 @@
-//! The callbacks that a host database implements to store shards, and validation of its options.
+//! The callbacks that a host database implements, and validation of its options.
 //!
-//! A *group* is a set of replicas that store the same shards. A *migration* copies shards from a
-//! source group to a target group, and its *cutover* transfers their ownership. Just before the
-//! cutover the shards are *fenced*: the host *parks* new writes to them, which means that it holds
-//! them for a later retry. A *position* is an offset in the host's own replication log.
+//! A *group* is a primary and its replicas. A *migration* copies shards from a source group to a
+//! target group, and its *cutover* transfers their ownership.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::{Error, Result, json};
-use crate::ledger::routes::ShardRange;
+use crate::base::{Error, Result, Status, json};
+use crate::ledger::routes::{ReplicaPosition, ShardRange};
 use crate::node::options::ttl_ms;
-use crate::shards::{CopyProgress, LoadWeights, NodeLoad, ShardCopy, ShardOptions};
+use crate::shards::{
+    CopyOutcome, CopyProgress, LoadWeights, NodeLoad, ShardCopy, ShardOptions, Upstream,
+};
 
-/// A database that stores shards and replicates them within their groups.
+/// A database that replicates its own log. These three callbacks are all that automatic failover
+/// needs. A host with a single log can ignore their `group` argument.
 ///
-/// Callbacks run on the `tenure-migrate` threads, with no library lock held.
-/// [`super::Shards::read_index_respond`] also calls [`ShardHost::position`] on its caller's thread.
+/// **A process must start detached**: it neither serves nor accepts records until `follow` or
+/// `promote` is called.
 ///
-/// Calls are serialized per migration and per group, with two exceptions. [`ShardHost::position`],
-/// [`ShardHost::acked`] and [`ShardHost::drop_shards`] may run concurrently with other calls. A
-/// call that overruns its `timeout` by a second counts as failed, and the next call does not wait
-/// for it.
+/// Callbacks run on `tenure-replica` threads, with no library lock held, and never before `start`.
+/// For one group, `follow` and `promote` never overlap. `position` may run concurrently with any
+/// callback. Callbacks must be idempotent, because they are retried.
 ///
-/// [`crate::base::Status::Timeout`] means "not yet", and the call is retried. Other errors are
-/// retried too, but repeated errors abort a migration. Callbacks must be idempotent: they may be
-/// retried after a crash.
-pub trait ShardHost: Send + Sync {
-    /// Starts replicating a group from `primary`, and discards log entries that the
-    /// primary does not have. Must reject an epoch below the highest one seen.
+/// Any callback may return [`Status::Again`] to mean "not ready yet". It is then called again after
+/// 0.5 to 50 ms, and the call fails if it is still not ready after `callback_timeout_ms`. Any other
+/// error is logged and shown in the status, and the call is retried after a backoff unless its
+/// documentation says otherwise.
+///
+/// A callback that has not returned within `callback_timeout_ms` is also logged and shown as an
+/// error, but is not retried until it returns. A late result of `position`, `promote`,
+/// `copy_begin`, `copy_poll` or `copy_finish` is discarded, and the call counts as failed. A late
+/// result of any other callback is accepted.
+pub trait ReplicaHost: Send + Sync {
+    /// Returns the end of the local log: the epoch of its last record, and an offset that increases
+    /// with every record. Offsets must be comparable between the replicas. Store the epoch where
+    /// clients cannot delete it, and replicate it with the log.
+    ///
+    /// The position must cover every write that this node has acknowledged to a client or confirmed
+    /// to the primary. In a durable group, it must cover only what has been persisted. This
+    /// callback must be cheap: it is called four times a second by default, and much more often
+    /// during a switchover.
+    ///
+    /// On a [`ShardHost`] that belongs to no group, `group` is empty. In that case, return
+    /// [`ReplicaPosition::Empty`] only if a group may overwrite the host's data.
     ///
     /// # Errors
-    /// Any error; the call is retried.
-    fn follow(&self, group: &str, primary: &str, address: &str, epoch: u64) -> Result<()>;
+    /// Return an error if the storage cannot serve requests. A primary steps down once this
+    /// callback has been failing for one lease TTL.
+    fn position(&self, group: &str) -> Result<ReplicaPosition>;
 
-    /// Prepares this replica to become primary. Applies all received log entries, and returns once
-    /// every replica in [`super::Shards::acks`] has acknowledged them. The group's gate then opens.
+    /// Starts replicating from `primary`, and discards the local records that the primary does not
+    /// have. It need not wait for the connection to be established. `epoch` is the primary's epoch.
+    ///
+    /// If `primary` is `None`, the host *detaches*: it stops accepting and serving log records.
+    /// Once it has detached, its position must not change, and it must not confirm any record.
     ///
     /// # Errors
-    /// `Timeout` if not ready yet; the call is retried. Any other error releases the lease, so that
-    /// another replica can be elected.
-    fn lead(&self, group: &str, epoch: u64, timeout: Duration) -> Result<()>;
+    /// Any error. The replica takes no part in an election until it has detached.
+    fn follow(&self, group: &str, primary: Option<&Upstream>, epoch: u64) -> Result<()>;
 
-    /// Returns the last position in this primary's log. Positions must never decrease.
+    /// Makes the host the primary: it stops following, applies all received records, writes a
+    /// record in `epoch` and starts serving replicas. That write bypasses the gate, which opens
+    /// afterwards. From then on, `position` must return a position in `epoch`. Do not wait for
+    /// replicas: they start following only after this callback has succeeded.
     ///
     /// # Errors
-    /// Defined by the host.
-    fn position(&self, group: &str) -> Result<u64>;
+    /// After any error but [`Status::Again`], this node steps down and another can be elected.
+    fn promote(&self, group: &str, epoch: u64) -> Result<()>;
+}
 
-    /// Returns the position up to which a replica has acknowledged this primary's log on its
-    /// current connection; 0 if the replica is disconnected or unresponsive.
-    ///
-    /// # Errors
-    /// Any error is treated as position 0.
-    fn acked(&self, group: &str, node: &str) -> Result<u64>;
-
+/// A database that can also migrate shards between groups. The rules of [`ReplicaHost`] apply.
+///
+/// The calls for one migration never overlap, but they may run concurrently with any others.
+/// Repeated errors of `copy_begin` or `copy_poll` abort the migration.
+pub trait ShardHost: ReplicaHost {
     /// Starts or resumes copying shards to the target: first the existing data, then new writes.
-    /// The copy replaces any data that an earlier migration left on the target.
+    /// The copy must replace any data that the target already has for these shards.
     ///
     /// # Errors
     /// Defined by the host.
@@ -64,43 +85,38 @@ pub trait ShardHost: Send + Sync {
     /// Returns the progress of a copy.
     ///
     /// # Errors
-    /// Defined by the host.
+    /// After any error but [`Status::Again`], `copy_begin` is called again.
     fn copy_poll(&self, copy: &ShardCopy) -> Result<CopyProgress>;
 
-    /// Waits until the target has all writes up to `position`, on every replica that must
-    /// acknowledge the target's writes. The shards are fenced during this call.
+    /// Succeeds once the target has confirmed all writes to the shards up to `offset` in the
+    /// source's log. The target confirms a batch after [`super::CopyPermit::finish_at`] has
+    /// returned `Held`. Writes to the shards are paused during this call, so send any remaining
+    /// writes immediately.
     ///
     /// # Errors
-    /// Any error abandons this cutover attempt.
-    fn copy_finish(&self, copy: &ShardCopy, position: u64, timeout: Duration) -> Result<()>;
+    /// Return [`Status::Again`] until the target has confirmed the writes. Any other error abandons
+    /// this cutover attempt.
+    fn copy_finish(&self, copy: &ShardCopy, offset: u64) -> Result<()>;
 
-    /// Releases the source's resources for a copy. Called when a started copy is no longer needed,
-    /// including after a successful cutover, so it must not delete data on the target.
+    /// Stops sending, and releases the source's resources for a copy. Whatever the outcome, the
+    /// library takes care of deleting data on either side.
     ///
     /// # Errors
-    /// Any error; the call is retried.
-    fn copy_cancel(&self, copy: &ShardCopy) -> Result<()>;
+    /// Defined by the host.
+    fn copy_end(&self, copy: &ShardCopy, outcome: CopyOutcome) -> Result<()>;
 
-    /// Retries the requests that were parked because a migration had fenced these shards. Called on
-    /// every replica of the source group. A retried request may find its shard open, owned by
-    /// another group, or fenced again.
+    /// Deletes the data of shards that the group does not own. Called on the primary, which must
+    /// replicate the deletion through the group's log. No migration writes to these shards during
+    /// the call.
     ///
     /// # Errors
-    /// Any error; the call is retried.
-    fn unpark(&self, shards: &[ShardRange]) -> Result<()>;
+    /// Defined by the host.
+    fn drop_shards(&self, group: &str, shards: &[ShardRange]) -> Result<()>;
 
-    /// Deletes the data of shards that the group does not own. Must keep data copied by a migration
-    /// whose ID is above `upto`, because such a later migration may be moving the shards to this
-    /// group.
+    /// Deletes all data of a group that no longer has a replica on this node. The host is detached.
     ///
     /// # Errors
-    /// Any error; the call is retried.
-    fn drop_shards(&self, group: &str, shards: &[ShardRange], upto: u64) -> Result<()>;
-
-    /// Deletes all data of a group that no longer has a replica on this node.
-    ///
-    /// # Errors
-    /// Any error; the call is retried.
+    /// Defined by the host.
     fn drop_group(&self, group: &str) -> Result<()>;
 
     /// Returns this node's load for the rebalancer; `None` if unknown. Called every
@@ -110,6 +126,42 @@ pub trait ShardHost: Send + Sync {
     /// After any error, the previous load report remains in effect.
     fn load(&self) -> Result<Option<NodeLoad>> {
         Ok(None)
+    }
+}
+
+/// The host of a node's replicas.
+pub(super) enum HostKind {
+    /// A host for one group, which owns no shards.
+    Replica {
+        group: String,
+        host: Arc<dyn ReplicaHost>,
+    },
+    Shards(Arc<dyn ShardHost>),
+}
+
+impl HostKind {
+    pub(super) fn replica(&self) -> &dyn ReplicaHost {
+        match self {
+            HostKind::Replica { host, .. } => &**host,
+            HostKind::Shards(host) => &**host,
+        }
+    }
+
+    pub(super) fn shards(&self) -> Result<&dyn ShardHost> {
+        match self {
+            HostKind::Replica { .. } => {
+                Err(Error::new(Status::Unsupported, "this host cannot store shards"))
+            }
+            HostKind::Shards(host) => Ok(&**host),
+        }
+    }
+
+    /// Returns the only group that the host can join; empty if it can join any.
+    pub(super) fn only_group(&self) -> &str {
+        match self {
+            HostKind::Replica { group, .. } => group,
+            HostKind::Shards(_) => "",
+        }
     }
 }
 
@@ -134,8 +186,8 @@ impl ShardOptions {
         let zero = [
             ("copies", self.copies as u64),
             ("pause_ms", self.pause_ms),
-            ("lag_ms", self.lag_ms),
-            ("lead_ms", self.lead_ms),
+            ("callback_timeout_ms", self.callback_timeout_ms),
+            ("switchover_timeout_ms", self.switchover_timeout_ms),
             ("balance_ms", self.balance_ms),
             ("balance_max_migrations", u64::from(self.balance_max_migrations)),
         ];
@@ -148,7 +200,8 @@ impl ShardOptions {
             ("pause_max_ms", self.pause_max_ms),
             ("unreachable_ms", self.unreachable_ms),
             ("lag_ms", self.lag_ms),
-            ("lead_ms", self.lead_ms),
+            ("callback_timeout_ms", self.callback_timeout_ms),
+            ("switchover_timeout_ms", self.switchover_timeout_ms),
             ("balance_ms", self.balance_ms),
         ];
         if let Some((name, _)) = durations.into_iter().find(|(_, ms)| *ms > u64::from(u32::MAX)) {
@@ -180,9 +233,15 @@ mod tests {
 
     #[test]
     fn durations_that_could_overflow_are_rejected() {
-        for name in
-            ["pause_ms", "pause_max_ms", "unreachable_ms", "lag_ms", "lead_ms", "balance_ms"]
-        {
+        for name in [
+            "pause_ms",
+            "pause_max_ms",
+            "unreachable_ms",
+            "lag_ms",
+            "callback_timeout_ms",
+            "switchover_timeout_ms",
+            "balance_ms",
+        ] {
             let parse = |ms: u64| ShardOptions::from_json(&format!(r#"{{"{name}": {ms}}}"#));
             parse(u32::MAX.into()).unwrap();
             let error = parse(u64::from(u32::MAX) + 1).unwrap_err();

@@ -1,21 +1,28 @@
-//! The node's sharding API: hosting replicas, routing requests, and administrative commands for
-//! groups, shards and nodes.
+//! The node's API for replica groups and shards: hosting replicas, routing requests, and
+//! administrative commands.
 //!
-//! A *shard* is a numbered partition of the host's data. A *group* is a set of replicas that store
-//! the same shards, and one of them is its primary. The *routing table* in the ledger records which
-//! group owns each shard.
+//! A *group* is a primary and its replicas. [`Replica`] gives a database automatic failover within
+//! one group. [`Shards`] also divides the data into *shards*, numbered partitions that migrate
+//! between groups. The *routing table* in the ledger records the groups and the shards that they
+//! own.
 
 mod balance;
 mod command;
 mod core;
 mod errors;
+mod execute;
+mod gates;
+mod groups;
 mod hints;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod hints_test;
 mod host;
 mod reads;
+mod replica;
+mod routing;
 mod views;
+mod writes;
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, Weak};
@@ -24,23 +31,31 @@ use std::time::Duration;
 
 pub use self::command::{ShardCommand, ShardPlan};
 pub(crate) use self::command::{format_ranges, parse_ranges};
-pub use self::host::ShardHost;
+pub use self::groups::{GroupStatus, ReplicaStatus};
+pub use self::host::{ReplicaHost, ShardHost};
 pub use self::reads::ReadTicket;
-pub use crate::ledger::routes::{GroupSpec, RouteCommand, ShardRange};
+pub use self::replica::Replica;
+pub use self::routing::{Redirect, RouteGroup, RouteRange, RouteReplica, Routing, ShardLocation};
+pub use self::writes::{CopyPermit, WriteCallback};
+pub use crate::ledger::routes::{
+    CallbackError, GroupChange, GroupSpec, LogPosition, ReplicaPosition, ReplicationMode,
+    RouteCommand, ShardRange,
+};
 pub use crate::shards::{
-    CopyProgress, LoadWeights, NodeLoad, ReadDecision, ReadLevel, ShardCopy, ShardLoad,
-    ShardOptions,
+    CopyOutcome, CopyProgress, LoadWeights, NodeLoad, ReadDecision, ReadLevel, ShardCopy,
+    ShardLoad, ShardOptions, Upstream,
 };
 
 use self::core::ShardsCore;
+use self::host::HostKind;
 use self::reads::ReplicaReads;
 use self::views::has_converged;
-use super::Node;
 use super::delivery::check_may_block;
 use super::subsystems::NodeSubsystem;
 use super::wake::{Deadline, WakeSignal};
+use super::{Node, check_not_forked};
 use crate::base::sync::lock;
-use crate::base::{Error, Result, SessionId, Status, Token, process};
+use crate::base::{Error, Result, SessionId, Status, process};
 use crate::gate::{GateRef, RouteRef};
 use crate::ledger::routes::{
     MigrationOutcome, RouteOp, RouteOutcome, RouteQuery, RouteQueryResult, RouteRejection,
@@ -53,21 +68,8 @@ const SHORT_ROUND: Duration = Duration::from_millis(5);
 /// Maximum pause after a longer round.
 const MAX_ROUND_PAUSE: Duration = Duration::from_millis(20);
 
-/// The destination of requests for a shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShardLocation {
-    /// The group that owns the shard.
-    pub group: String,
-    /// The group's primary.
-    pub node: String,
-    /// Address at which the host's clients reach the primary.
-    pub address: String,
-    /// The primary's epoch.
-    pub epoch: u64,
-}
-
 /// A handle to the node's shards. Clones share the same state and may be used from any thread.
-/// Dropping the last clone closes the handle without waiting.
+/// Dropping the last clone closes the handle without waiting, which the groups treat like a crash.
 #[derive(Clone)]
 pub struct Shards(Arc<OpenShards>);
 
@@ -84,17 +86,21 @@ impl std::fmt::Debug for Shards {
 }
 
 impl Node {
-    /// Opens the node's shards. With a host, the node can store replicas. Without one, it can only
-    /// read the routing table and execute commands.
+    /// Opens the node's shards. With a host, the node stores replicas once [`Shards::start`] has
+    /// been called. Without one, it can only read the routing table and execute commands.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if the node already has a shard host or runs on a lock service;
+    /// [`Status::Misuse`] if the node already has a host or runs on a lock service;
     /// [`Status::InvalidArgument`] for invalid options; [`Status::Io`] if no thread can be spawned.
     pub fn shards(
         &self,
         host: Option<Arc<dyn ShardHost>>,
         options: &ShardOptions,
     ) -> Result<Shards> {
+        self.open_shards(host.map(HostKind::Shards), options)
+    }
+
+    fn open_shards(&self, host: Option<HostKind>, options: &ShardOptions) -> Result<Shards> {
         let (context, session) = (&self.0.context, self.session());
         context.check()?;
         options.check()?;
@@ -106,7 +112,7 @@ impl Node {
         if has_host && context.has_shard_host.swap(true, SeqCst) {
             return Err(Error::new(
                 Status::Misuse,
-                "cannot open shards: the node already has a shard host",
+                "cannot add a host: the node already has a replica host or a shard host",
             ));
         }
         let peers = self.0.core.peers.get().cloned();
@@ -154,14 +160,31 @@ fn run_loop(core: &Weak<ShardsCore>, wake: &WakeSignal) {
 }
 
 impl Shards {
+    /// Registers the node and starts calling the host. No callback runs before this. Idempotent.
+    ///
+    /// # Errors
+    /// [`Status::Misuse`] if the shards were opened without a host; the common errors.
+    pub fn start(&self) -> Result<()> {
+        let core = &self.0.core;
+        core.session.context.check()?;
+        core.host()?;
+        if core.closed.load(SeqCst) {
+            return Err(Status::Closed.into());
+        }
+        core.started.store(true, SeqCst);
+        core.wake.raise();
+        Ok(())
+    }
+
     /// Returns the lock-free routing table through which writers find a shard's gate. It stays
     /// readable for the lifetime of the process.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if the shards were opened without a host.
+    /// [`Status::Misuse`] if the shards were opened without a host; [`Status::Forked`].
     pub fn routes(&self) -> Result<RouteRef> {
+        check_not_forked(&self.0.core.session.context)?;
         let error = || Error::new(Status::Misuse, "these shards were opened without a host");
-        self.0.core.routes().ok_or_else(error)
+        lock(&self.0.core.state).gates.routes().ok_or_else(error)
     }
 
     /// Executes a command. Returns the ID of the migration that it started, or 0 if the command is
@@ -264,7 +287,12 @@ impl Shards {
             let table = state.view().table;
             let finished = table.history.iter().find(|finished| finished.row.id == id);
             let is_unknown = !table.migrations.contains_key(&id) && table.last_migration_id() >= id;
+            // The group accepts the next change of its replicas only after this.
+            let is_changing = |group: u32| {
+                table.groups.get(&group).is_some_and(|group| !group.previous_members.is_empty())
+            };
             match finished {
+                Some(finished) if is_changing(finished.row.group()) => None,
                 Some(finished) => Some(Some((finished.end, finished.row.note.clone()))),
                 None => is_unknown.then_some(None),
             }
@@ -301,10 +329,7 @@ impl Shards {
 
     /// Returns a timeout error that explains what the operation is waiting for.
     fn timeout_error(&self, subject: &str, name: &str, id: u64) -> Result<Error> {
-        let reasons = self.0.core.with_state(|state| {
-            let view = state.view();
-            crate::shards::explain(view.table, view.primaries, name, id)
-        })?;
+        let reasons = self.explain(name, id)?;
         let reasons: Vec<String> = reasons.into_iter().map(|(_, reason)| reason).collect();
         Ok(Error::new(
             Status::Timeout,
@@ -321,106 +346,52 @@ impl Shards {
     /// # Errors
     /// [`Status::InvalidArgument`] for an invalid query, and the common errors.
     pub fn query(&self, kind: &str, name: &str, number: u64) -> Result<String> {
-        if kind == "plan" {
-            let command = (!name.is_empty()).then(|| ShardCommand::from_json(name)).transpose()?;
-            return Ok(self.plan(command)?.to_json().to_string());
-        }
-        self.0
-            .core
-            .with_state(|state| state.view().query(kind, name, number))?
-            .map(|v| v.to_string())
-    }
-
-    /// Returns the destination of requests for a shard.
-    ///
-    /// # Errors
-    /// [`Status::InvalidArgument`] if the shard does not exist; [`Status::Unavailable`] if it is
-    /// unassigned, its group has no primary, or gossip finds the primary unreachable from this
-    /// process.
-    pub fn locate(&self, shard: u32) -> Result<ShardLocation> {
-        self.0.core.with_state(|state| {
-            let view = state.view();
-            let owner = view.table.owner(shard).ok_or_else(|| {
-                let shards = view.table.settings.shards;
-                Error::invalid("shard", format_args!("{shard} is not in 0..{shards}"))
-            })?;
-            let Some(group) = view.table.groups.get(&owner) else {
-                return Err(Error::new(
-                    Status::Unavailable,
-                    format!("shard {shard} is not assigned to a group"),
-                ));
-            };
-            let Some(primary) = view.primaries.get(&group.name) else {
-                let message = format!("group {} has no primary", group.name);
-                return Err(Error::new(Status::Unavailable, message));
-            };
-            if view.hints.masks(&primary.node) {
-                let message = format!(
-                    "{}, the primary of group {}, is unreachable",
-                    primary.node, group.name
-                );
-                return Err(Error::new(Status::Unavailable, message));
+        let result = match kind {
+            "plan" => {
+                let command = (!name.is_empty()).then(|| ShardCommand::from_json(name));
+                self.plan(command.transpose()?)?.to_json()
             }
-            let address = view.table.nodes.get(&primary.node).map(|node| node.address.clone());
-            Ok(ShardLocation {
-                group: group.name.clone(),
-                node: primary.node.clone(),
-                address: address.unwrap_or_default(),
-                epoch: primary.epoch.0,
-            })
-        })?
-    }
-
-    /// Returns the replicas that must acknowledge a write to a group whose primary is this node.
-    ///
-    /// Call this after the write has a log position. Call it again while waiting for
-    /// acknowledgements, because an unresponsive replica is eventually removed from the set.
-    ///
-    /// # Errors
-    /// [`Status::Unavailable`] if too few replicas are in sync or this node has no replica of the
-    /// group. The write must not be acknowledged then.
-    pub fn acks(&self, group: &str) -> Result<Arc<Vec<String>>> {
-        let error = || {
-            let message = format!(
-                "too few replicas of group {group} are in sync, or this node has no replica"
-            );
-            Error::new(Status::Unavailable, message)
+            "groups" => serde_json::json!(self.groups()?),
+            "explain" => {
+                let to_json = |(subject, reason): (String, String)| serde_json::json!({"subject": subject, "reason": reason});
+                self.explain(name, number)?.into_iter().map(to_json).collect()
+            }
+            _ => self.0.core.with_state(|state| state.view().query(kind, number))??,
         };
-        self.0.core.ack_set(group).ok_or_else(error)
+        Ok(result.to_string())
     }
 
     /// Returns a group's gate, for internal writes that do not belong to a shard that the group
-    /// owns, such as storing an incoming copy or deleting data.
+    /// owns, such as deleting data.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if this node has no replica of the group.
+    /// [`Status::InvalidArgument`] if this node has no replica of the group; [`Status::Forked`].
     pub fn gate(&self, group: &str) -> Result<GateRef> {
+        check_not_forked(&self.0.core.session.context)?;
         self.0.core.gate(group).map(|gate| gate.cell()).ok_or_else(|| no_replica_error(group))
     }
 
-    /// Checks, on the target of migration `id`, that data sent by the source primary with `epoch`
-    /// may be written.
+    /// Closes the shards gracefully within `timeout`. Idempotent.
     ///
-    /// Call this for each batch of copied data. Hold one lock across both the check and the write,
-    /// and take the same lock in [`ShardHost::drop_shards`].
-    ///
-    /// # Errors
-    /// [`Status::Fenced`] if the sender has been deposed, or the migration has cut over or
-    /// finished; [`Status::Timeout`] if this node has not seen the migration yet, in which case
-    /// retry.
-    pub fn may_copy(&self, id: u64, epoch: u64) -> Result<()> {
-        self.0.core.may_copy(id, Token(epoch))
-    }
-
-    /// Closes the gates of all groups. Each lease is released once its last write in flight has
-    /// finished. Waits up to `timeout` for running host callbacks. Idempotent.
+    /// Each primary on this node switches over to a replica that has caught up. If there is none,
+    /// it records its final position, so that no replica is elected without its last writes, and
+    /// releases its lease. Keep serving replicas until this returns. No callback starts afterwards.
     ///
     /// # Errors
-    /// [`Status::WouldDeadlock`] inside a callback.
+    /// [`Status::WouldDeadlock`] inside an event callback.
     pub fn close(&self, timeout: Duration) -> Result<()> {
         check_may_block()?;
         self.0.shutdown(timeout);
         Ok(())
+    }
+
+    /// Closes the shards without a switchover if they are still open, and waits without a timeout
+    /// until no host callback is running. Must not be called from a host callback.
+    pub fn join(&self) {
+        self.0.shutdown(Duration::ZERO);
+        if !self.0.core.session.context.is_forked() {
+            self.0.core.pool.wait(Duration::MAX);
+        }
     }
 
     /// Calls [`Node::poison`] on the node that owns these shards.
@@ -437,16 +408,21 @@ impl OpenShards {
     fn shutdown(&self, timeout: Duration) {
         let context = &self.core.session.context;
         // A forked child has none of the threads, and their mutexes may stay locked forever.
-        if context.is_forked() || self.core.closed.swap(true, SeqCst) {
+        if context.is_forked() || self.core.closed.load(SeqCst) {
             return;
         }
         let deadline = Deadline::after(timeout);
+        self.core.leave(timeout);
+        if self.core.closed.swap(true, SeqCst) {
+            return;
+        }
         self.core.wake.stop();
+        self.core.shutdown();
         let thread = lock(&self.thread).take();
         // If the thread is still waiting for the ledger at the deadline, it exits on its own later.
         deadline.wait_for_thread(thread);
-        self.core.shutdown(deadline.remaining());
-        if self.core.host().is_some() {
+        self.core.pool.wait(deadline.remaining());
+        if self.core.host().is_ok() {
             context.has_shard_host.store(false, SeqCst);
         }
     }
@@ -456,6 +432,10 @@ impl NodeSubsystem for OpenShards {
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()> {
         self.shutdown(timeout);
         Ok(())
+    }
+
+    fn drain(&self, deadline: &Deadline) -> Vec<String> {
+        self.core.wait_for_switchovers(deadline.remaining())
     }
 }
 

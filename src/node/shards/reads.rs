@@ -13,8 +13,8 @@ use super::errors::unknown_group_error;
 use crate::base::clock::NS_PER_MS;
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
-use crate::ledger::routes::MigrationStep;
+use crate::base::{Error, Result};
+use crate::ledger::routes::{GroupReplica, LogPosition, MigrationStep};
 use crate::shards::{ReadDecision, ReadIndexCache, ReadLevel};
 
 /// Maximum size of a request or response, in bytes.
@@ -35,7 +35,7 @@ struct ReadIndexRequest {
 #[derive(Debug, Encode, Decode)]
 struct GroupReadIndex {
     group: u32,
-    position: u64,
+    position: LogPosition,
     /// Closed timestamp: all writes that started before it have finished. Unix ms; 0 if none.
     closed_ms: u64,
 }
@@ -76,18 +76,26 @@ impl Shards {
     /// `eventual`.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for any other level.
+    /// [`crate::base::Status::InvalidArgument`] for any other level.
     pub fn begin_read(&self, level: &str) -> Result<ReadTicket> {
         Ok(ReadTicket { level: ReadLevel::parse(level)?, started_us: self.now_us() })
     }
 
     /// Decides whether this replica may serve a read of a shard. `applied` is the position up to
-    /// which it has applied the primary's log.
+    /// which it has applied the primary's log. A replica that is not in sync forwards every read.
+    ///
+    /// Take the read's snapshot before this call, or call it again after the read. Otherwise the
+    /// shard could migrate away and be deleted in between.
     ///
     /// # Errors
     /// The common errors.
-    pub fn may_read(&self, ticket: &ReadTicket, shard: u32, applied: u64) -> Result<ReadDecision> {
-        let name = self.0.core.session.name();
+    pub fn may_read(
+        &self,
+        ticket: &ReadTicket,
+        shard: u32,
+        applied: LogPosition,
+    ) -> Result<ReadDecision> {
+        let (name, session) = (self.0.core.session.name(), self.0.core.session.id());
         let owner = self.0.core.with_state(|state| {
             let table = state.view().table;
             let group = table.owner(shard).and_then(|owner| table.groups.get(&owner))?;
@@ -95,7 +103,14 @@ impl Shards {
             let is_fenced =
                 table.shard_migration(&[range]).is_some_and(|row| row.step == MigrationStep::Fence);
             let number = group.number;
-            let group = (group.replica(name).is_some() && !is_fenced).then_some(number)?;
+            let is_current = |replica: &GroupReplica| {
+                replica.session == session
+                    && session.0 != 0
+                    && replica.in_sync
+                    && replica.is_proven()
+            };
+            let group =
+                (group.replica(name).is_some_and(is_current) && !is_fenced).then_some(number)?;
             Some(((group, state.gained_us(group)), table.rev))
         })?;
         let Some((group, rev)) = owner else { return Ok(ReadDecision::Forward) };
@@ -131,13 +146,11 @@ impl Shards {
     /// the host for the log positions. Omits groups whose primary is not this node.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for a malformed request; any error from the host.
+    /// [`crate::base::Status::InvalidArgument`] for a malformed request; any error from the host.
     pub fn read_index_respond(&self, request: &[u8]) -> Result<Vec<u8>> {
         let ReadIndexRequest { sent_us, groups } = decode_message(request)?;
         let core = &self.0.core;
-        let host = core
-            .host()
-            .ok_or_else(|| Error::new(Status::Misuse, "these shards were opened without a host"))?;
+        let host = core.host()?.replica();
         let names: Vec<(u32, String)> = core.with_state(|state| {
             let table = state.view().table;
             let name = |n: &u32| table.groups.get(n).map(|group| (*n, group.name.clone()));
@@ -148,7 +161,7 @@ impl Shards {
             let Some(gate) = core.gate(&name).filter(|gate| gate.check().is_ok()) else { continue };
             let now_ms = core.session.context.clock.realtime_ns() / NS_PER_MS;
             let closed_ms = gate.grace(CLOSED_TIMESTAMP_TIMEOUT).map_or(0, |()| now_ms);
-            let position = host.position(&name)?;
+            let Some(position) = host.position(&name)?.log() else { continue };
             // The lease was held throughout, so no other primary has acknowledged a write.
             if gate.check().is_ok() {
                 states.push(GroupReadIndex { group, position, closed_ms });
@@ -165,8 +178,9 @@ impl Shards {
     /// Records a primary's read-index response.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] for a malformed response.
+    /// [`crate::base::Status::InvalidArgument`] for a malformed response; the common errors.
     pub fn read_index_receive(&self, response: &[u8]) -> Result<()> {
+        self.0.core.session.context.check()?;
         let ReadIndexResponse { sent_us, rev, groups } = decode_message(response)?;
         let mut reads = lock(&self.0.reads);
         for state in groups {
@@ -182,7 +196,7 @@ impl Shards {
     /// known.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if the group does not exist.
+    /// [`crate::base::Status::InvalidArgument`] if the group does not exist.
     pub fn closed_time(&self, group: &str) -> Result<u64> {
         let number = self.0.core.with_state(|state| {
             let table = state.view().table;

@@ -1,4 +1,4 @@
-//! JSON views of the routing table: shards, groups, nodes and migrations.
+//! JSON views of the routing table: shards, nodes and migrations.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use super::hints::PrimaryHints;
 use crate::base::{Error, Result};
 use crate::ledger::routes::{
-    GroupReplica, GroupRow, Migration, MigrationKind, NodeRow, NodeState, RouteTable, ShardRange,
+    GroupPhase, Migration, MigrationKind, NodeRow, NodeState, RouteTable, ShardRange,
 };
-use crate::shards::{GroupPrimary, explain};
+use crate::shards::GroupPrimary;
 
 /// One node's view of the routing table and the groups' primaries.
 pub(super) struct TableView<'a> {
@@ -26,7 +26,7 @@ impl TableView<'_> {
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] for an unknown query or shard.
-    pub(super) fn query(&self, kind: &str, name: &str, number: u64) -> Result<Value> {
+    pub(super) fn query(&self, kind: &str, number: u64) -> Result<Value> {
         Ok(match kind {
             "ranges" => self
                 .table
@@ -42,7 +42,6 @@ impl TableView<'_> {
                 let owner = self.table.owner(shard).unwrap_or(0);
                 self.range(ShardRange { first: shard, last: shard }, owner)
             }
-            "groups" => self.table.groups.values().map(|group| self.group(group)).collect(),
             "nodes" => self.table.nodes.values().map(|node| self.node(node)).collect(),
             "migrations" => json!({
                 "open": self.table.migrations.values()
@@ -55,10 +54,6 @@ impl TableView<'_> {
                     row
                 }).collect::<Vec<_>>(),
             }),
-            "explain" => explain(self.table, self.primaries, name, number)
-                .into_iter()
-                .map(|(subject, reason)| json!({"subject": subject, "reason": reason}))
-                .collect(),
             other => {
                 let message = format_args!("unknown query {other:?}; expected one of {QUERIES}");
                 return Err(Error::invalid("kind", message));
@@ -71,7 +66,7 @@ impl TableView<'_> {
         let Some(primary) = primary else {
             return (Value::Null, Value::Null, Value::Null);
         };
-        let address = self.table.nodes.get(&primary.node).map(|node| node.address.as_str());
+        let address = self.table.nodes.get(&primary.node).map(|node| node.spec.address.as_str());
         (json!(primary.node), json!(primary.epoch.0), json!(address))
     }
 
@@ -88,32 +83,16 @@ impl TableView<'_> {
         range
     }
 
-    fn group(&self, group: &GroupRow) -> Value {
-        let (primary, epoch, _) = self.primary(&group.name);
-        let replica = |m: &GroupReplica| {
-            let mut replica =
-                json!({"node": m.node, "in_sync": m.in_sync, "alive": m.session.0 != 0});
-            if self.hints.masks(&m.node) {
-                replica["unreachable"] = json!(true);
-            }
-            replica
-        };
-        json!({
-            "name": group.name, "primary": primary, "epoch": epoch,
-            "shards": self.table.owned(group.number),
-            "rev": group.rev, "size": group.size, "min_in_sync": group.min_in_sync,
-            "durable": group.durable,
-            "replicas": group.replicas.iter().map(replica).collect::<Vec<_>>(),
-        })
-    }
-
     fn node(&self, node: &NodeRow) -> Value {
         let groups: Vec<&str> = self.table.groups_of(&node.name).map(|g| g.name.as_str()).collect();
+        let spec = &node.spec;
         let primary_of = self.primaries.iter().filter(|(_, primary)| primary.node == node.name);
         json!({
-            "name": node.name, "rev": node.rev, "address": node.address, "state": node.state,
-            "alive": node.session.0 != 0, "weight": node.weight, "max_groups": node.max_groups,
-            "labels": node.labels, "groups": groups,
+            "name": node.name, "rev": node.rev, "address": spec.address, "state": node.state,
+            "alive": node.session.0 != 0, "weight": spec.weight, "max_groups": spec.max_groups,
+            "labels": spec.labels, "groups": groups, "has_data": spec.has_data,
+            "draining": spec.is_draining, "dropping": node.drops, "errors": spec.errors,
+            "process": spec.process.id,
             "primary_of": primary_of.map(|(group, _)| group).collect::<Vec<_>>(),
         })
     }
@@ -121,7 +100,7 @@ impl TableView<'_> {
     fn migration(&self, row: &Migration) -> Value {
         let mut fields = json!({
             "id": row.id, "rev": row.rev, "step": row.step, "attempt": row.attempt,
-            "bytes": row.bytes,
+            "copied": row.copied,
             "total": row.total, "pause_us": row.pause_us, "started_ms": row.started_ms,
             "progress_ms": row.progress_ms, "note": row.note,
         });
@@ -143,7 +122,11 @@ impl TableView<'_> {
 
 /// Returns whether a node's evacuation or decommission is complete.
 pub(super) fn has_converged(view: &TableView<'_>, node: &str) -> bool {
-    let is_primary = view.primaries.values().any(|primary| primary.node == node);
+    // Until its successor has been promoted, the former primary may be needed again.
+    let is_primary = view.table.groups_of(node).any(|group| match &group.phase {
+        GroupPhase::Elected(elect) => group.primary == node || elect.node == node,
+        _ => view.primaries.get(&group.name).is_some_and(|primary| primary.node == node),
+    });
     match view.table.nodes.get(node).map(|node| node.state) {
         None | Some(NodeState::Decommissioned) => true,
         Some(NodeState::Decommissioning) => false,

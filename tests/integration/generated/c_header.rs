@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// Each generated header, the headers it includes, and its modules in `src/ffi`. The first module's
 /// comment becomes the header's introduction.
-const HEADERS: [(&str, &str, &str); 14] = [
+const HEADERS: [(&str, &str, &str); 15] = [
     ("base", "", "base status error owned log inject"),
     ("reason", "", "reason"),
     ("node", "base reason", "node event"),
@@ -19,13 +19,18 @@ const HEADERS: [(&str, &str, &str); 14] = [
     ("cluster", "node", "cluster peers ops statements"),
     ("orchestrator", "lock_service", "orchestrator schedule orchestrator_host task"),
     ("themis", "orchestrator", "themis"),
-    ("shards", "node route", "shards shard_commands shard_host shard_reads"),
+    ("replica", "node permit", "replica replica_host replica_writes"),
+    (
+        "shards",
+        "replica route",
+        "shards shard_commands shard_host shard_writes shard_routing shard_reads",
+    ),
     ("catalog", "node", "catalog catalog_host"),
 ];
 
 /// Structs that the caller initializes, besides those named `*_opts`.
 const INITIALIZED: &str = "heartbeat heartbeat_reply gate_state lock_service schedule task_spec \
-    task_info shard_host shard_command catalog_step catalog_committed catalog_object";
+    task_info replica_host shard_host shard_command catalog_step catalog_committed catalog_object";
 
 const GENERATED: &str = "Generated from src/ffi by `make fix`. Do not edit.";
 
@@ -119,6 +124,7 @@ fn declarations(modules: &str) -> String {
         .replace("TENURE_STATUS_OK", "TENURE_OK")
         .replace("TENURE_STATUS_", "TENURE_ERR_")
         .replace("GateCell *", "tenure_gate_cell *")
+        .replace("RawPermit *", "tenure_gate_permit *")
         .replace("RouteCells *", "tenure_routes *");
     for (name, body) in items(&sources, "struct") {
         if name.ends_with("_opts") || INITIALIZED.split(' ').any(|s| name == format!("tenure_{s}"))
@@ -158,8 +164,8 @@ fn umbrella() -> String {
     format!(
         "/* {GENERATED} */\n/**\n * @file\n * The complete C API. \
          tenure/base.h describes its conventions.\n *\n \
-         * The orchestrator, ThemisDB, shards and catalog headers are experimental. \
-         All others are stable.\n \
+         * The orchestrator, ThemisDB, replica, shards and catalog headers are experimental.\n \
+         * All others are stable.\n \
          */\n#ifndef TENURE_H\n#define TENURE_H\n\n{includes}\n#endif /* TENURE_H */\n"
     )
 }
@@ -220,7 +226,7 @@ fn stub_type(parameter: &str) -> &'static str {
     match parameter.trim().trim_start_matches("struct ").rsplit_once(' ').unwrap().0 {
         name if parameter.contains('*') || name.ends_with("_fn") => "Address",
         "tenure_bytes" => "Bytes",
-        "tenure_read" => "Read",
+        "tenure_read" | "tenure_log_position" => "Pair",
         name if name.starts_with("tenure_") => "Handle",
         "uint64_t" => "u64",
         "int64_t" => "i64",
@@ -314,19 +320,19 @@ fn initializers_have_the_defaults_of_the_core() {
     let times = (
         o.weight,
         o.lease_ttl_ms,
-        o.lag_bytes,
         o.pause_ms,
         o.pause_max_ms,
         o.abort_after_ms,
         o.unreachable_ms,
-        o.lag_ms,
-        o.lead_ms,
+        o.callback_timeout_ms,
+        o.switchover_timeout_ms,
         o.replace_after_ms,
     );
     let balance = (
         o.balance_ms,
         o.balance_start,
         o.balance_stop,
+        o.max_groups,
         o.copies,
         o.balance_max_migrations,
         o.balance_cooldown,
@@ -337,6 +343,9 @@ fn initializers_have_the_defaults_of_the_core() {
         w.count,
     );
     expect("SHARDS_OPTS", format!("{times:?}{balance:?}").replace(")(", ", "));
+    let timeouts = (o.callback_timeout_ms, o.switchover_timeout_ms);
+    let replica = (o.lease_ttl_ms, timeouts.0, timeouts.1, o.unreachable_ms, o.replace_after_ms);
+    expect("REPLICA_OPTS", format!("{replica:?}"));
     let s = tenure::ledger::schedules::Schedule::default();
     expect(
         "SCHEDULE",

@@ -1,83 +1,34 @@
 //! The shards API on a single node.
 
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
 
-use tenure::base::{Result, Status};
+use tenure::base::Status;
 use tenure::gate::{RouteDenial, Verdict};
 use tenure::node::Node;
-use tenure::node::shards::{
-    CopyProgress, ShardCommand, ShardCopy, ShardHost, ShardOptions, ShardRange, Shards,
-};
+use tenure::node::shards::{ShardCommand, ShardOptions, Shards};
 
+use super::cluster::MemoryHost;
 use crate::real_time::stall_tolerant;
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
-/// A host without data that records its callbacks.
-#[derive(Default)]
-struct RecordingHost {
-    calls: Mutex<Vec<String>>,
-}
-
-impl RecordingHost {
-    fn record(&self, call: String) -> Result<()> {
-        self.calls.lock().unwrap().push(call);
-        Ok(())
-    }
-}
-
-impl ShardHost for RecordingHost {
-    fn follow(&self, group: &str, primary: &str, _: &str, _: u64) -> Result<()> {
-        self.record(format!("follow {group} {primary}"))
-    }
-    fn lead(&self, group: &str, _: u64, _: Duration) -> Result<()> {
-        self.record(format!("lead {group}"))
-    }
-    fn position(&self, _: &str) -> Result<u64> {
-        Ok(7)
-    }
-    fn acked(&self, _: &str, _: &str) -> Result<u64> {
-        Ok(7)
-    }
-    fn copy_begin(&self, copy: &ShardCopy) -> Result<()> {
-        self.record(format!("copy {} to {}", copy.id, copy.to))
-    }
-    fn copy_poll(&self, _: &ShardCopy) -> Result<CopyProgress> {
-        Ok(CopyProgress { done: 1, total: 1, lag: 0, reachable: true })
-    }
-    fn copy_finish(&self, _: &ShardCopy, position: u64, _: Duration) -> Result<()> {
-        self.record(format!("finish {position}"))
-    }
-    fn copy_cancel(&self, _: &ShardCopy) -> Result<()> {
-        self.record("cancel".to_owned())
-    }
-    fn unpark(&self, _: &[ShardRange]) -> Result<()> {
-        self.record("unpark".to_owned())
-    }
-    fn drop_shards(&self, group: &str, _: &[ShardRange], _: u64) -> Result<()> {
-        self.record(format!("drop from {group}"))
-    }
-    fn drop_group(&self, group: &str) -> Result<()> {
-        self.record(format!("drop {group}"))
-    }
-}
-
-fn open(host: &Arc<RecordingHost>) -> (Node, Shards) {
+fn open(host: &Arc<MemoryHost>) -> (Node, Shards) {
     let mut config = stall_tolerant();
     config.set("node_id", "n1").unwrap();
     let node = Node::open(&config).unwrap();
     let options = ShardOptions {
         address: "n1:6379".into(),
         lease_ttl_ms: scaled_ms(30_000),
+        max_groups: 2,
         ..ShardOptions::default()
     };
     let shards = node.shards(Some(host.clone()), &options).unwrap();
+    shards.start().unwrap();
     (node, shards)
 }
 
 #[test]
 fn single_node_migrates_shards_between_two_groups() {
-    let host = Arc::new(RecordingHost::default());
+    let host = Arc::new(MemoryHost::default());
     let (node, shards) = open(&host);
     let routes = shards.routes().unwrap();
     assert!(matches!(routes.enter(3), Err(RouteDenial::Unknown)));
@@ -104,25 +55,30 @@ fn single_node_migrates_shards_between_two_groups() {
         let groups = shards.query("groups", "", 0).unwrap();
         !groups.contains(r#""primary":null"#)
     });
-    // The migration waits for the in-flight write before it transfers the shard.
-    let before = routes.enter(3).unwrap();
-    let old = before.epoch();
+    let copying = host.block("copy_begin");
     let id = shards
         .execute(
             ShardCommand::from_json(r#"{"migrate":"0-7","to":"g2","pause_ms":20000}"#).unwrap(),
         )
         .unwrap();
+    wait_until("the copy starts", || host.count("copy_begin") == 1);
+    // The migration waits for the in-flight write before it transfers the shard.
+    let before = routes.enter(3).unwrap();
+    let old = before.epoch();
+    drop(copying);
     wait_until("the shard is fenced", || matches!(routes.enter(3), Err(RouteDenial::Frozen)));
     assert_eq!(routes.enter(8).unwrap().finish(), Verdict::Held, "other shards stay writable");
+    host.append("g1", old);
     assert_eq!(before.finish(), Verdict::Held);
     shards.wait(id, *LIMIT).unwrap();
     let permit = wait_until("the new owner writes", || routes.enter(3).ok());
     assert_ne!(permit.epoch(), old);
     assert!(matches!(permit.extend(8), Err(RouteDenial::Away)), "another group");
     drop(permit);
-    let calls = host.calls.lock().unwrap().clone();
-    let index = |call: &str| calls.iter().position(|c| c.starts_with(call)).unwrap();
-    assert!(index("copy") < index("finish 7") && index("finish 7") < index("drop from g1"));
+    let calls = host.calls();
+    let index = |call: &str| calls.iter().position(|c| c == call).unwrap();
+    let order = ["copy_begin g1", "copy_finish g1 at 2", "copy_end g1 completed", "drop_shards g1"];
+    assert!(order.map(index).is_sorted(), "{calls:?}");
     shards.close(*LIMIT).unwrap();
     assert!(matches!(routes.enter(3), Err(RouteDenial::Gate(_))));
     node.close(*LIMIT).unwrap();
@@ -130,7 +86,7 @@ fn single_node_migrates_shards_between_two_groups() {
 
 #[test]
 fn rejected_commands_report_the_reason() {
-    let host = Arc::new(RecordingHost::default());
+    let host = Arc::new(MemoryHost::default());
     let (node, shards) = open(&host);
     let rejection =
         |command: &str| shards.execute(ShardCommand::from_json(command).unwrap()).unwrap_err();

@@ -1,0 +1,166 @@
+//! Positions in the host's replication log, and their history over time.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::base::codec::{Decode, Encode};
+
+/// Maximum number of samples in a [`PositionHistory`].
+const SAMPLES_MAX: usize = 32;
+
+/// A position in the host's replication log. Positions are ordered by epoch, then by offset.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize,
+)]
+pub struct LogPosition {
+    /// Epoch of the primary that wrote the last record; 0 if the record predates the group.
+    pub epoch: u64,
+    /// Offset of the end of the log, in the host's own unit, such as bytes or records.
+    pub offset: u64,
+}
+
+/// Formats the position as `epoch:offset`.
+impl fmt::Display for LogPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.epoch, self.offset)
+    }
+}
+
+/// What a replica reports about its log. The variants are in ascending order of preference for
+/// becoming primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicaPosition {
+    /// A full resynchronization has started to replace the data, and has not finished.
+    Resyncing,
+    /// The replica has no data.
+    Empty,
+    /// The replica has data, but cannot determine its offset.
+    Unknown,
+    /// The log ends at this position. Offset 0 is an ordinary position.
+    At(LogPosition),
+}
+
+impl ReplicaPosition {
+    /// Returns the end of the log, if it is known.
+    pub fn log(self) -> Option<LogPosition> {
+        match self {
+            ReplicaPosition::At(position) => Some(position),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the position identifies exactly what the replica holds, so that an election
+    /// can compare it with other positions.
+    pub fn is_exact(self) -> bool {
+        matches!(self, ReplicaPosition::Empty | ReplicaPosition::At(_))
+    }
+}
+
+impl fmt::Display for ReplicaPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ReplicaPosition::Resyncing => f.write_str("resyncing"),
+            ReplicaPosition::Empty => f.write_str("no data"),
+            ReplicaPosition::Unknown => f.write_str("unknown"),
+            ReplicaPosition::At(position) => position.fmt(f),
+        }
+    }
+}
+
+/// Timestamped samples of a primary's position, used to convert a replica's position into a time
+/// lag. The caller chooses the clock and its unit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct PositionHistory {
+    /// Ascending in both time and position.
+    samples: VecDeque<(u64, LogPosition)>,
+}
+
+impl PositionHistory {
+    /// Records that the primary's log ended at `position` at time `now`.
+    pub fn push(&mut self, now: u64, position: LogPosition) {
+        // While the log is idle, keep only the first and the last sample at its position.
+        if self.samples.iter().nth_back(1).is_some_and(|(_, earlier)| *earlier == position) {
+            self.samples.pop_back();
+        }
+        self.samples.push_back((now, position));
+        if self.samples.len() > SAMPLES_MAX {
+            // Remove the sample that leaves the smallest gap relative to its age. This keeps the
+            // relative error similar for short and for long lags.
+            let time = |index: usize| u128::from(self.samples[index].0);
+            let relative_gap = |index: &usize| {
+                let gap = time(index + 1).saturating_sub(time(index - 1));
+                (gap << 16) / (u128::from(now).saturating_sub(time(*index)) + 1)
+            };
+            if let Some(index) = (1..SAMPLES_MAX).min_by_key(relative_gap) {
+                self.samples.remove(index);
+            }
+        }
+    }
+
+    /// Discards the samples before `time`, except for the latest of them.
+    pub fn forget_before(&mut self, time: u64) {
+        while self.samples.get(1).is_some_and(|(at, _)| *at < time) {
+            self.samples.pop_front();
+        }
+    }
+
+    /// Discards the samples up to `position`, except for the latest of them.
+    pub fn forget_up_to(&mut self, position: LogPosition) {
+        while self.samples.get(1).is_some_and(|(_, next)| *next <= position) {
+            self.samples.pop_front();
+        }
+    }
+
+    /// Returns the latest sample.
+    pub fn last(&self) -> Option<(u64, LogPosition)> {
+        self.samples.back().copied()
+    }
+
+    /// Returns the time of the first sample that a replica at `position` has not reached. The
+    /// replica has been behind at least since then.
+    pub fn behind_since(&self, position: Option<LogPosition>) -> Option<u64> {
+        self.samples.iter().find(|(_, sample)| Some(*sample) > position).map(|(at, _)| *at)
+    }
+
+    /// Returns the time of the last sample that a replica at `position` has reached. The replica
+    /// has every write from before then.
+    pub fn caught_up_at(&self, position: Option<LogPosition>) -> Option<u64> {
+        self.samples.iter().rfind(|(_, sample)| Some(*sample) <= position).map(|(at, _)| *at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(offset: u64) -> LogPosition {
+        LogPosition { epoch: 1, offset }
+    }
+
+    #[test]
+    fn idle_primary_causes_no_lag() {
+        let mut history = PositionHistory::default();
+        (0..1_000).for_each(|now| history.push(now, at(7)));
+        history.push(1_000, at(8));
+        assert_eq!(history.caught_up_at(Some(at(7))), Some(999));
+        assert_eq!(history.behind_since(Some(at(7))), Some(1_000));
+        assert_eq!(history.behind_since(None), Some(0));
+    }
+
+    #[test]
+    fn thinned_history_brackets_the_true_lag() {
+        let mut history = PositionHistory::default();
+        (0..=10_000).for_each(|now| history.push(now, at(now)));
+        assert_eq!(history.samples.len(), SAMPLES_MAX);
+        for lag in [10, 100, 1_000, 5_000] {
+            let position = Some(at(10_000 - lag));
+            let at_most = history.caught_up_at(position).map_or(u64::MAX, |at| 10_000 - at);
+            let at_least = history.behind_since(position).map_or(0, |at| 10_000 - at);
+            assert!((lag..=2 * lag).contains(&at_most), "{lag}: {at_most}");
+            assert!((lag / 2..=lag).contains(&at_least), "{lag}: {at_least}");
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! [`PrimaryMachine`]: the duties of a promoted primary, for one epoch.
+
+use super::acks::AckRule;
+use super::calls::{CallCompletion, CallLane};
+use super::cleanup::ShardCleanup;
+use super::command::CallId;
+use super::context::PollContext;
+use super::in_sync::InSyncSet;
+use super::sampler::PositionSample;
+use super::switchover::SwitchoverMachine;
+use crate::base::Token;
+use crate::ledger::routes::{GroupRow, LogPosition};
+
+#[derive(Debug)]
+pub(super) struct PrimaryMachine {
+    pub(super) epoch: Token,
+    /// True once the gate has opened.
+    pub(super) is_open: bool,
+    in_sync: InSyncSet,
+    pub(super) switchover: SwitchoverMachine,
+    pub(super) cleanup: ShardCleanup,
+    /// A position that the other state machines have not seen yet.
+    pub(super) sample: Option<PositionSample>,
+}
+
+impl PrimaryMachine {
+    pub(super) fn new(group: &GroupRow, now_us: u64) -> PrimaryMachine {
+        let epoch = group.epoch;
+        PrimaryMachine {
+            epoch,
+            is_open: false,
+            in_sync: InSyncSet::new(epoch, now_us),
+            switchover: SwitchoverMachine::new(epoch),
+            cleanup: ShardCleanup::new(group),
+            sample: None,
+        }
+    }
+
+    pub(super) fn ack_rule(&self, group: &GroupRow, floor: Option<LogPosition>) -> AckRule {
+        AckRule {
+            epoch: self.epoch,
+            mode: group.mode,
+            replicas: self.in_sync.ack_set(group),
+            floor,
+        }
+    }
+
+    /// Returns whether a decision is waiting for the primary's position.
+    pub(super) fn needs_sample(&mut self) -> bool {
+        self.in_sync.needs_sample() || self.switchover.needs_sample()
+    }
+
+    pub(super) fn on_result(&mut self, call: CallId, completion: CallCompletion, now_us: u64) {
+        if self.in_sync.pacer.awaits(call) {
+            self.in_sync.pacer.complete(call, completion, now_us);
+        } else if self.switchover.pacer.awaits(call) {
+            self.switchover.on_result(call, completion, now_us);
+        } else {
+            self.cleanup.on_result(call, completion, now_us);
+        }
+    }
+
+    /// Issues the next calls. The state machines run independently: for example, a drain may be
+    /// waiting for writes that only the exclusion of a replica can complete.
+    pub(super) fn step(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
+        if let Some(sample) = self.sample.take() {
+            self.in_sync.on_sample(group, &sample, context);
+            self.switchover.on_sample(&sample);
+        }
+        self.in_sync.step(group, context);
+        self.switchover.step(group, context);
+        if context.table.can_own_shards(group) {
+            self.cleanup.step(group, context);
+            context.lane = CallLane::Group(group.name.clone());
+        }
+    }
+}
