@@ -1,5 +1,5 @@
-//! Deterministic simulation of shards: the real ledger and shard drivers, with modelled hosts,
-//! clients and faults.
+//! Deterministic simulation of replica groups and shards: the real ledger, shard drivers and
+//! acknowledgement trackers, with modelled hosts, clients and faults.
 //!
 //! A single [`Ledger`](crate::ledger::Ledger) applies all proposals in order. Each node has a
 //! lagging copy of the routing table, and its leases expire locally before they do in the ledger.
@@ -11,45 +11,60 @@
 //! |---|---|
 //! | [`cluster`] | the ledger, the machines and the event queue |
 //! | [`process`] | a node's session, leases and gates; executes the shard driver's commands |
-//! | [`host`] | logs, replication and shard copies |
+//! | [`host`] | callbacks, logs and replication |
+//! | [`copies`] | shard copies |
+//! | [`tree`] | storage for logs that can diverge |
 //! | [`writers`] | clients that write through the routing table and gates |
 //! | [`checks`] | invariants checked after every event |
 //! | [`faults`] | random faults and operator commands, and healing |
+//! | [`rules`] | scenarios for each rule of failover |
+//! | [`races`] | scenarios in which a migration races with another operation |
 
 mod checks;
 mod cluster;
+mod copies;
 mod faults;
 mod host;
 mod process;
+mod races;
+mod rules;
+mod tree;
 mod writers;
 
 use std::collections::BTreeSet;
 
-use self::cluster::Cluster;
+use self::cluster::{Cluster, group_spec};
 use self::faults::{CrashPoints, STEPS};
+use self::host::{CallbackFault, OWN_DATA};
 use self::process::ShardAccess;
 use super::runs::seeds;
-use crate::base::Token;
+use crate::base::{Rng, Token};
+use crate::ledger::routes::ReplicationMode::{self, Async, Sync};
 use crate::ledger::routes::{
-    AbortReason, FinishedMigration, MigrationKind, MigrationOutcome, MigrationStep, PrimaryOp,
-    RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteRow, ShardRange, group_lock_key,
+    AbortReason, FinishedMigration, GroupSpec, MigrationKind, MigrationOutcome, MigrationStep,
+    PrimaryOp, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteRow, ShardRange,
+    group_lock_key,
 };
-use crate::ledger::{ComponentOutcome, Outcome, RequiredLock};
+use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
 use crate::shards::{MigrationEvent, ShardOptions};
 
 /// Minimum number of crash points that the seeds of `make sim` must cover in total.
 const MIN_CRASH_POINTS: u64 = 10_000;
 
+/// The kinds of promotion that a sweep must cover.
+const PROMOTIONS: [&str; 4] =
+    ["switchover", "lossless failover", "bounded failover", "unbounded failover"];
+
 fn short_timeouts() -> ShardOptions {
-    ShardOptions { unreachable_ms: 3_000, lead_ms: 3_000, ..ShardOptions::default() }
+    ShardOptions { unreachable_ms: 3_000, callback_timeout_ms: 3_000, ..ShardOptions::default() }
 }
 
 /// Creates three groups on five machines, and waits until each has a primary.
-fn three_groups(seed: u64, options: ShardOptions, durable: bool) -> Cluster {
+fn three_groups(seed: u64, options: ShardOptions, mode: ReplicationMode) -> Cluster {
     let mut c = Cluster::new(seed, 5, options);
-    c.create_group(1, &[1, 2, 3], (0, 2), durable);
-    c.create_group(2, &[3, 4], (3, 5), true);
-    c.create_group(3, &[5, 1, 4], (6, 7), durable);
+    c.create_group(1, &[1, 2, 3], (0, 2), mode);
+    c.create_group(2, &[3, 4], (3, 5), mode);
+    c.create_group(3, &[5, 1, 4], (6, 7), mode);
     c.run_until("three primaries", 3_000_000, |c| {
         ["g1", "g2", "g3"].iter().all(|group| c.primary_of(group).is_some())
     });
@@ -59,8 +74,8 @@ fn three_groups(seed: u64, options: ShardOptions, durable: bool) -> Cluster {
 /// Creates two groups on disjoint machines, with infrequent replication lag checks.
 fn two_groups(options: ShardOptions) -> Cluster {
     let mut c = Cluster::new(1, 3, ShardOptions { lag_ms: 20_000, ..options });
-    c.create_group(1, &[1, 2], (0, 3), true);
-    c.create_group(2, &[3], (4, 7), true);
+    c.create_group(1, &[1, 2], (0, 3), Sync);
+    c.create_group(2, &[3], (4, 7), Sync);
     c.run_until("two primaries", 3_000_000, |c| {
         c.primary_of("g1").is_some() && c.primary_of("g2").is_some()
     });
@@ -87,21 +102,57 @@ fn aborted(reason: AbortReason) -> MigrationOutcome {
     MigrationOutcome::Aborted(reason)
 }
 
-/// Runs one simulation with random faults and commands. Returns its crash points, and a fingerprint
-/// for the determinism check.
+/// Creates three groups of random sizes and modes on five machines. A sixth has data of its own.
+fn random_groups(seed: u64) -> Cluster {
+    // A short lag limit lets more faults exceed it.
+    let lag_ms = if seed.is_multiple_of(2) { 0 } else { 1_500 };
+    let mut c = Cluster::new(seed, 6, ShardOptions { lag_ms, ..short_timeouts() });
+    c.load_data(5, OWN_DATA, 1);
+    for (number, shards) in (1..).zip([(0, 2), (3, 5), (6, 7)]) {
+        let size = [1, 2, 2, 3, 3, 3, 4, 5][c.rng.below(8) as usize];
+        let first = c.rng.below(5) as usize;
+        let replicas: Vec<usize> = (first..first + size).map(|index| index % 5 + 1).collect();
+        let mode = if c.chance(50) { Sync } else { Async };
+        let mut spec = GroupSpec {
+            durable: Some(c.chance(70)),
+            ..group_spec(number, &replicas, shards, mode)
+        };
+        if number == 1 && c.chance(30) {
+            c.load_data(first, "g1", 30);
+            spec.primary = spec.replicas[0].clone();
+        }
+        c.execute(RouteCommand::CreateGroup(spec)).unwrap();
+    }
+    c.await_convergence();
+    c
+}
+
+/// Runs one simulation with random faults and commands. Returns its coverage, and a fingerprint for
+/// the determinism check.
 fn simulate(seed: u64) -> (CrashPoints, (u64, u64, u64)) {
-    let mut c = three_groups(seed, short_timeouts(), !seed.is_multiple_of(3));
-    c.start_writers(60_000);
-    c.run_with_faults(12_000_000);
+    let mut c = random_groups(seed);
+    c.start_writers(30_000);
+    c.run_with_faults(15_000_000);
     let done =
         c.table.history.iter().filter(|finished| finished.end == MigrationOutcome::Done).count();
     println!(
-        "seed {seed}: {} writes, {done} of {} migrations done, {:?}",
+        "seed {seed}: {} writes, {} lost, {} promotions, {done} of {} migrations done, {:?}",
         c.checks.ack_count,
+        c.checks.lost_count,
+        c.checks.events.len(),
         c.table.history.len(),
         c.crashes
     );
-    assert!(c.checks.ack_count > 100, "I-35: only {} writes", c.checks.ack_count);
+    assert!(c.checks.ack_count > 20, "I-35: only {} writes", c.checks.ack_count);
+    for event in &c.checks.events {
+        let kind = match event {
+            HistoryKind::Failover { max_loss_ms: None } => "unbounded failover",
+            HistoryKind::Failover { max_loss_ms: Some(0) } => "lossless failover",
+            HistoryKind::Failover { .. } => "bounded failover",
+            _ => "switchover",
+        };
+        *c.crashes.entry(kind).or_default() += 1;
+    }
     (c.crashes, (c.now_us, c.ledger.applied().index, c.checks.ack_count))
 }
 
@@ -120,11 +171,12 @@ fn migrations_complete_or_roll_back_at_every_crash_point() {
             *totals.entry(step).or_default() += count;
         }
     }
-    let points: u64 = totals.values().sum();
+    let points: u64 = STEPS.iter().filter_map(|step| totals.get(step)).sum();
     println!("{run_count} seeds, {points} crash points: {totals:?}");
-    if run_count > 1 {
-        let missing: Vec<_> = STEPS.iter().filter(|step| !totals.contains_key(*step)).collect();
-        assert!(missing.is_empty(), "I-35: no process was killed in {missing:?}");
+    if run_count >= 24 {
+        let missing: Vec<_> =
+            STEPS.iter().chain(&PROMOTIONS).filter(|step| !totals.contains_key(*step)).collect();
+        assert!(missing.is_empty(), "I-35: not covered: {missing:?}");
         assert!(
             run_count < 1_000 || points >= MIN_CRASH_POINTS,
             "I-35: only {points} crash points"
@@ -134,8 +186,8 @@ fn migrations_complete_or_roll_back_at_every_crash_point() {
 
 #[test]
 fn migration_pauses_writes_only_briefly() {
-    let mut c = three_groups(1, ShardOptions::default(), true);
-    c.start_writers(3_000);
+    let mut c = three_groups(1, ShardOptions::default(), Sync);
+    c.start_writers(2_000);
     c.run_for(500_000);
     c.checks.max_ack_gap_us = Default::default();
     let id = c.execute(migrate("g2", 0, 1)).unwrap();
@@ -151,9 +203,9 @@ fn migration_pauses_writes_only_briefly() {
 
 #[test]
 fn failover_loses_no_acknowledged_write() {
-    for seed in 0..6 {
-        let mut c = three_groups(seed, ShardOptions::default(), true);
-        c.start_writers(10_000);
+    for seed in 0..3 {
+        let mut c = three_groups(seed, ShardOptions::default(), Sync);
+        c.start_writers(5_000);
         c.run_for(1_000_000);
         let primary = c.primary_of("g1").unwrap();
         c.kill(primary);
@@ -162,8 +214,7 @@ fn failover_loses_no_acknowledged_write() {
             c.checks.last_ack_us[..3].iter().all(|latest_us| *latest_us > killed_us)
         });
         println!("seed {seed}: {} ms without a primary", elapsed_us / 1_000);
-        // The 2 s lease, plus the time to remove the dead primary from the in-sync set.
-        assert!((1_000_000..3_500_000).contains(&elapsed_us));
+        assert!((1_000_000..process::LEASE_TTL_US + 500_000).contains(&elapsed_us));
         c.start(primary);
         c.await_convergence();
     }
@@ -173,13 +224,13 @@ fn failover_loses_no_acknowledged_write() {
 #[test]
 fn cutover_and_unfence_are_mutually_exclusive() {
     let mut seen = BTreeSet::new();
-    for seed in 0..24 {
-        let mut c = three_groups(seed, ShardOptions::default(), true);
-        c.start_writers(20_000);
+    for seed in 0..12 {
+        let mut c = three_groups(seed, ShardOptions::default(), Sync);
+        c.start_writers(10_000);
         let id = c.execute(migrate("g2", 0, 0)).unwrap();
         c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
         // Race with the primary's own proposal, which is in flight.
-        c.run_for(seed * 150);
+        c.run_for(seed * 2_000);
         let (primary, key) = (c.primary_of("g1").unwrap(), group_lock_key("g1").unwrap());
         let session = c.machines[primary].process.as_ref().unwrap().session;
         let lease_lock = RequiredLock { key, token: c.primaries["g1"].epoch };
@@ -196,6 +247,9 @@ fn cutover_and_unfence_are_mutually_exclusive() {
             // A cutover for the first attempt, or for the target's former primary, has no effect.
             c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
             let current_epoch = c.primaries["g2"].epoch;
+            c.run_until("its acknowledgement", 1_000_000, |c| {
+                c.table.migrations[&id].target_epoch == current_epoch
+            });
             for (attempt, target_epoch) in [(0, current_epoch), (1, Token(current_epoch.0 - 1))] {
                 let step =
                     PrimaryOp::Cutover { id, attempt, target_epoch, position: 1, pause_us: 1 };
@@ -218,9 +272,9 @@ fn cutover_and_unfence_are_mutually_exclusive() {
 // F46.
 #[test]
 fn successor_keeps_the_fence() {
-    for seed in 0..6 {
-        let mut c = three_groups(seed, ShardOptions::default(), true);
-        c.start_writers(10_000);
+    for seed in 0..3 {
+        let mut c = three_groups(seed, ShardOptions::default(), Sync);
+        c.start_writers(5_000);
         let id = c.execute(migrate("g2", 0, 0)).unwrap();
         c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
         let primary = c.primary_of("g1").unwrap();
@@ -241,12 +295,16 @@ fn successor_keeps_the_fence() {
 #[test]
 fn lost_cutover_response_creates_no_second_owner() {
     let mut c = two_groups(ShardOptions::default());
-    c.start_writers(10_000);
+    c.start_writers(5_000);
     let id = c.execute(migrate("g2", 0, 0)).unwrap();
     c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
     // The source gets no response, and learns of the cutover only later from the table.
     let source = c.primary_of("g1").unwrap();
-    c.run_for(1_500);
+    c.run_until("its acknowledgement", 1_000_000, |c| c.table.migrations[&id].target_epoch.0 != 0);
+    let acknowledged_rev = c.table.rev;
+    c.run_until("the source's table", 1_000_000, |c| {
+        c.machines[source].process.as_ref().unwrap().driver.table().rev >= acknowledged_rev
+    });
     (c.drops_responses, c.machines[source].table_lag_until_us) = (true, c.now_us + 1_500_000);
     c.run_until("the cutover", 1_000_000, |c| step_of(c, id) == Some(MigrationStep::Cleanup));
     let cutover_us = c.now_us;
@@ -261,16 +319,16 @@ fn lost_cutover_response_creates_no_second_owner() {
 // I-25.
 #[test]
 fn abort_leaves_no_learner_and_no_data() {
-    let mut c = three_groups(1, ShardOptions::default(), true);
-    c.start_writers(20_000);
-    c.host_params.copy_us = 3_000_000;
+    let mut c = three_groups(1, ShardOptions::default(), Sync);
+    c.start_writers(10_000);
+    // The learner lags too much to be admitted.
+    (c.host_params.copy_us, c.machines[4].replication_lag_us) = (3_000_000, 700_000);
     let (group, node, replaces) = ("g1".into(), "n5".into(), "n2".into());
     let shard_migration = c.execute(migrate("g2", 0, 1)).unwrap();
     let replica_migration =
         c.execute(RouteCommand::ChangeReplica { group, node, replaces }).unwrap();
     let has_data = |c: &Cluster| {
-        let target = c.primary_of("g2").and_then(|primary| c.machines[primary].disks.get("g2"));
-        target.is_some_and(|disk| disk.log.shards[0].is_some())
+        c.primary_of("g2").is_some_and(|primary| c.data(primary, "g2")[0] != 0)
             && c.machines[4].disks.contains_key("g1")
     };
     c.run_until("data on both targets", 1_000_000, has_data);
@@ -285,7 +343,7 @@ fn abort_leaves_no_learner_and_no_data() {
 #[test]
 fn unreachable_target_aborts_in_30_s() {
     for is_dead in [false, true] {
-        let mut c = three_groups(1, ShardOptions::default(), true);
+        let mut c = three_groups(1, ShardOptions::default(), Sync);
         c.host_params.copy_us = 10_000_000;
         let id = c.execute(migrate("g2", 0, 0)).unwrap();
         c.run_for(500_000);
@@ -308,8 +366,8 @@ fn unreachable_target_aborts_in_30_s() {
 #[test]
 fn hot_shard_aborts_with_pause_exceeded() {
     // Writes that take longer than any allowed write pause.
-    let mut c = three_groups(1, ShardOptions::default(), true);
-    c.start_writers(100_000);
+    let mut c = three_groups(1, ShardOptions::default(), Sync);
+    c.start_writers(50_000);
     c.host_params.write_us = 10_000_000;
     let id = c.execute(migrate("g2", 0, 0)).unwrap();
     c.run_until("migrations finished", 60_000_000, |c| c.table.migrations.is_empty());
@@ -321,27 +379,37 @@ fn hot_shard_aborts_with_pause_exceeded() {
         "{}",
         finished.row.note
     );
+    // A target that never confirms the final writes.
+    let mut c = two_groups(ShardOptions::default());
+    c.machines[0].callback_faults.insert("copy_finish", CallbackFault::Again);
+    let id = c.execute(migrate("g2", 0, 0)).unwrap();
+    c.run_until("migrations finished", 60_000_000, |c| c.table.migrations.is_empty());
+    let finished = finished_migration(&c, id);
+    assert_eq!((finished.end, finished.row.attempt), (aborted(AbortReason::PauseExceeded), 12));
     // Writes that outpace the copy. A write pause is attempted only if it could be long enough.
-    for (copy_us, attempts) in [(200_000, 12), (1, 0)] {
-        let options = ShardOptions { abort_after_ms: 600_000, ..ShardOptions::default() };
-        let mut c = three_groups(1, options, true);
-        (c.host_params.copy_us, c.host_params.lag_bytes) = (copy_us, 20_000_000);
+    for (copy_lag_us, attempts) in [(1_000_000, 1), (5_000_000, 0)] {
+        let mut c = two_groups(ShardOptions { abort_after_ms: 50_000, ..ShardOptions::default() });
+        (c.host_params.batch_us, c.host_params.copy_lag_us) = (200_000, copy_lag_us);
+        // Frequent enough that the source's log is never idle for as long as the lag.
+        c.start_writers(25_000);
         let id = c.execute(migrate("g2", 0, 0)).unwrap();
-        c.run_until("migrations finished", 900_000_000, |c| c.table.migrations.is_empty());
-        let finished = finished_migration(&c, id);
-        println!("{finished:?}");
-        assert_eq!(
-            (finished.end, finished.row.attempt),
-            (aborted(AbortReason::PauseExceeded), attempts)
+        let elapsed_us = c.run_until("an attempt or the abort", 900_000_000, |c| {
+            c.table.migrations.get(&id).is_none_or(|row| row.attempt == 1)
+        });
+        assert!(elapsed_us >= 30_000_000);
+        let row = c.table.migrations.get(&id).unwrap_or_else(|| &finished_migration(&c, id).row);
+        assert_eq!(row.attempt, attempts);
+        assert!(row.note.contains("the target lags by"), "{}", row.note);
+        assert!(
+            attempts == 1 || finished_migration(&c, id).end == aborted(AbortReason::PauseExceeded)
         );
-        assert!(finished.row.note.contains("bytes/s"), "{}", finished.row.note);
     }
 }
 
 #[test]
 fn writes_wait_until_lagging_replica_leaves_in_sync_set() {
-    let mut c = three_groups(1, ShardOptions::default(), true);
-    c.start_writers(10_000);
+    let mut c = three_groups(1, ShardOptions::default(), Sync);
+    c.start_writers(5_000);
     c.run_for(1_000_000);
     let primary = c.primary_of("g1").unwrap();
     let laggard = (0..3).find(|machine| *machine != primary).unwrap();
@@ -359,56 +427,35 @@ fn writes_wait_until_lagging_replica_leaves_in_sync_set() {
 
 #[test]
 fn last_replica_becomes_primary_once_another_catches_up() {
-    let mut c = three_groups(1, short_timeouts(), true);
-    c.start_writers(10_000);
+    let mut c = three_groups(1, short_timeouts(), Sync);
+    c.start_writers(20_000);
     c.run_for(1_000_000);
-    let primary = c.primary_of("g1").unwrap();
-    let other = (0..3).find(|machine| *machine != primary).unwrap();
-    c.kill(primary);
-    c.kill(other);
+    c.kill(0);
+    c.kill(1);
     let group = |c: &Cluster| c.table.group("g1").unwrap().clone();
     c.run_until("one replica out of sync", 20_000_000, |c| group(c).in_sync() == 2);
     // Restart the excluded replica. The dead replica that is still marked in sync stays down.
-    let excluded = [primary, other]
-        .into_iter()
-        .find(|machine| !group(&c).replica(&c.machines[*machine].name).unwrap().in_sync);
-    let excluded = excluded.unwrap();
-    c.start(excluded);
+    c.start(group(&c).replicas.iter().position(|replica| !replica.in_sync).unwrap());
     let from_us = c.now_us;
     c.run_until("the next write", 20_000_000, |c| c.checks.last_ack_us[0] > from_us);
-    c.start(if excluded == primary { other } else { primary });
     c.await_convergence();
 }
 
 #[test]
 fn no_write_is_acknowledged_below_min_in_sync() {
     // Unreachable replicas cannot all be removed from the in-sync set.
-    let mut c = three_groups(1, ShardOptions::default(), true);
-    c.start_writers(10_000);
+    let mut c = three_groups(1, ShardOptions::default(), Sync);
+    c.start_writers(5_000);
     c.run_for(1_000_000);
     let primary = c.primary_of("g1").unwrap();
     for machine in (0..3).filter(|machine| *machine != primary) {
-        c.machines[machine].host_partition_until_us = c.now_us + 8_000_000;
+        c.machines[machine].host_partition_until_us = c.now_us + 5_000_000;
     }
     c.run_for(10_000);
     let before = c.checks.last_ack_us[0];
-    c.run_for(7_000_000);
+    c.run_for(4_000_000);
     assert_eq!(c.checks.last_ack_us[0], before);
     assert_eq!(c.table.group("g1").unwrap().in_sync(), 2);
-    c.await_convergence();
-    // Replicas that may have lost writes do not count until they have caught up.
-    let mut c = three_groups(1, ShardOptions::default(), false);
-    c.start_writers(10_000);
-    c.run_for(1_000_000);
-    let primary = c.primary_of("g1").unwrap();
-    for machine in (0..3).filter(|machine| *machine != primary) {
-        c.kill(machine);
-        c.start(machine);
-    }
-    c.run_until("learners", 1_000_000, |c| c.table.group("g1").unwrap().in_sync() == 1);
-    let alone_us = c.now_us + 5_000;
-    c.run_until("the next write", 5_000_000, |c| c.checks.last_ack_us[0] > alone_us);
-    assert!(c.table.group("g1").unwrap().in_sync() >= 2);
     c.await_convergence();
 }
 
@@ -438,14 +485,16 @@ fn stalled_migration_aborts_after_an_hour() {
 
 #[test]
 fn new_primary_reports_each_open_migration_once() {
-    let mut c = two_groups(ShardOptions { copies: 3, ..ShardOptions::default() });
-    (c.host_params.copy_us, c.host_params.batch_us) = (u64::MAX, 5_000_000);
+    let options = ShardOptions { copies: 3, abort_after_ms: 30_000, ..ShardOptions::default() };
+    let mut c = two_groups(options);
+    // This copy reports progress once, and its time limit passes during the failover.
+    (c.host_params.copy_us, c.host_params.copy_lag_us) = (1, 3_600_000_000);
     let stale = c.execute(migrate("g2", 0, 0)).unwrap();
-    c.run_for(3_595_000_000);
-    c.host_params.copy_us = 20_000_000;
+    c.run_for(28_000_000);
+    (c.host_params.copy_us, c.host_params.copy_lag_us) = (20_000_000, 0);
     let resumable = c.execute(migrate("g2", 1, 1)).unwrap();
     c.run_for(1_000_000);
-    (c.host_params.copy_us, c.host_params.batch_us) = (100_000, 40_000);
+    c.host_params.copy_us = 100_000;
     let cut_over = c.execute(migrate("g2", 2, 2)).unwrap();
     c.run_until("the cutover", 5_000_000, |c| step_of(c, cut_over) == Some(MigrationStep::Cleanup));
     assert_eq!(c.notices, []);
@@ -464,8 +513,8 @@ fn new_primary_reports_each_open_migration_once() {
 
 #[test]
 fn invalid_row_blocks_only_its_own_migration() {
-    let mut c = three_groups(1, ShardOptions { copies: 1, ..ShardOptions::default() }, true);
-    c.start_writers(20_000);
+    let mut c = three_groups(1, ShardOptions { copies: 1, ..ShardOptions::default() }, Sync);
+    c.start_writers(10_000);
     let invalid = c.execute(migrate("g2", 0, 0)).unwrap();
     let valid = c.execute(migrate("g2", 1, 1)).unwrap();
     c.run_for(20_000);

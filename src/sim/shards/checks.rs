@@ -1,51 +1,129 @@
-//! Shard invariants, checked after every event: each shard has at most one server accepting writes,
-//! no acknowledged write is lost, in-sync replicas have every acknowledged write, and the routing
-//! table is consistent.
+//! Invariants of groups and shards.
+//!
+//! After every event: each shard has at most one server that accepts writes, that server has every
+//! acknowledged write, and so do the proven in-sync replicas of a `sync` group. At every promotion:
+//! the new primary lacks only the writes that the group's mode and the ledger's event allow.
+//!
+//! The guarantees assume that a member that confirmed a write keeps it. The loss of a write is
+//! therefore excused if a copy of it was destroyed and no member has one left. In `sync` mode, only
+//! in-sync members count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster::{Cluster, Primaries, SHARDS};
-use super::process::{Machine, ShardAccess};
-use super::writers::{WRITERS, Write};
-use crate::base::SessionId;
+use super::host::{OWN_DATA, ShardData};
+use super::tree::{EntryId, Tree};
+use crate::base::{SessionId, Token};
+use crate::ledger::HistoryKind;
 use crate::ledger::routes::{
-    GroupReplica, GroupRow, MigrationKind, MigrationOutcome, MigrationStep, RouteTable, ShardRange,
+    ElectionBasis, GroupPhase, GroupReplica, GroupRow, MigrationKind, MigrationOutcome,
+    MigrationStep, ReplicationMode, RouteTable, ShardRange,
 };
 
-type Writes = [[u32; WRITERS]; SHARDS as usize];
+/// A client's write to one shard.
+#[derive(Clone, Copy, Debug, Default)]
+struct ShardWrite {
+    shard: usize,
+    epoch: Token,
+    acknowledged_us: Option<u64>,
+    /// True if no failover may lose it: it was acknowledged in `sync` mode, confirmed on a
+    /// majority, or migrated.
+    is_guaranteed: bool,
+    /// True if a copy of it was destroyed.
+    is_damaged: bool,
+}
 
-/// The checker's record of acknowledged writes and past table states.
+impl ShardWrite {
+    fn is_required(&self) -> bool {
+        self.acknowledged_us.is_some() || self.is_guaranteed
+    }
+}
+
+/// The checker's record of writes and past table states.
 #[derive(Debug, Default)]
 pub struct Checks {
-    /// Highest sequence number sent, per shard and writer.
-    pub written: Writes,
-    /// Highest sequence number acknowledged, per shard and writer.
-    pub acknowledged: Writes,
+    /// The writes to each shard, in the order in which they were applied.
+    writes: Tree<ShardWrite>,
+    /// Each shard's last write that its primary must have.
+    required: ShardData,
     /// Time of each shard's latest acknowledgement.
     pub last_ack_us: [u64; SHARDS as usize],
     /// Each shard's longest gap between acknowledgements.
     pub max_ack_gap_us: [u64; SHARDS as usize],
     /// Number of acknowledgements.
     pub ack_count: u64,
+    /// Number of acknowledged writes that were lost within the guarantees.
+    pub lost_count: u64,
     /// Fences that the source's primary has applied, by migration ID and attempt.
     pub applied_fences: BTreeSet<(u64, u32)>,
+    /// The data with which each epoch started. The winner may have lost it again by the time the
+    /// ledger records its promotion.
+    pub initial_data: BTreeMap<Token, ShardData>,
+    /// The epochs whose promotion the ledger has recorded.
+    pub promotions: BTreeSet<Token>,
+    /// The ledger's event for each promotion but a group's first.
+    pub events: Vec<HistoryKind>,
     /// Initial replicas of each group.
     initial_replicas: BTreeMap<u32, BTreeSet<String>>,
-    /// Dissolved groups, with the time of dissolution in microseconds.
-    pub dropped_groups: BTreeMap<String, u64>,
-    /// Groups for which an operator has accepted data loss.
-    pub data_loss_accepted: BTreeSet<String>,
+    /// Groups in which a fault has destroyed or hidden data.
+    pub damaged_groups: BTreeSet<String>,
+    /// Groups that have had an unsafe option or an accepted loss.
+    unsafe_groups: BTreeSet<u32>,
+    /// Each group's last epoch that started without a bound on the loss.
+    unbounded_epochs: BTreeMap<String, Token>,
+    /// Nodes that may keep the data of former groups: a clone has executed their deletions, or an
+    /// operator has removed their row while they were down.
+    forgotten_nodes: BTreeSet<String>,
 }
 
 impl Checks {
-    pub fn record_ack(&mut self, write: Write, now_us: u64) {
-        let shard = write.shard as usize;
-        let latest = &mut self.acknowledged[shard][write.writer];
-        *latest = write.seq.max(*latest);
+    /// Records a write that follows `previous`, and returns its ID.
+    pub fn record_write(&mut self, shard: u32, previous: EntryId, epoch: Token) -> EntryId {
+        let write = ShardWrite { shard: shard as usize, epoch, ..ShardWrite::default() };
+        self.writes.append(previous, write)
+    }
+
+    fn require(&mut self, id: EntryId) {
+        let required = &mut self.required[self.writes[id].shard];
+        if !self.writes.contains(*required, id) {
+            let (write, other) = (self.writes[id], self.writes[*required]);
+            assert!(self.writes.contains(id, *required), "{write:?} conflicts with {other:?}");
+            *required = id;
+        }
+    }
+
+    pub fn record_ack(&mut self, id: EntryId, mode: ReplicationMode, now_us: u64) {
+        let write = &mut self.writes[id];
+        write.acknowledged_us = Some(now_us);
+        write.is_guaranteed |= mode == ReplicationMode::Sync;
+        let shard = write.shard;
+        self.require(id);
         let gap_us = now_us - self.last_ack_us[shard].max(1).min(now_us);
         self.max_ack_gap_us[shard] = self.max_ack_gap_us[shard].max(gap_us);
         self.last_ack_us[shard] = now_us;
         self.ack_count += 1;
+    }
+
+    /// Records that a host has confirmed a write on a majority, possibly after it was deposed.
+    pub fn record_majority(&mut self, id: EntryId, group: &str, epoch: Token) {
+        let is_abandoned = self.unbounded_epochs.get(group).is_some_and(|later| *later > epoch);
+        if !is_abandoned && !self.writes[id].is_damaged {
+            self.writes[id].is_guaranteed = true;
+            self.require(id);
+        }
+    }
+
+    /// Records that a replica's data has been replaced.
+    pub fn record_destruction(&mut self, before: ShardData, after: ShardData) {
+        for (before, after) in before.into_iter().zip(after) {
+            for id in self.writes.difference(before, after) {
+                self.writes[id].is_damaged = true;
+            }
+        }
+    }
+
+    fn has_required(&self, data: ShardData, shard: u32) -> bool {
+        self.writes.contains(data[shard as usize], self.required[shard as usize])
     }
 
     /// Checks that a write is not admitted to a fenced shard.
@@ -56,31 +134,17 @@ impl Checks {
         assert!(!is_fenced, "admitted a write to fenced shard {shard}: {row:?}");
     }
 
-    /// Checks that a group's primary is an in-sync replica. `session` holds the group's lock, and
-    /// `is_new` is set if it has just acquired it. `before` is the group's previous state, needed
-    /// because re-registering a replica may first grant the lock to its old session.
-    pub fn check_primary(
-        &self,
-        group: &GroupRow,
-        before: Option<&GroupRow>,
-        session: SessionId,
-        is_new: bool,
-    ) {
-        let has_session = |replica: &&GroupReplica| replica.session == session;
-        let is_replaced = |old: &GroupReplica| {
-            old.in_sync && group.replica(&old.node).is_some_and(|now| now.session != session)
-        };
-        let old = before.and_then(|before| before.replicas.iter().find(has_session));
-        let in_sync = match group.replicas.iter().find(has_session) {
-            Some(replica) => replica.in_sync,
-            None => !is_new || old.is_some_and(is_replaced),
-        };
-        assert!(in_sync, "primary {session} is not an in-sync replica of {group:?}");
+    /// Checks that `session`, which has just acquired a group's lock, was elected. The operation
+    /// that granted the lock may also have voided the election.
+    pub fn check_holder(&self, group: &GroupRow, session: SessionId) {
+        let is_elected = matches!(&group.phase, GroupPhase::Elected(elect)
+            if [session, SessionId(0)].contains(&elect.session));
+        assert!(is_elected, "{session} holds the lock of {group:?}");
     }
 
     /// Checks that a cutover happens only while the target primary that received the copy still
     /// holds its lease.
-    pub fn check_cutovers(&self, before: &RouteTable, now: &RouteTable, primaries: &Primaries) {
+    pub fn check_cutovers(&mut self, before: &RouteTable, now: &RouteTable, primaries: &Primaries) {
         for row in now.migrations.values().filter(|row| row.step == MigrationStep::Cleanup) {
             let MigrationKind::Shards { to, .. } = row.kind else { continue };
             let primary = primaries.get(now.group_name(to)).map(|primary| primary.epoch);
@@ -90,6 +154,9 @@ impl Checks {
                 !is_new || primary == Some(row.target_epoch),
                 "cutover while the target's epoch is {primary:?}: {row:?}"
             );
+            for shard in row.ranges().iter().flat_map(|range| range.shards()).filter(|_| is_new) {
+                self.writes[self.required[shard as usize]].is_guaranteed = true;
+            }
         }
     }
 
@@ -98,11 +165,10 @@ impl Checks {
         for group in table.groups.values() {
             let names = group.replicas.iter().map(|replica| replica.node.clone());
             self.initial_replicas.entry(group.number).or_insert_with(|| names.collect());
-            let has_min_in_sync = group.in_sync() >= group.min_in_sync as usize;
-            assert!(
-                has_min_in_sync || !group.durable || self.data_loss_accepted.contains(&group.name),
-                "{group:?}"
-            );
+            let is_accepted = matches!(group.basis, ElectionBasis::AcceptedLoss(_));
+            if group.unclean_election || group.trust_restarted_disks || is_accepted {
+                self.unsafe_groups.insert(group.number);
+            }
             let all_registered =
                 group.replicas.iter().all(|replica| table.nodes.contains_key(&replica.node));
             assert!(all_registered, "a replica of {group:?} is not registered");
@@ -141,6 +207,10 @@ impl Checks {
 }
 
 impl Cluster {
+    fn shards_of(&self, group: u32) -> impl Iterator<Item = u32> {
+        (0..SHARDS).filter(move |shard| self.table.owner(*shard) == Some(group))
+    }
+
     /// Checks the invariants if the last event changed a table, a gate, a log or the set of
     /// acknowledged writes.
     pub fn check(&mut self) {
@@ -148,58 +218,131 @@ impl Cluster {
             return;
         }
         let mut owners = [None; SHARDS as usize];
-        for machine in &self.machines {
-            let Some(process) = &machine.process else { continue };
-            let table = process.driver.table();
-            for name in process.gates.keys().filter(|g| process.is_open(g, self.now_us)) {
-                let number = table.group(name).map(|group| group.number);
-                let owned_shards = (0..SHARDS).filter(|shard| table.owner(*shard) == number);
-                for shard in owned_shards
-                    .filter(|shard| process.shard_access(*shard) == ShardAccess::Open(name))
-                {
-                    let owner = &mut owners[shard as usize];
-                    assert!(
-                        owner.is_none(),
-                        "shard {shard} is served by {owner:?} and {}\n{}",
-                        machine.name,
-                        self.describe()
-                    );
-                    *owner = Some(&machine.name);
-                    self.assert_has_acknowledged_writes(shard, machine, name);
+        for process in self.machines.iter().filter_map(|machine| machine.process.as_ref()) {
+            let (table, machine) = (process.driver.table(), process.pid.machine);
+            for name in process.leases.keys().filter(|g| process.is_open(g, self.now_us)) {
+                let (number, data) =
+                    (table.group(name).map(|g| g.number), self.data(machine, name));
+                for shard in 0..SHARDS {
+                    if table.owner(shard) != number || process.is_fenced(shard) {
+                        continue;
+                    }
+                    let other = owners[shard as usize].replace(machine);
+                    assert!(other.is_none(), "shard {shard} has two owners\n{}", self.describe());
+                    self.assert_has_required(data, shard, &process.name);
                 }
             }
         }
-        for group in self.table.groups.values() {
-            for replica in group.replicas.iter().filter(|replica| replica.in_sync) {
-                let machine = self.machine(&replica.node);
-                let session = machine.process.as_ref().map_or(SessionId(0), |p| p.session);
-                if !group.durable && (session.0 == 0 || session != replica.session) {
-                    // The replica may have lost unsynced writes, and will rejoin as a learner.
-                    continue;
-                }
-                for shard in (0..SHARDS).filter(|s| self.table.owner(*s) == Some(group.number)) {
-                    self.assert_has_acknowledged_writes(shard, machine, &group.name);
+        for group in self.table.groups.values().filter(|g| g.mode == ReplicationMode::Sync) {
+            for replica in group.replicas.iter().filter(|r| r.in_sync && r.is_proven()) {
+                let data = self.data(self.machine_of(&replica.node), &group.name);
+                for shard in self.shards_of(group.number) {
+                    if !self.checks.writes[self.checks.required[shard as usize]].is_damaged {
+                        self.assert_has_required(data, shard, &replica.node);
+                    }
                 }
             }
         }
     }
 
-    /// Checks that a machine has every acknowledged write to a shard.
-    fn assert_has_acknowledged_writes(&self, shard: u32, machine: &Machine, group: &str) {
-        let data = machine.disks.get(group).and_then(|disk| disk.log.shards[shard as usize]);
-        let data = data.unwrap_or_default();
-        let acknowledged = self.checks.acknowledged[shard as usize];
-        let complete = data
-            .writes
-            .iter()
-            .zip(acknowledged)
-            .all(|(stored, acknowledged)| *stored >= acknowledged);
+    fn assert_has_required(&self, data: ShardData, shard: u32, node: &str) {
+        let write = &self.checks.writes[self.checks.required[shard as usize]];
         assert!(
-            complete,
-            "{} in {group} lacks writes to shard {shard}: {data:?}, need {acknowledged:?}\n{}",
-            machine.name,
+            self.checks.has_required(data, shard),
+            "{node} lacks {write:?}\n{}",
             self.describe()
         );
+    }
+
+    /// Checks that a replica that replaces its log with the one ending at `head` discards no
+    /// required write.
+    pub fn check_overwrite(&self, machine: usize, group: &str, head: EntryId) {
+        let (old, new) = (self.data(machine, group), self.records[head]);
+        let Some(row) = self.table.group(group) else { return };
+        for shard in self.shards_of(row.number) {
+            let is_lost = self.checks.has_required(old, shard)
+                && !self.checks.has_required(new.shards, shard);
+            assert!(!is_lost, "the good copy of shard {shard} is overwritten\n{}", self.describe());
+        }
+    }
+
+    /// Checks a change of the table against the hosts' data.
+    pub fn check_change(&mut self, before: &RouteTable) {
+        for (name, old) in &before.nodes {
+            if !old.drops.is_empty() && !self.table.nodes.contains_key(name) {
+                self.checks.forgotten_nodes.insert(name.clone());
+            }
+            if self.table.nodes.get(name).is_none_or(|node| node.spec.address == old.spec.address) {
+                continue;
+            }
+            // To the group, a clone that takes over a name is a replica with another disk.
+            self.checks.forgotten_nodes.insert(name.clone());
+            let (old, new) = (old.spec.address.parse().unwrap(), self.machine_of(name));
+            for group in before.groups_of(name) {
+                let (old, new) = (self.data(old, &group.name), self.data(new, &group.name));
+                self.checks.record_destruction(old, new);
+                self.checks.damaged_groups.insert(group.name.clone());
+            }
+        }
+        for old in before.groups.values() {
+            let Some(group) = self.table.groups.get(&old.number).cloned() else { continue };
+            let has_shrunk = group.in_sync() < old.in_sync().min(group.min_in_sync as usize);
+            assert!(!has_shrunk || old.basis != ElectionBasis::Positions, "too few in {group:?}");
+            if group.epoch != old.epoch {
+                self.checks.promotions.insert(group.epoch);
+                if old.epoch.0 != 0 {
+                    self.check_promotion(old, &group);
+                }
+            }
+        }
+    }
+
+    /// Checks what a new primary lacks, and then stops requiring it.
+    fn check_promotion(&mut self, old: &GroupRow, group: &GroupRow) {
+        let event = self.promotion_event(group.epoch);
+        self.checks.events.push(event);
+        let bound_ms =
+            if let HistoryKind::Failover { max_loss_ms } = event { max_loss_ms } else { Some(0) };
+        let is_accepted = matches!(old.basis, ElectionBasis::AcceptedLoss(_));
+        if bound_ms.is_none() {
+            assert!(is_accepted || self.checks.unsafe_groups.contains(&group.number), "{old:?}");
+            self.checks.unbounded_epochs.insert(group.name.clone(), group.epoch);
+        } else {
+            assert!(!is_accepted, "an accepted loss is reported as {event:?}");
+        }
+        let data_of = |node: &str| self.data(self.machine_of(node), &group.name);
+        let counts =
+            |replica: &&GroupReplica| replica.in_sync || old.mode == ReplicationMode::Async;
+        let copies: Vec<_> = old.replicas.iter().filter(counts).map(|r| data_of(&r.node)).collect();
+        let data = self.checks.initial_data[&group.epoch];
+        // The first and the last lost acknowledgement of each epoch.
+        let mut spans: BTreeMap<Token, (u64, u64)> = BTreeMap::new();
+        for shard in self.shards_of(group.number).map(|s| s as usize).collect::<Vec<_>>() {
+            let required = self.checks.required[shard];
+            for id in self.checks.writes.difference(required, data[shard]) {
+                let write = self.checks.writes[id];
+                let has_copy =
+                    copies.iter().any(|copy| self.checks.writes.contains(copy[shard], id));
+                if bound_ms.is_some() && (has_copy || !write.is_damaged) {
+                    let is_allowed =
+                        !write.is_guaranteed && (bound_ms > Some(0) || !write.is_required());
+                    assert!(is_allowed, "{event:?} lost {write:?}\n{old:?}\n{}", self.describe());
+                    if let Some(at_us) = write.acknowledged_us {
+                        let span = spans.entry(write.epoch).or_insert((at_us, at_us));
+                        *span = (span.0.min(at_us), span.1.max(at_us));
+                    }
+                }
+                self.checks.lost_count += u64::from(write.acknowledged_us.is_some());
+                self.checks.writes[id] =
+                    ShardWrite { acknowledged_us: None, is_guaranteed: false, ..write };
+            }
+            let writes = &self.checks.writes;
+            let remaining = writes.iter(required).find(|id| writes[*id].is_required());
+            self.checks.required[shard] = remaining.unwrap_or(0);
+        }
+        let lost_ms =
+            spans.values().map(|(first_us, last_us)| last_us - first_us).sum::<u64>() / 1_000;
+        assert!(lost_ms <= bound_ms.unwrap_or(0), "{event:?} lost {spans:?}\n{}", self.describe());
     }
 
     /// Describes something that has not converged yet, or returns `None` if everything has.
@@ -211,7 +354,10 @@ impl Cluster {
             if self.primary_of(&group.name).is_none() {
                 return Some(format!("no primary: {group:?}"));
             }
-            if let Some(replica) = group.replicas.iter().find(|replica| !replica.in_sync) {
+            if !group.successor.is_empty() || !group.previous_members.is_empty() {
+                return Some(format!("changing: {group:?}"));
+            }
+            if let Some(replica) = group.replicas.iter().find(|r| !r.in_sync || !r.is_proven()) {
                 return Some(format!("{replica:?} in {}", group.name));
             }
             let replicas: BTreeSet<String> =
@@ -223,31 +369,29 @@ impl Cluster {
                 group.name, self.table.history
             );
         }
-        for machine in &self.machines {
-            let Some(process) = &machine.process else {
+        for machine in self.machines.iter().filter(|machine| !machine.is_clone) {
+            let registered = machine.process.as_ref().filter(|p| p.driver.is_registered());
+            let Some(process) = registered else {
                 return Some(format!("{} is down", machine.name));
             };
             if process.driver.table().rev != self.table.rev {
                 // Updates delayed by a fault are still in flight.
                 return Some(format!("{} has a stale table", machine.name));
             }
-            if let Some(write) = process.parked.first() {
-                return Some(format!("{write:?} is parked at {}", machine.name));
+            if let Some(shard) = process.held.first() {
+                return Some(format!("a write to shard {shard} is held at {}", machine.name));
             }
-            for (name, disk) in &machine.disks {
+            for (name, disk) in machine.disks.iter().filter(|(name, _)| *name != OWN_DATA) {
                 let group = self.table.group(name).filter(|g| g.replica(&machine.name).is_some());
-                let dropped_us = self.checks.dropped_groups.get(name);
-                if dropped_us.is_some_and(|us| *us < machine.started_us) {
-                    // The process never saw this group, so it keeps the data in case it belongs to
-                    // another ledger.
+                if group.is_none() && self.checks.forgotten_nodes.contains(&machine.name) {
                     continue;
                 }
                 let Some(group) = group else {
                     return Some(format!("{} has data of {name}", machine.name));
                 };
-                for (shard, data) in (0..).zip(disk.log.shards) {
-                    if data.is_some() && self.table.owner(shard) != Some(group.number) {
-                        return Some(format!("{} has {data:?} of {shard} in {name}", machine.name));
+                for (shard, data) in (0..).zip(self.records[disk.head].shards) {
+                    if data != 0 && self.table.owner(shard) != Some(group.number) {
+                        return Some(format!("{} has data of {shard} in {name}", machine.name));
                     }
                 }
             }

@@ -11,16 +11,18 @@ use std::io::Write;
 
 use super::checks::Checks;
 use super::faults::CrashPoints;
-use super::host::HostParams;
+use super::host::{HostParams, Record};
 use super::process::{Machine, Pid};
-use crate::base::{Rng, SeededRng, SessionId};
+use super::tree::Tree;
+use crate::base::{Rng, SeededRng, SessionId, Token};
 use crate::ledger::routes::{
-    GroupSpec, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery, RouteQueryResult,
-    RouteRejection, RouteTable, ShardRange, group_lock_key,
+    GroupProgress, GroupRow, GroupSpec, ProgressPage, ReplicationMode, RouteCommand, RouteOp,
+    RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection, RouteTable, ShardRange,
+    group_lock_key,
 };
 use crate::ledger::{
-    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, Ledger, LogEntry, LogId,
-    Op, Outcome, Params, Query, QueryResult, Request, Stamp,
+    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, HistoryKind, Ledger,
+    LogEntry, LogId, Op, Outcome, Params, Query, QueryResult, Request, Stamp,
 };
 use crate::shards::{GroupPrimary, MigrationNotice, ShardOptions};
 
@@ -51,6 +53,12 @@ pub struct Cluster {
     /// Processes waiting for a change, each with its last known `version` and table revision.
     watchers: Vec<(Pid, u64, u64)>,
     pub machines: Vec<Machine>,
+    /// The records of all logs.
+    pub records: Tree<Record>,
+    /// Number of operations on the routing table.
+    pub route_ops: u64,
+    /// Set while clients are generating writes.
+    pub is_writing: bool,
     pub options: ShardOptions,
     pub host_params: HostParams,
     /// If set, all responses to proposals are dropped.
@@ -64,6 +72,22 @@ pub struct Cluster {
     pub notices: Vec<MigrationNotice>,
     /// Text trace of the run, if `TENURE_TRACE=FILE` is set.
     trace: Option<File>,
+}
+
+/// Defines group `g<number>` on the nodes with these numbers, with an inclusive range of shards.
+pub fn group_spec(
+    number: u32,
+    replicas: &[usize],
+    shards: (u32, u32),
+    mode: ReplicationMode,
+) -> GroupSpec {
+    GroupSpec {
+        name: format!("g{number}"),
+        replicas: replicas.iter().map(|n| format!("n{n}")).collect(),
+        mode,
+        ranges: vec![ShardRange { first: shards.0, last: shards.1 }],
+        ..GroupSpec::default()
+    }
 }
 
 impl Cluster {
@@ -83,7 +107,10 @@ impl Cluster {
             version: 1,
             watchers: Vec::new(),
             machines,
-            options,
+            records: Tree::default(),
+            route_ops: 0,
+            is_writing: false,
+            options: ShardOptions { max_groups: 0, ..options },
             host_params: HostParams::default(),
             drops_responses: false,
             is_injecting_faults: false,
@@ -101,22 +128,16 @@ impl Cluster {
         cluster
     }
 
-    /// Creates group `g<number>` on the given machines, with an inclusive range of shards.
+    /// Creates the group that [`group_spec`] defines.
     pub fn create_group(
         &mut self,
         number: u32,
         replicas: &[usize],
         shards: (u32, u32),
-        durable: bool,
+        mode: ReplicationMode,
     ) {
-        let spec = GroupSpec {
-            name: format!("g{number}"),
-            replicas: replicas.iter().map(|n| format!("n{n}")).collect(),
-            durable,
-            ranges: vec![ShardRange { first: shards.0, last: shards.1 }],
-            ..GroupSpec::default()
-        };
-        self.execute(RouteCommand::CreateGroup(spec)).unwrap();
+        self.execute(RouteCommand::CreateGroup(group_spec(number, replicas, shards, mode)))
+            .unwrap();
     }
 
     /// Appends a line to the trace, if tracing is enabled.
@@ -263,6 +284,7 @@ impl Cluster {
     }
 
     pub fn apply_route_op(&mut self, session: SessionId, op: RouteOp) -> Outcome {
+        self.route_ops += 1;
         self.apply(session, Op::Component(ComponentOp::Routes(op)))
     }
 
@@ -289,6 +311,33 @@ impl Cluster {
         }
     }
 
+    /// Returns the reported positions of the groups with these IDs.
+    pub fn query_progress(&self, groups: Vec<u32>) -> ProgressPage {
+        let query = Query::Component(ComponentQuery::Routes(RouteQuery::Progress(groups)));
+        match self.ledger.query(&query) {
+            QueryResult::Component(ComponentResult::Routes(RouteQueryResult::Progress(page))) => {
+                page
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn progress(&self, group: &GroupRow) -> GroupProgress {
+        self.query_progress(vec![group.number]).groups.remove(0)
+    }
+
+    /// Returns the event that the ledger's history has for the promotion that started `epoch`.
+    pub fn promotion_event(&self, epoch: Token) -> HistoryKind {
+        let query =
+            |after| match self.ledger.query(&Query::Component(ComponentQuery::History(after))) {
+                QueryResult::Component(ComponentResult::History(page)) => page,
+                other => panic!("{other:?}"),
+            };
+        let event = query(query(0).last - 1).entries.remove(0).event;
+        assert_eq!(event.token, epoch, "{event:?}");
+        event.kind
+    }
+
     /// Updates `table` and `primaries` from the ledger, checks them, and notifies the watchers.
     fn refresh_from_ledger(&mut self) {
         let page = self.changes(self.table.rev).unwrap();
@@ -302,18 +351,15 @@ impl Cluster {
                 group_lock_key(&group.name).and_then(|lease_key| self.ledger.lock(&lease_key));
             if let Some(holder) = lock.and_then(|lock| lock.holders.into_iter().next()) {
                 let primary = GroupPrimary { node: holder.name, epoch: holder.token };
-                let is_new = self.primaries.get(&group.name) != Some(&primary);
-                let previous = before.as_ref().and_then(|table| table.groups.get(&group.number));
-                self.checks.check_primary(group, previous, holder.session, is_new);
+                if self.primaries.get(&group.name) != Some(&primary) {
+                    self.checks.check_holder(group, holder.session);
+                }
                 primaries.insert(group.name.clone(), primary);
             }
         }
         if let Some(before) = before {
             self.checks.check_table(&self.table);
-            let dropped = before.groups.values().filter(|g| self.table.group(&g.name).is_none());
-            self.checks
-                .dropped_groups
-                .extend(dropped.map(|group| (group.name.clone(), self.now_us)));
+            self.check_change(&before);
             self.checks.check_cutovers(&before, &self.table, &primaries);
             self.schedule_step_faults(&before);
         } else if primaries == self.primaries {
@@ -340,7 +386,9 @@ impl Cluster {
     }
 
     fn complete_watch(&mut self, pid: Pid, rev: u64) {
-        let (page, table) = (self.changes(rev), self.table.clone());
+        // A new process reads the whole table.
+        let page = self.changes(rev).filter(|_| rev != 0);
+        let table = if page.is_none() { self.table.clone() } else { RouteTable::default() };
         let (primaries, version) = (self.primaries.clone(), self.version);
         let clock_ms = self.ledger.clock_ms();
         // A fault can make this process's copy of the table lag far behind.
@@ -354,11 +402,7 @@ impl Cluster {
                 Some(page) => process.driver.update(page, now_us),
                 None => process.driver.replace(table, clock_ms, now_us),
             }
-            let names: Vec<String> =
-                process.driver.table().groups.values().map(|group| group.name.clone()).collect();
-            for name in names {
-                process.driver.set_primary(&name, primaries.get(&name).cloned());
-            }
+            process.driver.set_holders(primaries);
             c.table_changed(pid);
             c.watch(pid, version);
         });
@@ -382,8 +426,9 @@ impl Cluster {
         })
     }
 
-    pub fn machine(&self, name: &str) -> &Machine {
-        self.machines.iter().find(|machine| machine.name == name).unwrap()
+    /// Returns the machine that registered last under a node's name. Its index is its address.
+    pub fn machine_of(&self, node: &str) -> usize {
+        self.table.address(node).parse().unwrap()
     }
 
     /// Describes the cluster's state, for failure messages.
@@ -393,13 +438,21 @@ impl Cluster {
             text += &format!("{row:?}\n");
         }
         for group in self.table.groups.values() {
-            text += &format!("{group:?}\n  primary {:?}\n", self.primaries.get(&group.name));
+            let (holder, progress) = (self.primaries.get(&group.name), self.progress(group));
+            text += &format!(
+                "{group:?}\n  {holder:?}\n  {:?} {:?}\n",
+                progress.floor, progress.replicas
+            );
         }
-        for node in self.table.nodes.values() {
-            text += &format!("{node:?}\n");
-        }
-        for machine in &self.machines {
-            text += &format!("{machine:?}\n");
+        for (index, machine) in self.machines.iter().enumerate() {
+            let row = self.table.nodes.get(&machine.name);
+            let row = row.map(|row| (row.session, row.state, &row.spec.address, &row.drops));
+            let session = machine.process.as_ref().map(|process| process.session);
+            text += &format!("{} on machine {index}: {session:?}, row {row:?}\n", machine.name);
+            for group in machine.disks.keys() {
+                let role = self.pid(index).map(|pid| self.role(pid, group));
+                text += &format!("  {group}: {} {role:?}\n", self.position(index, group));
+            }
         }
         text
     }

@@ -3,32 +3,23 @@
 use std::collections::BTreeMap;
 
 use super::cluster::{Cluster, SHARDS};
-use crate::base::Rng;
+use super::host::{CallbackFault, Disk, OWN_DATA, Record};
+use super::process::Machine;
+use crate::base::{Rng, Token};
 use crate::ledger::routes::{
-    GroupRow, Migration, MigrationKind, MigrationStep, NodeState, Placement, RouteCommand,
-    RouteTable, ShardRange,
+    GroupChange, GroupPhase, GroupRow, Migration, MigrationKind, MigrationStep, NodeState,
+    Placement, RouteCommand, RouteTable, ShardRange,
 };
 
 /// Time allowed for convergence after the last fault.
 const CONVERGENCE_TIMEOUT_US: u64 = 90_000_000;
-/// Delay before the operator accepts data loss for a group with no in-sync replica.
-const ACCEPT_LOSS_AFTER_US: u64 = 10_000_000;
+/// Delay before the operator accepts data loss for a group whose election is blocked.
+const ACCEPT_LOSS_AFTER_US: u64 = 2_000_000;
 
 /// Number of process kills, by the step of the migration that the process was involved in.
 pub type CrashPoints = BTreeMap<&'static str, u64>;
 
 pub const STEPS: [&str; 6] = ["copy", "fence", "cleanup", "catch_up", "replace", "rollback"];
-
-fn step_name(step: MigrationStep) -> &'static str {
-    match step {
-        MigrationStep::Copy => "copy",
-        MigrationStep::Fence => "fence",
-        MigrationStep::Cleanup => "cleanup",
-        MigrationStep::CatchUp => "catch_up",
-        MigrationStep::Replace => "replace",
-        MigrationStep::Rollback => "rollback",
-    }
-}
 
 impl Cluster {
     /// Injects faults and commands for `duration_us`, then heals the faults and waits for
@@ -39,68 +30,96 @@ impl Cluster {
         self.inject_faults();
         self.run_for(duration_us);
         self.is_injecting_faults = false;
+        self.heal();
+        self.await_convergence();
+    }
+
+    /// Ends all faults, stops the clones and starts every other machine.
+    pub fn heal(&mut self) {
         for machine in 0..self.machines.len() {
             let host = &mut self.machines[machine];
-            (
-                host.ledger_partition_until_us,
-                host.host_partition_until_us,
-                host.table_lag_until_us,
-            ) = (0, 0, 0);
+            (host.ledger_partition_until_us, host.host_partition_until_us) = (0, 0);
+            (host.table_lag_until_us, host.replication_lag_us) = (0, 0);
             host.paused_until_us = host.paused_until_us.min(self.now_us);
+            host.callback_faults.clear();
+            let name = host.name.clone();
+            if host.is_clone {
+                self.kill(machine);
+                continue;
+            }
+            self.set_draining(machine, false);
             self.start(machine);
-            let name = self.machines[machine].name.clone();
             _ = self.execute(RouteCommand::Restore(name));
         }
-        self.await_convergence();
     }
 
     /// Waits until all migrations have finished, all replicas are in sync and no stale data
     /// remains. Then checks that every shard accepts writes.
     pub fn await_convergence(&mut self) {
         let started_us = self.now_us;
+        self.is_writing = false;
         while let Some(blocker) = self.convergence_blocker() {
             let elapsed_us = self.now_us - started_us;
             assert!(elapsed_us < CONVERGENCE_TIMEOUT_US, "{blocker}\n{}", self.describe());
             if elapsed_us > ACCEPT_LOSS_AFTER_US {
                 self.accept_losses();
             }
+            // A process that was closing exits only now.
+            let stopped = self.machines.iter().position(|m| !m.is_clone && m.process.is_none());
+            stopped.into_iter().for_each(|machine| self.start(machine));
             self.run_for(100_000);
         }
         let converged_us = self.now_us;
-        (0..SHARDS).for_each(|shard| self.write(shard));
-        self.run_for(2_000_000);
-        for shard in 0..SHARDS {
-            let written = self.checks.last_ack_us[shard as usize] > converged_us;
-            assert!(written, "shard {shard} accepts no writes\n{}", self.describe());
+        // A late callback or a late close can still cause one more failover.
+        while let Some(shard) = self.checks.last_ack_us.iter().position(|us| *us <= converged_us) {
+            let elapsed_us = self.now_us - converged_us;
+            assert!(
+                elapsed_us < CONVERGENCE_TIMEOUT_US,
+                "shard {shard} is down\n{}",
+                self.describe()
+            );
+            self.write(shard as u32);
+            self.run_for(if elapsed_us < 1_000_000 { 20_000 } else { 500_000 });
+            if elapsed_us > ACCEPT_LOSS_AFTER_US {
+                self.heal();
+                self.accept_losses();
+            }
         }
     }
 
-    /// Accepts data loss for each group whose last in-sync replicas have lost their data, so that
-    /// the group can resume.
+    /// Accepts data loss for each group whose election is blocked although every replica has
+    /// reported. Only a fault that destroys or hides data may cause that.
     fn accept_losses(&mut self) {
-        let is_lost = |group: &&GroupRow| !group.replicas.iter().any(|r| r.in_sync);
-        let lost: Vec<GroupRow> = self.table.groups.values().filter(is_lost).cloned().collect();
-        for group in lost {
-            assert!(!group.durable, "{group:?} has no in-sync replica\n{}", self.describe());
-            let log = |node: &str| {
-                let machine = self.machines.iter().find(|machine| machine.name == node)?;
-                Some(machine.disks.get(&group.name)?.log)
-            };
-            let most_advanced =
-                group.replicas.iter().max_by_key(|r| log(&r.node).map(|log| log.position));
-            let Some(node) = most_advanced.map(|replica| replica.node.clone()) else { continue };
-            let log = log(&node).unwrap_or_default();
-            self.checks.data_loss_accepted.insert(group.name.clone());
-            let command = RouteCommand::AcceptLoss { group: group.name.clone(), node };
-            if self.execute(command).is_ok() {
-                for shard in 0..SHARDS as usize {
-                    if self.table.owner(shard as u32) == Some(group.number) {
-                        let stored = log.shards[shard].unwrap_or_default().writes;
-                        self.checks.acknowledged[shard] = stored;
-                    }
-                }
+        for group in self.table.groups.values().cloned().collect::<Vec<_>>() {
+            let progress = self.progress(&group);
+            let has_reported =
+                |node: &String| progress.replicas.get(node).is_some_and(|r| r.is_detached);
+            if group.phase != GroupPhase::Electing
+                || !group.members().iter().all(has_reported)
+                || group.replicas.iter().any(|replica| replica.session.0 == 0)
+                || self.table.election_blocker(&group, &progress).is_none()
+            {
+                continue;
             }
+            let is_damaged = self.checks.damaged_groups.contains(&group.name);
+            assert!(is_damaged, "{} cannot elect a primary\n{}", group.name, self.describe());
+            let node = group.members().into_iter().max_by_key(|node| progress.position(node));
+            _ = self.execute(RouteCommand::AcceptLoss { group: group.name, node: node.unwrap() });
         }
+    }
+
+    /// Gives a machine a log of `records` writes to shard 0 that predates any group, and restarts
+    /// it.
+    pub fn load_data(&mut self, machine: usize, group: &str, records: usize) {
+        self.kill(machine);
+        let (mut head, mut record) = (0, Record { written_us: 1, ..Record::default() });
+        for _ in 0..records {
+            record.shards[0] = self.checks.record_write(0, record.shards[0], Token(0));
+            head = self.records.append(head, record);
+        }
+        self.set_disk(machine, group, Disk { head, ..Disk::default() });
+        self.start(machine);
+        self.run_for(50_000);
     }
 
     // ---- faults --------------------------------------------------------------------------------
@@ -110,7 +129,7 @@ impl Cluster {
         if self.is_injecting_faults {
             let machine = self.rng.below(self.machines.len() as u64) as usize;
             self.inject_fault(machine);
-            let wait_us = self.random_between(500_000, 5_000_000);
+            let wait_us = self.random_between(300_000, 3_000_000);
             self.schedule(wait_us, Cluster::inject_faults);
         }
     }
@@ -120,13 +139,40 @@ impl Cluster {
         let (now_us, kind) = (self.now_us, self.rng.below(100));
         let short_us = self.random_between(50_000, 1_500_000);
         let long_us = self.random_between(50_000, 9_000_000);
-        self.record(format_args!("fault {kind} of n{} for {long_us} us", machine + 1));
+        self.record(format_args!("fault {kind} of machine {machine} for {long_us} us"));
         let host = &mut self.machines[machine];
         match kind {
-            0..60 => self.crash(machine),
-            60..70 => host.paused_until_us = now_us + long_us,
-            70..83 => host.ledger_partition_until_us = now_us + long_us,
-            83..95 => host.host_partition_until_us = now_us + long_us,
+            0..32 => self.crash(machine),
+            32..44 => {
+                self.crash(machine);
+                self.damage_disks(machine, long_us);
+            }
+            44..48 => {
+                let hosts = host.process.iter_mut().flat_map(|process| process.hosts.values_mut());
+                hosts.for_each(|host| host.rolls_back = true);
+            }
+            48..51 => {
+                let clone = self.start_clone(machine);
+                self.schedule(2 * long_us, move |c| c.kill(clone));
+            }
+            51..57 => self.close(machine),
+            57..60 => {
+                self.set_draining(machine, true);
+                self.schedule(long_us, move |c| c.set_draining(machine, false));
+            }
+            60..64 => {
+                let callback = ["position", "follow", "promote", "drop_shards"][kind as usize - 60];
+                let fault = [CallbackFault::Fail, CallbackFault::Again][short_us as usize % 2];
+                host.callback_faults.insert(callback, fault);
+                self.schedule(long_us, move |c| c.machines[machine].callback_faults.clear());
+            }
+            64..71 => {
+                host.replication_lag_us = short_us;
+                self.schedule(long_us, move |c| c.machines[machine].replication_lag_us = 0);
+            }
+            71..77 => host.paused_until_us = now_us + long_us,
+            77..87 => host.ledger_partition_until_us = now_us + long_us,
+            87..95 => host.host_partition_until_us = now_us + long_us,
             95..98 => host.table_lag_until_us = now_us + short_us,
             // Partition every machine from the ledger.
             _ => self
@@ -136,10 +182,45 @@ impl Cluster {
         }
     }
 
+    /// Makes a stopped machine's disks old by up to `age_us`, or empty, or hides their offsets.
+    fn damage_disks(&mut self, machine: usize, age_us: u64) {
+        let kind = self.rng.below(5);
+        let groups = self.machines[machine].disks.keys().filter(|group| *group != OWN_DATA);
+        for group in groups.cloned().collect::<Vec<_>>() {
+            self.checks.damaged_groups.insert(group.clone());
+            let disk = self.disk(machine, &group);
+            match kind {
+                0 => self.replace_disk(machine, &group, Disk::default()),
+                1 => self.set_disk(machine, &group, Disk { is_unknown: true, ..disk }),
+                2 => self.roll_back_disk(machine, &group, self.now_us.saturating_sub(age_us)),
+                // Short enough to stay above the floor.
+                _ => self.roll_back_disk(machine, &group, self.now_us - age_us / 40),
+            }
+        }
+    }
+
+    /// Starts a copy of a machine under the same name, and returns its index.
+    pub fn start_clone(&mut self, original: usize) -> usize {
+        let (mut clone, index) = (Machine::new(0, &mut self.rng), self.machines.len());
+        let original = &self.machines[original];
+        (clone.name, clone.disks, clone.is_clone) =
+            (original.name.clone(), original.disks.clone(), true);
+        self.machines.push(clone);
+        self.start(index);
+        index
+    }
+
     /// Kills a machine's process and schedules a restart.
     pub fn crash(&mut self, machine: usize) {
         self.count_crash(machine);
         self.kill(machine);
+        self.restart_later(machine);
+    }
+
+    pub fn restart_later(&mut self, machine: usize) {
+        if self.machines[machine].is_clone {
+            return;
+        }
         let max_us = if self.chance(50) { 1_000_000 } else { 5_000_000 };
         let down_us = self.random_between(200_000, max_us);
         self.schedule(down_us, move |c| c.start(machine));
@@ -156,7 +237,7 @@ impl Cluster {
         let steps: Vec<_> =
             self.table.migrations.values().filter(is_involved).map(|r| r.step).collect();
         for step in steps {
-            *self.crashes.entry(step_name(step)).or_default() += 1;
+            *self.crashes.entry(step.as_str()).or_default() += 1;
         }
     }
 
@@ -168,11 +249,31 @@ impl Cluster {
         [row.group(), to].iter().filter_map(|number| self.table.groups.get(number)).collect()
     }
 
-    /// Schedules faults for migrations that have just changed step. Purely random faults would
-    /// rarely hit the short steps.
+    /// Schedules faults for groups and migrations that have just changed phase or step. Purely
+    /// random faults would rarely hit the short ones.
     pub fn schedule_step_faults(&mut self, before: &RouteTable) {
         if !self.is_injecting_faults {
             return;
+        }
+        let is_new = |group: &&GroupRow| {
+            before.groups.get(&group.number).is_some_and(|old| old.round != group.round)
+        };
+        for group in self.table.groups.values().filter(is_new).cloned().collect::<Vec<_>>() {
+            let random = &group.replicas[self.rng.below(group.replicas.len() as u64) as usize].node;
+            let machine = self.machine_of(match &group.phase {
+                GroupPhase::Electing => random,
+                GroupPhase::Elected(elect) => &elect.node,
+                GroupPhase::Serving => &group.primary,
+            });
+            let max_us = 1 << self.random_between(9, 15);
+            let wait_us = self.random_between(0, max_us);
+            if self.chance(10) {
+                self.schedule(wait_us, move |c| {
+                    if c.is_injecting_faults {
+                        c.inject_fault(machine);
+                    }
+                });
+            }
         }
         let state = |row: &Migration| (row.step, row.attempt);
         let known = |id: &u64| before.migrations.get(id).map(state);
@@ -183,7 +284,7 @@ impl Cluster {
                 let wait_us = self.random_between(0, 2_000);
                 self.schedule(wait_us, move |c| _ = c.execute(RouteCommand::Abort(id)));
             }
-            let percent = if step == MigrationStep::Copy { 20 } else { 50 };
+            let percent = if step == MigrationStep::Copy { 20 } else { 45 };
             if !self.chance(percent) {
                 continue;
             }
@@ -221,6 +322,11 @@ impl Cluster {
             let command = self.random_command();
             _ = self.execute(command);
             self.replace_decommissioning();
+            let (group, work_us) =
+                (format!("g{}", 1 + self.rng.below(3)), self.random_between(0, 800_000));
+            if self.chance(20) {
+                self.write_all(&group, work_us);
+            }
             let wait_us = self.random_between(50_000, 900_000);
             self.schedule(wait_us, Cluster::issue_commands);
         }
@@ -246,9 +352,10 @@ impl Cluster {
                 }
             }
             40..60 => {
-                let mut names = self.machines.iter().map(|machine| &machine.name);
-                let non_replica = names.rfind(|name| group.replica(name).is_none());
-                let node = non_replica.cloned().unwrap_or(node);
+                let usable = self.machines.iter().filter(|m| !m.disks.contains_key(OWN_DATA));
+                let non_replica =
+                    usable.map(|m| &m.name).rfind(|name| group.replica(name).is_none());
+                let node = non_replica.cloned().unwrap_or_default();
                 let replaces = if self.chance(70) { replica.node } else { String::new() };
                 let node = if self.chance(85) { node } else { String::new() };
                 RouteCommand::ChangeReplica { group: group.name, node, replaces }
@@ -257,7 +364,13 @@ impl Cluster {
             70..75 if inactive == 0 => RouteCommand::Evacuate(node),
             75..78 if inactive == 0 => RouteCommand::Decommission(vec![node]),
             78..80 => RouteCommand::DropGroup(group.name),
-            80..90 => {
+            80..82 => RouteCommand::AlterGroup(GroupChange {
+                unclean_election: Some(self.chance(50)),
+                trust_restarted_disks: Some(group.durable && self.chance(50)),
+                group: group.name,
+                ..GroupChange::default()
+            }),
+            82..90 => {
                 let inactive =
                     self.table.nodes.values().find(|node| node.state != NodeState::Active);
                 RouteCommand::Restore(inactive.map_or(node, |inactive| inactive.name.clone()))
@@ -271,7 +384,7 @@ impl Cluster {
     }
 
     /// Replaces the replicas on nodes that are being decommissioned.
-    fn replace_decommissioning(&mut self) {
+    pub fn replace_decommissioning(&mut self) {
         let decommissioning =
             self.table.nodes.values().filter(|node| node.state == NodeState::Decommissioning);
         let table = self.table.clone();
@@ -279,6 +392,9 @@ impl Cluster {
         for change in Placement::new(&table, names.iter().map(String::as_str)).plan_replacements().0
         {
             let (group, node, replaces) = (change.group, change.node, change.replaces);
+            let has_data =
+                !node.is_empty() && self.disk(self.machine_of(&node), OWN_DATA).head != 0;
+            assert!(!has_data, "{node} has data of its own, and is assigned to {group}");
             _ = self.execute(RouteCommand::ChangeReplica { group, node, replaces });
         }
     }

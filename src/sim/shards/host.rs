@@ -1,81 +1,85 @@
-//! Model of the host database: one replicated log per group, and shard copies for migrations.
+//! Model of the host database: its callbacks, and one replicated log per group.
 //!
-//! A log is represented by its applied state: the position and the shard data. A replica that
-//! receives a primary's log replaces its own, which discards any divergent entries.
+//! A replica whose log has diverged from its primary's either truncates it or resynchronizes in
+//! full. Replication is always asynchronous; the group's mode decides only when a write is
+//! acknowledged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::cluster::{Cluster, SHARDS};
 use super::process::Pid;
-use super::writers::{Effect, InFlightWrite, WRITERS};
-use crate::base::{Error, Status, Token};
-use crate::ledger::routes::ShardRange;
-use crate::shards::{CallId, CallResult, CopyProgress, HostCall, Replication, ShardCopy};
+use super::tree::EntryId;
+use crate::base::{Error, Rng, SessionId, Status, Token};
+use crate::ledger::routes::{GroupRow, LogPosition, ReplicaPosition};
+use crate::shards::{CallId, CallResult, HostCall, Upstream};
 
-/// A copy target is considered unreachable after this long without a response.
-const UNREACHABLE_AFTER_US: u64 = 700_000;
-/// Size of each shard copy.
-const COPY_BYTES: u64 = 50_000_000;
-/// Log bytes per write.
-const WRITE_BYTES: u64 = 1_000;
+/// Name under which a server stores data that belongs to no group.
+pub const OWN_DATA: &str = "own";
 
-/// Data of a shard.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ShardData {
-    /// ID of the migration that brought the data here, or 0 if none did.
-    pub origin: u64,
-    /// Highest sequence number from each writer.
-    pub writes: [u32; WRITERS],
-}
+/// The last client write to each shard; 0 if the shard has no data.
+pub type ShardData = [EntryId; SHARDS as usize];
 
-/// Log of a group.
+/// A log record. Its offset is its depth in the tree of records.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Log {
-    pub position: u64,
-    pub shards: [Option<ShardData>; SHARDS as usize],
+pub struct Record {
+    pub epoch: u64,
+    pub written_us: u64,
+    /// The data after the record has been applied.
+    pub shards: ShardData,
 }
 
 /// A group's data on a disk.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Disk {
-    pub log: Log,
-    /// The state that survives a crash.
-    synced: Log,
-    /// Highest epoch seen.
+    /// The last record; 0 if there is none.
+    pub head: EntryId,
+    pub is_resyncing: bool,
+    /// True if the host has lost track of its offset.
+    pub is_unknown: bool,
+}
+
+/// A replica's connection to its primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Connection {
+    machine: usize,
     epoch: Token,
-    /// Epoch of the primary that this log came from.
-    source: Token,
+    replica_id: SessionId,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum HostRole {
+    #[default]
+    Detached,
+    Replica(Connection),
+    Primary(Token),
 }
 
 /// A host's replication state for one group.
 #[derive(Debug, Default)]
 pub struct HostGroup {
-    /// The epoch, if this host is the primary.
-    pub primary_epoch: Option<Token>,
-    /// The connection to the primary, if this host is a replica.
-    upstream: Option<Connection>,
-    /// On the primary, each replica's acknowledged position and the connection it applies to.
-    acked: BTreeMap<Pid, (Connection, u64)>,
+    pub role: HostRole,
+    /// On the primary, the offset that each replica has confirmed.
+    confirmed: BTreeMap<SessionId, u64>,
+    /// On the primary, the client writes that are waiting for a majority, as with Redis's `WAIT`,
+    /// each with its offset. They keep waiting after the lease has expired.
+    pub waiting: VecDeque<(u64, EntryId)>,
+    /// A full resynchronization completes with the first message after this time.
+    resynced_us: u64,
+    /// If set, the next `position` call finds that the running host has lost records.
+    pub rolls_back: bool,
 }
 
-/// A replica's connection to its primary.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Connection {
-    primary: Pid,
-    epoch: Token,
-    number: u64,
-}
-
-/// Source-side state of a shard copy.
-#[derive(Debug)]
-pub struct CopyJob {
-    copy: ShardCopy,
-    params: HostParams,
-    started_us: u64,
-    /// Source log position up to which the target has acknowledged all data.
-    confirmed: Option<u64>,
-    /// Send time of the oldest unacknowledged batch.
-    oldest_unacked_us: Option<u64>,
+/// How a callback misbehaves.
+#[derive(Clone, Copy, Debug)]
+pub enum CallbackFault {
+    Fail,
+    Again,
+    /// It takes effect, and returns, after this many microseconds.
+    Slow(u64),
+    /// It takes effect at once, and returns after this many microseconds.
+    LateReturn(u64),
+    /// It takes effect, and then fails.
+    FailAfterEffect,
 }
 
 /// Performance parameters of the host model.
@@ -83,384 +87,323 @@ pub struct CopyJob {
 pub struct HostParams {
     /// Maximum time for a write to reach the log.
     pub write_us: u64,
-    /// Duration of a shard copy without concurrent writes.
+    /// Time to copy the existing data of a migration.
     pub copy_us: u64,
     /// Interval between copy batches.
     pub batch_us: u64,
-    /// Permanent copy lag in bytes, to model writes that outpace the copy.
-    pub lag_bytes: u64,
+    /// Permanent lag of a copy, to model writes that outpace it.
+    pub copy_lag_us: u64,
 }
 
 impl Default for HostParams {
     fn default() -> HostParams {
-        HostParams { write_us: 300, copy_us: 200_000, batch_us: 40_000, lag_bytes: 0 }
+        HostParams { write_us: 300, copy_us: 200_000, batch_us: 40_000, copy_lag_us: 0 }
     }
 }
 
+pub fn failure(status: Status) -> CallResult {
+    CallResult::Failed(Error::new(status, "simulated failure"))
+}
+
 impl Cluster {
-    /// Returns a group's on-disk data for modification, and triggers an invariant check.
-    fn disk(&mut self, pid: Pid, group: &str) -> &mut Disk {
+    pub fn disk(&self, machine: usize, group: &str) -> Disk {
+        self.machines[machine].disks.get(group).copied().unwrap_or_default()
+    }
+
+    pub fn data(&self, machine: usize, group: &str) -> ShardData {
+        self.records[self.disk(machine, group).head].shards
+    }
+
+    pub fn set_disk(&mut self, machine: usize, group: &str, disk: Disk) {
         self.needs_check = true;
-        self.machines[pid.machine].disks.entry(group.to_owned()).or_default()
+        self.machines[machine].disks.insert(group.to_owned(), disk);
     }
 
-    fn host(&mut self, pid: Pid, group: &str) -> Option<&mut HostGroup> {
-        Some(self.process_mut(pid)?.hosts.entry(group.to_owned()).or_default())
+    /// Replaces a disk with one that may lack some of its records.
+    pub fn replace_disk(&mut self, machine: usize, group: &str, disk: Disk) {
+        self.checks.record_destruction(self.data(machine, group), self.records[disk.head].shards);
+        self.set_disk(machine, group, disk);
     }
 
-    /// Kills a process. Non-durable groups lose their unsynced writes.
-    pub fn kill(&mut self, machine: usize) {
-        self.record(format_args!("n{} is killed", machine + 1));
-        (self.machines[machine].process, self.needs_check) = (None, true);
-        let durable: Vec<&str> =
-            self.table.groups.values().filter(|g| g.durable).map(|g| g.name.as_str()).collect();
-        for (group, disk) in &mut self.machines[machine].disks {
-            if !durable.contains(&group.as_str()) {
-                disk.log = disk.synced;
-            }
+    /// Discards a disk's records from after `time_us`.
+    pub fn roll_back_disk(&mut self, machine: usize, group: &str, time_us: u64) {
+        let disk = self.disk(machine, group);
+        let head = self.records.iter(disk.head).find(|id| self.records[*id].written_us <= time_us);
+        if head != Some(disk.head) {
+            self.checks.damaged_groups.insert(group.to_owned());
+            self.replace_disk(machine, group, Disk { head: head.unwrap_or(0), ..disk });
         }
     }
 
-    /// Returns the position of a group's log.
-    fn position(&self, pid: Pid, group: &str) -> u64 {
-        self.machines[pid.machine].disks.get(group).map_or(0, |disk| disk.log.position)
+    pub fn host(&mut self, pid: Pid, group: &str) -> &mut HostGroup {
+        self.process_mut(pid).unwrap().hosts.entry(group.to_owned()).or_default()
     }
 
-    fn can_communicate(&self, from: Pid, to: Pid) -> bool {
-        let is_partitioned =
-            |pid: Pid| self.machines[pid.machine].host_partition_until_us > self.now_us;
-        !is_partitioned(from) && !is_partitioned(to)
+    pub fn role(&self, pid: Pid, group: &str) -> HostRole {
+        let host = self.process(pid).and_then(|process| process.hosts.get(group));
+        host.map_or(HostRole::Detached, |host| host.role)
+    }
+
+    fn log_position(&self, head: EntryId) -> LogPosition {
+        LogPosition { epoch: self.records[head].epoch, offset: self.records.depth(head) }
+    }
+
+    pub fn position(&self, machine: usize, group: &str) -> ReplicaPosition {
+        match self.disk(machine, group) {
+            Disk { is_resyncing: true, .. } => ReplicaPosition::Resyncing,
+            Disk { is_unknown: true, .. } => ReplicaPosition::Unknown,
+            Disk { head: 0, .. } => ReplicaPosition::Empty,
+            Disk { head, .. } => ReplicaPosition::At(self.log_position(head)),
+        }
     }
 
     /// Sends a message between hosts. It is dropped if either host is partitioned.
-    fn send(&mut self, from: Pid, to: Pid, action: impl FnOnce(&mut Cluster) + 'static) {
-        let delay_us = self.random_between(50, 600);
-        if self.can_communicate(from, to) {
+    pub fn send(
+        &mut self,
+        (from, to): (Pid, Pid),
+        extra_delay_us: u64,
+        action: impl FnOnce(&mut Cluster) + 'static,
+    ) {
+        let delay_us = self.random_between(50, 600) + extra_delay_us;
+        let is_cut = |pid: Pid| self.machines[pid.machine].host_partition_until_us > self.now_us;
+        if !is_cut(from) && !is_cut(to) {
             self.schedule_on(to, delay_us, action);
         }
     }
 
+    // ---- callbacks -----------------------------------------------------------------------------
+
     pub fn call_host(&mut self, pid: Pid, call: CallId, host_call: HostCall) {
-        let wait_us = self.random_between(10, 500);
-        self.schedule_on(pid, wait_us, move |c| c.run_host_call(pid, call, host_call));
+        let name = host_call.target().0;
+        let fault = self.machines[pid.machine].callback_faults.get(name).copied();
+        let fault = fault.or_else(|| self.random_callback_fault(&host_call));
+        let extra_us = if let Some(CallbackFault::Slow(slow_us)) = fault { slow_us } else { 0 };
+        let wait_us = self.random_between(10, 500) + extra_us;
+        self.schedule_on(pid, wait_us, move |c| {
+            if let (None, HostCall::Position { group }) = (fault, &host_call) {
+                c.lose_records(pid, group);
+            }
+            let result = match fault {
+                Some(CallbackFault::Fail) => failure(Status::ServiceFailed),
+                Some(CallbackFault::Again) => failure(Status::Again),
+                _ => c.run_callback(pid, host_call),
+            };
+            match fault {
+                Some(CallbackFault::LateReturn(late_us)) => {
+                    c.schedule_on(pid, late_us, move |c| c.complete_call(pid, call, result));
+                }
+                Some(CallbackFault::FailAfterEffect) => {
+                    c.complete_call(pid, call, failure(Status::ServiceFailed));
+                }
+                _ => c.complete_call(pid, call, result),
+            }
+        });
     }
 
-    fn run_host_call(&mut self, pid: Pid, call: CallId, host_call: HostCall) {
-        let failure = |status: Status| CallResult::Failed(status.into());
-        if self.is_injecting_faults && self.chance(2) {
-            if let HostCall::DropGroup { group } = &host_call {
-                // Model a partial delete.
-                self.disk(pid, group).log.shards = Default::default();
-            }
-            let has_timeout =
-                matches!(host_call, HostCall::Lead { .. } | HostCall::CopyFinish { .. });
-            if has_timeout && self.chance(50) {
-                // Model a call that hangs.
-                return;
-            }
-            return self.complete_call(pid, call, failure(Status::Timeout));
+    fn random_callback_fault(&mut self, call: &HostCall) -> Option<CallbackFault> {
+        let is_frequent = matches!(call, HostCall::Position { .. } | HostCall::CopyPoll(_));
+        let one_in = if is_frequent { 300 } else { 12 };
+        if !self.is_injecting_faults || self.rng.below(one_in) != 0 {
+            return None;
         }
-        let result = match host_call {
-            HostCall::Follow { group, primary, epoch, .. } => {
-                let primary = self.machines.iter().find(|machine| machine.name == primary);
-                let primary = primary.and_then(|machine| machine.process.as_ref()).map(|p| p.pid);
-                let disk = self.disk(pid, &group);
-                if disk.epoch > epoch {
-                    failure(Status::Fenced)
-                } else if let Some(primary) = primary {
-                    disk.epoch = epoch;
-                    let number = self.process_mut(pid).map_or(0, |process| process.next_id());
-                    if let Some(host) = self.host(pid, &group) {
-                        (host.primary_epoch, host.upstream) =
-                            (None, Some(Connection { primary, epoch, number }));
-                    }
-                    self.send(pid, primary, move |c| c.replicate(primary, &group));
-                    CallResult::Done
-                } else {
-                    failure(Status::Unavailable)
+        // Some delays exceed the callback timeout.
+        let max_us = 1 << self.random_between(14, 25);
+        let delay_us = self.random_between(0, max_us);
+        Some(match self.rng.below(5) {
+            0 => CallbackFault::Fail,
+            1 => CallbackFault::Again,
+            2 => CallbackFault::Slow(delay_us),
+            3 => CallbackFault::LateReturn(delay_us),
+            _ => CallbackFault::FailAfterEffect,
+        })
+    }
+
+    fn run_callback(&mut self, pid: Pid, call: HostCall) -> CallResult {
+        match call {
+            HostCall::Position { group } => {
+                return CallResult::Position(self.read_position(pid, &group));
+            }
+            HostCall::Follow { group, primary, epoch } => self.follow(pid, group, primary, epoch),
+            HostCall::Promote { group, epoch } => {
+                if self.role(pid, &group) != HostRole::Primary(epoch) {
+                    self.set_role(pid, &group, HostRole::Primary(epoch));
+                    self.append(pid, &group, |_| {});
+                    self.checks.initial_data.insert(epoch, self.data(pid.machine, &group));
                 }
             }
-            HostCall::Lead { group, epoch, timeout_ms } => {
-                let disk = self.disk(pid, &group);
-                if disk.epoch > epoch {
-                    return self.complete_call(pid, call, failure(Status::Fenced));
+            HostCall::CopyBegin(copy) => self.begin_copy(pid, copy),
+            HostCall::CopyPoll(copy) => return self.poll_copy(pid, copy.id),
+            HostCall::CopyFinish { copy, offset } => return self.finish_copy(pid, copy.id, offset),
+            HostCall::CopyEnd(copy, _) => {
+                self.process_mut(pid).unwrap().copies.remove(&copy.id);
+            }
+            HostCall::DropShards { group, ranges } => {
+                if !matches!(self.role(pid, &group), HostRole::Primary(_)) {
+                    return failure(Status::NotHolder);
                 }
-                (disk.epoch, disk.source) = (epoch, epoch);
-                let position = disk.log.position;
-                let Some(host) = self.host(pid, &group) else { return };
-                if host.primary_epoch != Some(epoch) {
-                    (host.primary_epoch, host.upstream) = (Some(epoch), None);
-                    host.acked.clear();
-                }
-                self.replicate(pid, &group);
-                return self.complete_when(pid, call, timeout_ms * 1_000, move |c| {
-                    let confirmed = c.confirmed_position(pid, &group)? >= position;
-                    confirmed.then_some(CallResult::Done)
-                });
-            }
-            HostCall::Replication { group, replicas } => {
-                self.replicate(pid, &group);
-                let position = self.position(pid, &group);
-                let acked = replicas
-                    .iter()
-                    .map(|replica| self.acked_position(pid, &group, replica))
-                    .collect();
-                CallResult::Replication(Replication { position, acked })
-            }
-            HostCall::CopyBegin(copy) => {
-                let (id, started_us) = (copy.id, self.now_us);
-                let (confirmed, oldest_unacked_us) = (None, None);
-                let job = CopyJob {
-                    copy,
-                    params: self.host_params,
-                    started_us,
-                    confirmed,
-                    oldest_unacked_us,
-                };
-                if let Some(process) = self.process_mut(pid) {
-                    process.copies.insert(id, job);
-                }
-                self.send_batches(pid, id, started_us);
-                CallResult::Done
-            }
-            HostCall::CopyPoll(copy) => self.copy_progress(pid, copy.id),
-            HostCall::CopyFinish { copy, position, timeout_ms } => {
-                self.send_batch(pid, copy.id);
-                let mut resend_at_us = self.now_us + 20_000;
-                return self.complete_when(pid, call, timeout_ms * 1_000, move |c| {
-                    if c.now_us >= resend_at_us {
-                        resend_at_us = c.now_us + 20_000;
-                        c.send_batch(pid, copy.id);
-                    }
-                    let job = c.process(pid)?.copies.get(&copy.id)?;
-                    let has_all = job.confirmed.is_some_and(|confirmed| confirmed >= position);
-                    let complete = c.now_us - job.started_us >= job.params.copy_us
-                        && job.params.lag_bytes == 0;
-                    (has_all && complete).then_some(CallResult::Done)
-                });
-            }
-            HostCall::CopyCancel(copy) => {
-                if let Some(process) = self.process_mut(pid) {
-                    process.copies.remove(&copy.id);
-                }
-                CallResult::Done
-            }
-            HostCall::Unpark { ranges } => {
-                self.unpark(pid, &ranges);
-                CallResult::Done
-            }
-            HostCall::DropShards { group, ranges, upto } => {
-                if self.process(pid).and_then(|p| p.hosts.get(&group)?.primary_epoch).is_none() {
-                    failure(Status::NotHolder)
-                } else {
-                    self.append(pid, &group, |log| {
-                        for shard in ranges.iter().flat_map(|range| range.shards()) {
-                            let data = &mut log.shards[shard as usize];
-                            data.take_if(|data| data.origin <= upto);
-                        }
-                    });
-                    CallResult::Done
-                }
+                let shards = ranges.iter().flat_map(|range| range.shards());
+                self.append(pid, &group, |data| shards.for_each(|shard| data[shard as usize] = 0));
             }
             HostCall::DropGroup { group } => {
+                assert_eq!(self.role(pid, &group), HostRole::Detached, "{group} is in use");
                 self.machines[pid.machine].disks.remove(&group);
-                if let Some(process) = self.process_mut(pid) {
-                    process.hosts.remove(&group);
-                }
-                CallResult::Done
+                self.needs_check = true;
             }
+            HostCall::Load => {}
+        }
+        CallResult::Done
+    }
+
+    fn read_position(&mut self, pid: Pid, group: &str) -> ReplicaPosition {
+        if group.is_empty() {
+            let has_data = self.machines[pid.machine].disks.values().any(|disk| disk.head != 0);
+            return if has_data { ReplicaPosition::Unknown } else { ReplicaPosition::Empty };
+        }
+        // This also serves as the timer for retransmissions.
+        self.replicate(pid, group);
+        self.position(pid.machine, group)
+    }
+
+    /// Makes a running host lose records, if that fault is pending. Nothing can detect a loss that
+    /// `position` does not show, so the log goes back behind the last reported position, right
+    /// before the driver reads it.
+    fn lose_records(&mut self, pid: Pid, group: &str) {
+        let (process, role) = (self.process(pid).unwrap(), self.role(pid, group));
+        let is_pending = process.hosts.get(group).is_some_and(|host| host.rolls_back);
+        let is_member = |row: &&GroupRow| {
+            row.replica(&process.name).is_some_and(|replica| replica.session == process.session)
         };
-        self.complete_call(pid, call, result);
+        // During a copy, the caller may be the migration and not the replica's state machine.
+        if !is_pending || role == HostRole::Detached || !process.copies.is_empty() {
+            return;
+        }
+        let row = self.table.group(group).filter(is_member);
+        let reported = row.and_then(|row| self.progress(row).position(&process.name)?.log());
+        let Some(reported) = reported else { return };
+        let mut records = self.records.iter(self.disk(pid.machine, group).head);
+        let head = records.find(|id| self.log_position(*id) < reported).unwrap_or(0);
+        drop(records);
+        self.checks.damaged_groups.insert(group.to_owned());
+        self.replace_disk(pid.machine, group, Disk { head, ..self.disk(pid.machine, group) });
+        self.host(pid, group).rolls_back = false;
+        if matches!(role, HostRole::Primary(_)) {
+            // It must not write different records at the same offsets.
+            self.set_role(pid, group, HostRole::Detached);
+        }
+    }
+
+    fn set_role(&mut self, pid: Pid, group: &str, role: HostRole) {
+        *self.host(pid, group) = HostGroup { role, ..HostGroup::default() };
+    }
+
+    fn follow(&mut self, pid: Pid, group: String, primary: Option<Upstream>, epoch: Token) {
+        let Some(primary) = primary else { return self.set_role(pid, &group, HostRole::Detached) };
+        let is_promoted = self.checks.promotions.contains(&epoch);
+        assert!(is_promoted, "told to follow {primary:?} before its promotion in epoch {epoch}");
+        let (machine, replica_id) = (primary.address.parse().unwrap(), primary.replica_id);
+        let connection = Connection { machine, epoch, replica_id: SessionId(replica_id) };
+        self.set_role(pid, &group, HostRole::Replica(connection));
+        if let Some(primary) = self.pid(machine) {
+            self.send((pid, primary), 0, move |c| c.replicate(primary, &group));
+        }
     }
 
     // ---- replication ---------------------------------------------------------------------------
 
-    /// Appends to the log of a group for which this host is primary. Returns the new position.
-    pub fn append(&mut self, pid: Pid, group: &str, change: impl FnOnce(&mut Log)) -> u64 {
-        let disk = self.disk(pid, group);
-        change(&mut disk.log);
-        disk.log.position += 1;
-        let log = disk.log;
-        self.sync(pid, group, log);
+    /// Appends a record on a group's primary. Returns its offset.
+    pub fn append(&mut self, pid: Pid, group: &str, change: impl FnOnce(&mut ShardData)) -> u64 {
+        let HostRole::Primary(Token(epoch)) = self.role(pid, group) else { panic!("not primary") };
+        let parent = self.disk(pid.machine, group).head;
+        let mut record = Record { epoch, written_us: self.now_us, ..self.records[parent] };
+        change(&mut record.shards);
+        let head = self.records.append(parent, record);
+        self.set_disk(pid.machine, group, Disk { head, ..Disk::default() });
         self.replicate(pid, group);
-        log.position
+        self.records.depth(head)
     }
 
-    fn sync(&mut self, pid: Pid, group: &str, log: Log) {
-        let (delay_us, name) = (self.random_between(1_000, 200_000), group.to_owned());
-        if self.table.group(group).is_some_and(|group| group.durable) {
-            self.disk(pid, group).synced = log;
-        } else {
-            self.schedule_on(pid, delay_us, move |c| {
-                if let Some(disk) = c.machines[pid.machine].disks.get_mut(&name) {
-                    disk.synced = log;
-                }
-            });
-        }
-    }
-
-    /// Sends the log to every replica that follows this primary.
+    /// Sends a primary's log to each of its replicas that has not confirmed all of it.
     fn replicate(&mut self, pid: Pid, group: &str) {
-        let Some(epoch) = self.process(pid).and_then(|p| p.hosts.get(group)?.primary_epoch) else {
-            return;
-        };
-        let log = self.machines[pid.machine].disks.get(group).map_or(Log::default(), |d| d.log);
-        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-        let replicas = processes.filter_map(|process| {
-            let connection = process.hosts.get(group)?.upstream?;
-            let is_connected = connection.primary == pid && connection.epoch == epoch;
-            is_connected.then_some((process.pid, connection))
-        });
-        for (to, connection) in replicas.collect::<Vec<_>>() {
-            let group = group.to_owned();
-            self.send(pid, to, move |c| c.receive(to, group, connection, log));
-        }
-    }
-
-    fn receive(&mut self, pid: Pid, group: String, connection: Connection, log: Log) {
-        if self.process(pid).and_then(|p| p.hosts.get(&group)?.upstream) != Some(connection) {
-            return;
-        }
-        let Connection { primary: from, epoch, .. } = connection;
-        let disk = self.disk(pid, &group);
-        if disk.source != epoch || log.position > disk.log.position {
-            (disk.log, disk.source) = (log, epoch);
-            self.sync(pid, &group, log);
-        }
-        let position = self.position(pid, &group);
-        self.send(pid, from, move |c| {
-            if let Some(host) = c.host(from, &group)
-                && host.primary_epoch == Some(epoch)
-            {
-                let acked = host.acked.entry(pid).or_insert((connection, position));
-                let before = if acked.0 == connection { acked.1 } else { 0 };
-                *acked = (connection, position.max(before));
+        let HostRole::Primary(epoch) = self.role(pid, group) else { return };
+        let head = self.disk(pid.machine, group).head;
+        let offset = self.records.depth(head);
+        for machine in 0..self.machines.len() {
+            let Some(to) = self.pid(machine) else { continue };
+            let HostRole::Replica(connection) = self.role(to, group) else { continue };
+            let is_current = self.disk(machine, group).head == head
+                && self.host(pid, group).confirmed.get(&connection.replica_id) == Some(&offset);
+            if (connection.machine, connection.epoch) == (pid.machine, epoch) && !is_current {
+                let (group, lag_us) = (group.to_owned(), self.machines[machine].replication_lag_us);
+                self.send((pid, to), lag_us, move |c| {
+                    c.receive((pid, to), group, connection, head);
+                });
             }
-            c.complete_writes(from, &group);
-        });
-    }
-
-    /// Returns the position that a replica has acknowledged on its current connection.
-    fn acked_position(&self, pid: Pid, group: &str, replica: &str) -> u64 {
-        let machine = self.machines.iter().find(|machine| machine.name == replica);
-        let process = machine.filter(|machine| machine.paused_until_us <= self.now_us);
-        let Some(to) = process.and_then(|machine| machine.process.as_ref()) else { return 0 };
-        let host = self.process(pid).and_then(|process| process.hosts.get(group));
-        let acked = host.and_then(|host| host.acked.get(&to.pid));
-        let current_connection = to.hosts.get(group).and_then(|host| host.upstream);
-        let acked = acked.filter(|(connection, _)| current_connection == Some(*connection));
-        if self.can_communicate(pid, to.pid) {
-            acked.map_or(0, |(_, position)| *position)
-        } else {
-            0
         }
     }
 
-    /// Returns the highest position acknowledged by every replica in the driver's ack set, or
-    /// `None` if no write may be acknowledged.
-    pub fn confirmed_position(&self, pid: Pid, group: &str) -> Option<u64> {
-        let ack_set = self.process(pid)?.driver.ack_set(group)?;
-        Some(
-            ack_set
-                .iter()
-                .map(|replica| self.acked_position(pid, group, replica))
-                .min()
-                .unwrap_or(u64::MAX),
-        )
-    }
-
-    // ---- copies --------------------------------------------------------------------------------
-
-    fn copy_progress(&self, pid: Pid, id: u64) -> CallResult {
-        let Some(job) = self.process(pid).and_then(|process| process.copies.get(&id)) else {
-            return CallResult::Failed(Error::new(Status::Misuse, "no such copy"));
-        };
-        let elapsed_us = self.now_us - job.started_us;
-        let part_us = u128::from(elapsed_us.min(job.params.copy_us));
-        let done = (u128::from(COPY_BYTES) * part_us / u128::from(job.params.copy_us)) as u64;
-        let position = self.position(pid, &job.copy.from);
-        let written = position.saturating_sub(job.confirmed.unwrap_or(0)) * WRITE_BYTES;
-        let since_us = job.oldest_unacked_us.unwrap_or(self.now_us);
-        // Concurrent writes add to the bytes copied, so the copy keeps reporting progress.
-        let recopied = if job.params.lag_bytes > 0 { elapsed_us } else { 0 };
-        CallResult::Copy(CopyProgress {
-            done: done + recopied,
-            total: COPY_BYTES,
-            lag: COPY_BYTES - done
-                + job.params.lag_bytes
-                + if done == COPY_BYTES { written } else { 0 },
-            reachable: self.now_us - since_us < UNREACHABLE_AFTER_US,
-        })
-    }
-
-    /// Sends batches periodically until the copy that started at `started_us` stops.
-    fn send_batches(&mut self, pid: Pid, id: u64, started_us: u64) {
-        let job = self.process(pid).and_then(|process| process.copies.get(&id));
-        if job.is_some_and(|job| job.started_us == started_us) {
-            self.send_batch(pid, id);
-            self.schedule_on(pid, self.host_params.batch_us, move |c| {
-                c.send_batches(pid, id, started_us)
-            });
-        }
-    }
-
-    /// Sends the shards' current data to the target's primary.
-    fn send_batch(&mut self, pid: Pid, id: u64) {
-        let now_us = self.now_us;
-        let Some(process) = self.process_mut(pid) else { return };
-        let number = process.next_id();
-        let Some(job) = process.copies.get_mut(&id) else { return };
-        job.oldest_unacked_us.get_or_insert(now_us);
-        let copy = job.copy.clone();
-        let log =
-            self.machines[pid.machine].disks.get(&copy.from).map_or(Log::default(), |d| d.log);
-        let target = self.machines.iter().find(|machine| machine.name == copy.target);
-        let Some(to) = target.and_then(|m| m.process.as_ref()).map(|process| process.pid) else {
-            return;
-        };
-        self.send(pid, to, move |c| c.receive_batch(to, pid, number, &copy, log));
-    }
-
-    /// Applies a batch at the target. It is acknowledged to the source once it is replicated.
-    fn receive_batch(&mut self, pid: Pid, from: Pid, number: u64, copy: &ShardCopy, log: Log) {
-        let now_us = self.now_us;
-        let Some(process) = self.process_mut(pid) else { return };
-        // A real connection delivers batches in order, so drop any that was overtaken.
-        let known = process.batches.get(&copy.id).copied();
-        if known.is_some_and(|(_, source, latest)| source == from && latest >= number) {
+    /// Receives the primary's log up to the record `sent`, and confirms the new position.
+    fn receive(&mut self, link: (Pid, Pid), group: String, connection: Connection, sent: EntryId) {
+        let (primary, pid) = link;
+        if self.role(pid, &group) != HostRole::Replica(connection) {
             return;
         }
-        let epoch = process.open_epoch(&copy.to, now_us);
-        if process.driver.may_copy(copy.id, copy.epoch).is_err() || epoch != Some(copy.target_epoch)
-        {
+        let (mut disk, now_us) = (self.disk(pid.machine, &group), self.now_us);
+        let is_overtaken = self.records[disk.head].epoch == connection.epoch.0
+            && self.records.contains(disk.head, sent);
+        let has_diverged = !is_overtaken && !self.records.contains(sent, disk.head);
+        if has_diverged {
+            self.check_overwrite(pid.machine, &group, sent);
+        }
+        let is_far_behind = self.records.depth(sent) > self.records.depth(disk.head) + 20;
+        let may_resync = self.is_injecting_faults && (has_diverged || is_far_behind);
+        if !disk.is_resyncing && (disk.is_unknown || may_resync && self.chance(40)) {
+            self.host(pid, &group).resynced_us = now_us + self.random_between(0, 700_000);
+            let disk = Disk { is_resyncing: true, ..Disk::default() };
+            return self.replace_disk(pid.machine, &group, disk);
+        }
+        if disk.is_resyncing && now_us < self.host(pid, &group).resynced_us {
             return;
         }
-        let is_stale_source = known.is_some_and(|(latest, ..)| latest > copy.epoch);
-        assert!(!is_stale_source, "a deposed primary of {} is still copying", copy.from);
-        process.batches.insert(copy.id, (copy.epoch, from, number));
-        let (id, ranges): (u64, Vec<ShardRange>) = (copy.id, copy.ranges.clone());
-        let position = self.append(pid, &copy.to, move |target_log| {
-            for shard in ranges.iter().flat_map(|range| range.shards()).map(|shard| shard as usize)
-            {
-                let writes = log.shards[shard].unwrap_or_default().writes;
-                target_log.shards[shard] = Some(ShardData { origin: id, writes });
+        if !is_overtaken {
+            // Sometimes only a part arrives, for example the tail of an earlier epoch.
+            let is_partial = self.is_injecting_faults && !disk.is_resyncing && self.chance(15);
+            let missing =
+                if is_partial { self.records.difference(sent, disk.head) } else { vec![] };
+            let head = missing.get(missing.len() / 2).copied().unwrap_or(sent);
+            disk = Disk { head, ..Disk::default() };
+            self.set_disk(pid.machine, &group, disk);
+        }
+        let position = self.log_position(disk.head);
+        self.send((pid, primary), 0, move |c| {
+            if c.role(primary, &group) == HostRole::Primary(connection.epoch) {
+                let offset = c.host(primary, &group).confirmed.entry(connection.replica_id);
+                let offset = offset.or_default();
+                *offset = position.offset.max(*offset);
+                c.confirm_majority(primary, &group);
+                let completed =
+                    c.gate(primary, &group).acks.confirm(connection.replica_id, position);
+                c.complete_writes(primary, &group, completed);
             }
         });
-        let effect = Effect::Batch { id, source: from, upto: log.position };
-        self.add_in_flight(
-            pid,
-            &copy.to,
-            InFlightWrite { effect, epoch: copy.target_epoch, position: Some(position) },
-        );
     }
 
-    /// Sends the target's acknowledgement of a batch to the source.
-    pub fn acknowledge_batch(&mut self, target: Pid, source: Pid, id: u64, upto: u64) {
-        self.send(target, source, move |c| {
-            let Some(process) = c.process_mut(source) else { return };
-            if let Some(job) = process.copies.get_mut(&id) {
-                (job.confirmed, job.oldest_unacked_us) = (job.confirmed.max(Some(upto)), None);
-            }
+    /// Confirms the writes that a majority of the members hold, as far as the primary knows them.
+    pub fn confirm_majority(&mut self, pid: Pid, group: &str) {
+        let process = self.process_mut(pid).unwrap();
+        let row = process.driver.table().group(group);
+        let (Some(row), Some(host)) = (row, process.hosts.get_mut(group)) else { return };
+        let HostRole::Primary(epoch) = host.role else { return };
+        let offsets = row.replicas.iter().map(|replica| match replica.node == process.name {
+            true => u64::MAX,
+            false => host.confirmed.get(&replica.session).copied().unwrap_or(0),
         });
+        let mut offsets: Vec<u64> = offsets.collect();
+        offsets.sort_unstable();
+        let held = offsets[(offsets.len() - 1) / 2];
+        let count = host.waiting.partition_point(|(offset, _)| *offset <= held);
+        for (_, write) in host.waiting.drain(..count).collect::<Vec<_>>() {
+            self.checks.record_majority(write, group, epoch);
+            self.needs_check = true;
+        }
     }
 }

@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 
 use super::cluster::Cluster;
-use super::host::{CopyJob, Disk, HostGroup};
-use super::writers::{InFlightWrite, Write};
+use super::copies::{CopyJob, ImportedBatch};
+use super::host::{CallbackFault, Disk, HostGroup, HostRole};
+use super::writers::PendingWrite;
 use crate::base::{Error, Key, Rng, SeededRng, SessionId, Status, Token};
-use crate::ledger::routes::{MigrationStep, PrimaryOp, RetainedData, RouteOp, group_lock_key};
-use crate::ledger::{ComponentOp, ComponentOutcome, Op, Outcome, RequiredLock, Spec};
-use crate::shards::{CallId, CallResult, DriverCommand, HostCall, ShardDriver};
+use crate::ledger::routes::{MigrationStep, ProcessIdentity, RouteOp, group_lock_key};
+use crate::ledger::{ComponentOutcome, Op, Outcome, Spec};
+use crate::shards::{AckTracker, CallId, CallResult, DriverCommand, ShardDriver, ShardOptions};
 
 /// TTL of a group's lease.
 pub const LEASE_TTL_US: u64 = 2_000_000;
@@ -19,10 +20,10 @@ const SESSION_TTL_US: u64 = 6_000_000;
 const RENEWAL_INTERVAL_US: u64 = 500_000;
 /// Timeout for a proposal.
 const PROPOSAL_TIMEOUT_US: u64 = 400_000;
-/// Timeout for draining writes before a switchover.
-const DRAIN_TIMEOUT_US: u64 = 1_000_000;
-/// Campaign backoff after declining a lease.
-const CAMPAIGN_BACKOFF_US: u64 = 1_000_000;
+/// Time limit of a graceful close.
+const CLOSE_TIMEOUT_US: u64 = 4_000_000;
+/// A crash loses at most this much of a group that is not durable.
+const SYNC_INTERVAL_US: u64 = 200_000;
 
 /// Identifies a process by machine and start count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,8 +38,8 @@ pub struct Machine {
     pub name: String,
     pub process: Option<Process>,
     start_count: u32,
-    /// When the latest process first read the table.
-    pub started_us: u64,
+    /// True if the machine is a copy of another one, and has the same name.
+    pub is_clone: bool,
     /// Offset of the machine's clock from virtual time.
     clock_offset_us: u64,
     pub disks: BTreeMap<String, Disk>,
@@ -50,6 +51,10 @@ pub struct Machine {
     pub host_partition_until_us: u64,
     /// Table updates are delayed until this time.
     pub table_lag_until_us: u64,
+    /// Records take this much longer to reach the machine.
+    pub replication_lag_us: u64,
+    /// The callbacks that misbehave, by name.
+    pub callback_faults: BTreeMap<&'static str, CallbackFault>,
 }
 
 impl Machine {
@@ -58,13 +63,15 @@ impl Machine {
             name: format!("n{number}"),
             process: None,
             start_count: 0,
-            started_us: 0,
+            is_clone: false,
             clock_offset_us: rng.below(1 << 40),
             disks: BTreeMap::new(),
             paused_until_us: 0,
             ledger_partition_until_us: 0,
             host_partition_until_us: 0,
             table_lag_until_us: 0,
+            replication_lag_us: 0,
+            callback_faults: BTreeMap::new(),
         }
     }
 }
@@ -85,8 +92,9 @@ pub struct GateState {
     /// The epoch under which the gate is open.
     epoch: Option<Token>,
     is_drained: bool,
-    /// Admitted writes that are still in flight.
-    pub in_flight: BTreeMap<u64, InFlightWrite>,
+    /// The epoch of each admitted write that is still in flight.
+    pub in_flight: BTreeMap<u64, Token>,
+    pub acks: AckTracker<PendingWrite>,
 }
 
 /// A shard's state in a process's routing table.
@@ -105,14 +113,20 @@ pub struct Process {
     /// 0 while no session is open.
     pub session: SessionId,
     /// Send time of the last acknowledged renewal.
-    renewed_us: u64,
+    pub renewed_us: u64,
     pub leases: BTreeMap<String, GroupLease>,
     pub gates: BTreeMap<String, GateState>,
     pub hosts: BTreeMap<String, HostGroup>,
     pub copies: BTreeMap<u64, CopyJob>,
-    /// Source epoch, source process and sequence number of each migration's latest batch.
-    pub batches: BTreeMap<u64, (Token, Pid, u64)>,
-    pub parked: Vec<Write>,
+    /// The latest batch of each incoming migration.
+    pub batches: BTreeMap<u64, ImportedBatch>,
+    /// The shards of the writes that a fence is holding.
+    pub held: Vec<u32>,
+    /// False after a reboot, when the process cannot prove that its predecessor has exited.
+    sees_predecessor: bool,
+    is_closing: bool,
+    /// Arrival time of the last session or lease request. These arrive in order.
+    last_request_us: u64,
     /// Shared ID counter for requests and writes.
     pub last_id: u64,
     wake_us: u64,
@@ -137,11 +151,14 @@ impl Process {
         let group = table.owner(shard).and_then(|owner| table.groups.get(&owner));
         let local_group = group.filter(|group| group.replica(&self.name).is_some());
         let Some(group) = local_group else { return ShardAccess::Remote };
-        let is_fenced = table.migrations.values().any(|row| {
+        if self.is_fenced(shard) { ShardAccess::Fenced } else { ShardAccess::Open(&group.name) }
+    }
+
+    pub fn is_fenced(&self, shard: u32) -> bool {
+        self.driver.table().migrations.values().any(|row| {
             row.step == MigrationStep::Fence
                 && row.ranges().iter().any(|r| r.shards().contains(&shard))
-        });
-        if is_fenced { ShardAccess::Fenced } else { ShardAccess::Open(&group.name) }
+        })
     }
 
     pub fn next_id(&mut self) -> u64 {
@@ -152,7 +169,7 @@ impl Process {
 
 fn proposal_result(outcome: Outcome) -> CallResult {
     match outcome {
-        Outcome::Component(ComponentOutcome::Routes(outcome)) => CallResult::Proposed(outcome),
+        Outcome::Component(ComponentOutcome::Routes(outcome)) => CallResult::Submitted(outcome),
         other => CallResult::Failed(Error::new(Status::Expired, format!("{other:?}"))),
     }
 }
@@ -169,6 +186,14 @@ impl Cluster {
         self.machines[pid.machine].process.as_mut().filter(|process| process.pid == pid)
     }
 
+    pub fn pid(&self, machine: usize) -> Option<Pid> {
+        self.machines[machine].process.as_ref().map(|process| process.pid)
+    }
+
+    pub fn gate(&mut self, pid: Pid, group: &str) -> &mut GateState {
+        self.process_mut(pid).unwrap().gates.entry(group.to_owned()).or_default()
+    }
+
     /// Returns the time on a machine's own clock, in microseconds.
     pub fn local_us(&self, pid: Pid) -> u64 {
         self.now_us + self.machines[pid.machine].clock_offset_us
@@ -176,16 +201,21 @@ impl Cluster {
 
     /// Starts a process on a machine, unless one is running.
     pub fn start(&mut self, machine: usize) {
-        let (options, host) = (self.options.clone(), &mut self.machines[machine]);
+        let labels = BTreeMap::from([("zone".to_owned(), format!("z{}", machine % 3))]);
+        let options = ShardOptions { address: machine.to_string(), labels, ..self.options.clone() };
+        let sees_predecessor = !self.is_injecting_faults || self.chance(85);
+        let host = &mut self.machines[machine];
         if host.process.is_some() {
             return;
         }
         host.start_count += 1;
         let pid = Pid { machine, start: host.start_count };
+        let (id, namespace) = (u64::from(pid.start) << 8 | machine as u64, machine as u64 + 1);
+        let spec = options.node_spec("", ProcessIdentity { id, namespace, pid: pid.start });
         host.process = Some(Process {
             pid,
             name: host.name.clone(),
-            driver: ShardDriver::new(&host.name, options),
+            driver: ShardDriver::new(&host.name, options, spec),
             session: SessionId(0),
             renewed_us: 0,
             leases: BTreeMap::new(),
@@ -193,24 +223,59 @@ impl Cluster {
             hosts: BTreeMap::new(),
             copies: BTreeMap::new(),
             batches: BTreeMap::new(),
-            parked: Vec::new(),
+            held: Vec::new(),
+            sees_predecessor,
+            is_closing: false,
+            last_request_us: 0,
             last_id: 0,
             wake_us: u64::MAX,
         });
         host.paused_until_us = 0;
         self.open_session(pid);
-        // Read the full table once before starting to watch it.
-        let delay_us = 2 * self.ledger_delay_us(pid);
+        self.watch(pid, 0);
+    }
+
+    /// Kills a process. Groups that are not durable lose their latest records.
+    pub fn kill(&mut self, machine: usize) {
+        self.record(format_args!("machine {machine} is killed"));
+        (self.machines[machine].process, self.needs_check) = (None, true);
+        let volatile = self.table.groups.values().filter(|group| !group.durable);
+        for group in volatile.map(|group| group.name.clone()).collect::<Vec<_>>() {
+            if self.is_injecting_faults && self.disk(machine, &group).head != 0 {
+                let synced_us = self.now_us - self.random_between(0, SYNC_INTERVAL_US);
+                self.roll_back_disk(machine, &group, synced_us);
+            }
+        }
+    }
+
+    /// Closes a process gracefully. It exits when it has left, or at the time limit.
+    pub fn close(&mut self, machine: usize) {
+        let Some(pid) = self.pid(machine) else { return };
+        self.schedule_on(pid, 0, move |c| {
+            let local_us = c.local_us(pid);
+            let process = c.process_mut(pid).unwrap();
+            process.is_closing = true;
+            process.driver.close(local_us, CLOSE_TIMEOUT_US);
+            c.exit_after(pid, CLOSE_TIMEOUT_US);
+            c.poll(pid);
+        });
+    }
+
+    fn exit_after(&mut self, pid: Pid, delay_us: u64) {
         self.schedule_on(pid, delay_us, move |c| {
-            let (table, clock_ms) = (c.table.clone(), c.ledger.clock_ms());
-            c.machines[machine].started_us = c.now_us;
-            let groups: Vec<String> = c.machines[machine].disks.keys().cloned().collect();
-            let now_us = c.local_us(pid);
-            let Some(process) = c.process_mut(pid) else { return };
-            process.driver.replace(table, clock_ms, now_us);
-            groups.iter().for_each(|group| process.driver.add_stored_group(group));
-            c.table_changed(pid);
-            c.watch(pid, 0);
+            c.machines[pid.machine].process = None;
+            if c.is_injecting_faults {
+                c.restart_later(pid.machine);
+            }
+        });
+    }
+
+    /// Starts or ends the drain of a node.
+    pub fn set_draining(&mut self, machine: usize, is_draining: bool) {
+        let Some(pid) = self.pid(machine) else { return };
+        self.schedule_on(pid, 0, move |c| {
+            c.process_mut(pid).unwrap().driver.set_draining(is_draining);
+            c.poll(pid);
         });
     }
 
@@ -223,8 +288,10 @@ impl Cluster {
         op: Op,
         on_response: impl FnOnce(&mut Cluster, Outcome) + 'static,
     ) {
-        let Some(process) = self.process(pid) else { return };
-        let (session, delay_us) = (process.session, self.ledger_delay_us(pid));
+        let (now_us, delay_us) = (self.now_us, self.ledger_delay_us(pid));
+        let Some(process) = self.process_mut(pid) else { return };
+        process.last_request_us = process.last_request_us.max(now_us + delay_us);
+        let (session, delay_us) = (process.session, process.last_request_us - now_us);
         self.schedule(delay_us, move |c| {
             let outcome = c.apply(session, op);
             let delay_us = c.ledger_delay_us(pid);
@@ -242,28 +309,9 @@ impl Cluster {
             (process.session, process.renewed_us) = (id, sent_us);
             process.driver.set_session(id);
             let groups: Vec<String> = process.leases.keys().cloned().collect();
-            c.poll(pid);
             groups.iter().for_each(|group| c.campaign(pid, group));
+            c.poll(pid);
             c.schedule_on(pid, RENEWAL_INTERVAL_US, move |c| c.renew(pid));
-        });
-    }
-
-    /// Registers the node.
-    fn register(&mut self, pid: Pid, call: CallId, seen_rev: u64, data: RetainedData) {
-        let address = self.machines[pid.machine].name.clone();
-        let labels = BTreeMap::from([("zone".to_owned(), format!("z{}", pid.machine % 3))]);
-        let process = u64::from(pid.start) << 8 | pid.machine as u64;
-        let op = RouteOp::Join {
-            address,
-            labels,
-            weight: 1_000,
-            max_groups: 0,
-            process,
-            seen_rev,
-            data,
-        };
-        self.request(pid, Op::Component(ComponentOp::Routes(op)), move |c, outcome| {
-            c.complete_call(pid, call, proposal_result(outcome));
         });
     }
 
@@ -295,6 +343,7 @@ impl Cluster {
             if is_renewed {
                 c.schedule_on(pid, RENEWAL_INTERVAL_US, move |c| c.renew(pid));
             } else {
+                c.poll(pid);
                 c.open_session(pid);
             }
         });
@@ -383,23 +432,39 @@ impl Cluster {
 
     /// Polls the driver after its table has changed.
     pub fn table_changed(&mut self, pid: Pid) {
-        let Some(process) = self.process(pid) else { return };
-        let table = process.driver.table();
+        let Some(process) = self.process_mut(pid) else { return };
+        let (driver, table) = (&process.driver, process.driver.table());
         let fences = table.migrations.values().filter(|row| {
-            row.step == MigrationStep::Fence && process.driver.primary_epoch(row.group()).is_some()
+            row.step == MigrationStep::Fence
+                && driver.primary_epoch(table.group_name(row.group())).is_some()
         });
         let fences: Vec<_> = fences.map(|row| (row.id, row.attempt)).collect();
-        let groups: Vec<String> = process.gates.keys().cloned().collect();
+        let registered = table.nodes.get(&process.name).map(|node| node.spec.process);
+        let predecessor =
+            registered.filter(|p| p.namespace == pid.machine as u64 + 1 && p.pid != pid.start);
+        if let Some(predecessor) = predecessor.filter(|_| process.sees_predecessor) {
+            process.driver.set_exited(predecessor.id);
+        }
         self.checks.applied_fences.extend(fences);
         self.needs_check = true;
-        groups.iter().for_each(|group| self.complete_writes(pid, group));
         self.poll(pid);
+        self.retry_held_writes(pid);
     }
 
     pub fn poll(&mut self, pid: Pid) {
         let (now_us, local_us) = (self.now_us, self.local_us(pid));
         let Some(process) = self.process_mut(pid) else { return };
-        let (commands, wake_us) = process.driver.poll(local_us);
+        let gates = &process.gates;
+        let confirmations =
+            |group: &str, replica: SessionId| gates.get(group)?.acks.confirmed(replica);
+        let (commands, wake_us) = process.driver.poll(local_us, &confirmations);
+        let mut completed = Vec::new();
+        for (group, gate) in &mut process.gates {
+            let writes = gate.acks.update(process.driver.ack_rule(group), now_us);
+            completed.extend((!writes.is_empty()).then(|| (group.clone(), writes)));
+        }
+        let has_closed = process.is_closing && process.driver.is_closed();
+        process.is_closing &= !has_closed;
         if wake_us != u64::MAX {
             let delay_us = wake_us.saturating_sub(local_us).max(100);
             let at_us = now_us + delay_us;
@@ -411,6 +476,12 @@ impl Cluster {
                     }
                 });
             }
+        }
+        for (group, writes) in completed {
+            self.complete_writes(pid, &group, writes);
+        }
+        if has_closed {
+            self.exit_after(pid, 0);
         }
         for command in commands {
             self.execute_driver_command(pid, command);
@@ -433,7 +504,10 @@ impl Cluster {
         timeout_us: u64,
         check: impl FnMut(&mut Cluster) -> Option<CallResult> + 'static,
     ) {
-        self.poll_condition(pid, call, self.now_us + timeout_us, 500, Box::new(check));
+        let deadline_us = self.now_us + timeout_us;
+        self.schedule_on(pid, 50, move |c| {
+            c.poll_condition(pid, call, deadline_us, 500, Box::new(check))
+        });
     }
 
     fn poll_condition(
@@ -456,9 +530,7 @@ impl Cluster {
     }
 
     fn execute_driver_command(&mut self, pid: Pid, command: DriverCommand) {
-        if !matches!(command, DriverCommand::Host(_, HostCall::Replication { .. })) {
-            self.record(format_args!("n{} {command:?}", pid.machine + 1));
-        }
+        self.record(format_args!("machine {} {command:?}", pid.machine));
         match command {
             DriverCommand::Campaign { group } => {
                 let Some(process) = self.process_mut(pid) else { return };
@@ -468,23 +540,13 @@ impl Cluster {
                 self.campaign(pid, &group);
             }
             DriverCommand::Withdraw { group } => self.withdraw(pid, &group),
-            DriverCommand::Refresh(call) => {
+            DriverCommand::ReadProgress(call, groups) => {
                 let delay_us = self.ledger_delay_us(pid);
                 self.schedule(delay_us, move |c| {
-                    let (table, clock_ms) = (c.table.clone(), c.ledger.clock_ms());
+                    let result = CallResult::Progress(c.query_progress(groups));
                     let delay_us = c.ledger_delay_us(pid);
-                    c.schedule_on(pid, delay_us, move |c| {
-                        let now_us = c.local_us(pid);
-                        if let Some(process) = c.process_mut(pid) {
-                            process.driver.replace(table, clock_ms, now_us);
-                        }
-                        c.complete_call(pid, call, CallResult::Done);
-                        c.table_changed(pid);
-                    });
+                    c.schedule_on(pid, delay_us, move |c| c.complete_call(pid, call, result));
                 });
-            }
-            DriverCommand::Register { call, seen_rev, data } => {
-                self.register(pid, call, seen_rev, data)
             }
             DriverCommand::Observe { group, epoch, .. } => {
                 let gate = self.process_mut(pid).and_then(|process| process.gates.get_mut(&group));
@@ -514,46 +576,54 @@ impl Cluster {
                     c.complete_call(pid, call, result);
                 });
             }
-            DriverCommand::Decline { group, epoch } => {
+            DriverCommand::Drain { call, group, timeout_ms } => {
+                self.gate(pid, &group).is_drained = true;
+                self.wait_for_writes(pid, call, group, timeout_ms);
+            }
+            DriverCommand::Resume { group } => {
+                (self.gate(pid, &group).is_drained, self.needs_check) = (false, true);
+            }
+            DriverCommand::Release { group } => {
                 let lease = self.process(pid).and_then(|process| process.leases.get(&group));
-                if lease.is_some_and(|lease| lease.token == Some(epoch)) {
-                    self.release_lease(pid, epoch);
-                    self.campaign_later(pid, &group, CAMPAIGN_BACKOFF_US);
+                if let Some(token) = lease.and_then(|lease| lease.token) {
+                    self.release_lease(pid, token);
+                    self.campaign_later(pid, &group, 0);
                 }
             }
-            DriverCommand::Switchover { call, group, to } => self.switch_over(pid, call, group, to),
             DriverCommand::WaitGracePeriod { call, group, timeout_ms } => {
-                let gate = self.process(pid).and_then(|process| process.gates.get(&group));
-                let before: Vec<u64> =
-                    gate.map_or_else(Vec::new, |g| g.in_flight.keys().copied().collect());
-                self.complete_when(pid, call, timeout_ms * 1_000, move |c| {
-                    let gate = c.process(pid)?.gates.get(&group);
-                    let is_finished =
-                        |id: &u64| gate.is_none_or(|gate| !gate.in_flight.contains_key(id));
-                    before.iter().all(is_finished).then_some(CallResult::Done)
-                });
+                self.wait_for_writes(pid, call, group, timeout_ms);
             }
             DriverCommand::Host(call, host_call) => self.call_host(pid, call, host_call),
-            DriverCommand::Propose { call, group, epoch, op } => {
-                self.propose(pid, call, &group, epoch, op);
-            }
+            DriverCommand::Submit(call, op) => self.submit(pid, call, op),
             DriverCommand::Report(notice) => self.notices.push(notice),
         }
     }
 
-    /// Sends a proposal. The response may be lost, and the proposal may arrive after its sender has
-    /// timed out.
-    fn propose(&mut self, pid: Pid, call: CallId, group: &str, epoch: Token, step: PrimaryOp) {
-        let Some(key) = group_lock_key(group) else { return };
-        let session = self.process(pid).map_or(SessionId(0), |process| process.session);
-        let op = RouteOp::Primary { lock: RequiredLock { key, token: epoch }, step };
-        let injects_faults = self.is_injecting_faults;
+    /// Completes a call once the writes that are now in flight have finished.
+    fn wait_for_writes(&mut self, pid: Pid, call: CallId, group: String, timeout_ms: u64) {
+        let before: Vec<u64> = self.gate(pid, &group).in_flight.keys().copied().collect();
+        self.complete_when(pid, call, timeout_ms * 1_000, move |c| {
+            let in_flight = &c.gate(pid, &group).in_flight;
+            before.iter().all(|id| !in_flight.contains_key(id)).then_some(CallResult::Done)
+        });
+    }
+
+    /// Sends an operation. The response may be lost, and the operation may arrive after its sender
+    /// has timed out or died.
+    fn submit(&mut self, pid: Pid, call: CallId, op: RouteOp) {
+        let Some(process) = self.process(pid) else { return };
+        if let RouteOp::Report { reports, .. } = &op {
+            for report in reports.iter().filter(|report| report.detached_in.is_some()) {
+                let role = self.role(pid, process.driver.table().group_name(report.group));
+                assert_eq!(role, HostRole::Detached, "{} sends {report:?}", process.name);
+            }
+        }
+        let (session, injects_faults) = (process.session, self.is_injecting_faults);
         let extra_delay_us =
-            if injects_faults && self.chance(6) { self.random_between(1, 4_000_000) } else { 0 };
-        let drops_response = self.drops_responses || injects_faults && self.chance(5);
-        if extra_delay_us > 0 && self.chance(40) {
-            // Make the proposal arrive after its sender has died.
-            self.crash(pid.machine);
+            if injects_faults && self.chance(4) { self.random_between(1, 4_000_000) } else { 0 };
+        let drops_response = self.drops_responses || injects_faults && self.chance(3);
+        if extra_delay_us > 0 && matches!(op, RouteOp::Primary { .. }) && self.chance(40) {
+            self.schedule_on(pid, 0, move |c| c.crash(pid.machine));
         }
         let delay_us = self.ledger_delay_us(pid) + extra_delay_us;
         self.schedule(delay_us, move |c| {
@@ -563,10 +633,12 @@ impl Cluster {
                 c.schedule_on(pid, delay_us, move |c| c.complete_call(pid, call, outcome));
             }
         });
-        // The timeout always fires, but the driver ignores a second result.
-        self.schedule_on(pid, PROPOSAL_TIMEOUT_US, move |c| {
-            c.complete_call(pid, call, CallResult::Failed(Status::Timeout.into()));
-        });
+        if drops_response || delay_us > PROPOSAL_TIMEOUT_US {
+            // The driver ignores a second result.
+            self.schedule_on(pid, PROPOSAL_TIMEOUT_US, move |c| {
+                c.complete_call(pid, call, CallResult::Failed(Status::Timeout.into()));
+            });
+        }
     }
 
     /// Closes a group's gate, and releases its lease after the last in-flight write.
@@ -593,46 +665,6 @@ impl Cluster {
         }
         self.schedule_on(pid, 5_000, move |c| {
             c.release_when_drained(pid, group, token, deadline_us)
-        });
-    }
-
-    fn switch_over(&mut self, pid: Pid, call: CallId, group: String, to: String) {
-        let Some(key) = group_lock_key(&group) else { return };
-        let lock = self.ledger.lock(&key);
-        let is_waiting =
-            lock.is_some_and(|lock| lock.waiters.iter().any(|waiter| waiter.name == to));
-        let Some(process) = self.process_mut(pid) else { return };
-        let token = process.leases.get(&group).and_then(|lease| lease.token);
-        let (Some(token), true) = (token, is_waiting) else {
-            let error = Error::new(Status::Unavailable, "the successor is not waiting");
-            return self.schedule_on(pid, 500, move |c| {
-                c.complete_call(pid, call, CallResult::Failed(error))
-            });
-        };
-        if let Some(gate) = process.gates.get_mut(&group) {
-            gate.is_drained = true;
-        }
-        let mut is_sent = false;
-        self.complete_when(pid, call, DRAIN_TIMEOUT_US, move |c| {
-            let process = c.process(pid)?;
-            let has_lease =
-                process.leases.get(&group).is_some_and(|lease| lease.token == Some(token));
-            if !has_lease {
-                return Some(CallResult::Done);
-            }
-            let is_idle = process.gates.get(&group).is_none_or(|gate| gate.in_flight.is_empty());
-            if is_idle && !is_sent {
-                is_sent = true;
-                let (group, key) = (group.clone(), key.clone());
-                let op = Op::HandOver { key, token, to: to.clone() };
-                c.request(pid, op, move |c, outcome| {
-                    if outcome == Outcome::NoSuccessor {
-                        c.release_lease(pid, token);
-                    }
-                    c.campaign_later(pid, &group, 0);
-                });
-            }
-            None
         });
     }
 }

@@ -1,195 +1,204 @@
 //! Clients that write to shards through each process's routing table and gates.
 
 use super::cluster::{Cluster, SHARDS};
+use super::copies::BatchReceipt;
+use super::host::HostRole;
 use super::process::{Pid, ShardAccess};
+use super::tree::EntryId;
 use crate::base::{Rng, Token};
-use crate::ledger::routes::ShardRange;
+use crate::ledger::routes::{Migration, ReplicationMode};
+use crate::shards::WriteKind;
 
-/// Number of writers. Each assigns its own sequence numbers per shard.
-pub const WRITERS: usize = 3;
 /// Maximum number of attempts to reach a shard's primary.
 const MAX_ATTEMPTS: u32 = 6;
 /// Timeout after which a host abandons an unreplicated write.
 const WRITE_TIMEOUT_US: u64 = 1_500_000;
 
-/// A client's write.
-#[derive(Clone, Copy, Debug)]
-pub struct Write {
-    pub shard: u32,
-    pub writer: usize,
-    pub seq: u32,
-    /// Number of send attempts so far.
-    attempts: u32,
-}
-
-/// The payload of a write that a gate has admitted.
-#[derive(Clone, Copy, Debug)]
+/// What happens when a write is acknowledged.
+#[derive(Debug)]
 pub enum Effect {
-    Client(Write),
-    /// A copy batch that contains all data up to position `upto` of the source's log.
-    Batch {
-        id: u64,
-        source: Pid,
-        upto: u64,
-    },
+    /// A client's write, with one entry for each shard that it has changed.
+    Client(Vec<EntryId>, ReplicationMode),
+    Batch(BatchReceipt),
 }
 
-/// A write in flight.
-#[derive(Clone, Copy, Debug)]
-pub struct InFlightWrite {
-    pub effect: Effect,
-    pub epoch: Token,
-    /// Log position, once the write has been appended.
-    pub position: Option<u64>,
-}
+/// The ID of a write in flight, and its effect.
+pub type PendingWrite = (u64, Effect);
 
 impl Cluster {
-    /// Generates writes for the rest of the run, about one per writer every `interval_us`.
+    /// Generates writes until [`Cluster::is_writing`] is cleared, about one every `interval_us`.
     pub fn start_writers(&mut self, interval_us: u64) {
+        self.is_writing = true;
+        self.write_periodically(interval_us);
+    }
+
+    fn write_periodically(&mut self, interval_us: u64) {
+        if !self.is_writing {
+            return;
+        }
         let mut shard = self.rng.below(u64::from(SHARDS)) as u32;
         // Bias writes towards shards that are migrating.
         let migrating = self.table.migrations.values().flat_map(|row| row.ranges()).next().copied();
         if let Some(range) = migrating.filter(|_| self.chance(50)) {
             shard = range.first;
         }
-        if self.table.owner(shard).is_some_and(|owner| owner != 0) {
-            self.write(shard);
-        }
-        let wait_us = self.random_between(1, 2 * interval_us / WRITERS as u64);
-        self.schedule(wait_us, move |c| c.start_writers(interval_us));
+        self.write(shard);
+        let wait_us = self.random_between(1, 2 * interval_us);
+        self.schedule(wait_us, move |c| c.write_periodically(interval_us));
     }
 
     /// Sends one write to a shard.
     pub fn write(&mut self, shard: u32) {
-        let writer = self.rng.below(WRITERS as u64) as usize;
-        let seq = &mut self.checks.written[shard as usize][writer];
-        *seq += 1;
-        let write = Write { shard, writer, seq: *seq, attempts: 0 };
-        self.send_write(write);
+        self.send_write(shard, MAX_ATTEMPTS);
     }
 
     /// Looks up the shard's primary on a random process, and sends the write there.
-    fn send_write(&mut self, write: Write) {
-        if write.attempts >= MAX_ATTEMPTS {
-            return;
-        }
-        let write = Write { attempts: write.attempts + 1, ..write };
+    fn send_write(&mut self, shard: u32, attempts: u32) {
+        let Some(attempts) = attempts.checked_sub(1) else { return };
         let lookup_machine = self.rng.below(self.machines.len() as u64) as usize;
-        let process = self.machines[lookup_machine].process.as_ref();
-        let primary = process.and_then(|process| {
-            let (driver, table) = (&process.driver, process.driver.table());
-            let group = table.groups.get(&table.owner(write.shard)?)?;
-            Some(driver.primary(&group.name)?.node.clone())
+        let to = self.machines[lookup_machine].process.as_ref().and_then(|process| {
+            let table = process.driver.table();
+            let primary = process.driver.primaries().get(table.group_name(table.owner(shard)?))?;
+            self.pid(table.address(&primary.node).parse().ok()?)
         });
-        let machine = self.machines.iter().find(|machine| Some(&machine.name) == primary.as_ref());
-        let to = machine.and_then(|machine| machine.process.as_ref()).map(|process| process.pid);
         let delay_us = self.random_between(50, 500);
         match to {
-            Some(pid) => self.schedule_on(pid, delay_us, move |c| c.enter(pid, write)),
-            None => self.schedule(50_000, move |c| c.send_write(write)),
+            Some(pid) => self.schedule_on(pid, delay_us, move |c| c.enter(pid, shard, attempts)),
+            None => self.schedule(20_000, move |c| c.send_write(shard, attempts)),
         }
     }
 
-    /// Tries to admit a write through a gate. Parks it if the shard is fenced, and retries it if
+    /// Tries to admit a write through a gate. Holds it if the shard is fenced, and retries it if
     /// the process is not the primary.
-    fn enter(&mut self, pid: Pid, write: Write) {
+    pub fn enter(&mut self, pid: Pid, shard: u32, attempts: u32) {
         let now_us = self.now_us;
         let Some(process) = self.process_mut(pid) else { return };
-        let group = match process.shard_access(write.shard) {
-            ShardAccess::Fenced => return process.parked.push(write),
+        let group = match process.shard_access(shard) {
+            ShardAccess::Fenced => return process.held.push(shard),
             ShardAccess::Open(group) if process.is_open(group, now_us) => group.to_owned(),
             ShardAccess::Open(_) | ShardAccess::Remote => {
-                return self.schedule(20_000, move |c| c.send_write(write));
+                return self.schedule(20_000, move |c| c.send_write(shard, attempts));
             }
         };
-        let Some(epoch) = process.open_epoch(&group, now_us) else { return };
-        self.checks.check_admission(&self.table, write.shard);
-        let in_flight_write =
-            InFlightWrite { effect: Effect::Client(write), epoch, position: None };
-        let id = self.add_in_flight(pid, &group, in_flight_write);
+        self.checks.check_admission(&self.table, shard);
         // Model the delay between admission and the log append.
         let max_us = if self.chance(10) { 60_000 } else { 0 }.max(self.host_params.write_us);
         let work_us = self.random_between(10, max_us);
-        self.schedule_on(pid, work_us, move |c| c.append_write(pid, &group, id));
+        self.execute_write(pid, group, Some(shard), work_us);
     }
 
-    /// Registers an in-flight write and returns its ID.
-    pub fn add_in_flight(&mut self, pid: Pid, group: &str, in_flight_write: InFlightWrite) -> u64 {
-        let name = group.to_owned();
-        let Some(process) = self.process_mut(pid) else { return 0 };
-        let id = process.next_id();
-        process.gates.entry(name.clone()).or_default().in_flight.insert(id, in_flight_write);
-        let timeout_us = self.host_params.write_us.max(WRITE_TIMEOUT_US);
-        self.schedule_on(pid, timeout_us, move |c| {
-            if let Some(gate) = c.process_mut(pid).and_then(|process| process.gates.get_mut(&name))
-            {
-                gate.in_flight.remove(&id);
+    /// Starts a write to all shards of a group, such as `FLUSHALL`, if `Shards::enter_all` would
+    /// admit it. Returns whether it did.
+    pub fn write_all(&mut self, group: &str, work_us: u64) -> bool {
+        let Some(pid) = self.primary_of(group).and_then(|machine| self.pid(machine)) else {
+            return false;
+        };
+        let is_admitted = self.copying(pid, group).next().is_none();
+        if is_admitted {
+            self.execute_write(pid, group.to_owned(), None, work_us);
+        }
+        is_admitted
+    }
+
+    /// Returns the migrations that are copying shards from or to a group, as a process sees them.
+    fn copying(&self, pid: Pid, group: &str) -> impl Iterator<Item = &Migration> {
+        let table = self.process(pid).unwrap().driver.table();
+        let number = table.group(group).map_or(0, |row| row.number);
+        let shards = table.migrations.values().filter(|row| !row.ranges().is_empty());
+        shards
+            .filter(move |row| row.is_abortable() && [row.group(), row.target()].contains(&number))
+    }
+
+    /// Executes an admitted write to one shard, or to all.
+    pub fn execute_write(&mut self, pid: Pid, group: String, shard: Option<u32>, work_us: u64) {
+        let process = self.process(pid).unwrap();
+        let (epoch, table) =
+            (process.open_epoch(&group, self.now_us).unwrap(), process.driver.table());
+        let Some(row) = table.group(&group) else { return };
+        let is_written =
+            |s: &u32| shard.map_or(table.owner(*s) == Some(row.number), |only| only == *s);
+        let (shards, mode): (Vec<u32>, _) = ((0..SHARDS).filter(is_written).collect(), row.mode);
+        let id = self.add_in_flight(pid, &group, epoch);
+        self.schedule_on(pid, work_us, move |c| {
+            let is_primary = c.role(pid, &group) == HostRole::Primary(epoch);
+            let (mut writes, mut data) = (Vec::new(), c.data(pid.machine, &group));
+            let end = is_primary.then(|| {
+                if shard.is_none() {
+                    c.assert_no_copy(pid, &group, epoch);
+                }
+                for shard in shards {
+                    data[shard as usize] =
+                        c.checks.record_write(shard, data[shard as usize], epoch);
+                    writes.push(data[shard as usize]);
+                }
+                c.append(pid, &group, |stored| *stored = data)
+            });
+            if let Some(offset) = end.filter(|_| mode == ReplicationMode::Async) {
+                c.host(pid, &group).waiting.extend(writes.iter().map(|write| (offset, *write)));
+                c.confirm_majority(pid, &group);
             }
+            let write = (id, Effect::Client(writes, mode));
+            c.finish_write(pid, &group, write, end, WriteKind::Client);
         });
-        self.complete_writes(pid, group);
+    }
+
+    /// A copy cannot carry a write to all shards, and such a write would erase imported data.
+    fn assert_no_copy(&self, pid: Pid, group: &str, epoch: Token) {
+        let process = self.process(pid).unwrap();
+        for row in self.copying(pid, group) {
+            let has_started = process.copies.get(&row.id).is_some_and(|j| j.copy.epoch == epoch)
+                || process.batches.get(&row.id).is_some_and(|batch| batch.target_epoch == epoch);
+            assert!(!has_started, "a write to all shards of {group} overlaps {row:?}");
+        }
+    }
+
+    /// Registers a write that a gate has admitted, and returns its ID.
+    pub fn add_in_flight(&mut self, pid: Pid, group: &str, epoch: Token) -> u64 {
+        let id = self.process_mut(pid).unwrap().next_id();
+        self.gate(pid, group).in_flight.insert(id, epoch);
         id
     }
 
-    /// Appends a write to the log, if this host is still the group's primary.
-    fn append_write(&mut self, pid: Pid, group: &str, id: u64) {
-        let Some(process) = self.process(pid) else { return };
-        let primary_epoch = process.hosts.get(group).and_then(|host| host.primary_epoch);
-        let in_flight_write =
-            process.gates.get(group).and_then(|gate| gate.in_flight.get(&id)).copied();
-        let Some(InFlightWrite { effect: Effect::Client(write), epoch, .. }) = in_flight_write
-        else {
-            return;
+    /// Waits for the replication of a write that ends at offset `end`; `None` if it has failed.
+    pub fn finish_write(
+        &mut self,
+        pid: Pid,
+        group: &str,
+        write: PendingWrite,
+        end: Option<u64>,
+        kind: WriteKind,
+    ) {
+        let deadline_us = self.now_us + WRITE_TIMEOUT_US;
+        let gate = self.gate(pid, group);
+        let completed = match end {
+            Some(end) => gate.acks.wait((gate.in_flight[&write.0], end), kind, deadline_us, write),
+            None => Some((write, false)),
         };
-        if primary_epoch != Some(epoch) {
-            return;
-        }
-        let position = self.append(pid, group, |log| {
-            let data = log.shards[write.shard as usize].get_or_insert_default();
-            let latest = &mut data.writes[write.writer];
-            *latest = write.seq.max(*latest);
-        });
-        let gate = self.process_mut(pid).and_then(|process| process.gates.get_mut(group));
-        if let Some(in_flight_write) = gate.and_then(|gate| gate.in_flight.get_mut(&id)) {
-            in_flight_write.position = Some(position);
-        }
-        self.complete_writes(pid, group);
+        self.complete_writes(pid, group, Vec::from_iter(completed));
     }
 
-    /// Completes the writes that every replica in the ack set has confirmed. A write is
-    /// acknowledged only if the lease of its epoch is still valid.
-    pub fn complete_writes(&mut self, pid: Pid, group: &str) {
-        let now_us = self.now_us;
-        let Some(confirmed) = self.confirmed_position(pid, group) else { return };
-        let Some(process) = self.process_mut(pid) else { return };
-        let open_epoch = process.open_epoch(group, now_us);
-        let Some(gate) = process.gates.get_mut(group) else { return };
-        let mut completed = Vec::new();
-        gate.in_flight.retain(|_, in_flight_write| {
-            let is_replicated =
-                in_flight_write.position.is_some_and(|position| position <= confirmed);
-            if is_replicated && open_epoch == Some(in_flight_write.epoch) {
-                completed.push(in_flight_write.effect);
+    /// Ends writes. A replicated one is acknowledged if the lease of its epoch is still valid.
+    pub fn complete_writes(&mut self, pid: Pid, group: &str, writes: Vec<(PendingWrite, bool)>) {
+        for ((id, effect), is_replicated) in writes {
+            let epoch = self.gate(pid, group).in_flight.remove(&id);
+            if !is_replicated || self.process(pid).unwrap().open_epoch(group, self.now_us) != epoch
+            {
+                continue;
             }
-            !is_replicated
-        });
-        self.needs_check |= !completed.is_empty();
-        for effect in completed {
+            self.needs_check = true;
             match effect {
-                Effect::Client(write) => self.checks.record_ack(write, now_us),
-                Effect::Batch { id, source, upto } => self.acknowledge_batch(pid, source, id, upto),
+                Effect::Client(writes, mode) => {
+                    writes.iter().for_each(|id| self.checks.record_ack(*id, mode, self.now_us));
+                }
+                Effect::Batch(receipt) => self.confirm_batch(pid, receipt),
             }
         }
     }
 
-    /// Retries the parked writes to these shards.
-    pub fn unpark(&mut self, pid: Pid, ranges: &[ShardRange]) {
-        let Some(process) = self.process_mut(pid) else { return };
-        let is_unparked =
-            |write: &Write| ranges.iter().any(|range| range.shards().contains(&write.shard));
-        let (unparked, parked) =
-            std::mem::take(&mut process.parked).into_iter().partition(is_unparked);
-        process.parked = parked;
-        let unparked: Vec<Write> = unparked;
-        unparked.into_iter().for_each(|write| self.enter(pid, write));
+    /// Retries the writes that a fence has held.
+    pub fn retry_held_writes(&mut self, pid: Pid) {
+        for shard in std::mem::take(&mut self.process_mut(pid).unwrap().held) {
+            self.enter(pid, shard, MAX_ATTEMPTS);
+        }
     }
 }
