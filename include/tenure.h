@@ -3,7 +3,8 @@
  * @file
  * The complete C API. tenure/base.h describes its conventions.
  *
- * The orchestrator, ThemisDB, shards and catalog headers are experimental. All others are stable.
+ * The orchestrator, ThemisDB, replica, shards and catalog headers are experimental.
+ * All others are stable.
  */
 #ifndef TENURE_H
 #define TENURE_H
@@ -20,6 +21,7 @@
 #include "tenure/cluster.h"
 #include "tenure/orchestrator.h"
 #include "tenure/themis.h"
+#include "tenure/replica.h"
 #include "tenure/shards.h"
 #include "tenure/catalog.h"
 

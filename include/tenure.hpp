@@ -2,8 +2,8 @@
 /// The complete C++17 API. tenure/base.hpp describes its conventions. To compile faster, include
 /// only the headers that you need.
 ///
-/// The orchestrator, schedule, ThemisDB, shards and catalog headers are experimental. All others
-/// are stable.
+/// The orchestrator, schedule, ThemisDB, replica, route, shards and catalog headers are
+/// experimental. All others are stable.
 #ifndef TENURE_HPP
 #define TENURE_HPP
 
@@ -20,6 +20,8 @@
 #include "tenure/node.hpp"
 #include "tenure/orchestrator.hpp"
 #include "tenure/permit.hpp"
+#include "tenure/replica.hpp"
+#include "tenure/route.hpp"
 #include "tenure/schedule.hpp"
 #include "tenure/shards.hpp"
 #include "tenure/themis.hpp"

@@ -43,14 +43,15 @@ install_binary() {
   [ -z "$strip" ] || $strip "$4" "$3.new"
   mv -f "$3.new" "$3"
 }
-install -d "$lib/pkgconfig" "$lib/cmake/tenure" "$to/include/tenure"
+install -d "$lib/pkgconfig" "$lib/cmake/tenure" "$to/include/tenure/rocksdb"
 install_binary 755 "$artifacts/libtenure.so" "$lib/libtenure.so.$version" --strip-unneeded
 install_binary 644 "$artifacts/libtenure.a" "$lib/libtenure.a" --strip-debug
 ln -sf "libtenure.so.$version" "$lib/$soname"
 ln -sf "$soname" "$lib/libtenure.so"
 # -p: unchanged headers keep their timestamps, so that programs are not recompiled.
 install -p -m 644 "$root"/include/*.h "$root"/include/*.hpp "$to/include"
-install -p -m 644 "$root"/include/tenure/* "$to/include/tenure"
+install -p -m 644 "$root"/include/tenure/*.* "$to/include/tenure"
+install -p -m 644 "$root"/include/tenure/rocksdb/* "$to/include/tenure/rocksdb"
 up=$(echo "$libdir" | sed 's|[^/][^/]*|..|g')
 expand_template() {
   sed -e "s|@PREFIX@|$prefix|g" -e "s|@LIBDIR@|$libdir|g" -e "s|@UP@|$up|g" \

@@ -175,6 +175,11 @@ enum tenure_status
    */
   TENURE_ERR_REPLACED = 16,
   /**
+   * The operation cannot complete yet, and nothing has failed. Call it again. A host's callback
+   * returns this status to be called again within milliseconds.
+   */
+  TENURE_ERR_AGAIN = 17,
+  /**
    * An argument is out of range, malformed or unexpectedly NULL. The message names the argument.
    */
   TENURE_ERR_INVALID_ARGUMENT = 100,

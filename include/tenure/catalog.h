@@ -242,8 +242,8 @@ typedef struct tenure_catalog_opts {
    */
   tenure_catalog_check_fn check_batch;
   /**
-   * Called once with `user`, on any thread, after the last callback has returned. Not called if
-   * the library rejects this struct, nor in a forked child. May be NULL.
+   * Called once with `user`, after the last callback has returned. See tenure_catalog_free().
+   * Not called if the library rejects this struct, nor in a forked child. May be NULL.
    */
   void (*free)(void *user);
   /**
@@ -384,7 +384,11 @@ int32_t tenure_catalog_open(tenure_node node,
 int32_t tenure_catalog_close(struct tenure_catalog catalog, uint64_t timeout_ms, tenure_error *err);
 
 /**
- * Closes the catalog without waiting for the host, and frees the handle.
+ * Closes the catalog if it is still open, and frees the handle.
+ *
+ * Waits without a timeout for running callbacks, and then calls the host's `free`. No callback
+ * runs after it returns, so do not hold a lock that a callback needs. Inside a host callback it
+ * does not wait, and `free` is called when the last callback has returned.
  *
  * @param catalog Handle to free. May be zero or already freed.
  * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does

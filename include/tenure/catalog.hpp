@@ -41,6 +41,7 @@ struct CatalogStep {
 };
 
 /// A host that stores the catalog's definitions with its data. An exception counts as a failure.
+/// The library keeps the host alive until its Catalog is destroyed, so the host must not own it.
 class CatalogHost {
  public:
   virtual ~CatalogHost() = default;
@@ -69,7 +70,7 @@ struct CatalogObject {
 namespace detail {
 
 struct CatalogHostCalls {
-  static CatalogHost& of(void* user) { return *static_cast<CatalogHost*>(user); }
+  static CatalogHost& of(void* user) { return **static_cast<std::shared_ptr<CatalogHost>*>(user); }
 
   static int32_t apply(void* user, const tenure_catalog_batch* b, tenure_error* err) noexcept {
     return run_callback(err, [&] {
@@ -102,7 +103,8 @@ struct CatalogHostCalls {
 
 }  // namespace detail
 
-/// A host's connection to the catalog. The destructor closes it without waiting for the host.
+/// A host's connection to the catalog. The destructor closes it, waits for running callbacks and
+/// releases the host, so no callback runs after it returns. See tenure_catalog_free().
 class Catalog {
  public:
   /// Steps that commit atomically. The destructor rolls back an uncommitted change.
@@ -211,20 +213,26 @@ class Catalog {
     detail::Handle<tenure_catalog_lease, tenure_catalog_lease_free> handle_;
   };
 
-  /// Registers a host, which must outlive close() and its own callbacks. `kinds` lists the
-  /// supported object kinds, such as "collection,index". `position` is the host's stored position;
-  /// empty if it has no data.
-  static Result<Catalog> open(const Node& node, CatalogHost& host, std::string_view kinds,
-                              std::string_view position = {}) {
+  /// Registers a host. Its callbacks may start before this returns.
+  /// @param node The node.
+  /// @param host The host.
+  /// @param kinds The supported object kinds, such as "collection,index".
+  /// @param position The host's stored position; empty if it has no data.
+  static Result<Catalog> open(const Node& node, std::shared_ptr<CatalogHost> host,
+                              std::string_view kinds, std::string_view position = {}) {
+    if (!host) return Error(Status::InvalidArgument, "cannot open the catalog: the host is null");
+    auto user = std::make_unique<std::shared_ptr<CatalogHost>>(std::move(host));
     tenure_catalog_opts opts = TENURE_CATALOG_OPTS_INIT;
     opts.position = detail::bytes(position);
     opts.kinds = detail::bytes(kinds);
-    opts.user = &host;
+    opts.user = user.get();
+    opts.free = &detail::destroy<std::shared_ptr<CatalogHost>>;
     opts.apply_batch = &detail::CatalogHostCalls::apply;
     opts.check_batch = &detail::CatalogHostCalls::check;
     tenure_catalog c;
     tenure_error err;
     if (tenure_catalog_open(node.get(), &opts, &c, &err) != TENURE_OK) return Error(err);
+    static_cast<void>(user.release());
     return Catalog(c);
   }
 
@@ -241,14 +249,16 @@ class Catalog {
     if (tenure_catalog_lease_open(get(), &l, &err) != TENURE_OK) return Error(err);
     return Lease(l);
   }
-  Result<void> close(milliseconds timeout) {
+  Result<void> close(milliseconds timeout = default_close_timeout) {
     return detail::call(tenure_catalog_close, get(), detail::ms(timeout));
   }
   tenure_catalog get() const noexcept { return handle_.get(); }
 
  private:
   explicit Catalog(tenure_catalog c) noexcept : handle_(c) {}
-  detail::Handle<tenure_catalog, tenure_catalog_free> handle_;
+  detail::Handle<tenure_catalog,
+                 detail::close_and_free<tenure_catalog, tenure_catalog_close, tenure_catalog_free>>
+      handle_;
 };
 
 }  // namespace tenure

@@ -27,6 +27,7 @@ enum class Status : int32_t {
   NotFound = 14,
   NotConverged = 15,
   Replaced = 16,
+  Again = 17,
   InvalidArgument = 100,
   Misuse = 101,
   WouldDeadlock = 102,
@@ -79,6 +80,7 @@ enum class DenialReason : int32_t {
   Away = 32,
   Frozen = 33,
   UnknownShard = 34,
+  Migrating = 35,
 };
 
 /// See #tenure_verdict in tenure/reason.h.
@@ -111,6 +113,7 @@ enum class EventKind : int32_t {
   Held = 5,
   Freed = 6,
   ShardMigration = 7,
+  RoutingChanged = 8,
   GateGranted = 16,
   GateAtRisk = 17,
   GateLost = 18,
@@ -239,6 +242,27 @@ enum class StopReason : int32_t {
   Halted = 6,
 };
 
+/// See #tenure_replication_mode in tenure/replica.h.
+enum class ReplicationMode : int32_t {
+  Sync = 0,
+  Async = 1,
+};
+
+/// See #tenure_toggle in tenure/replica.h.
+enum class Toggle : int32_t {
+  Default = 0,
+  On = 1,
+  Off = 2,
+};
+
+/// See #tenure_position_kind in tenure/replica.h.
+enum class PositionKind : int32_t {
+  At = 1,
+  Empty = 2,
+  Resyncing = 3,
+  Unknown = 4,
+};
+
 /// See #tenure_shard_action in tenure/shards.h.
 enum class ShardAction : int32_t {
   Define = 1,
@@ -257,6 +281,14 @@ enum class ShardAction : int32_t {
   BalanceNow = 14,
   Assign = 15,
   Confirm = 16,
+  AlterGroup = 17,
+};
+
+/// See #tenure_copy_outcome in tenure/shards.h.
+enum class CopyOutcome : int32_t {
+  Completed = 1,
+  Aborted = 2,
+  Interrupted = 3,
 };
 
 /// See #tenure_read_action in tenure/shards.h.

@@ -54,6 +54,11 @@ enum tenure_event_kind
    */
   TENURE_EVENT_KIND_SHARD_MIGRATION = 7,
   /**
+   * A shard or a group's primary may have moved, or a group's gate on this node has opened or
+   * closed: token (the routing version). Retry the requests that are being held.
+   */
+  TENURE_EVENT_KIND_ROUTING_CHANGED = 8,
+  /**
    * The gate has opened: remaining_ms.
    */
   TENURE_EVENT_KIND_GATE_GRANTED = 16,
@@ -433,7 +438,7 @@ int32_t tenure_node_dispatch(struct tenure_node node,
                              tenure_error *err);
 
 /**
- * Subscribes to the node's lock, gate and poisoning events.
+ * Subscribes to the node's lock, gate, routing and poisoning events.
  *
  * @param node Node handle.
  * @param on_event The callback.

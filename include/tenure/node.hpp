@@ -32,7 +32,16 @@ struct LockInfo {
   std::vector<Holder> holders;
 };
 
+/// How long the destructors of Replica, Shards and Catalog wait for a graceful close.
+inline constexpr milliseconds default_close_timeout{10'000};
+
 namespace detail {
+
+template <class H, int32_t (*Close)(H, uint64_t, tenure_error*), void (*Free)(H)>
+void close_and_free(H handle) noexcept {
+  if (handle.id != 0) Close(handle, ms(default_close_timeout), nullptr);
+  Free(handle);
+}
 
 // The result borrows from `pairs`.
 inline std::vector<tenure_pair> pairs_to_c(const Settings& pairs) {
@@ -205,7 +214,7 @@ class Node {
     return detail::get_text(tenure_node_job_ticks, get(), prefix, limit);
   }
 
-  /// Calls `f(const Event&)` for each lock, gate and poisoning event.
+  /// Calls `f(const Event&)` for each lock, gate, routing and poisoning event.
   template <class F>
   Result<Subscription> subscribe(F f) {
     return Subscription::open(std::move(f), tenure_node_unsubscribe, tenure_node_subscribe, get(),

@@ -9,7 +9,15 @@
 #include "enums.hpp"
 #include "permit.h"
 
+struct tenure_routes;
+
 namespace tenure {
+
+class RouteRef;
+
+namespace detail {
+struct WriteFinisher;
+}
 
 /// Returns the stable name of a reason, such as "expired".
 inline const char* to_string(DenialReason reason) noexcept {
@@ -67,7 +75,10 @@ class Permit {
 
  private:
   friend class GateRef;
+  friend class RoutePermit;
   friend class Scope;
+  friend class Shards;
+  friend struct detail::WriteFinisher;
   // A rejected permit, for scopes that share another one.
   Permit() noexcept : raw_{}, reason_(TENURE_REASON_CLOSED) {}
   explicit Permit(const tenure_gate_cell* cell) noexcept : reason_(tenure_gate_enter(cell, &raw_)) {
@@ -77,6 +88,8 @@ class Permit {
       : reason_(tenure_gate_enter_batch(cell, static_cast<uint32_t>(write_class), writes, &raw_)) {
     if (!*this) raw_.epoch = 0;
   }
+  // Defined in tenure/route.hpp.
+  inline Permit(const tenure_routes* routes, uint32_t shard) noexcept;
 
   tenure_gate_permit raw_;
   int32_t reason_;
@@ -152,6 +165,14 @@ class GateRef {
 /// A scope that names no class inherits the class of the enclosing scope. A scope that names one
 /// never shares a Replication or Bootstrap permit: it takes its own, and gets its own verdict.
 ///
+/// With shards, the outermost scope names every shard that the command may write. Neither a
+/// switchover nor a cutover can then interrupt the command. A nested scope for any other shard is
+/// rejected if that shard is fenced. If the shards are not known in advance, use
+/// Shards::scope_all().
+///
+/// In a replica group, finish the outermost scope with Replica::finish_at() or Shards::finish_at(),
+/// which wait for replicas.
+///
 /// A scope lives on one thread's stack. Do not keep one while waiting for a client, or in fibers or
 /// coroutines that can change threads; pass a Permit instead.
 class Scope {
@@ -161,6 +182,19 @@ class Scope {
   /// Shares the enclosing scope's permit only if its class requires the lease.
   explicit Scope(GateRef gate, WriteClass write_class) noexcept
       : Scope(gate, write_class, find_leased(gate.cell())) {}
+  /// Shares the permit of an enclosing scope of the shard's group, or else requests one for a
+  /// client write to the shard. Nested scopes of the group's gate share it too. Requires
+  /// tenure/route.hpp.
+  inline Scope(RouteRef routes, uint32_t shard) noexcept;
+  /// Like the previous constructor, for `count` shards of one group. The array must outlive the
+  /// scope. Without any shard, the scope behaves like an empty batch().
+  inline Scope(RouteRef routes, const uint32_t* shards, size_t count) noexcept;
+  /// Like `Scope(gate)`, for a batch or a transaction that may be empty or read-only. If `writes`
+  /// is 0, the scope is admitted even on a replica, and its verdict is Verdict::Held. It then has
+  /// no permit to share, so a nested write is still checked.
+  static Scope batch(GateRef gate, size_t writes) noexcept {
+    return writes != 0 ? Scope(gate) : Scope(gate.enter_batch(0), nullptr, nullptr);
+  }
   Scope(const Scope&) = delete;
   Scope& operator=(const Scope&) = delete;
   static void* operator new(size_t) = delete;
@@ -186,13 +220,45 @@ class Scope {
   }
 
  private:
+  friend class Shards;
+  friend struct detail::WriteFinisher;
+  // The shards that a routed scope has named. `shards` is read only if `count` is above 1.
+  struct Routed {
+    const tenure_routes* routes;
+    const uint32_t* shards;
+    size_t count;
+    uint32_t first;
+  };
+
   Scope(GateRef gate, WriteClass write_class, Scope* outer) noexcept
       : outer_(outer),
         cell_(gate.cell()),
         own_(outer != nullptr ? Permit() : gate.enter(write_class)),
         requires_lease_(write_class == WriteClass::Client ||
                         write_class == WriteClass::Deferrable) {
-    if (outer != nullptr) return;
+    routed_.routes = nullptr;
+    if (outer == nullptr) link();
+  }
+  // Shares the permit of `outer` if there is one. Otherwise it owns `own`, which covers all shards
+  // of the group whose gate is `cell`, or nothing if `cell` is null.
+  Scope(Permit own, const tenure_gate_cell* cell, Scope* outer) noexcept
+      : outer_(outer),
+        cell_(cell),
+        own_(static_cast<Permit&&>(own)),
+        requires_lease_(true),
+        covers_all_shards_(true),
+        routed_{} {
+    if (outer == nullptr && cell != nullptr) link();
+  }
+  // Defined in tenure/route.hpp.
+  inline Scope(const tenure_routes* routes, uint32_t first, const uint32_t* shards,
+               size_t count) noexcept;
+  // Returns the owner of the innermost scope that has named the shard or was rejected.
+  static inline Scope* find_routed_by_name(const tenure_routes* routes, uint32_t shard) noexcept;
+  // Returns the scope whose permit or rejection covers the shard.
+  static inline Scope* find_routed(const tenure_routes* routes, uint32_t shard) noexcept;
+
+  void link() noexcept {
     below_ = top_;
     top_ = this;
   }
@@ -208,20 +274,22 @@ class Scope {
     return scope != nullptr && scope->requires_lease_ ? scope : nullptr;
   }
   void unlink() noexcept {
-    for (Scope** link = &top_; *link != nullptr; link = &(*link)->below_) {
-      if (*link != this) continue;
-      *link = below_;
+    for (Scope** at = &top_; *at != nullptr; at = &(*at)->below_) {
+      if (*at != this) continue;
+      *at = below_;
       return;
     }
   }
 
-  // This thread's scopes that own a permit, innermost first.
+  // This thread's scopes that own a permit or name shards, innermost first.
   static inline thread_local Scope* top_ TENURE_GATE_TLS = nullptr;
-  Scope* const outer_;
+  Scope* outer_;
   Scope* below_ = nullptr;
-  const tenure_gate_cell* const cell_;
+  const tenure_gate_cell* cell_;
   Permit own_;
   const bool requires_lease_;
+  bool covers_all_shards_ = false;
+  Routed routed_;
 };
 
 }  // namespace tenure

@@ -71,13 +71,18 @@ enum tenure_reason
    */
   TENURE_REASON_AWAY = 32,
   /**
-   * Routed writes only: the shard is migrating. Park the request until the `unpark` callback.
+   * Routed writes only: the shard is fenced for a cutover. Hold the request until the routing
+   * version changes.
    */
   TENURE_REASON_FROZEN = 33,
   /**
    * Routed writes only: the shard does not exist, or the routing table is not loaded yet.
    */
   TENURE_REASON_UNKNOWN_SHARD = 34,
+  /**
+   * Writes to all shards of a group only: shards are migrating from or to the group.
+   */
+  TENURE_REASON_MIGRATING = 35,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L

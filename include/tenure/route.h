@@ -10,11 +10,10 @@
  * @code
  *   tenure_route_permit permit;
  *   int reason = tenure_route_enter(routes, shard, &permit);
- *   if (reason == TENURE_REASON_FROZEN) return park(request);    // until the unpark callback
- *   if (reason != TENURE_REASON_NONE) return redirect(client);   // see tenure_shards_locate()
- *   write(batch, permit.gate.epoch);
- *   wait_for_replicas();                                         // see tenure_shards_acks()
- *   if (tenure_route_finish(&permit) == TENURE_VERDICT_HELD) acknowledge(client);
+ *   if (reason != TENURE_REASON_NONE) return hold_or_redirect(client);  // tenure_shards_redirect()
+ *   uint64_t offset = write(batch, permit.gate.epoch);
+ *   if (tenure_shards_finish_at(shards, &permit.gate, offset, 5000, NULL) == TENURE_OK)
+ *     acknowledge(client);
  *   else report_unknown_outcome(client);
  * @endcode
  *
@@ -54,7 +53,7 @@ typedef struct tenure_routes {
     offsetof(tenure_routes, shards) << 16 | offsetof(tenure_routes, words) << 8 |               \
     offsetof(tenure_routes, gates)))
 
-/** Permission for a write to shards of one group. Only `gate.epoch` is public. */
+/** Permission for a write to shards of one group. Only `gate` is public. */
 typedef struct tenure_route_permit {
   tenure_gate_permit gate;
   const tenure_routes *routes;
@@ -87,6 +86,23 @@ TENURE_GATE_INLINE const tenure_gate_cell *tenure_route_gate(const tenure_routes
   return __atomic_load_n(&routes->gates[(uint32_t)word & TENURE_ROUTE_GATE_MASK], __ATOMIC_ACQUIRE);
 }
 
+/* tenure_route_enter() for a permit of the group's gate. */
+TENURE_GATE_INLINE int tenure_route_enter_gate(const tenure_routes *routes, uint32_t shard,
+                                               tenure_gate_permit *permit) {
+  int reason = TENURE_REASON_UNKNOWN_SHARD;
+  for (;;) {
+    const uint64_t word = tenure_route_word(routes, shard, &reason);
+    if (TENURE_GATE_UNLIKELY(word == 0)) return reason;
+    reason = tenure_gate_enter(tenure_route_gate(routes, word), permit);
+    if (TENURE_GATE_UNLIKELY(reason != TENURE_REASON_NONE)) return reason;
+    /* Count the write before rereading the entry. */
+    __atomic_signal_fence(__ATOMIC_SEQ_CST);
+    if (TENURE_GATE_LIKELY(__atomic_load_n(&routes->words[shard], __ATOMIC_ACQUIRE) == word))
+      return TENURE_REASON_NONE;
+    tenure_gate_leave(permit);
+  }
+}
+
 /**
  * Requests a permit for a client write to a shard. A cutover waits until the permit is released.
  * After a rejection there is nothing to release.
@@ -98,19 +114,8 @@ TENURE_GATE_INLINE const tenure_gate_cell *tenure_route_gate(const tenure_routes
  */
 TENURE_GATE_INLINE int tenure_route_enter(const tenure_routes *routes, uint32_t shard,
                                           tenure_route_permit *permit) {
-  int reason = TENURE_REASON_UNKNOWN_SHARD;
-  for (;;) {
-    const uint64_t word = tenure_route_word(routes, shard, &reason);
-    if (TENURE_GATE_UNLIKELY(word == 0)) return reason;
-    reason = tenure_gate_enter(tenure_route_gate(routes, word), &permit->gate);
-    if (TENURE_GATE_UNLIKELY(reason != TENURE_REASON_NONE)) return reason;
-    permit->routes = routes;
-    /* Count the write before rereading the entry. */
-    __atomic_signal_fence(__ATOMIC_SEQ_CST);
-    if (TENURE_GATE_LIKELY(__atomic_load_n(&routes->words[shard], __ATOMIC_ACQUIRE) == word))
-      return TENURE_REASON_NONE;
-    tenure_gate_leave(&permit->gate);
-  }
+  permit->routes = routes;
+  return tenure_route_enter_gate(routes, shard, &permit->gate);
 }
 
 /**
@@ -133,8 +138,8 @@ TENURE_GATE_INLINE int tenure_route_extend(const tenure_route_permit *permit, ui
 }
 
 /**
- * Releases a permit, like tenure_gate_finish(). Call it once all required replicas have
- * acknowledged the write.
+ * Releases a permit, like tenure_gate_finish(). It does not wait for replicas, so in a `sync` group
+ * use tenure_shards_finish_at() instead.
  *
  * @param permit The permit.
  * @return A #tenure_verdict.

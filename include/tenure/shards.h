@@ -1,24 +1,24 @@
 /* Generated from src/ffi by `make fix`. Do not edit. */
 /**
  * @file
- * Replica groups and shards: host callbacks, commands, routing and replica reads. See
- * docs/shards.md. The write path is in tenure/route.h.
+ * Shards that migrate between replica groups: host callbacks, commands, routing and replica reads.
+ * See docs/shards.md. The write path is in tenure/route.h, and failover without shards in
+ * tenure/replica.h.
  *
- * A shard is a subset of the keys. A group is a set of servers that replicate the same shards; one
- * of them is its primary. A replica is in sync if it has every acknowledged write. A migration
- * copies shards to another group, and ends with a cutover: a short write pause during which
- * ownership changes.
+ * A shard is a subset of the keys. A group is a primary and its replicas. A migration copies
+ * shards to another group, and ends with a cutover: a short write pause during which ownership
+ * changes.
  *
- * @warning Experimental: the host callbacks and routing queries will change.
+ * @warning Experimental: this API may change in any release.
  */
 #ifndef TENURE_SHARDS_H
 #define TENURE_SHARDS_H
 
-#include "node.h"
+#include "replica.h"
 #include "route.h"
 
 /**
- * Marks a load value as unknown.
+ * Marks an offset or a load value as unknown.
  */
 #define TENURE_UNKNOWN UINT64_MAX
 
@@ -36,8 +36,8 @@ enum tenure_shard_action
    */
   TENURE_SHARD_ACTION_DEFINE = 1,
   /**
-   * Creates a group: group, nodes (its replicas), count (its size), min_in_sync, durable,
-   * shards.
+   * Creates a group: group, nodes (its replicas), count (its size), min_in_sync, mode, durable,
+   * first_primary, shards. See #tenure_group_opts.
    */
   TENURE_SHARD_ACTION_CREATE_GROUP = 2,
   /**
@@ -53,7 +53,7 @@ enum tenure_shard_action
    */
   TENURE_SHARD_ACTION_CHANGE_REPLICA = 5,
   /**
-   * Switches the primary over: group, node.
+   * Requests a switchover without waiting for it: group, node. See tenure_shards_switchover().
    */
   TENURE_SHARD_ACTION_SET_PRIMARY = 6,
   /**
@@ -97,12 +97,46 @@ enum tenure_shard_action
    * fail with #TENURE_ERR_UNSAFE.
    */
   TENURE_SHARD_ACTION_CONFIRM = 16,
+  /**
+   * Changes a group's settings: group, count (its size), min_in_sync, unclean_election,
+   * trust_restarted_disks. A field that is 0 keeps the current value.
+   */
+  TENURE_SHARD_ACTION_ALTER_GROUP = 17,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
 typedef enum tenure_shard_action tenure_shard_action;
 #else
 typedef int32_t tenure_shard_action;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * How a copy ended.
+ */
+enum tenure_copy_outcome
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * The target owns the shards.
+   */
+  TENURE_COPY_OUTCOME_COMPLETED = 1,
+  /**
+   * The migration was aborted, and the source keeps the shards.
+   */
+  TENURE_COPY_OUTCOME_ABORTED = 2,
+  /**
+   * This node is no longer the source's primary. The next primary may resume the migration.
+   */
+  TENURE_COPY_OUTCOME_INTERRUPTED = 3,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_copy_outcome tenure_copy_outcome;
+#else
+typedef int32_t tenure_copy_outcome;
 #endif // __STDC_VERSION__ >= 202311L
 #endif // __cplusplus
 
@@ -182,7 +216,7 @@ typedef struct tenure_shard_copy {
    */
   tenure_bytes from;
   /**
-   * This node's epoch. Send it with each batch, for the target's tenure_shards_may_copy().
+   * This node's epoch. Send it with each batch, for the target's tenure_shards_enter_copy().
    */
   uint64_t epoch;
   /**
@@ -204,7 +238,8 @@ typedef struct tenure_shard_copy {
 } tenure_shard_copy;
 
 /**
- * Progress of a copy, for the host to fill in. The values are preset to 0.
+ * Progress of a copy, for the host to fill in. The offset is preset to TENURE_UNKNOWN, and the
+ * other values to 0.
  */
 typedef struct tenure_copy_progress {
   /**
@@ -216,17 +251,19 @@ typedef struct tenure_copy_progress {
    */
   int32_t reachable;
   /**
-   * Bytes copied.
+   * Amount of existing data copied so far, in any unit. It must increase as the copy proceeds.
    */
-  uint64_t done;
+  uint64_t copied;
   /**
-   * Estimated total bytes.
+   * Estimated total amount of existing data, in the same unit.
    */
   uint64_t total;
   /**
-   * Bytes that have not reached the target, including the snapshot.
+   * The offset in the source's log up to which the target has confirmed all writes to the
+   * shards; TENURE_UNKNOWN until it has the existing data. It must also advance over records of
+   * other shards.
    */
-  uint64_t lag;
+  uint64_t offset;
 } tenure_copy_progress;
 
 /**
@@ -265,22 +302,12 @@ typedef int32_t (*tenure_shard_load_fn)(void *loads,
                                         uint64_t requests);
 
 /**
- * Callbacks of a host that stores and replicates shards. The library copies this struct. All
+ * Callbacks of a database that can also migrate shards. The library copies this struct. All
  * callbacks except `load` and `free` are required.
  *
- * Callbacks run on library threads with all signals blocked, 2 MiB of stack and no library lock
- * held. They are serialized per migration and per group, with two exceptions. First, `position`,
- * `acked` and `drop_shards` may run concurrently with other callbacks. Second, the library stops
- * waiting for a call one second after its timeout, so that call may overlap later ones. They may
- * call the library, but must not close the node or its shards, call longjmp or exit their thread.
- * Arguments are valid until the callback returns.
- *
- * A callback returns #TENURE_OK, #TENURE_ERR_TIMEOUT if it is not ready yet, or another status on
- * failure. The library retries after a timeout and after a failure, but repeated failures abort a
- * migration. Callbacks must be idempotent: they may be retried after a crash. An exception or an
- * unknown status counts as
- * #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which is
- * initially empty; the other fields are ignored.
+ * The rules of #tenure_replica_host apply. The calls for one migration never overlap, but they may
+ * run concurrently with any others. Repeated failures of `copy_begin` or `copy_poll` abort the
+ * migration.
  */
 typedef struct tenure_shard_host {
   /**
@@ -296,86 +323,59 @@ typedef struct tenure_shard_host {
    */
   void *user;
   /**
-   * Starts replicating a group from its primary at `address`, discards log entries that the
-   * primary lacks, and returns immediately. Must reject an epoch below the highest one seen.
+   * While the node belongs to no group, `group` is empty. Then return
+   * #TENURE_POSITION_KIND_EMPTY only if a group may replace the node's data.
    */
-  int32_t (*follow)(void *user,
-                    tenure_bytes group,
-                    tenure_bytes primary,
-                    tenure_bytes address,
-                    uint64_t epoch,
-                    tenure_error *err);
+  tenure_position_fn position;
   /**
-   * Prepares to become primary: applies everything received, and returns once all replicas in
-   * tenure_shards_acks() have acknowledged it. The group's gate then opens. After any error
-   * except #TENURE_ERR_TIMEOUT, another replica is elected.
+   * See #tenure_follow_fn.
    */
-  int32_t (*lead)(void *user,
-                  tenure_bytes group,
-                  uint64_t epoch,
-                  uint64_t timeout_ms,
-                  tenure_error *err);
+  tenure_follow_fn follow;
   /**
-   * Returns the last position in this primary's log. Positions must never decrease.
+   * See #tenure_promote_fn.
    */
-  int32_t (*position)(void *user, tenure_bytes group, uint64_t *out_position, tenure_error *err);
+  tenure_promote_fn promote;
   /**
-   * Returns the position that a replica has acknowledged on its current connection; 0 if it is
-   * disconnected or unresponsive.
-   */
-  int32_t (*acked)(void *user,
-                   tenure_bytes group,
-                   tenure_bytes node,
-                   uint64_t *out_position,
-                   tenure_error *err);
-  /**
-   * Starts or resumes copying: first the existing data, then new writes. Replaces an earlier
-   * copy with the same ID, and any data of these shards that an earlier migration left on the
-   * target.
+   * Starts or resumes copying shards to the target: first the existing data, then new writes.
+   * The copy must replace any data that the target already has for these shards.
    */
   int32_t (*copy_begin)(void *user, const struct tenure_shard_copy *copy, tenure_error *err);
   /**
-   * Returns the progress of a copy.
+   * Returns the progress of a copy. After a failure, `copy_begin` is called again.
    */
   int32_t (*copy_poll)(void *user,
                        const struct tenure_shard_copy *copy,
                        struct tenure_copy_progress *out_progress,
                        tenure_error *err);
   /**
-   * Returns #TENURE_OK once the target has everything up to `position`, on all replicas that
-   * must acknowledge its writes. The shards receive no writes meanwhile.
+   * Returns #TENURE_OK once the target has confirmed all writes to the shards up to `offset`,
+   * and #TENURE_ERR_AGAIN until then. The shards are fenced meanwhile, so send any remaining
+   * writes at once. A failure abandons this cutover attempt.
    */
   int32_t (*copy_finish)(void *user,
                          const struct tenure_shard_copy *copy,
-                         uint64_t position,
-                         uint64_t timeout_ms,
+                         uint64_t offset,
                          tenure_error *err);
   /**
-   * Releases the source's resources. Called for every started copy, including a successful one,
-   * so it must not delete data on the target.
+   * Stops sending, and releases the source's resources for a copy. `outcome` is a
+   * #tenure_copy_outcome. Whatever it is, the library takes care of deleting data on either
+   * side.
    */
-  int32_t (*copy_cancel)(void *user, const struct tenure_shard_copy *copy, tenure_error *err);
+  int32_t (*copy_end)(void *user,
+                      const struct tenure_shard_copy *copy,
+                      int32_t outcome,
+                      tenure_error *err);
   /**
-   * Retries the requests that were rejected with #TENURE_REASON_FROZEN. A retried request may be
-   * admitted, find that another group now owns the shard, or find the shard frozen again. Called
-   * on all replicas of the source group.
-   */
-  int32_t (*unpark)(void *user,
-                    const struct tenure_shard_range *ranges,
-                    size_t range_count,
-                    tenure_error *err);
-  /**
-   * Deletes the data of shards that the group does not own. `upto` is a migration ID: keep any
-   * data that a later migration has copied here.
+   * Deletes the data of shards that the group does not own, through the group's log. Called on
+   * the primary. No copy writes to these shards during the call.
    */
   int32_t (*drop_shards)(void *user,
                          tenure_bytes group,
                          const struct tenure_shard_range *ranges,
                          size_t range_count,
-                         uint64_t upto,
                          tenure_error *err);
   /**
-   * Deletes all data of a group that no longer has a replica on this node.
+   * Deletes all data of a group that no longer has a replica on this node. The host is detached.
    */
   int32_t (*drop_group)(void *user, tenure_bytes group, tenure_error *err);
   /**
@@ -389,8 +389,7 @@ typedef struct tenure_shard_host {
                   void *loads,
                   tenure_error *err);
   /**
-   * Called once with `user`, on any thread, after the last callback has returned. Not called if
-   * the library rejects this struct, nor in a forked child. May be NULL.
+   * As in #tenure_replica_host.
    */
   void (*free)(void *user);
   /**
@@ -424,22 +423,9 @@ typedef struct tenure_shards_opts {
    */
   size_t label_count;
   /**
-   * Groups for which the host has data. If the routing table gives this node no replica of a
-   * listed group, the host receives a call to delete that data.
-   */
-  const tenure_bytes *groups;
-  /**
-   * Number of groups.
-   */
-  size_t group_count;
-  /**
    * TTL of a primary's lease, at most `session_ttl_ms`. Default: 2000.
    */
   uint64_t lease_ttl_ms;
-  /**
-   * Copy lag at or below which a cutover may start. Default: 1048576.
-   */
-  uint64_t lag_bytes;
   /**
    * Maximum write pause of the first cutover attempt. Default: 200.
    */
@@ -457,13 +443,17 @@ typedef struct tenure_shards_opts {
    */
   uint64_t unreachable_ms;
   /**
-   * Time after which a lagging replica leaves the in-sync set. Default: 1000.
+   * See #tenure_replica_opts.
    */
   uint64_t lag_ms;
   /**
-   * Time limit of the `lead` callback. Default: 10000.
+   * See #tenure_replica_opts. Default: 10000.
    */
-  uint64_t lead_ms;
+  uint64_t callback_timeout_ms;
+  /**
+   * See #tenure_replica_opts. Default: 5000.
+   */
+  uint64_t switchover_timeout_ms;
   /**
    * A node's replicas are replaced once the node has been without a session for this long.
    * Default: 300000.
@@ -482,9 +472,13 @@ typedef struct tenure_shards_opts {
    */
   double balance_stop;
   /**
-   * Maximum number of groups with a replica on this node; 0 for no limit.
+   * Maximum number of groups with a replica on this node; 0 for no limit. Default: 1.
    */
   uint32_t max_groups;
+  /**
+   * Maximum number of shard ranges in a migration from or to this node; 0 for the limit of 64.
+   */
+  uint32_t max_ranges;
   /**
    * Maximum number of concurrent copies out of a group, and into a group. Default: 2.
    */
@@ -517,10 +511,6 @@ typedef struct tenure_shards_opts {
    * Constant weight per shard. Default: 0.1f.
    */
   float balance_weight_count;
-  /**
-   * Must be 0.
-   */
-  uint32_t reserved;
 } tenure_shards_opts;
 
 /**
@@ -558,6 +548,10 @@ typedef struct tenure_shard_command {
    */
   tenure_bytes replaces;
   /**
+   * Node ID of the replica that has a new group's existing data.
+   */
+  tenure_bytes first_primary;
+  /**
    * Node IDs.
    */
   const tenure_bytes *nodes;
@@ -591,16 +585,131 @@ typedef struct tenure_shard_command {
    */
   uint32_t pause_ms;
   /**
-   * Whether every replica, including the primary, acknowledges a write only after fsync. If not,
-   * a restarted replica may have lost acknowledged writes, so it leaves the in-sync set until it
-   * has caught up. Default: true.
+   * A #tenure_replication_mode.
    */
-  bool durable;
+  int32_t mode;
+  /**
+   * A #tenure_toggle. See #tenure_group_opts.
+   */
+  int32_t durable;
+  /**
+   * A #tenure_toggle. Unsafe option: if no safe election is possible for 10 s, elect the
+   * furthest replica anyway.
+   */
+  int32_t unclean_election;
+  /**
+   * A #tenure_toggle. Unsafe option for durable groups: if no safe election is possible for 10
+   * s, count restarted replicas as proven. A short rollback of a disk then goes undetected.
+   */
+  int32_t trust_restarted_disks;
   /**
    * Must be 0.
    */
-  uint8_t reserved[3];
+  uint32_t reserved;
 } tenure_shard_command;
+
+/**
+ * Permission to write one batch of copied data on the target of a migration. Until it is finished
+ * or freed, no other batch for the same shards is admitted, and they are not deleted.
+ */
+typedef struct tenure_copy_permit {
+  /**
+   * Opaque.
+   */
+  uint64_t id;
+} tenure_copy_permit;
+
+/**
+ * A maximal range of shards with one owner, in a #tenure_routing.
+ */
+typedef struct tenure_route_range {
+  /**
+   * First shard.
+   */
+  uint32_t first;
+  /**
+   * Last shard, inclusive.
+   */
+  uint32_t last;
+  /**
+   * Index of the owner in `groups`.
+   */
+  size_t group;
+} tenure_route_range;
+
+/**
+ * A replica, in a #tenure_routing.
+ */
+typedef struct tenure_route_replica {
+  /**
+   * Node ID.
+   */
+  tenure_bytes node;
+  /**
+   * Address at which clients reach it.
+   */
+  tenure_bytes address;
+  /**
+   * Whether it is in sync and has not restarted since, so that it may serve reads.
+   */
+  bool in_sync;
+  /**
+   * Whether it has a session and gossip does not report it as unreachable.
+   */
+  bool is_reachable;
+} tenure_route_replica;
+
+/**
+ * A group, in a #tenure_routing.
+ */
+typedef struct tenure_route_group {
+  /**
+   * Group name.
+   */
+  tenure_bytes name;
+  /**
+   * Epoch of the last promoted primary; 0 if there was none.
+   */
+  uint64_t epoch;
+  /**
+   * Index of the primary in `replicas`; SIZE_MAX if there is no reachable primary.
+   */
+  size_t primary;
+  /**
+   * The replicas, including the primary.
+   */
+  const struct tenure_route_replica *replicas;
+  /**
+   * Number of replicas.
+   */
+  size_t replica_count;
+} tenure_route_group;
+
+/**
+ * A consistent snapshot of the routing table.
+ */
+typedef struct tenure_routing {
+  /**
+   * The routing version. See tenure_shards_routing_version().
+   */
+  uint64_t version;
+  /**
+   * The assigned shards, in ascending order.
+   */
+  const struct tenure_route_range *ranges;
+  /**
+   * Number of ranges.
+   */
+  size_t range_count;
+  /**
+   * All groups.
+   */
+  const struct tenure_route_group *groups;
+  /**
+   * Number of groups.
+   */
+  size_t group_count;
+} tenure_routing;
 
 /**
  * A read in progress, from tenure_shards_begin_read().
@@ -621,8 +730,8 @@ extern "C" {
 #endif // __cplusplus
 
 /**
- * Opens the node's shards. With a host, the node can hold replicas. Without one, it can only
- * execute commands and queries.
+ * Opens the node's shards. With a host, the node holds replicas after tenure_shards_start(), and
+ * no callback runs before that. Without one, it can only execute commands and queries.
  *
  * @param node Node handle.
  * @param host The callbacks, or NULL. On success the library owns `host->user` until it calls
@@ -642,19 +751,29 @@ int32_t tenure_shards_open(tenure_node node,
                            tenure_error *err);
 
 /**
- * Closes the gates of all groups, and releases their leases after the last write. Idempotent.
+ * Registers the node under its node ID, and starts calling the host. Idempotent.
  *
  * @param shards Shards handle.
- * @param timeout_ms Maximum wait for host callbacks, in ms. Slower callbacks are abandoned.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE without a host. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_shards_start(struct tenure_shards shards, tenure_error *err);
+
+/**
+ * Leaves all groups gracefully, like tenure_replica_close(). Idempotent.
+ *
+ * @param shards Shards handle.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. A host
- *   callback must not call it either.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_shards_close(struct tenure_shards shards, uint64_t timeout_ms, tenure_error *err);
 
 /**
- * Closes the shards without waiting for the host, and frees the handle.
+ * Frees the handle. The rules of tenure_replica_free() apply: it waits for running callbacks, and
+ * none runs after it returns.
  *
  * @param shards Handle to free. May be zero or already freed.
  * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
@@ -684,8 +803,8 @@ int32_t tenure_shards_routes_abi(uint64_t route_layout,
 
 /**
  * Returns the cell of a group's gate, for writes outside the shards that the group owns, such as
- * incoming copies and deletions. Enter it with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use
- * tenure_route_enter().
+ * deletions. Enter it with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use tenure_route_enter(),
+ * and incoming copies use tenure_shards_enter_copy().
  *
  * Call it through the macro tenure_shards_gate(), which supplies the first argument.
  *
@@ -737,99 +856,7 @@ int32_t tenure_shards_wait_node(struct tenure_shards shards,
                                 tenure_error *err);
 
 /**
- * Returns the client address of a shard's primary, at most 256 bytes. It may be this node's
- * address, even while its gate is closed.
- *
- * @param shards Shards handle.
- * @param shard Shard number.
- * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
- * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNAVAILABLE if no group owns the shard, or the group has no reachable
- *   primary. Otherwise #TENURE_OK or a common error.
- * @note Thread-safe. May be called from a callback. Blocks until the routing table is first
- *   loaded.
- */
-int32_t tenure_shards_locate(struct tenure_shards shards,
-                             uint32_t shard,
-                             char **out_text,
-                             size_t *out_len,
-                             tenure_error *err);
-
-/**
- * Returns the replicas that must acknowledge a write to a group whose primary is this node. Call
- * it once the write has a log position, and again until all have acknowledged, because an
- * unreachable replica is eventually excluded.
- *
- * @param shards Shards handle.
- * @param group Group name.
- * @param out_replicas Receives the node IDs, or NULL if there are none. Free it with
- *   tenure_free().
- * @param out_count Receives the number of elements.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNAVAILABLE if too few replicas are in sync or this node is not in the
- *   group: do not acknowledge the write. Otherwise #TENURE_OK or a common error.
- * @note Thread-safe and non-blocking. May be called from a callback.
- */
-int32_t tenure_shards_acks(struct tenure_shards shards,
-                           tenure_bytes group,
-                           tenure_bytes **out_replicas,
-                           size_t *out_count,
-                           tenure_error *err);
-
-/**
- * Checks on a migration's target that a batch may be written. Call it for each batch, under a lock
- * that also covers the write and the `drop_shards` callback.
- *
- * @param shards Shards handle.
- * @param id Migration ID from the source's #tenure_shard_copy.
- * @param epoch Epoch of the source's primary, from the same struct.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_FENCED for a former primary or a migration that has committed or aborted:
- *   reject the batch permanently; #TENURE_ERR_TIMEOUT if this node has not seen the migration yet:
- *   retry. Otherwise #TENURE_OK or a common error.
- * @note Thread-safe. May be called from a callback. Blocks until the routing table is first
- *   loaded.
- */
-int32_t tenure_shards_may_copy(struct tenure_shards shards,
-                               uint64_t id,
-                               uint64_t epoch,
-                               tenure_error *err);
-
-/**
- * Reports the shard ranges, each with its group, primary and address, as a JSON array.
- *
- * @param shards Shards handle.
- * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
- * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_shards_ranges(struct tenure_shards shards,
-                             char **out_text,
-                             size_t *out_len,
-                             tenure_error *err);
-
-/**
- * Reports a shard's group, primary and address as a JSON object.
- *
- * @param shards Shards handle.
- * @param shard Shard number.
- * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
- * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_shards_route(struct tenure_shards shards,
-                            uint32_t shard,
-                            char **out_text,
-                            size_t *out_len,
-                            tenure_error *err);
-
-/**
- * Reports the groups and their replicas as a JSON array.
+ * Reports the groups as a JSON array, with each replica's position, lag and errors.
  *
  * @param shards Shards handle.
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
@@ -911,6 +938,52 @@ int32_t tenure_shards_execute(struct tenure_shards shards,
                               tenure_error *err);
 
 /**
+ * Switches a group's primary over, and waits for the result. No acknowledged write is lost.
+ *
+ * @param shards Shards handle.
+ * @param group Group name.
+ * @param to Node ID of the successor, or empty for any in-sync replica.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+ * @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
+ * @param out_len Receives its length in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_UNSAFE if the group has no primary or the successor is not in sync;
+ *   #TENURE_ERR_CANCELLED if the successor did not catch up, so that the primary keeps its lease;
+ *   #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_switchover(struct tenure_shards shards,
+                                 tenure_bytes group,
+                                 tenure_bytes to,
+                                 uint64_t timeout_ms,
+                                 char **out_text,
+                                 size_t *out_len,
+                                 tenure_error *err);
+
+/**
+ * Like tenure_shards_switchover(), but called on the primary, so that it needs no `admin`
+ * permission.
+ *
+ * @param shards Shards handle.
+ * @param group Group name.
+ * @param to Node ID of the successor, or empty for any in-sync replica.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+ * @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
+ * @param out_len Receives its length in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_NOT_HOLDER if this node is not the group's primary. Otherwise as
+ *   tenure_shards_switchover().
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_resign(struct tenure_shards shards,
+                             tenure_bytes group,
+                             tenure_bytes to,
+                             uint64_t timeout_ms,
+                             char **out_text,
+                             size_t *out_len,
+                             tenure_error *err);
+
+/**
  * Dry-runs a command. Reports, as a JSON object, why it would be rejected and which commands the
  * rebalancer would issue afterwards.
  *
@@ -927,6 +1000,255 @@ int32_t tenure_shards_plan(struct tenure_shards shards,
                            char **out_text,
                            size_t *out_len,
                            tenure_error *err);
+
+/**
+ * Like tenure_replica_confirmed(), for one of the node's groups.
+ *
+ * @param shards Shards handle.
+ * @param group Group name.
+ * @param replica_id The ID that the replica received in #tenure_upstream.
+ * @param position End of the replica's log.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_shards_confirmed(struct tenure_shards shards,
+                                tenure_bytes group,
+                                uint64_t replica_id,
+                                tenure_log_position position,
+                                tenure_error *err);
+
+/**
+ * Like tenure_replica_finish_at(), for any of the node's groups. For a #tenure_route_permit, pass
+ * its `gate` field.
+ *
+ * @param shards Shards handle.
+ * @param permit A permit of the group's gate. It is released even if the call fails.
+ * @param offset End of the write in the local log.
+ * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK if the write may be acknowledged; #TENURE_ERR_UNCERTAIN after the timeout, or
+ *   if the lease was lost; or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_finish_at(struct tenure_shards shards,
+                                tenure_gate_permit *permit,
+                                uint64_t offset,
+                                uint64_t timeout_ms,
+                                tenure_error *err);
+
+/**
+ * Like tenure_shards_finish_at(), but passes the verdict to a callback instead of waiting.
+ *
+ * @param shards Shards handle.
+ * @param permit A permit of the group's gate. It is released even if the call fails.
+ * @param offset End of the write in the local log.
+ * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
+ * @param done Receives the verdict. It is not called if this function fails.
+ * @param user Passed to the callback.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_shards_finish_at_async(struct tenure_shards shards,
+                                      tenure_gate_permit *permit,
+                                      uint64_t offset,
+                                      uint64_t timeout_ms,
+                                      tenure_write_fn done,
+                                      void *user,
+                                      tenure_error *err);
+
+/**
+ * Requests a permit for a client write to all shards of a group, such as `FLUSHALL`. Unlike
+ * tenure_route_enter(), this takes a mutex.
+ *
+ * @param shards Shards handle.
+ * @param group Group name.
+ * @param out_permit Receives the permit if the write is admitted.
+ * @param out_reason Receives #TENURE_REASON_NONE if the write is admitted;
+ *   #TENURE_REASON_MIGRATING while shards migrate from or to the group; #TENURE_REASON_AWAY if
+ *   this node has no replica of it; or the #tenure_reason for which its gate is closed.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK, even if the write is rejected; or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_shards_enter_all(struct tenure_shards shards,
+                                tenure_bytes group,
+                                tenure_gate_permit *out_permit,
+                                int32_t *out_reason,
+                                tenure_error *err);
+
+/**
+ * Requests a permit, on the target of a migration, for one batch of copied data.
+ *
+ * @param shards Shards handle.
+ * @param id Migration ID from the source's #tenure_shard_copy.
+ * @param epoch Epoch of the source's primary, from the same struct.
+ * @param timeout_ms Maximum wait in ms if the batch cannot be written yet, or TENURE_FOREVER.
+ * @param out_permit Receives the handle. Free it with tenure_copy_permit_free().
+ * @param out_epoch Receives the target group's epoch, to store with the data. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_FENCED if the sender has been deposed, this node is not the target's
+ *   primary, or the migration has cut over or ended: reject the batch; #TENURE_ERR_AGAIN after the
+ *   timeout; #TENURE_ERR_DENIED if the gate is closed. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe. Unless `timeout_ms` is 0, it blocks, and returns #TENURE_ERR_WOULD_DEADLOCK
+ *   in a callback.
+ */
+int32_t tenure_shards_enter_copy(struct tenure_shards shards,
+                                 uint64_t id,
+                                 uint64_t epoch,
+                                 uint64_t timeout_ms,
+                                 struct tenure_copy_permit *out_permit,
+                                 uint64_t *out_epoch,
+                                 tenure_error *err);
+
+/**
+ * Returns the name of the group to which the batch is to be written.
+ *
+ * @param permit Permit handle.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE if the permit has been finished. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_copy_permit_group(struct tenure_copy_permit permit,
+                                 char **out_text,
+                                 size_t *out_len,
+                                 tenure_error *err);
+
+/**
+ * Ends a batch that is in the local log, and waits until it would survive a failover. Unlike a
+ * client's write, it also waits in `async` mode.
+ *
+ * @param permit Permit handle. It must still be freed.
+ * @param offset End of the batch in the local log.
+ * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK if the batch may be confirmed to the source; #TENURE_ERR_UNCERTAIN after the
+ *   timeout, or if the lease was lost; #TENURE_ERR_MISUSE if the permit has been finished; or a
+ *   common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_copy_permit_finish_at(struct tenure_copy_permit permit,
+                                     uint64_t offset,
+                                     uint64_t timeout_ms,
+                                     tenure_error *err);
+
+/**
+ * Like tenure_copy_permit_finish_at(), but passes the verdict to a callback instead of waiting.
+ *
+ * @param permit Permit handle. It must still be freed, which need not wait for the callback.
+ * @param offset End of the batch in the local log.
+ * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
+ * @param done Receives the verdict. It is not called if this function fails.
+ * @param user Passed to the callback.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE if the permit has been finished. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_copy_permit_finish_at_async(struct tenure_copy_permit permit,
+                                           uint64_t offset,
+                                           uint64_t timeout_ms,
+                                           tenure_write_fn done,
+                                           void *user,
+                                           tenure_error *err);
+
+/**
+ * Frees the handle. An unfinished permit is released, and its batch must not be confirmed.
+ *
+ * @param permit Handle to free. May be zero or already freed.
+ * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+ *   nothing in a forked child.
+ */
+void tenure_copy_permit_free(struct tenure_copy_permit permit);
+
+/**
+ * Returns the primary that serves a shard. It may be this node, even while its gate is closed, so
+ * a server that has rejected a request uses tenure_shards_redirect() instead.
+ *
+ * @param shards Shards handle.
+ * @param shard Shard number.
+ * @param out_location Receives the primary. Free it with tenure_free().
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_UNAVAILABLE if no group owns the shard, or the group has no reachable
+ *   primary. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback. Blocks until the routing table is first
+ *   loaded.
+ */
+int32_t tenure_shards_locate(struct tenure_shards shards,
+                             uint32_t shard,
+                             tenure_location **out_location,
+                             tenure_error *err);
+
+/**
+ * Decides what to do with a request that this node has rejected. It never sends a client back and
+ * forth between two nodes.
+ *
+ * Without a location, a cutover, an election or a switchover is in progress: hold the request, and
+ * retry it when the routing version changes. To miss no change, read the version before the
+ * attempt that was rejected, and hold the request only if the version is still the same.
+ *
+ * @param shards Shards handle.
+ * @param shard Shard number.
+ * @param out_location Receives the primary to send the client to, or NULL to hold the request.
+ *   Free it with tenure_free().
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_UNAVAILABLE if no group owns the shard. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_shards_redirect(struct tenure_shards shards,
+                               uint32_t shard,
+                               tenure_location **out_location,
+                               tenure_error *err);
+
+/**
+ * Returns the shard ranges and the groups.
+ *
+ * @param shards Shards handle.
+ * @param out_routing Receives the snapshot. Free it with tenure_free().
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback. Blocks until the routing table is first
+ *   loaded.
+ */
+int32_t tenure_shards_routing(struct tenure_shards shards,
+                              struct tenure_routing **out_routing,
+                              tenure_error *err);
+
+/**
+ * Returns a number that increases with every #TENURE_EVENT_KIND_ROUTING_CHANGED. It is 0 until the
+ * routing table has been loaded.
+ *
+ * @param shards Shards handle.
+ * @param out_version Receives the version.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_shards_routing_version(struct tenure_shards shards,
+                                      uint64_t *out_version,
+                                      tenure_error *err);
+
+/**
+ * Waits until the routing version exceeds `version`.
+ *
+ * @param shards Shards handle.
+ * @param version The last version seen.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+ * @param out_version Receives the current version. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK, even after the timeout; or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_wait_routing(struct tenure_shards shards,
+                                   uint64_t version,
+                                   uint64_t timeout_ms,
+                                   uint64_t *out_version,
+                                   tenure_error *err);
 
 /**
  * Starts a read on any replica.
@@ -946,14 +1268,18 @@ int32_t tenure_shards_begin_read(struct tenure_shards shards,
                                  tenure_error *err);
 
 /**
- * Decides whether this replica may serve a read.
+ * Decides whether this replica may serve a read. A replica that is not in sync forwards every
+ * read.
+ *
+ * Take the read's snapshot before this call, or call it again after the read. Otherwise the shard
+ * could migrate away and be deleted in between.
  *
  * @param shards Shards handle.
  * @param read The read.
  * @param shard Shard number.
  * @param applied Position up to which this replica has applied the primary's log.
  * @param out_action Receives a #tenure_read_action.
- * @param out_position Receives the position to wait for, or 0. May be NULL.
+ * @param out_position Receives the position to wait for, or zeros. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback. Blocks until the routing table is first
@@ -962,9 +1288,9 @@ int32_t tenure_shards_begin_read(struct tenure_shards shards,
 int32_t tenure_shards_may_read(struct tenure_shards shards,
                                struct tenure_read read,
                                uint32_t shard,
-                               uint64_t applied,
+                               tenure_log_position applied,
                                int32_t *out_action,
-                               uint64_t *out_position,
+                               tenure_log_position *out_position,
                                tenure_error *err);
 
 /**
@@ -1043,23 +1369,22 @@ int32_t tenure_shards_closed_time(struct tenure_shards shards,
 
 /** The defaults of #tenure_shards_opts. */
 #define TENURE_SHARDS_OPTS_INIT \
-  {sizeof(tenure_shards_opts), 1000, {NULL, 0}, NULL, 0, NULL, 0, \
-   2000, 1048576, 200, 2000, 3600000, 30000, 1000, \
-   10000, 300000, 30000, 0.2, 0.1, 0, 2, \
-   4, 10, 0.8f, 0.3f, 0.3f, 0.3f, 0.1f, \
-   0}
+  {sizeof(tenure_shards_opts), 1000, {NULL, 0}, NULL, 0, 2000, 200, \
+   2000, 3600000, 30000, 0, 10000, 5000, 300000, \
+   30000, 0.2, 0.1, 1, 0, 2, 4, \
+   10, 0.8f, 0.3f, 0.3f, 0.3f, 0.1f}
 
 /** The defaults of #tenure_shard_command. */
 #define TENURE_SHARD_COMMAND_INIT \
-  {sizeof(tenure_shard_command), 0, {NULL, 0}, {NULL, 0}, {NULL, 0}, NULL, 0, \
-   {NULL, 0}, 0, UINT64_MAX, 0, 0, 0, true, \
-   {0}}
+  {sizeof(tenure_shard_command), 0, {NULL, 0}, {NULL, 0}, {NULL, 0}, {NULL, 0}, NULL, \
+   0, {NULL, 0}, 0, UINT64_MAX, 0, 0, 0, \
+   0, 0, 0, 0, 0}
 
 /** The defaults of #tenure_shard_host. */
 #define TENURE_SHARD_HOST_INIT \
   {sizeof(tenure_shard_host), 0, NULL, NULL, NULL, NULL, NULL, \
    NULL, NULL, NULL, NULL, NULL, NULL, NULL, \
-   NULL, NULL, {0}}
+   {0}}
 
 /** See tenure_shards_routes_abi(). */
 #define tenure_shards_routes(...) \

@@ -1,14 +1,16 @@
 /// @file
-/// Replica groups and shards. See docs/shards.md.
+/// Shards that migrate between replica groups. See docs/shards.md, and tenure/replica.hpp for
+/// failover without shards.
 ///
-/// A group is a set of servers that replicate the same shards. A migration copies shards to another
-/// group, and ends with a cutover: a short write pause during which ownership changes.
+/// A migration copies shards to another group, and ends with a cutover: a short write pause during
+/// which ownership changes.
 ///
-/// @warning Experimental: the host callbacks and routing queries will change.
+/// @warning Experimental: this API may change in any release.
 #ifndef TENURE_SHARDS_HPP
 #define TENURE_SHARDS_HPP
 
-#include "node.hpp"
+#include "replica.hpp"
+#include "route.hpp"
 #include "shards.h"
 
 namespace tenure {
@@ -27,8 +29,9 @@ struct ShardCopy {
 
 /// See #tenure_copy_progress.
 struct CopyProgress {
-  uint64_t done = 0, total = 0, lag = 0;
-  bool reachable = false;
+  uint64_t copied = 0, total = 0;
+  std::optional<uint64_t> offset{};
+  bool reachable = true;
 };
 
 /// Load of one shard.
@@ -46,27 +49,18 @@ struct NodeLoad {
   std::vector<ShardLoad> shards;                 ///< All shards, or at least the hottest ones.
 };
 
-/// A host that stores and replicates shards. #tenure_shard_host describes each callback, its thread
-/// rules and its statuses. An exception counts as a failure.
-class ShardHost {
+/// A database that can also migrate shards. #tenure_shard_host describes each callback.
+class ShardHost : public ReplicaHost {
  public:
-  virtual ~ShardHost() = default;
-  virtual Result<void> follow(std::string_view group, std::string_view primary,
-                              std::string_view address, uint64_t epoch) = 0;
-  virtual Result<void> lead(std::string_view group, uint64_t epoch, milliseconds timeout) = 0;
-  virtual Result<void> position(std::string_view group, uint64_t& out) = 0;
-  virtual Result<void> acked(std::string_view group, std::string_view node, uint64_t& out) = 0;
   virtual Result<void> copy_begin(const ShardCopy& copy) = 0;
-  virtual Result<void> copy_poll(const ShardCopy& copy, CopyProgress& out) = 0;
-  virtual Result<void> copy_finish(const ShardCopy& copy, uint64_t position,
-                                   milliseconds timeout) = 0;
-  virtual Result<void> copy_cancel(const ShardCopy& copy) = 0;
-  virtual Result<void> unpark(const std::vector<ShardRange>& ranges) = 0;
-  virtual Result<void> drop_shards(std::string_view group, const std::vector<ShardRange>& ranges,
-                                   uint64_t upto) = 0;
+  virtual Result<CopyProgress> copy_poll(const ShardCopy& copy) = 0;
+  virtual Result<void> copy_finish(const ShardCopy& copy, uint64_t offset) = 0;
+  virtual Result<void> copy_end(const ShardCopy& copy, CopyOutcome outcome) = 0;
+  virtual Result<void> drop_shards(std::string_view group,
+                                   const std::vector<ShardRange>& ranges) = 0;
   virtual Result<void> drop_group(std::string_view group) = 0;
   /// By default, the load is unknown.
-  virtual Result<void> load(NodeLoad&) { return Error(Status::Unsupported); }
+  virtual Result<NodeLoad> load() { return Error(Status::Unsupported); }
 };
 
 /// See #tenure_shards_opts, from which the scalar fields are inherited.
@@ -74,7 +68,6 @@ struct ShardOptions : tenure_shards_opts {
   ShardOptions() : tenure_shards_opts TENURE_SHARDS_OPTS_INIT {}
   std::string address;
   Settings labels;
-  std::vector<std::string> groups;
 };
 
 /// See #tenure_shard_command, from which the scalar fields are inherited.
@@ -82,8 +75,34 @@ struct ShardCommand : tenure_shard_command {
   explicit ShardCommand(ShardAction kind) : tenure_shard_command TENURE_SHARD_COMMAND_INIT {
     action = static_cast<int32_t>(kind);
   }
-  std::string group, node, replaces, shards;
+  std::string group, node, replaces, first_primary, shards;
   std::vector<std::string> nodes;
+  ReplicationMode mode = ReplicationMode::Sync;
+  std::optional<bool> durable, unclean_election, trust_restarted_disks;
+};
+
+/// See #tenure_route_replica.
+struct RouteReplica {
+  std::string node, address;
+  bool in_sync, is_reachable;
+};
+
+/// See #tenure_route_group.
+struct RouteGroup {
+  std::string name;
+  uint64_t epoch;
+  std::optional<size_t> primary;  ///< Index in `replicas`.
+  std::vector<RouteReplica> replicas;
+};
+
+/// See #tenure_route_range.
+using RouteRange = tenure_route_range;
+
+/// See #tenure_routing.
+struct Routing {
+  uint64_t version;
+  std::vector<RouteRange> ranges;
+  std::vector<RouteGroup> groups;
 };
 
 /// A read in progress.
@@ -92,61 +111,43 @@ using ShardRead = tenure_read;
 /// The result of Shards::may_read().
 struct ReadDecision {
   ReadAction action;
-  uint64_t position;  ///< With ReadAction::Wait, the position to apply first.
+  LogPosition position;  ///< With ReadAction::Wait, the position to apply first.
 };
 
-/// Permission for one write to shards of one group. A cutover waits until it is finished or
-/// destroyed. It belongs to one thread at a time. tenure/route.h has an example.
-class RoutePermit {
+/// Permission to write one batch of copied data, from Shards::enter_copy(). Until it is finished or
+/// destroyed, no other batch for the same shards is admitted, and they are not deleted.
+class CopyPermit {
  public:
-  /// @param routes From tenure_shards_routes(). Null rejects every write.
-  /// @param shard Shard number.
-  RoutePermit(const tenure_routes* routes, uint32_t shard) noexcept
-      : reason_(routes == nullptr ? int32_t{TENURE_REASON_UNKNOWN_SHARD}
-                                  : tenure_route_enter(routes, shard, &raw_)) {
-    if (!*this) raw_.gate.epoch = 0;
+  /// Returns the target group's epoch, to store with the data.
+  uint64_t epoch() const noexcept { return epoch_; }
+  /// Returns the name of the target group.
+  const std::string& group() const noexcept { return group_; }
+  /// Ends the batch, which is in the local log up to `offset`, and waits until it would survive a
+  /// failover. Confirm the batch to the source only after Verdict::Held.
+  [[nodiscard]] Verdict finish_at(uint64_t offset, milliseconds timeout) noexcept {
+    return detail::verdict_of(
+        tenure_copy_permit_finish_at(handle_.get(), offset, detail::ms(timeout), nullptr));
   }
-  RoutePermit(RoutePermit&& other) noexcept
-      : raw_(other.raw_), reason_(std::exchange(other.reason_, TENURE_REASON_CLOSED)) {}
-  RoutePermit& operator=(RoutePermit&&) = delete;
-  /// Releases an unfinished permit. Its write must not be acknowledged.
-  ~RoutePermit() {
-    if (*this) tenure_route_leave(&raw_);
-  }
-
-  /// Returns whether the write is admitted.
-  explicit operator bool() const noexcept { return reason_ == TENURE_REASON_NONE; }
-  DenialReason reason() const noexcept { return static_cast<DenialReason>(reason_); }
-  const char* reason_name() const noexcept { return to_string(reason()); }
-  /// Returns the epoch to store with the write.
-  uint64_t epoch() const noexcept { return raw_.gate.epoch; }
-  /// Extends the permit to another shard of the same group. Returns DenialReason::None on success.
-  DenialReason extend(uint32_t shard) const noexcept {
-    return static_cast<DenialReason>(*this ? tenure_route_extend(&raw_, shard) : reason_);
-  }
-  /// Releases the permit once all required replicas have acknowledged the write. Acknowledge it to
-  /// the client only after Verdict::Held.
-  [[nodiscard]] Verdict finish() noexcept {
-    if (!*this) return Verdict::Uncertain;
-    reason_ = TENURE_REASON_CLOSED;
-    return static_cast<Verdict>(tenure_route_finish(&raw_));
+  /// Like finish_at(), but returns at once. Calls `done(Verdict)` exactly once.
+  template <class F>
+  void finish_at_async(uint64_t offset, milliseconds timeout, F done) {
+    detail::with_write_callback(std::move(done), [&](tenure_write_fn deliver, void* user) {
+      return tenure_copy_permit_finish_at_async(handle_.get(), offset, detail::ms(timeout), deliver,
+                                                user, nullptr);
+    });
   }
 
  private:
-  tenure_route_permit raw_;
-  int32_t reason_;
+  friend class Shards;
+  CopyPermit(tenure_copy_permit handle, uint64_t epoch) noexcept : handle_(handle), epoch_(epoch) {}
+  detail::Handle<tenure_copy_permit, tenure_copy_permit_free> handle_;
+  uint64_t epoch_;
+  std::string group_;
 };
 
 namespace detail {
 
-// The result borrows from `strings`.
-inline std::vector<tenure_bytes> strings_to_c(const std::vector<std::string>& strings) {
-  return convert_all<std::vector<tenure_bytes>>(strings.data(), strings.size(), bytes);
-}
-
-struct ShardHostCalls {
-  static ShardHost& of(void* user) { return *static_cast<ShardHost*>(user); }
-
+struct ShardHostCalls : ReplicaHostCalls<ShardHost> {
   static std::vector<ShardRange> ranges(const tenure_shard_range* first, size_t count) {
     return {first, first + count};
   }
@@ -155,83 +156,56 @@ struct ShardHostCalls {
             view(c->target), view(c->address), c->target_epoch};
   }
 
-  static int32_t follow(void* u, tenure_bytes group, tenure_bytes primary, tenure_bytes address,
-                        uint64_t epoch, tenure_error* err) noexcept {
-    return run_callback(
-        err, [&] { return of(u).follow(view(group), view(primary), view(address), epoch); });
-  }
-  static int32_t lead(void* u, tenure_bytes group, uint64_t epoch, uint64_t timeout,
-                      tenure_error* err) noexcept {
-    return run_callback(err, [&] { return of(u).lead(view(group), epoch, from_ms(timeout)); });
-  }
-  static int32_t position(void* u, tenure_bytes group, uint64_t* out, tenure_error* err) noexcept {
-    return run_callback(err, [&] { return of(u).position(view(group), *out); });
-  }
-  static int32_t acked(void* u, tenure_bytes group, tenure_bytes node, uint64_t* out,
-                       tenure_error* err) noexcept {
-    return run_callback(err, [&] { return of(u).acked(view(group), view(node), *out); });
-  }
   static int32_t copy_begin(void* u, const tenure_shard_copy* c, tenure_error* err) noexcept {
     return run_callback(err, [&] { return of(u).copy_begin(copy(c)); });
   }
   static int32_t copy_poll(void* u, const tenure_shard_copy* c, tenure_copy_progress* out,
                            tenure_error* err) noexcept {
-    return run_callback(err, [&] {
-      CopyProgress progress;
-      Result<void> status = of(u).copy_poll(copy(c), progress);
-      out->done = progress.done;
-      out->total = progress.total;
-      out->lag = progress.lag;
-      out->reachable = progress.reachable ? 1 : 0;
-      return status;
+    return run_callback(err, [&]() -> Result<void> {
+      const Result<CopyProgress> progress = of(u).copy_poll(copy(c));
+      if (!progress) return progress.error();
+      out->copied = progress->copied;
+      out->total = progress->total;
+      if (progress->offset) out->offset = *progress->offset;
+      out->reachable = progress->reachable ? 1 : 0;
+      return {};
     });
   }
-  static int32_t copy_finish(void* u, const tenure_shard_copy* c, uint64_t position,
-                             uint64_t timeout, tenure_error* err) noexcept {
+  static int32_t copy_finish(void* u, const tenure_shard_copy* c, uint64_t offset,
+                             tenure_error* err) noexcept {
+    return run_callback(err, [&] { return of(u).copy_finish(copy(c), offset); });
+  }
+  static int32_t copy_end(void* u, const tenure_shard_copy* c, int32_t outcome,
+                          tenure_error* err) noexcept {
     return run_callback(
-        err, [&] { return of(u).copy_finish(copy(c), position, from_ms(timeout)); });
-  }
-  static int32_t copy_cancel(void* u, const tenure_shard_copy* c, tenure_error* err) noexcept {
-    return run_callback(err, [&] { return of(u).copy_cancel(copy(c)); });
-  }
-  static int32_t unpark(void* u, const tenure_shard_range* first, size_t count,
-                        tenure_error* err) noexcept {
-    return run_callback(err, [&] { return of(u).unpark(ranges(first, count)); });
+        err, [&] { return of(u).copy_end(copy(c), static_cast<CopyOutcome>(outcome)); });
   }
   static int32_t drop_shards(void* u, tenure_bytes group, const tenure_shard_range* first,
-                             size_t count, uint64_t upto, tenure_error* err) noexcept {
-    return run_callback(
-        err, [&] { return of(u).drop_shards(view(group), ranges(first, count), upto); });
+                             size_t count, tenure_error* err) noexcept {
+    return run_callback(err, [&] { return of(u).drop_shards(view(group), ranges(first, count)); });
   }
   static int32_t drop_group(void* u, tenure_bytes group, tenure_error* err) noexcept {
     return run_callback(err, [&] { return of(u).drop_group(view(group)); });
   }
-
   static int32_t load(void* u, tenure_node_load* out, tenure_shard_load_fn add, void* loads,
                       tenure_error* err) noexcept {
-    return run_callback(err, [&] {
-      NodeLoad load;
-      Result<void> status = of(u).load(load);
-      if (load.cpu) out->cpu = static_cast<uint64_t>(*load.cpu * 1000);
-      if (load.p95) out->p95_us = static_cast<uint64_t>(load.p95->count());
-      if (load.bytes) out->bytes = *load.bytes;
-      for (const ShardLoad& s : load.shards) add(loads, s.shard, s.bytes, s.requests);
-      return status;
+    return run_callback(err, [&]() -> Result<void> {
+      const Result<NodeLoad> load = of(u).load();
+      if (!load) return load.error();
+      if (load->cpu) out->cpu = static_cast<uint64_t>(*load->cpu * 1000);
+      if (load->p95) out->p95_us = static_cast<uint64_t>(load->p95->count());
+      if (load->bytes) out->bytes = *load->bytes;
+      for (const ShardLoad& s : load->shards) add(loads, s.shard, s.bytes, s.requests);
+      return {};
     });
   }
 
-  static tenure_shard_host table(ShardHost* host) noexcept {
+  static tenure_shard_host table() noexcept {
     tenure_shard_host table = TENURE_SHARD_HOST_INIT;
-    table.user = host;
-    table.follow = &follow;
-    table.lead = &lead;
-    table.position = &position;
-    table.acked = &acked;
     table.copy_begin = &copy_begin;
     table.copy_poll = &copy_poll;
     table.copy_finish = &copy_finish;
-    table.copy_cancel = &copy_cancel;
-    table.unpark = &unpark;
+    table.copy_end = &copy_end;
     table.drop_shards = &drop_shards;
     table.drop_group = &drop_group;
     table.load = &load;
@@ -239,45 +213,154 @@ struct ShardHostCalls {
   }
 };
 
+inline RouteReplica route_replica_from_c(const tenure_route_replica& r) {
+  return {copy(r.node), copy(r.address), r.in_sync, r.is_reachable};
+}
+
+inline RouteGroup route_group_from_c(const tenure_route_group& g) {
+  const auto primary = g.primary != SIZE_MAX ? std::optional<size_t>(g.primary) : std::nullopt;
+  using Replicas = std::vector<RouteReplica>;
+  return {copy(g.name), g.epoch, primary,
+          convert_all<Replicas>(g.replicas, g.replica_count, route_replica_from_c)};
+}
+
 }  // namespace detail
 
-/// A node's shards. The destructor closes them without waiting for the host.
+/// A node's shards. Destroy them before their node.
+///
+/// No callback runs before start(). The destructor calls close(), waits for running callbacks and
+/// releases the host, so no callback runs after it returns. See tenure_shards_free().
 class Shards {
  public:
   /// @param node The node.
-  /// @param host Null for a node without replicas. It must outlive close() and its own callbacks.
+  /// @param host Null for a node that only executes commands and queries.
   /// @param options Options.
-  static Result<Shards> open(const Node& node, ShardHost* host, const ShardOptions& options = {}) {
-    const tenure_shard_host table = detail::ShardHostCalls::table(host);
+  static Result<Shards> open(const Node& node, std::shared_ptr<ShardHost> host,
+                             const ShardOptions& options = {}) {
+    using Calls = detail::ShardHostCalls;
     const auto labels = detail::pairs_to_c(options.labels);
-    const auto groups = detail::strings_to_c(options.groups);
     tenure_shards_opts opts = options;
     opts.address = detail::bytes(options.address);
     opts.labels = labels.data();
     opts.label_count = labels.size();
-    opts.groups = groups.data();
-    opts.group_count = groups.size();
     tenure_shards handle{};
-    const auto done =
-        detail::call(tenure_shards_open, node.get(), host ? &table : nullptr, &opts, &handle);
-    if (!done) return done.error();
+    const auto open_with = [&](const tenure_shard_host* table) {
+      return detail::call(tenure_shards_open, node.get(), table, &opts, &handle);
+    };
+    const auto opened = host ? Calls::install(host, Calls::table(), open_with) : open_with(nullptr);
+    if (!opened) return opened.error();
     Shards shards(handle);
-    if (host == nullptr) return shards;
-    const auto routed =
-        detail::call(tenure_shards_routes_abi, TENURE_ROUTE_LAYOUT_ID, handle, &shards.routes_);
-    if (!routed) return routed.error();
+    if (!host) return shards;
+    const auto routes = detail::get<RouteRef, const tenure_routes*>(
+        tenure_shards_routes_abi, TENURE_ROUTE_LAYOUT_ID, handle);
+    if (!routes) return routes.error();
+    shards.routes_ = *routes;
     return shards;
   }
 
+  /// Registers the node and starts calling the host.
+  Result<void> start() { return detail::call(tenure_shards_start, get()); }
+
+  /// @name Writes
+  /// @{
+
+  /// Returns the routing table, for `Scope(routes, shard)`. It is null without a host.
+  RouteRef routes() const noexcept { return routes_; }
   /// Requests a permit for a client write to a shard.
-  RoutePermit enter(uint32_t shard) const noexcept { return RoutePermit(routes_, shard); }
-  /// Returns the routing table for tenure/route.h; null without a host.
-  const tenure_routes* routes() const noexcept { return routes_; }
+  RoutePermit enter(uint32_t shard) const noexcept { return routes_.enter(shard); }
+  /// Requests a permit for a client write to all shards of a group, such as `FLUSHALL`. It is
+  /// rejected with DenialReason::Migrating while shards migrate from or to the group.
+  Permit enter_all(std::string_view group) const noexcept {
+    Permit permit;
+    tenure_shards_enter_all(get(), detail::bytes(group), &permit.raw_, &permit.reason_, nullptr);
+    return permit;
+  }
+  /// Like enter_all(), for a scope that nested scopes of any of the group's shards share.
+  Scope scope_all(std::string_view group) const noexcept {
+    const auto found = gate(group);
+    const tenure_gate_cell* const cell = found ? found->cell() : nullptr;
+    Scope* const outer = found ? Scope::find_leased(cell) : nullptr;
+    if (outer != nullptr && outer->covers_all_shards_) return Scope(Permit(), cell, outer);
+    Permit permit = enter_all(group);
+    if (outer == nullptr || !permit) return Scope(std::move(permit), cell, nullptr);
+    // No shard is migrating, and a migration that starts later waits for the outer permit.
+    outer->covers_all_shards_ = true;
+    return Scope(Permit(), cell, outer);
+  }
+  /// Requests a permit, on the target of a migration, for a batch that the source has sent with
+  /// ShardCopy::id and ShardCopy::epoch. See tenure_shards_enter_copy().
+  Result<CopyPermit> enter_copy(uint64_t migration, uint64_t epoch, milliseconds timeout) const {
+    tenure_copy_permit handle{};
+    uint64_t target_epoch = 0;
+    const auto entered = detail::call(tenure_shards_enter_copy, get(), migration, epoch, timeout,
+                                      &handle, &target_epoch);
+    if (!entered) return entered.error();
+    CopyPermit permit(handle, target_epoch);
+    auto group = detail::get_text(tenure_copy_permit_group, handle);
+    if (!group) return group.error();
+    permit.group_ = std::move(*group);
+    return permit;
+  }
   /// Returns a group's gate, for the host's own writes with WriteClass::Deferrable.
   Result<GateRef> gate(std::string_view group) const {
     return detail::get<GateRef, const tenure_gate_cell*>(
         tenure_shards_gate_abi, TENURE_GATE_LAYOUT_ID, get(), group);
   }
+  /// See Replica::confirmed().
+  void confirmed(std::string_view group, uint64_t replica_id, LogPosition position) const noexcept {
+    tenure_shards_confirmed(get(), detail::bytes(group), replica_id,
+                            detail::position_to_c(position), nullptr);
+  }
+  /// See Replica::finish_at().
+  template <class Write>
+  [[nodiscard]] Verdict finish_at(Write&& write, uint64_t offset,
+                                  milliseconds timeout) const noexcept {
+    return detail::WriteFinisher::wait(tenure_shards_finish_at, get(), write, offset, timeout);
+  }
+  /// See Replica::finish_at_async().
+  template <class Write, class F>
+  void finish_at_async(Write&& write, uint64_t offset, milliseconds timeout, F done) const {
+    detail::WriteFinisher::notify(tenure_shards_finish_at_async, get(), write, offset, timeout,
+                                  std::move(done));
+  }
+  /// @}
+
+  /// @name Routing
+  /// @{
+
+  /// Returns a shard's primary. A server that has rejected a request uses redirect() instead.
+  Result<Location> locate(uint32_t shard) const {
+    detail::Owned<tenure_location> out;
+    const auto done = detail::call(tenure_shards_locate, get(), shard, &out.data);
+    if (!done) return done.error();
+    return detail::location_from_c(*out.data);
+  }
+  /// Returns where to send a request that this node has rejected. Without a location, hold the
+  /// request until the routing version changes. See tenure_shards_redirect().
+  Result<std::optional<Location>> redirect(uint32_t shard) const {
+    return detail::get_optional(&detail::location_from_c, tenure_shards_redirect, get(), shard);
+  }
+  /// Returns a snapshot of the shard ranges and the groups.
+  Result<Routing> routing() const {
+    detail::Owned<tenure_routing> out;
+    const auto done = detail::call(tenure_shards_routing, get(), &out.data);
+    if (!done) return done.error();
+    const tenure_routing& r = *out.data;
+    return Routing{r.version, {r.ranges, r.ranges + r.range_count},
+                   detail::convert_all<std::vector<RouteGroup>>(r.groups, r.group_count,
+                                                                detail::route_group_from_c)};
+  }
+  /// Returns a number that increases with every EventKind::RoutingChanged; 0 if none is known.
+  uint64_t routing_version() const noexcept {
+    uint64_t version = 0;
+    tenure_shards_routing_version(get(), &version, nullptr);
+    return version;
+  }
+  /// Waits up to `timeout` until the routing version exceeds `version`. Returns the current one.
+  Result<uint64_t> wait_routing(uint64_t version, milliseconds timeout) const {
+    return detail::get<uint64_t>(tenure_shards_wait_routing, get(), version, timeout);
+  }
+  /// @}
 
   /// Executes a command. Returns the ID of the migration that started, or 0.
   Result<uint64_t> execute(const ShardCommand& command) {
@@ -293,18 +376,15 @@ class Shards {
   Result<void> wait_node(std::string_view node, milliseconds timeout) const {
     return detail::call(tenure_shards_wait_node, get(), node, timeout);
   }
-  /// Returns the client address of a shard's primary.
-  Result<std::string> locate(uint32_t shard) const {
-    return detail::get_text(tenure_shards_locate, get(), shard);
+  /// Switches a group over to `to`, or to any in-sync replica if it is empty. Returns the new
+  /// primary.
+  Result<std::string> switchover(std::string_view group, std::string_view to,
+                                 milliseconds timeout) {
+    return detail::get_text(tenure_shards_switchover, get(), group, to, timeout);
   }
-  /// Returns the replicas that must acknowledge a write. See tenure_shards_acks().
-  Result<std::vector<std::string>> acks(std::string_view group) const {
-    return detail::get_list<std::vector<std::string>, tenure_bytes>(
-        detail::copy, tenure_shards_acks, get(), group);
-  }
-  /// Checks that a batch of a copy may be written here. See tenure_shards_may_copy().
-  Result<void> may_copy(uint64_t migration, uint64_t epoch) const {
-    return detail::call(tenure_shards_may_copy, get(), migration, epoch);
+  /// Like switchover(), but called on the primary, so that it needs no `admin` permission.
+  Result<std::string> resign(std::string_view group, std::string_view to, milliseconds timeout) {
+    return detail::get_text(tenure_shards_resign, get(), group, to, timeout);
   }
 
   /// @name Status reports, as JSON
@@ -314,10 +394,6 @@ class Shards {
     const auto nodes = detail::strings_to_c(command.nodes);
     const tenure_shard_command raw = to_c(command, nodes);
     return detail::get_text(tenure_shards_plan, get(), &raw);
-  }
-  Result<std::string> ranges() const { return detail::get_text(tenure_shards_ranges, get()); }
-  Result<std::string> route(uint32_t shard) const {
-    return detail::get_text(tenure_shards_route, get(), shard);
   }
   Result<std::string> groups() const { return detail::get_text(tenure_shards_groups, get()); }
   Result<std::string> nodes() const { return detail::get_text(tenure_shards_nodes, get()); }
@@ -334,13 +410,13 @@ class Shards {
     return detail::get<ShardRead>(tenure_shards_begin_read, get(), level);
   }
   /// Decides whether this replica, which has applied the log up to `applied`, may serve a read.
-  Result<ReadDecision> may_read(const ShardRead& read, uint32_t shard, uint64_t applied) const {
+  Result<ReadDecision> may_read(const ShardRead& read, uint32_t shard, LogPosition applied) const {
     int32_t action = 0;
-    uint64_t position = 0;
-    const auto done =
-        detail::call(tenure_shards_may_read, get(), read, shard, applied, &action, &position);
+    tenure_log_position position{};
+    const auto done = detail::call(tenure_shards_may_read, get(), read, shard,
+                                   detail::position_to_c(applied), &action, &position);
     if (!done) return done.error();
-    return ReadDecision{static_cast<ReadAction>(action), position};
+    return ReadDecision{static_cast<ReadAction>(action), {position.epoch, position.offset}};
   }
   /// Builds a request to send to a primary every 200 ms, over the host's own link.
   Result<std::string> read_index_request(std::string_view peer) const {
@@ -360,7 +436,8 @@ class Shards {
     return detail::get<uint64_t>(tenure_shards_closed_time, get(), group);
   }
 
-  Result<void> close(milliseconds timeout) {
+  /// Leaves gracefully. Primaries switch over first, so keep serving replicas until this returns.
+  Result<void> close(milliseconds timeout = default_close_timeout) {
     return detail::call(tenure_shards_close, get(), timeout);
   }
   tenure_shards get() const noexcept { return handle_.get(); }
@@ -375,12 +452,19 @@ class Shards {
     raw.node = detail::bytes(command.node);
     raw.replaces = detail::bytes(command.replaces);
     raw.shards = detail::bytes(command.shards);
+    raw.first_primary = detail::bytes(command.first_primary);
+    raw.mode = static_cast<int32_t>(command.mode);
+    raw.durable = detail::toggle_to_c(command.durable);
+    raw.unclean_election = detail::toggle_to_c(command.unclean_election);
+    raw.trust_restarted_disks = detail::toggle_to_c(command.trust_restarted_disks);
     raw.nodes = nodes.data();
     raw.node_count = nodes.size();
     return raw;
   }
-  detail::Handle<tenure_shards, tenure_shards_free> handle_;
-  const tenure_routes* routes_ = nullptr;
+  detail::Handle<tenure_shards,
+                 detail::close_and_free<tenure_shards, tenure_shards_close, tenure_shards_free>>
+      handle_;
+  RouteRef routes_;
 };
 
 }  // namespace tenure

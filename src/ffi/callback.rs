@@ -45,10 +45,6 @@ impl<F> HostCallback<F> {
         install().inspect_err(|_| self.owns_user.store(false, SeqCst))
     }
 
-    pub(super) fn function(&self) -> &F {
-        &self.call
-    }
-
     /// Invokes the callback. `callback_name` names it in messages.
     ///
     /// # Errors

@@ -18,6 +18,7 @@ use super::catalog_host::{
     tenure_catalog_step,
 };
 use super::guard::{guard_blocking, guard_clone, guard_free, guard_on, guard_or};
+use super::host_slot::guard_free_with;
 use super::log::check_may_block;
 use super::node::{NodeObject, tenure_node};
 use super::table;
@@ -33,7 +34,7 @@ const COMMITTED_MIN_SIZE: usize = size_of::<tenure_catalog_committed>();
 const OBJECT_MIN_SIZE: usize = size_of::<tenure_catalog_object>();
 
 #[derive(Clone)]
-struct CatalogHandle(Catalog);
+struct CatalogHandle(Catalog, Arc<CatalogCallbacks>);
 
 impl HandleObject for CatalogHandle {
     const TYPE: u8 = 30;
@@ -204,9 +205,8 @@ pub unsafe extern "C" fn tenure_catalog_open(
         };
         let kinds = kinds.split(',').filter(|kind| !kind.is_empty()).map(str::to_owned).collect();
         let options = CatalogOptions { position: CatalogPosition::from_bytes(position)?, kinds };
-        let host = CatalogCallbacks::new(opts)?;
-        host.0.register(|| {
-            let object = CatalogHandle(n.node.catalog_open(&options, Arc::new(host.clone()))?);
+        CatalogCallbacks::register(opts, |host| {
+            let object = CatalogHandle(n.node.catalog_open(&options, host.clone())?, host);
             let id = table::insert(object.clone())
                 .inspect_err(|_| drop(object.0.close(Duration::MAX)))?;
             // SAFETY: guaranteed by the caller.
@@ -234,14 +234,22 @@ pub unsafe extern "C" fn tenure_catalog_close(
     guard_blocking(catalog.id, err, |c: CatalogHandle| c.0.close(Duration::from_millis(timeout_ms)))
 }
 
-/// Closes the catalog without waiting for the host, and frees the handle.
+/// Closes the catalog if it is still open, and frees the handle.
+///
+/// Waits without a timeout for running callbacks, and then calls the host's `free`. No callback
+/// runs after it returns, so do not hold a lock that a callback needs. Inside a host callback it
+/// does not wait, and `free` is called when the last callback has returned.
 ///
 /// @param catalog Handle to free. May be zero or already freed.
 /// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
 ///   nothing in a forked child.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_catalog_free(catalog: tenure_catalog) {
-    guard_free::<CatalogHandle>(catalog.id);
+    guard_free_with(catalog.id, |CatalogHandle(catalog, callbacks)| {
+        // This fails inside a callback, where dropping the catalog closes it instead.
+        drop(catalog.close(Duration::ZERO));
+        callbacks.host.release();
+    });
 }
 
 /// Starts a change.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::args::{borrow, bytes, out_of_range, reserved, text};
 use super::base::{tenure_bytes, tenure_error};
 use super::callback::HostCallback;
+use super::host_slot::HostSlot;
 use super::schedule::reject_unused;
 use crate::base::{Error, Result, Status};
 use crate::node::catalog::{
@@ -32,8 +33,10 @@ const RENAME: i32 = tenure_catalog_action::Rename as i32;
 const DROP: i32 = tenure_catalog_action::Drop as i32;
 
 /// Adapts the C callbacks to [`SchemaHost`].
-#[derive(Clone)]
-pub(super) struct CatalogCallbacks(pub(super) Arc<HostCallback<tenure_catalog_opts>>);
+pub(super) struct CatalogCallbacks {
+    pub(super) host: Arc<HostSlot<tenure_catalog_opts>>,
+    has_check: bool,
+}
 
 /// Action of a step or an effect.
 #[repr(i32)]
@@ -177,8 +180,8 @@ pub struct tenure_catalog_opts {
     pub apply_batch: tenure_catalog_apply_fn,
     /// May be NULL.
     pub check_batch: tenure_catalog_check_fn,
-    /// Called once with `user`, on any thread, after the last callback has returned. Not called if
-    /// the library rejects this struct, nor in a forked child. May be NULL.
+    /// Called once with `user`, after the last callback has returned. See tenure_catalog_free().
+    /// Not called if the library rejects this struct, nor in a forked child. May be NULL.
     pub free: Option<unsafe extern "C-unwind" fn(user: *mut c_void)>,
     /// Must be 0.
     pub reserved: [u64; 4],
@@ -328,13 +331,20 @@ fn effect_to_c(effect: &CatalogEffect) -> tenure_catalog_effect {
 }
 
 impl CatalogCallbacks {
-    pub(super) fn new(input: tenure_catalog_opts) -> Result<CatalogCallbacks> {
+    /// Validates the callbacks, and passes the adapter to `open`.
+    pub(super) fn register(
+        input: tenure_catalog_opts,
+        open: impl FnOnce(Arc<CatalogCallbacks>) -> Result<()>,
+    ) -> Result<()> {
         reserved("opts", &input.reserved)?;
         reserved("opts", &[u64::from(input.reserved0)])?;
         if input.apply_batch.is_none() {
             return Err(Error::invalid("opts", "apply_batch is NULL"));
         }
-        Ok(CatalogCallbacks(HostCallback::new(input, input.user, input.free)))
+        let has_check = input.check_batch.is_some();
+        HostSlot::register(HostCallback::new(input, input.user, input.free), |slot| {
+            open(Arc::new(CatalogCallbacks { host: slot.clone(), has_check }))
+        })
     }
 }
 
@@ -349,7 +359,7 @@ impl SchemaHost for CatalogCallbacks {
             effects: effects.as_ptr(),
             effect_count: effects.len(),
         };
-        self.0.call("catalog host", |host, user, err| match host.apply_batch {
+        self.host.call("catalog host", |host, user, err| match host.apply_batch {
             // SAFETY: the host provides the callback, and the arguments outlive the call.
             Some(function) => unsafe { function(user, &converted, err) },
             None => Status::Unsupported as i32,
@@ -357,12 +367,12 @@ impl SchemaHost for CatalogCallbacks {
     }
 
     fn has_check(&self) -> bool {
-        self.0.function().check_batch.is_some()
+        self.has_check
     }
 
     fn check_batch(&self, steps: &[CatalogStep]) -> Result<()> {
         let steps: Vec<_> = steps.iter().filter_map(step_to_c).collect();
-        self.0.call("catalog host", |host, user, err| match host.check_batch {
+        self.host.call("catalog host", |host, user, err| match host.check_batch {
             // SAFETY: the host provides the callback, and the arguments outlive the call.
             Some(function) => unsafe { function(user, steps.as_ptr(), steps.len(), err) },
             None => Status::Ok as i32,

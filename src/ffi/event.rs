@@ -52,6 +52,9 @@ pub enum tenure_event_kind {
     /// A migration was resumed or has ended: token (its ID), name ("resumed", "cleaned_up" or
     /// "aborted"), text.
     ShardMigration = 7,
+    /// A shard or a group's primary may have moved, or a group's gate on this node has opened or
+    /// closed: token (the routing version). Retry the requests that are being held.
+    RoutingChanged = 8,
     /// The gate has opened: remaining_ms.
     GateGranted = 16,
     /// Only a third of the lease TTL remains: remaining_ms.
@@ -158,7 +161,7 @@ pub struct tenure_event {
 pub type tenure_event_fn =
     Option<unsafe extern "C-unwind" fn(user: *mut c_void, event: *const tenure_event)>;
 
-/// Subscribes to the node's lock, gate and poisoning events.
+/// Subscribes to the node's lock, gate, routing and poisoning events.
 ///
 /// @param node Node handle.
 /// @param on_event The callback.
@@ -348,6 +351,10 @@ fn with_event(event: &Event, call: impl FnOnce(&tenure_event)) {
         Event::ShardMigration { id, event, note } => {
             (out.token, out.name, out.text) = (*id, borrow(event), borrow(note));
             tenure_event_kind::ShardMigration
+        }
+        Event::RoutingChanged { version } => {
+            out.token = *version;
+            tenure_event_kind::RoutingChanged
         }
         Event::Poisoned { message } => {
             out.text = borrow(message);

@@ -98,6 +98,7 @@ pub extern "C" fn tenure_reason_name(reason: i32) -> *const c_char {
         None if reason == RouteDenial::Away.code() => c"away",
         None if reason == RouteDenial::Frozen.code() => c"frozen",
         None if reason == RouteDenial::Unknown.code() => c"unknown_shard",
+        None if reason == RouteDenial::Migrating.code() => c"migrating",
         None => c"unknown",
         Some(DenialReason::NeverGranted) => c"never_granted",
         Some(DenialReason::Expired) => c"expired",

@@ -29,6 +29,8 @@ mod granter;
 mod guard;
 mod hazard;
 mod holders;
+#[cfg(feature = "cluster")]
+mod host_slot;
 mod inject;
 mod lock;
 mod lock_service;
@@ -45,6 +47,12 @@ mod owned;
 mod peers;
 mod reason;
 #[cfg(feature = "cluster")]
+mod replica;
+#[cfg(feature = "cluster")]
+mod replica_host;
+#[cfg(feature = "cluster")]
+mod replica_writes;
+#[cfg(feature = "cluster")]
 mod schedule;
 mod session;
 #[cfg(feature = "cluster")]
@@ -53,6 +61,10 @@ mod shard_commands;
 mod shard_host;
 #[cfg(feature = "cluster")]
 mod shard_reads;
+#[cfg(feature = "cluster")]
+mod shard_routing;
+#[cfg(feature = "cluster")]
+mod shard_writes;
 #[cfg(feature = "cluster")]
 mod shards;
 #[cfg(feature = "cluster")]

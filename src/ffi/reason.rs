@@ -31,10 +31,13 @@ pub enum tenure_reason {
     WatchdogExpired = 11,
     /// Routed writes only: another group owns the shard. Redirect the client.
     Away = 32,
-    /// Routed writes only: the shard is migrating. Park the request until the `unpark` callback.
+    /// Routed writes only: the shard is fenced for a cutover. Hold the request until the routing
+    /// version changes.
     Frozen = 33,
     /// Routed writes only: the shard does not exist, or the routing table is not loaded yet.
     UnknownShard = 34,
+    /// Writes to all shards of a group only: shards are migrating from or to the group.
+    Migrating = 35,
 }
 
 /// Whether a completed write may be acknowledged.
@@ -95,6 +98,7 @@ const _: () = {
     assert!(tenure_reason::Away as i32 == RouteDenial::Away.code());
     assert!(tenure_reason::Frozen as i32 == RouteDenial::Frozen.code());
     assert!(tenure_reason::UnknownShard as i32 == RouteDenial::Unknown.code());
+    assert!(tenure_reason::Migrating as i32 == RouteDenial::Migrating.code());
     assert!(tenure_write_class::Client as i32 == WriteClass::Client as i32);
     assert!(tenure_write_class::Replication as i32 == WriteClass::Replication as i32);
     assert!(tenure_write_class::Bootstrap as i32 == WriteClass::Bootstrap as i32);

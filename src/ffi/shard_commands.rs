@@ -1,18 +1,20 @@
 //! Commands that change the routing table.
 
 use std::ffi::c_char;
+use std::time::Duration;
 
 use super::args::{OutParameter, options, out_of_range, reserved};
 use super::base::{tenure_bytes, tenure_error};
 use super::guard::guard_blocking;
 use super::owned::{TextOut, json};
+use super::replica::{mode_from_c, switch_over, toggle_from_c};
 use super::schedule::{reject_unused, string_from_c, strings_from_c};
 use super::shards::{ShardsObject, tenure_shards};
 use crate::base::{Error, Result};
-use crate::node::shards::{GroupSpec, RouteCommand, ShardCommand};
+use crate::node::shards::{GroupChange, GroupSpec, RouteCommand, ShardCommand};
 
 /// Size of `tenure_shard_command` in its first release.
-const SHARD_COMMAND_MIN_SIZE: usize = 120;
+const SHARD_COMMAND_MIN_SIZE: usize = 152;
 
 /// Action of a command. Each action lists the fields of #tenure_shard_command that it uses. Other
 /// fields must keep their defaults.
@@ -20,8 +22,8 @@ const SHARD_COMMAND_MIN_SIZE: usize = 120;
 pub enum tenure_shard_action {
     /// Sets the number of shards, once: count.
     Define = 1,
-    /// Creates a group: group, nodes (its replicas), count (its size), min_in_sync, durable,
-    /// shards.
+    /// Creates a group: group, nodes (its replicas), count (its size), min_in_sync, mode, durable,
+    /// first_primary, shards. See #tenure_group_opts.
     CreateGroup = 2,
     /// Deletes an empty group: group.
     Dissolve = 3,
@@ -29,7 +31,7 @@ pub enum tenure_shard_action {
     Migrate = 4,
     /// Adds, removes or replaces a replica: group, node (to add), replaces (to remove).
     ChangeReplica = 5,
-    /// Switches the primary over: group, node.
+    /// Requests a switchover without waiting for it: group, node. See tenure_shards_switchover().
     SetPrimary = 6,
     /// Moves the primaries off a node: node.
     Evacuate = 7,
@@ -52,6 +54,9 @@ pub enum tenure_shard_action {
     /// Confirms the routing table after cluster recovery. Until then, actions other than assign
     /// fail with #TENURE_ERR_UNSAFE.
     Confirm = 16,
+    /// Changes a group's settings: group, count (its size), min_in_sync, unclean_election,
+    /// trust_restarted_disks. A field that is 0 keeps the current value.
+    AlterGroup = 17,
 }
 
 /// A command that changes the routing table.
@@ -68,6 +73,8 @@ pub struct tenure_shard_command {
     pub node: tenure_bytes,
     /// Node ID of the replica to remove.
     pub replaces: tenure_bytes,
+    /// Node ID of the replica that has a new group's existing data.
+    pub first_primary: tenure_bytes,
     /// Node IDs.
     pub nodes: *const tenure_bytes,
     /// Number of elements in `nodes`.
@@ -85,12 +92,18 @@ pub struct tenure_shard_command {
     pub min_in_sync: u32,
     /// Maximum write pause of the cutover; 0 for the default.
     pub pause_ms: u32,
-    /// Whether every replica, including the primary, acknowledges a write only after fsync. If not,
-    /// a restarted replica may have lost acknowledged writes, so it leaves the in-sync set until it
-    /// has caught up. Default: true.
-    pub durable: bool,
+    /// A #tenure_replication_mode.
+    pub mode: i32,
+    /// A #tenure_toggle. See #tenure_group_opts.
+    pub durable: i32,
+    /// A #tenure_toggle. Unsafe option: if no safe election is possible for 10 s, elect the
+    /// furthest replica anyway.
+    pub unclean_election: i32,
+    /// A #tenure_toggle. Unsafe option for durable groups: if no safe election is possible for 10
+    /// s, count restarted replicas as proven. A short rollback of a disk then goes undetected.
+    pub trust_restarted_disks: i32,
     /// Must be 0.
-    pub reserved: [u8; 3],
+    pub reserved: u32,
 }
 
 /// Executes a command.
@@ -119,6 +132,72 @@ pub unsafe extern "C" fn tenure_shards_execute(
         // SAFETY: guaranteed by the caller.
         unsafe { out.set(id) };
         Ok(())
+    })
+}
+
+/// Switches a group's primary over, and waits for the result. No acknowledged write is lost.
+///
+/// @param shards Shards handle.
+/// @param group Group name.
+/// @param to Node ID of the successor, or empty for any in-sync replica.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
+/// @param out_len Receives its length in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_UNSAFE if the group has no primary or the successor is not in sync;
+///   #TENURE_ERR_CANCELLED if the successor did not catch up, so that the primary keeps its lease;
+///   #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_switchover(
+    shards: tenure_shards,
+    group: tenure_bytes,
+    to: tenure_bytes,
+    timeout_ms: u64,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(shards.id, err, |s: ShardsObject| {
+        let timeout = Duration::from_millis(timeout_ms);
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            let group = string_from_c(group, "group")?;
+            switch_over(to, out_text, out_len, |to| s.0.switchover(&group, to, timeout))
+        }
+    })
+}
+
+/// Like tenure_shards_switchover(), but called on the primary, so that it needs no `admin`
+/// permission.
+///
+/// @param shards Shards handle.
+/// @param group Group name.
+/// @param to Node ID of the successor, or empty for any in-sync replica.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
+/// @param out_len Receives its length in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_NOT_HOLDER if this node is not the group's primary. Otherwise as
+///   tenure_shards_switchover().
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_resign(
+    shards: tenure_shards,
+    group: tenure_bytes,
+    to: tenure_bytes,
+    timeout_ms: u64,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(shards.id, err, |s: ShardsObject| {
+        let timeout = Duration::from_millis(timeout_ms);
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            let group = string_from_c(group, "group")?;
+            switch_over(to, out_text, out_len, |to| s.0.resign(&group, to, timeout))
+        }
     })
 }
 
@@ -155,13 +234,14 @@ unsafe fn command_from_c(input: *const tenure_shard_command) -> Result<Option<Sh
     let Some(c) = (unsafe { options(input, "command", SHARD_COMMAND_MIN_SIZE)? }) else {
         return Ok(None);
     };
-    reserved("command", &c.reserved.map(u64::from))?;
+    reserved("command", &[u64::from(c.reserved)])?;
     // SAFETY: guaranteed by the caller.
-    let (group, node, replaces, ranges, nodes) = unsafe {
+    let (group, node, replaces, first_primary, ranges, nodes) = unsafe {
         (
             string_from_c(c.group, "group")?,
             string_from_c(c.node, "node")?,
             string_from_c(c.replaces, "replaces")?,
+            string_from_c(c.first_primary, "first_primary")?,
             string_from_c(c.shards, "shards")?,
             strings_from_c(c.nodes, c.node_count, "nodes")?,
         )
@@ -177,7 +257,11 @@ unsafe fn command_from_c(input: *const tenure_shard_command) -> Result<Option<Sh
         ("count", c.count != 0),
         ("min_in_sync", c.min_in_sync != 0),
         ("pause_ms", c.pause_ms != 0),
-        ("durable", !c.durable),
+        ("first_primary", !first_primary.is_empty()),
+        ("mode", c.mode != 0),
+        ("durable", c.durable != 0),
+        ("unclean_election", c.unclean_election != 0),
+        ("trust_restarted_disks", c.trust_restarted_disks != 0),
     ];
     let reject_others = |used: &[&str]| {
         reject_unused(
@@ -196,14 +280,38 @@ unsafe fn command_from_c(input: *const tenure_shard_command) -> Result<Option<Sh
                 replicas: nodes,
                 size: c.count,
                 min_in_sync: c.min_in_sync,
-                durable: c.durable,
+                mode: mode_from_c(c.mode)?,
+                durable: toggle_from_c(c.durable, "durable")?,
+                primary: first_primary,
                 ranges: parsed_ranges,
             };
             (
-                &["group", "nodes", "count", "min_in_sync", "durable", "shards"],
+                &[
+                    "group",
+                    "nodes",
+                    "count",
+                    "min_in_sync",
+                    "mode",
+                    "durable",
+                    "first_primary",
+                    "shards",
+                ],
                 RouteCommand::CreateGroup(group),
             )
         }
+        _ if is(Action::AlterGroup) => (
+            &["group", "count", "min_in_sync", "unclean_election", "trust_restarted_disks"],
+            RouteCommand::AlterGroup(GroupChange {
+                group,
+                size: (c.count != 0).then_some(c.count),
+                min_in_sync: (c.min_in_sync != 0).then_some(c.min_in_sync),
+                unclean_election: toggle_from_c(c.unclean_election, "unclean_election")?,
+                trust_restarted_disks: toggle_from_c(
+                    c.trust_restarted_disks,
+                    "trust_restarted_disks",
+                )?,
+            }),
+        ),
         _ if is(Action::Dissolve) => (&["group"], RouteCommand::DropGroup(group)),
         _ if is(Action::Migrate) => (
             &["shards", "group", "pause_ms"],

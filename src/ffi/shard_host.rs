@@ -1,24 +1,19 @@
 //! The callbacks of a host that stores shards.
 
 use std::ffi::c_void;
-use std::sync::Arc;
-use std::time::Duration;
 
-use super::args::{borrow, ms_up, reserved};
+use super::args::borrow;
 use super::base::{tenure_bytes, tenure_error};
-use super::callback::{HostCallback, host_call, require_functions};
+use super::callback::{host_call, require_functions};
+use super::replica_host::{HostCallbacks, tenure_follow_fn, tenure_position_fn, tenure_promote_fn};
 use crate::base::{Result, Status};
-use crate::node::shards::{CopyProgress, NodeLoad, ShardCopy, ShardHost, ShardLoad, ShardRange};
+use crate::node::shards::{
+    CopyOutcome, CopyProgress, NodeLoad, ShardCopy, ShardHost, ShardLoad, ShardRange,
+};
 
 const LOADS_MAX: usize = 1 << 20;
 
 pub(super) const SHARD_HOST_MIN_SIZE: usize = size_of::<tenure_shard_host>();
-
-/// Adapts the C callbacks to [`ShardHost`].
-#[derive(Clone)]
-pub(super) struct ShardCallbacks {
-    pub(super) host: Arc<HostCallback<tenure_shard_host>>,
-}
 
 /// A range of shards.
 #[repr(C)]
@@ -46,7 +41,7 @@ pub struct tenure_shard_copy {
     pub range_count: usize,
     /// Source group, whose primary is this node.
     pub from: tenure_bytes,
-    /// This node's epoch. Send it with each batch, for the target's tenure_shards_may_copy().
+    /// This node's epoch. Send it with each batch, for the target's tenure_shards_enter_copy().
     pub epoch: u64,
     /// Target group.
     pub to: tenure_bytes,
@@ -75,7 +70,8 @@ fn copy_to_c(copy: &ShardCopy, ranges: &[tenure_shard_range]) -> tenure_shard_co
     }
 }
 
-/// Progress of a copy, for the host to fill in. The values are preset to 0.
+/// Progress of a copy, for the host to fill in. The offset is preset to TENURE_UNKNOWN, and the
+/// other values to 0.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 pub struct tenure_copy_progress {
@@ -83,15 +79,28 @@ pub struct tenure_copy_progress {
     pub struct_size: u32,
     /// 1 if the target is reachable, otherwise 0.
     pub reachable: i32,
-    /// Bytes copied.
-    pub done: u64,
-    /// Estimated total bytes.
+    /// Amount of existing data copied so far, in any unit. It must increase as the copy proceeds.
+    pub copied: u64,
+    /// Estimated total amount of existing data, in the same unit.
     pub total: u64,
-    /// Bytes that have not reached the target, including the snapshot.
-    pub lag: u64,
+    /// The offset in the source's log up to which the target has confirmed all writes to the
+    /// shards; TENURE_UNKNOWN until it has the existing data. It must also advance over records of
+    /// other shards.
+    pub offset: u64,
 }
 
-/// Marks a load value as unknown.
+/// How a copy ended.
+#[repr(i32)]
+pub enum tenure_copy_outcome {
+    /// The target owns the shards.
+    Completed = 1,
+    /// The migration was aborted, and the source keeps the shards.
+    Aborted = 2,
+    /// This node is no longer the source's primary. The next primary may resume the migration.
+    Interrupted = 3,
+}
+
+/// Marks an offset or a load value as unknown.
 pub const TENURE_UNKNOWN: u64 = u64::MAX;
 
 /// Load of a node, for the host to fill in. The values are preset to TENURE_UNKNOWN.
@@ -115,22 +124,12 @@ pub struct tenure_node_load {
 pub type tenure_shard_load_fn =
     Option<unsafe extern "C" fn(loads: *mut c_void, shard: u32, bytes: u64, requests: u64) -> i32>;
 
-/// Callbacks of a host that stores and replicates shards. The library copies this struct. All
+/// Callbacks of a database that can also migrate shards. The library copies this struct. All
 /// callbacks except `load` and `free` are required.
 ///
-/// Callbacks run on library threads with all signals blocked, 2 MiB of stack and no library lock
-/// held. They are serialized per migration and per group, with two exceptions. First, `position`,
-/// `acked` and `drop_shards` may run concurrently with other callbacks. Second, the library stops
-/// waiting for a call one second after its timeout, so that call may overlap later ones. They may
-/// call the library, but must not close the node or its shards, call longjmp or exit their thread.
-/// Arguments are valid until the callback returns.
-///
-/// A callback returns #TENURE_OK, #TENURE_ERR_TIMEOUT if it is not ready yet, or another status on
-/// failure. The library retries after a timeout and after a failure, but repeated failures abort a
-/// migration. Callbacks must be idempotent: they may be retried after a crash. An exception or an
-/// unknown status counts as
-/// #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which is
-/// initially empty; the other fields are ignored.
+/// The rules of #tenure_replica_host apply. The calls for one migration never overlap, but they may
+/// run concurrently with any others. Repeated failures of `copy_begin` or `copy_poll` abort the
+/// migration.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_shard_host {
@@ -140,53 +139,15 @@ pub struct tenure_shard_host {
     pub reserved0: u32,
     /// Passed to every callback.
     pub user: *mut c_void,
-    /// Starts replicating a group from its primary at `address`, discards log entries that the
-    /// primary lacks, and returns immediately. Must reject an epoch below the highest one seen.
-    pub follow: Option<
-        unsafe extern "C-unwind" fn(
-            user: *mut c_void,
-            group: tenure_bytes,
-            primary: tenure_bytes,
-            address: tenure_bytes,
-            epoch: u64,
-            err: *mut tenure_error,
-        ) -> i32,
-    >,
-    /// Prepares to become primary: applies everything received, and returns once all replicas in
-    /// tenure_shards_acks() have acknowledged it. The group's gate then opens. After any error
-    /// except #TENURE_ERR_TIMEOUT, another replica is elected.
-    pub lead: Option<
-        unsafe extern "C-unwind" fn(
-            user: *mut c_void,
-            group: tenure_bytes,
-            epoch: u64,
-            timeout_ms: u64,
-            err: *mut tenure_error,
-        ) -> i32,
-    >,
-    /// Returns the last position in this primary's log. Positions must never decrease.
-    pub position: Option<
-        unsafe extern "C-unwind" fn(
-            user: *mut c_void,
-            group: tenure_bytes,
-            out_position: *mut u64,
-            err: *mut tenure_error,
-        ) -> i32,
-    >,
-    /// Returns the position that a replica has acknowledged on its current connection; 0 if it is
-    /// disconnected or unresponsive.
-    pub acked: Option<
-        unsafe extern "C-unwind" fn(
-            user: *mut c_void,
-            group: tenure_bytes,
-            node: tenure_bytes,
-            out_position: *mut u64,
-            err: *mut tenure_error,
-        ) -> i32,
-    >,
-    /// Starts or resumes copying: first the existing data, then new writes. Replaces an earlier
-    /// copy with the same ID, and any data of these shards that an earlier migration left on the
-    /// target.
+    /// While the node belongs to no group, `group` is empty. Then return
+    /// #TENURE_POSITION_KIND_EMPTY only if a group may replace the node's data.
+    pub position: tenure_position_fn,
+    /// See #tenure_follow_fn.
+    pub follow: tenure_follow_fn,
+    /// See #tenure_promote_fn.
+    pub promote: tenure_promote_fn,
+    /// Starts or resumes copying shards to the target: first the existing data, then new writes.
+    /// The copy must replace any data that the target already has for these shards.
     pub copy_begin: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -194,7 +155,7 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Returns the progress of a copy.
+    /// Returns the progress of a copy. After a failure, `copy_begin` is called again.
     pub copy_poll: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -203,50 +164,40 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Returns #TENURE_OK once the target has everything up to `position`, on all replicas that
-    /// must acknowledge its writes. The shards receive no writes meanwhile.
+    /// Returns #TENURE_OK once the target has confirmed all writes to the shards up to `offset`,
+    /// and #TENURE_ERR_AGAIN until then. The shards are fenced meanwhile, so send any remaining
+    /// writes at once. A failure abandons this cutover attempt.
     pub copy_finish: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
             copy: *const tenure_shard_copy,
-            position: u64,
-            timeout_ms: u64,
+            offset: u64,
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Releases the source's resources. Called for every started copy, including a successful one,
-    /// so it must not delete data on the target.
-    pub copy_cancel: Option<
+    /// Stops sending, and releases the source's resources for a copy. `outcome` is a
+    /// #tenure_copy_outcome. Whatever it is, the library takes care of deleting data on either
+    /// side.
+    pub copy_end: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
             copy: *const tenure_shard_copy,
+            outcome: i32,
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Retries the requests that were rejected with #TENURE_REASON_FROZEN. A retried request may be
-    /// admitted, find that another group now owns the shard, or find the shard frozen again. Called
-    /// on all replicas of the source group.
-    pub unpark: Option<
-        unsafe extern "C-unwind" fn(
-            user: *mut c_void,
-            ranges: *const tenure_shard_range,
-            range_count: usize,
-            err: *mut tenure_error,
-        ) -> i32,
-    >,
-    /// Deletes the data of shards that the group does not own. `upto` is a migration ID: keep any
-    /// data that a later migration has copied here.
+    /// Deletes the data of shards that the group does not own, through the group's log. Called on
+    /// the primary. No copy writes to these shards during the call.
     pub drop_shards: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
             group: tenure_bytes,
             ranges: *const tenure_shard_range,
             range_count: usize,
-            upto: u64,
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Deletes all data of a group that no longer has a replica on this node.
+    /// Deletes all data of a group that no longer has a replica on this node. The host is detached.
     pub drop_group: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -266,8 +217,7 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Called once with `user`, on any thread, after the last callback has returned. Not called if
-    /// the library rejects this struct, nor in a forked child. May be NULL.
+    /// As in #tenure_replica_host.
     pub free: Option<unsafe extern "C-unwind" fn(user: *mut c_void)>,
     /// Must be 0.
     pub reserved: [u64; 4],
@@ -280,28 +230,21 @@ unsafe impl Send for tenure_shard_host {}
 // SAFETY: as above.
 unsafe impl Sync for tenure_shard_host {}
 
-impl ShardCallbacks {
-    const NAME: &str = "shard host";
+/// Fails with the name of the first callback for shards that the host lacks.
+pub(super) fn require_shard_callbacks(host: &tenure_shard_host) -> Result<()> {
+    let functions = [
+        ("copy_begin", host.copy_begin.is_some()),
+        ("copy_poll", host.copy_poll.is_some()),
+        ("copy_finish", host.copy_finish.is_some()),
+        ("copy_end", host.copy_end.is_some()),
+        ("drop_shards", host.drop_shards.is_some()),
+        ("drop_group", host.drop_group.is_some()),
+    ];
+    require_functions("host", &functions)
+}
 
-    pub(super) fn new(input: tenure_shard_host) -> Result<ShardCallbacks> {
-        reserved("host", &input.reserved)?;
-        reserved("host", &[u64::from(input.reserved0)])?;
-        let functions = [
-            ("follow", input.follow.is_some()),
-            ("lead", input.lead.is_some()),
-            ("position", input.position.is_some()),
-            ("acked", input.acked.is_some()),
-            ("copy_begin", input.copy_begin.is_some()),
-            ("copy_poll", input.copy_poll.is_some()),
-            ("copy_finish", input.copy_finish.is_some()),
-            ("copy_cancel", input.copy_cancel.is_some()),
-            ("unpark", input.unpark.is_some()),
-            ("drop_shards", input.drop_shards.is_some()),
-            ("drop_group", input.drop_group.is_some()),
-        ];
-        require_functions("host", &functions)?;
-        Ok(ShardCallbacks { host: HostCallback::new(input, input.user, input.free) })
-    }
+fn known(value: u64) -> Option<u64> {
+    (value != TENURE_UNKNOWN).then_some(value)
 }
 
 fn ranges_to_c(ranges: &[ShardRange]) -> Vec<tenure_shard_range> {
@@ -323,27 +266,7 @@ unsafe extern "C" fn add(loads: *mut c_void, shard: u32, bytes: u64, requests: u
     Status::Ok as i32
 }
 
-impl ShardHost for ShardCallbacks {
-    fn follow(&self, group: &str, primary: &str, address: &str, epoch: u64) -> Result<()> {
-        host_call!(self.follow(borrow(group), borrow(primary), borrow(address), epoch))
-    }
-
-    fn lead(&self, group: &str, epoch: u64, timeout: Duration) -> Result<()> {
-        host_call!(self.lead(borrow(group), epoch, ms_up(timeout)))
-    }
-
-    fn position(&self, group: &str) -> Result<u64> {
-        let mut position = 0;
-        host_call!(self.position(borrow(group), &mut position))?;
-        Ok(position)
-    }
-
-    fn acked(&self, group: &str, node: &str) -> Result<u64> {
-        let mut position = 0;
-        host_call!(self.acked(borrow(group), borrow(node), &mut position))?;
-        Ok(position)
-    }
-
+impl ShardHost for HostCallbacks {
     fn copy_begin(&self, copy: &ShardCopy) -> Result<()> {
         let ranges = ranges_to_c(&copy.ranges);
         host_call!(self.copy_begin(&copy_to_c(copy, &ranges)))
@@ -352,30 +275,31 @@ impl ShardHost for ShardCallbacks {
     fn copy_poll(&self, copy: &ShardCopy) -> Result<CopyProgress> {
         let ranges = ranges_to_c(&copy.ranges);
         let struct_size = size_of::<tenure_copy_progress>() as u32;
-        let mut out = tenure_copy_progress { struct_size, ..Default::default() };
+        let mut out =
+            tenure_copy_progress { struct_size, offset: TENURE_UNKNOWN, ..Default::default() };
         host_call!(self.copy_poll(&copy_to_c(copy, &ranges), &mut out))?;
-        let tenure_copy_progress { reachable, done, total, lag, .. } = out;
-        Ok(CopyProgress { done, total, lag, reachable: reachable != 0 })
+        let tenure_copy_progress { reachable, copied, total, offset, .. } = out;
+        Ok(CopyProgress { copied, total, offset: known(offset), reachable: reachable != 0 })
     }
 
-    fn copy_finish(&self, copy: &ShardCopy, position: u64, timeout: Duration) -> Result<()> {
+    fn copy_finish(&self, copy: &ShardCopy, offset: u64) -> Result<()> {
         let ranges = ranges_to_c(&copy.ranges);
-        host_call!(self.copy_finish(&copy_to_c(copy, &ranges), position, ms_up(timeout)))
+        host_call!(self.copy_finish(&copy_to_c(copy, &ranges), offset))
     }
 
-    fn copy_cancel(&self, copy: &ShardCopy) -> Result<()> {
+    fn copy_end(&self, copy: &ShardCopy, outcome: CopyOutcome) -> Result<()> {
         let ranges = ranges_to_c(&copy.ranges);
-        host_call!(self.copy_cancel(&copy_to_c(copy, &ranges)))
+        let outcome = match outcome {
+            CopyOutcome::Completed => tenure_copy_outcome::Completed,
+            CopyOutcome::Aborted => tenure_copy_outcome::Aborted,
+            CopyOutcome::Interrupted => tenure_copy_outcome::Interrupted,
+        };
+        host_call!(self.copy_end(&copy_to_c(copy, &ranges), outcome as i32))
     }
 
-    fn unpark(&self, shards: &[ShardRange]) -> Result<()> {
+    fn drop_shards(&self, group: &str, shards: &[ShardRange]) -> Result<()> {
         let ranges = ranges_to_c(shards);
-        host_call!(self.unpark(ranges.as_ptr(), ranges.len()))
-    }
-
-    fn drop_shards(&self, group: &str, shards: &[ShardRange], upto: u64) -> Result<()> {
-        let ranges = ranges_to_c(shards);
-        host_call!(self.drop_shards(borrow(group), ranges.as_ptr(), ranges.len(), upto))
+        host_call!(self.drop_shards(borrow(group), ranges.as_ptr(), ranges.len()))
     }
 
     fn drop_group(&self, group: &str) -> Result<()> {
@@ -391,7 +315,6 @@ impl ShardHost for ShardCallbacks {
             Err(error) if error.status() == Status::Unsupported => return Ok(None),
             result => result?,
         }
-        let known = |value: u64| (value != TENURE_UNKNOWN).then_some(value);
         Ok(Some(NodeLoad {
             cpu: known(out.cpu).map(|thousandths| thousandths as f32 / 1_000.0),
             p95_us: known(out.p95_us),

@@ -12,8 +12,9 @@ use super::base::{tenure_bytes, tenure_error};
 use super::guard::guard_clone;
 use super::log::check_may_block;
 use super::owned::TextOut;
+use super::replica_host::tenure_log_position;
 use super::shards::{NAME_MAX, ShardsObject, tenure_shards};
-use crate::node::shards::{ReadDecision, ReadLevel, ReadTicket};
+use crate::node::shards::{LogPosition, ReadDecision, ReadLevel, ReadTicket};
 
 const MESSAGE_MAX: usize = 4 << 20;
 
@@ -71,14 +72,18 @@ pub unsafe extern "C" fn tenure_shards_begin_read(
     })
 }
 
-/// Decides whether this replica may serve a read.
+/// Decides whether this replica may serve a read. A replica that is not in sync forwards every
+/// read.
+///
+/// Take the read's snapshot before this call, or call it again after the read. Otherwise the shard
+/// could migrate away and be deleted in between.
 ///
 /// @param shards Shards handle.
 /// @param read The read.
 /// @param shard Shard number.
 /// @param applied Position up to which this replica has applied the primary's log.
 /// @param out_action Receives a #tenure_read_action.
-/// @param out_position Receives the position to wait for, or 0. May be NULL.
+/// @param out_position Receives the position to wait for, or zeros. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback. Blocks until the routing table is first
@@ -88,24 +93,25 @@ pub unsafe extern "C" fn tenure_shards_may_read(
     shards: tenure_shards,
     read: tenure_read,
     shard: u32,
-    applied: u64,
+    applied: tenure_log_position,
     out_action: *mut i32,
-    out_position: *mut u64,
+    out_position: *mut tenure_log_position,
     err: *mut tenure_error,
 ) -> i32 {
     guard_clone(shards.id, err, |s: ShardsObject| {
         let decision = OutParameter::required(out_action, "out_action")?;
         let position = OutParameter::optional(out_position, "out_position")?;
-        let (outcome, until) = match s.0.may_read(&read.into(), shard, applied)? {
-            ReadDecision::Serve => (tenure_read_action::Serve, 0),
+        let none = LogPosition::default();
+        let (outcome, until) = match s.0.may_read(&read.into(), shard, applied.into())? {
+            ReadDecision::Serve => (tenure_read_action::Serve, none),
             ReadDecision::Wait(position) => (tenure_read_action::Wait, position),
-            ReadDecision::Request => (tenure_read_action::Request, 0),
-            ReadDecision::Forward => (tenure_read_action::Forward, 0),
+            ReadDecision::Request => (tenure_read_action::Request, none),
+            ReadDecision::Forward => (tenure_read_action::Forward, none),
         };
         // SAFETY: guaranteed by the caller.
         unsafe {
             decision.set(outcome as i32);
-            position.set(until);
+            position.set(until.into());
         }
         Ok(())
     })

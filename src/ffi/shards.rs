@@ -1,27 +1,28 @@
-//! Replica groups and shards: host callbacks, commands, routing and replica reads. See
-//! docs/shards.md. The write path is in tenure/route.h.
+//! Shards that migrate between replica groups: host callbacks, commands, routing and replica reads.
+//! See docs/shards.md. The write path is in tenure/route.h, and failover without shards in
+//! tenure/replica.h.
 //!
-//! A shard is a subset of the keys. A group is a set of servers that replicate the same shards; one
-//! of them is its primary. A replica is in sync if it has every acknowledged write. A migration
-//! copies shards to another group, and ends with a cutover: a short write pause during which
-//! ownership changes.
+//! A shard is a subset of the keys. A group is a primary and its replicas. A migration copies
+//! shards to another group, and ends with a cutover: a short write pause during which ownership
+//! changes.
 //!
-//! @warning Experimental: the host callbacks and routing queries will change.
+//! @warning Experimental: this API may change in any release.
 
 use std::ffi::c_char;
 use std::mem::offset_of;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, options, reserved, sized, text};
+use super::args::{OutParameter, options, sized, text};
 use super::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
 use super::gate::GATE_LAYOUT_ID;
-use super::guard::{guard_blocking, guard_clone, guard_free, guard_on};
-use super::log::check_may_block;
+use super::guard::{guard_blocking, guard_on};
+use super::host_slot::{check_may_close, guard_free_with, in_host_callback};
 use super::node::{NodeObject, tenure_node};
-use super::owned::{OwnedOut, TextOut};
-use super::schedule::{map_from_c, string_from_c, strings_from_c};
-use super::shard_host::{SHARD_HOST_MIN_SIZE, ShardCallbacks, tenure_shard_host};
+use super::owned::TextOut;
+use super::replica_host::HostCallbacks;
+use super::schedule::{map_from_c, string_from_c};
+use super::shard_host::{SHARD_HOST_MIN_SIZE, require_shard_callbacks, tenure_shard_host};
 use super::table;
 use super::table::HandleObject;
 use crate::base::Result;
@@ -29,12 +30,12 @@ use crate::gate::{GateCell, ROUTE_GATE_BITS, RouteCells, RouteState};
 use crate::node::shards::{LoadWeights, ShardHost, ShardOptions, Shards};
 
 /// Size of `tenure_shards_opts` in its first release.
-const SHARDS_OPTS_MIN_SIZE: usize = 192;
+const SHARDS_OPTS_MIN_SIZE: usize = 176;
 
 pub(super) const NAME_MAX: usize = 1024;
 
 #[derive(Clone)]
-pub(super) struct ShardsObject(pub(super) Shards);
+pub(super) struct ShardsObject(pub(super) Shards, Option<Arc<HostCallbacks>>);
 
 impl HandleObject for ShardsObject {
     const TYPE: u8 = 25;
@@ -66,15 +67,8 @@ pub struct tenure_shards_opts {
     pub labels: *const tenure_pair,
     /// Number of labels.
     pub label_count: usize,
-    /// Groups for which the host has data. If the routing table gives this node no replica of a
-    /// listed group, the host receives a call to delete that data.
-    pub groups: *const tenure_bytes,
-    /// Number of groups.
-    pub group_count: usize,
     /// TTL of a primary's lease, at most `session_ttl_ms`. Default: 2000.
     pub lease_ttl_ms: u64,
-    /// Copy lag at or below which a cutover may start. Default: 1048576.
-    pub lag_bytes: u64,
     /// Maximum write pause of the first cutover attempt. Default: 200.
     pub pause_ms: u64,
     /// Maximum write pause of later attempts, if above `pause_ms`. Default: 2000.
@@ -83,10 +77,12 @@ pub struct tenure_shards_opts {
     pub abort_after_ms: u64,
     /// A migration is aborted after its target is unreachable for this long. Default: 30000.
     pub unreachable_ms: u64,
-    /// Time after which a lagging replica leaves the in-sync set. Default: 1000.
+    /// See #tenure_replica_opts.
     pub lag_ms: u64,
-    /// Time limit of the `lead` callback. Default: 10000.
-    pub lead_ms: u64,
+    /// See #tenure_replica_opts. Default: 10000.
+    pub callback_timeout_ms: u64,
+    /// See #tenure_replica_opts. Default: 5000.
+    pub switchover_timeout_ms: u64,
     /// A node's replicas are replaced once the node has been without a session for this long.
     /// Default: 300000.
     pub replace_after_ms: u64,
@@ -96,8 +92,10 @@ pub struct tenure_shards_opts {
     pub balance_start: f64,
     /// Imbalance at which rebalancing stops. Default: 0.1.
     pub balance_stop: f64,
-    /// Maximum number of groups with a replica on this node; 0 for no limit.
+    /// Maximum number of groups with a replica on this node; 0 for no limit. Default: 1.
     pub max_groups: u32,
+    /// Maximum number of shard ranges in a migration from or to this node; 0 for the limit of 64.
+    pub max_ranges: u32,
     /// Maximum number of concurrent copies out of a group, and into a group. Default: 2.
     pub copies: u32,
     /// Maximum number of concurrent migrations from a node, and to a node. Default: 4.
@@ -114,12 +112,10 @@ pub struct tenure_shards_opts {
     pub balance_weight_cpu: f32,
     /// Constant weight per shard. Default: 0.1f.
     pub balance_weight_count: f32,
-    /// Must be 0.
-    pub reserved: u32,
 }
 
-/// Opens the node's shards. With a host, the node can hold replicas. Without one, it can only
-/// execute commands and queries.
+/// Opens the node's shards. With a host, the node holds replicas after tenure_shards_start(), and
+/// no callback runs before that. Without one, it can only execute commands and queries.
 ///
 /// @param node Node handle.
 /// @param host The callbacks, or NULL. On success the library owns `host->user` until it calls
@@ -139,15 +135,15 @@ pub unsafe extern "C" fn tenure_shards_open(
     out_shards: *mut tenure_shards,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_clone(node.id, err, |n: NodeObject| {
+    guard_blocking(node.id, err, |n: NodeObject| {
         let out = OutParameter::required(out_shards, "out_shards")?;
-        check_may_block()?;
         // SAFETY: guaranteed by the caller.
         let options = unsafe { options_from_c(opts)? };
-        let open = |host: Option<Arc<dyn ShardHost>>| {
-            let object = ShardsObject(n.node.shards(host, &options)?);
-            let id = table::insert(object.clone())
-                .inspect_err(|_| drop(object.0.close(Duration::MAX)))?;
+        let open = |callbacks: Option<Arc<HostCallbacks>>| {
+            let host = callbacks.clone().map(|callbacks| callbacks as Arc<dyn ShardHost>);
+            // Keep a clone, so that a failed insertion does not close it with the table locked.
+            let object = ShardsObject(n.node.shards(host, &options)?, callbacks);
+            let id = table::insert(object.clone())?;
             // SAFETY: guaranteed by the caller.
             unsafe { out.set(tenure_shards { id }) };
             Ok(())
@@ -157,36 +153,63 @@ pub unsafe extern "C" fn tenure_shards_open(
         }
         // SAFETY: guaranteed by the caller.
         let host = unsafe { sized(host, "host", SHARD_HOST_MIN_SIZE)? };
-        let functions = ShardCallbacks::new(host)?;
-        functions.host.register(|| open(Some(Arc::new(functions.clone()))))
+        require_shard_callbacks(&host)?;
+        HostCallbacks::register(host, |callbacks| open(Some(callbacks)))
     })
 }
 
-/// Closes the gates of all groups, and releases their leases after the last write. Idempotent.
+/// Registers the node under its node ID, and starts calling the host. Idempotent.
 ///
 /// @param shards Shards handle.
-/// @param timeout_ms Maximum wait for host callbacks, in ms. Slower callbacks are abandoned.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE without a host. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_start(shards: tenure_shards, err: *mut tenure_error) -> i32 {
+    guard_on(shards.id, err, |s: &ShardsObject| s.0.start())
+}
+
+/// Leaves all groups gracefully, like tenure_replica_close(). Idempotent.
+///
+/// @param shards Shards handle.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. A host
-///   callback must not call it either.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_close(
     shards: tenure_shards,
     timeout_ms: u64,
     err: *mut tenure_error,
 ) -> i32 {
-    guard_blocking(shards.id, err, |s: ShardsObject| s.0.close(Duration::from_millis(timeout_ms)))
+    guard_blocking(shards.id, err, |s: ShardsObject| {
+        check_may_close()?;
+        s.0.close(Duration::from_millis(timeout_ms))
+    })
 }
 
-/// Closes the shards without waiting for the host, and frees the handle.
+/// Frees the handle. The rules of tenure_replica_free() apply: it waits for running callbacks, and
+/// none runs after it returns.
 ///
 /// @param shards Handle to free. May be zero or already freed.
 /// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
 ///   nothing in a forked child.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_shards_free(shards: tenure_shards) {
-    guard_free::<ShardsObject>(shards.id);
+    guard_free_with(shards.id, |s: ShardsObject| close_and_release(&s.0, s.1.as_deref()));
+}
+
+/// Closes the shards without a switchover, and ends the host's callbacks.
+pub(super) fn close_and_release(shards: &Shards, callbacks: Option<&HostCallbacks>) {
+    if in_host_callback() {
+        // Joining would wait for this thread.
+        drop(shards.close(Duration::ZERO));
+    } else {
+        shards.join();
+    }
+    if let Some(callbacks) = callbacks {
+        callbacks.host.release();
+    }
 }
 
 /// Returns the routing table for the inline functions of tenure/route.h, after checking that they
@@ -220,8 +243,8 @@ pub unsafe extern "C" fn tenure_shards_routes_abi(
 }
 
 /// Returns the cell of a group's gate, for writes outside the shards that the group owns, such as
-/// incoming copies and deletions. Enter it with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use
-/// tenure_route_enter().
+/// deletions. Enter it with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use tenure_route_enter(),
+/// and incoming copies use tenure_shards_enter_copy().
 ///
 /// Call it through the macro tenure_shards_gate(), which supplies the first argument.
 ///
@@ -295,127 +318,7 @@ pub unsafe extern "C" fn tenure_shards_wait_node(
     })
 }
 
-/// Returns the client address of a shard's primary, at most 256 bytes. It may be this node's
-/// address, even while its gate is closed.
-///
-/// @param shards Shards handle.
-/// @param shard Shard number.
-/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
-/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_UNAVAILABLE if no group owns the shard, or the group has no reachable
-///   primary. Otherwise #TENURE_OK or a common error.
-/// @note Thread-safe. May be called from a callback. Blocks until the routing table is first
-///   loaded.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_locate(
-    shards: tenure_shards,
-    shard: u32,
-    out_text: *mut *mut c_char,
-    out_len: *mut usize,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_clone(shards.id, err, |s: ShardsObject| {
-        let out = TextOut::new(out_text, out_len)?;
-        let location = s.0.locate(shard)?;
-        // SAFETY: guaranteed by the caller.
-        unsafe { out.put(location.address.as_bytes()) }
-    })
-}
-
-/// Returns the replicas that must acknowledge a write to a group whose primary is this node. Call
-/// it once the write has a log position, and again until all have acknowledged, because an
-/// unreachable replica is eventually excluded.
-///
-/// @param shards Shards handle.
-/// @param group Group name.
-/// @param out_replicas Receives the node IDs, or NULL if there are none. Free it with
-///   tenure_free().
-/// @param out_count Receives the number of elements.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_UNAVAILABLE if too few replicas are in sync or this node is not in the
-///   group: do not acknowledge the write. Otherwise #TENURE_OK or a common error.
-/// @note Thread-safe and non-blocking. May be called from a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_acks(
-    shards: tenure_shards,
-    group: tenure_bytes,
-    out_replicas: *mut *mut tenure_bytes,
-    out_count: *mut usize,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_on(shards.id, err, |s: &ShardsObject| {
-        let out = OwnedOut::list(out_replicas, "out_replicas", out_count)?;
-        // SAFETY: guaranteed by the caller.
-        unsafe { out.put(s.0.acks(name(group, "group")?)?.iter(), |arena, node| arena.bytes(node)) }
-    })
-}
-
-/// Checks on a migration's target that a batch may be written. Call it for each batch, under a lock
-/// that also covers the write and the `drop_shards` callback.
-///
-/// @param shards Shards handle.
-/// @param id Migration ID from the source's #tenure_shard_copy.
-/// @param epoch Epoch of the source's primary, from the same struct.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_FENCED for a former primary or a migration that has committed or aborted:
-///   reject the batch permanently; #TENURE_ERR_TIMEOUT if this node has not seen the migration yet:
-///   retry. Otherwise #TENURE_OK or a common error.
-/// @note Thread-safe. May be called from a callback. Blocks until the routing table is first
-///   loaded.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_may_copy(
-    shards: tenure_shards,
-    id: u64,
-    epoch: u64,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_clone(shards.id, err, |s: ShardsObject| s.0.may_copy(id, epoch))
-}
-
-/// Reports the shard ranges, each with its group, primary and address, as a JSON array.
-///
-/// @param shards Shards handle.
-/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
-/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_ranges(
-    shards: tenure_shards,
-    out_text: *mut *mut c_char,
-    out_len: *mut usize,
-    err: *mut tenure_error,
-) -> i32 {
-    // SAFETY: guaranteed by the caller.
-    unsafe { report_json(shards, ("ranges", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
-}
-
-/// Reports a shard's group, primary and address as a JSON object.
-///
-/// @param shards Shards handle.
-/// @param shard Shard number.
-/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
-/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_route(
-    shards: tenure_shards,
-    shard: u32,
-    out_text: *mut *mut c_char,
-    out_len: *mut usize,
-    err: *mut tenure_error,
-) -> i32 {
-    // SAFETY: guaranteed by the caller.
-    unsafe {
-        report_json(shards, ("route", tenure_bytes::EMPTY, shard.into()), out_text, out_len, err)
-    }
-}
-
-/// Reports the groups and their replicas as a JSON array.
+/// Reports the groups as a JSON array, with each replica's position, lag and errors.
 ///
 /// @param shards Shards handle.
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
@@ -534,22 +437,21 @@ unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ShardOptions
         let Some(o) = options(opts, "opts", SHARDS_OPTS_MIN_SIZE)? else {
             return Ok(ShardOptions::default());
         };
-        reserved("opts", &[u64::from(o.reserved)])?;
         Ok(ShardOptions {
             address: string_from_c(o.address, "opts.address")?,
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
             weight: o.weight,
             max_groups: o.max_groups,
-            groups: strings_from_c(o.groups, o.group_count, "opts.groups")?,
+            max_ranges: o.max_ranges,
             lease_ttl_ms: o.lease_ttl_ms,
             copies: o.copies as usize,
-            lag_bytes: o.lag_bytes,
             pause_ms: o.pause_ms,
             pause_max_ms: o.pause_max_ms,
             abort_after_ms: o.abort_after_ms,
             unreachable_ms: o.unreachable_ms,
             lag_ms: o.lag_ms,
-            lead_ms: o.lead_ms,
+            callback_timeout_ms: o.callback_timeout_ms,
+            switchover_timeout_ms: o.switchover_timeout_ms,
             replace_after_ms: o.replace_after_ms,
             balance_weights: LoadWeights {
                 bytes: o.balance_weight_bytes,

@@ -1,6 +1,6 @@
 /* Like arguments.c, for the shard functions: each bad argument returns its typed error, and no
  * output is written. */
-#include "common.h"
+#include "migration.h"
 
 static struct {
   tenure_shards shards;
@@ -11,7 +11,10 @@ static struct {
   size_t needed;
   int32_t decision;
   char *text;
-  tenure_bytes *replicas;
+  tenure_location *location;
+  tenure_routing *routing;
+  tenure_gate_permit permit;
+  tenure_copy_permit copy;
 } o, canary;
 
 #define REJECTED(want, call)                   \
@@ -23,17 +26,41 @@ static struct {
 #define OPEN(n, host, options) tenure_shards_open(n, host, options, &o.shards, err)
 #define EXECUTE(s, command) tenure_shards_execute(s, command, &o.id, err)
 #define PLAN(s, command) tenure_shards_plan(s, command, &o.text, &o.needed, err)
-#define LOCATE(s, shard) tenure_shards_locate(s, shard, &o.text, &o.needed, err)
+#define LOCATE(s, shard) tenure_shards_locate(s, shard, &o.location, err)
+#define ENTER_ALL(s, group) tenure_shards_enter_all(s, group, &o.permit, &o.decision, err)
+#define MAY_READ(s, out) tenure_shards_may_read(s, read, 0, start, out, NULL, err)
 #define READ_REQUEST(s, peer) tenure_shards_read_index_request(s, peer, &o.text, &o.needed, err)
 #define READ_RESPOND(s, q) tenure_shards_read_index_respond(s, q, &o.text, &o.needed, err)
-#define ACKS(s, group) tenure_shards_acks(s, group, &o.replicas, &o.needed, err)
 
 static void never_freed(void *user) {
   (void)user;
   CHECK(!"a host was freed although it was rejected");
 }
 
+static void check_copy_permit(void) {
+  tenure_shards s;
+  tenure_copy_permit copy;
+  const tenure_node node = open_migrating_node(&s, &copy);
+  char *group;
+  OK(tenure_copy_permit_group(copy, &group, NULL, err));
+  CHECK(strcmp(group, "2") == 0);
+  tenure_free(group);
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_copy_permit_group(copy, NULL, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+           tenure_copy_permit_finish_at_async(copy, 0, 0, NULL, NULL, err));
+  OK(tenure_copy_permit_finish_at(copy, 0, wait_limit_ms(), err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_copy_permit_finish_at(copy, 0, 0, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_copy_permit_group(copy, &o.text, NULL, err));
+  tenure_copy_permit_free(copy);
+  tenure_shards_free(s);
+  OK(tenure_node_close(node, TENURE_FOREVER, err));
+  tenure_node_free(node);
+}
+
 int main(void) {
+  const tenure_log_position start = {0, 0};
+  const tenure_bytes g1 = text("g1");
+  tenure_gate_permit permit = {0};
   static char long_text[5000];
   const tenure_bytes empty = {NULL, 0}, null_with_length = {NULL, 5}, huge = {long_text, SIZE_MAX},
                      not_utf8 = {"\xff\xfe", 2};
@@ -54,6 +81,7 @@ int main(void) {
       0, UINT64_MAX, s.id ^ 1, s.id ^ (UINT64_C(1) << 24), s.id ^ (UINT64_C(1) << 32), node.id};
   for (size_t i = 0; i < sizeof ids / sizeof ids[0]; i++) {
     const tenure_shards g = {ids[i]};
+    const tenure_copy_permit c = {ids[i]};
     const tenure_node n = {ids[i] == node.id ? s.id : ids[i]};
     REJECTED(TENURE_ERR_BAD_HANDLE, OPEN(n, NULL, NULL));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_close(g, 0, err));
@@ -63,22 +91,34 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, PLAN(g, NULL));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait(g, 1, 0, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait_node(g, text("a"), 0, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_ranges(g, &o.text, NULL, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_route(g, 0, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_groups(g, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_nodes(g, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_migrations(g, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_explain(g, empty, 0, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, LOCATE(g, 0));
-    REJECTED(TENURE_ERR_BAD_HANDLE, ACKS(g, text("g1")));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_may_copy(g, 1, 1, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, ENTER_ALL(g, g1));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_start(g, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_switchover(g, g1, empty, 0, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_resign(g, g1, empty, 0, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_redirect(g, 0, &o.location, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_routing(g, &o.routing, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_routing_version(g, &o.id, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait_routing(g, 0, 0, &o.id, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_confirmed(g, g1, 1, start, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_finish_at(g, &permit, 1, 0, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_finish_at_async(g, &permit, 1, 0, 0, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_enter_copy(g, 1, 1, 0, &o.copy, &o.id, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_copy_permit_group(c, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_copy_permit_finish_at(c, 1, 0, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_copy_permit_finish_at_async(c, 1, 0, NULL, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_begin_read(g, text("strong"), &o.read, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_may_read(g, read, 0, 0, &o.decision, &o.id, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, MAY_READ(g, &o.decision));
     REJECTED(TENURE_ERR_BAD_HANDLE, READ_REQUEST(g, text("a")));
     REJECTED(TENURE_ERR_BAD_HANDLE, READ_RESPOND(g, empty));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_read_index_receive(g, empty, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_closed_time(g, text("g1"), &o.id, err));
     tenure_shards_free(g);
+    tenure_copy_permit_free(c);
   }
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     tenure_shards_opts opts = TENURE_SHARDS_OPTS_INIT;
@@ -91,8 +131,11 @@ int main(void) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, PLAN(s, &command));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_wait_node(s, bad[i], 0, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_explain(s, bad[i], 0, &o.text, NULL, err));
-    REJECTED(TENURE_ERR_INVALID_ARGUMENT, ACKS(s, bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, bad[i], &o.read, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, ENTER_ALL(s, bad[i]));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_confirmed(s, bad[i], 1, start, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_switchover(s, g1, bad[i], 0, 0, 0, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_resign(s, bad[i], empty, 0, 0, 0, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, READ_REQUEST(s, bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, READ_RESPOND(s, bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_read_index_receive(s, bad[i], err));
@@ -106,12 +149,16 @@ int main(void) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));
   }
   /* Invalid fields, and fields that the action would ignore. */
-  for (int i = 0; i < 5; i++) {
+  for (int i = 0; i < 9; i++) {
     tenure_shard_command c = TENURE_SHARD_COMMAND_INIT;
     if (i == 1) c.action = TENURE_SHARD_ACTION_MIGRATE;
     if (i == 2) c.action = TENURE_SHARD_ACTION_MIGRATE, c.shards = text("4-3");
     if (i == 3) c = define, c.node = text("a");
     if (i == 4) c.action = TENURE_SHARD_ACTION_BALANCE_NOW, c.revision = 1;
+    if (i == 5) c = define, c.mode = TENURE_REPLICATION_MODE_ASYNC;
+    if (i == 6) c = define, c.first_primary = text("a");
+    if (i == 7) c = define, c.unclean_election = TENURE_TOGGLE_OFF;
+    if (i == 8) c.action = TENURE_SHARD_ACTION_ALTER_GROUP, c.group = g1, c.unclean_election = 3;
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, EXECUTE(s, &c));
   }
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, EXECUTE(s, NULL));
@@ -136,17 +183,26 @@ int main(void) {
           tenure_shards_execute(s, &define, (uint64_t *)((char *)&o.id + 1), err));
   REJECTED(TENURE_ERR_TIMEOUT, tenure_shards_wait(s, 99, 0, err));
   OK(tenure_shards_wait(s, 0, 0, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_route(s, 99, &o.text, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_shards_groups(s, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, LOCATE(s, 16));
   REJECTED(TENURE_ERR_UNAVAILABLE, LOCATE(s, 0));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_locate(s, 0, NULL, NULL, err));
-  REJECTED(TENURE_ERR_UNAVAILABLE, ACKS(s, text("g1")));
-  REJECTED(TENURE_ERR_TIMEOUT, tenure_shards_may_copy(s, 99, 1, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_locate(s, 0, NULL, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_shards_start(s, err));
+  REJECTED(TENURE_ERR_UNAVAILABLE, tenure_shards_redirect(s, 0, &o.location, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_redirect(s, 16, &o.location, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_routing(s, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_routing_version(s, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_switchover(s, g1, empty, 0, NULL, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_finish_at(s, NULL, 1, 0, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_finish_at_async(s, &permit, 1, 0, 0, 0, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_all(s, g1, NULL, &o.decision, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_all(s, g1, &o.permit, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_copy(s, 99, 1, 0, NULL, &o.id, err));
+  REJECTED(TENURE_ERR_AGAIN, tenure_shards_enter_copy(s, 99, 1, 0, &o.copy, &o.id, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, text("session"), &o.read, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, text("strong"), NULL, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_may_read(s, read, 0, 0, NULL, &o.id, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, MAY_READ(s, NULL));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, text("g1"), &o.id, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, text("g1"), NULL, err));
 
@@ -156,5 +212,6 @@ int main(void) {
   REJECTED(TENURE_ERR_BAD_HANDLE, EXECUTE(s, &define));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);
+  check_copy_permit();
   return 0;
 }

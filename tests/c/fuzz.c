@@ -6,7 +6,7 @@
 #include <pthread.h>
 #include <unistd.h>
 
-#include "common.h"
+#include "idle_host.h"
 #include "tenure/permit.h"
 
 #define THREADS 64
@@ -47,7 +47,9 @@ static void release(uint64_t h) {
   const tenure_session s = {h};
   const tenure_gate g = {h};
   const tenure_node n = {h};
+  const tenure_replica r = {h};
   tenure_session_free(s);
+  tenure_replica_free(r);
   tenure_gate_free(g);
   tenure_node_free(n);
 }
@@ -63,6 +65,32 @@ static void on_done(void *user, int32_t status, uint64_t token, const tenure_err
 }
 
 static void on_event(void *user, const tenure_event *e) { (void)user, (void)e; }
+
+static void on_verdict(void *user, int32_t verdict) { (void)user, (void)verdict; }
+
+static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_error *e) {
+  const tenure_replica_host host = idle_host();
+  const tenure_log_position position = {next(s) % 3, next(s) % 3};
+  tenure_replica r = {some_handle(s)};
+  tenure_gate_permit permit = {0};
+  tenure_location *primary = NULL;
+  int32_t status = TENURE_OK;
+  switch (next(s) % 8) {
+    case 0:
+      status = tenure_replica_open(n, name, &host, NULL, &r, e);
+      if (status == TENURE_OK) keep(s, r.id);
+      break;
+    case 1: status = tenure_replica_start(r, e); break;
+    case 2: status = tenure_replica_primary(r, &primary, e); break;
+    case 3: status = tenure_replica_confirmed(r, next(s) % 3, position, e); break;
+    case 4: status = tenure_replica_finish_at(r, &permit, 1, next(s) % 3, e); break;
+    case 5: status = tenure_replica_finish_at_async(r, &permit, 1, 0, on_verdict, NULL, e); break;
+    case 6: status = tenure_replica_close(r, next(s) % 3, e); break;
+    case 7: tenure_replica_free(r); break;
+  }
+  tenure_free(primary);
+  return status;
+}
 
 static void call(source *s) {
   char name[2] = {(char)('a' + next(s) % 6), 0}, *text_out = NULL;
@@ -121,7 +149,7 @@ static void call(source *s) {
     case 13: status = tenure_node_unsubscribe(n, next(s) % 9, &e); break;
     case 14: status = tenure_node_event_fd(n, &fd, &e); break;
     case 15: status = tenure_node_dispatch(n, 3, &needed, &e); break;
-    case 16:
+    case 16: status = call_replica(s, n, key, &e); break;
     case 17: {
       tenure_session opened;
       status = tenure_session_open(n, key, 200 + next(s) % 400, &opened, &e);
@@ -130,7 +158,7 @@ static void call(source *s) {
     }
     case 18: status = tenure_session_close(ses, &e); break;
     case 19: tenure_session_free(ses); break;
-    case 20:
+    case 20: status = call_replica(s, n, key, &e); break;
     case 21:
     case 22:
       status = tenure_session_try_acquire(ses, key, next(s) % 2 ? &opts : NULL, &number, &e);

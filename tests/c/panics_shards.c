@@ -1,17 +1,17 @@
 /* Like panics.c, for the shard functions. Requires the `inject` feature. */
-#include "common.h"
+#include "migration.h"
 
-#define POISONS(call)                                                                         \
-  do {                                                                                        \
-    node = open_node(NULL);                                                                   \
-    OK(tenure_shards_open(node, NULL, NULL, &s, err));                                        \
-    tenure_test_inject(1, 0);                                                                 \
-    CHECK_STATUS(TENURE_ERR_PANIC, call);                                                     \
-    tenure_test_inject(0, 0);                                                                 \
-    CHECK_STATUS(TENURE_ERR_POISONED, tenure_shards_locate(s, 0, fresh(&buf), &needed, err)); \
-    tenure_shards_free(s);                                                                    \
-    OK(tenure_node_close(node, TENURE_FOREVER, err));                                         \
-    tenure_node_free(node);                                                                   \
+#define POISONS(call)                                                              \
+  do {                                                                             \
+    node = open_node(NULL);                                                        \
+    OK(tenure_shards_open(node, NULL, NULL, &s, err));                             \
+    tenure_test_inject(1, 0);                                                      \
+    CHECK_STATUS(TENURE_ERR_PANIC, call);                                          \
+    tenure_test_inject(0, 0);                                                      \
+    CHECK_STATUS(TENURE_ERR_POISONED, tenure_shards_locate(s, 0, &location, err)); \
+    tenure_shards_free(s);                                                         \
+    OK(tenure_node_close(node, TENURE_FOREVER, err));                              \
+    tenure_node_free(node);                                                        \
   } while (0)
 
 int main(void) {
@@ -23,6 +23,11 @@ int main(void) {
   const struct tenure_routes *routes;
   const struct tenure_gate_cell *cell;
   tenure_read read = {0, 0};
+  const tenure_log_position start = {0, 0};
+  tenure_gate_permit permit = {0};
+  tenure_copy_permit copy;
+  tenure_location *location;
+  tenure_routing *routing;
   int32_t decision;
   uint64_t id;
   size_t needed;
@@ -35,21 +40,46 @@ int main(void) {
   POISONS(tenure_shards_plan(s, NULL, fresh(&buf), &needed, err));
   POISONS(tenure_shards_wait(s, 1, 0, err));
   POISONS(tenure_shards_wait_node(s, text("a"), 0, err));
-  POISONS(tenure_shards_ranges(s, fresh(&buf), &needed, err));
-  POISONS(tenure_shards_route(s, 0, fresh(&buf), &needed, err));
   POISONS(tenure_shards_groups(s, fresh(&buf), &needed, err));
   POISONS(tenure_shards_nodes(s, fresh(&buf), &needed, err));
   POISONS(tenure_shards_migrations(s, fresh(&buf), &needed, err));
   POISONS(tenure_shards_explain(s, empty, 0, fresh(&buf), &needed, err));
-  POISONS(tenure_shards_locate(s, 0, fresh(&buf), &needed, err));
-  POISONS(tenure_shards_acks(s, text("g1"), NULL, &needed, err));
-  POISONS(tenure_shards_may_copy(s, 1, 1, err));
+  POISONS(tenure_shards_start(s, err));
+  POISONS(tenure_shards_switchover(s, text("g1"), empty, 0, NULL, NULL, err));
+  POISONS(tenure_shards_resign(s, text("g1"), empty, 0, NULL, NULL, err));
+  POISONS(tenure_shards_locate(s, 0, &location, err));
+  POISONS(tenure_shards_redirect(s, 0, &location, err));
+  POISONS(tenure_shards_routing(s, &routing, err));
+  POISONS(tenure_shards_routing_version(s, &id, err));
+  POISONS(tenure_shards_wait_routing(s, 0, 0, &id, err));
+  POISONS(tenure_shards_confirmed(s, text("g1"), 1, start, err));
+  POISONS(tenure_shards_finish_at(s, &permit, 1, 0, err));
+  POISONS(tenure_shards_finish_at_async(s, &permit, 1, 0, NULL, NULL, err));
+  POISONS(tenure_shards_enter_all(s, text("g1"), &permit, &decision, err));
+  POISONS(tenure_shards_enter_copy(s, 1, 1, 0, &copy, NULL, err));
   POISONS(tenure_shards_begin_read(s, text("strong"), &read, err));
-  POISONS(tenure_shards_may_read(s, read, 0, 0, &decision, &id, err));
+  POISONS(tenure_shards_may_read(s, read, 0, start, &decision, NULL, err));
   POISONS(tenure_shards_read_index_request(s, text("a"), fresh(&buf), &needed, err));
   POISONS(tenure_shards_read_index_respond(s, empty, fresh(&buf), &needed, err));
   POISONS(tenure_shards_read_index_receive(s, empty, err));
   POISONS(tenure_shards_closed_time(s, text("g1"), &id, err));
+
+  for (int i = 0; i < 3; i++) {
+    node = open_migrating_node(&s, &copy);
+    tenure_test_inject(1, 0);
+    tenure_copy_permit_free(copy);
+    tenure_test_inject(1, 0);
+    CHECK_STATUS(TENURE_ERR_PANIC,
+                 i == 0   ? tenure_copy_permit_group(copy, fresh(&buf), NULL, err)
+                 : i == 1 ? tenure_copy_permit_finish_at(copy, 1, 0, err)
+                          : tenure_copy_permit_finish_at_async(copy, 1, 0, NULL, NULL, err));
+    tenure_test_inject(0, 0);
+    CHECK_STATUS(TENURE_ERR_POISONED, tenure_shards_locate(s, 0, &location, err));
+    tenure_copy_permit_free(copy);
+    tenure_shards_free(s);
+    OK(tenure_node_close(node, TENURE_FOREVER, err));
+    tenure_node_free(node);
+  }
 
   /* After a panic in its free function, a handle remains usable and can be freed again. */
   node = open_node(NULL);

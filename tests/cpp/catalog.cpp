@@ -63,20 +63,43 @@ class MemoryStore final : public tenure::CatalogHost {
   std::atomic<int> apply_calls_{0};
 };
 
+static void destructor_waits_for_the_host(const tenure::Node& node) {
+  struct SlowHost final : tenure::CatalogHost {
+    tenure::Result<void> apply(const tenure::CatalogBatch&) override {
+      is_running = true;
+      WAIT_UNTIL(is_released);
+      is_running = false;
+      return {};
+    }
+    std::atomic<bool> is_running{false}, is_released{false};
+  };
+  const auto host = std::make_shared<SlowHost>();
+  std::optional<tenure::Catalog> catalog = tenure::Catalog::open(node, host, "collection").value();
+  WAIT_UNTIL(host->is_running);
+  catalog->close(0ms).value();
+  std::thread releasing([&, handle = catalog->get()] {
+    WAIT_UNTIL(tenure_catalog_change_begin(handle, nullptr, nullptr) == TENURE_ERR_BAD_HANDLE);
+    host->is_released = true;
+  });
+  catalog.reset();
+  CHECK(!host->is_running && host.use_count() == 1);
+  releasing.join();
+}
+
 int main() {
   auto node = tenure::Node::open({{"node_id", "c++"}, {"request_timeout_ms", "60000"}}).value();
-  MemoryStore store;
+  const auto store = std::make_shared<MemoryStore>();
   auto catalog = tenure::Catalog::open(node, store, "collection,index").value();
   {
     auto change = catalog.change().value();
     change.create("collection", "orders", "v1").value();
     change.create("index", "by_day", "day", "orders").value();
     const auto done = change.commit(60s).value();
-    CHECK(done.converged && done.pending_hosts.empty() && done.position == store.position());
+    CHECK(done.converged && done.pending_hosts.empty() && done.position == store->position());
     CHECK(change.commit(60s).value().position == done.position);
     CHECK(change.drop("index", "by_day").error().status() == tenure::Status::Misuse);
   }
-  CHECK(store.text() == "orders=v1;by_day=day;");
+  CHECK(store->text() == "orders=v1;by_day=day;");
 
   auto lease = catalog.lease().value();
   const auto orders = lease.get("collection", "orders").value();
@@ -112,12 +135,17 @@ int main() {
     CHECK(unknown.commit(60s).error().status() == tenure::Status::Unsupported);
     auto all = catalog.change().value();
     all.drop("collection", "sales", true).value();
-    CHECK(all.commit(60s).value().converged && store.text().empty());
+    CHECK(all.commit(60s).value().converged && store->text().empty());
   }
   catalog.close(60s).value();
 
   // The host resumes from its stored position.
-  auto again = tenure::Catalog::open(node, store, "collection,index", store.position()).value();
-  again.close(60s).value();
+  const long owners = store.use_count();
+  {
+    auto again = tenure::Catalog::open(node, store, "collection,index", store->position()).value();
+    CHECK(store.use_count() == owners + 1);
+  }
+  CHECK(store.use_count() == owners);
+  destructor_waits_for_the_host(node);
   node.close(60s).value();
 }

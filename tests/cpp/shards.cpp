@@ -11,102 +11,82 @@
 #include "../c/check.h"
 
 using namespace std::chrono_literals;
+using tenure::DenialReason;
 
 static bool contains(const tenure::Result<std::string>& json, const char* expected) {
   return json && json->find(expected) != std::string::npos;
 }
 
-// Stores one counter per shard, with the ID of the migration that copied it here.
+// Stores one counter per shard.
 class MemoryHost final : public tenure::ShardHost {
  public:
-  struct Value {
-    uint64_t number = 0;
-    uint64_t migration = 0;
-  };
   struct Log {
-    std::map<uint32_t, Value> values;
-    uint64_t position = 0;
+    std::map<uint32_t, uint64_t> values;
+    tenure::LogPosition end;
   };
 
-  void add(std::string_view group, uint32_t shard) {
+  // Writes to the log of the group whose epoch this is, and returns the offset.
+  uint64_t add(uint64_t epoch, uint32_t shard) {
     const std::lock_guard<std::mutex> lock(mutex_);
-    Log& log = logs_[std::string(group)];
-    ++log.values[shard].number;
-    ++log.position;
+    Log& log = logs_[logs_["g1"].end.epoch == epoch ? "g1" : "g2"];
+    CHECK(log.end.epoch == epoch);
+    ++log.values[shard];
+    return ++log.end.offset;
   }
   uint64_t read(std::string_view group, uint32_t shard) {
     const std::lock_guard<std::mutex> lock(mutex_);
     Log& log = logs_[std::string(group)];
     const auto found = log.values.find(shard);
-    return found == log.values.end() ? 0 : found->second.number;
-  }
-  size_t unparked() {
-    const std::lock_guard<std::mutex> lock(mutex_);
-    return unparked_;
+    return found == log.values.end() ? 0 : found->second;
   }
 
-  tenure::Result<void> follow(std::string_view, std::string_view, std::string_view,
+  tenure::Result<tenure::Position> position(std::string_view group) override {
+    const std::lock_guard<std::mutex> lock(mutex_);
+    const tenure::LogPosition end = logs_[std::string(group)].end;
+    return end.epoch == 0 ? tenure::Position::empty() : tenure::Position::at(end.epoch, end.offset);
+  }
+  tenure::Result<void> follow(std::string_view, const std::optional<tenure::Upstream>& primary,
                               uint64_t) override {
+    CHECK(!primary);
     return {};
   }
-  tenure::Result<void> lead(std::string_view, uint64_t epoch,
-                            tenure::milliseconds timeout) override {
-    CHECK(epoch > 0 && timeout > 0ms);
+  tenure::Result<void> promote(std::string_view group, uint64_t epoch) override {
     const std::lock_guard<std::mutex> lock(mutex_);
-    // The library retries the call after any error, including "not yet".
-    if (lead_calls_++ == 0) return tenure::Error(tenure::Status::Timeout, "not yet");
-    return {};
-  }
-  tenure::Result<void> position(std::string_view group, uint64_t& out) override {
-    const std::lock_guard<std::mutex> lock(mutex_);
-    out = logs_[std::string(group)].position;
-    return {};
-  }
-  tenure::Result<void> acked(std::string_view, std::string_view, uint64_t&) override {
-    CHECK(!"acked() was called for a single-replica group");
+    if (promote_calls_++ == 0) return tenure::Error(tenure::Status::Again);
+    tenure::LogPosition& end = logs_[std::string(group)].end;
+    end = {epoch, end.offset + 1};
     return {};
   }
   tenure::Result<void> copy_begin(const tenure::ShardCopy& copy) override {
     CHECK(copy.from == "g1" && copy.to == "g2" && copy.target == "c++" && copy.address == "here:1");
     if (fail_++ == 0) return failed();
-    return send(copy);
-  }
-  tenure::Result<void> copy_poll(const tenure::ShardCopy&, tenure::CopyProgress& out) override {
-    out.done = out.total = 1;
-    out.reachable = true;
+    source_epoch = copy.epoch;
     return {};
   }
-  tenure::Result<void> copy_finish(const tenure::ShardCopy& copy, uint64_t position,
-                             tenure::milliseconds) override {
-    {
-      const std::lock_guard<std::mutex> lock(mutex_);
-      CHECK(position <= logs_["g1"].position);
-    }
+  tenure::Result<tenure::CopyProgress> copy_poll(const tenure::ShardCopy& copy) override {
+    if (!may_cut_over) return tenure::CopyProgress{0, 1, std::nullopt, true};
+    const uint64_t offset = position(copy.from)->log.offset;
+    if (const auto sent = send(copy); !sent) return sent.error();
+    return tenure::CopyProgress{1, 1, offset, true};
+  }
+  tenure::Result<void> copy_finish(const tenure::ShardCopy& copy, uint64_t offset) override {
+    CHECK(offset <= position(copy.from)->log.offset);
     return send(copy);
   }
-  tenure::Result<void> copy_cancel(const tenure::ShardCopy&) override { return {}; }
-  tenure::Result<void> unpark(const std::vector<tenure::ShardRange>& ranges) override {
-    const std::lock_guard<std::mutex> lock(mutex_);
-    unparked_ += ranges.size();
+  tenure::Result<void> copy_end(const tenure::ShardCopy&, tenure::CopyOutcome outcome) override {
+    is_completed = outcome == tenure::CopyOutcome::Completed;
     return {};
   }
   tenure::Result<void> drop_shards(std::string_view group,
-                                   const std::vector<tenure::ShardRange>& ranges,
-                                   uint64_t upto) override {
+                                   const std::vector<tenure::ShardRange>& ranges) override {
     const std::lock_guard<std::mutex> lock(mutex_);
     auto& values = logs_[std::string(group)].values;
-    for (const auto range : ranges) {
-      for (auto at = values.lower_bound(range.first);
-           at != values.end() && at->first <= range.last;) {
-        at = at->second.migration <= upto ? values.erase(at) : std::next(at);
-      }
-    }
+    for (const auto range : ranges)
+      values.erase(values.lower_bound(range.first), values.upper_bound(range.last));
     return {};
   }
-  tenure::Result<void> load(tenure::NodeLoad& load) override {
-    load.cpu = 0.5;
-    load.shards.push_back({3, 1000, 10});
-    return {};
+  tenure::Result<tenure::NodeLoad> load() override {
+    return tenure::NodeLoad{0.5, std::nullopt, std::nullopt, {{3, 1000, 10}}};
   }
   tenure::Result<void> drop_group(std::string_view group) override {
     const std::lock_guard<std::mutex> lock(mutex_);
@@ -114,7 +94,9 @@ class MemoryHost final : public tenure::ShardHost {
     return {};
   }
 
-  std::optional<tenure::Shards> shards;
+  const tenure::Shards* shards = nullptr;
+  std::atomic<uint64_t> source_epoch{0};
+  std::atomic<bool> may_cut_over{false}, is_completed{false};
 
  private:
   static tenure::Result<void> failed() {
@@ -126,57 +108,111 @@ class MemoryHost final : public tenure::ShardHost {
   }
   // Copies the shards to the target, which is in this process too.
   tenure::Result<void> send(const tenure::ShardCopy& copy) {
-    if (auto allowed = shards->may_copy(copy.id, copy.epoch); !allowed) {
-      return allowed;
-    }
-    auto gate = shards->gate(copy.to);
-    if (!gate) return tenure::Error(tenure::Status::Timeout, "the gate does not exist yet");
-    tenure::Permit permit = gate->enter(tenure::WriteClass::Deferrable);
-    if (!permit) return tenure::Error(tenure::Status::Timeout, permit.reason_name());
-    const std::lock_guard<std::mutex> lock(mutex_);
+    auto permit = shards->enter_copy(copy.id, copy.epoch, 0ms);
+    if (!permit) return permit.error();
+    CHECK(permit->group() == copy.to && permit->epoch() == copy.target_epoch);
+    std::unique_lock<std::mutex> lock(mutex_);
     Log& from = logs_[std::string(copy.from)];
     Log& to = logs_[std::string(copy.to)];
     for (const auto range : copy.ranges) {
       for (uint32_t shard = range.first; shard <= range.last; shard++) {
         const auto found = from.values.find(shard);
-        if (found != from.values.end()) to.values[shard] = {found->second.number, copy.id};
+        if (found != from.values.end()) to.values[shard] = found->second;
       }
     }
-    ++to.position;
-    if (permit.finish() != tenure::Verdict::Held)
+    const uint64_t offset = ++to.end.offset;
+    lock.unlock();
+    if (permit->finish_at(offset, 60s) != tenure::Verdict::Held)
       return tenure::Error(tenure::Status::Uncertain, "the lease was lost");
     return {};
   }
 
   std::mutex mutex_;
   std::map<std::string, Log> logs_;
-  size_t unparked_ = 0;
-  int lead_calls_ = 0;
+  int promote_calls_ = 0;
   std::atomic<int> fail_{0};
 };
+
+static std::string owner(const tenure::Shards& shards, uint32_t shard) {
+  const auto location = shards.locate(shard);
+  return location ? location->group : "";
+}
+
+// Writes like a storage layer, which does not know whether it is part of a script.
+static DenialReason write(const tenure::Shards& shards, MemoryHost& host, uint32_t shard) {
+  tenure::Scope scope(shards.routes(), shard);
+  if (!scope.precommit()) return scope.reason();
+  CHECK(shards.finish_at(scope, host.add(scope.epoch(), shard), 60s) == tenure::Verdict::Held);
+  return DenialReason::None;
+}
+
+static void nested_scopes_share_one_permit(const tenure::Shards& shards) {
+  const tenure::RouteRef routes = shards.routes();
+  const tenure::GateRef gate = shards.gate("g1").value();
+  {
+    tenure::Scope outer(routes, 3);
+    CHECK(outer && !outer.nested() && tenure::Scope(gate).nested());
+    CHECK(tenure::Scope(routes, 4).nested() && shards.scope_all("g1").nested());
+    // A rejection covers the rejected scope, but leaves the enclosing one usable.
+    const uint32_t keys[] = {3, 16};
+    {
+      const tenure::Scope rejected(routes, keys, 2);
+      CHECK(rejected.reason() == DenialReason::UnknownShard && !tenure::Scope(routes, 3));
+    }
+    CHECK(tenure::Scope(routes, 3).nested() && outer.finish() == tenure::Verdict::Held);
+  }
+  {
+    tenure::Scope all = shards.scope_all("g1");
+    CHECK(all && tenure::Scope(routes, 9).nested() && tenure::Scope(gate).nested());
+    CHECK(shards.finish_at(all, 0, 60s) == tenure::Verdict::Held);
+  }
+  CHECK(shards.scope_all("g3").reason() == DenialReason::Away);
+  // A read-only transaction needs no shard here, and admits no write.
+  tenure::Scope reads(tenure::RouteRef(), nullptr, 0);
+  CHECK(reads && !tenure::Scope(tenure::RouteRef(), 3));
+  CHECK(shards.finish_at(reads, 0, 0ms) == tenure::Verdict::Held);
+}
+
+// Shards 0 to 3 are fenced between two writes of a script.
+static void cutover_waits_for_a_script(const tenure::Shards& shards, MemoryHost& host) {
+  const uint32_t keys[] = {4, 3};
+  tenure::Scope script(shards.routes(), keys, 2);
+  CHECK(script && write(shards, host, 3) == DenialReason::None);
+  host.may_cut_over = true;
+  WAIT_UNTIL(shards.enter(3).reason() == DenialReason::Frozen);
+  CHECK(write(shards, host, 3) == DenialReason::None && !shards.redirect(3).value());
+  CHECK(write(shards, host, 2) == DenialReason::Frozen);
+  CHECK(shards.finish_at(script, 0, 60s) == tenure::Verdict::Held);
+}
 
 int main() {
   auto node = tenure::Node::open({{"node_id", "c++"}, {"gate.refresh_window_ms", "10000"},
                                   {"session_ttl_ms", "60000"}});
   CHECK(node);
-  MemoryHost host;
+  std::atomic<uint64_t> announced{0};
+  const auto subscription = node->subscribe([&](const tenure::Event& event) {
+    if (event.kind == tenure::EventKind::RoutingChanged) announced = event.token;
+  });
+  const auto shared_host = std::make_shared<MemoryHost>();
+  MemoryHost& host = *shared_host;
   tenure::ShardOptions options;
   options.address = "here:1";
+  options.max_groups = 2;
   options.lease_ttl_ms = 60001;
-  CHECK(!tenure::Shards::open(*node, &host, options));
-  options.lease_ttl_ms = 60000;
-  auto opened = tenure::Shards::open(*node, &host, options);
-  CHECK(opened);
-  host.shards = std::move(*opened);
-  tenure::Shards& shards = *host.shards;
-  const auto second = tenure::Shards::open(*node, &host);
+  CHECK(!tenure::Shards::open(*node, shared_host, options));
+  options.lease_ttl_ms = options.pause_ms = 60000;
+  tenure::Shards shards = tenure::Shards::open(*node, shared_host, options).value();
+  host.shards = &shards;
+  shards.start().value();
+  const auto second = tenure::Shards::open(*node, shared_host);
   CHECK(!second && second.error().status() == tenure::Status::Misuse);
+  CHECK(shared_host.use_count() == 2);
 
   // A second handle on the same node issues the commands. It has no host and admits no writes.
   auto admin = tenure::Shards::open(*node, nullptr);
-  CHECK(admin && admin->routes() == nullptr);
-  CHECK(admin->enter(0).reason() == tenure::DenialReason::UnknownShard);
-  CHECK(shards.enter(3).reason() == tenure::DenialReason::UnknownShard);
+  CHECK(admin && !admin->start());
+  CHECK(admin->enter(0).reason() == DenialReason::UnknownShard);
+  CHECK(shards.enter(3).reason() == DenialReason::UnknownShard);
   tenure::ShardCommand define(tenure::ShardAction::Define);
   define.count = 16;
   auto defined = admin->execute(define);
@@ -194,61 +230,65 @@ int main() {
 
   // Write as soon as the group has a primary.
   WAIT_UNTIL(bool(shards.enter(3)));
-  const auto write = [&](uint32_t shard) {
-    tenure::RoutePermit permit = shards.enter(shard);
-    if (!permit) return permit.reason();
-    CHECK(permit.epoch() > 0);
-    host.add(contains(shards.route(shard), "\"g1\"") ? "g1" : "g2", shard);
-    return permit.finish() == tenure::Verdict::Held ? tenure::DenialReason::None
-                                                    : tenure::DenialReason::Expired;
-  };
-  CHECK(write(3) == tenure::DenialReason::None && write(4) == tenure::DenialReason::None);
-  CHECK(host.read("g1", 3) == 1 && shards.locate(3).value() == "here:1");
-  CHECK(shards.acks("g1")->empty() && !shards.acks("g3") && !shards.gate("g3"));
-  CHECK(!shards.locate(16) && shards.enter(16).reason() == tenure::DenialReason::UnknownShard);
+  CHECK(write(shards, host, 3) == DenialReason::None);
+  CHECK(write(shards, host, 4) == DenialReason::None);
+  CHECK(host.read("g1", 3) == 1 && shards.locate(3)->address == "here:1" && !shards.gate("g3"));
+  nested_scopes_share_one_permit(shards);
+  CHECK(!shards.locate(16) && shards.enter(16).reason() == DenialReason::UnknownShard);
   {
     tenure::RoutePermit permit = shards.enter(3);
     const tenure::RoutePermit moved = std::move(permit);
-    CHECK(!permit && moved && moved.extend(4) == tenure::DenialReason::None);
-    CHECK(moved.extend(16) == tenure::DenialReason::UnknownShard);
+    CHECK(!permit && moved && moved.extend(4) == DenialReason::None);
+    CHECK(moved.extend(16) == DenialReason::UnknownShard);
   }
 
   // Migrate shards during writes. Every write must end up in the destination group.
-  WAIT_UNTIL([&] {
-    auto state = admin->groups();
-    return state && state->find("null") == std::string::npos;
-  }());
+  WAIT_UNTIL(bool(shards.enter_all("g2")));
+  tenure::ShardCommand alter(tenure::ShardAction::AlterGroup);
+  alter.group = "g2";
+  alter.unclean_election = true;
+  CHECK(admin->execute(alter) && contains(admin->groups(), "[\"unclean_election\"]"));
+  const uint64_t version = shards.routing_version();
   tenure::ShardCommand migrate(tenure::ShardAction::Migrate);
   migrate.shards = "0-3";
   migrate.group = "g2";
   auto migration = admin->execute(migrate);
   CHECK(migration && *migration != 0);
-  uint64_t written = 1;
+  WAIT_UNTIL(host.source_epoch != 0);
+  CHECK(shards.enter_all("g1").reason() == DenialReason::Migrating);
+  CHECK(std::string_view(shards.scope_all("g2").reason_name()) == "migrating");
+  cutover_waits_for_a_script(shards, host);
+  uint64_t written = 3;
   WAIT_UNTIL([&] {
-    written += write(3) == tenure::DenialReason::None ? 1 : 0;
+    written += write(shards, host, 3) == DenialReason::None ? 1 : 0;
     return shards.wait(*migration, 0ms).has_value();
   }());
-  CHECK(contains(shards.route(3), "\"g2\"") && contains(shards.route(4), "\"g1\""));
+  CHECK(owner(shards, 3) == "g2" && owner(shards, 4) == "g1");
   CHECK(host.read("g2", 3) == written && host.read("g1", 3) == 0 && host.read("g1", 4) == 1);
-  CHECK(host.unparked() > 0);
+  WAIT_UNTIL(host.is_completed && announced > version);
+  CHECK(shards.wait_routing(version, 60s).value() > version);
+  const tenure::Routing routing = shards.routing().value();
+  CHECK(routing.version > version && routing.ranges.size() == 2 && routing.ranges[0].last == 3);
+  const tenure::RouteGroup& target = routing.groups[routing.ranges[0].group];
+  CHECK(target.name == "g2" && target.replicas[target.primary.value()].address == "here:1");
   {
     const tenure::RoutePermit permit = shards.enter(3);
-    CHECK(permit && permit.extend(4) == tenure::DenialReason::Away);
+    CHECK(permit && permit.extend(4) == DenialReason::Away);
   }
   CHECK(std::string_view(tenure_reason_name(TENURE_REASON_AWAY)) == "away");
-  const auto late = shards.may_copy(*migration, 1);
+  const auto late = shards.enter_copy(*migration, host.source_epoch, 0ms);
   CHECK(!late && late.error().status() == tenure::Status::Fenced);
 
   // A replica read. The primary responds to its own read-index request as to any other.
   CHECK(!shards.begin_read("session"));
   auto read = shards.begin_read("bounded_staleness:60");
-  CHECK(read && shards.may_read(*read, 3, 0)->action == tenure::ReadAction::Request);
+  CHECK(read && shards.may_read(*read, 3, {})->action == tenure::ReadAction::Request);
   auto request = shards.read_index_request("c++");
   CHECK(request && !request->empty() && shards.read_index_request("other")->empty());
   auto response = shards.read_index_respond(*request);
   CHECK(response && shards.read_index_receive(*response) && !shards.read_index_receive("nonsense"));
-  const auto wait = shards.may_read(*read, 3, 0);
-  CHECK(wait && wait->action == tenure::ReadAction::Wait && wait->position > 0);
+  const auto wait = shards.may_read(*read, 3, {});
+  CHECK(wait && wait->action == tenure::ReadAction::Wait && wait->position.offset > 0);
   CHECK(shards.may_read(*read, 3, wait->position)->action == tenure::ReadAction::Serve);
   CHECK(shards.closed_time("g1").value() > 0);
 

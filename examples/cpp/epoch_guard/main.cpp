@@ -1,10 +1,11 @@
 // Tests EpochGuard with two primaries. A late write from the old primary must be rejected by the
 // new primary's database, by a replica that tails the log, and in a full sync. Further tests cover
 // compaction filters and migration between shards.
-#include "epoch_guard.hpp"
+#include <tenure/rocksdb/epoch_guard.hpp>
 
 #include <rocksdb/compaction_filter.h>
 #include <rocksdb/transaction_log.h>
+#include <rocksdb/utilities/transaction_db.h>
 
 #include <atomic>
 #include <cstdio>
@@ -12,6 +13,8 @@
 #include <memory>
 #include <thread>
 #include <vector>
+
+using tenure::EpochGuard;
 
 static void check_ok(const rocksdb::Status& status, const char* what) {
   if (status.ok()) return;
@@ -221,6 +224,31 @@ static void replicas_apply_every_write_type(const std::string& folder) {
   check(tail(primary, replica, 1) == std::make_pair(1, 0), "the replica applies all write types");
 }
 
+// The log of a TransactionDB has markers besides the writes.
+static void replicas_apply_transactions(const std::string& folder) {
+  rocksdb::Options options;
+  options.create_if_missing = true;
+  rocksdb::TransactionDB* opened = nullptr;
+  check_ok(rocksdb::TransactionDB::Open(options, {}, folder + "/transactions", &opened), "open");
+  const std::unique_ptr<rocksdb::TransactionDB> primary(opened);
+  rocksdb::WriteBatch batch;
+  check_ok(batch.Put("k1", "guarded"), "batch");
+  check_ok(EpochGuard(opened, opened->DefaultColumnFamily()).write({}, &batch, 1), "write");
+  const std::unique_ptr<rocksdb::Transaction> transaction(primary->BeginTransaction({}));
+  check_ok(transaction->Put("k2", "committed"), "put");
+  check_ok(transaction->Commit(), "commit");
+
+  Database replica(folder + "/transactions_replica");
+  EpochGuard guard(replica.db.get(), replica.data);
+  std::unique_ptr<rocksdb::TransactionLogIterator> log;
+  for (check_ok(primary->GetUpdatesSince(1, &log, {}), "log"); log->Valid(); log->Next()) {
+    rocksdb::WriteBatch received(log->GetBatch().writeBatchPtr->Data());
+    check_ok(guard.replicate({}, &received), "the replica applies a transaction");
+  }
+  check(replica.get("k1") == "guarded" && replica.get("k2") == "committed", "with its data");
+  check(replica.sequence() == primary->GetLatestSequenceNumber(), "sequence numbers match");
+}
+
 // A batch whose write has failed is written again in a later epoch.
 static void failed_writes_can_be_retried(const std::string& folder) {
   Database primary(folder + "/repeated"), replica(folder + "/repeated_replica");
@@ -269,6 +297,7 @@ int main(int argc, char** argv) {
   migrated_batches_are_restamped(folder);
   writes_without_a_lease_pass(folder);
   replicas_apply_every_write_type(folder);
+  replicas_apply_transactions(folder);
   failed_writes_can_be_retried(folder);
   std::printf("the old primary's writes were rejected, on the primary and on the replica\n");
   return 0;

@@ -13,7 +13,7 @@ type Bytes = tenure_bytes;
 #[repr(C)]
 pub struct Handle(u64);
 #[repr(C)]
-pub struct Read(u64, u64);
+pub struct Pair(u64, u64);
 
 /// Defines a function that takes these parameters and `err`, and returns `TENURE_ERR_UNSUPPORTED`.
 macro_rules! unsupported {

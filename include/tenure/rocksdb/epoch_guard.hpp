@@ -1,15 +1,20 @@
-// A RocksDB wrapper that rejects writes from stale epochs. Checking the epoch, recording the
-// highest epoch and writing the data are one atomic step.
-//
-// Every write must use one of three functions: write() on the primary, adopt() for batches written
-// by another shard, and replicate() for batches from the replica's own primary.
-//
-// The highest epoch is stored under one key (the epoch record), in the same batch as the first
-// write of that epoch. Each batch is also stamped with its epoch as LogData, which reaches the
-// write-ahead log and the replicas but consumes neither a sequence number nor a key. If a batch has
-// several stamps, the last one wins.
-#ifndef TENURE_EXAMPLE_EPOCH_GUARD_HPP
-#define TENURE_EXAMPLE_EPOCH_GUARD_HPP
+/// @file
+/// A RocksDB wrapper that rejects writes from stale epochs. Checking the epoch, recording the
+/// highest epoch and writing the data are one atomic step.
+///
+/// Every write must use one of three functions: write() on the primary, adopt() for batches written
+/// by another shard, and replicate() for batches from the replica's own primary.
+///
+/// The highest epoch is stored under one key (the epoch record), in the same batch as the first
+/// write of that epoch. Each batch is also stamped with its epoch as LogData, which reaches the
+/// write-ahead log and the replicas but consumes neither a sequence number nor a key. If a batch
+/// has several stamps, the last one wins.
+///
+/// This header needs RocksDB, so tenure.hpp does not include it.
+///
+/// @warning Experimental: this API may change in any release.
+#ifndef TENURE_ROCKSDB_EPOCH_GUARD_HPP
+#define TENURE_ROCKSDB_EPOCH_GUARD_HPP
 
 #include <rocksdb/db.h>
 #include <rocksdb/write_batch.h>
@@ -20,39 +25,42 @@
 #include <string>
 #include <string_view>
 
-#include <tenure.hpp>
+#include "../fence.hpp"
 
+namespace tenure {
+
+/// Fences the writes to one RocksDB database. Thread-safe.
 class EpochGuard {
  public:
-  // Key of the epoch record. WARNING: deleting this key removes the fence and admits stale epochs
-  // again. Nothing else may write to it, and its column family must not have a compaction filter
-  // that drops unknown keys.
+  /// Key of the epoch record. WARNING: deleting this key removes the fence and admits stale epochs
+  /// again. Nothing else may write to it, and its column family must not have a compaction filter
+  /// that drops unknown keys.
   static constexpr std::string_view kKey = "!tenure/epoch";
-  // Stamp prefix. It is followed by the record from tenure_epoch_admit(), or by nothing for a write
-  // without a lease. A server that parses its own LogData must skip these stamps.
+  /// Stamp prefix. It is followed by the record from tenure_epoch_admit(), or by nothing for a
+  /// write without a lease. A server that parses its own LogData must skip these stamps.
   static constexpr std::string_view kStamp = "tenure/epoch:";
 
-  // `family` stores the epoch record. Use a separate column family, so that deleting the data keeps
-  // the record. `db` and `family` must outlive the guard. Use only one guard per database: each
-  // guard caches the current epoch.
+  /// `family` stores the epoch record. Use a separate column family, so that deleting the data
+  /// keeps the record. `db` and `family` must outlive the guard. Use only one guard per database:
+  /// each guard caches the current epoch.
   EpochGuard(rocksdb::DB* db, rocksdb::ColumnFamilyHandle* family) : db_(db), family_(family) {}
 
-  // Writes the batch unless a higher epoch has written to the database. In that case it returns
-  // Aborted with the higher epoch in the message: nothing was written, and retrying cannot succeed.
-  // Other errors come from DB::Write. Appends the stamp to `batch`, and also the epoch record if
-  // the epoch is new. Epoch 0 means a write without a lease (gate.mode log-only or disabled) and is
-  // never rejected.
-  //
-  // A new primary should write immediately, even if only an empty batch. Until then, its database
-  // still reports the previous epoch.
+  /// Writes the batch unless a higher epoch has written to the database. In that case it returns
+  /// Aborted with the higher epoch in the message: nothing was written, and retrying cannot
+  /// succeed. Other errors come from DB::Write. Appends the stamp to `batch`, and also the epoch
+  /// record if the epoch is new. Epoch 0 means a write without a lease (gate.mode log-only or
+  /// disabled) and is never rejected.
+  ///
+  /// A new primary should write immediately, even if only an empty batch. Until then, its database
+  /// still reports the previous epoch.
   rocksdb::Status write(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch,
                         uint64_t epoch) {
     return write_as(options, batch, epoch, false);
   }
 
-  // Like write(), for a batch from another shard, for example during a slot migration. Epochs of
-  // different shards are unrelated, so the batch is restamped and any epoch record in it is
-  // overridden.
+  /// Like write(), for a batch from another shard, for example during a slot migration. Epochs of
+  /// different shards are unrelated, so the batch is restamped and any epoch record in it is
+  /// overridden.
   rocksdb::Status adopt(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch,
                         uint64_t epoch) {
     BatchInfo info(family_->GetID());
@@ -60,9 +68,9 @@ class EpochGuard {
     return write_as(options, batch, epoch, info.touched);
   }
 
-  // Applies a batch from the primary on a replica, under the epoch in its stamp. Appends nothing,
-  // so that sequence numbers match the primary's. Returns Aborted if the epoch is stale, which
-  // means that the sender is no longer the primary.
+  /// Applies a batch from the primary on a replica, under the epoch in its stamp. Appends nothing,
+  /// so that sequence numbers match the primary's. Returns Aborted if the epoch is stale, which
+  /// means that the sender is no longer the primary.
   rocksdb::Status replicate(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch) {
     BatchInfo info(family_->GetID());
     if (rocksdb::Status read = batch->Iterate(&info); !read.ok()) return read;
@@ -77,18 +85,18 @@ class EpochGuard {
     std::unique_lock<std::shared_mutex> exclusive(mutex_);
     std::string stored;
     if (rocksdb::Status found = read(db_, family_, &stored); !found.ok()) return found;
-    const auto admission = tenure::admit_epoch(stored, epoch);
+    const auto admission = admit_epoch(stored, epoch);
     if (!admission) return rejected(admission.error());
-    // The primary's first batch of an epoch contains the record. Without the record, the fence
-    // would be gone after a restart.
+    /// The primary's first batch of an epoch contains the record. Without the record, the fence
+    /// would be gone after a restart.
     if (admission->raised && !info.touched)
       return rocksdb::Status::Corruption("the first batch of an epoch has no epoch record");
     return write_exclusive(options, batch, epoch, *admission);
   }
 
-  // Checks whether a full sync may replace this replica's database with one at `epoch`, which the
-  // sender obtains from highest(). Returns Aborted if that epoch is stale. Call it both before and
-  // after the transfer.
+  /// Checks whether a full sync may replace this replica's database with one at `epoch`, which the
+  /// sender obtains from highest(). Returns Aborted if that epoch is stale. Call it both before and
+  /// after the transfer.
   rocksdb::Status admits(uint64_t epoch) const {
     uint64_t local = 0;
     if (rocksdb::Status known = highest(db_, family_, &local); !known.ok()) return known;
@@ -98,19 +106,19 @@ class EpochGuard {
                                                         std::to_string(local));
   }
 
-  // Reads the highest epoch that has written to a database; 0 when there is none.
+  /// Reads the highest epoch that has written to a database; 0 when there is none.
   static rocksdb::Status highest(rocksdb::DB* db, rocksdb::ColumnFamilyHandle* family,
                                  uint64_t* epoch) {
     std::string stored;
     if (rocksdb::Status found = read(db, family, &stored); !found.ok()) return found;
-    auto known = tenure::read_epoch(stored);
+    auto known = read_epoch(stored);
     if (!known) return rocksdb::Status::Corruption(std::string(known.error().message()));
     *epoch = *known;
     return rocksdb::Status::OK();
   }
 
-  // Returns the epoch in a batch's stamp, for readers of the log: 0 for a write without a lease,
-  // nothing when there is no stamp.
+  /// Returns the epoch in a batch's stamp, for readers of the log: 0 for a write without a lease,
+  /// nothing when there is no stamp.
   static std::optional<uint64_t> epoch_of(const rocksdb::WriteBatch& batch) {
     BatchInfo info(UINT32_MAX);
     return batch.Iterate(&info).ok() ? info.epoch : std::nullopt;
@@ -130,11 +138,11 @@ class EpochGuard {
     void LogData(const rocksdb::Slice& blob) override {
       const std::string_view text(blob.data(), blob.size());
       if (text.substr(0, kStamp.size()) != kStamp) return;
-      if (auto read = tenure::read_epoch(text.substr(kStamp.size()))) epoch = *read;
+      if (auto read = read_epoch(text.substr(kStamp.size()))) epoch = *read;
     }
     rocksdb::Status PutCF(uint32_t family, const rocksdb::Slice& key,
                           const rocksdb::Slice& value) override {
-      const auto read = tenure::read_epoch({value.data(), value.size()});
+      const auto read = read_epoch({value.data(), value.size()});
       return touch(family, key, read ? *read : 0);
     }
 #if ROCKSDB_MAJOR > 7 || (ROCKSDB_MAJOR == 7 && ROCKSDB_MINOR >= 8)
@@ -161,6 +169,10 @@ class EpochGuard {
           first.compare(EpochGuard::key()) <= 0 && end.compare(EpochGuard::key()) > 0;
       return within ? touch(family, EpochGuard::key(), 0) : rocksdb::Status::OK();
     }
+    // A TransactionDB starts each committed batch with a no-op marker, on which Iterate() fails by
+    // default. The markers of two-phase commit still fail, because a prepared batch must not be
+    // applied as if it had committed.
+    rocksdb::Status MarkNoop(bool) override { return rocksdb::Status::OK(); }
 
    private:
     rocksdb::Status touch(uint32_t family, const rocksdb::Slice& key, uint64_t value_epoch) {
@@ -181,9 +193,9 @@ class EpochGuard {
     return found.IsNotFound() ? rocksdb::Status::OK() : found;
   }
 
-  static rocksdb::Status rejected(const tenure::Error& error) {
+  static rocksdb::Status rejected(const Error& error) {
     const std::string message(error.message());
-    const bool fenced = error.status() == tenure::Status::Fenced;
+    const bool fenced = error.status() == Status::Fenced;
     return fenced ? rocksdb::Status::Aborted("epoch fenced", message)
                   : rocksdb::Status::Corruption(message);
   }
@@ -207,7 +219,7 @@ class EpochGuard {
     std::unique_lock<std::shared_mutex> exclusive(mutex_);
     std::string stored;
     if (rocksdb::Status found = read(db_, family_, &stored); !found.ok()) return found;
-    const auto admission = tenure::admit_epoch(stored, epoch);
+    const auto admission = admit_epoch(stored, epoch);
     if (!admission) return rejected(admission.error());
     batch->SetSavePoint();
     const rocksdb::Slice record = slice(admission->bytes());
@@ -223,7 +235,7 @@ class EpochGuard {
 
   // Writes a batch whose epoch may be new. The caller holds the lock exclusively.
   rocksdb::Status write_exclusive(rocksdb::WriteOptions options, rocksdb::WriteBatch* batch,
-                              uint64_t epoch, const tenure::EpochAdmission& admission) {
+                              uint64_t epoch, const EpochAdmission& admission) {
     // Sync a new epoch record regardless of `options`: a power failure must not remove the fence.
     if (admission.raised) options.sync = true;
     const rocksdb::Status status = db_->Write(options, batch);
@@ -248,4 +260,6 @@ class EpochGuard {
   std::string record_;
 };
 
-#endif  // TENURE_EXAMPLE_EPOCH_GUARD_HPP
+}  // namespace tenure
+
+#endif  // TENURE_ROCKSDB_EPOCH_GUARD_HPP

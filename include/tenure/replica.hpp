@@ -1,0 +1,307 @@
+/// @file
+/// Automatic failover for a database that replicates its own log. tenure/replica.h describes the
+/// contract.
+///
+///     auto replica = tenure::Replica::open(node, "db", host, options).value();
+///     replica.start().value();
+///     ...
+///     tenure::Scope scope(replica.gate());
+///     if (!scope) return redirect(client, replica.primary());
+///     const uint64_t offset = log.append(batch, scope.epoch());
+///     if (replica.finish_at(scope, offset, 5s) == tenure::Verdict::Held) acknowledge(client);
+///     else report_unknown_outcome(client);
+///
+/// @warning Experimental: this API may change in any release.
+#ifndef TENURE_REPLICA_HPP
+#define TENURE_REPLICA_HPP
+
+#include "node.hpp"
+#include "replica.h"
+
+namespace tenure {
+
+/// See #tenure_log_position. Positions are ordered by epoch, then by offset.
+struct LogPosition {
+  uint64_t epoch = 0, offset = 0;
+
+  friend bool operator==(LogPosition a, LogPosition b) noexcept {
+    return a.epoch == b.epoch && a.offset == b.offset;
+  }
+  friend bool operator<(LogPosition a, LogPosition b) noexcept {
+    return a.epoch != b.epoch ? a.epoch < b.epoch : a.offset < b.offset;
+  }
+  friend bool operator!=(LogPosition a, LogPosition b) noexcept { return !(a == b); }
+  friend bool operator>(LogPosition a, LogPosition b) noexcept { return b < a; }
+  friend bool operator<=(LogPosition a, LogPosition b) noexcept { return !(b < a); }
+  friend bool operator>=(LogPosition a, LogPosition b) noexcept { return !(a < b); }
+};
+
+/// What a replica reports about its log. See #tenure_position_kind.
+struct Position {
+  static Position at(uint64_t epoch, uint64_t offset) noexcept {
+    return {PositionKind::At, {epoch, offset}};
+  }
+  static Position empty() noexcept { return {PositionKind::Empty, {}}; }
+  static Position resyncing() noexcept { return {PositionKind::Resyncing, {}}; }
+  static Position unknown() noexcept { return {PositionKind::Unknown, {}}; }
+
+  PositionKind kind;
+  LogPosition log;  ///< With PositionKind::At, the end of the log.
+};
+
+/// See #tenure_upstream.
+struct Upstream {
+  std::string node, address;
+  uint64_t replica_id;
+};
+
+/// See #tenure_location.
+struct Location {
+  std::string group, node, address;
+  uint64_t epoch;
+};
+
+/// A database that replicates its own log. #tenure_replica_host describes each callback, its thread
+/// rules and its statuses. Return `Error(Status::Again)` for "not yet". An exception counts as a
+/// failure.
+///
+/// The library keeps the host alive until its Replica or Shards is destroyed, so the host must not
+/// own that object.
+class ReplicaHost {
+ public:
+  virtual ~ReplicaHost() = default;
+  /// Returns the end of the local log.
+  virtual Result<Position> position(std::string_view group) = 0;
+  /// Starts replicating from `primary`. Without one, stops accepting and serving records.
+  virtual Result<void> follow(std::string_view group, const std::optional<Upstream>& primary,
+                              uint64_t epoch) = 0;
+  /// Applies everything received, writes a record in `epoch` and starts serving replicas.
+  virtual Result<void> promote(std::string_view group, uint64_t epoch) = 0;
+};
+
+/// See #tenure_replica_opts, from which the scalar fields are inherited.
+struct ReplicaOptions : tenure_replica_opts {
+  ReplicaOptions() : tenure_replica_opts TENURE_REPLICA_OPTS_INIT {}
+  std::string address;
+  Settings labels;
+};
+
+/// See #tenure_group_opts.
+struct GroupOptions {
+  std::vector<std::string> replicas;
+  ReplicationMode mode = ReplicationMode::Sync;
+  std::string first_primary{};
+  uint32_t size = 0, min_in_sync = 0;
+  std::optional<bool> durable{};
+};
+
+namespace detail {
+
+// The result borrows from `strings`.
+inline std::vector<tenure_bytes> strings_to_c(const std::vector<std::string>& strings) {
+  return convert_all<std::vector<tenure_bytes>>(strings.data(), strings.size(), bytes);
+}
+
+inline int32_t toggle_to_c(std::optional<bool> value) noexcept {
+  return static_cast<int32_t>(!value ? Toggle::Default : *value ? Toggle::On : Toggle::Off);
+}
+
+inline tenure_log_position position_to_c(LogPosition p) noexcept { return {p.epoch, p.offset}; }
+
+inline Location location_from_c(const tenure_location& l) {
+  return {copy(l.group), copy(l.node), copy(l.address), l.epoch};
+}
+
+// The C callbacks of a host. `user` points to a std::shared_ptr<Host>.
+template <class Host>
+struct ReplicaHostCalls {
+  static Host& of(void* user) { return **static_cast<std::shared_ptr<Host>*>(user); }
+
+  static int32_t position(void* u, tenure_bytes group, tenure_position* out,
+                          tenure_error* err) noexcept {
+    return run_callback(err, [&]() -> Result<void> {
+      const Result<Position> position = of(u).position(view(group));
+      if (!position) return position.error();
+      out->kind = static_cast<int32_t>(position->kind);
+      out->epoch = position->log.epoch;
+      out->offset = position->log.offset;
+      return {};
+    });
+  }
+  static int32_t follow(void* u, tenure_bytes group, const tenure_upstream* p, uint64_t epoch,
+                        tenure_error* err) noexcept {
+    return run_callback(err, [&] {
+      std::optional<Upstream> primary;
+      if (p != nullptr) primary = Upstream{copy(p->node), copy(p->address), p->replica_id};
+      return of(u).follow(view(group), primary, epoch);
+    });
+  }
+  static int32_t promote(void* u, tenure_bytes group, uint64_t epoch, tenure_error* err) noexcept {
+    return run_callback(err, [&] { return of(u).promote(view(group), epoch); });
+  }
+
+  // Calls `open` with the completed table. The library shares the host if that succeeds.
+  template <class Table, class Open>
+  static Result<void> install(std::shared_ptr<Host> host, Table table, Open open) {
+    auto user = std::make_unique<std::shared_ptr<Host>>(std::move(host));
+    table.user = user.get();
+    table.position = &position;
+    table.follow = &follow;
+    table.promote = &promote;
+    table.free = &destroy<std::shared_ptr<Host>>;
+    const Result<void> opened = open(&table);
+    if (opened) static_cast<void>(user.release());
+    return opened;
+  }
+};
+
+// Calls `start` with a C callback and its argument. `done` runs exactly once, even if that fails.
+template <class F, class Start>
+void with_write_callback(F done, Start start) {
+  const tenure_write_fn deliver = [](void* user, int32_t verdict) {
+    run_detached([&] {
+      (*std::unique_ptr<F>(static_cast<F*>(user)))(static_cast<Verdict>(verdict));
+    });
+  };
+  F* const user = new F(std::move(done));
+  if (start(deliver, user) != TENURE_OK) deliver(user, TENURE_VERDICT_UNCERTAIN);
+}
+
+inline Verdict verdict_of(int32_t status) noexcept {
+  return status == TENURE_OK ? Verdict::Held : Verdict::Uncertain;
+}
+
+// Passes a Permit or a Scope to the C functions that consume a permit.
+struct WriteFinisher {
+  // Returns null if there is nothing to wait for, so that finish() gives the verdict.
+  static tenure_gate_permit* take(Permit& permit) noexcept {
+    if (!permit || permit.epoch() == 0) return nullptr;
+    permit.reason_ = TENURE_REASON_CLOSED;
+    return &permit.raw_;
+  }
+  static tenure_gate_permit* take(Scope& scope) noexcept {
+    if (scope.nested()) return nullptr;
+    scope.unlink();
+    return take(scope.own_);
+  }
+
+  template <class Function, class H, class Write>
+  static Verdict wait(Function function, H handle, Write& write, uint64_t offset,
+                      milliseconds timeout) noexcept {
+    tenure_gate_permit* const permit = take(write);
+    if (permit == nullptr) return write.finish();
+    return verdict_of(function(handle, permit, offset, ms(timeout), nullptr));
+  }
+  template <class Function, class H, class Write, class F>
+  static void notify(Function function, H handle, Write& write, uint64_t offset,
+                     milliseconds timeout, F done) {
+    with_write_callback(std::move(done), [&](tenure_write_fn deliver, void* user) -> int32_t {
+      if (tenure_gate_permit* const permit = take(write))
+        return function(handle, permit, offset, ms(timeout), deliver, user, nullptr);
+      deliver(user, static_cast<int32_t>(write.finish()));
+      return TENURE_OK;
+    });
+  }
+};
+
+}  // namespace detail
+
+/// This node's replica of one group. Destroy it before its node.
+///
+/// No callback runs before start(). The destructor calls close(), waits for running callbacks and
+/// releases the host, so no callback runs after it returns. See tenure_replica_free().
+class Replica {
+ public:
+  /// @param node The node.
+  /// @param group Group name.
+  /// @param host The host.
+  /// @param options Options.
+  static Result<Replica> open(const Node& node, std::string_view group,
+                              std::shared_ptr<ReplicaHost> host,
+                              const ReplicaOptions& options = {}) {
+    if (!host) return Error(Status::InvalidArgument, "cannot open the replica: the host is null");
+    const auto labels = detail::pairs_to_c(options.labels);
+    tenure_replica_opts opts = options;
+    opts.address = detail::bytes(options.address);
+    opts.labels = labels.data();
+    opts.label_count = labels.size();
+    tenure_replica handle{};
+    const auto opened = detail::ReplicaHostCalls<ReplicaHost>::install(
+        std::move(host), tenure_replica_host TENURE_REPLICA_HOST_INIT, [&](const auto* table) {
+          return detail::call(tenure_replica_open, node.get(), group, table, &opts, &handle);
+        });
+    if (!opened) return opened.error();
+    Replica replica(handle);
+    const auto found =
+        detail::call(tenure_replica_gate_abi, TENURE_GATE_LAYOUT_ID, handle, &replica.cell_);
+    if (!found) return found.error();
+    return replica;
+  }
+
+  /// Registers the node and starts calling the host.
+  Result<void> start() { return detail::call(tenure_replica_start, get()); }
+  /// Creates the group. See tenure_replica_create_group().
+  Result<void> create_group(const GroupOptions& options) {
+    const auto replicas = detail::strings_to_c(options.replicas);
+    tenure_group_opts opts = TENURE_GROUP_OPTS_INIT;
+    opts.mode = static_cast<int32_t>(options.mode);
+    opts.replicas = replicas.data();
+    opts.replica_count = replicas.size();
+    opts.first_primary = detail::bytes(options.first_primary);
+    opts.size = options.size;
+    opts.min_in_sync = options.min_in_sync;
+    opts.durable = detail::toggle_to_c(options.durable);
+    return detail::call(tenure_replica_create_group, get(), &opts);
+  }
+  /// Returns the group's gate, which admits writes only while this node is the primary.
+  GateRef gate() const noexcept { return GateRef(cell_); }
+
+  /// Records that a replica holds the log up to `position`. See tenure_replica_confirmed().
+  void confirmed(uint64_t replica_id, LogPosition position) const noexcept {
+    tenure_replica_confirmed(get(), replica_id, detail::position_to_c(position), nullptr);
+  }
+  /// Replaces `write.finish()`. In `sync` mode, it first waits until all in-sync replicas have
+  /// confirmed the write. Acknowledge the write only after Verdict::Held.
+  /// @param write A Permit or a Scope. A nested scope does not wait; its outermost scope does.
+  /// @param offset End of the write in the local log.
+  /// @param timeout Maximum wait, after which the verdict is Verdict::Uncertain.
+  template <class Write>
+  [[nodiscard]] Verdict finish_at(Write&& write, uint64_t offset,
+                                  milliseconds timeout) const noexcept {
+    return detail::WriteFinisher::wait(tenure_replica_finish_at, get(), write, offset, timeout);
+  }
+  /// Like finish_at(), but returns at once. Calls `done(Verdict)` exactly once, possibly before it
+  /// returns. See #tenure_write_fn.
+  template <class Write, class F>
+  void finish_at_async(Write&& write, uint64_t offset, milliseconds timeout, F done) const {
+    detail::WriteFinisher::notify(tenure_replica_finish_at_async, get(), write, offset, timeout,
+                                  std::move(done));
+  }
+
+  /// Returns the primary, if one is known. It may be stale: use it only to redirect clients.
+  Result<std::optional<Location>> primary() const {
+    return detail::get_optional(&detail::location_from_c, tenure_replica_primary, get());
+  }
+  /// Reports the group's status as JSON, with each replica's position and lag.
+  Result<std::string> status() const { return detail::get_text(tenure_replica_status, get()); }
+  /// Switches over to `to`, or to any in-sync replica if it is empty. Returns the new primary.
+  Result<std::string> resign(std::string_view to, milliseconds timeout) {
+    return detail::get_text(tenure_replica_resign, get(), to, timeout);
+  }
+  /// Leaves gracefully. A primary switches over first, so keep serving replicas until this returns.
+  Result<void> close(milliseconds timeout = default_close_timeout) {
+    return detail::call(tenure_replica_close, get(), timeout);
+  }
+  tenure_replica get() const noexcept { return handle_.get(); }
+
+ private:
+  explicit Replica(tenure_replica handle) noexcept : handle_(handle) {}
+  detail::Handle<tenure_replica,
+                 detail::close_and_free<tenure_replica, tenure_replica_close, tenure_replica_free>>
+      handle_;
+  const tenure_gate_cell* cell_ = nullptr;
+};
+
+}  // namespace tenure
+
+#endif  // TENURE_REPLICA_HPP

@@ -1,0 +1,243 @@
+//! The callbacks of a host that replicates its own log.
+
+use std::ffi::c_void;
+use std::sync::Arc;
+
+use super::args::{borrow, reserved};
+use super::base::{tenure_bytes, tenure_error};
+use super::callback::{HostCallback, host_call, require_functions};
+use super::host_slot::HostSlot;
+use super::shard_host::tenure_shard_host;
+use crate::base::{Error, Result, Status};
+use crate::node::shards::{LogPosition, ReplicaHost, ReplicaPosition, Upstream};
+
+pub(super) const REPLICA_HOST_MIN_SIZE: usize = size_of::<tenure_replica_host>();
+
+/// Adapts the C callbacks to [`ReplicaHost`] and to `ShardHost`. A host without shards is a shard
+/// host whose other callbacks are NULL.
+pub(super) struct HostCallbacks {
+    pub(super) host: Arc<HostSlot<tenure_shard_host>>,
+}
+
+/// A position in the host's log. Positions are ordered by epoch, then by offset.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_log_position {
+    /// Epoch of the primary that wrote the last record; 0 if the record predates the group.
+    pub epoch: u64,
+    /// Offset of the end of the log, in the host's own unit, such as bytes or records.
+    pub offset: u64,
+}
+
+impl From<tenure_log_position> for LogPosition {
+    fn from(position: tenure_log_position) -> LogPosition {
+        LogPosition { epoch: position.epoch, offset: position.offset }
+    }
+}
+
+impl From<LogPosition> for tenure_log_position {
+    fn from(position: LogPosition) -> tenure_log_position {
+        tenure_log_position { epoch: position.epoch, offset: position.offset }
+    }
+}
+
+/// What a replica knows about its log.
+#[repr(i32)]
+pub enum tenure_position_kind {
+    /// The log ends at `epoch` and `offset`. Offset 0 is an ordinary position.
+    At = 1,
+    /// The replica has no data.
+    Empty = 2,
+    /// A full resynchronization has started to replace the data, and has not finished.
+    Resyncing = 3,
+    /// The replica has data, but cannot determine its offset.
+    Unknown = 4,
+}
+
+/// The end of a replica's log, for the host to fill in. The values are preset to 0.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_position {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// A #tenure_position_kind. The host must set it.
+    pub kind: i32,
+    /// See #tenure_log_position.
+    pub epoch: u64,
+    /// See #tenure_log_position.
+    pub offset: u64,
+}
+
+/// The primary that a replica is to follow. Valid until the callback returns.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_upstream {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// Always 0.
+    pub reserved0: u32,
+    /// Node ID of the primary.
+    pub node: tenure_bytes,
+    /// The primary's address.
+    pub address: tenure_bytes,
+    /// Identifies this replica's process. In `sync` mode, the replica sends it to the primary,
+    /// which passes it to tenure_replica_confirmed().
+    pub replica_id: u64,
+}
+
+/// Returns the end of the local log. Offsets must increase with every record, and be comparable
+/// between replicas. Store the epoch where clients cannot delete it, and replicate it with the log.
+///
+/// The position must cover every write that has been acknowledged or confirmed here. In a durable
+/// group, it must cover only what has been persisted. It is read four times a second by default,
+/// and much more often during a switchover. Fail if the storage cannot serve: a primary steps down
+/// after failing for one lease TTL.
+pub type tenure_position_fn = Option<
+    unsafe extern "C-unwind" fn(
+        user: *mut c_void,
+        group: tenure_bytes,
+        out_position: *mut tenure_position,
+        err: *mut tenure_error,
+    ) -> i32,
+>;
+
+/// Starts replicating from `primary`, whose epoch is `epoch`, and discards the records that it does
+/// not have. Need not wait for the connection.
+///
+/// If `primary` is NULL, detaches: stops accepting records and stops serving them. Once that has
+/// succeeded, the position must not change, and the host must not confirm any record.
+pub type tenure_follow_fn = Option<
+    unsafe extern "C-unwind" fn(
+        user: *mut c_void,
+        group: tenure_bytes,
+        primary: *const tenure_upstream,
+        epoch: u64,
+        err: *mut tenure_error,
+    ) -> i32,
+>;
+
+/// Becomes the primary: stops following, applies everything received, writes a record in `epoch`
+/// and starts serving replicas. That write bypasses the gate, which opens afterwards. From then on,
+/// the position must have this epoch. Do not wait for replicas: they follow only after this has
+/// succeeded. After a failure, this node steps down.
+pub type tenure_promote_fn = Option<
+    unsafe extern "C-unwind" fn(
+        user: *mut c_void,
+        group: tenure_bytes,
+        epoch: u64,
+        err: *mut tenure_error,
+    ) -> i32,
+>;
+
+/// Callbacks of a database that replicates its own log. The library copies this struct. A process
+/// must start detached: it neither serves nor accepts records until `follow` or `promote`.
+///
+/// Callbacks run on library threads with all signals blocked, 2 MiB of stack and no library lock
+/// held. For one group, `follow` and `promote` never overlap. `position` may run concurrently with
+/// any callback. Callbacks may call the library, but must not close the node, call longjmp or exit
+/// their thread. Arguments are valid until the callback returns.
+///
+/// A callback returns #TENURE_OK, or #TENURE_ERR_AGAIN to be called again within milliseconds. Any
+/// other status is a failure, which is logged and shown in the group's status with `err->message`.
+/// So is an exception, and a callback that has not succeeded within `callback_timeout_ms`.
+/// Callbacks must be idempotent, because they are retried.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_replica_host {
+    /// Size of this struct in bytes.
+    pub struct_size: u32,
+    /// Must be 0.
+    pub reserved0: u32,
+    /// Passed to every callback.
+    pub user: *mut c_void,
+    /// Required.
+    pub position: tenure_position_fn,
+    /// Required.
+    pub follow: tenure_follow_fn,
+    /// Required.
+    pub promote: tenure_promote_fn,
+    /// Called once with `user`, after the last callback has returned. See tenure_replica_free().
+    /// Not called if the library rejects this struct, nor in a forked child. May be NULL.
+    pub free: Option<unsafe extern "C-unwind" fn(user: *mut c_void)>,
+    /// Must be 0.
+    pub reserved: [u64; 4],
+}
+
+impl From<tenure_replica_host> for tenure_shard_host {
+    fn from(host: tenure_replica_host) -> tenure_shard_host {
+        tenure_shard_host {
+            struct_size: size_of::<tenure_shard_host>() as u32,
+            reserved0: host.reserved0,
+            user: host.user,
+            position: host.position,
+            follow: host.follow,
+            promote: host.promote,
+            copy_begin: None,
+            copy_poll: None,
+            copy_finish: None,
+            copy_end: None,
+            drop_shards: None,
+            drop_group: None,
+            load: None,
+            free: host.free,
+            reserved: host.reserved,
+        }
+    }
+}
+
+impl HostCallbacks {
+    pub(super) const NAME: &str = "host";
+
+    /// Validates the fields that all hosts have, and passes the adapter to `open`.
+    pub(super) fn register(
+        input: tenure_shard_host,
+        open: impl FnOnce(Arc<HostCallbacks>) -> Result<()>,
+    ) -> Result<()> {
+        reserved("host", &input.reserved)?;
+        reserved("host", &[u64::from(input.reserved0)])?;
+        let functions = [
+            ("position", input.position.is_some()),
+            ("follow", input.follow.is_some()),
+            ("promote", input.promote.is_some()),
+        ];
+        require_functions("host", &functions)?;
+        let host = HostCallback::new(input, input.user, input.free);
+        HostSlot::register(host, |slot| open(Arc::new(HostCallbacks { host: slot.clone() })))
+    }
+}
+
+impl ReplicaHost for HostCallbacks {
+    fn position(&self, group: &str) -> Result<ReplicaPosition> {
+        use tenure_position_kind as Kind;
+        let struct_size = size_of::<tenure_position>() as u32;
+        let mut out = tenure_position { struct_size, kind: 0, epoch: 0, offset: 0 };
+        host_call!(self.position(borrow(group), &mut out))?;
+        let tenure_position { kind, epoch, offset, .. } = out;
+        match kind {
+            _ if kind == Kind::At as i32 => Ok(ReplicaPosition::At(LogPosition { epoch, offset })),
+            _ if kind == Kind::Empty as i32 => Ok(ReplicaPosition::Empty),
+            _ if kind == Kind::Resyncing as i32 => Ok(ReplicaPosition::Resyncing),
+            _ if kind == Kind::Unknown as i32 => Ok(ReplicaPosition::Unknown),
+            _ => Err(Error::new(
+                Status::ServiceFailed,
+                format!("cannot use the position: kind {kind} is not a tenure_position_kind"),
+            )),
+        }
+    }
+
+    fn follow(&self, group: &str, primary: Option<&Upstream>, epoch: u64) -> Result<()> {
+        let primary = primary.map(|primary| tenure_upstream {
+            struct_size: size_of::<tenure_upstream>() as u32,
+            reserved0: 0,
+            node: borrow(&primary.node),
+            address: borrow(&primary.address),
+            replica_id: primary.replica_id,
+        });
+        let primary = primary.as_ref().map_or(std::ptr::null(), std::ptr::from_ref);
+        host_call!(self.follow(borrow(group), primary, epoch))
+    }
+
+    fn promote(&self, group: &str, epoch: u64) -> Result<()> {
+        host_call!(self.promote(borrow(group), epoch))
+    }
+}

@@ -1,0 +1,224 @@
+//! Routing queries, which read the node's local copy of the routing table.
+
+use std::time::Duration;
+
+use super::args::OutParameter;
+use super::base::{tenure_bytes, tenure_error};
+use super::guard::{guard_blocking, guard_clone, guard_on};
+use super::owned::{Arena, OwnedOut};
+use super::replica::{location_to_c, tenure_location};
+use super::shards::{ShardsObject, tenure_shards};
+use crate::node::shards::{Redirect, RouteGroup, RouteRange, RouteReplica, Routing};
+
+/// A replica, in a #tenure_routing.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_route_replica {
+    /// Node ID.
+    pub node: tenure_bytes,
+    /// Address at which clients reach it.
+    pub address: tenure_bytes,
+    /// Whether it is in sync and has not restarted since, so that it may serve reads.
+    pub in_sync: bool,
+    /// Whether it has a session and gossip does not report it as unreachable.
+    pub is_reachable: bool,
+}
+
+/// A group, in a #tenure_routing.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_route_group {
+    /// Group name.
+    pub name: tenure_bytes,
+    /// Epoch of the last promoted primary; 0 if there was none.
+    pub epoch: u64,
+    /// Index of the primary in `replicas`; SIZE_MAX if there is no reachable primary.
+    pub primary: usize,
+    /// The replicas, including the primary.
+    pub replicas: *const tenure_route_replica,
+    /// Number of replicas.
+    pub replica_count: usize,
+}
+
+/// A maximal range of shards with one owner, in a #tenure_routing.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_route_range {
+    /// First shard.
+    pub first: u32,
+    /// Last shard, inclusive.
+    pub last: u32,
+    /// Index of the owner in `groups`.
+    pub group: usize,
+}
+
+/// A consistent snapshot of the routing table.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_routing {
+    /// The routing version. See tenure_shards_routing_version().
+    pub version: u64,
+    /// The assigned shards, in ascending order.
+    pub ranges: *const tenure_route_range,
+    /// Number of ranges.
+    pub range_count: usize,
+    /// All groups.
+    pub groups: *const tenure_route_group,
+    /// Number of groups.
+    pub group_count: usize,
+}
+
+/// Returns the primary that serves a shard. It may be this node, even while its gate is closed, so
+/// a server that has rejected a request uses tenure_shards_redirect() instead.
+///
+/// @param shards Shards handle.
+/// @param shard Shard number.
+/// @param out_location Receives the primary. Free it with tenure_free().
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_UNAVAILABLE if no group owns the shard, or the group has no reachable
+///   primary. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback. Blocks until the routing table is first
+///   loaded.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_locate(
+    shards: tenure_shards,
+    shard: u32,
+    out_location: *mut *mut tenure_location,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_clone(shards.id, err, |s: ShardsObject| {
+        let out = OwnedOut::object(out_location, "out_location")?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put([s.0.locate(shard)?], location_to_c) }
+    })
+}
+
+/// Decides what to do with a request that this node has rejected. It never sends a client back and
+/// forth between two nodes.
+///
+/// Without a location, a cutover, an election or a switchover is in progress: hold the request, and
+/// retry it when the routing version changes. To miss no change, read the version before the
+/// attempt that was rejected, and hold the request only if the version is still the same.
+///
+/// @param shards Shards handle.
+/// @param shard Shard number.
+/// @param out_location Receives the primary to send the client to, or NULL to hold the request.
+///   Free it with tenure_free().
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_UNAVAILABLE if no group owns the shard. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_redirect(
+    shards: tenure_shards,
+    shard: u32,
+    out_location: *mut *mut tenure_location,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(shards.id, err, |s: &ShardsObject| {
+        let out = OwnedOut::object(out_location, "out_location")?;
+        let location = match s.0.redirect(shard)? {
+            Redirect::Wait => None,
+            Redirect::Moved(location) => Some(location),
+        };
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(location, location_to_c) }
+    })
+}
+
+/// Returns the shard ranges and the groups.
+///
+/// @param shards Shards handle.
+/// @param out_routing Receives the snapshot. Free it with tenure_free().
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback. Blocks until the routing table is first
+///   loaded.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_routing(
+    shards: tenure_shards,
+    out_routing: *mut *mut tenure_routing,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_clone(shards.id, err, |s: ShardsObject| {
+        let out = OwnedOut::object(out_routing, "out_routing")?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put([s.0.routing()?], routing_to_c) }
+    })
+}
+
+/// Returns a number that increases with every #TENURE_EVENT_KIND_ROUTING_CHANGED. It is 0 until the
+/// routing table has been loaded.
+///
+/// @param shards Shards handle.
+/// @param out_version Receives the version.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_routing_version(
+    shards: tenure_shards,
+    out_version: *mut u64,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(shards.id, err, |s: &ShardsObject| {
+        let out = OutParameter::required(out_version, "out_version")?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(s.0.routing_version()) };
+        Ok(())
+    })
+}
+
+/// Waits until the routing version exceeds `version`.
+///
+/// @param shards Shards handle.
+/// @param version The last version seen.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param out_version Receives the current version. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK, even after the timeout; or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_wait_routing(
+    shards: tenure_shards,
+    version: u64,
+    timeout_ms: u64,
+    out_version: *mut u64,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(shards.id, err, |s: ShardsObject| {
+        let out = OutParameter::optional(out_version, "out_version")?;
+        let current = s.0.wait_routing(version, Duration::from_millis(timeout_ms))?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(current) };
+        Ok(())
+    })
+}
+
+fn routing_to_c(arena: &mut Arena, routing: Routing) -> tenure_routing {
+    let (ranges, range_count) = arena.list(routing.ranges, |_, RouteRange { shards, group }| {
+        tenure_route_range { first: shards.first, last: shards.last, group }
+    });
+    let (groups, group_count) = arena.list(routing.groups, group_to_c);
+    tenure_routing { version: routing.version, ranges, range_count, groups, group_count }
+}
+
+fn group_to_c(arena: &mut Arena, group: RouteGroup) -> tenure_route_group {
+    let (replicas, replica_count) = arena.list(group.replicas, replica_to_c);
+    tenure_route_group {
+        name: arena.bytes(group.name),
+        epoch: group.epoch,
+        primary: group.primary.unwrap_or(usize::MAX),
+        replicas,
+        replica_count,
+    }
+}
+
+fn replica_to_c(arena: &mut Arena, replica: RouteReplica) -> tenure_route_replica {
+    tenure_route_replica {
+        node: arena.bytes(replica.node),
+        address: arena.bytes(replica.address),
+        in_sync: replica.in_sync,
+        is_reachable: replica.is_reachable,
+    }
+}

@@ -1,0 +1,298 @@
+//! Writes that wait for replicas, and the permits for writes that are not routed by shard.
+
+use std::ffi::{c_char, c_void};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::args::{OutParameter, text};
+use super::base::{tenure_bytes, tenure_error};
+use super::guard::{guard_blocking, guard_clone, guard_free, guard_on};
+use super::log::check_may_block;
+use super::owned::TextOut;
+use super::reason::tenure_reason;
+use super::replica_host::tenure_log_position;
+use super::replica_writes::{require_held, take_permit, tenure_write_fn, write_callback};
+use super::shards::{NAME_MAX, ShardsObject, tenure_shards};
+use super::table::{self, HandleObject};
+use crate::base::sync::lock;
+use crate::base::{Error, Result, Status};
+use crate::gate::RawPermit;
+use crate::node::shards::{CopyPermit, Shards};
+
+#[derive(Clone)]
+struct CopyPermitObject {
+    shards: Shards,
+    /// `None` once it has been finished.
+    permit: Arc<Mutex<Option<CopyPermit>>>,
+}
+
+impl HandleObject for CopyPermitObject {
+    const TYPE: u8 = 27;
+    const NAME: &'static str = "copy permit";
+    fn poison(&self, reason: &str) {
+        self.shards.poison_node(reason);
+    }
+}
+
+impl CopyPermitObject {
+    fn take(&self) -> Result<CopyPermit> {
+        lock(&self.permit).take().ok_or_else(finished_error)
+    }
+}
+
+fn finished_error() -> Error {
+    Error::new(Status::Misuse, "cannot use the copy permit: it has been finished")
+}
+
+/// Permission to write one batch of copied data on the target of a migration. Until it is finished
+/// or freed, no other batch for the same shards is admitted, and they are not deleted.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct tenure_copy_permit {
+    /// Opaque.
+    pub id: u64,
+}
+
+/// Like tenure_replica_confirmed(), for one of the node's groups.
+///
+/// @param shards Shards handle.
+/// @param group Group name.
+/// @param replica_id The ID that the replica received in #tenure_upstream.
+/// @param position End of the replica's log.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_confirmed(
+    shards: tenure_shards,
+    group: tenure_bytes,
+    replica_id: u64,
+    position: tenure_log_position,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_clone(shards.id, err, |s: ShardsObject| {
+        // SAFETY: guaranteed by the caller.
+        s.0.confirmed(unsafe { text(group, "group", NAME_MAX)? }, replica_id, position.into());
+        Ok(())
+    })
+}
+
+/// Like tenure_replica_finish_at(), for any of the node's groups. For a #tenure_route_permit, pass
+/// its `gate` field.
+///
+/// @param shards Shards handle.
+/// @param permit A permit of the group's gate. It is released even if the call fails.
+/// @param offset End of the write in the local log.
+/// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK if the write may be acknowledged; #TENURE_ERR_UNCERTAIN after the timeout, or
+///   if the lease was lost; or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_finish_at(
+    shards: tenure_shards,
+    permit: *mut RawPermit,
+    offset: u64,
+    timeout_ms: u64,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    let permit = unsafe { take_permit(permit) };
+    guard_blocking(shards.id, err, |s: ShardsObject| {
+        require_held(s.0.finish_at(permit?, offset, Duration::from_millis(timeout_ms)))
+    })
+}
+
+/// Like tenure_shards_finish_at(), but passes the verdict to a callback instead of waiting.
+///
+/// @param shards Shards handle.
+/// @param permit A permit of the group's gate. It is released even if the call fails.
+/// @param offset End of the write in the local log.
+/// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
+/// @param done Receives the verdict. It is not called if this function fails.
+/// @param user Passed to the callback.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_finish_at_async(
+    shards: tenure_shards,
+    permit: *mut RawPermit,
+    offset: u64,
+    timeout_ms: u64,
+    done: tenure_write_fn,
+    user: *mut c_void,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    let permit = unsafe { take_permit(permit) };
+    guard_clone(shards.id, err, |s: ShardsObject| {
+        let timeout = Duration::from_millis(timeout_ms);
+        s.0.finish_at_async(permit?, offset, timeout, write_callback(done, user)?);
+        Ok(())
+    })
+}
+
+/// Requests a permit for a client write to all shards of a group, such as `FLUSHALL`. Unlike
+/// tenure_route_enter(), this takes a mutex.
+///
+/// @param shards Shards handle.
+/// @param group Group name.
+/// @param out_permit Receives the permit if the write is admitted.
+/// @param out_reason Receives #TENURE_REASON_NONE if the write is admitted;
+///   #TENURE_REASON_MIGRATING while shards migrate from or to the group; #TENURE_REASON_AWAY if
+///   this node has no replica of it; or the #tenure_reason for which its gate is closed.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK, even if the write is rejected; or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_enter_all(
+    shards: tenure_shards,
+    group: tenure_bytes,
+    out_permit: *mut RawPermit,
+    out_reason: *mut i32,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(shards.id, err, |s: &ShardsObject| {
+        let out_permit = OutParameter::required(out_permit, "out_permit")?;
+        let out_reason = OutParameter::required(out_reason, "out_reason")?;
+        // SAFETY: guaranteed by the caller.
+        let (permit, reason) = match s.0.enter_all(unsafe { text(group, "group", NAME_MAX)? }) {
+            Ok(permit) => (permit.into_raw(), tenure_reason::None as i32),
+            Err(denial) => (RawPermit::default(), denial.code()),
+        };
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            out_permit.set(permit);
+            out_reason.set(reason);
+        }
+        Ok(())
+    })
+}
+
+/// Requests a permit, on the target of a migration, for one batch of copied data.
+///
+/// @param shards Shards handle.
+/// @param id Migration ID from the source's #tenure_shard_copy.
+/// @param epoch Epoch of the source's primary, from the same struct.
+/// @param timeout_ms Maximum wait in ms if the batch cannot be written yet, or TENURE_FOREVER.
+/// @param out_permit Receives the handle. Free it with tenure_copy_permit_free().
+/// @param out_epoch Receives the target group's epoch, to store with the data. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_FENCED if the sender has been deposed, this node is not the target's
+///   primary, or the migration has cut over or ended: reject the batch; #TENURE_ERR_AGAIN after the
+///   timeout; #TENURE_ERR_DENIED if the gate is closed. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe. Unless `timeout_ms` is 0, it blocks, and returns #TENURE_ERR_WOULD_DEADLOCK
+///   in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_enter_copy(
+    shards: tenure_shards,
+    id: u64,
+    epoch: u64,
+    timeout_ms: u64,
+    out_permit: *mut tenure_copy_permit,
+    out_epoch: *mut u64,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_clone(shards.id, err, |s: ShardsObject| {
+        let out_permit = OutParameter::required(out_permit, "out_permit")?;
+        let out_epoch = OutParameter::optional(out_epoch, "out_epoch")?;
+        if timeout_ms != 0 {
+            check_may_block()?;
+        }
+        let permit = s.0.enter_copy(id, epoch, Duration::from_millis(timeout_ms))?;
+        let target_epoch = permit.epoch();
+        // Keep a clone, so that a failed insertion does not release it with the table locked.
+        let object = CopyPermitObject { shards: s.0, permit: Arc::new(Mutex::new(Some(permit))) };
+        let id = table::insert(object.clone())?;
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            out_permit.set(tenure_copy_permit { id });
+            out_epoch.set(target_epoch);
+        }
+        Ok(())
+    })
+}
+
+/// Returns the name of the group to which the batch is to be written.
+///
+/// @param permit Permit handle.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE if the permit has been finished. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_copy_permit_group(
+    permit: tenure_copy_permit,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(permit.id, err, |p: &CopyPermitObject| {
+        let (out, permit) = (TextOut::new(out_text, out_len)?, lock(&p.permit));
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(permit.as_ref().ok_or_else(finished_error)?.group().as_bytes()) }
+    })
+}
+
+/// Ends a batch that is in the local log, and waits until it would survive a failover. Unlike a
+/// client's write, it also waits in `async` mode.
+///
+/// @param permit Permit handle. It must still be freed.
+/// @param offset End of the batch in the local log.
+/// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK if the batch may be confirmed to the source; #TENURE_ERR_UNCERTAIN after the
+///   timeout, or if the lease was lost; #TENURE_ERR_MISUSE if the permit has been finished; or a
+///   common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_copy_permit_finish_at(
+    permit: tenure_copy_permit,
+    offset: u64,
+    timeout_ms: u64,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(permit.id, err, |p: CopyPermitObject| {
+        require_held(p.take()?.finish_at(offset, Duration::from_millis(timeout_ms)))
+    })
+}
+
+/// Like tenure_copy_permit_finish_at(), but passes the verdict to a callback instead of waiting.
+///
+/// @param permit Permit handle. It must still be freed, which need not wait for the callback.
+/// @param offset End of the batch in the local log.
+/// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
+/// @param done Receives the verdict. It is not called if this function fails.
+/// @param user Passed to the callback.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE if the permit has been finished. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_copy_permit_finish_at_async(
+    permit: tenure_copy_permit,
+    offset: u64,
+    timeout_ms: u64,
+    done: tenure_write_fn,
+    user: *mut c_void,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_clone(permit.id, err, |p: CopyPermitObject| {
+        let done = write_callback(done, user)?;
+        p.take()?.finish_at_async(offset, Duration::from_millis(timeout_ms), done);
+        Ok(())
+    })
+}
+
+/// Frees the handle. An unfinished permit is released, and its batch must not be confirmed.
+///
+/// @param permit Handle to free. May be zero or already freed.
+/// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+///   nothing in a forked child.
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_copy_permit_free(permit: tenure_copy_permit) {
+    guard_free::<CopyPermitObject>(permit.id);
+}

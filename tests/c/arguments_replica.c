@@ -1,0 +1,140 @@
+/* Like arguments.c, for the replica functions: each bad argument returns its typed error, and no
+ * output is written. */
+#include "idle_host.h"
+
+static struct {
+  tenure_replica replica;
+  const tenure_gate_cell *cell;
+  tenure_location *primary;
+  char *text;
+  size_t length;
+} o, canary;
+
+#define REJECTED(want, call)                   \
+  do {                                         \
+    CHECK_STATUS(want, call);                  \
+    CHECK(memcmp(&o, &canary, sizeof o) == 0); \
+  } while (0)
+#define INVALID(call) REJECTED(TENURE_ERR_INVALID_ARGUMENT, call)
+#define OPEN(n, group, host, opts) tenure_replica_open(n, group, host, opts, &o.replica, err)
+
+static void count_free(void *user) { ++*(int *)user; }
+
+static void never_called(void *user, int32_t verdict) {
+  (void)user, (void)verdict;
+  CHECK(!"a failed call ran its callback");
+}
+
+/* A failed call releases the permit, so that it cannot block a drain. */
+static void check_permit_is_released(tenure_node node) {
+  const tenure_replica none = {0};
+  tenure_gate_state state = TENURE_GATE_STATE_INIT;
+  const tenure_gate_cell *cell;
+  tenure_gate_permit first, second;
+  tenure_gate gate;
+  OK(tenure_gate_open(node, text("writes"), NULL, &gate, err));
+  OK(tenure_gate_cell_of(gate, &cell, err));
+  OK(tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, err));
+  WAIT_UNTIL(tenure_gate_enter(cell, &first) == TENURE_REASON_NONE);
+  WAIT_UNTIL(tenure_gate_enter(cell, &second) == TENURE_REASON_NONE);
+  REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_finish_at(none, &first, 1, 0, err));
+  REJECTED(TENURE_ERR_BAD_HANDLE,
+           tenure_replica_finish_at_async(none, &second, 1, 0, never_called, NULL, err));
+  OK(tenure_gate_state_of(gate, &state, err));
+  CHECK(state.in_flight == 0 && tenure_gate_finish(&first) == TENURE_VERDICT_UNCERTAIN);
+  tenure_gate_free(gate);
+}
+
+int main(void) {
+  const tenure_bytes db = text("db"), bad[] = {{NULL, 5}, {"x", SIZE_MAX}, {"\xff\xfe", 2}};
+  const tenure_log_position start = {0, 0};
+  const tenure_group_opts group = TENURE_GROUP_OPTS_INIT;
+  tenure_replica_host host = idle_host();
+  tenure_gate_permit permit = {0};
+  tenure_node node = open_node("session_ttl_ms", "60000", NULL);
+  tenure_replica r;
+  int frees = 0;
+  host.user = &frees, host.free = count_free;
+  memset(&canary, 0x5a, sizeof canary);
+  memset(&o, 0x5a, sizeof o);
+
+  for (int i = 0; i < 6; i++) {
+    tenure_replica_host wrong = host;
+    if (i == 0) wrong.struct_size = 8;
+    if (i == 1) wrong.reserved0 = 1;
+    if (i == 2) wrong.reserved[3] = 1;
+    if (i == 3) wrong.position = NULL;
+    if (i == 4) wrong.follow = NULL;
+    if (i == 5) wrong.promote = NULL;
+    INVALID(OPEN(node, db, &wrong, NULL));
+  }
+  for (int i = 0; i < 4; i++) {
+    tenure_replica_opts opts = TENURE_REPLICA_OPTS_INIT;
+    if (i == 0) opts.struct_size = 8;
+    if (i == 1) opts.reserved0 = 1;
+    if (i == 2) opts.lease_ttl_ms = 0;
+    if (i == 3) opts.callback_timeout_ms = 0;
+    INVALID(OPEN(node, db, &host, &opts));
+  }
+  INVALID(OPEN(node, db, NULL, NULL));
+  INVALID(OPEN(node, NO_BYTES, &host, NULL));
+  INVALID(tenure_replica_open(node, db, &host, NULL, NULL, err));
+  OK(tenure_replica_open(node, db, &host, NULL, &r, err));
+  REJECTED(TENURE_ERR_MISUSE, OPEN(node, db, &host, NULL));
+
+  const uint64_t ids[] = {0, UINT64_MAX, r.id ^ 1, r.id ^ (UINT64_C(1) << 32), node.id};
+  for (size_t i = 0; i < sizeof ids / sizeof ids[0]; i++) {
+    const tenure_replica g = {ids[i]};
+    const tenure_node n = {ids[i] == node.id ? r.id : ids[i]};
+    REJECTED(TENURE_ERR_BAD_HANDLE, OPEN(n, db, &host, NULL));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_start(g, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_create_group(g, &group, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_gate(g, &o.cell, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_primary(g, &o.primary, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_status(g, &o.text, &o.length, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_resign(g, NO_BYTES, 0, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_confirmed(g, 1, start, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_close(g, 0, err));
+    tenure_replica_free(g);
+  }
+  check_permit_is_released(node);
+  for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+    tenure_group_opts wrong = group;
+    wrong.replicas = &bad[i], wrong.replica_count = 1;
+    INVALID(OPEN(node, bad[i], &host, NULL));
+    INVALID(tenure_replica_create_group(r, &wrong, err));
+    INVALID(tenure_replica_resign(r, bad[i], 0, &o.text, NULL, err));
+  }
+  for (int i = 0; i < 5; i++) {
+    tenure_group_opts wrong = group;
+    wrong.replicas = &db, wrong.replica_count = 1;
+    if (i == 0) wrong.struct_size = 8;
+    if (i == 1) wrong.mode = 2;
+    if (i == 2) wrong.durable = 3;
+    if (i == 3) wrong.reserved = 1;
+    /* The last definition is well-formed, but its replica has not registered. */
+    INVALID(tenure_replica_create_group(r, &wrong, err));
+  }
+  INVALID(tenure_replica_create_group(r, NULL, err));
+  REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_replica_gate_abi(0, r, &o.cell, err));
+  INVALID(tenure_replica_gate(r, NULL, err));
+  INVALID(tenure_replica_primary(r, NULL, err));
+  INVALID(tenure_replica_status(r, NULL, &o.length, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_replica_status(r, &o.text, &o.length, err));
+  REJECTED(TENURE_ERR_NOT_HOLDER, tenure_replica_resign(r, NO_BYTES, 0, &o.text, &o.length, err));
+  INVALID(tenure_replica_finish_at(r, NULL, 1, 0, err));
+  REJECTED(TENURE_ERR_UNCERTAIN, tenure_replica_finish_at(r, &permit, 1, 0, err));
+  INVALID(tenure_replica_finish_at_async(r, NULL, 1, 0, never_called, NULL, err));
+  INVALID(tenure_replica_finish_at_async(r, &permit, 1, 0, NULL, NULL, err));
+
+  OK(tenure_replica_close(r, 60000, err));
+  OK(tenure_replica_close(r, 60000, err));
+  REJECTED(TENURE_ERR_CLOSED, tenure_replica_start(r, err));
+  CHECK(frees == 0);
+  tenure_replica_free(r);
+  tenure_replica_free(r);
+  CHECK(frees == 1);
+  OK(tenure_node_close(node, TENURE_FOREVER, err));
+  tenure_node_free(node);
+  return 0;
+}
