@@ -23,6 +23,20 @@ groups:
         annotations:
           summary: "A member is unreachable"
           runbook: "docs/operations.md#member_unreachable"
+      - alert: TenureGroupNoPrimary
+        expr: max by (job) (tenure_alerts{id="group_no_primary"}) > 0
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "A replica group has no primary"
+          runbook: "docs/operations.md#group_no_primary"
+      - alert: TenureGroupBelowMinInSync
+        expr: max by (job) (tenure_alerts{id="group_below_min_in_sync"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "A replica group has too few in-sync replicas to acknowledge writes"
+          runbook: "docs/operations.md#group_below_min_in_sync"
       - alert: TenureWritesRejected
         expr: max by (job) (tenure_alerts{id="writes_rejected"}) > 0
         for: 30s
@@ -56,6 +70,20 @@ groups:
         annotations:
           summary: "The cluster cannot tolerate a member failure"
           runbook: "docs/operations.md#no_fault_tolerance"
+      - alert: TenureGroupUnderReplicated
+        expr: max by (job) (tenure_alerts{id="group_under_replicated"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica is down, out of sync or unproven"
+          runbook: "docs/operations.md#group_under_replicated"
+      - alert: TenureCallbackFailing
+        expr: max by (job) (tenure_alerts{id="callback_failing"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A host callback is failing"
+          runbook: "docs/operations.md#callback_failing"
       - alert: TenureRenewalLate
         expr: max by (job) (tenure_alerts{id="renewal_late"}) > 0
         for: 2m

@@ -10,7 +10,8 @@ use crate::base::{Key, Result, Status};
 use crate::engine::LedgerReader;
 use crate::ledger::schedules::RunInfo;
 use crate::ledger::{LockMode, LockView};
-use crate::node::{LevelReader, Node, PeerState, RangeOverview, next_ticks};
+use crate::node::shards::{GroupStatus, ReplicaStatus};
+use crate::node::{LevelReader, Node, NodeCallbackError, PeerState, RangeOverview, next_ticks};
 use crate::ops;
 
 /// Page size range for lock scans. The page size follows the statement's `LIMIT`. It has a minimum
@@ -39,7 +40,10 @@ pub(super) fn rows(
     let prefix = &filter.prefix;
     let mut rows = match table {
         Table::Alerts => alerts(node),
+        Table::CallbackErrors => reader.callback_errors()?.iter().map(callback_error).collect(),
         Table::Changes => changes(node)?,
+        Table::Events => events(node, reader)?,
+        Table::Groups => reader.groups(prefix)?.iter().map(group).collect(),
         Table::Hosts => hosts(node)?,
         Table::Objects => objects(node)?,
         Table::Gates => gates(node),
@@ -49,6 +53,7 @@ pub(super) fn rows(
         Table::Migrations => migrations(reader)?,
         Table::Peers => peers(node)?,
         Table::Ranges => reader.ranges(None)?.1.iter().map(range).collect(),
+        Table::Replicas => reader.groups(prefix)?.iter().flat_map(replicas).collect(),
         Table::Runs => runs(reader)?,
         Table::Schedules => schedules(node, reader)?,
         Table::Sessions => sessions(reader)?,
@@ -243,7 +248,6 @@ fn peers(node: &Node) -> Result<Vec<Row>> {
         known => known?,
     };
     let (own, unreachable) = (node.id().as_str(), node.unreachable_members());
-    let optional = |number: Option<u64>| number.map_or(SqlValue::Null, SqlValue::integer);
     let member_row = |member: &ops::view::MemberRow| {
         let state = match member.state.as_str() {
             "healthy" => PeerState::Alive.as_str(),
@@ -255,9 +259,9 @@ fn peers(node: &Node) -> Result<Vec<Row>> {
             SqlValue::text(&member.name),
             SqlValue::text(state),
             SqlValue::text(if unreachable.contains(&member.name) { "open" } else { "closed" }),
-            optional(member.unreachable_ms),
+            SqlValue::optional(member.unreachable_ms),
             SqlValue::text(&member.address),
-            optional(member.rtt_us.map(|us| us.div_ceil(1_000))),
+            SqlValue::optional(member.rtt_us.map(|us| us.div_ceil(1_000))),
         ];
         (member.name.clone(), row)
     };
@@ -376,6 +380,72 @@ fn range(range: &RangeOverview) -> Row {
     ]
 }
 
+fn group(group: &GroupStatus) -> Row {
+    vec![
+        SqlValue::text(&group.name),
+        SqlValue::text(group.mode.as_str()),
+        SqlValue::text(group.primary.as_deref().unwrap_or_default()),
+        SqlValue::optional(group.epoch),
+        SqlValue::integer(group.size),
+        SqlValue::integer(group.replicas.iter().filter(|replica| replica.in_sync).count()),
+        SqlValue::integer(group.min_in_sync),
+        SqlValue::Boolean(group.durable),
+        SqlValue::optional(group.floor.map(|floor| floor.epoch)),
+        SqlValue::optional(group.floor.map(|floor| floor.offset)),
+        SqlValue::optional(group.epoch.map(|_| group.max_loss_ms)),
+        SqlValue::integer(group.shards),
+        SqlValue::text(group.unsafe_options.join(" ")),
+        SqlValue::text(group.problems.join("; ")),
+    ]
+}
+
+fn replicas(group: &GroupStatus) -> Vec<Row> {
+    let row = |replica: &ReplicaStatus| {
+        vec![
+            SqlValue::text(&group.name),
+            SqlValue::text(&replica.node),
+            SqlValue::text(&replica.address),
+            SqlValue::Boolean(group.primary.as_ref() == Some(&replica.node)),
+            SqlValue::Boolean(replica.alive),
+            SqlValue::Boolean(replica.in_sync),
+            SqlValue::Boolean(replica.proven),
+            SqlValue::text(replica.data),
+            SqlValue::optional(replica.position.map(|position| position.epoch)),
+            SqlValue::optional(replica.position.map(|position| position.offset)),
+            SqlValue::optional(replica.lag_ms),
+            SqlValue::optional(replica.lag_offset),
+        ]
+    };
+    group.replicas.iter().map(row).collect()
+}
+
+fn callback_error(NodeCallbackError { node, error }: &NodeCallbackError) -> Row {
+    vec![
+        SqlValue::text(node),
+        SqlValue::text(&error.callback),
+        SqlValue::text(&error.group),
+        SqlValue::Boolean(error.is_failing),
+        SqlValue::text(&error.message),
+    ]
+}
+
+fn events(node: &Node, reader: &LevelReader<'_>) -> Result<Vec<Row>> {
+    let events = node.read_events(reader, 0)?.events.into_iter().rev().map(|event| {
+        let (at_ms, _, text) = ops::events::line(&event);
+        vec![
+            SqlValue::integer(event.number),
+            SqlValue::Timestamp(at_ms as i64),
+            SqlValue::text(event.kind),
+            SqlValue::text(event.name),
+            SqlValue::text(event.holder),
+            SqlValue::text(event.successor),
+            SqlValue::optional(event.max_loss_ms),
+            SqlValue::text(text),
+        ]
+    });
+    Ok(events.collect())
+}
+
 fn migrations(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
     let row = |migration: crate::node::MigrationOverview| {
         vec![
@@ -384,8 +454,8 @@ fn migrations(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
             SqlValue::text(migration.from),
             SqlValue::text(migration.to),
             SqlValue::text(migration.step),
-            SqlValue::integer(migration.bytes.0),
-            SqlValue::integer(migration.bytes.1),
+            SqlValue::integer(migration.copied),
+            SqlValue::optional(Some(migration.total).filter(|total| *total != 0)),
             SqlValue::milliseconds(migration.age),
             SqlValue::milliseconds(migration.idle),
             SqlValue::text(migration.note),

@@ -98,7 +98,7 @@ impl From<Error> for StatementError {
             Status::Exists => SqlState::DuplicateObject,
             Status::NotFound => SqlState::UndefinedObject,
             Status::Unsafe => SqlState::DependentObjectsStillExist,
-            Status::Busy | Status::NotConverged => SqlState::ObjectInUse,
+            Status::Busy | Status::NotConverged | Status::Again => SqlState::ObjectInUse,
             Status::Conflict | Status::Fenced | Status::Replaced => SqlState::SerializationFailure,
             Status::Limit => SqlState::ProgramLimitExceeded,
             Status::Unavailable | Status::Timeout | Status::Closed | Status::Poisoned => {

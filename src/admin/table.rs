@@ -57,6 +57,11 @@ impl SqlValue {
         SqlValue::Integer(number.try_into().unwrap_or(i64::MAX))
     }
 
+    /// Converts to `bigint`, mapping an unknown value to `NULL`.
+    pub(super) fn optional(number: Option<u64>) -> SqlValue {
+        number.map_or(SqlValue::Null, SqlValue::integer)
+    }
+
     pub(super) fn milliseconds(time: Duration) -> SqlValue {
         SqlValue::integer(time.as_millis())
     }
@@ -121,10 +126,16 @@ const fn timestamp(name: &'static str, description: &'static str) -> Column {
 pub enum Table {
     /// Alerts that need operator action.
     Alerts,
+    /// The last error of each host callback.
+    CallbackErrors,
     /// Recent catalog changes.
     Changes,
+    /// Recent events recorded in the ledger.
+    Events,
     /// Write gates of all reachable processes.
     Gates,
+    /// Replica groups.
+    Groups,
     /// Catalog hosts.
     Hosts,
     /// Leases issued by granters.
@@ -141,6 +152,8 @@ pub enum Table {
     Peers,
     /// Contiguous shard ranges and the groups that own them.
     Ranges,
+    /// The replicas of all groups, with their positions and lag.
+    Replicas,
     /// Active orchestrator runs.
     Runs,
     /// Schedules.
@@ -155,8 +168,11 @@ impl Table {
     /// All tables, ordered by name.
     pub const ALL: &'static [Table] = &[
         Table::Alerts,
+        Table::CallbackErrors,
         Table::Changes,
+        Table::Events,
         Table::Gates,
+        Table::Groups,
         Table::Hosts,
         Table::Leases,
         Table::Locks,
@@ -165,6 +181,7 @@ impl Table {
         Table::Objects,
         Table::Peers,
         Table::Ranges,
+        Table::Replicas,
         Table::Runs,
         Table::Schedules,
         Table::Sessions,
@@ -175,7 +192,10 @@ impl Table {
     pub fn name(self) -> &'static str {
         match self {
             Table::Alerts => "alerts",
+            Table::CallbackErrors => "callback_errors",
             Table::Changes => "changes",
+            Table::Events => "events",
+            Table::Groups => "groups",
             Table::Hosts => "hosts",
             Table::Objects => "objects",
             Table::Gates => "gates",
@@ -185,6 +205,7 @@ impl Table {
             Table::Migrations => "migrations",
             Table::Peers => "peers",
             Table::Ranges => "ranges",
+            Table::Replicas => "replicas",
             Table::Runs => "runs",
             Table::Schedules => "schedules",
             Table::Sessions => "sessions",
@@ -196,6 +217,9 @@ impl Table {
     pub fn description(self) -> &'static str {
         match self {
             Table::Changes => "Recent catalog changes, newest first",
+            Table::CallbackErrors => "Last error of each replica or shard callback on each node",
+            Table::Events => "Failovers, switchovers, lost locks and failed runs, newest first",
+            Table::Groups => "Replica groups",
             Table::Hosts => "Hosts that use the catalog",
             Table::Objects => "Catalog objects",
             Table::Alerts => "Active alerts, most severe first",
@@ -206,6 +230,7 @@ impl Table {
             Table::Migrations => "Shard migrations in progress",
             Table::Peers => "Other processes in the cluster and their health",
             Table::Ranges => "Contiguous shard ranges and the groups that own them",
+            Table::Replicas => "Replicas of all groups, with their log positions and lag",
             Table::Runs => "Active runs of schedules",
             Table::Schedules => "Orchestrator schedules",
             Table::Sessions => "Live sessions",
@@ -218,13 +243,14 @@ impl Table {
         match self {
             Table::Alerts | Table::Schedules => "id",
             Table::Gates | Table::Members | Table::Objects | Table::Sessions => "name",
-            Table::Hosts => "node",
+            Table::Events | Table::Groups => "name",
+            Table::CallbackErrors | Table::Hosts => "node",
             Table::Changes => "by",
             Table::Leases => "lease_key",
             Table::Locks | Table::Waiters => "key",
             Table::Migrations => "source",
             Table::Peers => "peer",
-            Table::Ranges => "group_id",
+            Table::Ranges | Table::Replicas => "group_id",
             Table::Runs => "schedule",
         }
     }
@@ -233,7 +259,10 @@ impl Table {
     pub fn columns(self) -> &'static [Column] {
         match self {
             Table::Alerts => ALERTS,
+            Table::CallbackErrors => CALLBACK_ERRORS,
+            Table::Events => EVENTS,
             Table::Gates => GATES,
+            Table::Groups => GROUPS,
             Table::Leases => LEASES,
             Table::Locks => LOCKS,
             Table::Members => MEMBERS,
@@ -243,6 +272,7 @@ impl Table {
             Table::Hosts => HOSTS,
             Table::Objects => OBJECTS,
             Table::Ranges => RANGES,
+            Table::Replicas => REPLICAS,
             Table::Runs => RUNS,
             Table::Schedules => SCHEDULES,
             Table::Sessions => SESSIONS,
@@ -258,6 +288,57 @@ const ALERTS: &[Column] = &[
     text("text", "explanation and remedy"),
     timestamp("since", "when the queried process first saw the alert"),
     text("command", "suggested command"),
+];
+
+const CALLBACK_ERRORS: &[Column] = &[
+    text("node", "node on which the callback failed"),
+    text("callback", "callback name, such as `follow` or `drop_shards`"),
+    text("group_id", "group for which it was called; null if none"),
+    boolean("failing", "false if the callback has succeeded since"),
+    text("message", "error message"),
+];
+
+const EVENTS: &[Column] = &[
+    integer("id", "sequence number"),
+    timestamp("occurred", "time of the event"),
+    text("kind", "event type, such as `failover`, `handed_over`, `lock_lost` or `run_failed`"),
+    text("name", "lock or schedule; `tenure/group/NAME` for a replica group"),
+    text("holder", "former holder or primary, or the node that executed the run"),
+    text("successor", "new or intended holder or primary"),
+    integer("max_loss_ms", "for a failover, upper bound on the lost writes; null if unbounded"),
+    text("text", "description"),
+];
+
+const GROUPS: &[Column] = &[
+    text("name", "group name"),
+    text("mode", "`sync` or `async`"),
+    text("primary_node", "the group's primary; null if there is none"),
+    integer("epoch", "epoch of the primary"),
+    integer("size", "target number of replicas"),
+    integer("in_sync", "number of replicas in the in-sync set"),
+    integer("min_in_sync", "number of in-sync replicas required to acknowledge writes"),
+    boolean("durable", "whether replicas confirm only what they have persisted"),
+    integer("floor_epoch", "epoch of the floor: no replica behind it is elected automatically"),
+    integer("floor_offset", "offset of the floor"),
+    integer("max_loss_ms", "upper bound on the writes that are lost if the primary fails"),
+    integer("shards", "number of shards that the group owns"),
+    text("unsafe_options", "unsafe options that are enabled"),
+    text("problems", "what keeps the group from being healthy; null if nothing does"),
+];
+
+const REPLICAS: &[Column] = &[
+    text("group_id", "group name"),
+    text("node", "node that stores the replica"),
+    text("address", "address at which database clients reach the node"),
+    boolean("is_primary", "whether the replica is the group's primary"),
+    boolean("alive", "whether the node has a session"),
+    boolean("in_sync", "whether the replica is in the in-sync set"),
+    boolean("proven", "false from a restart, resync or rollback until the replica has caught up"),
+    text("data", "`known`, `empty`, `resyncing`, `unknown` (no offset) or `unreported`"),
+    integer("log_epoch", "epoch of the last record; null unless `data` is `known`"),
+    integer("log_offset", "offset of the end of the log, in the host's unit"),
+    integer("lag_ms", "how long the replica has been behind the primary; null if unknown"),
+    integer("lag_offset", "the primary's offset minus the replica's; null if unknown"),
 ];
 
 const GATES: &[Column] = &[
@@ -305,8 +386,8 @@ const MIGRATIONS: &[Column] = &[
     text("source", "group that the shards leave, or node that the replica leaves"),
     text("target", "group that receives the shards, or node that receives the replica"),
     text("step", "`copy`, `fence`, `cleanup`, `catch_up`, `replace` or `rollback`"),
-    integer("copied_bytes", "bytes copied"),
-    integer("total_bytes", "total bytes to copy, if known"),
+    integer("copied", "amount of data copied, in the host's unit"),
+    integer("total", "estimated amount of data to copy; null if unknown"),
     integer("age_ms", "time since the migration was requested"),
     integer("idle_ms", "time since the last progress"),
     text("note", "explanation from the source's primary, such as why a cutover failed"),

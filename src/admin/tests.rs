@@ -1,8 +1,14 @@
 //! End-to-end statement tests, from text to result rows.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
 use super::lexer::tokenize;
 use super::*;
 use crate::base::{Config, Error};
+use crate::node::shards::{
+    GroupSpec, ReplicaHost, ReplicaPosition, RouteCommand, ShardOptions, Upstream,
+};
 
 /// Examples of every statement kind and syntax variant.
 const STATEMENTS: &[&str] = &[
@@ -286,7 +292,7 @@ fn show_routing_resolves_keys_and_shards() {
     for shards in [16_384, 16] {
         let node = Node::open(&Config::new()).unwrap();
         let without_host = node.shards(None, &Default::default()).unwrap();
-        let define = crate::ledger::routes::RouteCommand::DefineShards(shards as u32);
+        let define = RouteCommand::DefineShards(shards as u32);
         without_host.execute(define.into()).unwrap();
         let statements = Statements::new(&node);
         let run = |text: &str| statements.execute(text);
@@ -302,6 +308,62 @@ fn show_routing_resolves_keys_and_shards() {
         }
         assert!(run("DRAIN NODE nobody").unwrap_err().error.message().contains("nobody"));
     }
+}
+
+/// An empty replica whose promotion never completes.
+#[derive(Default)]
+struct UnpromotableHost {
+    is_promoting: AtomicBool,
+}
+
+impl ReplicaHost for UnpromotableHost {
+    fn position(&self, _: &str) -> Result<ReplicaPosition, Error> {
+        Ok(ReplicaPosition::Empty)
+    }
+
+    fn follow(&self, _: &str, _: Option<&Upstream>, _: u64) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn promote(&self, _: &str, _: u64) -> Result<(), Error> {
+        self.is_promoting.store(true, SeqCst);
+        Err(Status::Again.into())
+    }
+}
+
+#[test]
+fn lock_holder_is_not_the_primary_before_its_promotion() {
+    let wait_until = |what: &str, is_done: &dyn Fn() -> bool| {
+        let poll = |_| {
+            std::thread::sleep(Duration::from_millis(10));
+            is_done()
+        };
+        assert!((0..6_000).any(poll), "timed out waiting until {what}");
+    };
+    let node = Node::open(&Config::new()).unwrap();
+    let (host, options) = (Arc::new(UnpromotableHost::default()), ShardOptions::default());
+    let replica = node.replica("g", host.clone(), &options).unwrap();
+    replica.start().unwrap();
+    let admin = node.shards(None, &options).unwrap();
+    let replicas = vec![node.id().as_str().to_owned()];
+    let spec = GroupSpec { name: "g".to_owned(), replicas, ..GroupSpec::default() };
+    let create = || admin.execute(RouteCommand::CreateGroup(spec.clone()).into()).is_ok();
+    wait_until("the node has registered", &create);
+    let statements = Statements::new(&node);
+    let rows = |text: &str| statements.execute(text).unwrap().rows;
+    wait_until("the replica holds the lock and is being promoted", &|| {
+        host.is_promoting.load(SeqCst) && !rows("SHOW LOCKS LIKE 'tenure/group/%'").is_empty()
+    });
+    let (group, replica) = (rows("SHOW GROUPS").remove(0), rows("SHOW REPLICAS").remove(0));
+    assert_eq!(
+        (group.len(), replica.len()),
+        (Table::Groups.columns().len(), Table::Replicas.columns().len())
+    );
+    assert_eq!(group[..3], [SqlValue::text("g"), SqlValue::text("sync"), SqlValue::Null]);
+    assert_eq!(replica[3], SqlValue::Boolean(false));
+    assert_eq!(replica[7..9], [SqlValue::text("empty"), SqlValue::Null]);
+    assert!(rows("SHOW REPLICAS LIKE 'h%'").is_empty());
+    assert_eq!(rows("SHOW ALERTS")[0][0], SqlValue::text("group_no_primary"));
 }
 
 #[test]

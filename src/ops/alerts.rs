@@ -7,7 +7,9 @@ use serde::Serialize;
 
 use super::format::{count, format_duration, healthy_members, list, shell_quote};
 use super::view::{GateRow, MemberRow, ScheduleRow, StatusView};
+use crate::node::NodeCallbackError;
 use crate::node::catalog::CatalogHostRow;
+use crate::node::shards::{GroupStatus, ReplicaStatus};
 
 /// Alert when a certificate expires in fewer than this many seconds.
 const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
@@ -88,15 +90,19 @@ const fn rule(
 }
 
 /// All alert rules, most severe first.
-pub const RULES: [AlertRule; 22] = [
+pub const RULES: [AlertRule; 26] = [
     rule("no_quorum", AlertLevel::Critical, no_quorum),
     rule("node_poisoned", AlertLevel::Critical, node_poisoned),
     rule("member_unreachable", AlertLevel::Critical, member_unreachable),
+    rule("group_no_primary", AlertLevel::Critical, group_no_primary),
+    rule("group_below_min_in_sync", AlertLevel::Critical, group_below_min_in_sync),
     rule("writes_rejected", AlertLevel::Critical, writes_rejected),
     rule("writes_unguarded", AlertLevel::Critical, writes_unguarded),
     rule("entries_skipped", AlertLevel::Critical, entries_skipped),
     rule("disk_full", AlertLevel::Critical, disk_full),
     rule("no_fault_tolerance", AlertLevel::Warning, no_fault_tolerance),
+    rule("group_under_replicated", AlertLevel::Warning, group_under_replicated),
+    rule("callback_failing", AlertLevel::Warning, callback_failing),
     rule("renewal_late", AlertLevel::Warning, renewal_late),
     rule("clock_unreliable", AlertLevel::Warning, clock_unreliable),
     rule("disk_slow", AlertLevel::Warning, disk_slow),
@@ -204,11 +210,82 @@ fn member_unreachable(status: &StatusView) -> Vec<Finding> {
     }]
 }
 
+fn group_finding(group: &GroupStatus, title: String, consequence: &str) -> Finding {
+    let details = match group.problems.join("; ") {
+        problems if problems.is_empty() => String::new(),
+        problems => format!(" Status: {problems}."),
+    };
+    Finding {
+        subject: group.name.clone(),
+        title,
+        text: format!("{consequence}{details}"),
+        fix: format!("tenure group status {}", shell_quote(&group.name)),
+    }
+}
+
+fn group_no_primary(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let title = format!("Group {} has no primary", group.name);
+        group_finding(group, title, "The group rejects writes.")
+    };
+    status.known_groups().filter(|group| group.primary.is_none()).map(finding).collect()
+}
+
+fn group_below_min_in_sync(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let running = group.replicas.iter().filter(|r| r.alive && r.in_sync).count();
+        let title = format!("Group {} cannot acknowledge writes", group.name);
+        let consequence = format!(
+            "Writes wait until {} replicas are running and in sync; currently {running}.",
+            group.min_in_sync
+        );
+        (running < group.min_in_sync as usize).then(|| group_finding(group, title, &consequence))
+    };
+    status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
+}
+
+fn group_under_replicated(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let is_current = |r: &&ReplicaStatus| r.alive && r.in_sync && r.proven;
+        let current = group.replicas.iter().filter(is_current).count();
+        let title = format!("Group {} is under-replicated", group.name);
+        let consequence = format!(
+            "Running, in sync and proven: {current} of {}. If the primary fails, an automatic \
+             failover may not be possible.",
+            count(group.size.into(), "replica"),
+        );
+        (current < group.size as usize).then(|| group_finding(group, title, &consequence))
+    };
+    status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
+}
+
+fn callback_failing(status: &StatusView) -> Vec<Finding> {
+    let failing = status.callback_errors.iter().flatten().filter(|row| row.error.is_failing);
+    let finding = |NodeCallbackError { node, error }: &NodeCallbackError| {
+        let group = match error.group.as_str() {
+            "" => String::new(),
+            group => format!(" for group {group}"),
+        };
+        Finding {
+            subject: format!("{node} {} {}", error.callback, error.group),
+            title: format!("The {} callback of {node} is failing", error.callback),
+            text: format!("Last error{group}: {}", error.message),
+            fix: "tenure exec 'SHOW CALLBACK_ERRORS'".to_owned(),
+        }
+    };
+    failing.map(finding).collect()
+}
+
 fn writes_rejected(status: &StatusView) -> Vec<Finding> {
     // A standby's gate is closed, so it also rejects writes. If another server has the same gate
     // open, those writes were merely sent to the wrong server, which is not an outage.
-    let is_served =
-        |name: &str| status.gates.iter().any(|gate| gate.name == name && gate.phase != "closed");
+    // A group's primary may be a client of the cluster, whose gates the status does not list.
+    let has_primary =
+        |name: &str| status.known_groups().any(|g| g.name == name && g.primary.is_some());
+    let is_served = |name: &str| {
+        status.gates.iter().any(|gate| gate.name == name && gate.phase != "closed")
+            || name.strip_prefix("g/").is_some_and(has_primary)
+    };
     let rejecting = status.gates.iter().filter(|g| g.rejected_recent > 0 && !is_served(&g.name));
     let finding = |gate: &GateRow| Finding {
         subject: format!("{} {}", gate.name, gate.node),
@@ -514,7 +591,21 @@ fn unsafe_option(status: &StatusView) -> Vec<Finding> {
         };
         member.unsafe_options.iter().map(finding).collect::<Vec<_>>()
     };
-    status.members.iter().flat_map(member_findings).collect()
+    let group_findings = |group: &GroupStatus| {
+        let finding = |option: &&str| Finding {
+            subject: format!("group {} {option}", group.name),
+            title: format!("Group {} has an unsafe option enabled", group.name),
+            text: format!("{option}: an election may lose acknowledged writes without a bound."),
+            fix: format!(
+                "tenure group alter {} --no-{}",
+                shell_quote(&group.name),
+                option.replace('_', "-")
+            ),
+        };
+        group.unsafe_options.iter().map(finding).collect::<Vec<_>>()
+    };
+    let members = status.members.iter().flat_map(member_findings);
+    members.chain(status.known_groups().flat_map(group_findings)).collect()
 }
 
 /// Returns the setting change that disables an unsafe option.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::base::SessionId;
+use crate::node::shards::CallbackError;
 use crate::ops::view::{MigrationRow, NextTicks};
 
 fn member(name: &str) -> MemberRow {
@@ -27,6 +28,15 @@ fn gate(name: &str, node: &str, phase: &str) -> GateRow {
         ttl_ms: 3_000,
         ..GateRow::default()
     }
+}
+
+fn replica(node: &str) -> ReplicaStatus {
+    let node = node.to_owned();
+    ReplicaStatus { node, alive: true, in_sync: true, proven: true, ..ReplicaStatus::default() }
+}
+
+fn group(status: &mut StatusView) -> &mut GroupStatus {
+    &mut status.groups.as_mut().unwrap()[0]
 }
 
 /// A healthy three-member cluster.
@@ -60,6 +70,19 @@ fn healthy() -> StatusView {
             oldest_ms: 0,
             stalled: String::new(),
         }],
+        groups: Some(vec![GroupStatus {
+            name: "bills".to_owned(),
+            primary: Some("x".to_owned()),
+            size: 3,
+            min_in_sync: 2,
+            replicas: ["x", "y", "z"].map(replica).to_vec(),
+            ..GroupStatus::default()
+        }]),
+        // An error from which the callback has recovered.
+        callback_errors: Some(vec![NodeCallbackError {
+            node: "y".to_owned(),
+            error: CallbackError { callback: "follow".to_owned(), ..CallbackError::default() },
+        }]),
         migrations: vec![MigrationRow { id: 41, ..MigrationRow::default() }],
         ..StatusView::default()
     }
@@ -86,6 +109,19 @@ const CASES: &[Case] = &[
         },
         &["writes_rejected"],
     ),
+    (|s| group(s).primary = None, &["group_no_primary"]),
+    (|s| s.groups = None, &[]),
+    (|s| group(s).replicas[1].in_sync = false, &["group_under_replicated"]),
+    (|s| group(s).replicas[1].proven = false, &["group_under_replicated"]),
+    (|s| group(s).replicas[1].alive = false, &["group_under_replicated"]),
+    (|s| group(s).size = 4, &["group_under_replicated"]),
+    (|s| group(s).replicas.push(ReplicaStatus { in_sync: false, ..replica("learner") }), &[]),
+    (
+        |s| (group(s).replicas[1].in_sync, group(s).replicas[2].alive) = (false, false),
+        &["group_below_min_in_sync", "group_under_replicated"],
+    ),
+    (|s| s.callback_errors.as_mut().unwrap()[0].error.is_failing = true, &["callback_failing"]),
+    (|s| group(s).unsafe_options.push("unclean_election"), &["unsafe_option"]),
     (|s| s.gates[0].passed_recent = 1, &["writes_unguarded"]),
     (|s| s.members[0].skipped_entries = 1, &["entries_skipped"]),
     (|s| s.members[1].disk_full = true, &["disk_full"]),
@@ -140,6 +176,7 @@ fn version_skew_reports_whether_rollback_is_possible() {
 fn standby_rejecting_writes_raises_no_alert() {
     let mut status = healthy();
     status.gates[1].rejected_recent = 9;
+    status.gates.push(GateRow { rejected_recent: 9, ..gate("g/bills", "b", "closed") });
     assert_eq!(ids(&status), [] as [&str; 0]);
 }
 

@@ -17,7 +17,7 @@ use crate::node::{LedgerEvent, Node};
 const DEDUP_WINDOW_MS: u64 = 60_000;
 
 /// An event formatted for the status: Unix time in milliseconds, level and text.
-pub(super) type EventLine = (u64, String, String);
+pub(crate) type EventLine = (u64, String, String);
 
 /// An event reported by a member.
 #[derive(Clone, Debug, Serialize)]
@@ -68,10 +68,29 @@ pub(super) fn member_events<'a>(
     events
 }
 
+/// Returns the level of a failover, and a statement of how much it may have lost.
+fn describe_loss(max_loss_ms: Option<u64>) -> (&'static str, String) {
+    match max_loss_ms {
+        Some(0) => ("busy", "no acknowledged write was lost".to_owned()),
+        // Not `format_duration`, whose rounding could understate the bound.
+        Some(ms) => ("warning", format!("at most {} s of writes were lost", ms as f64 / 1e3)),
+        None => ("critical", "an unbounded loss was accepted".to_owned()),
+    }
+}
+
 /// Formats a ledger event for the status.
-pub(super) fn line(event: &LedgerEvent) -> EventLine {
+pub(crate) fn line(event: &LedgerEvent) -> EventLine {
     let LedgerEvent { name, holder, token, reason, successor, .. } = event;
+    let subject = event.group().map_or_else(|| name.clone(), |group| format!("group {group}"));
     let (level, text) = match event.kind {
+        "failover" => {
+            let (level, loss) = describe_loss(event.max_loss_ms);
+            let change = match holder == successor {
+                true => format!("back to {successor}"),
+                false => format!("from {holder} to {successor}"),
+            };
+            (level, format!("Failover of {subject} {change}, epoch {token}: {loss} ({reason})."))
+        }
         "run_failed" if holder.is_empty() => {
             ("warning", format!("A run of schedule {name} failed: {reason}"))
         }
@@ -81,18 +100,18 @@ pub(super) fn line(event: &LedgerEvent) -> EventLine {
         "switchover_requested" => {
             let to = if successor.is_empty() { "the next candidate" } else { successor };
             let by = if reason.is_empty() { "An operator" } else { reason };
-            ("busy", format!("{by} requested a switchover of {name} from {holder} to {to}."))
+            ("busy", format!("{by} requested a switchover of {subject} from {holder} to {to}."))
         }
         "handed_over" => {
             let downtime = format_duration(event.downtime_us.div_ceil(1_000));
             let text = format!(
-                "Switchover of {name} from {holder} to {successor} completed; writes were \
+                "Switchover of {subject} from {holder} to {successor} completed; writes were \
                  rejected for {downtime}."
             );
             ("ok", text)
         }
         "switchover_failed" => {
-            ("warning", format!("Switchover of {name} from {holder} failed: {reason}."))
+            ("warning", format!("Switchover of {subject} from {holder} failed: {reason}."))
         }
         _ => {
             let is_requested = matches!(reason.as_str(), "forced" | "revoked" | "superseded");
@@ -157,6 +176,34 @@ mod tests {
 
     fn report(events: Value) -> ReportedNode {
         ReportedNode::parse(json!({"events": events, "status": {"engine": "raft"}}))
+    }
+
+    #[test]
+    fn failover_states_how_much_may_have_been_lost() {
+        let failover = |max_loss_ms| LedgerEvent {
+            number: 1,
+            at_ms: 5,
+            kind: "failover",
+            name: "tenure/group/orders".to_owned(),
+            holder: "a".to_owned(),
+            token: 9,
+            reason: "b is at position 3:7".to_owned(),
+            more: 0,
+            successor: "b".to_owned(),
+            downtime_us: 0,
+            max_loss_ms,
+        };
+        for (max_loss_ms, level, loss) in [
+            (Some(0), "busy", "no acknowledged write was lost"),
+            (Some(7_000), "warning", "at most 7 s of writes were lost"),
+            (Some(12_250), "warning", "at most 12.25 s of writes were lost"),
+            (None, "critical", "an unbounded loss was accepted"),
+        ] {
+            let text = format!(
+                "Failover of group orders from a to b, epoch 9: {loss} (b is at position 3:7)."
+            );
+            assert_eq!(line(&failover(max_loss_ms)), (5, level.to_owned(), text));
+        }
     }
 
     #[test]

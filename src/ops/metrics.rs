@@ -1,5 +1,5 @@
 //! Prometheus metrics. Durations are in seconds, and counter names end in `_total`. Labels have low
-//! cardinality: gates, members, reasons and states, but never lock names.
+//! cardinality: gates, groups, nodes, reasons and states, but never lock names.
 
 use std::fmt::{self, Write};
 
@@ -13,7 +13,8 @@ use super::reported::ReportedNode;
 use super::status;
 use super::view::StatusView;
 use crate::base::histogram::DurationSummary;
-use crate::node::{Node, NodeMetrics};
+use crate::node::shards::{GroupStatus, ReplicaStatus};
+use crate::node::{Node, NodeCallbackError, NodeMetrics};
 
 /// The samples of one metric, each with its labels.
 type Series<T> = Vec<(Vec<(&'static str, String)>, T)>;
@@ -147,6 +148,8 @@ fn flag(is_set: bool) -> f64 {
 fn table(report: &ReportedNode, cluster: &StatusView, node_metrics: NodeMetrics) -> MetricTable {
     let (status, mut table) = (&report.status, MetricTable::default());
     add_gate_metrics(&mut table, report);
+    add_group_metrics(&mut table, cluster);
+    add_replica_metrics(&mut table, cluster);
     let raft = status.cluster.as_ref();
     let member = raft.filter(|cluster| cluster.role != "client");
     table.gauge(
@@ -258,6 +261,119 @@ fn add_gate_metrics(table: &mut MetricTable, report: &ReportedNode) {
         "gate_writes_in_flight",
         "Number of admitted writes that have not finished.",
         each(|gate| Some(gate.in_flight as f64)),
+    );
+}
+
+fn add_group_metrics(table: &mut MetricTable, cluster: &StatusView) {
+    let name = |group: &GroupStatus| ("group", group.name.clone());
+    let each = |value: fn(&GroupStatus) -> Option<f64>| -> Series<f64> {
+        cluster.known_groups().filter_map(|g| Some((vec![name(g)], value(g)?))).collect()
+    };
+    let mode = |g: &GroupStatus| (vec![name(g), ("mode", g.mode.as_str().to_owned())], 1.0);
+    table.gauges(
+        "group_mode",
+        "1 for the group's replication mode.",
+        cluster.known_groups().map(mode).collect(),
+    );
+    table.gauges(
+        "group_has_primary",
+        "1 if the group has a primary.",
+        each(|group| Some(flag(group.primary.is_some()))),
+    );
+    table.gauges(
+        "group_epoch",
+        "Epoch of the group's primary.",
+        each(|group| Some(group.epoch? as f64)),
+    );
+    table.gauges("group_size", "Target number of replicas.", each(|g| Some(g.size.into())));
+    table.gauges(
+        "group_min_in_sync",
+        "Number of in-sync replicas required to acknowledge writes.",
+        each(|group| Some(group.min_in_sync.into())),
+    );
+    table.gauges(
+        "group_floor_epoch",
+        "Epoch of the position that a replica must have reached to be elected.",
+        each(|group| Some(group.floor?.epoch as f64)),
+    );
+    table.gauges(
+        "group_floor_offset",
+        "Offset of the position that a replica must have reached to be elected.",
+        each(|group| Some(group.floor?.offset as f64)),
+    );
+    table.gauges(
+        "group_max_loss_seconds",
+        "Upper bound on the writes that are lost if the primary fails.",
+        each(|group| group.epoch.map(|_| group.max_loss_ms as f64 / 1e3)),
+    );
+    let options = cluster.known_groups().flat_map(|group| {
+        let sample = move |option: &&str| (vec![name(group), ("name", (*option).to_owned())], 1.0);
+        group.unsafe_options.iter().map(sample)
+    });
+    table.gauges(
+        "group_unsafe_option",
+        "1 for each unsafe option that is enabled for a group.",
+        options.collect(),
+    );
+    let sample = |NodeCallbackError { node, error }: &NodeCallbackError| {
+        let labels = [("group", &error.group), ("node", node), ("callback", &error.callback)];
+        (labels.map(|(name, value)| (name, value.clone())).to_vec(), flag(error.is_failing))
+    };
+    table.gauges(
+        "callback_failing",
+        "1 if the last call of a host callback failed, and 0 once it has succeeded again.",
+        cluster.callback_errors.iter().flatten().map(sample).collect(),
+    );
+}
+
+fn add_replica_metrics(table: &mut MetricTable, cluster: &StatusView) {
+    let each = |value: fn(&GroupStatus, &ReplicaStatus) -> Option<f64>| -> Series<f64> {
+        let replicas = cluster.known_groups().flat_map(|g| g.replicas.iter().map(move |r| (g, r)));
+        let sample = |(group, replica): (&GroupStatus, &ReplicaStatus)| {
+            let labels = vec![("group", group.name.clone()), ("node", replica.node.clone())];
+            Some((labels, value(group, replica)?))
+        };
+        replicas.filter_map(sample).collect()
+    };
+    table.gauges(
+        "replica_primary",
+        "1 if the replica is its group's primary.",
+        each(|group, replica| Some(flag(group.primary.as_ref() == Some(&replica.node)))),
+    );
+    table.gauges(
+        "replica_alive",
+        "1 if the replica's node has a session.",
+        each(|_, replica| Some(flag(replica.alive))),
+    );
+    table.gauges(
+        "replica_in_sync",
+        "1 if the replica is in the in-sync set.",
+        each(|_, replica| Some(flag(replica.in_sync))),
+    );
+    table.gauges(
+        "replica_proven",
+        "0 from a restart, resynchronization or rollback until the replica has caught up.",
+        each(|_, replica| Some(flag(replica.proven))),
+    );
+    table.gauges(
+        "replica_log_epoch",
+        "Epoch of the last record in the replica's log.",
+        each(|_, replica| Some(replica.position?.epoch as f64)),
+    );
+    table.gauges(
+        "replica_log_offset",
+        "Offset of the end of the replica's log, in the host's unit.",
+        each(|_, replica| Some(replica.position?.offset as f64)),
+    );
+    table.gauges(
+        "replica_lag_seconds",
+        "How long the replica has been behind the primary.",
+        each(|_, replica| Some(replica.lag_ms? as f64 / 1e3)),
+    );
+    table.gauges(
+        "replica_lag_offset",
+        "The primary's offset minus the replica's, in the host's unit.",
+        each(|_, replica| Some(replica.lag_offset? as f64)),
     );
 }
 

@@ -1,6 +1,7 @@
 //! Tests of metric encoding, using synthetic values.
 
 use super::*;
+use crate::node::shards::LogPosition;
 
 fn example() -> MetricTable {
     let mut table = MetricTable::default();
@@ -31,6 +32,29 @@ fn text_format_names_counters_with_total_suffix() {
     assert!(text.contains("tenure_fsync_seconds_bucket{le=\"+Inf\"} 3\n"), "{text}");
     assert!(text.contains("tenure_fsync_seconds_count 3\n"), "{text}");
     assert!(!text.contains("locks_held") && !text.contains("# EOF"), "{text}");
+}
+
+#[test]
+fn unknown_position_and_lag_have_no_sample() {
+    let replica = |node: &str| ReplicaStatus { node: node.to_owned(), ..ReplicaStatus::default() };
+    let position = Some(LogPosition { epoch: 3, offset: 70 });
+    let group = GroupStatus {
+        name: "g".to_owned(),
+        replicas: vec![
+            ReplicaStatus { position, lag_ms: Some(1_500), ..replica("a") },
+            replica("b"),
+        ],
+        ..GroupStatus::default()
+    };
+    let cluster = StatusView { groups: Some(vec![group]), ..StatusView::default() };
+    let text = encode(table(&ReportedNode::default(), &cluster, NodeMetrics::default()));
+    let samples =
+        |name: &str| Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix(name)));
+    assert_eq!(samples("tenure_replica_log_offset"), [r#"{group="g",node="a"} 70.0"#]);
+    assert_eq!(samples("tenure_replica_lag_seconds"), [r#"{group="g",node="a"} 1.5"#]);
+    assert_eq!(samples("tenure_replica_in_sync").len(), 2);
+    assert_eq!(samples("tenure_group_has_primary"), [r#"{group="g"} 0.0"#]);
+    assert!(!text.contains("group_floor") && !text.contains("group_max_loss"), "{text}");
 }
 
 #[test]

@@ -21,6 +21,7 @@ pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
         "/card.js" => (SCRIPT, include_str!("page/card.js")),
         "/cluster.js" => (SCRIPT, include_str!("page/cluster.js")),
         "/controls.js" => (SCRIPT, include_str!("page/controls.js")),
+        "/groups.js" => (SCRIPT, include_str!("page/groups.js")),
         "/leases.js" => (SCRIPT, include_str!("page/leases.js")),
         "/graphics.js" => (SCRIPT, include_str!("page/graphics.js")),
         "/format.js" => (SCRIPT, include_str!("page/format.js")),

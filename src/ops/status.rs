@@ -1,5 +1,5 @@
 //! Builds the status of a process or its cluster. Each member reports its own state. Locks,
-//! schedules and shards are read from this process's replica of the ledger.
+//! schedules, groups and shards are read from this process's replica of the ledger.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -344,12 +344,13 @@ fn remove_standbys(gates: &mut Vec<GateRow>) {
     gates.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
 }
 
-/// Adds counts, locks, schedules, hosts, shards and events from the ledger.
+/// Adds counts, locks, schedules, hosts, groups, shards and events from the ledger.
 fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
     status.counts = CountsRow {
         locks: Some(overview.held),
         waiting: overview.waiting,
         runs: overview.orchestrator.as_ref().map(|orchestrator| orchestrator.runs),
+        groups: overview.routes.as_ref().map(|routes| routes.group_count),
         last_token: Some(overview.last_token),
     };
     if let Some(counts) = overview.orchestrator.map(|orchestrator| orchestrator.counts) {
@@ -370,7 +371,9 @@ fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
     status.schedules = overview.schedules.into_iter().map(|s| schedule_row(s, now_ms)).collect();
     if let Some(routes) = overview.routes {
         status.migrations = routes.migrations.iter().map(migration_row).collect();
-        status.shards = Some(shard_map(&routes, &status.members));
+        status.shards = (routes.shards != 0).then(|| shard_map(&routes, &status.members));
+        status.groups = Some(routes.statuses);
+        status.callback_errors = Some(routes.callback_errors);
     }
 }
 
@@ -480,9 +483,9 @@ fn next_ticks(ticks: Vec<i64>, now_ms: i64) -> (NextTicks, Option<i64>) {
 }
 
 fn migration_row(row: &MigrationOverview) -> MigrationRow {
-    let (done, total) = row.bytes;
+    let (done, total) = (row.copied, row.total);
     let is_stuck = row.idle >= STALL_THRESHOLD;
-    let shown = if total == 0 { String::new() } else { format!("{done} of {total} bytes copied") };
+    let shown = if total == 0 { String::new() } else { format!("{done} of {total} copied") };
     let text = if row.note.is_empty() { shown } else { row.note.clone() };
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     MigrationRow {
@@ -593,7 +596,9 @@ fn health(status: &StatusView) -> HealthRow {
             row(AlertLevel::Ok, "Healthy.", format!("{gates}{members}"))
         }
         alerts => {
-            let rejecting = has("writes_rejected") || has("node_poisoned");
+            let outages =
+                ["writes_rejected", "node_poisoned", "group_no_primary", "group_below_min_in_sync"];
+            let rejecting = outages.into_iter().any(has);
             let level = if rejecting { AlertLevel::Critical } else { AlertLevel::Warning };
             let writes = if rejecting { "Rejecting writes." } else { "Serving writes." };
             row(level, &format!("{writes} {}.", count(alerts as u64, "alert")), members)
@@ -611,7 +616,7 @@ fn describe_members(status: &StatusView) -> String {
         (_, Some(leader)) if !status.whole_cluster => format!("{leader} is the leader."),
         (_, Some(leader)) if healthy <= quorum => {
             format!(
-                "{leader} is the leader. {}; a quorum requires all of them.",
+                "{leader} is the leader. {}; the next failure loses the quorum.",
                 healthy_members(healthy, total)
             )
         }

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::alerts::{Alert, AlertLevel};
+use crate::node::NodeCallbackError;
 use crate::node::catalog::CatalogHostRow;
+use crate::node::shards::GroupStatus;
 
 /// Schema version.
 pub const SCHEMA: u32 = 1;
@@ -49,14 +51,27 @@ pub struct StatusView {
     pub locks: Vec<LockRow>,
     /// Schedules.
     pub schedules: Vec<ScheduleRow>,
+    /// Up to 200 replica groups, sorted by name; the least healthy ones if there are more. Null if
+    /// they cannot be read, for example without a quorum.
+    pub groups: Option<Vec<GroupStatus>>,
+    /// The last error of each host callback on each node: up to 200, those that persist first. Null
+    /// if they cannot be read.
+    pub callback_errors: Option<Vec<NodeCallbackError>>,
     /// Shard placement, or null if no shards are defined.
     pub shards: Option<ShardMap>,
     /// Hosts that use the catalog.
     pub hosts: Vec<CatalogHostRow>,
-    /// Shard migrations in progress.
+    /// Shard and replica migrations in progress.
     pub migrations: Vec<MigrationRow>,
     /// Recent events, newest first: Unix time in milliseconds, level and text.
     pub events: Vec<(u64, String, String)>,
+}
+
+impl StatusView {
+    /// Returns the groups that are known.
+    pub fn known_groups(&self) -> impl Iterator<Item = &GroupStatus> {
+        self.groups.iter().flatten()
+    }
 }
 
 /// Human-readable health summary.
@@ -79,6 +94,8 @@ pub struct CountsRow {
     pub waiting: Option<u64>,
     /// Number of active scheduled runs.
     pub runs: Option<u64>,
+    /// Number of replica groups.
+    pub groups: Option<u64>,
     /// Last fencing token issued.
     pub last_token: Option<u64>,
 }

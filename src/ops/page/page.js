@@ -4,6 +4,7 @@ import { html, nothing, render, svg } from "./lit-html/lit-html.js";
 import { list } from "./card.js";
 import { alerts, events, members, summary } from "./cluster.js";
 import { change, onChange, ui } from "./controls.js";
+import { groups } from "./groups.js";
 import { gates, locks } from "./leases.js";
 import { state } from "./graphics.js";
 import { clock, duration } from "./format.js";
@@ -167,7 +168,7 @@ const login = () => html`<main><form class="card login" @submit=${unlock}>
 /** Renders a status. `failure` replaces the summary while the server is unreachable. */
 const page = (s, failure) => html`<main class=${failure ? "stale" : ""}>
   ${summary(failure ?? s.health, s.counts)}${failure ? nothing : alerts(s.alerts, s.now_ms)}
-  ${gates(s.gates)}<div class="pair">${members(s.members)}${events(s.events, s.now_ms)}</div>
+  ${groups(s, failure)}${gates(s.gates)}<div class="pair">${members(s.members)}${events(s.events, s.now_ms)}</div>
   ${locks(s.locks, s.found, s.counts?.locks)}${schedules(s.schedules, s.now_ms)}
   ${shards(s.shards, s.migrations, s.members)}
   <footer><span>Tenure ${s.version}</span>${token.value ? nothing

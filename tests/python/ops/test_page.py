@@ -164,6 +164,19 @@ def test_unreachable_server_is_reported(browser: Browser, server: StatusServer) 
     browser.wait("title", "● orders: Healthy.")
 
 
+def test_groups_show_positions_lag_and_errors(browser: Browser, server: StatusServer) -> None:
+    show(browser, server, "healthy")
+    for text in ("floor 917:5200", "a failover may lose 7 s", "917:5230", "0.2 s", "in sync"):
+        assert text in browser.text("#groups")
+    show(browser, server, "degraded")
+    for text in ("no primary", "unproven", "no data", "unsafe: unclean_election", "No space left"):
+        assert text in browser.text("#groups")
+    show(browser, server, "no-quorum")
+    assert "Unknown." in browser.text("#groups")
+    show(browser, server, "just-opened")
+    assert browser.text("#groups") == ""
+
+
 def test_any_field_may_be_missing(browser: Browser, server: StatusServer) -> None:
     """The page renders the remaining fields, and never shows "undefined", "null" or "NaN"."""
     show(browser, server, "degraded")

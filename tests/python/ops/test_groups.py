@@ -1,0 +1,288 @@
+"""Replica groups in ``tenure group``, the status, the SQL tables, the metrics and the events."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import json
+
+import pytest
+
+import tenure
+from cluster import Cluster
+from shell import LONG_TIMEOUTS, run_in_process, tenure_command, values
+from tenure.replica import EMPTY, Position
+from waiting import LIMIT, scaled, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+LEASE_TTL = scaled(10.0)
+LOCK = "tenure/group/orders"
+
+
+class Server:
+    """A server whose log is only a position. It replicates whenever it is asked for it."""
+
+    def __init__(self, group, name, end, *, is_paused=False, **options):
+        self.group, self.name, self.end = group, name, end
+        self.upstream, self.is_paused, self.failing = None, is_paused, set()
+        self.node = tenure.connect(
+            group.address,
+            node_id=name,
+            gate_refresh_window=10.0,
+            session_ttl=scaled(10.0),
+            request_timeout=LIMIT,
+        )
+        self.node.wait_ready(timeout=LIMIT)
+        self.replica = self.node.replica(
+            "orders", self, address=f"{name}:1", lease_ttl=LEASE_TTL, **options
+        )
+        self.replica.start()
+
+    def position(self, _group):
+        if "position" in self.failing:
+            raise OSError("the disk is broken")
+        upstream = self.group.servers.get(self.upstream)
+        if upstream is not None and not self.is_paused:
+            self.end = upstream.end
+        return self.end
+
+    def follow(self, _group, primary, _epoch):
+        self.upstream = primary and primary.node
+
+    def promote(self, _group, epoch):
+        if "promote" in self.failing:
+            raise OSError("the disk is read-only")
+        self.upstream, self.end = None, Position(epoch, 0 if self.end is EMPTY else self.end.offset)
+
+    def write(self, records):
+        wait_until(self.replica.check, f"the gate of {self.name} is open")
+        with self.replica.write() as permit:
+            self.end = Position(permit.epoch, self.end.offset + records)
+            permit.finish_at(self.end.offset)
+
+
+class Group:
+    """The servers of the group ``orders``, and an operator's client."""
+
+    def __init__(self, address, client):
+        self.address, self.client, self.servers = address, client, {}
+
+    def start(self, name, end=EMPTY, **options):
+        self.servers[name] = Server(self, name, end, **options)
+        with self.client.shards() as shards:
+            wait_until(
+                lambda: any(n["name"] == name and n["alive"] for n in shards.nodes()),
+                f"{name} is registered",
+            )
+
+    def stop(self, name):
+        """Stops a server without waiting for a switchover, and returns its position."""
+        server = self.servers.pop(name)
+        server.replica.close(timeout=0)
+        server.node.close(timeout=LIMIT)
+        return server.end
+
+    def run(self, *arguments):
+        return run_in_process("--connect", self.address, *LONG_TIMEOUTS, *arguments)
+
+    def ok(self, *arguments):
+        result = self.run(*arguments)
+        assert result.returncode == 0, result
+        return result.stdout
+
+    def create(self, names="abc", **options):
+        for name in names:
+            self.start(name, **options)
+        self.ok("group", "create", "orders", "--replicas", ",".join(names), "--mode", "async")
+        self.wait_healthy()
+
+    def rows(self, table):
+        return self.client.admin.execute(f"SHOW {table}").dicts()
+
+    def status(self):
+        return json.loads(self.client.ops("/status?cluster").body)
+
+    def wait_healthy(self):
+        def is_healthy():
+            (group,) = self.rows("GROUPS")
+            return group["problems"] is None and group["floor_epoch"] == group["epoch"]
+
+        wait_until(is_healthy, "the group is healthy")
+
+    def wait_for_alerts(self, *ids):
+        def found():
+            alerts = [a for a in self.status()["alerts"] if a["id"].startswith(("group", "call"))]
+            return [alerts] if tuple(alert["id"] for alert in alerts) == ids else None
+
+        return wait_until(found, f"the alerts are {ids}")[0]
+
+    def wait_for_failovers(self, count):
+        def found():
+            events = [row for row in self.rows("EVENTS") if row["kind"] == "failover"]
+            return events if len(events) == count else None
+
+        return wait_until(found, f"failover {count} is recorded")[0]
+
+
+@pytest.fixture
+def group(tmp_path):
+    with (
+        Cluster(tmp_path, 1) as cluster,
+        tenure.connect(cluster.addresses[0], request_timeout=LIMIT, session_ttl=LIMIT) as client,
+    ):
+        group = Group(cluster.addresses[0], client)
+        try:
+            yield group
+        finally:
+            for name in list(group.servers):
+                group.stop(name)
+
+
+def test_position_and_lag_are_shown_everywhere(group):
+    assert group.ok("group") == "no groups; create one with `tenure group create`\n"
+    group.create()
+    group.servers["c"].is_paused = True
+    group.servers["a"].write(30)
+    epoch = group.servers["a"].end.epoch
+    (alert,) = group.wait_for_alerts("group_under_replicated")
+    assert "c is not in sync" in alert["text"]
+    wait_until(lambda: group.rows("GROUPS")[0]["floor_offset"] == 30, "the floor has risen")
+
+    summary, _, *lines = group.ok("group", "orders").splitlines()
+    assert summary == (
+        f"group orders: async, primary a, epoch {epoch}, 2 of 3 in sync, a failover may lose "
+        f"{5 + LEASE_TTL:g} s, floor {epoch}:30"
+    )
+    assert lines[0].split() == ["a", "a:1", "primary", f"{epoch}:30", "0.0", "s", "0"]
+    *columns, lag, _, lag_offset = lines[2].split()
+    assert (columns, lag_offset) == (["c", "c:1", "learner", f"{epoch}:0"], "30")
+    assert float(lag) > 0
+    assert "c is not in sync" in group.ok("status", "--timeout", LIMIT)
+    assert "▲ learner" in group.ok("top", "--once", "--view", "replicas")
+
+    a, b, c = group.rows("REPLICAS")
+    assert (a["is_primary"], b["is_primary"], b["log_offset"], b["lag_ms"]) == (True, False, 30, 0)
+    assert (c["in_sync"], c["log_epoch"], c["log_offset"], c["lag_offset"]) == (False, epoch, 0, 30)
+    status = group.status()
+    assert status["shards"] is None
+    assert status["groups"][0]["replicas"][2]["position"] == {"epoch": epoch, "offset": 0}
+    metrics = group.client.ops("/metrics").body.splitlines()
+    assert 'tenure_replica_lag_offset{group="orders",node="c"} 30.0' in metrics
+    assert 'tenure_replica_in_sync{group="orders",node="c"} 0.0' in metrics
+    assert 'tenure_group_mode{group="orders",mode="async"} 1.0' in metrics
+
+    rejected = group.run("group", "switchover", "orders", "--to", "c")
+    assert (rejected.returncode, "not in sync" in rejected.stderr) == (1, True)
+    assert "cannot roll a: c is not in sync" in group.run("roll", "true", "{node}").stderr
+    group.servers["c"].is_paused = False
+    group.wait_for_alerts()
+
+
+def test_every_failover_states_its_loss(group):
+    group.create()
+    group.servers["a"].write(30)
+    wait_until(lambda: group.rows("GROUPS")[0]["floor_offset"] == 30, "the floor has risen")
+
+    group.servers["a"].failing.add("position")
+    group.wait_for_alerts("callback_failing")
+    # The primary would step down by itself, but only after a lease TTL.
+    group.client.force_release(LOCK)
+    event = group.wait_for_failovers(1)
+    assert (event["holder"], event["max_loss_ms"]) == ("a", 1000 * (5 + LEASE_TTL))
+    assert f"at most {5 + LEASE_TTL:g} s of writes were lost" in group.ok("events")
+    assert "a: callback position is failing: " in group.ok("group")
+    (error,) = group.rows("CALLBACK_ERRORS")
+    assert (error["node"], error["callback"], error["failing"]) == ("a", "position", True)
+    _, alert = group.wait_for_alerts("group_under_replicated", "callback_failing")
+    assert "the disk is broken" in alert["text"]
+    group.servers["a"].failing.clear()
+    group.wait_for_alerts()
+    assert "a: callback position failed earlier: " in group.ok("group")
+
+    # Every server returns with an empty disk.
+    for name in "abc":
+        group.stop(name)
+    for name in "abc":
+        group.start(name)
+    wait_until(lambda: "no reporting replica has reached" in group.run("group").stdout, "blocked")
+    assert group.run("group").returncode == 1
+    wait_until(
+        lambda: "c no data (unproven)" in group.wait_for_alerts("group_no_primary")[0]["text"],
+        "the alert lists the positions",
+    )
+    assert group.status()["health"]["level"] == "critical"
+    assert group.ok("group", "accept-loss", "orders", "b").startswith("b is the primary of orders")
+    newest = group.rows("EVENTS LIKE 'tenure/group/%'")[0]
+    assert (newest["kind"], newest["max_loss_ms"]) == ("failover", None)
+    assert "an unbounded loss was accepted" in newest["text"]
+
+
+def test_group_is_administered_from_the_command_line(group):
+    group.start("a", Position(0, 7))
+    group.start("b")
+    group.ok("group", "create", "orders", "--replicas", "b,a", "--mode", "async")
+    wait_until(lambda: "name the first primary" in group.run("group").stdout, "a has reported")
+    assert group.ok("group", "switchover", "orders", "--to", "a").startswith("a is the primary")
+    group.wait_healthy()
+    for name, primary in (("orders", "b"), ("g/orders", "a")):
+        (value,) = values(group.ok("switchover", name, "--json"))
+        assert (value["group"], value["primary"]) == ("orders", primary)
+        group.wait_healthy()
+    assert "Switchover of group orders from b to a completed" in group.ok("events")
+
+    group.ok("group", "alter", "orders", "--unclean-election")
+    assert group.rows("GROUPS")[0]["unsafe_options"] == "unclean_election"
+    (fix,) = wait_until(
+        lambda: [a["fix"] for a in group.status()["alerts"] if "unclean_election" in a["text"]],
+        "the unsafe option raises an alert",
+    )
+    group.ok(*fix.split()[1:])
+    assert group.rows("GROUPS")[0]["unsafe_options"] is None
+
+    group.start("c")
+    group.ok("group", "add", "orders", "c", "--replaces", "b", "--wait", "--timeout", LIMIT)
+    group.ok("group", "alter", "orders", "--size", 1)
+    group.ok("group", "remove", "orders", "c", "--wait", "--timeout", LIMIT)
+    (shown,) = values(group.ok("group", "--json", "orders"))
+    assert [replica["node"] for replica in shown["replicas"]] == ["a"]
+
+    assert group.run("group", "alter", "orders").returncode == 64
+    assert group.run("group", "accept-loss", "orders", "b").returncode == 64
+    for typo in (["ordres"], ["drop", "ordres"]):
+        assert 'did you mean "orders"?' in group.run("group", *typo).stderr
+    group.ok("group", "drop", "orders")
+    assert group.rows("GROUPS") == []
+
+
+@pytest.mark.parametrize("fault", ["lag", "promote"])
+def test_roll_does_not_restart_a_primary_whose_switchover_failed(group, tmp_path, fault):
+    group.create("ab", lag=scaled(20.0), switchover_timeout=0.5)
+    if fault == "lag":
+        group.servers["b"].is_paused = True
+        group.servers["a"].write(1)
+    else:
+        group.servers["b"].failing.add("promote")
+    rolled = group.run("roll", "--nodes", "a", "--timeout", 2, "touch", tmp_path / "ran-{node}")
+    assert (rolled.returncode, "a remains evacuated" in rolled.stderr) == (1, True), rolled
+    assert not (tmp_path / "ran-a").exists()
+
+
+def test_roll_waits_for_a_new_process_that_is_proven(group, tmp_path):
+    group.create("ab")
+    options = ["--nodes", "b", "--settle", "0"]
+    not_restarted = group.run("roll", *options, "--timeout", 0.5, "true", "{node}")
+    assert "no new process has registered" in not_restarted.stderr
+    group.ok("restore", "b")
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        command = ["roll", "--connect", group.address, *LONG_TIMEOUTS, *options]
+        rolling = pool.submit(tenure_command, *command, "touch", tmp_path / "ran-{node}")
+        wait_until((tmp_path / "ran-b").exists, "the command has run")
+        group.stop("b")
+        group.servers["a"].write(1)
+        group.start("b", is_paused=True)
+        assert not concurrent.futures.wait([rolling], timeout=1.0).done
+        group.servers["b"].is_paused = False
+        rolled = rolling.result()
+    assert rolled.returncode == 0, rolled.stderr
+    assert [row["proven"] for row in group.rows("REPLICAS")] == [True, True]
