@@ -1,0 +1,28 @@
+"""Conformance kit for databases that implement ``ReplicaHost`` or ``ShardHost``, in any language.
+
+The kit starts a Tenure cluster and the database's real server processes. It injects crashes,
+replication lag and disk rollbacks, and then checks that every write that the group's mode protects
+can still be read. An :class:`Adapter` tells it how to start a server and how to write and read a
+key. Run it with ``python -m tenure.host_conformance adapter.py``, or from pytest::
+
+    @pytest.mark.parametrize("check", checks(adapter), ids=str)
+    def test_conformance(check, tmp_path):
+        run(adapter, check, tmp_path)
+
+See ``docs/conformance.md`` for a guide.
+"""
+
+from tenure.host_conformance._adapter import Adapter, Server
+from tenure.host_conformance._checks import Check, checks, run
+from tenure.host_conformance._failures import HostFailure, Inconclusive, Mistake
+
+__all__ = [
+    "Adapter",
+    "Check",
+    "HostFailure",
+    "Inconclusive",
+    "Mistake",
+    "Server",
+    "checks",
+    "run",
+]

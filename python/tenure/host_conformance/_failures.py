@@ -1,0 +1,71 @@
+"""The ways in which a conformance check can fail."""
+
+from __future__ import annotations
+
+import enum
+
+from tenure.conformance import Failure
+
+
+class Mistake(enum.Enum):
+    """The likely cause of a :class:`HostFailure`, with its ``summary`` and its ``remedy``."""
+
+    NO_REPLICA_WAIT = (
+        "the primary acknowledges writes without waiting for its replicas",
+        "finish each permit with finish_at(offset) and acknowledge only after it has succeeded; "
+        "call confirmed() only with a position that the replica has persisted",
+    )
+    WRONG_POSITION = (
+        "position() does not describe the data that the replica has",
+        "return the epoch and offset of the last stored record, covering every acknowledged write "
+        "and nothing that a restart loses; apply all received records in promote()",
+    )
+    DIVERGED_LOG = (
+        "follow() keeps records that the new primary does not have",
+        "compare the epoch as well as the offset when a replica connects, and truncate its log or "
+        "resynchronize it if they differ",
+    )
+    NOT_DETACHED = (
+        "a restarted server resumes its old role instead of starting detached",
+        "do not persist the role; accept no writes, and neither serve nor accept records, until "
+        "follow() or promote() is called",
+    )
+    EARLY_COPY_FINISH = (
+        "copy_finish() returns before the target has the final writes",
+        "return AGAIN until the target has confirmed every write to the shards up to the given "
+        "offset; on the target, confirm a batch only after finish_at() has succeeded",
+    )
+    INCOMPLETE_COPY = (
+        "the copy omits existing data",
+        "send all data of every shard after each copy_begin(), including a repeated one, and write "
+        "it through the target group's log",
+    )
+    EXCESSIVE_DROP = (
+        "drop_shards() deletes shards that the group still owns",
+        "delete only the given ranges, and check their bounds: in C and C++ a range includes its "
+        "last shard. The reset at the start of an incoming copy must also stay within its ranges",
+    )
+
+    def __init__(self, summary: str, remedy: str) -> None:
+        self.summary = summary
+        self.remedy = remedy
+
+
+class HostFailure(Failure):
+    """Raised if the host has broken a guarantee. ``mistake`` is the likely cause."""
+
+    def __init__(self, mistake: Mistake, evidence: str) -> None:
+        super().__init__(mistake, evidence)
+        self.mistake = mistake
+        self.evidence = evidence
+
+    def __str__(self) -> str:
+        mistake = self.mistake
+        return f"likely mistake: {mistake.summary}\nremedy: {mistake.remedy}\n{self.evidence}"
+
+
+class Inconclusive(Exception):
+    """Raised if a check could not be completed, for example because a server did not start.
+
+    No guarantee was found to be broken. The cause may be the host, the adapter or a slow machine.
+    """

@@ -1,0 +1,183 @@
+"""The writes of a conformance check, and their validation.
+
+Every key is written once, so validation only has to read the acknowledged keys back. It depends on
+no timing, which keeps a slow machine from making a correct host look wrong:
+
+- In ``sync`` mode, every acknowledged write must exist.
+- In ``async`` mode, a write may be missing only if the ledger has recorded a failover since the
+  write was last validated, and the write is not *protected*. A promotion raises the group's floor
+  to the new primary's position, so a write that has survived one is protected from then on.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import threading
+from collections.abc import Callable, Container, Iterator, Sequence
+from dataclasses import dataclass
+
+from tenure.errors import Error
+from tenure.host_conformance._failures import Mistake
+from tenure.host_conformance._testbed import Testbed
+
+_LOAD_INTERVAL_S = 0.02
+_EXAMPLES = 3
+
+
+@dataclass
+class Write:
+    """An acknowledged write."""
+
+    key: str
+    shard: int
+    server: str
+    is_protected: bool = False
+
+
+Blame = Mistake | Callable[[Sequence[Write]], Mistake]
+"""The likely cause of a loss, or a function that infers it from the lost writes."""
+
+
+def value_of(key: str) -> str:
+    """Returns the only value that is ever written to a key."""
+    return f"value-of-{key}"
+
+
+class History:
+    """The acknowledged writes that have not been lost legitimately."""
+
+    def __init__(self, bed: Testbed) -> None:
+        self.writes: dict[str, Write] = {}
+        self._bed = bed
+        self._numbers = itertools.count()
+        self._failovers = 0
+
+    def _shard(self, key: str) -> int:
+        return self._bed.adapter.shard(key) if self._bed.adapter.shards else 0
+
+    def new_key(self, shards: Container[int] | None = None) -> str:
+        """Returns an unused key, in one of ``shards`` if they are given."""
+        for _ in range(100 * max(self._bed.adapter.shards, 1)):
+            key = f"key{next(self._numbers)}"
+            if shards is None or self._shard(key) in shards:
+                return key
+        raise self._bed.inconclusive(f"Adapter.shard maps no key to {shards}; check Adapter.shards")
+
+    def _group(self, key: str) -> str:
+        bed = self._bed
+        if len(bed.groups) == 1:
+            return next(iter(bed.groups))
+        shard = self._shard(key)
+        rows = bed.wait(bed.shards.ranges, "the shard ranges")
+        return str(next(row["group"] for row in rows if row["first"] <= shard <= row["last"]))
+
+    def try_write(self, server: str, key: str) -> bool:
+        """Sends one write to a server. Returns whether it was acknowledged."""
+        try:
+            self._bed.adapter.write(self._bed.servers[server], key, value_of(key))
+        except Exception as error:
+            self._bed.last_error = f"cannot write {key} on {server}: {error!r}"
+            return False
+        self.writes[key] = Write(key, self._shard(key), server)
+        return True
+
+    def _try_primary(self, key: str) -> bool:
+        bed = self._bed
+        with contextlib.suppress(Error):
+            if bed.adapter.shards:
+                return self.try_write(bed.shards.locate(self._shard(key)).node, key)
+            primary = bed.shards.groups()[0]["primary"]
+            return primary is not None and self.try_write(primary, key)
+        return False
+
+    def write(self, count: int = 10, shards: Container[int] | None = None) -> None:
+        """Writes new keys, and retries each until it is acknowledged."""
+        for _ in range(count):
+            self._write(self.new_key(shards))
+
+    def _write(self, key: str) -> None:
+        self._bed.wait(lambda: self._try_primary(key), "a write to be acknowledged")
+
+    @contextlib.contextmanager
+    def load(self, shards: Container[int] | None = None) -> Iterator[None]:
+        """Writes new keys in the background."""
+        stop = threading.Event()
+
+        def write() -> None:
+            while not stop.wait(_LOAD_INTERVAL_S):
+                self._try_primary(self.new_key(shards))
+
+        thread = threading.Thread(target=write, name="tenure-load", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            stop.set()
+            thread.join()
+
+    def _primaries(self) -> dict[str, tuple[str | None, int | None]]:
+        self._bed.refresh()
+        rows = map(self._bed.status, self._bed.groups)
+        return {row["name"]: (row["primary"], row["epoch"]) for row in rows}
+
+    def read(self, keys: Sequence[str]) -> dict[str, tuple[str, str | None]]:
+        """Reads keys from their primaries. Returns the server and the value for each key."""
+        bed = self._bed
+        results: dict[str, tuple[str, str | None]] = {}
+        before: dict[str, tuple[str | None, int | None]] = {}
+
+        def attempt() -> bool:
+            nonlocal before
+            # A deposed primary may be resynchronizing, so only the reads of one epoch are valid.
+            if (current := self._primaries()) != before:
+                before = current
+                results.clear()
+            for key in keys:
+                if (name := before[self._group(key)][0]) is None:
+                    return False
+                try:
+                    if key not in results:
+                        results[key] = name, bed.adapter.read(bed.servers[name], key)
+                except Exception as error:
+                    bed.last_error = f"cannot read {key} on {name}: {error!r}"
+                    return False
+            return self._primaries() == before
+
+        bed.wait(attempt, "the primary to serve reads")
+        return results
+
+    def verify(self, blame: Blame) -> None:
+        """Raises ``HostFailure`` if a write is lost that must not be. No load may be running."""
+        bed = self._bed
+        earlier, self._failovers = self._failovers, bed.failovers()
+        results = self.read(list(self.writes))
+        lost = [write for key, write in self.writes.items() if results[key][1] != value_of(key)]
+        if lost and bed.mode == "async" and bed.failovers() > earlier:
+            for write in lost:
+                if not write.is_protected and results[write.key][1] is None:
+                    del self.writes[write.key]
+            lost = [write for write in lost if write.key in self.writes]
+        if not lost:
+            bed.note(f"verified {len(self.writes)} writes")
+            return
+        lines = [f"{len(lost)} of {len(self.writes)} acknowledged writes are lost, for example:"]
+        for write in lost[:_EXAMPLES]:
+            server, value = results[write.key]
+            shard = f" (shard {write.shard})" if bed.adapter.shards else ""
+            found = "is missing" if value is None else f"has the wrong value {value!r}"
+            lines.append(
+                f"  {write.key}{shard}, acknowledged by {write.server}, {found} on {server}"
+            )
+        raise bed.failure(blame if isinstance(blame, Mistake) else blame(lost), "\n".join(lines))
+
+    def protect(self, group: str, blame: Blame) -> str:
+        """Protects a group's writes with a switchover. Returns the new primary."""
+        bed = self._bed
+        # Any promotion after this point covers all writes so far.
+        bed.refresh()
+        bed.switch_over(bed.other_than(bed.wait_healthy(group)["primary"]))
+        self.verify(blame)
+        for key, write in self.writes.items():
+            write.is_protected |= self._group(key) == group
+        return str(bed.wait_healthy(group)["primary"])

@@ -1,0 +1,368 @@
+"""The processes, network and disks of one conformance check, and the operator's commands."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shutil
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, TypeVar
+
+from tenure._proxy import Network
+from tenure._threads import now
+from tenure.errors import Error
+from tenure.host_conformance._adapter import Adapter, Server
+from tenure.host_conformance._failures import HostFailure, Inconclusive, Mistake
+from tenure.testing import Cluster
+
+T = TypeVar("T")
+
+_POLL_INTERVAL_S = 0.05
+_PAUSE_BUDGET_S = 60.0
+"""Lets a migration attempt its cutover although the copy lags, or the machine is slow."""
+_MIGRATION = "migration {id}: step {step}, {attempt} failed cutover attempts, note {note!r}"
+
+
+class ServerNetwork(Network):
+    """The proxies at the servers' advertised addresses.
+
+    The kit's own requests bypass them, so they carry only replication and copy traffic.
+    """
+
+    def __init__(self, names: Sequence[str]) -> None:
+        self.chunks = 0
+        """Number of chunks of data that the proxies have received."""
+        self._limit: int | None = None
+        super().__init__(names)
+        self._listeners = frozenset(self._sockets)
+
+    def hold(self, after: int | None = None) -> None:
+        """Holds back all traffic except for the first ``after`` chunks; by default, from now on."""
+        with self._changed:
+            self._limit = self.chunks if after is None else after
+            self._changed.notify_all()
+
+    def release(self) -> None:
+        """Delivers the traffic that was held back, and all later traffic."""
+        with self._changed:
+            self._limit = None
+            self._changed.notify_all()
+
+    def discard(self) -> None:
+        """Closes all connections, which loses the traffic that was held back, and releases."""
+        for connection in self._sockets.copy() - self._listeners:
+            with contextlib.suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
+        self.release()
+
+    def _forward(
+        self, source: socket.socket, sink: socket.socket, is_connected: Callable[[], bool]
+    ) -> None:
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 20):
+                with self._changed:
+                    number = self.chunks = self.chunks + 1
+                    while not self._closed and self._limit is not None and number > self._limit:
+                        self._changed.wait()
+                    self._changed.wait_for(is_connected)
+                sink.sendall(data)
+        with contextlib.suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)
+
+
+class Testbed:
+    """A Tenure cluster and the servers of some groups. ``stack`` stops them."""
+
+    def __init__(
+        self,
+        stack: contextlib.ExitStack,
+        adapter: Adapter,
+        mode: str,
+        groups: Mapping[str, Sequence[str]],
+        directory: Path,
+        timeout: float,
+    ) -> None:
+        self.adapter, self.mode, self.groups = adapter, mode, groups
+        self.last_error = "none"
+        self._directory, self._timeout = directory, timeout
+        self._steps: list[str] = []
+        self._started = now()
+        self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._revisions: dict[str, int] = {}
+        """For each killed server, the revision of the registration that it left behind."""
+        self._cluster = stack.enter_context(Cluster(directory / "tenure", 1))
+        self._client = self._cluster.connect(request_timeout=timeout)
+        self.shards = stack.enter_context(self._client.shards())
+        self.network = ServerNetwork([name for names in groups.values() for name in names])
+        stack.callback(self.network.close)
+        stack.callback(lambda: self._stop(*self._processes))
+        self.servers = {
+            name: self._configure(name, group) for group, names in groups.items() for name in names
+        }
+
+    def _configure(self, name: str, group: str) -> Server:
+        host, _, port = self.network.private[name].partition(":")
+        (data := self._directory / name).mkdir()
+        cluster, advertised = self._cluster.address, self.network.public[name]
+        log = self._directory / f"{name}.log"
+        return Server(name, cluster, group, self.mode, host, int(port), advertised, data, log)
+
+    def create_groups(self) -> None:
+        """Starts the servers, and divides the shards evenly among the groups."""
+        self.start(*self.servers)
+        self.wait_registered(*self.servers)
+        if total := self.adapter.shards:
+            self.execute(define=total)
+        for index, (group, names) in enumerate(self.groups.items()):
+            first, end = (total * part // len(self.groups) for part in (index, index + 1))
+            shards = {"shards": f"{first}-{end - 1}"} if total else {}
+            self.execute(group=group, replicas=list(names), mode=self.mode, **shards)
+        for group in self.groups:
+            self.wait_healthy(group)
+
+    # Reporting
+
+    def note(self, step: str) -> None:
+        """Records a step for the report of a failure."""
+        self._steps.append(f"  {now() - self._started:5.1f} s  {step}")
+
+    def _report(self, headline: str) -> str:
+        lines = [headline, "steps:", *self._steps]
+        with contextlib.suppress(Error):
+            for group in self.shards.groups():
+                lines.append(f"group {group['name']}: primary {group['primary']}")
+                lines += [f"  {problem}" for problem in group["problems"]]
+                lines += [f"  {_describe(replica)}" for replica in group["replicas"]]
+            for rows in self.shards.migrations().values():
+                lines += [_MIGRATION.format(**row) for row in rows]
+        return "\n".join([*lines, f"logs and data: {self._directory}"])
+
+    def failure(self, mistake: Mistake, evidence: str) -> HostFailure:
+        """Returns the exception for a broken guarantee."""
+        return HostFailure(mistake, self._report(f"evidence: {evidence}"))
+
+    def inconclusive(self, reason: str) -> Inconclusive:
+        """Returns the exception for a check that cannot continue."""
+        return Inconclusive(self._report(f"cannot complete the check: {reason}"))
+
+    def wait(self, condition: Callable[[], T | None], what: str) -> T:
+        """Polls until ``condition`` returns a true value. Tenure's errors count as false."""
+        deadline = now() + self._timeout
+        while True:
+            try:
+                if result := condition():
+                    return result
+            except Error as error:
+                self.last_error = str(error)
+            for name, process in self._processes.items():
+                if process.poll() is not None:
+                    log = self.servers[name].log
+                    output = log.read_text(errors="replace")[-2000:] if log.exists() else ""
+                    status = process.returncode
+                    raise self.inconclusive(f"server {name} exited with status {status}\n{output}")
+            if now() > deadline:
+                raise self.inconclusive(
+                    f"timed out after {self._timeout:g} s waiting for {what}; on a slow machine, "
+                    f"raise the timeout\nlast error: {self.last_error}"
+                )
+            time.sleep(_POLL_INTERVAL_S)
+
+    # Processes and disks
+
+    def start(self, *names: str) -> None:
+        """Starts servers, without waiting for them."""
+        self.note(f"started {', '.join(names)}")
+        for name in names:
+            self._processes[name] = self.adapter.start(self.servers[name])
+
+    def kill(self, *names: str) -> None:
+        """Crashes servers."""
+        self.note(f"killed {', '.join(names)}")
+        self._stop(*names)
+        self.refresh()
+        nodes = self.wait(self.shards.nodes, "the list of nodes")
+        self._revisions.update({n["name"]: n["rev"] for n in nodes if n["name"] in names})
+
+    def _stop(self, *names: str) -> None:
+        for name in names:
+            self.adapter.stop(self._processes[name])
+        for name in names:
+            self._processes.pop(name).wait()
+
+    def back_up(self, name: str) -> Path:
+        """Crashes a server, copies its data directory, and restarts it. Returns the copy."""
+        self.kill(name)
+        backup = self._directory / f"{name}.backup"
+        shutil.copytree(self.servers[name].directory, backup, symlinks=True)
+        self.note(f"backed up the disk of {name}")
+        self.start(name)
+        return backup
+
+    def replace_disk(self, name: str, backup: Path | None) -> None:
+        """Replaces the data directory of a killed server with a backup, or with an empty one."""
+        self.note(f"gave {name} {'its old' if backup else 'an empty'} disk")
+        directory = self.servers[name].directory
+        shutil.rmtree(directory)
+        if backup:
+            backup.rename(directory)
+        else:
+            directory.mkdir()
+
+    @contextlib.contextmanager
+    def restart_without_tenure(self, name: str, backup: Path) -> Iterator[None]:
+        """Restarts a server from a backup while no server can reach the Tenure cluster."""
+        self.note(f"cut all servers off from Tenure, and killed {name}")
+        self.refresh()
+        nodes = self.wait(self.shards.nodes, "the list of nodes")
+        self._revisions[name] = next(node["rev"] for node in nodes if node["name"] == name)
+        self._cluster.partition(*self._cluster.names)
+        try:
+            self._stop(name)
+            self.replace_disk(name, backup)
+            self.start(name)
+            yield
+        finally:
+            self._cluster.heal()
+        self.note("reconnected the servers to Tenure")
+        # A server may refuse to start without the cluster.
+        if self._processes[name].poll() is not None:
+            self.start(name)
+
+    def is_listening(self, name: str) -> bool:
+        """Returns whether a server accepts connections."""
+        server = self.servers[name]
+        with socket.socket() as probe:
+            probe.settimeout(1)
+            return probe.connect_ex((server.host, server.port)) == 0
+
+    # Groups
+
+    def execute(self, **command: Any) -> int:
+        """Executes an idempotent command, and retries it after errors."""
+        return self.wait(lambda: [self.shards.execute(**command)], f"the command {command}")[0]
+
+    def refresh(self) -> None:
+        """Brings the local copy of the routing table up to date."""
+        # A command returns only once the local copy has the revision at which it was applied.
+        self.execute(balance="off")
+
+    def status(self, group: str) -> Mapping[str, Any]:
+        """Returns a group's status."""
+
+        def find() -> Mapping[str, Any] | None:
+            return next((row for row in self.shards.groups() if row["name"] == group), None)
+
+        return self.wait(find, f"the status of group {group}")
+
+    def failovers(self) -> int:
+        """Returns the number of failovers so far, including any that the kit did not cause."""
+
+        def read() -> Any:
+            response = json.loads(self._client._open.events(0, self._timeout))
+            return response if response["error"] is None else None
+
+        events = self.wait(read, "the ledger's events")["events"]
+        return sum(event.get("kind") == "failover" for event in events)
+
+    def wait_registered(self, *names: str) -> None:
+        """Waits until the current processes of these servers have registered."""
+
+        def registered() -> list[Mapping[str, Any]] | None:
+            nodes: list[Mapping[str, Any]] = [
+                node
+                for node in self.shards.nodes()
+                if node["name"] in names
+                and node["alive"]
+                and node["rev"] > self._revisions.get(node["name"], 0)
+            ]
+            return nodes if len(nodes) == len(names) else None
+
+        for node in self.wait(registered, f"{', '.join(names)} to register with Tenure"):
+            if node["address"] != (expected := self.servers[node["name"]].advertised):
+                raise self.inconclusive(
+                    f"{node['name']} registered the address {node['address']}; the adapter must "
+                    f"make it register Server.advertised, {expected}"
+                )
+
+    def wait_primary(self, group: str) -> str:
+        """Waits until a running server is the group's primary, and returns its name."""
+
+        def running() -> str | None:
+            primary: str | None = self.status(group)["primary"]
+            return primary if primary in self._processes else None
+
+        return self.wait(running, f"a primary of group {group}")
+
+    def wait_healthy(self, group: str) -> Mapping[str, Any]:
+        """Waits until all replicas are in sync with the current primary. Returns the status."""
+
+        def healthy() -> Mapping[str, Any] | None:
+            status = self.status(group)
+            is_healthy = status["primary"] and all(
+                replica["alive"]
+                and replica["in_sync"]
+                and replica["proven"]
+                and position_of(replica)[0] == status["epoch"]
+                for replica in status["replicas"]
+            )
+            return status if is_healthy else None
+
+        self.wait_registered(*self.groups[group])
+        return self.wait(healthy, f"all replicas of group {group} to be in sync")
+
+    def other_than(self, name: str) -> str:
+        """Returns the next server in the same group."""
+        names = self.groups[self.servers[name].group]
+        return names[(names.index(name) + 1) % len(names)]
+
+    def request_switchover(self, name: str) -> bool:
+        """Asks for a switchover to a server, if necessary. Returns whether it is the primary."""
+        status = self.status(self.servers[name].group)
+        if status["primary"] and name not in (status["primary"], status["successor"]):
+            self.shards.execute(primary=name, group=status["name"])
+        return bool(status["primary"] == name)
+
+    def switch_over(self, name: str) -> None:
+        """Makes a server the primary."""
+        self.wait(lambda: self.request_switchover(name), f"a switchover to {name}")
+        self.note(f"switched over to {name}")
+
+    def migration_step(self, migration: int) -> str | None:
+        """Returns the step of a migration, or ``None`` if it is not in progress."""
+        rows = self.wait(self.shards.migrations, "the list of migrations")["open"]
+        return next((row["step"] for row in rows if row["id"] == migration), None)
+
+    def start_migration(self, shards: range, group: str) -> int:
+        """Starts a migration, or finds it in progress. Returns its ID, or 0 if it is complete."""
+        text = f"{shards[0]}-{shards[-1]}"
+        if migration := self.execute(migrate=text, to=group, pause=_PAUSE_BUDGET_S):
+            self.note(f"migrating shards {text} to {group}")
+            self.refresh()
+        return migration
+
+    def migrate(self, shards: range, group: str) -> None:
+        """Completes a migration and its cleanup. On a slow machine, that may take retries."""
+
+        def is_complete() -> bool:
+            is_idle = not self.shards.migrations()["open"]
+            return is_idle and not self.start_migration(shards, group)
+
+        self.wait(is_complete, f"the migration to {group}")
+        self.note(f"the migration to {group} completed")
+
+
+def position_of(replica: Mapping[str, Any]) -> tuple[int, int]:
+    """Returns the epoch and offset in a replica's status; zeros if it has none."""
+    position = replica["position"]
+    return (position["epoch"], position["offset"]) if position else (0, 0)
+
+
+def _describe(replica: Mapping[str, Any]) -> str:
+    position = "{}:{}".format(*position_of(replica)) if replica["position"] else replica["data"]
+    state = "in sync" if replica["in_sync"] else "not in sync"
+    errors = "".join(f"; {json.dumps(error)}" for error in replica["errors"])
+    return f"{replica['node']}: position {position}, {state}{errors}"
