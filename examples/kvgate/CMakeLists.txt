@@ -26,11 +26,12 @@ add_executable(kvgate
   src/commands_string.cpp
   src/config.cpp
   src/data.cpp
-  src/election.cpp
   src/epoch.cpp
   src/event_loop.cpp
+  src/failover.cpp
   src/feeder.cpp
   src/gatekeeper.cpp
+  src/group.cpp
   src/indexes.cpp
   src/info.cpp
   src/json.cpp
@@ -40,8 +41,10 @@ add_executable(kvgate
   src/metrics.cpp
   src/parking.cpp
   src/replica.cpp
+  src/replica_group.cpp
   src/resp.cpp
   src/server.cpp
+  src/shard_host.cpp
   src/sharding.cpp
   src/slot_access.cpp
   src/slot_migrator.cpp

@@ -1,5 +1,5 @@
-// The cluster topology, as last set by the controller or an election: the nodes, each primary's
-// slots, and this node's ID.
+// The cluster topology, as last set by the controller: the nodes, each primary's slots, and this
+// node's ID.
 #pragma once
 
 #include <array>

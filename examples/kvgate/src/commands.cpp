@@ -38,13 +38,14 @@ bool arity_matches(const CommandSpec& spec, const Args& args) {
 
 constexpr int kNoSlot = -1;
 
-// Finds the slot of a request's keys, or kNoSlot if there are no keys or cluster mode is off.
-// Appends an error and returns false if the keys span several slots.
+// Finds the slot by which a request is routed, or kNoSlot if it has no keys or needs no routing. In
+// cluster mode, appends an error and returns false if the keys span several slots.
 bool find_slot(Server& server, const std::vector<std::string_view>& keys, int& slot,
                std::string& out) {
   slot = kNoSlot;
-  if (!server.cluster_enabled() || keys.empty()) return true;
+  if (keys.empty() || (!server.cluster_enabled() && server.group() == nullptr)) return true;
   slot = slot_of(keys.front());
+  if (!server.cluster_enabled()) return true;
   for (std::string_view key : keys) {
     if (slot_of(key) != slot) {
       reply_error(out, "CROSSSLOT Attempted to access keys that don't hash to the same slot");
@@ -54,11 +55,11 @@ bool find_slot(Server& server, const std::vector<std::string_view>& keys, int& s
   return true;
 }
 
-// Checks slot ownership against the topology (not used with --shards). Appends a redirect or an
-// error and returns false if this node does not serve the slot.
+// Checks slot ownership against the topology (not used in a group). Appends a redirect or an error
+// and returns false if this node does not serve the slot.
 bool serves(Server& server, const Connection& connection, int slot, bool writes,
             std::string& out) {
-  if (server.sharded() || slot == kNoSlot) return true;
+  if (server.group() != nullptr || slot == kNoSlot) return true;
   ClusterNode owner;
   if (server.cluster().version() < 0) {
     reply_error(out, "CLUSTERDOWN The cluster is not initialized");
@@ -78,10 +79,10 @@ bool serves(Server& server, const Connection& connection, int slot, bool writes,
   return false;
 }
 
-// Returns whether a write to a sharded slot would be rejected now. Parked writes retry often, so
-// they check this before locking their keys.
+// Returns whether a group would reject a write now. A write checks this first, so that it is
+// redirected or parked without waiting for key locks or a catalog lease.
 bool writes_blocked(Server& server, int slot) {
-  return server.sharded() && slot != kNoSlot && !server.sharding().is_primary_for(slot);
+  return server.group() != nullptr && slot != kNoSlot && !server.group()->is_primary_for(slot);
 }
 
 // Returns this thread's unit, cleared and bound to the current database. Hold a Storage::Use while
@@ -98,7 +99,7 @@ Unit& thread_unit(Server& server) {
 }
 
 bool rejected_on_replica(Server& server, std::string& out) {
-  if (server.sharded() || server.gate().role() != Role::kReplica) return false;
+  if (server.group() != nullptr || server.gate().role() != Role::kReplica) return false;
   reply_error(out, "READONLY You can't write against a read only replica.");
   return true;
 }
@@ -192,7 +193,7 @@ bool run_unit(Server& server, Connection& connection, const std::vector<Step>& s
   std::optional<Storage::KeyLocks> locks;
   if (writes) locks.emplace(server.storage(), keys);
   std::optional<SlotAccess> access;
-  if (server.sharded() && slot != kNoSlot) {
+  if (server.group() != nullptr && slot != kNoSlot) {
     access.emplace(server, connection, slot, writes);
     if (!access->granted()) return redirect(server, connection, slot);
   }
@@ -301,14 +302,14 @@ bool run_script(Server& server, Connection& connection, const Args& args) {
   const Storage::Use in_use = server.storage().use();
   const Storage::KeyLocks locks(server.storage(), keys);
   std::optional<SlotAccess> access;
-  if (server.sharded() && slot != kNoSlot) {
+  if (server.group() != nullptr && slot != kNoSlot) {
     access.emplace(server, connection, slot, true);
     if (!access->granted()) return redirect(server, connection, slot);
   }
   PermittedWrites writes =
       access ? access->writes() : PermittedWrites(server.storage(), WriteClass::kClient);
   std::string reply;
-  bool wrote = access.has_value();  // with shards, reads also need a verdict
+  bool wrote = false;
   reply_array(reply, steps.size());
   for (const Step& step : steps) {
     Unit& unit = thread_unit(server);
@@ -321,6 +322,9 @@ bool run_script(Server& server, Connection& connection, const Args& args) {
       outcome.detail = unit.read_error().ToString();
     } else if (unit.batch()->Count() != 0) {
       outcome = writes.write(unit.batch());
+      // A rejection would tell the client that nothing was written.
+      if (outcome.kind == WriteOutcome::Kind::kRejected && wrote)
+        outcome.kind = WriteOutcome::Kind::kUncertain;
       wrote = true;
     }
     if (!outcome.ok()) {
@@ -328,7 +332,8 @@ bool run_script(Server& server, Connection& connection, const Args& args) {
       return true;
     }
   }
-  WriteOutcome outcome = wrote ? writes.finish() : WriteOutcome();
+  // In a group, reads also need a verdict.
+  WriteOutcome outcome = wrote || access ? writes.finish() : WriteOutcome();
   if (indexes) indexes->finish(outcome);
   reply_write(server, outcome, reply, connection.out);
   return true;

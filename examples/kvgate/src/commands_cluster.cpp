@@ -295,8 +295,8 @@ void clusterx(Call& call) {
   const std::string subcommand = lowered(call.args[1]);
   const size_t count = call.args.size();
   if (!require_cluster_mode(call)) return;
-  if (call.server.sharded()) {
-    reply_error(call.out, "ERR CLUSTERX is not available with --shards yes");
+  if (call.server.group() != nullptr) {
+    reply_error(call.out, "ERR cannot run CLUSTERX: Tenure manages this server's group");
   } else if (subcommand == "heartbeat") {
     heartbeat(call);
   } else if (subcommand == "nonce" && count == 2) {
@@ -307,9 +307,6 @@ void clusterx(Call& call) {
     reply_bulk(call.out, std::to_string(call.server.cluster().version()));
   } else if (subcommand == "myid" && count == 2) {
     reply_bulk(call.out, call.server.cluster().my_id());
-  } else if (call.server.election_setting() != nullptr &&
-             (subcommand == "setnodes" || subcommand == "setnodeid")) {
-    reply_error(call.out, "ERR cannot set the topology: it is managed by --election-peers");
   } else if (subcommand == "setnodes") {
     set_nodes(call);
   } else if (subcommand == "setnodeid" && count == 3) {

@@ -84,11 +84,35 @@ void scan(Call& call) {
   reply_keys(call.out, found);
 }
 
+// Runs "FLUSHALL [SYNC|ASYNC]". It names no slot, so in a group it needs a permit for all of them.
+void flush_all(Call& call) {
+  Server& server = call.server;
+  if (call.args.size() > 2 || (call.args.size() == 2 && lowered(call.args[1]) != "sync" &&
+                               lowered(call.args[1]) != "async"))
+    return reply_error(call.out, "ERR syntax error: FLUSHALL [SYNC|ASYNC]");
+  if (server.gate().role() == Role::kReplica)
+    return reply_error(call.out, "READONLY You can't write against a read only replica.");
+  const Storage::KeyLocks locks(server.storage());
+  Admission admission = server.group() != nullptr ? server.group()->enter_all()
+                                                  : server.gate().enter(WriteClass::kClient);
+  if (server.group() != nullptr && !admission.admitted()) {
+    return reply_error(call.out, std::string("TRYAGAIN cannot flush the group's slots (reason=") +
+                                     admission.reason() + ")");
+  }
+  rocksdb::WriteBatch batch;
+  for (const auto& [first, last] : server.visible_slots())
+    batch.DeleteRange(slot_prefix(first), slot_prefix(last + 1));
+  PermittedWrites writes(server.storage(), WriteClass::kClient, std::move(admission));
+  const WriteOutcome written = batch.Count() == 0 ? WriteOutcome() : writes.write(&batch);
+  reply_write(server, written.ok() ? writes.finish() : written, "+OK\r\n", call.out);
+}
+
 }  // namespace
 
 const std::vector<CommandSpec>& keyspace_commands() {
   static const std::vector<CommandSpec> commands = {
       {"dbsize", 1, kReads, 0, 0, 0, dbsize},
+      {"flushall", -1, kWorkerLane | kNotInMulti, 0, 0, 0, flush_all},
       {"keys", 2, kReads, 0, 0, 0, keys},
       {"scan", -2, kReads, 0, 0, 0, scan},
   };

@@ -184,19 +184,20 @@ void role(Call& call) {
   }
   reply_array(call.out, 5);
   reply_bulk(call.out, "slave");
-  reply_bulk(call.out, server.replica().host());
-  reply_integer(call.out, server.replica().port());
+  const ReplicationSource source = server.replica().source();
+  reply_bulk(call.out, source.host);
+  reply_integer(call.out, source.port);
   reply_bulk(call.out, server.replica().link_up() ? "connected" : "connect");
   reply_integer(call.out, static_cast<int64_t>(server.storage().sequence()));
 }
 
 void replica_of(Call& call) {
-  if (const char* setting = call.server.election_setting()) {
-    reply_error(call.out, std::string("ERR cannot change the role: it is managed by --") + setting);
+  if (call.server.group() != nullptr) {
+    reply_error(call.out, "ERR cannot change the role: Tenure manages this server's group");
     return;
   }
   if (equals_ignoring_case(call.args[1], "no") && equals_ignoring_case(call.args[2], "one")) {
-    call.server.set_replica_of("", 0);
+    call.server.become_primary();
     reply_simple(call.out, "OK");
     return;
   }
@@ -205,7 +206,7 @@ void replica_of(Call& call) {
     reply_error(call.out, "ERR the primary's port is not an integer or out of range");
     return;
   }
-  call.server.set_replica_of(call.args[1], static_cast<uint16_t>(port));
+  call.server.become_replica({call.args[1], static_cast<uint16_t>(port)});
   reply_simple(call.out, "OK");
 }
 
@@ -219,11 +220,15 @@ int take_socket(Connection& connection) {
   return socket;
 }
 
-// Runs "PSYNC next-sequence proof port [node group]", a replica's request for the log. From here on
-// the connection belongs to the feeder.
+// Runs PSYNC, a replica's request for the log (see FeedRequest). From here on the connection
+// belongs to the feeder.
 void psync(Call& call) {
   FeedRequest request;
-  if (!parse_uint(call.args[1], request.next)) {
+  uint64_t epoch = 0;
+  const bool has_group = call.args.size() == 7;
+  if (!parse_uint(call.args[1], request.next) ||
+      (has_group &&
+       (!parse_uint(call.args[5], epoch) || !parse_uint(call.args[6], request.replica_id)))) {
     reply_error(call.out, "ERR value is not an integer or out of range");
     return;
   }
@@ -231,15 +236,17 @@ void psync(Call& call) {
     reply_error(call.out, "ERR not a primary");
     return;
   }
-  const std::string group = call.server.sharding().group();
-  if ((call.args.size() > 5 ? call.args[5] : "") != group) {
-    reply_error(call.out, "ERR this server is the primary of group '" + group + "'");
+  // The replica trusts this log, so it must not be another server that now has the same address.
+  const Failover& failover = *call.server.failover();
+  const std::string group = failover.group();
+  if ((has_group ? call.args[4] : "") != group || epoch != failover.primary_epoch()) {
+    reply_error(call.out, "ERR this server is the primary of group '" + group + "' in epoch " +
+                              std::to_string(failover.primary_epoch()));
     return;
   }
   request.proof = call.args[2];
   request.peer = "ip=" + peer_address(call.connection.fd) +
                  ",port=" + std::to_string(std::atoi(call.args[3].c_str()));
-  if (call.args.size() > 4) request.node = call.args[4];
   const int socket = take_socket(call.connection);
   if (socket >= 0) call.server.feeders().attach(socket, request);
 }
@@ -256,7 +263,7 @@ void import_slots(Call& call) {
   }
   request.restart = call.args[4] == "restart";
   const int socket = take_socket(call.connection);
-  if (socket >= 0) call.server.sharding().migrator().attach(socket, std::move(request));
+  if (socket >= 0) call.server.migrator().attach(socket, std::move(request));
 }
 
 // Replies with the epoch and the sequence number at which the log ends. Never waits.
@@ -264,7 +271,7 @@ void log_position(Call& call) {
   const LogPosition position = call.server.storage().position();
   reply_array(call.out, 2);
   reply_bulk(call.out, std::to_string(position.epoch));
-  reply_bulk(call.out, std::to_string(position.sequence));
+  reply_bulk(call.out, std::to_string(position.offset));
 }
 
 // Replies with the epoch of this connection's last acknowledged write, which the client can use as
@@ -312,35 +319,35 @@ void debug_wal_epochs(Call& call) {
   }
 }
 
-constexpr uint64_t kMaxStallMs = 3'600'000;
+constexpr uint64_t kMaxDebugMs = 3'600'000;
 
 // Runs "DEBUG STALL milliseconds". The stall stops early if the client disconnects.
 void debug_stall(Call& call, uint64_t milliseconds) {
-  const rocksdb::Status status = call.server.storage().stall([&call, milliseconds] {
+  call.server.storage().stall([&call, milliseconds] {
     pollfd client{call.connection.fd, POLLRDHUP, 0};
     poll(&client, 1, static_cast<int>(milliseconds));
   });
-  if (status.ok()) {
-    reply_simple(call.out, "OK");
-  } else {
-    reply_error(call.out, "ERR cannot stall: " + status.ToString());
-  }
+  reply_simple(call.out, "OK");
 }
 
 void debug(Call& call) {
   const std::string subcommand = lowered(call.args[1]);
   uint64_t milliseconds = 0;
+  const bool has_duration = call.args.size() == 3 && parse_uint(call.args[2], milliseconds) &&
+                            milliseconds <= kMaxDebugMs;
   if (subcommand == "sleep" && call.args.size() == 3) {
     debug_sleep(call, call.args[2]);
   } else if (subcommand == "wal-epochs" && call.args.size() == 4) {
     debug_wal_epochs(call);
-  } else if (subcommand == "stall" && call.args.size() == 3 &&
-             parse_uint(call.args[2], milliseconds) && milliseconds <= kMaxStallMs) {
+  } else if (subcommand == "stall" && has_duration) {
     debug_stall(call, milliseconds);
+  } else if (subcommand == "replication-delay" && has_duration) {
+    call.server.replica().set_delay(std::chrono::milliseconds(milliseconds));
+    reply_simple(call.out, "OK");
   } else {
     reply_error(call.out,
-                "ERR DEBUG SLEEP seconds, DEBUG STALL milliseconds and DEBUG WAL-EPOCHS sequence "
-                "limit are supported");
+                "ERR DEBUG SLEEP seconds, DEBUG STALL milliseconds, DEBUG REPLICATION-DELAY "
+                "milliseconds and DEBUG WAL-EPOCHS sequence limit are supported");
   }
 }
 

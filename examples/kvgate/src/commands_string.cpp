@@ -161,8 +161,8 @@ void type(Call& call) {
 // Runs "APPLYBATCH <serialised RocksDB batch>". On a primary the batch is a client's write, on a
 // replica a batch from the primary.
 void apply_batch(Call& call) {
-  if (call.server.sharded()) {
-    reply_error(call.out, "ERR APPLYBATCH is not available with --shards yes: a batch has no slot");
+  if (call.server.group() != nullptr) {
+    reply_error(call.out, "ERR cannot run APPLYBATCH: Tenure manages this server's group");
     return;
   }
   const bool replica = call.server.gate().role() == Role::kReplica;

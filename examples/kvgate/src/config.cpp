@@ -30,31 +30,26 @@ constexpr Setting kSettings[] = {
     {"cluster-enabled", "no", "yes|no", false,
      "enable CLUSTER and CLUSTERX, and redirect requests for other nodes' slots"},
     {"sync-writes", "", "yes|no", false,
-     "fsync the write-ahead log before acknowledging; defaults to the value of --shards"},
+     "fsync the write-ahead log before acknowledging; defaults to yes in a group"},
     {"master-lease-mode", "disabled", "disabled|log-only|block-write", true,
-     "how to treat writes without a lease: allow, allow and log, or reject"},
+     "how to treat writes without a controller's lease: allow, allow and log, or reject"},
     {"master-lease-error-prefix", "ERR", "", true, "first word of the error for a blocked write"},
     {"master-lease-trust-receipt", "no", "yes|no", false,
      "unsafe: accept heartbeats without a nonce, and count their TTL from receipt"},
-    {"master-lease-key", "", "", false,
-     "acquire and renew the lease on this lock key, instead of using heartbeats"},
-    {"master-lease-ttl-ms", "10000", "100..86400000", false,
-     "TTL of the lease on master-lease-key"},
     {"master-lease-gate-reads", "no", "yes|no", true,
      "serve reads on the primary only while it holds the lease"},
     {"min-replicas-ack", "0", "0..16", true,
-     "acknowledge a write only when this many replicas have confirmed it"},
-    {"replica-ack-timeout-ms", "1000", "1..600000", true, "timeout for replica acknowledgements"},
-    {"election-peers", "", "", false,
-     "comma-separated NAME=HOST:PORT of all servers, including this one, where NAME is the "
-     "node_id; the holder of master-lease-key becomes the primary"},
+     "outside a group, acknowledge a write only when this many replicas have confirmed it"},
+    {"replica-ack-timeout-ms", "", "1..600000", true,
+     "timeout for replica acknowledgements; defaults to 5000 in a group, and otherwise to 1000"},
+    {"replica-group", "", "", false, "join this replica group, whose primary Tenure elects"},
     {"shards", "no", "yes|no", false,
-     "join a sharded cluster, in which Tenure elects primaries and migrates slots"},
-    {"shards-address", "", "", false,
+     "join a sharded cluster, in which Tenure assigns groups and migrates slots"},
+    {"advertise-address", "", "", false,
      "HOST:PORT advertised to clients and other servers; defaults to bind and port"},
-    {"shards-options", "{}", "", false, "additional Tenure shard options, as a JSON object"},
+    {"replica-options", "{}", "", false, "options of Tenure's replica, as a JSON object"},
     {"shards-wait-ms", "3000", "0..600000", true,
-     "maximum time a request waits for a slot that is migrating or has no primary"},
+     "maximum time a request waits during a failover, a switchover or a cutover"},
     {"indexes", "no", "yes|no", false,
      "maintain the secondary indexes on hash fields that the catalog defines"},
     {"copy-mb-s", "0", "0..100000", false,
@@ -131,8 +126,12 @@ bool Config::parse(int argc, char** argv, std::string& error) {
     if (!check(name.substr(2), argv[i + 1], true, error)) return false;
     values_[name.substr(2)] = argv[i + 1];
   }
-  // Shard groups are durable by default, which requires synced writes.
-  if (values_["sync-writes"].empty()) values_["sync-writes"] = values_["shards"];
+  const bool in_group = flag("shards") || !text("replica-group").empty();
+  // Groups are durable by default, which requires synced writes.
+  if (values_["sync-writes"].empty()) values_["sync-writes"] = in_group ? "yes" : "no";
+  // A write must outlast the lag limit, after which Tenure stops waiting for a failed replica.
+  std::string& ack_timeout = values_["replica-ack-timeout-ms"];
+  if (ack_timeout.empty()) ack_timeout = in_group ? "5000" : "1000";
   return true;
 }
 

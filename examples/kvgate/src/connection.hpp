@@ -44,7 +44,6 @@ struct Connection {
 
   uint64_t last_epoch = 0;  // epoch of this connection's last acknowledged write
   bool reads_from_replica = false;  // READONLY: a replica may serve reads of its primary's slots
-  int redirected_slot = -1;               // slot of the last request that was redirected
 
   void end_multi() {
     in_multi = multi_failed = false;

@@ -20,9 +20,8 @@ namespace kvgate {
 
 namespace {
 
-// Retry interval for parked requests. Polling is needed because Tenure makes no callback when a
-// slot opens on a migration's target, or when its group elects a primary.
-constexpr int kParkedRetryMs = 5;
+// Parked requests are retried when the routing changes, and at this interval so that they time out.
+constexpr int kParkedRetryMs = 100;
 
 }  // namespace
 

@@ -20,11 +20,8 @@ namespace {
 
 constexpr int kSendTimeoutMs = 10'000;
 constexpr int kPingMs = 200;
-constexpr std::chrono::milliseconds kAckTimeout{3 * kPingMs};
 constexpr size_t kMaxBatchesPerRound = 256;
 constexpr size_t kChunk = 1 << 20;
-// How often a waiting write rereads the set of replicas that must acknowledge it.
-constexpr std::chrono::milliseconds kReplicaSetPollInterval{10};
 
 }  // namespace
 
@@ -43,9 +40,7 @@ void Feeders::attach(int socket, const FeedRequest& request) {
   }
   // Stop a reconnecting replica's old feed, so that the replica is not counted twice.
   for (const std::unique_ptr<Feeder>& feeder : feeders_) {
-    const FeedRequest& previous = feeder->request();
-    if (previous.peer == request.peer || (!request.node.empty() && previous.node == request.node))
-      feeder->stop();
+    if (feeder->request().peer == request.peer) feeder->stop();
   }
   feeders_.push_back(std::make_unique<Feeder>(server_, *this, socket, request));
   feeders_.back()->start();
@@ -79,11 +74,15 @@ void Feeders::join() {
   }
 }
 
-bool Feeders::wait(uint64_t sequence, long needed, long timeout_ms) {
-  if (needed == 0 && count_.load() == 0) return true;
-  std::unique_lock<std::mutex> lock(mutex_);
+void Feeders::wake() {
+  if (count_.load() == 0) return;
+  std::lock_guard<std::mutex> guard(mutex_);
   for (const std::unique_ptr<Feeder>& feeder : feeders_) feeder->wake();
+}
+
+bool Feeders::wait(uint64_t sequence, long needed, long timeout_ms) {
   if (needed == 0) return true;
+  std::unique_lock<std::mutex> lock(mutex_);
   const uint64_t term = term_;
   bool enough = false;
   acked_.wait_for(lock, std::chrono::milliseconds(timeout_ms), [&] {
@@ -94,41 +93,6 @@ bool Feeders::wait(uint64_t sequence, long needed, long timeout_ms) {
     return enough || term_ != term;
   });
   return enough;
-}
-
-bool Feeders::wait_for(const Replicas& replicas, uint64_t sequence,
-                       std::chrono::milliseconds timeout) {
-  const auto end = std::chrono::steady_clock::now() + timeout;
-  std::unique_lock<std::mutex> lock(mutex_);
-  for (const std::unique_ptr<Feeder>& feeder : feeders_) feeder->wake();
-  const uint64_t term = term_;
-  while (term_ == term) {
-    const std::optional<std::vector<std::string>> needed = replicas();
-    // An acknowledgement stays valid even if the replica has since become unresponsive.
-    const auto holds = [&](const std::string& node) {
-      return acked_by(node, Unresponsive::kIncluded) >= sequence;
-    };
-    if (needed && std::all_of(needed->begin(), needed->end(), holds)) return true;
-    const auto now = std::chrono::steady_clock::now();
-    if (now >= end) return false;
-    acked_.wait_until(lock, std::min(end, now + kReplicaSetPollInterval));
-  }
-  return false;
-}
-
-uint64_t Feeders::acked(std::string_view node) {
-  std::lock_guard<std::mutex> guard(mutex_);
-  return acked_by(node, Unresponsive::kExcluded);
-}
-
-uint64_t Feeders::acked_by(std::string_view node, Unresponsive policy) const {
-  uint64_t sequence = 0;
-  for (const std::unique_ptr<Feeder>& feeder : feeders_) {
-    const bool counts = policy == Unresponsive::kIncluded || !feeder->unresponsive();
-    if (feeder->live() && counts && feeder->request().node == node)
-      sequence = std::max(sequence, feeder->acked());
-  }
-  return sequence;
 }
 
 std::string Feeders::describe() {
@@ -199,10 +163,6 @@ void Feeder::wake() {
   static_cast<void>(written);
 }
 
-bool Feeder::unresponsive() const {
-  return std::chrono::steady_clock::now() - last_ack_at_.load() > kAckTimeout;
-}
-
 void Feeder::run() {
   const bool ok = continues() ? link_.send({"continue"}) && feed() : send_snapshot();
   if (!ok && !stopping_.load())
@@ -225,7 +185,6 @@ bool Feeder::continues() {
 bool Feeder::feed() {
   LogTail tail(server_.storage(), request_.next);
   acked_.store(request_.next - 1);
-  last_ack_at_.store(std::chrono::steady_clock::now());
   online_.store(true);
   feeders_.notify_ack();
   while (!stopping_.load()) {
@@ -244,11 +203,7 @@ bool Feeder::feed() {
       const bool was_woken = ::read(wakeup_, &counter, sizeof counter) > 0;
       if (received == Link::Received::kBroken) return false;
       if (received == Link::Received::kFrame) {
-        uint64_t sequence = 0;
-        if (frame.size() != 2 || !parse_uint(frame[1], sequence)) return false;
-        acked_.store(sequence);
-        last_ack_at_.store(std::chrono::steady_clock::now());
-        feeders_.notify_ack();
+        if (!handle_ack(frame)) return false;
       } else if (!was_woken) {
         if (!link_.send({"ping", std::to_string(server_.storage().sequence())})) return false;
       }
@@ -276,17 +231,22 @@ bool Feeder::send_batches(LogTail& tail, bool& idle) {
 }
 
 bool Feeder::read_acks() {
-  uint64_t sequence = 0;
-  for (;;) {
-    Args frame;
+  for (Args frame;;) {
     const Link::Received received = link_.receive(frame, 0);
-    if (received == Link::Received::kBroken) return false;
-    if (received == Link::Received::kNothing) break;
-    if (frame.size() != 2 || !parse_uint(frame[1], sequence)) return false;
-    last_ack_at_.store(std::chrono::steady_clock::now());
+    if (received != Link::Received::kFrame) return received == Link::Received::kNothing;
+    if (!handle_ack(frame)) return false;
   }
-  if (sequence > acked_.load()) {
-    acked_.store(sequence);
+}
+
+bool Feeder::handle_ack(const Args& frame) {
+  LogPosition position;
+  if (frame.size() != 3 || !parse_uint(frame[1], position.offset) ||
+      !parse_uint(frame[2], position.epoch))
+    return false;
+  acked_.store(position.offset);
+  if (Group* const group = server_.group()) {
+    group->confirmed(request_.replica_id, position);
+  } else {
     feeders_.notify_ack();
   }
   return true;
@@ -298,7 +258,7 @@ bool Feeder::send_snapshot() {
   const std::string name = feeders_.name_snapshot();
   log_line(LogLevel::kInfo, "starting a full sync to " + request_.peer);
   if (!link_.send(
-          {"snapshot", std::to_string(position.epoch), std::to_string(position.sequence), name}))
+          {"snapshot", std::to_string(position.epoch), std::to_string(position.offset), name}))
     return false;
   const std::string directory = server_.directory() + "/snapshot-" + name;
   rocksdb::Checkpoint* created = nullptr;

@@ -3,16 +3,12 @@
 #pragma once
 
 #include <atomic>
-#include <chrono>
 #include <condition_variable>
 #include <cstdint>
-#include <functional>
 #include <memory>
 #include <mutex>
-#include <optional>
 #include <set>
 #include <string>
-#include <string_view>
 #include <thread>
 #include <vector>
 
@@ -23,14 +19,14 @@ namespace kvgate {
 class Server;
 class Feeder;
 
-// A replica's request: "PSYNC next-sequence proof port [node group]". The proof shows that its log
-// is a prefix of ours. It is the fingerprint of the replica's last batch, or the name of the
-// snapshot that it has just installed.
+// A replica's request: "PSYNC next-sequence proof port [group epoch replica-id]". The proof shows
+// that its log is a prefix of ours. It is the fingerprint of the replica's last batch, or the name
+// of the snapshot that it has just installed.
 struct FeedRequest {
   uint64_t next = 0;
   std::string proof;
   std::string peer;  // address of the replica, which identifies it
-  std::string node;  // the replica's node ID; empty if it sent none
+  uint64_t replica_id = 0;  // the ID that Tenure gave the replica's process; 0 outside a group
 };
 
 constexpr const char* kNoProof = "-";
@@ -49,19 +45,13 @@ class Feeders {
   void retire();
   void join();
 
-  // Wakes the feeders and waits until `needed` replicas have acknowledged `sequence`. Returns false
-  // after `timeout_ms`, or if this server stops being the primary.
+  // Notifies the feeders of a new batch in the log.
+  void wake();
+  // Waits until `needed` replicas have acknowledged `sequence`. Returns false after `timeout_ms`,
+  // or if this server stops being the primary. A group waits in Tenure instead.
   bool wait(uint64_t sequence, long needed, long timeout_ms);
-  // Like wait(), for the nodes that `replicas` returns. That callback is polled, because an
-  // unresponsive replica is removed from the in-sync set.
-  using Replicas = std::function<std::optional<std::vector<std::string>>()>;
-  bool wait_for(const Replicas& replicas, uint64_t sequence, std::chrono::milliseconds timeout);
-  // Returns the highest sequence number that a node has acknowledged, or 0 if it is disconnected or
-  // unresponsive.
-  uint64_t acked(std::string_view node);
   // Lines for INFO.
   std::string describe();
-  int64_t count() const { return count_.load(); }
 
   // Names a new snapshot. The name is valid until this server stops being the primary; a replica
   // that has just received the snapshot may continue from it.
@@ -71,10 +61,6 @@ class Feeders {
 
  private:
   void remove_finished();
-  // Whether the acknowledgements of an unresponsive replica count.
-  enum class Unresponsive { kExcluded, kIncluded };
-  // Like acked(). The caller holds the lock.
-  uint64_t acked_by(std::string_view node, Unresponsive policy) const;
 
   Server& server_;
   std::mutex mutex_;
@@ -99,8 +85,6 @@ class Feeder {
   bool finished() const { return finished_.load(); }
   bool live() const { return !stopping_.load() && !finished_.load(); }
   uint64_t acked() const { return acked_.load(); }
-  // Returns whether the replica has sent nothing for three ping intervals.
-  bool unresponsive() const;
   const FeedRequest& request() const { return request_; }
   bool online() const { return online_.load(); }
 
@@ -109,7 +93,10 @@ class Feeder {
   bool continues();
   bool feed();
   bool send_batches(class LogTail& tail, bool& idle);
+  // Reads the replica's acknowledgements, which have already arrived.
   bool read_acks();
+  // Handles the frame "ACK sequence epoch".
+  bool handle_ack(const Args& frame);
   bool send_snapshot();
   bool send_files(const std::string& directory);
   bool send_file(const std::string& path, const std::string& name);
@@ -124,7 +111,6 @@ class Feeder {
   std::atomic<bool> online_{false};
   std::atomic<bool> finished_{false};
   std::atomic<uint64_t> acked_{0};
-  std::atomic<std::chrono::steady_clock::time_point> last_ack_at_{};
   std::thread thread_;
 };
 

@@ -9,10 +9,6 @@ namespace kvgate {
 
 namespace {
 
-// Timeout for resigning an unconfirmed lease. No writes are in flight, so it takes one request.
-constexpr std::chrono::milliseconds kResignTimeout{2'000};
-constexpr std::chrono::milliseconds kDefaultSessionTtl{10'000};
-
 const char* rejection_name(tenure::HeartbeatRejection rejection) {
   switch (rejection) {
     case tenure::HeartbeatRejection::None: return "";
@@ -36,27 +32,15 @@ void log_from_library(tenure::LogLevel level, std::string_view target, std::stri
            text);
 }
 
-// Returns whether the outcome is a success. If not, copies its message to `error`.
-template <class Outcome>
-bool succeeded(const Outcome& outcome, std::string& error) {
-  if (outcome.has_value()) return true;
-  error = outcome.error().message();
-  return false;
-}
-
 }  // namespace
 
 bool Gatekeeper::open(const GateSettings& settings, std::string& error) {
-  settings_ = settings;
   if (!succeeded(tenure::set_log(tenure::LogLevel::Info, log_from_library), error)) return false;
   // A client of a Tenure cluster keeps nothing on disk.
   const auto connects = [](const auto& setting) { return setting.first == "connect"; };
   const bool is_client = std::any_of(settings.node.begin(), settings.node.end(), connects);
   std::vector<std::pair<std::string, std::string>> all;
   if (!is_client) all.emplace_back("data_dir", settings.data_dir);
-  // A lease cannot outlive its session. The operator's own settings take precedence.
-  if (!settings.own_lease_key.empty() && settings.own_lease_ttl > kDefaultSessionTtl)
-    all.emplace_back("session_ttl_ms", std::to_string(settings.own_lease_ttl.count()));
   all.insert(all.end(), settings.node.begin(), settings.node.end());
   tenure::Result<tenure::Node> node = tenure::Node::open(all);
   if (!succeeded(node, error)) return false;
@@ -64,9 +48,7 @@ bool Gatekeeper::open(const GateSettings& settings, std::string& error) {
   tenure::Result<std::string> id = node_->node_id();
   if (!succeeded(id, error)) return false;
   node_id_ = *id;
-  tenure::Result<tenure::Session> session = node_->session();
-  if (!succeeded(session, error)) return false;
-  session_.emplace(std::move(*session));
+  if (settings.in_group) return true;
   const char* const trust = settings.trust_receipt ? "true" : "false";
   tenure::Result<tenure::Gate> gate = node_->gate(
       "primary", {{"gate.mode", settings.mode}, {"gate.trust_receipt", trust}});
@@ -78,26 +60,24 @@ bool Gatekeeper::open(const GateSettings& settings, std::string& error) {
 
 void Gatekeeper::close() {
   gate_.reset();
-  session_.reset();
   node_.reset();
   const tenure::Result<void> cleared = tenure::clear_log();
   static_cast<void>(cleared);
 }
 
-Admission Gatekeeper::enter_with_lease(tenure::WriteClass write_class) {
-  const bool blocks = blocks_.load(std::memory_order_relaxed);
-  tenure::Permit permit = gate_->enter(write_class);
-  if (permit && blocks && !confirmed(permit.epoch())) return Admission("epoch_unconfirmed");
-  return Admission(std::move(permit), blocks, nullptr);
-}
-
 Admission Gatekeeper::enter(WriteClass write_class) {
-  if (write_class == WriteClass::kClient) return enter_with_lease(tenure::WriteClass::Client);
-  if (write_class == WriteClass::kDeferrable)
-    return enter_with_lease(tenure::WriteClass::Deferrable);
+  const tenure::GateRef gate = gate_ ? tenure::GateRef(*gate_) : tenure::GateRef();
+  if (write_class == WriteClass::kClient || write_class == WriteClass::kDeferrable) {
+    if (!gate_) return Admission("no_permit");
+    const bool blocks = blocks_.load(std::memory_order_relaxed);
+    return Admission(write_class == WriteClass::kClient
+                         ? gate.enter()
+                         : gate.enter(tenure::WriteClass::Deferrable),
+                     blocks, nullptr);
+  }
   if (write_class == WriteClass::kBootstrap) {
     if (serving_.load()) return Admission("serving");
-    return Admission(gate_->enter(tenure::WriteClass::Bootstrap), false, nullptr);
+    return Admission(gate.enter(tenure::WriteClass::Bootstrap), false, nullptr);
   }
   // Count the batch before reading the role, so that heartbeat() never grants the lease to a new
   // primary while a batch from the old one is still being applied.
@@ -106,14 +86,10 @@ Admission Gatekeeper::enter(WriteClass write_class) {
     replicating_.fetch_sub(1);
     return Admission("not_replica");
   }
-  return Admission(gate_->enter(tenure::WriteClass::Replication), false, &replicating_);
+  return Admission(gate.enter(tenure::WriteClass::Replication), false, &replicating_);
 }
 
-bool Gatekeeper::may_read() const {
-  uint64_t epoch = 0;
-  return role() == Role::kReplica ||
-         (gate_->check(&epoch) && (!blocks_.load() || confirmed(epoch)));
-}
+bool Gatekeeper::may_read() const { return role() == Role::kReplica || gate_->check(); }
 
 std::optional<uint64_t> Gatekeeper::open_epoch() const {
   if (!blocks_.load()) return std::nullopt;
@@ -131,7 +107,6 @@ HeartbeatReply Gatekeeper::unrenewed(const char* reason) {
 }
 
 HeartbeatReply Gatekeeper::heartbeat(const tenure::Heartbeat& request) {
-  if (!settings_.own_lease_key.empty()) return unrenewed("own_lease");
   if (role() == Role::kReplica) return unrenewed("not_primary");
   if (replicating_.load() != 0) return unrenewed("replicating");
   const tenure::Result<tenure::HeartbeatReply> result = gate_->heartbeat(request);
@@ -171,43 +146,13 @@ uint64_t Gatekeeper::issue_nonce() {
 
 void Gatekeeper::set_role(Role role) {
   role_.store(role);
-  // In an election the role follows the lease, so a change of role must not touch the lease.
-  if (settings_.replicas_campaign) return;
   std::string error;
-  if (role == Role::kReplica) {
-    if (!succeeded(gate_->reset(), error)) log_line(LogLevel::kError, "lease: " + error);
-  } else if (serving_.load() && !hold_own_lease(error)) {
-    log_line(LogLevel::kError, "cannot campaign for the lease: " + error);
-  }
-}
-
-bool Gatekeeper::lease_holder(std::string& node_id, uint64_t& epoch, std::string& error) {
-  tenure::Result<std::optional<tenure::Holder>> holder = session_->holder(settings_.own_lease_key);
-  if (!succeeded(holder, error) || !*holder) return false;
-  node_id = (*holder)->node;
-  epoch = (*holder)->token;
-  return true;
-}
-
-void Gatekeeper::resign() {
-  std::string error;
-  if (!succeeded(gate_->resign(kResignTimeout), error))
-    log_line(LogLevel::kWarning, "cannot resign the lease: " + error);
-}
-
-bool Gatekeeper::hold_own_lease(std::string& error) {
-  return settings_.own_lease_key.empty() ||
-         succeeded(gate_->hold(settings_.own_lease_key, settings_.own_lease_ttl), error);
-}
-
-bool Gatekeeper::serve(std::string& error) {
-  serving_.store(true);
-  return (role() == Role::kReplica && !settings_.replicas_campaign) || hold_own_lease(error);
+  if (gate_ && role == Role::kReplica && !succeeded(gate_->reset(), error))
+    log_line(LogLevel::kError, "lease: " + error);
 }
 
 bool Gatekeeper::drain(std::chrono::milliseconds timeout, std::string& error) {
-  return succeeded(settings_.own_lease_key.empty() ? gate_->drain(timeout) : gate_->resign(timeout),
-                   error);
+  return succeeded(gate_->drain(timeout), error);
 }
 
 bool Gatekeeper::cancel_drain(std::string& error) {
@@ -215,6 +160,10 @@ bool Gatekeeper::cancel_drain(std::string& error) {
 }
 
 bool Gatekeeper::set_mode(const std::string& mode, std::string& error) {
+  if (!gate_) {
+    error = "master-lease-mode does not apply to a server in a group";
+    return false;
+  }
   // The configuration has validated the name.
   const tenure::GateMode parsed = mode == "disabled"   ? tenure::GateMode::Disabled
                                   : mode == "log-only" ? tenure::GateMode::LogOnly
@@ -226,6 +175,7 @@ bool Gatekeeper::set_mode(const std::string& mode, std::string& error) {
 
 std::string Gatekeeper::rejection_detail(const char* reason) {
   std::string detail = std::string("reason=") + reason;
+  if (!gate_) return detail;
   detail += ", epoch=" + std::to_string(epoch_seen());
   std::lock_guard<std::mutex> guard(holder_mutex_);
   if (!holder_.empty()) detail += ", holder=" + holder_;

@@ -1,6 +1,5 @@
-// The server's write gate: a thin layer over Tenure's gate that adds the role, primary or replica.
-// Every write path takes a permit here, and the controller's heartbeats renew the lease that keeps
-// the gate open.
+// The server's Tenure node, its role, and the gate that a controller's heartbeats keep open. A
+// server in a group has no such gate, and takes its write permits from the group (group.hpp).
 #pragma once
 
 #include <atomic>
@@ -16,6 +15,13 @@
 #include <vector>
 
 namespace kvgate {
+
+// Returns whether the library's result is a success. If not, copies its message to `error`.
+template <class Result>
+bool succeeded(const Result& result, std::string& error) {
+  if (!result.has_value()) error = result.error().message();
+  return result.has_value();
+}
 
 // Origin of a write, which determines the admission rule.
 enum class WriteClass {
@@ -35,12 +41,7 @@ struct GateSettings {
   // Settings of the library's node, by name. With node_id, listen, peers and so on the node becomes
   // a member of a Tenure cluster.
   std::vector<std::pair<std::string, std::string>> node;
-  // Lock key of the lease, which Tenure renews. Empty if a controller's heartbeats grant the lease.
-  std::string own_lease_key;
-  std::chrono::milliseconds own_lease_ttl{0};
-  // Set when the servers elect the primary themselves. Replicas then campaign for the lease too,
-  // and the winner is promoted with set_role().
-  bool replicas_campaign = false;
+  bool in_group = false;  // Tenure elects the primary, so there is no controller
 };
 
 // Reply to a heartbeat.
@@ -61,8 +62,10 @@ class Admission {
   explicit Admission(const char* rejection) : permit_(rejection) {}
   Admission(tenure::Permit permit, bool stamped, std::atomic<int64_t>* counted)
       : permit_(std::move(permit)), stamped_(stamped), counted_(counted) {}
-  // A permit from the gate of the slot's group.
-  explicit Admission(tenure::RoutePermit permit) : permit_(std::move(permit)) {}
+  // A permit from the gate of a group.
+  explicit Admission(tenure::Permit permit) : Admission(std::move(permit), true, nullptr) {}
+  // A permit for the data of an incoming migration.
+  explicit Admission(tenure::CopyPermit permit) : permit_(std::move(permit)) {}
   // Admits a write while no gate is open: by the primary just elected in this epoch or, with epoch
   // 0, to an empty database.
   static Admission without_gate(uint64_t epoch) {
@@ -81,8 +84,7 @@ class Admission {
 
   bool admitted() const {
     if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return bool(*permit);
-    if (const auto* permit = std::get_if<tenure::RoutePermit>(&permit_)) return bool(*permit);
-    return std::holds_alternative<uint64_t>(permit_);
+    return !std::holds_alternative<const char*>(permit_);
   }
   // Reason for the rejection, in one word.
   const char* reason() const {
@@ -94,7 +96,7 @@ class Admission {
   // writes, and for bootstrap and replication writes.
   uint64_t epoch() const {
     if (const auto* epoch = std::get_if<uint64_t>(&permit_)) return *epoch;
-    if (const auto* permit = std::get_if<tenure::RoutePermit>(&permit_)) return permit->epoch();
+    if (const auto* permit = std::get_if<tenure::CopyPermit>(&permit_)) return permit->epoch();
     const auto* permit = std::get_if<tenure::Permit>(&permit_);
     return permit != nullptr && stamped_ ? permit->epoch() : 0;
   }
@@ -102,13 +104,16 @@ class Admission {
   bool finish() {
     if (auto* permit = std::get_if<tenure::Permit>(&permit_))
       return permit->finish() == tenure::Verdict::Held;
-    if (auto* permit = std::get_if<tenure::RoutePermit>(&permit_))
-      return permit->finish() == tenure::Verdict::Held;
-    return admitted();
+    return std::holds_alternative<uint64_t>(permit_);
+  }
+  // Returns the library's permit if it has this type, or else nullptr.
+  template <class Permit>
+  Permit* get() {
+    return std::get_if<Permit>(&permit_);
   }
 
  private:
-  std::variant<const char*, tenure::Permit, tenure::RoutePermit, uint64_t> permit_;
+  std::variant<const char*, tenure::Permit, tenure::CopyPermit, uint64_t> permit_;
   bool stamped_ = false;
   std::atomic<int64_t>* counted_ = nullptr;
 };
@@ -141,12 +146,11 @@ class Gatekeeper {
   uint64_t issue_nonce();
 
   // Changes the role. A new replica releases the lease, and a new primary's gate stays closed until
-  // it is granted one. With `replicas_campaign`, the lease is not affected.
+  // it is granted one.
   void set_role(Role role);
   Role role() const { return role_.load(std::memory_order_acquire); }
-  // Leaves the bootstrap phase, after which bootstrap writes are rejected. If `own_lease_key` is
-  // set, a primary (or, with `replicas_campaign`, every server) starts to campaign for it.
-  bool serve(std::string& error);
+  // Leaves the bootstrap phase, after which bootstrap writes are rejected.
+  void serve() { serving_.store(true); }
 
   // Rejects new writes, waits for those in flight, then releases the lease.
   bool drain(std::chrono::milliseconds timeout, std::string& error);
@@ -159,36 +163,19 @@ class Gatekeeper {
   // State of the gate, and of the library's node, as lines for INFO.
   std::string describe();
   std::string describe_node();
-  // Looks up the holder of `own_lease_key` and its epoch. Returns false if there is no holder or
-  // the lookup fails.
-  bool lease_holder(std::string& node_id, uint64_t& epoch, std::string& error);
-  // Releases a lease that was won but not confirmed, and stops campaigning until campaign().
-  void resign();
-  bool campaign(std::string& error) { return hold_own_lease(error); }
-  // Admits writes in this epoch. With `replicas_campaign`, they are rejected until the winner has
-  // compared logs and called this.
-  void confirm(uint64_t epoch) { confirmed_.store(epoch); }
-  bool confirmed(uint64_t epoch) const {
-    return !settings_.replicas_campaign || confirmed_.load() == epoch;
-  }
   const std::string& node_id() const { return node_id_; }
   tenure::Node& node() { return *node_; }
 
  private:
-  Admission enter_with_lease(tenure::WriteClass write_class);
   HeartbeatReply unrenewed(const char* reason);
   // Highest epoch seen from any node. Epoch 0 is always stale, so check_epoch() returns the highest
   // one.
-  uint64_t epoch_seen() const { return gate_->check_epoch(0); }
-  bool hold_own_lease(std::string& error);
+  uint64_t epoch_seen() const { return gate_ ? gate_->check_epoch(0) : 0; }
 
-  GateSettings settings_;
   std::optional<tenure::Node> node_;
-  std::optional<tenure::Session> session_;
-  std::optional<tenure::Gate> gate_;
+  std::optional<tenure::Gate> gate_;  // empty in a group
   std::string node_id_;
-  std::atomic<bool> blocks_{true};
-  std::atomic<uint64_t> confirmed_{0};
+  std::atomic<bool> blocks_{false};
   std::atomic<Role> role_{Role::kPrimary};
   std::atomic<bool> serving_{false};
   std::atomic<int64_t> replicating_{0};

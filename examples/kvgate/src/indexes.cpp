@@ -20,6 +20,12 @@ constexpr std::chrono::seconds kReadyTimeout{60};
 // Bounds one call of fill(), so that the caller can report progress.
 constexpr size_t kMaxHashesPerFill = 64;
 
+// Stores nothing: requests read the definitions through leases.
+class CatalogHost final : public tenure::CatalogHost {
+ public:
+  tenure::Result<void> apply(const tenure::CatalogBatch&) override { return {}; }
+};
+
 // Reads a definition, such as "write_only city": the state, and the field.
 Index parse(const tenure::CatalogObject& object) {
   const std::string_view definition = object.payload;
@@ -125,7 +131,7 @@ bool Indexes::open(std::string& error) {
     return false;
   }
   tenure::Result<tenure::Catalog> catalog =
-      tenure::Catalog::open(node, *this, "collection,index");
+      tenure::Catalog::open(node, std::make_shared<CatalogHost>(), "collection,index");
   if (!catalog) {
     error = "indexes: " + std::string(catalog.error().message());
     return false;
@@ -191,8 +197,8 @@ std::optional<int> Indexes::fill(const std::string& name, int slot, std::string&
 
 bool Indexes::fill_slot(const Index& index, int slot, size_t& hashes, std::string& error) {
   // The permit keeps the slot from migrating away.
-  tenure::RoutePermit permit = server_.sharding().enter(slot);
-  if (!permit) {
+  Admission permit = server_.sharding().enter(slot);
+  if (!permit.admitted()) {
     error = "this server is not the primary for slot " + std::to_string(slot);
     return false;
   }
@@ -220,7 +226,7 @@ bool Indexes::fill_slot(const Index& index, int slot, size_t& hashes, std::strin
     return false;
   }
   hashes += keys.size();
-  PermittedWrites writes(server_.storage(), WriteClass::kClient, Admission(std::move(permit)));
+  PermittedWrites writes(server_.storage(), WriteClass::kClient, std::move(permit));
   WriteOutcome outcome = writes.write(&batch);
   if (outcome.ok()) outcome = writes.finish();
   if (!outcome.ok()) error = "cannot write the index entries of slot " + std::to_string(slot);

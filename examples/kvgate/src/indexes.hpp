@@ -54,7 +54,7 @@ class IndexLease {
   std::vector<Index> indexes_;
 };
 
-class Indexes final : public tenure::CatalogHost {
+class Indexes {
  public:
   explicit Indexes(Server& server) : server_(server) {}
 
@@ -73,9 +73,6 @@ class Indexes final : public tenure::CatalogHost {
   std::optional<int> fill(const std::string& name, int slot, std::string& error);
   // Lines for INFO.
   std::string describe() const;
-
-  // Nothing to store: requests read the definitions through leases.
-  tenure::Result<void> apply(const tenure::CatalogBatch&) override { return {}; }
 
  private:
   // Commits the definition of an object. Returns TENURE_OK, or a status with its reason in `error`.

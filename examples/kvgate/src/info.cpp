@@ -27,7 +27,8 @@ std::string clients_section(Server& server) {
 
 std::string stats_section(Server& server) {
   return line("total_commands_processed", server.commands()) +
-         line("write_stalled", server.storage().stalled() ? 1 : 0);
+         line("write_stalled", server.storage().stalled() ? 1 : 0) +
+         line("stalled_writes", server.storage().stalled_writes());
 }
 
 std::string replication_section(Server& server) {
@@ -36,8 +37,9 @@ std::string replication_section(Server& server) {
            line("master_repl_offset", server.storage().sequence()) +
            line("log_epoch", server.storage().position().epoch);
   }
-  return line("role", "slave") + line("master_host", server.replica().host()) +
-         line("master_port", server.replica().port()) +
+  const ReplicationSource source = server.replica().source();
+  return line("role", "slave") + line("master_host", source.host) +
+         line("master_port", source.port) +
          line("master_link_status", server.replica().link_up() ? "up" : "down") +
          line("slave_repl_offset", server.storage().sequence()) +
          line("slave_lag", server.replica().lag()) +
@@ -51,20 +53,21 @@ std::string cluster_section(Server& server) {
 }
 
 std::string lease_section(Server& server) {
-  const bool own = !server.config().text("master-lease-key").empty();
+  if (server.group() != nullptr) return line("lease_source", "group");
   return line("master_lease_mode", server.config().text("master-lease-mode")) +
-         line("lease_source", own ? "own" : "heartbeats") + server.gate().describe();
+         line("lease_source", "heartbeats") + server.gate().describe();
 }
 
 std::string member_section(Server& server) {
-  return line("node_id", server.gate().node_id()) +
-         line("election_resignations", server.election().resignations()) +
-         server.gate().describe_node();
+  return line("node_id", server.gate().node_id()) + server.gate().describe_node();
 }
 
 std::string shards_section(Server& server) {
-  if (!server.sharded()) return line("shards_enabled", 0);
-  return line("shards_enabled", 1) + server.sharding().describe() + server.parking().describe() +
+  const std::string enabled = line("shards_enabled", server.sharded() ? 1 : 0);
+  if (server.group() == nullptr) return enabled;
+  return enabled + line("group", server.failover()->group()) +
+         line("is_primary", server.group()->is_primary() ? 1 : 0) + server.parking().describe() +
+         (server.sharded() ? server.sharding().describe() : "") +
          (server.indexed() ? server.indexes().describe() : "");
 }
 

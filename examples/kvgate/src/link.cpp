@@ -1,6 +1,7 @@
 #include "link.hpp"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <netdb.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -24,7 +25,26 @@ int milliseconds_until(Clock::time_point end) {
   return left > 0 ? static_cast<int>(left) : 0;
 }
 
+// Connects a non-blocking socket, and then makes it blocking.
+bool connect_socket(int fd, const addrinfo& address, int timeout_ms, int interrupt) {
+  if (::connect(fd, address.ai_addr, address.ai_addrlen) != 0 && errno != EINPROGRESS) return false;
+  pollfd waiting[2] = {{fd, POLLOUT, 0}, {interrupt, POLLIN, 0}};
+  return poll(waiting, 2, timeout_ms) > 0 && waiting[0].revents == POLLOUT &&
+         fcntl(fd, F_SETFL, fcntl(fd, F_GETFL) & ~O_NONBLOCK) == 0;
+}
+
 }  // namespace
+
+bool parse_address(std::string_view address, std::string& host, uint16_t& port) {
+  const size_t colon = address.rfind(':');
+  uint64_t number = 0;
+  if (colon == std::string_view::npos || colon == 0 ||
+      !parse_uint(address.substr(colon + 1), number) || number == 0 || number > 65535)
+    return false;
+  host = address.substr(0, colon);
+  port = static_cast<uint16_t>(number);
+  return true;
+}
 
 Link::Link(int socket, int send_ms) : fd_(socket) {
   timeval limit{};
@@ -44,18 +64,18 @@ Link::Link(Link&& other) noexcept
       in_(std::move(other.in_)),
       parser_(std::move(other.parser_)) {}
 
-Link Link::connect(const std::string& host, uint16_t port, int timeout_ms) {
+Link Link::connect(const std::string& host, uint16_t port, int timeout_ms, int interrupt) {
   addrinfo hints{};
   hints.ai_socktype = SOCK_STREAM;
   addrinfo* found = nullptr;
   if (getaddrinfo(host.c_str(), std::to_string(port).c_str(), &hints, &found) != 0) return Link();
   Link link;
   for (addrinfo* at = found; at != nullptr && !link.open(); at = at->ai_next) {
-    const int fd = ::socket(at->ai_family, at->ai_socktype | SOCK_CLOEXEC, at->ai_protocol);
+    const int fd =
+        ::socket(at->ai_family, at->ai_socktype | SOCK_CLOEXEC | SOCK_NONBLOCK, at->ai_protocol);
     if (fd < 0) continue;
-    Link candidate(fd, timeout_ms);  // the time limit for sends limits connect() too
-    if (::connect(fd, at->ai_addr, at->ai_addrlen) == 0)
-      link.fd_ = std::exchange(candidate.fd_, -1);
+    Link candidate(fd, timeout_ms);
+    if (connect_socket(fd, *at, timeout_ms, interrupt)) link.fd_ = std::exchange(candidate.fd_, -1);
   }
   freeaddrinfo(found);
   return link;

@@ -11,6 +11,9 @@
 
 namespace kvgate {
 
+// Splits "HOST:PORT". Returns false for anything else.
+bool parse_address(std::string_view address, std::string& host, uint16_t& port);
+
 class Link {
  public:
   Link() = default;
@@ -20,8 +23,9 @@ class Link {
   Link(Link&& other) noexcept;
   Link& operator=(Link&&) = delete;
 
-  // Connects to a server. The link is not open() when the server cannot be reached in time.
-  static Link connect(const std::string& host, uint16_t port, int timeout_ms);
+  // Connects to a server. The link is not open() when the server cannot be reached in time, or
+  // when `interrupt` (an eventfd) becomes readable first.
+  static Link connect(const std::string& host, uint16_t port, int timeout_ms, int interrupt);
 
   bool open() const { return fd_ >= 0; }
   bool send(std::initializer_list<std::string_view> frame);

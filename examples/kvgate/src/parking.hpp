@@ -1,5 +1,5 @@
-// Limits and statistics for parked requests, which wait because their slot is migrating or has no
-// primary. Each event loop keeps its own list of parked connections.
+// Limits and statistics for parked requests, which wait for a failover, a switchover or a
+// cutover. Each event loop keeps its own list of parked connections.
 #pragma once
 
 #include <atomic>

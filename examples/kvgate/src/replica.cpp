@@ -8,6 +8,8 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
+#include <algorithm>
+#include <deque>
 #include <filesystem>
 #include <fstream>
 
@@ -43,41 +45,31 @@ bool Replica::start(std::string& error) {
 void Replica::stop() {
   stopping_.store(true);
   if (thread_.joinable()) {
-    follow("", 0);
+    follow({});
     thread_.join();
   }
   if (wakeup_ >= 0) ::close(wakeup_);
   wakeup_ = -1;
 }
 
-void Replica::follow(const std::string& host, uint16_t port) {
+void Replica::follow(const ReplicationSource& source) {
   std::lock_guard<std::mutex> guard(mutex_);
-  host_ = host;
-  port_ = port;
-  idle_.store(false);
+  source_ = source;
+  idle_ = idle_ && source.host.empty();
   target_.fetch_add(1);
   const uint64_t one = 1;
   const ssize_t written = ::write(wakeup_, &one, sizeof one);
   static_cast<void>(written);
 }
 
-bool Replica::wait_idle(std::chrono::milliseconds timeout) const {
-  const auto end = std::chrono::steady_clock::now() + timeout;
-  while (!idle()) {
-    if (std::chrono::steady_clock::now() >= end) return false;
-    std::this_thread::sleep_for(std::chrono::milliseconds(1));
-  }
-  return true;
+ReplicationSource Replica::source() const {
+  std::lock_guard<std::mutex> guard(mutex_);
+  return source_;
 }
 
-std::string Replica::host() const {
-  std::lock_guard<std::mutex> guard(mutex_);
-  return host_;
-}
-
-uint16_t Replica::port() const {
-  std::lock_guard<std::mutex> guard(mutex_);
-  return port_;
+bool Replica::wait_idle(std::chrono::milliseconds timeout) {
+  std::unique_lock<std::mutex> lock(mutex_);
+  return became_idle_.wait_for(lock, timeout, [this] { return idle_; });
 }
 
 uint64_t Replica::lag() const {
@@ -99,25 +91,25 @@ void Replica::pause(int milliseconds) {
 
 void Replica::run() {
   while (!stopping_.load()) {
-    std::string host;
-    uint16_t port = 0;
     uint64_t target = 0;
-    clear_wakeup();
     {
       std::lock_guard<std::mutex> guard(mutex_);
-      host = host_;
-      port = port_;
+      clear_wakeup();
+      connected_ = source_;
       target = target_.load();
-      idle_.store(host.empty());
+      idle_ = connected_.host.empty();
     }
-    if (host.empty()) {
+    if (connected_.host.empty()) {
+      became_idle_.notify_all();
+      // stop() may have signalled before the wakeup was cleared.
+      if (stopping_.load()) return;
       pause(-1);
       continue;
     }
     // Wait for feeds and writes left over from when this server was the primary.
     server_.feeders().join();
     server_.storage().settle();
-    Link link = Link::connect(host, port, kReplyTimeoutMs);
+    Link link = Link::connect(connected_.host, connected_.port, kReplyTimeoutMs, wakeup_);
     if (link.open() && request_sync(link)) tail(link, target);
     link_up_.store(false);
     if (current(target)) pause(kReconnectMs);
@@ -125,15 +117,15 @@ void Replica::run() {
 }
 
 bool Replica::send_ack(Link& link) {
-  const uint64_t sequence = server_.storage().sequence();
-  const rocksdb::Status synced = server_.storage().sync_log();
+  LogPosition position;
+  const rocksdb::Status synced = server_.storage().persisted_position(position);
   if (!synced.ok()) {
     log_line(LogLevel::kWarning, "cannot sync the WAL: " + synced.ToString());
     return false;
   }
-  acked_at_ = std::chrono::steady_clock::now();
+  acked_at_ = Clock::now();
   ack_pending_ = false;
-  return link.send({"ACK", std::to_string(sequence)});
+  return link.send({"ACK", std::to_string(position.offset), std::to_string(position.epoch)});
 }
 
 bool Replica::request_sync(Link& link) {
@@ -152,18 +144,34 @@ bool Replica::request_sync(Link& link) {
     proof = kFingerprintProof + std::to_string(*last);
   }
   return link.send({"PSYNC", std::to_string(sequence + 1), proof, std::to_string(server_.port()),
-                    server_.gate().node_id(), server_.sharding().group()});
+                    connected_.group, std::to_string(connected_.epoch),
+                    std::to_string(connected_.replica_id)});
 }
 
 void Replica::tail(Link& link, uint64_t target) {
-  Args frame;
+  // Batches and their arrival times. They wait here only after set_delay().
+  std::deque<std::pair<Clock::time_point, Args>> pending;
+  const auto remaining_ms = [&] {
+    const Clock::duration left = pending.front().first + delay_.load() - Clock::now();
+    return static_cast<int>(std::chrono::ceil<std::chrono::milliseconds>(left).count());
+  };
   while (current(target)) {
-    const Link::Received received = link.receive(frame, kReplyTimeoutMs, wakeup_);
-    if (received == Link::Received::kNothing && !current(target)) return clear_wakeup();
-    if (received != Link::Received::kFrame || frame.empty() || !handle_frame(link, frame)) return;
+    Args frame;
+    const int timeout_ms = pending.empty() ? kReplyTimeoutMs : std::max(0, remaining_ms());
+    const Link::Received received = link.receive(frame, timeout_ms, wakeup_);
+    if (received != Link::Received::kFrame) {
+      if (received == Link::Received::kBroken || pending.empty()) return;
+    } else if (frame.size() == 4 && frame[0] == "batch") {
+      pending.emplace_back(Clock::now(), std::move(frame));
+    } else if (frame.empty() || !handle_frame(link, frame)) {
+      return;
+    }
+    for (; !pending.empty() && remaining_ms() <= 0 && current(target); pending.pop_front()) {
+      if (!apply(pending.front().second)) return;
+    }
     // Batches that arrive together share one sync and one acknowledgement. A replica that synced
     // each batch could never keep up with a primary that uses group commit.
-    const bool is_due = !link.more() || std::chrono::steady_clock::now() - acked_at_ > kMaxAckDelay;
+    const bool is_due = !link.more() || Clock::now() - acked_at_ > kMaxAckDelay;
     if (ack_pending_ && is_due && !send_ack(link)) return;
   }
 }
@@ -171,7 +179,9 @@ void Replica::tail(Link& link, uint64_t target) {
 bool Replica::handle_frame(Link& link, const Args& frame) {
   const std::string& kind = frame[0];
   if (kind == "continue") {
-    log_line(LogLevel::kInfo, "replicating from " + host() + ":" + std::to_string(port()));
+    log_line(LogLevel::kInfo,
+             "replicating from " + connected_.host + ":" + std::to_string(connected_.port));
+    ack_pending_ = true;  // writes may be waiting for what this replica already has
     rejection_.clear();
     link_up_.store(true);
     return true;
@@ -180,10 +190,9 @@ bool Replica::handle_frame(Link& link, const Args& frame) {
     uint64_t latest = 0;
     if (!parse_uint(frame[1], latest)) return false;
     primary_sequence_.store(latest);
-    ack_pending_ = true;  // reply, so that the primary sees this replica as responsive
+    ack_pending_ = true;  // reply, so that a broken connection is noticed
     return true;
   }
-  if (kind == "batch" && frame.size() == 4) return apply(frame);
   if (kind == "snapshot" && frame.size() == 4) return install_snapshot(link, frame);
   std::string message;
   for (const std::string& word : frame) message += " " + word.substr(0, 100);
@@ -215,17 +224,18 @@ bool Replica::apply(const Args& frame) {
 // Handles "snapshot epoch sequence name", which the primary sends when the logs have diverged.
 bool Replica::install_snapshot(Link& link, const Args& frame) {
   LogPosition remote;
-  if (!parse_uint(frame[1], remote.epoch) || !parse_uint(frame[2], remote.sequence)) return false;
+  if (!parse_uint(frame[1], remote.epoch) || !parse_uint(frame[2], remote.offset)) return false;
   const LogPosition local = server_.storage().position();
-  // Only one server writes in each epoch. If the local log is ahead, it has writes that the primary
-  // lacks and must not be replaced. Without epochs, this cannot be detected.
-  if (local.epoch != 0 && remote.behind(local)) {
+  // In a group, Tenure has already decided that this primary's log replaces all others. Outside
+  // one, a local log that is ahead has writes that the primary lacks, and must not be replaced.
+  const bool is_elected = connected_.epoch != 0;
+  if (!is_elected && local.epoch != 0 && remote < local) {
     rejected_.fetch_add(1);
     log_line(LogLevel::kWarning, "rejected a full sync: the snapshot (epoch " + frame[1] +
                                      ", sequence " + frame[2] +
                                      ") is behind the local log (epoch " +
                                      std::to_string(local.epoch) + ", sequence " +
-                                     std::to_string(local.sequence) + ")");
+                                     std::to_string(local.offset) + ")");
     return false;
   }
   const std::string incoming = server_.directory() + "/incoming";
@@ -234,8 +244,11 @@ bool Replica::install_snapshot(Link& link, const Args& frame) {
   std::filesystem::create_directory(incoming, error);
   log_line(LogLevel::kInfo, "starting a full sync from the primary");
   std::string reason = "the transfer was interrupted";
-  const bool ok =
-      !error && receive_files(link, incoming) && server_.storage().replace(incoming, reason);
+  const uint64_t min_epoch = is_elected ? connected_.epoch : local.epoch;
+  resyncing_.store(true);
+  const bool ok = !error && receive_files(link, incoming) &&
+                  server_.storage().replace(incoming, min_epoch, reason);
+  resyncing_.store(false);
   std::filesystem::remove_all(incoming, error);
   if (!ok) {
     log_line(LogLevel::kWarning, "cannot complete the full sync: " + reason);

@@ -4,16 +4,34 @@
 
 #include <atomic>
 #include <chrono>
+#include <condition_variable>
 #include <cstdint>
 #include <mutex>
 #include <string>
 #include <thread>
+#include <tuple>
 
 #include "link.hpp"
 
 namespace kvgate {
 
 class Server;
+
+// The primary to replicate from.
+struct ReplicationSource {
+  std::string host;  // empty for none
+  uint16_t port = 0;
+  // In a group: its name, the epoch in which Tenure has elected this primary, and the ID under
+  // which the primary passes this process's acknowledgements to Tenure.
+  std::string group{};
+  uint64_t epoch = 0;
+  uint64_t replica_id = 0;
+
+  bool operator==(const ReplicationSource& other) const {
+    return std::tie(host, port, group, epoch, replica_id) ==
+           std::tie(other.host, other.port, other.group, other.epoch, other.replica_id);
+  }
+};
 
 class Replica {
  public:
@@ -23,16 +41,16 @@ class Replica {
   bool start(std::string& error);
   void stop();
 
-  // Switches replication to host:port, or stops it if `host` is empty. Does not block, so a batch
-  // that is being applied may complete afterwards.
-  void follow(const std::string& host, uint16_t port);
-
-  std::string host() const;
-  uint16_t port() const;
-  // Returns whether no primary is followed and no batch is being applied.
-  bool idle() const { return idle_.load(); }
-  // Waits until idle().
-  bool wait_idle(std::chrono::milliseconds timeout) const;
+  // Switches replication to another primary, or stops it. Does not block, so a batch that is being
+  // applied may complete afterwards.
+  void follow(const ReplicationSource& source);
+  ReplicationSource source() const;
+  // Waits until no primary is followed and no batch is being applied.
+  bool wait_idle(std::chrono::milliseconds timeout);
+  // Delays every batch from the primary, to test how the group behaves with a lagging replica.
+  void set_delay(std::chrono::milliseconds delay) { delay_.store(delay); }
+  // Returns whether a full sync is in progress.
+  bool resyncing() const { return resyncing_.load(); }
   bool link_up() const { return link_up_.load(); }
   // Last known replication lag, in sequence numbers.
   uint64_t lag() const;
@@ -41,6 +59,8 @@ class Replica {
   uint64_t rejected() const { return rejected_.load(); }
 
  private:
+  using Clock = std::chrono::steady_clock;
+
   static constexpr int kReconnectMs = 100;
   static constexpr int kReplyTimeoutMs = 3000;
   // Longest time without an acknowledgement while batches keep arriving.
@@ -63,15 +83,18 @@ class Replica {
 
   Server& server_;
   mutable std::mutex mutex_;
-  std::string host_;
-  uint16_t port_ = 0;
+  std::condition_variable became_idle_;
+  ReplicationSource source_;
+  bool idle_ = true;
+  ReplicationSource connected_;  // the replication thread's copy of `source_`
   int wakeup_ = -1;
   std::atomic<uint64_t> target_{0};  // counts the calls of follow()
   std::atomic<bool> stopping_{false};
   std::atomic<bool> link_up_{false};
-  std::atomic<bool> idle_{true};
+  std::atomic<bool> resyncing_{false};
+  std::atomic<std::chrono::milliseconds> delay_{std::chrono::milliseconds(0)};
   bool ack_pending_ = false;
-  std::chrono::steady_clock::time_point acked_at_;
+  Clock::time_point acked_at_;
   std::string rejection_;  // the primary's last error, so that retries log it only once
   std::atomic<uint64_t> primary_sequence_{0};
   std::atomic<uint64_t> full_syncs_{0};

@@ -12,6 +12,7 @@
 #include <filesystem>
 
 #include "log.hpp"
+#include "replica_group.hpp"
 
 namespace kvgate {
 
@@ -19,6 +20,8 @@ namespace {
 
 // Interval at which the server checks for a new epoch and records it.
 constexpr std::chrono::milliseconds kMaintenanceInterval{50};
+// How long detach() waits for a batch that is being applied.
+constexpr std::chrono::milliseconds kDetachWait{50};
 
 // Deletes incomplete full-sync transfers, in either direction, from an earlier run.
 void remove_leftovers(const std::string& directory) {
@@ -40,6 +43,7 @@ bool Server::start(std::string& error) {
     return false;
   }
   sharded_ = config_.flag("shards");
+  in_group_ = sharded_ || !config_.text("replica-group").empty();
   indexed_ = config_.flag("indexes");
   cluster_enabled_ = sharded_ || config_.flag("cluster-enabled");
   read_settings();
@@ -51,32 +55,29 @@ bool Server::start(std::string& error) {
   gate_settings.mode = config_.text("master-lease-mode");
   gate_settings.data_dir = dir + "/lease";
   gate_settings.trust_receipt = config_.flag("master-lease-trust-receipt");
-  gate_settings.own_lease_key = config_.text("master-lease-key");
-  gate_settings.own_lease_ttl = std::chrono::milliseconds(config_.number("master-lease-ttl-ms"));
   gate_settings.node = config_.tenure();
-  gate_settings.replicas_campaign = elects_;
+  gate_settings.in_group = in_group_;
   if (!gate_.open(gate_settings, error)) return false;
 
   Storage::Settings storage_settings;
   storage_settings.path = dir + "/db";
   storage_settings.sync = config_.flag("sync-writes");
-  storage_settings.replicated = [this](uint64_t sequence) {
-    const long timeout_ms = ack_timeout_ms_.load(std::memory_order_relaxed);
-    if (sharded_) return sharding_.confirmed(sequence, std::chrono::milliseconds(timeout_ms));
-    return feeders_.wait(sequence, min_replicas_ack_.load(std::memory_order_relaxed), timeout_ms);
+  storage_settings.finish = [this](Admission& admission, uint64_t sequence) {
+    return finish_write(admission, sequence);
   };
   if (!storage_.open(storage_settings, &gate_, error)) return false;
-  if (cluster_enabled_ && !sharded_ && !cluster_.open(dir + "/nodes.conf", error)) return false;
+  if (cluster_enabled_ && !in_group_ && !cluster_.open(dir + "/nodes.conf", error)) return false;
   if (!replica_.start(error) || !listen(error)) return false;
 
-  if (election_setting() != nullptr) {
+  if (in_group_) {
+    // Start detached, whatever the role was before: the local log may be stale.
     gate_.set_role(Role::kReplica);
-  } else if (cluster_enabled_) {
-    follow_topology();
+  } else {
+    if (cluster_enabled_) follow_topology();
+    maintenance_ = std::thread([this] { maintenance(); });
+    pthread_setname_np(maintenance_.native_handle(), "kv-maintenance");
   }
-  if (!gate_.serve(error)) return false;
-  maintenance_ = std::thread([this] { maintenance(); });
-  pthread_setname_np(maintenance_.native_handle(), "kv-maintenance");
+  gate_.serve();
   admin_ = std::make_unique<EventLoop>(*this, Lane::kAdmin);
   if (!admin_->start(-1, "kv-admin", error)) return false;
   stall_ = std::make_unique<EventLoop>(*this, Lane::kStall);
@@ -87,37 +88,69 @@ bool Server::start(std::string& error) {
     if (!workers_.back()->start(-1, "kv-worker-" + std::to_string(i), error)) return false;
   }
   if (indexed_ && !indexes_.open(error)) return false;
-  if (sharded_ && !sharding_.open(error)) return false;
+  if (in_group_ && !join_group(error)) return false;
   control_ = std::make_unique<EventLoop>(*this, Lane::kControl);
-  if (!control_->start(listener_, "kv-control", error)) return false;
-  return !elects_ || election_.start(error);
+  return control_->start(listener_, "kv-control", error);
+}
+
+bool Server::join_group(std::string& error) {
+  tenure::Result<tenure::Subscription> changes =
+      gate_.node().subscribe([this](const tenure::Event& event) {
+        if (event.kind == tenure::EventKind::RoutingChanged) unpark();
+      });
+  if (!succeeded(changes, error)) return false;
+  routing_changes_.emplace(std::move(*changes));
+  if (sharded_) {
+    group_ = std::make_unique<Sharding>(*this);
+  } else {
+    group_ = std::make_unique<ReplicaGroup>(*this);
+  }
+  const std::string address = config_.text("advertise-address");
+  return group_->open(
+      address.empty() ? config_.text("bind") + ":" + std::to_string(port_) : address, error);
 }
 
 bool Server::check_settings(std::string& error) {
-  const std::string peers = config_.text("election-peers");
-  const bool has_key = !config_.text("master-lease-key").empty();
-  elects_ = !peers.empty();
-  if (elects_ && !has_key) {
-    error = "--election-peers requires --master-lease-key";
-    return false;
-  }
-  if (sharded_ && (has_key || config_.text("master-lease-mode") != "disabled")) {
-    error = "--shards requires --master-lease-mode disabled and no --master-lease-key";
+  if (sharded_ && !config_.text("replica-group").empty()) {
+    error = "--replica-group cannot be combined with --shards yes, where Tenure assigns the group";
     return false;
   }
   if (indexed_ && !sharded_) {
     error = "--indexes requires --shards yes";
     return false;
   }
-  if (sharded_ && config_.text("bind") == "0.0.0.0" && config_.text("shards-address").empty()) {
-    error = "--shards with --bind 0.0.0.0 requires --shards-address";
+  if (in_group_ && config_.text("bind") == "0.0.0.0" && config_.text("advertise-address").empty()) {
+    error = "a server in a group with --bind 0.0.0.0 requires --advertise-address";
     return false;
   }
-  return !elects_ || election_.set_peers(peers, error);
+  const std::string address = config_.text("advertise-address");
+  std::string host;
+  uint16_t port = 0;
+  if (!address.empty() && !parse_address(address, host, port)) {
+    error = "advertise-address: expected HOST:PORT, found '" + address + "'";
+    return false;
+  }
+  return true;
+}
+
+const char* Server::finish_write(Admission& admission, uint64_t sequence) {
+  const long timeout_ms = ack_timeout_ms_.load(std::memory_order_relaxed);
+  feeders_.wake();
+  if (group_) {
+    const tenure::Verdict verdict =
+        group_->finish_at(admission, sequence, std::chrono::milliseconds(timeout_ms));
+    if (verdict == tenure::Verdict::Held) return nullptr;
+    return "the lease was lost, or the in-sync replicas did not confirm it in time";
+  }
+  const long needed = min_replicas_ack_.load(std::memory_order_relaxed);
+  const bool is_replicated = feeders_.wait(sequence, needed, timeout_ms);
+  if (!admission.finish()) return "the lease was lost before it completed";
+  return is_replicated ? nullptr : "too few replicas acknowledged it in time";
 }
 
 void Server::read_settings() {
-  gates_reads_.store(config_.flag("master-lease-gate-reads"));
+  // A group always checks its lease for reads.
+  gates_reads_.store(!in_group_ && config_.flag("master-lease-gate-reads"));
   min_replicas_ack_.store(config_.number("min-replicas-ack"));
   ack_timeout_ms_.store(config_.number("replica-ack-timeout-ms"));
   shards_wait_ms_.store(config_.number("shards-wait-ms"));
@@ -157,9 +190,11 @@ bool Server::listen(std::string& error) {
 }
 
 void Server::stop() {
-  election_.stop();
-  // Close the shards first: the primary's last writes still need their replicas.
-  sharding_.close();
+  // Leave the group first. A primary switches over, so its replicas must still be served.
+  std::string error;
+  if (group_ && !succeeded(group_->close(), error))
+    log_line(LogLevel::kWarning, "cannot leave the group: " + error);
+  routing_changes_.reset();
   // Cancel all waits for replicas, so that the event loops can stop.
   feeders_.retire();
   // The control loop accepts connections and passes them on, so it stops first.
@@ -167,6 +202,7 @@ void Server::stop() {
   if (admin_) admin_->stop();
   if (stall_) stall_->stop();
   for (std::unique_ptr<EventLoop>& worker : workers_) worker->stop();
+  migrator_.stop();
   indexes_.close();
   replica_.stop();
   feeders_.retire();
@@ -179,6 +215,7 @@ void Server::stop() {
   if (maintenance_.joinable()) maintenance_.join();
   if (listener_ >= 0) ::close(listener_);
   listener_ = -1;
+  group_.reset();
   // The gate closes before the database, so that nothing can be acknowledged in between.
   gate_.close();
   storage_.close();
@@ -197,45 +234,40 @@ void Server::unpark() {
   for (std::unique_ptr<EventLoop>& worker : workers_) worker->unpark();
 }
 
-void Server::set_replica_of(const std::string& host, uint16_t port) {
-  change_role(host.empty() ? Role::kPrimary : Role::kReplica, host, port);
-}
-
-bool Server::stand_by(std::chrono::milliseconds timeout) {
-  change_role(Role::kReplica, "", 0);
-  if (!replica_.wait_idle(timeout)) return false;
+bool Server::detach() {
+  become_replica({});
+  if (!replica_.wait_idle(kDetachWait)) return false;
   feeders_.join();
   storage_.settle();
   return true;
 }
 
-void Server::change_role(Role role, const std::string& host, uint16_t port) {
+void Server::change_role(Role role, const ReplicationSource& source) {
   std::lock_guard<std::mutex> guard(role_mutex_);
-  if (role == gate_.role() && host == replica_.host() && port == replica_.port()) return;
+  if (role == gate_.role() && source == replica_.source()) return;
   // The lease is given up before anything is fetched, so that no client's write mixes with the
   // primary's writes.
   gate_.set_role(role);
   if (role == Role::kReplica) {
     feeders_.retire();
-    sharding_.migrator().stop();
+    migrator_.stop();
   }
-  replica_.follow(host, port);
+  replica_.follow(source);
+  const std::string address = source.host + ":" + std::to_string(source.port);
   log_line(LogLevel::kInfo, role == Role::kPrimary ? "role: primary"
-                            : host.empty()        ? "role: replica, no primary"
-                                                  : "role: replica of " + host + ":" +
-                                                        std::to_string(port));
+                            : source.host.empty()  ? "role: replica, detached"
+                                                   : "role: replica of " + address);
 }
 
 void Server::follow_topology() {
-  if (election_setting() != nullptr) return;
   ClusterNode me;
   if (!cluster_.me(me)) return;
   if (me.primary) {
-    set_replica_of("", 0);
+    become_primary();
     return;
   }
   ClusterNode primary;
-  if (cluster_.find(me.primary_id, primary)) set_replica_of(primary.host, primary.port);
+  if (cluster_.find(me.primary_id, primary)) become_replica({primary.host, primary.port});
 }
 
 }  // namespace kvgate

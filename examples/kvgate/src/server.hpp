@@ -1,4 +1,4 @@
-// The server. It owns the parts (storage, gate, replication, election, event loops), starts and
+// The server. It owns the parts (storage, gate, replication, group, event loops), starts and
 // stops them, and changes the role.
 #pragma once
 
@@ -10,20 +10,23 @@
 #include <cstdint>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <string>
 #include <thread>
 #include <vector>
 
 #include "cluster.hpp"
 #include "config.hpp"
-#include "election.hpp"
 #include "event_loop.hpp"
+#include "failover.hpp"
 #include "feeder.hpp"
 #include "gatekeeper.hpp"
+#include "group.hpp"
 #include "indexes.hpp"
 #include "parking.hpp"
 #include "replica.hpp"
 #include "sharding.hpp"
+#include "slot_migrator.hpp"
 #include "storage.hpp"
 
 namespace kvgate {
@@ -34,8 +37,8 @@ class Server {
       : config_(config),
         feeders_(*this),
         replica_(*this),
-        election_(*this),
-        sharding_(*this),
+        failover_(std::make_shared<Failover>(*this)),
+        migrator_(*this),
         indexes_(*this) {}
 
   // Opens all components and starts serving. Call it after daemonizing: Tenure and RocksDB start
@@ -46,12 +49,13 @@ class Server {
   // Signals the main thread to shut down. Thread-safe.
   void request_shutdown();
 
-  // Becomes a replica of host:port, or the primary if `host` is empty. A new replica releases the
-  // lease; a new primary rejects writes until it is granted one.
-  void set_replica_of(const std::string& host, uint16_t port);
-  // Becomes a replica without a primary, and waits until all writes have stopped. Returns false on
-  // timeout.
-  bool stand_by(std::chrono::milliseconds timeout);
+  // Becomes a replica of `source`, and gives up a controller's lease. Does not block.
+  void become_replica(const ReplicationSource& source) { change_role(Role::kReplica, source); }
+  // Stops replicating and serves replicas. Writes are rejected until the server holds a lease.
+  void become_primary() { change_role(Role::kPrimary, {}); }
+  // Stops accepting and serving log records. Returns true once the log can no longer change, and
+  // false if a batch is still being applied after a short wait.
+  bool detach();
   // Assumes the role that the topology assigns to this node.
   void follow_topology();
 
@@ -61,25 +65,23 @@ class Server {
   Cluster& cluster() { return cluster_; }
   Replica& replica() { return replica_; }
   Feeders& feeders() { return feeders_; }
-  Election& election() { return election_; }
-  Sharding& sharding() { return sharding_; }
-  // Returns whether the server is part of a sharded cluster.
+  const std::shared_ptr<Failover>& failover() { return failover_; }
+  SlotMigrator& migrator() { return migrator_; }
+  // Returns the server's group, or nullptr if an operator or a controller assigns the roles.
+  Group* group() { return group_.get(); }
+  // Returns whether the server is part of a sharded cluster. sharding() requires that it is.
   bool sharded() const { return sharded_; }
+  Sharding& sharding() { return static_cast<Sharding&>(*group_); }
   // Returns whether the server keeps the indexes that the cluster's catalog defines.
   bool indexed() const { return indexed_; }
   Indexes& indexes() { return indexes_; }
   Parking& parking() { return parking_; }
   // Retries the parked requests. Thread-safe.
   void unpark();
-  // Returns the name of the setting that makes the servers elect their primary, or nullptr if roles
-  // are assigned externally.
-  const char* election_setting() const {
-    return sharded_ ? "shards" : elects_ ? "election-peers" : nullptr;
-  }
   // Returns the nodes of the cluster, and the slots whose data clients may see here.
-  Topology topology() { return sharded_ ? sharding_.topology() : cluster_.topology(); }
+  Topology topology() { return group_ ? group_->topology() : cluster_.topology(); }
   std::vector<SlotRange> visible_slots() {
-    return sharded_ ? sharding_.slots() : std::vector<SlotRange>{{0, kSlots - 1}};
+    return sharded_ ? sharding().slots() : std::vector<SlotRange>{{0, kSlots - 1}};
   }
   const std::string& directory() const { return directory_; }
   bool gates_reads() const { return gates_reads_.load(std::memory_order_relaxed); }
@@ -102,7 +104,10 @@ class Server {
  private:
   bool check_settings(std::string& error);
   bool listen(std::string& error);
-  void change_role(Role role, const std::string& host, uint16_t port);
+  bool join_group(std::string& error);
+  void change_role(Role role, const ReplicationSource& source);
+  // See Storage::Settings::finish.
+  const char* finish_write(Admission& admission, uint64_t sequence);
   void maintenance();
 
   Config& config_;
@@ -111,8 +116,10 @@ class Server {
   Cluster cluster_;
   Feeders feeders_;
   Replica replica_;
-  Election election_;
-  Sharding sharding_;
+  const std::shared_ptr<Failover> failover_;
+  SlotMigrator migrator_;
+  std::unique_ptr<Group> group_;
+  std::optional<tenure::Subscription> routing_changes_;
   Indexes indexes_;
   Parking parking_;
   std::unique_ptr<EventLoop> control_;
@@ -129,7 +136,7 @@ class Server {
   bool stopping_ = false;
   std::thread maintenance_;
   std::string directory_;
-  bool elects_ = false;
+  bool in_group_ = false;
   bool sharded_ = false;
   bool indexed_ = false;
   std::atomic<bool> gates_reads_{false};

@@ -1,4 +1,4 @@
-// Request routing in a sharded cluster: a request is served locally, redirected or parked.
+// Request routing in a group: a request is served locally, redirected or parked.
 #pragma once
 
 #include <cstdint>
@@ -30,12 +30,12 @@ class SlotAccess {
   const int slot_;
   const bool from_replica_;
   bool granted_ = false;
-  uint64_t word_ = 0;
+  uint64_t stamp_ = 0;
   std::optional<Admission> permit_;
 };
 
 // Redirects the client to the slot's primary. Returns false if the request must be parked instead,
-// because the slot is migrating or its group is electing a primary.
+// because a failover, a switchover or a cutover is in progress.
 bool redirect(Server& server, Connection& connection, int slot);
 
 }  // namespace kvgate

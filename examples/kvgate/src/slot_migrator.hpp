@@ -2,19 +2,16 @@
 // primary.
 #pragma once
 
-#include <chrono>
 #include <cstdint>
 #include <map>
 #include <memory>
 #include <mutex>
-#include <set>
 #include <string>
 #include <tenure/shards.hpp>
 #include <vector>
 
 #include "slot_receiver.hpp"
 #include "slot_sender.hpp"
-#include "slot_store.hpp"
 
 namespace kvgate {
 
@@ -22,25 +19,17 @@ class Server;
 
 class SlotMigrator {
  public:
-  explicit SlotMigrator(Server& server);
+  explicit SlotMigrator(Server& server) : server_(server) {}
 
   // Starts a copy, or resumes it after the target's primary has changed. Returns false unless this
   // server is the primary.
   bool begin(const tenure::ShardCopy& copy, const std::string& host, uint16_t port);
   // Returns the sender for this copy, or nullptr if it has not started.
   std::shared_ptr<SlotSender> find(const tenure::ShardCopy& copy);
-  void cancel(const tenure::ShardCopy& copy);
+  void end(uint64_t migration);
 
   // Receives slots from the source on this socket. Takes ownership of the socket.
   void attach(int socket, ImportRequest request);
-  // Returns whether this server has received data of a migration. If so, it may own the slots
-  // before its routing table shows it.
-  bool receives(uint64_t migration);
-
-  // Deletes slots, except those imported by a migration with an ID above `upto`.
-  WriteOutcome drop(const std::vector<SlotRange>& slots, uint64_t upto);
-  // As SlotStore::dropped().
-  bool dropped(int slot) const { return store_.dropped(slot); }
 
   // Stops all copies. Call it after the role has changed, so that no new copy can start.
   void stop();
@@ -49,11 +38,9 @@ class SlotMigrator {
 
  private:
   Server& server_;
-  SlotStore store_;
   std::mutex mutex_;
   std::map<uint64_t, std::shared_ptr<SlotSender>> senders_;  // by migration
   std::vector<std::unique_ptr<SlotReceiver>> receivers_;
-  std::set<uint64_t> received_;  // IDs of recent incoming migrations
 };
 
 }  // namespace kvgate

@@ -12,20 +12,17 @@ namespace {
 constexpr int kSendTimeoutMs = 10'000;
 constexpr int kIdleMs = 200;
 // Bounds the time for which one permit is held, because a switchover of this group waits for it.
-constexpr int kMaxBatchesPerRound = 16;
+// A limit on the number of batches would fall behind small writes when the replicas are slow.
+constexpr size_t kMaxBytesPerRound = 1 << 20;
 // How long to wait for the next batch of keys, so that both share one disk sync.
 constexpr int kGroupCommitWaitMs = 4;
 
 }  // namespace
 
-SlotReceiver::SlotReceiver(Server& server, SlotStore& store, int socket, ImportRequest request,
+SlotReceiver::SlotReceiver(Server& server, int socket, ImportRequest request,
                            std::unique_ptr<SlotReceiver> previous)
     : server_(server),
-      store_(store),
       request_(std::move(request)),
-      validate_([this] {
-        return server_.sharding().validate(request_.migration, request_.epoch, request_.slots);
-      }),
       former_(std::move(previous)),
       link_(socket, kSendTimeoutMs) {
   thread_ = std::thread([this] { run(); });
@@ -56,49 +53,52 @@ void SlotReceiver::run() {
   finished_.store(true);
 }
 
+std::string SlotReceiver::with_permit(const std::function<std::string(PermittedWrites&)>& action) {
+  tenure::Result<tenure::CopyPermit> permit =
+      server_.sharding().enter_copy(request_.migration, request_.epoch);
+  if (!permit) return std::string(permit.error().message());
+  const Storage::Use in_use = server_.storage().use();
+  PermittedWrites writes(server_.storage(), WriteClass::kDeferrable, Admission(std::move(*permit)));
+  const std::string reason = action(writes);
+  return reason.empty() ? writes.finish().detail : reason;
+}
+
 std::string SlotReceiver::begin() {
   CopyMark mark;
-  {
-    const Storage::Use in_use = server_.storage().use();
-    PermittedWrites writes = server_.sharding().internal_writes();
-    WriteOutcome outcome =
-        store_.begin(writes, validate_, request_.migration, request_.slots, request_.restart, mark);
-    if (outcome.ok()) outcome = writes.finish();
-    if (!outcome.ok()) return outcome.detail;
-  }
-  const bool sent = link_.send(
-      {"from", std::to_string(mark.position), std::to_string(mark.fingerprint), mark.key});
+  const std::string reason = with_permit([&](PermittedWrites& writes) {
+    return begin_import(server_.storage(), writes, request_, mark).detail;
+  });
+  if (!reason.empty()) return reason;
+  const bool sent = link_.send({"from", std::to_string(mark.position), mark.key});
   return sent ? "" : "the source disconnected";
 }
 
 // Writes all batches that have arrived, under one permit.
 std::string SlotReceiver::write_batches(Args& frame) {
-  const Storage::Use in_use = server_.storage().use();
-  PermittedWrites writes = server_.sharding().internal_writes();
   std::string sent;
-  int count = 0;
-  int wait_ms = 0;
-  do {
-    if (std::string reason = write(writes, frame); !reason.empty()) return reason;
-    sent = frame[4];
-    // Do not delay log changes: paused writers may be waiting for them.
-    wait_ms = frame[3].empty() ? 0 : kGroupCommitWaitMs;
-  } while (++count < kMaxBatchesPerRound &&
-           link_.receive(frame, wait_ms) == Link::Received::kFrame);
-  const WriteOutcome outcome = writes.finish();
-  if (!outcome.ok()) return outcome.detail;
+  const std::string reason = with_permit([&](PermittedWrites& writes) {
+    size_t bytes = 0;
+    int wait_ms = 0;
+    do {
+      if (std::string error = write(writes, frame); !error.empty()) return error;
+      sent = frame[3];
+      bytes += frame[4].size();
+      // Do not delay log changes: paused writers may be waiting for them.
+      wait_ms = frame[2].empty() ? 0 : kGroupCommitWaitMs;
+    } while (bytes < kMaxBytesPerRound && link_.receive(frame, wait_ms) == Link::Received::kFrame);
+    return std::string();
+  });
+  if (!reason.empty()) return reason;
   return link_.send({"ack", sent}) ? "" : "the source disconnected";
 }
 
-// Writes the batch of a frame "slots position fingerprint key sent batch".
+// Writes the batch of a frame "slots position key sent batch".
 std::string SlotReceiver::write(PermittedWrites& writes, const Args& frame) {
   CopyMark mark;
-  if (frame.size() != 6 || frame[0] != "slots" || !parse_uint(frame[1], mark.position) ||
-      !parse_uint(frame[2], mark.fingerprint))
+  if (frame.size() != 5 || frame[0] != "slots" || !parse_uint(frame[1], mark.position))
     return "malformed slots frame";
-  mark.key = frame[3];
-  const int first = request_.slots.front().first;
-  return store_.write(writes, validate_, request_.migration, first, mark, frame[5]).detail;
+  mark.key = frame[2];
+  return import_batch(writes, request_, mark, frame[4]).detail;
 }
 
 }  // namespace kvgate

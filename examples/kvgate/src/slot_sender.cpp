@@ -29,12 +29,11 @@ constexpr uint64_t kMaxUnackedBytes = 4 << 20;
 // Report the log position to the target after this many writes to other slots.
 constexpr uint64_t kProgressInterval = 100'000;
 constexpr uint64_t kNoPosition = std::numeric_limits<uint64_t>::max();
-// Lag reported while keys are being copied: too large to send during a write pause. It shrinks as
-// data is acknowledged, because Tenure aborts a migration that makes no progress.
-constexpr uint64_t kInitialLag = uint64_t{1} << 50;
+// How long finish() waits before it returns "not yet".
+constexpr std::chrono::milliseconds kFinishWait{10};
 
 // Copies the writes to the selected slots from one batch to another. Range deletions are skipped,
-// because they only affect slots that this group does not own.
+// because they affect only slots that this group does not own: FLUSHALL is rejected meanwhile.
 class SlotFilter : public rocksdb::WriteBatch::Handler {
  public:
   SlotFilter(const std::vector<SlotRange>& slots, rocksdb::WriteBatch& out)
@@ -113,6 +112,12 @@ void SlotSender::wake() {
   static_cast<void>(written);
 }
 
+void SlotSender::clear_wakeup() {
+  uint64_t counter = 0;
+  const ssize_t got = ::read(wakeup_, &counter, sizeof counter);
+  static_cast<void>(got);
+}
+
 void SlotSender::warn_once(const std::string& text) {
   if (text == last_warning_) return;
   last_warning_ = text;
@@ -121,7 +126,8 @@ void SlotSender::warn_once(const std::string& text) {
 
 void SlotSender::run() {
   while (!stopping_.load()) {
-    Link link = Link::connect(host_, port_, kConnectTimeoutMs);
+    clear_wakeup();
+    Link link = Link::connect(host_, port_, kConnectTimeoutMs, wakeup_);
     bool connected = link.open() && handshake(link);
     while (connected)
       connected = (mark_.has_all_keys() ? send(link) : send_keys(link)) && send_changes(link);
@@ -143,24 +149,20 @@ bool SlotSender::handshake(Link& link) {
   while (received == Link::Received::kNothing && !stopping_.load() && Clock::now() < end)
     received = receive(link, reply, kIdleMs);
   if (received != Link::Received::kFrame) return false;
-  if (reply.size() != 4 || reply[0] != "from" || !parse_uint(reply[1], mark_.position) ||
-      !parse_uint(reply[2], mark_.fingerprint)) {
+  if (reply.size() != 3 || reply[0] != "from" || !parse_uint(reply[1], mark_.position)) {
     std::string message;
     for (const std::string& word : reply) message += " " + word.substr(0, 200);
     warn_once("the target rejected the copy:" + message);
     return false;
   }
-  mark_.key = reply[3];
-  restart_ = mark_.position != 0 &&
-          server_.storage().fingerprint_at(mark_.position) != mark_.fingerprint;
-  if (restart_) {
-    warn_once("restarting the copy: the target's data came from a diverged log");
-    return false;
-  }
+  mark_.key = reply[2];
+  restart_ = false;
   batch_.Clear();
   std::lock_guard<std::mutex> guard(mutex_);
   connected_ = true;
-  sent_ = acked_ = copied_ = 0;
+  sent_ = acked_ = 0;
+  unconfirmed_.clear();
+  confirmed_.reset();
   since_ = last_ack_at_ = Clock::now();
   return true;
 }
@@ -168,13 +170,8 @@ bool SlotSender::handshake(Link& link) {
 bool SlotSender::send_keys(Link& link) {
   rocksdb::DB* const db = server_.storage().db();
   rocksdb::ManagedSnapshot snapshot(db);
-  const uint64_t position = snapshot.snapshot()->GetSequenceNumber();
-  if (!await_replicas(link, position)) return false;
   // A resumed copy keeps its earlier position, because the keys already sent date from then.
-  if (mark_.position == 0) {
-    mark_.position = position;
-    mark_.fingerprint = server_.storage().fingerprint_at(position).value_or(0);
-  }
+  if (mark_.position == 0) mark_.position = snapshot.snapshot()->GetSequenceNumber();
   const Clock::time_point end_of_snapshot = Clock::now() + kMaxSnapshotAge;
   for (const auto& [first, last] : slots_) {
     const std::string begin = slot_prefix(first);
@@ -212,11 +209,9 @@ bool SlotSender::send_changes(Link& link) {
     std::string error;
     const bool more = tail.read(logged, error);
     if (more) {
-      if (!await_replicas(link, logged.last())) return false;
       const rocksdb::Status status = rocksdb::WriteBatch(logged.bytes).Iterate(&filter);
       if (!status.ok()) error = status.ToString();
       mark_.position = logged.last();
-      mark_.fingerprint = fingerprint(logged.bytes);
     }
     if (!error.empty()) {
       warn_once("restarting the copy: cannot read the WAL: " + error);
@@ -229,13 +224,12 @@ bool SlotSender::send_changes(Link& link) {
       if (!send(link)) return false;
     }
     if (mark_.position >= end) return true;
-    {
+    if (has_all_keys && batch_.Count() == 0) {
       std::lock_guard<std::mutex> guard(mutex_);
-      log_bytes_ += logged.bytes.size();
-      log_writes_ += logged.count;
-      if (has_all_keys && batch_.Count() == 0) copied_ = mark_.position;
+      if (!unconfirmed_.empty() && unconfirmed_.back().first == sent_) unconfirmed_.pop_back();
+      unconfirmed_.emplace_back(sent_, mark_.position);
+      advance_confirmed();
     }
-    changed_.notify_all();
     if (!read_acks(link, more ? 0 : kIdleMs)) return false;
   }
 }
@@ -249,8 +243,7 @@ bool SlotSender::send(Link& link) {
     if (stopping_.load()) return false;
     sent = sent_ += bytes.size();
   }
-  if (!link.send({"slots", std::to_string(mark_.position), std::to_string(mark_.fingerprint),
-                  mark_.key, std::to_string(sent), bytes}))
+  if (!link.send({"slots", std::to_string(mark_.position), mark_.key, std::to_string(sent), bytes}))
     return false;
   batch_.Clear();
   last_sent_position_ = mark_.position;
@@ -271,9 +264,7 @@ bool SlotSender::must_throttle() {
 
 Link::Received SlotSender::receive(Link& link, Args& frame, int wait_ms) {
   const Link::Received received = link.receive(frame, wait_ms, wakeup_);
-  uint64_t counter = 0;
-  const ssize_t got = ::read(wakeup_, &counter, sizeof counter);
-  static_cast<void>(got);
+  clear_wakeup();
   return received;
 }
 
@@ -288,37 +279,26 @@ bool SlotSender::read_acks(Link& link, int wait_ms) {
       warn_once("the target has stopped the copy: " + (frame.empty() ? "" : frame.back()));
       return false;
     }
-    {
-      std::lock_guard<std::mutex> guard(mutex_);
-      done_ += acked - acked_;
-      acked_ = acked;
-      last_ack_at_ = Clock::now();
-    }
-    changed_.notify_all();
+    std::lock_guard<std::mutex> guard(mutex_);
+    done_ += acked - acked_;
+    acked_ = acked;
+    last_ack_at_ = Clock::now();
+    advance_confirmed();
   }
 }
 
-bool SlotSender::await_replicas(Link& link, uint64_t position) {
-  if (position <= confirmed_) return true;
-  // Wait for a fixed position: under load, the moving end of the log may never be acknowledged.
-  const uint64_t latest = server_.storage().sequence();
-  while (!server_.sharding().confirmed(latest, std::chrono::milliseconds(kIdleMs)))
-    if (!read_acks(link, 0)) return false;
-  confirmed_ = latest;
-  return true;
+void SlotSender::advance_confirmed() {
+  for (; !unconfirmed_.empty() && unconfirmed_.front().first <= acked_; unconfirmed_.pop_front())
+    confirmed_ = unconfirmed_.front().second;
+  changed_.notify_all();
 }
 
 tenure::CopyProgress SlotSender::progress() {
   tenure::CopyProgress progress{};
-  const uint64_t latest = server_.storage().sequence();
   std::lock_guard<std::mutex> guard(mutex_);
-  progress.done = done_;
+  progress.copied = done_;
   progress.total = std::max(total_, done_);
-  progress.lag = kInitialLag - std::min(kInitialLag, done_);
-  if (copied_ != 0) {
-    const uint64_t writes = latest - std::min(latest, copied_);
-    progress.lag = sent_ - acked_ + writes * log_bytes_ / log_writes_;
-  }
+  progress.offset = confirmed_;
   progress.reachable = connected_ && (sent_ == acked_ || Clock::now() - last_ack_at_ < kAckTimeout);
   return progress;
 }
@@ -332,16 +312,18 @@ void SlotSender::resume() {
   changed_.notify_all();
 }
 
-bool SlotSender::finish(uint64_t position, std::chrono::milliseconds timeout) {
+tenure::Result<void> SlotSender::finish(uint64_t position) {
   wanted_.store(position);
   wake();
   std::unique_lock<std::mutex> lock(mutex_);
-  changed_.wait_for(lock, timeout, [this, position] {
-    finished_ = connected_ && copied_ >= position && sent_ == acked_;
-    // Do not keep writers paused for a disconnected target.
-    return finished_ || !connected_ || stopping_.load();
+  changed_.wait_for(lock, kFinishWait, [this, position] {
+    finished_ = connected_ && confirmed_ >= position && sent_ == acked_;
+    return finished_ || !connected_;
   });
-  return finished_;
+  if (finished_) return {};
+  // Do not keep writers paused for a disconnected target.
+  if (!connected_) return tenure::Error(tenure::Status::Unavailable, "the target is disconnected");
+  return tenure::Error(tenure::Status::Again);
 }
 
 }  // namespace kvgate

@@ -1,8 +1,5 @@
 // The source's side of a slot migration. A thread sends the slots' keys to the target's primary,
 // and then streams changes from the write-ahead log.
-//
-// Data is sent only after this group's in-sync replicas have acknowledged it. The next primary
-// therefore has everything that the target has, and can resume the copy.
 #pragma once
 
 #include <rocksdb/write_batch.h>
@@ -11,7 +8,9 @@
 #include <chrono>
 #include <condition_variable>
 #include <cstdint>
+#include <deque>
 #include <mutex>
+#include <optional>
 #include <string>
 #include <tenure/shards.hpp>
 #include <thread>
@@ -39,9 +38,9 @@ class SlotSender {
   }
 
   tenure::CopyProgress progress();
-  // Waits until the target has acknowledged the log up to `position`. Nothing more is sent until
-  // resume(), because the target may now own the slots.
-  bool finish(uint64_t position, std::chrono::milliseconds timeout);
+  // Succeeds if the target has acknowledged the log up to `position`, or does so within a few
+  // milliseconds. Nothing more is sent until resume(), because the target may now own the slots.
+  tenure::Result<void> finish(uint64_t position);
   void resume();
 
  private:
@@ -59,10 +58,11 @@ class SlotSender {
   // Reads the target's acknowledgements, waiting at most `wait_ms` for the first.
   bool read_acks(Link& link, int wait_ms);
   Link::Received receive(Link& link, Args& frame, int wait_ms);
-  // Waits until this group's replicas have acknowledged the log up to `position`.
-  bool await_replicas(Link& link, uint64_t position);
+  // Advances `confirmed_` over the positions that the target has acknowledged. Hold the lock.
+  void advance_confirmed();
   void warn_once(const std::string& text);
   void wake();
+  void clear_wakeup();
 
   Server& server_;
   const uint64_t id_;
@@ -78,7 +78,6 @@ class SlotSender {
   rocksdb::WriteBatch batch_;
   bool restart_ = false;
   uint64_t last_sent_position_ = 0;
-  uint64_t confirmed_ = 0;  // position that this server's group has confirmed
   std::string last_warning_;
 
   std::mutex mutex_;
@@ -87,12 +86,11 @@ class SlotSender {
   bool finished_ = false;
   uint64_t sent_ = 0;    // bytes on this connection
   uint64_t acked_ = 0;   // of these, bytes that the target has confirmed
-  uint64_t copied_ = 0;  // position up to which the changes were sent; 0 while keys are sent
+  // For each value of `sent_`, the log position that the target has once it acknowledges that much.
+  std::deque<std::pair<uint64_t, uint64_t>> unconfirmed_;
+  std::optional<uint64_t> confirmed_;  // empty until the target has all keys
   uint64_t done_ = 0;
   uint64_t total_ = 0;
-  // Bytes and writes read from the log, for the lag estimate. The initial values are a guess.
-  uint64_t log_bytes_ = 100;
-  uint64_t log_writes_ = 1;
   std::chrono::steady_clock::time_point since_;  // start of the connection
   std::chrono::steady_clock::time_point last_ack_at_;
 

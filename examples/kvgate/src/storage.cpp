@@ -7,6 +7,7 @@
 #include <algorithm>
 #include <cstdlib>
 #include <filesystem>
+#include <numeric>
 
 #include "log.hpp"
 
@@ -16,7 +17,8 @@ namespace {
 
 constexpr std::string_view kFormatKey = "!format";
 constexpr std::string_view kFormat = "kvgate:2";
-constexpr std::string_view kGroupKey = "!group";
+// Size of the memtable above which a new primary starts a new WAL file.
+constexpr uint64_t kMaxScanBytes = 256 << 10;
 
 rocksdb::Slice slice(std::string_view text) { return {text.data(), text.size()}; }
 
@@ -73,6 +75,12 @@ bool Storage::open_database(std::string& error) {
     return false;
   }
   db_.reset(db);
+  synced_.store(0);
+  {
+    std::lock_guard<std::mutex> guard(mutex_);
+    failure_ = rocksdb::Status::OK();
+    fingerprints_ = {};
+  }
   std::string record;
   if (!read_record(db, record, error)) return false;
   if (order_.recovered(record)) return true;
@@ -96,13 +104,48 @@ rocksdb::Status Storage::write(rocksdb::WriteBatch* batch, const EpochOrder::Tur
   const bool is_synced_later =
       write_class == WriteClass::kDeferrable || write_class == WriteClass::kReplication;
   options.sync = (settings_.sync && !is_synced_later) || turn.raises();
-  const rocksdb::Status status = db_->Write(options, batch);
+  if (stalled_.load()) {
+    stalled_writes_.fetch_add(1);
+    std::lock_guard<std::mutex> wait(stall_mutex_);
+    stalled_writes_.fetch_sub(1);
+  }
+  // Concurrent writes can only move this batch further into the log.
+  const uint64_t synced = options.sync ? db_->GetLatestSequenceNumber() + batch->Count() : 0;
+  const rocksdb::Status status = record_result(db_->Write(options, batch), synced);
   if (status.ok() && turn.raises()) order_.raised(turn, epoch);
   return status;
 }
 
+rocksdb::Status Storage::record_result(const rocksdb::Status& status, uint64_t synced) {
+  if (!status.ok()) {
+    std::lock_guard<std::mutex> guard(mutex_);
+    failure_ = status;
+    return status;
+  }
+  uint64_t known = synced_.load();
+  while (synced > known && !synced_.compare_exchange_weak(known, synced)) {
+  }
+  return status;
+}
+
 rocksdb::Status Storage::sync_log() {
-  return settings_.sync ? db_->SyncWAL() : rocksdb::Status::OK();
+  const uint64_t latest = db_->GetLatestSequenceNumber();
+  if (!settings_.sync || latest <= synced_.load()) return rocksdb::Status::OK();
+  return record_result(db_->SyncWAL(), latest);
+}
+
+rocksdb::Status Storage::persisted_position(LogPosition& position) {
+  const Use in_use = use();
+  {
+    // After a failed write or sync, it is unknown what the disk holds.
+    std::lock_guard<std::mutex> guard(mutex_);
+    if (!failure_.ok()) return failure_;
+  }
+  {
+    const EpochOrder::Turn same_epoch = order_.enter(0);
+    position = {order_.highest(), db_->GetLatestSequenceNumber()};
+  }
+  return sync_log();
 }
 
 bool Storage::write_format_marker(Admission admission, std::string& error) {
@@ -177,7 +220,9 @@ WriteOutcome PermittedWrites::write_replicated(rocksdb::WriteBatch* batch,
                                                    " and has no epoch record"));
   }
   const rocksdb::Status status = storage_.write(batch, turn, outcome.epoch, class_);
-  return status.ok() ? outcome : failed(status);
+  if (!status.ok()) return failed(status);
+  storage_.cache_fingerprint(storage_.db_->GetLatestSequenceNumber(), batch->Data());
+  return outcome;
 }
 
 WriteOutcome PermittedWrites::finish() {
@@ -187,14 +232,15 @@ WriteOutcome PermittedWrites::finish() {
   }
   WriteOutcome outcome;
   outcome.epoch = admission_.epoch();
-  const bool on_primary = class_ == WriteClass::kClient || class_ == WriteClass::kDeferrable;
-  const bool complete =
-      !on_primary || storage_.settings_.replicated(storage_.db_->GetLatestSequenceNumber());
-  const bool held = admission_.finish();
-  if (complete && held) return outcome;
+  const char* reason = nullptr;
+  if (class_ == WriteClass::kClient || class_ == WriteClass::kDeferrable) {
+    reason = storage_.settings_.finish(admission_, storage_.db_->GetLatestSequenceNumber());
+  } else if (!admission_.finish()) {
+    reason = "the gate closed before it completed";
+  }
+  if (reason == nullptr) return outcome;
   outcome.kind = WriteOutcome::Kind::kUncertain;
-  outcome.detail = held ? "too few replicas acknowledged it in time"
-                        : "the lease was lost before it completed";
+  outcome.detail = reason;
   return outcome;
 }
 
@@ -238,19 +284,25 @@ void Storage::announce_epoch() {
   static_cast<void>(writes.write(&batch));
 }
 
-WriteOutcome Storage::begin_epoch(uint64_t epoch, const std::string& group) {
+WriteOutcome Storage::begin_epoch(uint64_t epoch) {
   const Use in_use = use();
+  if (epoch <= order_.highest()) {
+    return failed(rocksdb::Status::InvalidArgument("the log already has epoch " +
+                                                   std::to_string(order_.highest())));
+  }
+  // RocksDB finds a sequence number by reading its WAL file from the start, and the first writes
+  // may have to wait while each feeder does that. A flush starts a new file.
+  uint64_t bytes = 0;
+  if (db_->GetIntProperty(rocksdb::DB::Properties::kCurSizeActiveMemTable, &bytes) &&
+      bytes > kMaxScanBytes) {
+    rocksdb::FlushOptions options;
+    options.wait = false;
+    options.allow_write_stall = true;
+    if (const rocksdb::Status status = db_->Flush(options); !status.ok()) return failed(status);
+  }
   rocksdb::WriteBatch batch;
-  batch.Put(slice(kGroupKey), group);
   PermittedWrites writes(*this, WriteClass::kDeferrable, Admission::without_gate(epoch));
   return writes.write(&batch);
-}
-
-std::string Storage::group() const {
-  const Use in_use = use();
-  std::string group;
-  const rocksdb::Status status = db_->Get(rocksdb::ReadOptions(), slice(kGroupKey), &group);
-  return status.ok() ? group : "";
 }
 
 bool Storage::clear(std::string& error) {
@@ -292,7 +344,18 @@ rocksdb::Status Storage::read_log(uint64_t from, size_t limit, std::vector<Logge
   return iterator->status();
 }
 
+void Storage::cache_fingerprint(uint64_t sequence, std::string_view batch) {
+  const uint64_t hash = fingerprint(batch);
+  std::lock_guard<std::mutex> guard(mutex_);
+  fingerprints_[sequence % fingerprints_.size()] = {sequence, hash};
+}
+
 std::optional<uint64_t> Storage::fingerprint_at(uint64_t sequence) {
+  {
+    std::lock_guard<std::mutex> guard(mutex_);
+    const auto [cached, hash] = fingerprints_[sequence % fingerprints_.size()];
+    if (cached == sequence && sequence != 0) return hash;
+  }
   std::vector<LoggedBatch> found;
   const rocksdb::Status status = read_log(sequence, 1, found);
   if (!status.ok() || found.empty() || found.front().last() != sequence) return std::nullopt;
@@ -305,7 +368,7 @@ bool Storage::has_log_from(uint64_t sequence) {
   return read_log(sequence, 1, found).ok() && !found.empty() && found.front().sequence == sequence;
 }
 
-bool Storage::replace(const std::string& path, std::string& error) {
+bool Storage::replace(const std::string& path, uint64_t min_epoch, std::string& error) {
   error.clear();
   uint64_t epoch = 0;
   {
@@ -325,9 +388,9 @@ bool Storage::replace(const std::string& path, std::string& error) {
     }
     epoch = *read;
   }
-  if (epoch < order_.highest()) {
-    error = "snapshot epoch " + std::to_string(epoch) + " is behind local epoch " +
-            std::to_string(order_.highest());
+  if (epoch < min_epoch) {
+    error = "snapshot epoch " + std::to_string(epoch) + " is behind epoch " +
+            std::to_string(min_epoch);
     return false;
   }
   std::unique_lock<std::shared_mutex> exclusive(use_mutex_);
@@ -347,13 +410,18 @@ rocksdb::Status Storage::compact() {
   return db_->CompactRange(options, nullptr, nullptr);
 }
 
-rocksdb::Status Storage::stall(const std::function<void()>& wait) {
-  const rocksdb::Status locked = db_->LockWAL();
-  if (!locked.ok()) return locked;
+// RocksDB's LockWAL() cannot be used for this. In version 7.8 it flushes the WAL's buffer without
+// excluding a write in progress, which can log a batch twice. Recovery then fails an assertion.
+void Storage::stall(const std::function<void()>& wait) {
+  std::lock_guard<std::mutex> guard(stall_mutex_);
   stalled_.store(true);
   wait();
   stalled_.store(false);
-  return db_->UnlockWAL();
+}
+
+Storage::KeyLocks::KeyLocks(Storage& storage) : storage_(storage), held_(kLockStripes) {
+  std::iota(held_.begin(), held_.end(), 0);
+  for (size_t stripe : held_) storage_.locks_[stripe].lock();
 }
 
 Storage::KeyLocks::KeyLocks(Storage& storage, const std::vector<std::string_view>& keys)
@@ -389,6 +457,7 @@ bool LogTail::read(LoggedBatch& batch, std::string& error) {
     return false;
   }
   next_ = batch.last() + 1;
+  storage_.cache_fingerprint(batch.last(), batch.bytes);
   iterator_->Next();
   return true;
 }

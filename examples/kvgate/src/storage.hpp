@@ -76,15 +76,8 @@ struct LoggedBatch {
   uint64_t last() const { return sequence + count - 1; }
 };
 
-// End of a database's log. The log with the higher epoch is ahead. Within one epoch, the longer log
-// is ahead.
-struct LogPosition {
-  uint64_t epoch = 0;
-  uint64_t sequence = 0;
-  bool behind(const LogPosition& other) const {
-    return epoch != other.epoch ? epoch < other.epoch : sequence < other.sequence;
-  }
-};
+// The end of a log: the epoch of its last batch, and its last sequence number as the offset.
+using tenure::LogPosition;
 
 // The database of one server.
 class Storage {
@@ -92,8 +85,9 @@ class Storage {
   struct Settings {
     std::string path;
     bool sync = false;  // fsync the write-ahead log before a write is acknowledged
-    // Waits until enough replicas have acknowledged this sequence number. Returns false on timeout.
-    std::function<bool(uint64_t)> replicated;
+    // Waits for the replicas to confirm a write that ends at this sequence number, and releases its
+    // permit. Returns nullptr if the write may be acknowledged, or else the reason why not.
+    std::function<const char*(Admission&, uint64_t)> finish;
   };
 
   bool open(const Settings& settings, Gatekeeper* gate, std::string& error);
@@ -112,11 +106,8 @@ class Storage {
   // epochs even before the first client write.
   void announce_epoch();
 
-  // Writes a new primary's first batch, before its gate opens: the epoch record and the name of its
-  // group.
-  WriteOutcome begin_epoch(uint64_t epoch, const std::string& group);
-  // Returns the group that the stored data belongs to, or an empty string.
-  std::string group() const;
+  // Writes the epoch record as a new primary's first batch, before its gate opens.
+  WriteOutcome begin_epoch(uint64_t epoch);
   // Deletes all data, including the epoch record. The database must not be in use.
   bool clear(std::string& error);
 
@@ -134,22 +125,29 @@ class Storage {
   // Returns whether the log has every batch from a sequence number on.
   bool has_log_from(uint64_t sequence);
 
-  // Replaces the database with the primary's checkpoint in `path`. Fails if its epoch is stale.
-  bool replace(const std::string& path, std::string& error);
+  // Replaces the database with the primary's checkpoint in `path`. Fails if the checkpoint's epoch
+  // is below `min_epoch`.
+  bool replace(const std::string& path, uint64_t min_epoch, std::string& error);
 
   // Flushes the memtables and compacts all levels. Blocks until done.
   rocksdb::Status compact();
 
-  // Locks RocksDB's write-ahead log until `wait` returns, to test how the server behaves in a write
-  // stall.
-  rocksdb::Status stall(const std::function<void()>& wait);
-  // Returns whether stall() is blocking writes.
+  // Blocks all writes until `wait` returns, to test how the server behaves in a write stall.
+  void stall(const std::function<void()>& wait);
+  // Returns whether stall() is blocking writes, and how many.
   bool stalled() const { return stalled_.load(); }
+  uint64_t stalled_writes() const { return stalled_writes_.load(); }
 
   // Latest sequence number. Never waits: while the database is being replaced, returns the last
   // known number.
   uint64_t sequence() const;
   LogPosition position() const { return {order_.highest(), sequence()}; }
+  // Returns the end of the log, and ensures that it is on disk if `Settings::sync` is set. Unlike
+  // position(), it never pairs an epoch with a sequence number of another one. Fails once any
+  // write has failed.
+  rocksdb::Status persisted_position(LogPosition& position);
+  // Returns whether a log that ends at `position` has nothing but the format marker.
+  static bool is_empty(const LogPosition& position) { return position.offset <= 1; }
 
   // Keeps the database in use: while a Use is held, db() is valid and is not replaced.
   using Use = std::shared_lock<std::shared_mutex>;
@@ -162,6 +160,8 @@ class Storage {
   class KeyLocks {
    public:
     KeyLocks(Storage& storage, const std::vector<std::string_view>& keys);
+    // Locks all keys.
+    explicit KeyLocks(Storage& storage);
     ~KeyLocks();
     KeyLocks(const KeyLocks&) = delete;
     KeyLocks& operator=(const KeyLocks&) = delete;
@@ -172,6 +172,7 @@ class Storage {
   };
 
  private:
+  friend class LogTail;
   friend class PermittedWrites;
   static constexpr size_t kLockStripes = 1024;
 
@@ -182,6 +183,9 @@ class Storage {
   bool read_record(rocksdb::DB* db, std::string& record, std::string& error) const;
   rocksdb::Status write(rocksdb::WriteBatch* batch, const EpochOrder::Turn& turn, uint64_t epoch,
                         WriteClass write_class);
+  // Records the result of a write or a sync, which has put the log on disk up to `synced`.
+  rocksdb::Status record_result(const rocksdb::Status& status, uint64_t synced);
+  void cache_fingerprint(uint64_t sequence, std::string_view batch);
 
   std::unique_ptr<rocksdb::DB> db_;
   Settings settings_;
@@ -190,7 +194,15 @@ class Storage {
   mutable std::shared_mutex use_mutex_;
   mutable std::atomic<uint64_t> last_sequence_{0};
   std::atomic<uint64_t> generation_{1};
+  std::atomic<uint64_t> synced_{0};  // the log is on disk at least up to here
+  std::mutex mutex_;                 // protects the next two members
+  rocksdb::Status failure_;
+  // Recently replicated batches, as (last sequence number, fingerprint). They spare both sides of
+  // a switchover a scan of the log while writes are paused.
+  std::array<std::pair<uint64_t, uint64_t>, 256> fingerprints_{};
+  std::mutex stall_mutex_;
   std::atomic<bool> stalled_{false};
+  std::atomic<uint64_t> stalled_writes_{0};
   std::array<std::mutex, kLockStripes> locks_;
 };
 

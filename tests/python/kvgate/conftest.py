@@ -12,10 +12,14 @@ StartServer = Callable[..., Server]
 
 
 @pytest.fixture
-def start_server(tmp_path: Path) -> Iterator[StartServer]:
-    """Starts servers, each in its own directory, and stops them after the test."""
+def binary() -> None:
     if not BINARY.exists():
         pytest.fail(f"{BINARY} is missing: `make server` builds it")
+
+
+@pytest.fixture
+def start_server(tmp_path: Path, binary: None) -> Iterator[StartServer]:
+    """Starts servers, each in its own directory, and stops them after the test."""
     started: list[Server] = []
 
     def start(name: str = "a", tenure: Sequence[str] = (), **settings: str) -> Server:

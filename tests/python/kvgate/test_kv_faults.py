@@ -8,17 +8,10 @@ from pathlib import Path
 import pytest
 from faults import WRITES_PER_FAULT, Run
 from history import Write, check
-from kvgate import BINARY
 
 # TENURE_SEED selects another seed.
 SEED = int(os.environ.get("TENURE_SEED", "1"))
 BASIC_FAULTS = ["cut_from_controller", "stopped_with_heartbeat_queued", "killed"]
-
-
-@pytest.fixture
-def binary() -> None:
-    if not BINARY.exists():
-        pytest.fail(f"{BINARY} is missing: `make server` builds it")
 
 
 def test_checker_detects_split_brain_and_lost_writes() -> None:

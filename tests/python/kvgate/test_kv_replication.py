@@ -257,10 +257,10 @@ def test_duplicate_connections_count_as_one_replica(server: Server) -> None:
         client.config_set("replica-ack-timeout-ms", "500")
         for replica in same:
             with contextlib.suppress(OSError):  # the first one was disconnected
-                replica.send("ACK", int(sequence) + 100)
+                replica.send("ACK", int(sequence) + 100, 1)
         with pytest.raises(redis.ResponseError, match="too few replicas"):
             client.set("key", "1")
-        other.send("ACK", int(sequence) + 100)
+        other.send("ACK", int(sequence) + 100, 1)
         client.config_set("replica-ack-timeout-ms", scaled_ms(30_000))
         assert client.set("key", "2")
     for replica in (*same, other):

@@ -435,23 +435,6 @@ def _stalls(server: Server) -> bool:
     return False
 
 
-def test_self_renewed_lease(start_server: StartServer) -> None:
-    server = start_server(master_lease_key="primary/kv", master_lease_ttl_ms=str(LONG_TTL_MS))
-    with server.client() as client:
-        wait_until(lambda: not is_blocked(client), "the lease")
-        lease = client.info("lease")
-        assert lease["lease_source"] == "own"
-        assert lease["lease_epoch"] > 0
-        epoch = lease["lease_epoch"]
-        client.execute_command("CLUSTERX", "DRAIN", DRAIN_TIMEOUT_MS)
-        assert is_blocked(client)
-        client.execute_command("SLAVEOF", "127.0.0.1", 1)
-        client.execute_command("SLAVEOF", "NO", "ONE")
-        wait_until(lambda: not is_blocked(client), "a new lease")
-        assert client.info("lease")["lease_epoch"] > epoch
-    assert not server.heartbeat(epoch=epoch + 10, ttl_ms=LONG_TTL_MS).accepted
-
-
 # -- Drain -----------------------------------------------------------------------------------------
 
 

@@ -1,0 +1,55 @@
+"""Conformance adapters for kvgate, as a replica host and as a shard host.
+
+python -m tenure.host_conformance examples/kvgate/conformance.py
+python -m tenure.host_conformance examples/kvgate/conformance.py:sharded
+"""
+
+import os
+import socket
+from pathlib import Path
+
+from tenure.host_conformance import Adapter
+from tenure.shards import SLOTS
+
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parents[2] / "target"))
+BINARY = os.environ.get("KVGATE", TARGET / "kvgate" / "kvgate")
+
+
+def command(server, *words):
+    """Sends one Redis command. Returns a string reply, or None for a null reply."""
+    request = f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
+    with socket.create_connection((server.host, server.port), 10) as peer, peer.makefile() as reply:
+        peer.sendall(request.encode())
+        line = reply.readline().strip()
+        if line == "+OK":
+            return "OK"
+        if line == "$-1":
+            return None
+        if line.startswith("$") and (value := reply.readline()).endswith("\n"):
+            return value.strip()
+        raise OSError(line or "connection closed")
+
+
+class Kvgate(Adapter):
+    def __init__(self, shards=0):
+        self.shards = shards
+
+    def start(self, server):
+        role = ("--shards", "yes") if self.shards else ("--replica-group", server.group)
+        return server.spawn(
+            BINARY,
+            *role,
+            *("--bind", server.host, "--port", server.port, "--dir", server.directory),
+            *("--advertise-address", server.advertised),
+            *("--tenure", f"node_id={server.name}", "--tenure", f"connect={server.cluster}"),
+        )
+
+    def write(self, server, key, value):
+        command(server, "SET", key, value)
+
+    def read(self, server, key):
+        return command(server, "GET", key)
+
+
+adapter = Kvgate()
+sharded = Kvgate(shards=SLOTS)

@@ -1,0 +1,76 @@
+#include "replica_group.hpp"
+
+#include "server.hpp"
+
+namespace kvgate {
+
+bool ReplicaGroup::open(const std::string& address, std::string& error) {
+  tenure::ReplicaOptions options;
+  options.address = address_ = address;
+  const std::map<std::string, uint64_t*> numbers = {
+      {"lease_ttl_ms", &options.lease_ttl_ms},
+      {"lag_ms", &options.lag_ms},
+      {"callback_timeout_ms", &options.callback_timeout_ms},
+      {"switchover_timeout_ms", &options.switchover_timeout_ms},
+      {"unreachable_ms", &options.unreachable_ms},
+      {"replace_after_ms", &options.replace_after_ms}};
+  if (!apply_options(server_.config().text("replica-options"), numbers, options.labels, error))
+    return false;
+  tenure::Result<tenure::Replica> replica = tenure::Replica::open(
+      server_.gate().node(), server_.config().text("replica-group"), server_.failover(), options);
+  return succeeded(replica, error) &&
+         succeeded(replica_.emplace(std::move(*replica)).start(), error);
+}
+
+tenure::Result<void> ReplicaGroup::close() {
+  return replica_ ? replica_->close() : tenure::Result<void>();
+}
+
+tenure::Verdict ReplicaGroup::finish_at(Admission& admission, uint64_t sequence,
+                                        std::chrono::milliseconds timeout) {
+  tenure::Permit* const permit = admission.get<tenure::Permit>();
+  return permit != nullptr ? replica_->finish_at(*permit, sequence, timeout)
+                           : tenure::Verdict::Uncertain;
+}
+
+void ReplicaGroup::confirmed(uint64_t replica_id, LogPosition position) {
+  replica_->confirmed(replica_id, position);
+}
+
+bool ReplicaGroup::may_read(int, bool from_replica, uint64_t& stamp) {
+  if (replica_->gate().check(&stamp)) return true;
+  stamp = 0;
+  // A connected replica's log is a prefix of the primary's.
+  return from_replica && server_.replica().link_up();
+}
+
+std::optional<tenure::Location> ReplicaGroup::other_primary() const {
+  const tenure::Result<std::optional<tenure::Location>> primary = replica_->primary();
+  const bool is_other =
+      primary.has_value() && *primary && (*primary)->node != server_.gate().node_id();
+  return is_other ? *primary : std::nullopt;
+}
+
+std::optional<std::string> ReplicaGroup::redirect(int) {
+  const std::optional<tenure::Location> primary = other_primary();
+  return primary ? std::optional<std::string>(primary->address) : std::nullopt;
+}
+
+// Clients require full slot coverage, so a server that knows no primary advertises itself. Their
+// requests are then parked here.
+Topology ReplicaGroup::topology() {
+  Topology topology;
+  ClusterNode me = cluster_node(server_.gate().node_id(), address_);
+  topology.my_id = me.id;
+  topology.version = static_cast<int64_t>(server_.storage().position().epoch);
+  if (const std::optional<tenure::Location> primary = other_primary()) {
+    topology.nodes.push_back(cluster_node(primary->node, primary->address));
+    me.primary = false;
+    me.primary_id = topology.nodes.front().id;
+  }
+  topology.nodes.push_back(std::move(me));
+  topology.nodes.front().slots = {{0, kSlots - 1}};
+  return topology;
+}
+
+}  // namespace kvgate
